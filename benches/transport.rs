@@ -143,7 +143,10 @@ fn to_the_kernel(cpu: usize, copied_bytes_max: usize, value_bytes: usize, bytes:
         let result = result.clone();
         async move {
             ready.succeed();
-            let socket = PeerSocket::connect(address, SILENCE).await.expect("open");
+            let url = kontiki::base::url::Url::parse(&format!("http://{address}")).expect("a URL");
+            let socket = PeerSocket::connect(&url, address, SILENCE, None)
+                .await
+                .expect("open");
             let mut sender = socket.sender;
             let count = (APPEND_BYTES / (value_bytes + 48)).max(1);
             let message = append(value_bytes, count, 1);
@@ -185,7 +188,9 @@ fn to_the_kernel(cpu: usize, copied_bytes_max: usize, value_bytes: usize, bytes:
             );
             let accepted = take.receive().await.expect("connected");
             drop(serving);
-            let mut socket = PeerSocket::accepted(accepted, SILENCE).expect("open");
+            let mut socket = PeerSocket::accepted(accepted, SILENCE, None)
+                .await
+                .expect("open");
             let mut buffer = Vec::with_capacity(1 << 20);
             while socket
                 .receiver

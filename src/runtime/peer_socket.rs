@@ -298,11 +298,11 @@ mod tests {
             Queue::Connections,
             listener.serve(move |accepted| taken.send(accepted).expect("one connection")),
         );
-        let dialed = PeerSocket::connect(address, SILENCE)
-            .await
-            .expect("connected");
+        let dialed = connect(address).await.expect("connected");
         let accepted = take.receive().await.expect("accepted");
-        let accepted = PeerSocket::accepted(accepted, SILENCE).expect("a socket");
+        let accepted = PeerSocket::accepted(accepted, SILENCE, None)
+            .await
+            .expect("a socket");
         (dialed, accepted, serving)
     }
 
@@ -371,7 +371,7 @@ mod tests {
             drop((dialed, accepted));
             serving.cancel().await;
             let address = address.as_socket().expect("an address");
-            let refused = timeout(SILENCE, PeerSocket::connect(address, SILENCE)).await;
+            let refused = timeout(SILENCE, connect(address)).await;
             let error = refused.expect("at once").expect_err("nobody listens");
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
 
@@ -381,5 +381,10 @@ mod tests {
             assert_eq!(literal, [SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], 7))]);
             assert!(resolve("no-such-host.invalid", 7).await.is_err());
         });
+    }
+
+    async fn connect(address: SocketAddr) -> io::Result<PeerSocket> {
+        let url = Url::parse(&format!("http://{address}")).expect("a URL");
+        PeerSocket::connect(&url, address, SILENCE, None).await
     }
 }

@@ -345,7 +345,7 @@ mod tests {
         check(
             &good,
             &Expected {
-                previous_checksum: 0x56,
+                previous_checksum: Some(0x56),
                 ..EXPECTED
             },
             Some(CommitError::BodyChecksum),

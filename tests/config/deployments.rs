@@ -6,17 +6,6 @@ use kontiki::shard::AutoCompaction;
 
 use super::{errors, read, run, without_effect};
 
-/// The options below `remedy` in a message about several errors.
-fn refused<'a>(message: &'a str, remedy: &str) -> Vec<&'a str> {
-    let mut lines = message.lines();
-    let heading = lines.find(|line| line.starts_with(&format!("- {remedy}")));
-    assert!(heading.is_some(), "{remedy} is not in {message}");
-    lines
-        .take_while(|line| line.starts_with("    "))
-        .map(str::trim_start)
-        .collect()
-}
-
 /// kubeadm's manifest for etcd 3.5, without TLS.
 const KUBEADM: &str = "--advertise-client-urls=http://10.0.0.1:2379 --data-dir=/var/lib/etcd \
     --experimental-initial-corrupt-check=true --experimental-watch-progress-notify-interval=5s \
