@@ -12,13 +12,14 @@ use super::nested::{self, Transaction};
 use super::pb::{etcdserverpb as pb, kontiki, mvccpb};
 use super::{admin, cluster, convert, lease, maintenance};
 use crate::base::{LeaseId, MemberId};
+use crate::keyspace::auth;
 use crate::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp, SortOrder,
     SortTarget, TxnRequest, TxnResponse,
 };
 use crate::shard::event::{
-    LeaseRequest, LeaseResponse, Member, MembershipRequest, Response, WriteRequest,
+    AuthResponse, LeaseRequest, LeaseResponse, Member, MembershipRequest, Response, WriteRequest,
 };
 
 /// A path or a message that no member sends on.
@@ -45,6 +46,8 @@ pub fn encode_write(write: &WriteRequest) -> (Method, Bytes) {
         WriteRequest::Lease(request) => encode_lease_request(request),
         WriteRequest::Alarm(alarm) => named(Method::Alarm, &maintenance::alarm_message(*alarm)),
         WriteRequest::Membership(change) => encode_change(change),
+        // One path for all changes: etcd has no message for a hashed login.
+        WriteRequest::Auth(change) => (Method::AuthEnable, change.encode().into()),
     }
 }
 
@@ -189,6 +192,7 @@ pub fn decode_write(path: &str, message: Bytes) -> Result<WriteRequest, Unreadab
             let id = LeaseId(id);
             WriteRequest::Lease(LeaseRequest::TimeToLive { id, keys })
         }
+        Method::AuthEnable => WriteRequest::Auth(auth::Change::decode(&message).ok_or(Unreadable)?),
         Method::Alarm => WriteRequest::Alarm(maintenance::alarm_request(&decode(message)?)),
         Method::MemberAdd => {
             let member: pb::Member = decode(message)?;
@@ -259,8 +263,11 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
         Response::ReadMode(mode) => {
             named(Method::SetReadMode, &admin::read_mode_response(None, *mode))
         }
+        Response::Auth(AuthResponse::Done) => (Method::AuthEnable, Bytes::new()),
         Response::Range(_)
         | Response::Status(_)
+        | Response::Auth(_)
+        | Response::Permitted
         | Response::MemberList(_)
         | Response::Changes(_)
         | Response::Checkpoint(_)
@@ -278,6 +285,7 @@ pub fn decode_response(path: &str, message: Bytes) -> Result<Response, Unreadabl
         Method::DeleteRange => Response::DeleteRange(delete_range_response(decode(message)?)),
         Method::Txn => Response::Txn(txn_response(decode_txn(message)?)),
         Method::Compact => Response::Compact,
+        Method::AuthEnable => Response::Auth(AuthResponse::Done),
         Method::LeaseGrant => {
             let pb::LeaseGrantRequest { ttl, id } = decode(message)?;
             Response::Lease(LeaseResponse::Granted {

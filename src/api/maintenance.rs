@@ -165,8 +165,7 @@ pub fn alarm_message(request: AlarmRequest) -> pb::AlarmRequest {
 /// The status for a message that cannot be decoded.
 pub fn defragment(message: Bytes, _: &Context<'_>) -> Result<Call, RpcStatus> {
     let pb::DefragmentRequest {} = form::decode(message)?;
-    // Without a header, as etcd's.
-    convert::frame(&pb::DefragmentResponse { header: None }).map(Call::Respond)
+    Ok(LocalRequest::RequireRoot.into())
 }
 
 /// The answer to a status request.

@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::auth::Credentials;
 use super::form::FormLimits;
 use super::maintenance::Backup;
-use super::pb::etcdserverpb::{CompactionResponse, MoveLeaderResponse, WatchRequest};
+use super::pb::etcdserverpb::{
+    CompactionResponse, DefragmentResponse, MoveLeaderResponse, WatchRequest,
+};
 use super::pb::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest};
 use super::pb::v3lockpb::{LockRequest, UnlockRequest};
 use super::status::{self, Code, Status};
 use super::{
-    admin, cluster, convert, election, health, kv, lease, lock, maintenance, nested, watch,
+    admin, auth, cluster, convert, election, health, kv, lease, lock, maintenance, nested, watch,
 };
 use crate::base::LeaseId;
 use crate::keyspace::request::RangeRequest;
@@ -41,7 +44,7 @@ pub enum Call {
     Recipe(Recipe),
 }
 
-/// Call of the Lock or the Election service.
+/// Call of the Lock or the Election service, or one with a password.
 #[derive(Debug)]
 pub enum Recipe {
     /// Lock.Lock.
@@ -63,6 +66,12 @@ pub enum Recipe {
     Observe(LeaderRequest),
     /// Election.Resign.
     Resign(LeaderKey),
+    /// Auth.Authenticate.
+    Authenticate(Credentials),
+    /// Auth.UserAdd.
+    AddUser(Credentials),
+    /// Auth.UserChangePassword.
+    SetPassword(Credentials),
 }
 
 impl Recipe {
@@ -189,6 +198,23 @@ methods! {
     Leader "/v3electionpb.Election/Leader" election::leader;
     Observe "/v3electionpb.Election/Observe" election::observe;
     Resign "/v3electionpb.Election/Resign" election::resign;
+    AuthDisable "/etcdserverpb.Auth/AuthDisable" auth::disable;
+    AuthEnable "/etcdserverpb.Auth/AuthEnable" auth::enable;
+    AuthStatus "/etcdserverpb.Auth/AuthStatus" auth::status;
+    Authenticate "/etcdserverpb.Auth/Authenticate" auth::authenticate;
+    RoleAdd "/etcdserverpb.Auth/RoleAdd" auth::role_add;
+    RoleDelete "/etcdserverpb.Auth/RoleDelete" auth::role_delete;
+    RoleGet "/etcdserverpb.Auth/RoleGet" auth::role_get;
+    RoleGrantPermission "/etcdserverpb.Auth/RoleGrantPermission" auth::role_grant_permission;
+    RoleList "/etcdserverpb.Auth/RoleList" auth::role_list;
+    RoleRevokePermission "/etcdserverpb.Auth/RoleRevokePermission" auth::role_revoke_permission;
+    UserAdd "/etcdserverpb.Auth/UserAdd" auth::user_add;
+    UserChangePassword "/etcdserverpb.Auth/UserChangePassword" auth::user_change_password;
+    UserDelete "/etcdserverpb.Auth/UserDelete" auth::user_delete;
+    UserGet "/etcdserverpb.Auth/UserGet" auth::user_get;
+    UserGrantRole "/etcdserverpb.Auth/UserGrantRole" auth::user_grant_role;
+    UserList "/etcdserverpb.Auth/UserList" auth::user_list;
+    UserRevokeRole "/etcdserverpb.Auth/UserRevokeRole" auth::user_revoke_role;
     HealthCheck "/grpc.health.v1.Health/Check" health::check;
     HealthList "/grpc.health.v1.Health/List" health::list;
     HealthWatch "/grpc.health.v1.Health/Watch" health::watch;
@@ -229,6 +255,8 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
         Response::Changes(_) | Response::Checkpoint(_) => Err(status::WRONG_ANSWER),
         // Without a header, as etcd's.
         Response::LeaderMoved => convert::frame(&MoveLeaderResponse { header: None }),
+        Response::Permitted => convert::frame(&DefragmentResponse { header: None }),
+        Response::Auth(response) => auth::response(header, response),
         Response::MemberAdded { member, members } => {
             convert::frame(&cluster::member_add_response(header, member, members))
         }

@@ -8,19 +8,22 @@
 //! form               checks that need no state            -> status   every error that a client can see
 //! convert            etcd's messages from and to the types of `keyspace::request` and `shard::event`
 //! forward            writes on their way to the leader, and their responses
+//! jwt                signed tokens
 //! nested             transactions inside transactions, as bytes
-//! kv, lease, lock, election, cluster, maintenance, health, admin          one file a service
+//! kv, lease, lock, election, cluster, maintenance, health, auth, admin    one file a service
 //! large, range_stream                                     responses that leave in pieces
 //! pb                 messages, generated from `proto/`
 //! ```
 
 pub mod admin;
+pub mod auth;
 pub mod cluster;
 pub mod convert;
 pub mod election;
 pub mod form;
 pub mod forward;
 pub mod health;
+pub mod jwt;
 pub mod kv;
 pub mod large;
 pub mod lease;

@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use crate::keyspace::auth::AuthError;
 use crate::keyspace::request::KeyspaceError;
 use crate::raft::Outage;
 use crate::shard::event::{MembershipRefusal, Refusal};
@@ -21,6 +22,8 @@ pub enum Code {
     DeadlineExceeded = 4,
     /// The named object does not exist.
     NotFound = 5,
+    /// The caller lacks a permission.
+    PermissionDenied = 7,
     /// A limit was reached.
     ResourceExhausted = 8,
     /// The state of the system does not allow it.
@@ -35,6 +38,8 @@ pub enum Code {
     Unavailable = 14,
     /// The data is damaged.
     DataLoss = 15,
+    /// The token is invalid.
+    Unauthenticated = 16,
 }
 
 impl Code {
@@ -47,6 +52,7 @@ impl Code {
             Code::InvalidArgument => "3",
             Code::DeadlineExceeded => "4",
             Code::NotFound => "5",
+            Code::PermissionDenied => "7",
             Code::ResourceExhausted => "8",
             Code::FailedPrecondition => "9",
             Code::OutOfRange => "11",
@@ -54,6 +60,7 @@ impl Code {
             Code::Internal => "13",
             Code::Unavailable => "14",
             Code::DataLoss => "15",
+            Code::Unauthenticated => "16",
         }
     }
 }
@@ -179,6 +186,16 @@ statuses! {
     ELECTION_LOST = Unknown, "election: not leader";
     /// A request of a leader does not say which one.
     LEADER_NOT_PROVIDED = Unknown, "\"leader\" field must be provided";
+    /// The listener is one for pages.
+    NO_CALLS_HERE = Unimplemented, "kontiki: this port has no gRPC: use one of --listen-client-urls";
+    /// A grant without a permission.
+    PERMISSION_NOT_GIVEN = InvalidArgument, "etcdserver: permission not given";
+    /// bcrypt would ignore a part of the password.
+    PASSWORD_TOO_LONG = Unknown, "bcrypt: password length exceeds 72 bytes";
+    /// This member has only the public key of signed tokens.
+    VERIFY_ONLY = Unknown, "auth: token signing attempted with verify-only key";
+    /// The kernel has refused random bytes for a salt or a token.
+    NO_RANDOM = Internal, "cannot read random bytes";
     /// A message is compressed, and the headers do not say how.
     COMPRESSED_WITHOUT_ENCODING = Internal, "grpc: compressed flag set with identity or empty encoding";
     /// The thread of a snapshot or a hash has ended without a result.
@@ -209,6 +226,60 @@ impl From<Refusal> for Status {
             Refusal::TooLarge => REQUEST_TOO_LARGE,
             Refusal::Stopped => STOPPED,
             Refusal::Membership(refusal) => refusal.into(),
+            Refusal::Auth(error) => error.into(),
+        }
+    }
+}
+
+impl From<AuthError> for Status {
+    fn from(error: AuthError) -> Status {
+        use Code::{FailedPrecondition, InvalidArgument};
+        let (code, text) = match error {
+            AuthError::UserEmpty => (InvalidArgument, "etcdserver: user name is empty"),
+            AuthError::InvalidToken => (Code::Unauthenticated, "etcdserver: invalid auth token"),
+            AuthError::OldRevision => {
+                (InvalidArgument, "etcdserver: revision of auth store is old")
+            }
+            AuthError::Denied => (Code::PermissionDenied, "etcdserver: permission denied"),
+            AuthError::NotEnabled => (
+                FailedPrecondition,
+                "etcdserver: authentication is not enabled",
+            ),
+            AuthError::LoginFailed => (
+                InvalidArgument,
+                "etcdserver: authentication failed, invalid user ID or password",
+            ),
+            AuthError::NoPassword => (
+                Code::Unknown,
+                "auth: authentication failed, password was given for no password user",
+            ),
+            AuthError::NoRootUser => (FailedPrecondition, "etcdserver: root user does not exist"),
+            AuthError::NoRootRole => (
+                FailedPrecondition,
+                "etcdserver: root user does not have root role",
+            ),
+            AuthError::UserExists => (FailedPrecondition, "etcdserver: user name already exists"),
+            AuthError::UserNotFound => (FailedPrecondition, "etcdserver: user name not found"),
+            AuthError::RoleEmpty => (InvalidArgument, "etcdserver: role name is empty"),
+            AuthError::RoleExists => (FailedPrecondition, "etcdserver: role name already exists"),
+            AuthError::RoleNotFound => (FailedPrecondition, "etcdserver: role name not found"),
+            AuthError::RoleNotGranted => (
+                FailedPrecondition,
+                "etcdserver: role is not granted to the user",
+            ),
+            AuthError::PermissionNotGranted => (
+                FailedPrecondition,
+                "etcdserver: permission is not granted to the role",
+            ),
+            AuthError::InvalidChange => (InvalidArgument, "etcdserver: invalid auth management"),
+            AuthError::TooMany => (
+                Code::ResourceExhausted,
+                "kontiki: too many users, roles or permissions",
+            ),
+        };
+        Status {
+            code,
+            message: Cow::Borrowed(text),
         }
     }
 }

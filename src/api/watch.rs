@@ -10,6 +10,7 @@ use super::method::{Call, Context};
 use super::pb::etcdserverpb as pb;
 use super::pb::mvccpb;
 use super::status::Status;
+use crate::keyspace::auth::AuthError;
 use crate::keyspace::events::Event;
 use crate::keyspace::request::KeyRange;
 use crate::shard::event::{Header, Identity};
@@ -61,6 +62,9 @@ pub enum WatchRefusal {
     /// The server has no room for a further watch.
     #[error("etcdserver: too many requests")]
     TooMany,
+    /// The caller may not read the keys. Clients compare the text, which is that of an error of Go's gRPC.
+    #[error("rpc error: code = {:?} desc = {}", Status::from(*.0).code, Status::from(*.0).message)]
+    Auth(AuthError),
 }
 
 /// Checks a request for a watch.

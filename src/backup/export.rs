@@ -13,7 +13,8 @@ use super::records::{Record, RecordKey, lease_key, lease_record};
 use crate::base::LeaseId;
 use crate::base::limits::{BACKUP_VERSIONS_MAX, CHECKPOINT_BLOCK_BYTES};
 use crate::checkpoint::scan::{Found, Place, Scanner, parse_version, parts_of_file};
-use crate::checkpoint::{CheckpointError, Origin, leases_of_row, read_header};
+use crate::checkpoint::{CheckpointError, Origin, TABLE_AUTH, leases_of_row, read_header};
+use crate::keyspace::auth::{AuthTable, Change};
 use crate::keyspace::revision::{FIRST_MAIN, Revision};
 use crate::keyspace::state::StateVersion;
 
@@ -59,6 +60,13 @@ pub(super) struct Shown<'a> {
     pub(super) record_bytes: usize,
     /// None if only sizes are wanted.
     pub(super) version: Option<StateVersion<'a>>,
+}
+
+/// State beside the keys.
+struct Tables {
+    /// In etcd's order: that of their ids without a sign.
+    leases: Vec<(LeaseId, i64)>,
+    auth: AuthTable,
 }
 
 /// Versions to show.
@@ -134,9 +142,9 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
         sink: &mut impl Sink,
         parts: Parts,
     ) -> Result<(), ExportError> {
-        for name in ["alarm", "auth", "authRoles", "authUsers"] {
-            sink.bucket(name);
-        }
+        let Tables { leases, auth } = self.tables()?;
+        sink.bucket("alarm");
+        super::auth::export(&auth, sink)?;
         sink.bucket("cluster");
         put(sink, "clusterVersion", b"3.7.0")?;
         sink.bucket("key");
@@ -149,7 +157,7 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
             })
         })?;
         sink.bucket("lease");
-        for (id, ttl_seconds) in self.leases()? {
+        for (id, ttl_seconds) in leases {
             put(sink, lease_key(id), &lease_record(id, ttl_seconds))?;
         }
         sink.bucket("members");
@@ -255,12 +263,19 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
         each(shown)
     }
 
-    /// Returns the leases in etcd's order: that of their ids without a sign.
-    fn leases(&self) -> Result<Vec<(LeaseId, i64)>, ExportError> {
+    fn tables(&self) -> Result<Tables, ExportError> {
         let mut leases = Vec::new();
+        let mut auth = AuthTable::default();
         self.scan(&mut |found, _| {
             Ok(match found {
                 Found::Origin(_) => ControlFlow::Continue(()),
+                Found::Row {
+                    table: TABLE_AUTH,
+                    bytes,
+                } => {
+                    auth.apply(&Change::decode(bytes).ok_or(ExportError::Changed)?);
+                    ControlFlow::Continue(())
+                }
                 Found::Row { table, bytes } => {
                     leases.extend(leases_of_row(table, bytes));
                     ControlFlow::Continue(())
@@ -269,7 +284,7 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
             })
         })?;
         leases.sort_unstable_by_key(|(id, _)| id.0.cast_unsigned());
-        Ok(leases)
+        Ok(Tables { leases, auth })
     }
 
     /// Reads the checkpoint from its beginning until `each` has seen enough.
@@ -299,7 +314,11 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
     }
 }
 
-fn put(sink: &mut impl Sink, key: impl AsRef<[u8]>, value: &[u8]) -> Result<(), ExportError> {
+pub(super) fn put(
+    sink: &mut impl Sink,
+    key: impl AsRef<[u8]>,
+    value: &[u8],
+) -> Result<(), ExportError> {
     sink.add(key.as_ref(), value.len(), &mut |into| {
         into.extend_from_slice(value);
     })

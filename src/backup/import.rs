@@ -14,14 +14,13 @@ use super::records::{Record, RecordKey, parse_lease};
 use crate::base::limits::RESTORED_DELETIONS_MAX;
 use crate::base::{Index, LeaseId};
 use crate::keyspace::Keyspace;
+use crate::keyspace::auth::AuthTable;
 use crate::keyspace::digest::Digest;
 use crate::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
 
 /// Key of the deletions that replace lost ones.
 const NO_KEY: &[u8] = b"\0deleted before the snapshot was restored";
-/// Users and roles that an error names.
-const NAMES_MAX: usize = 8;
 
 /// A state cannot be made of a file.
 #[derive(Debug, thiserror::Error)]
@@ -43,15 +42,11 @@ pub enum ImportError {
     /// The versions are not those of a store.
     #[error("the history in the file is not whole: {0}")]
     State(#[from] StateError),
-    /// There are users or roles.
+    /// Users and roles exceed their limits.
     #[error(
-        "the snapshot has users or roles ({}), which this version of kontiki does not have: restore it with etcdutl, \
-         delete them there, and take another snapshot", names.join(", ")
+        "the snapshot has more users, roles or permissions than kontiki holds: see docs/security.md"
     )]
-    Users {
-        /// Their names, as far as there is room.
-        names: Vec<String>,
-    },
+    TooManyUsers,
 }
 
 /// State of a snapshot.
@@ -60,6 +55,8 @@ pub struct Imported {
     pub keyspace: Keyspace,
     /// Current revision.
     pub revision: i64,
+    /// Users and roles.
+    pub auth: AuthTable,
 }
 
 /// Makes a state of the file, committed at `index`. With a `bump` the revision grows by that much, and everything before
@@ -72,7 +69,7 @@ pub fn import<R: ReadAt + ?Sized>(
     index: Index,
     bump: i64,
 ) -> Result<Imported, ImportError> {
-    refuse_users(file)?;
+    let auth = super::auth::import(file)?;
     let leases = leases(file)?;
     let mut digest = leases.iter().fold(0, |digest, (id, ttl_seconds)| {
         let digest = xxh3_64_with_seed(&id.0.to_le_bytes(), digest);
@@ -107,24 +104,8 @@ pub fn import<R: ReadAt + ?Sized>(
     Ok(Imported {
         keyspace: builder.finish()?,
         revision: mark.revision,
+        auth,
     })
-}
-
-fn refuse_users<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<(), ImportError> {
-    let mut names = Vec::new();
-    for bucket in ["authUsers", "authRoles"] {
-        file.bucket(bucket, &mut |name, _| -> Result<(), FileError> {
-            if names.len() < NAMES_MAX {
-                names.push(String::from_utf8_lossy(name).into_owned());
-            }
-            Ok(())
-        })?;
-    }
-    if names.is_empty() {
-        Ok(())
-    } else {
-        Err(ImportError::Users { names })
-    }
 }
 
 /// Returns the leases in the order of their ids.
@@ -175,7 +156,7 @@ fn versions<R: ReadAt + ?Sized>(
     found.then_some(()).ok_or(ImportError::NoBucket("key"))
 }
 
-fn damaged(bucket: &'static str, key: &[u8]) -> ImportError {
+pub(super) fn damaged(bucket: &'static str, key: &[u8]) -> ImportError {
     let key = key.to_vec();
     ImportError::Record { bucket, key }
 }

@@ -13,7 +13,7 @@ impl FeatureLevel {
     /// Level of the first release, which announces none.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// Highest level that this build knows.
-    pub const NEWEST: FeatureLevel = FeatureLevel(3);
+    pub const NEWEST: FeatureLevel = FeatureLevel(4);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -33,6 +33,8 @@ pub enum Feature {
     Replacement,
     /// Leases.
     Leases,
+    /// Users and roles, and forwards that name a user.
+    Auth,
 }
 
 impl Feature {
@@ -43,6 +45,7 @@ impl Feature {
             Feature::Level | Feature::WriteOrigin => FeatureLevel(1),
             Feature::Replacement => FeatureLevel(2),
             Feature::Leases => FeatureLevel(3),
+            Feature::Auth => FeatureLevel(4),
         }
     }
 }

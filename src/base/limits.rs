@@ -574,3 +574,24 @@ pub const LEASES_ENDED_EARLY_MAX: usize = 4_096;
 pub const KEEP_ALIVES_WAITING_MAX: usize = 65_536;
 /// Renewals of one question to the shard.
 pub const KEEP_ALIVES_AT_ONCE: usize = 1_024;
+
+// Users and roles.
+
+/// Size of all users, roles and permissions: some 100,000 of them. A checkpoint encodes them in one turn.
+pub const AUTH_BYTES_MAX: usize = 16 * MIB as usize;
+/// Permissions of one role.
+pub const AUTH_ROLE_PERMISSIONS_MAX: usize = 16_384;
+/// Size of a password's hash that a client sends. bcrypt's has 60 bytes.
+pub const AUTH_HASH_BYTES_MAX: usize = 128;
+/// Simple tokens that a member knows. A further login ends one of them, whose client logs in again.
+pub const AUTH_TOKENS_MAX: usize = 262_144;
+/// Simple tokens that are checked for their age at each tick.
+pub const AUTH_TOKENS_PER_TICK: usize = 128;
+/// Signed tokens for which a core remembers the check of the signature.
+pub const AUTH_SIGNED_TOKENS_MAX: usize = 16_384;
+/// Jobs that wait for one pool of background threads.
+pub const POOL_JOBS_MAX: usize = 4_096;
+/// Threads of one pool.
+pub const POOL_THREADS_MAX: usize = 8;
+
+const _: () = assert!(4 * AUTH_BYTES_MAX <= CHECKPOINT_ROWS_BYTES_MAX);

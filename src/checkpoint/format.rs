@@ -69,6 +69,8 @@ const ROW_HEAD_BYTES: usize = 8;
 
 /// Table of the leases. A row has up to [`LEASES_PER_ROW`] of them, in the order of their ids.
 pub(super) const TABLE_LEASES: u16 = 2;
+/// Table of users and roles. Each row is a [`Change`](crate::keyspace::auth::Change); together they give the table.
+pub const TABLE_AUTH: u16 = 3;
 /// All rows of the table but the last are full.
 pub(super) const LEASES_PER_ROW: usize = 1_024;
 /// i64: id. Then i64: time to live in seconds.

@@ -22,6 +22,6 @@ mod read;
 pub mod scan;
 mod write;
 
-pub use format::{CheckpointId, Origin, Row, Source, leases_of_row};
+pub use format::{CheckpointId, Origin, Row, Source, TABLE_AUTH, leases_of_row};
 pub use read::{CheckpointError, Reader, Restored, read_header};
 pub use write::{Block, Writer};

@@ -329,8 +329,7 @@ const DISCOVERY: &str = "discovery is not built; name the members with --initial
 const DISCOVERY_DETAIL: &str = "it only matters with discovery, which is not built";
 const TRACING: &str = "distributed tracing is not built; leave it out";
 const TRACING_DETAIL: &str = "it only matters with distributed tracing, which is not built";
-const AUTH: &str = "users, roles and tokens are not built; leave it at its default";
-const AUTH_DETAIL: &str = "it only matters with users and roles, which are not built";
+
 /// Reason why corruption checks need no option.
 pub(super) const ALWAYS_COMPARED: &str =
     "always on: each member compares its state with the leader's, and stops when they differ";
@@ -435,7 +434,7 @@ pub const FLAGS: &[Flag] = &[
     works("cert-file", Text, "", Security, "Certificate chain for clients, in PEM. Read again when it changes, as all files for TLS."),
     works("key-file", Text, "", Security, "Key of that certificate, in PEM."),
     works("trusted-ca-file", Text, "", Security, "CAs of client certificates. With them, every client needs one."),
-    works("client-cert-auth", Bool, "false", Security, "Require client certificates of the CAs in --trusted-ca-file."),
+    works("client-cert-auth", Bool, "false", Security, "Require client certificates of the CAs in --trusted-ca-file, and take their common names as users."),
     works("client-crl-file", Text, "", Security, "Revoked client certificates, in PEM or DER."),
     works("client-cert-allowed-hostname", Text, "", Security, "Names of which a client certificate must have one."),
     no_meaning("client-cert-file", Text, "", Security, OWN_CLIENT),
@@ -457,9 +456,9 @@ pub const FLAGS: &[Flag] = &[
     works("tls-min-version", Text, "TLS1.2", Security, "Lowest version of TLS: TLS1.2 or TLS1.3."),
     works("tls-max-version", Text, "", Security, "Highest version of TLS; empty: the newest."),
 
-    not_yet("auth-token", Text, "simple", Auth, AUTH),
-    no_meaning("auth-token-ttl", Uint, "300", Auth, AUTH_DETAIL),
-    no_meaning("bcrypt-cost", Uint, "10", Auth, AUTH_DETAIL),
+    works("auth-token", Text, "simple", Auth, "Kind of tokens: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m."),
+    works("auth-token-ttl", Uint, "300", Auth, "Seconds after its last use at which a simple token ends."),
+    works("bcrypt-cost", Uint, "10", Auth, "Cost of new hashes of passwords, 4 to 31; each step doubles the time of a login."),
 
     works("logger", Text, "zap", Observability, "Only \"zap\": lines with etcd's keys."),
     works("log-level", Text, "info", Observability, "debug, info, warn, error, panic or fatal."),

@@ -75,6 +75,8 @@ pub struct Config {
     pub client_tls: Option<TlsSettings>,
     /// TLS between members. `None` if no peer URL wants it.
     pub peer_tls: Option<TlsSettings>,
+    /// Tokens and passwords.
+    pub auth: AuthSettings,
     /// Whether this member goes on as the only one of a new cluster.
     pub force_new_cluster: bool,
     /// Whether all memory is locked.
@@ -95,6 +97,28 @@ pub struct Config {
     pub placement: Placement,
     /// Bytes of memory above which writes get NOSPACE; `None`: see [`MemoryPlan`].
     pub memory_budget_bytes: Option<u64>,
+}
+
+/// Tokens and passwords.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuthSettings {
+    /// `None` for simple tokens.
+    pub jwt: Option<JwtSettings>,
+    /// Time after its last use at which a simple token ends.
+    pub token_ttl: Duration,
+    /// 4 to 31.
+    pub bcrypt_cost: u32,
+    /// Whether the common name in a client's certificate counts as its user.
+    pub certificates_name_users: bool,
+}
+
+/// Options of `--auth-token=jwt`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JwtSettings {
+    pub method: String,
+    pub private_key: Option<PathBuf>,
+    pub public_key: Option<PathBuf>,
+    pub ttl: Duration,
 }
 
 /// Addresses of a member. No list is empty.

@@ -2,6 +2,8 @@
 //!
 //! A refused value is replaced by its default, so that the rest is checked too. The caller drops the result then.
 
+mod auth;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -98,6 +100,7 @@ impl Checker<'_> {
         let urls = self.urls();
         Config {
             raft: self.raft(),
+            auth: self.auth(),
             membership: self.membership(),
             limits: self.limits(),
             keepalive: Keepalive {

@@ -218,6 +218,11 @@ impl Leases {
         self.attached.get(&id)?.first()
     }
 
+    pub(super) fn key_from(&self, id: LeaseId, from: &[u8]) -> Option<&Key> {
+        let bounds = (Bound::Included(from), Bound::Unbounded);
+        self.attached.get(&id)?.range::<[u8], _>(bounds).next()
+    }
+
     /// Returns the keys of a lease, in their order.
     pub(super) fn keys(&self, id: LeaseId) -> impl Iterator<Item = &Key> {
         self.attached.get(&id).into_iter().flatten()

@@ -28,6 +28,7 @@ mod versions;
 pub mod txn;
 
 pub mod apply;
+pub mod auth;
 mod count;
 pub mod range;
 
@@ -199,6 +200,11 @@ impl Keyspace {
         let keys = self.leases.keys(id);
         keys.map(|key| Bytes::copy_from_slice(key.bytes()))
             .collect()
+    }
+
+    /// Returns the first key of a lease at the head that is not below `from`.
+    fn lease_key_from(&self, id: LeaseId, from: &[u8]) -> Option<&[u8]> {
+        Some(self.leases.key_from(id, from)?.bytes())
     }
 
     /// Returns the committed leases, in the order of their ids.

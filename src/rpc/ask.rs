@@ -7,21 +7,23 @@ use std::task::Poll;
 
 use super::edge::Edge;
 use crate::runtime::router::Session;
-use crate::shard::event::{Answer, Header, Refusal, Request, Response};
+use crate::shard::event::{Answer, Caller, Header, Refusal, Request, Response};
 
 /// Way to the shard for one question after the other.
 pub(super) struct ShardClient {
     edge: Rc<Edge>,
     session: Session,
+    caller: Caller,
     /// Number of the last question.
     last: Cell<u32>,
 }
 
 impl ShardClient {
-    pub(super) fn new(edge: Rc<Edge>) -> ShardClient {
+    pub(super) fn new(edge: Rc<Edge>, caller: Caller) -> ShardClient {
         ShardClient {
             session: edge.router.open(),
             edge,
+            caller,
             last: Cell::new(0),
         }
     }
@@ -32,7 +34,13 @@ impl ShardClient {
         self.last.set(number);
         let ticket = self.session.ticket(number);
         let deadline = self.edge.clock.now() + self.edge.config.request_timeout;
-        if !self.edge.submit(&self.session, number, deadline, request) {
+        if !self.edge.submit(
+            &self.session,
+            number,
+            deadline,
+            self.caller.clone(),
+            request,
+        ) {
             return Err(Refusal::TooManyRequests);
         }
         let mut answers: Vec<Answer> = Vec::new();

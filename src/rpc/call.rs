@@ -17,7 +17,7 @@ use crate::api::range_stream::Pager;
 use crate::base::{Instant, LeaseId};
 use crate::keyspace::request::RangeRequest;
 use crate::runtime::mailbox::Receiver;
-use crate::shard::event::Request;
+use crate::shard::event::{Caller, Request};
 
 /// Call from the head of its request to the end of its response.
 pub(super) struct Call {
@@ -27,6 +27,7 @@ pub(super) struct Call {
     pub(super) stream: u32,
     /// None for a page.
     pub(super) method: Option<Method>,
+    pub(super) caller: Caller,
     pub(super) state: State,
     /// Set if the call is to fail while there is no leader.
     pub(super) needs_leader: bool,
@@ -51,6 +52,7 @@ impl Call {
             generation: 0,
             stream,
             method: None,
+            caller: Caller::Anonymous,
             state,
             needs_leader: false,
             content_type: None,

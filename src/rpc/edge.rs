@@ -15,6 +15,7 @@ use std::time::Duration;
 use slab::Slab;
 
 use super::backups::Backups;
+use super::callers::{CheckedTokens, SignedTokens};
 use super::recipes::Recipes;
 use super::watches::Watches;
 use crate::api::form::FormLimits;
@@ -32,7 +33,7 @@ use crate::runtime::{
     self,
     router::{Router, Session},
 };
-use crate::shard::event::{ClientRequest, Identity, Request};
+use crate::shard::event::{Caller, ClientRequest, Identity, Request};
 
 /// Time, as the driver of this core has it.
 pub trait Clock {
@@ -119,6 +120,10 @@ pub struct EdgeConfig {
     pub watch_notify_interval: Duration,
     /// Snapshots and hashes.
     pub backups: Backups,
+    /// `--auth-token=jwt`. `None` for simple tokens.
+    pub signed_tokens: Option<Arc<SignedTokens>>,
+    /// `--bcrypt-cost`, 4 to 31.
+    pub bcrypt_cost: u32,
 }
 
 impl Default for EdgeConfig {
@@ -142,6 +147,8 @@ impl Default for EdgeConfig {
             demand: Arc::default(),
             watch_notify_interval: Duration::from_secs(10 * 60),
             backups: Backups::default(),
+            signed_tokens: None,
+            bcrypt_cost: 10,
         }
     }
 }
@@ -212,8 +219,10 @@ pub struct Edge {
     held_bytes: [Cell<u64>; Share::COUNT],
     pub(super) watches: Watches,
     pub(super) recipes: Recipes,
+    pub(super) checked_tokens: CheckedTokens,
     counters: EdgeCounters,
     slow: RareLog,
+    failed_logins: RareLog,
     overloads: RareLog,
     /// Source of ids that clients leave to the server.
     random: RefCell<Prng>,
@@ -244,6 +253,8 @@ impl Edge {
             },
             watches: Watches::new(&router, Arc::clone(&config.demand), seed),
             recipes: Recipes::default(),
+            checked_tokens: CheckedTokens::default(),
+            failed_logins: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             config,
             router,
             clock,
@@ -264,11 +275,13 @@ impl Edge {
         session: &Session,
         number: u32,
         deadline: Instant,
+        caller: Caller,
         request: Request,
     ) -> bool {
         let request = ClientRequest {
             ticket: session.ticket(number),
             deadline,
+            caller,
             request,
         };
         session.submit(Edge::SHARD, request).is_ok()
@@ -338,6 +351,17 @@ impl Edge {
                 held_bytes = self.held_bytes(),
                 held_bytes_max = self.config.held_bytes_max,
                 "refused a request of a client: too many requests"
+            );
+        }
+    }
+
+    /// Logs a login with a wrong user or password, at a limited rate.
+    pub(super) fn note_failed_login(&self, user: &str) {
+        if let Some(unlogged) = self.failed_logins.may_log(self.clock.now()) {
+            tracing::warn!(
+                user = format!("{user:.64}"),
+                unlogged,
+                "invalid authentication was requested"
             );
         }
     }

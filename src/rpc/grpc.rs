@@ -10,6 +10,7 @@ use bytes::Bytes;
 use flate2::read::GzDecoder;
 use kontiki_http2::{Field, Fields, Head as Http2Head};
 
+use super::callers::Token;
 use crate::api::convert::FRAME_PREFIX_BYTES;
 use crate::api::method::Method;
 use crate::api::status::{self, Code, Status};
@@ -31,6 +32,7 @@ pub(super) struct RequestFields {
     encoding: Encoding,
     needs_leader: bool,
     has_invalid_version: bool,
+    pub(super) token: Option<Token>,
 }
 
 /// Fields of a request that may be for a page instead of a call.
@@ -96,6 +98,8 @@ impl Fields for RequestFields {
                     _ => Encoding::Unknown(shown(value).into()),
                 }
             }
+            b"token" => self.token = Some(Token::new(value)),
+            b"authorization" if self.token.is_none() => self.token = Some(Token::new(value)),
             b"hasleader" => self.needs_leader = value == b"true",
             b"client-api-version" => self.has_invalid_version = std::str::from_utf8(value).is_err(),
             _ => {}

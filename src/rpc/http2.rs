@@ -16,6 +16,7 @@ use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_http2::FRAME_BYTES_MAX;
 
 use self::calls::Calls;
+use super::Client;
 use super::edge::{Admission, Edge, count};
 use super::wire::Wire;
 use crate::base::Instant;
@@ -55,10 +56,15 @@ struct Expelled;
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
     /// Takes over a wire on which the preface lies unread.
-    pub(super) fn new(wire: Wire<IO>, edge: Rc<Edge>, admission: Admission) -> Http2<IO> {
+    pub(super) fn new(
+        wire: Wire<IO>,
+        edge: Rc<Edge>,
+        admission: Admission,
+        client: Client,
+    ) -> Http2<IO> {
         let now = edge.clock.now();
         Http2 {
-            calls: Calls::new(Rc::clone(&edge), now),
+            calls: Calls::new(Rc::clone(&edge), client, now),
             edge,
             admission,
             wire,

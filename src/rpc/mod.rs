@@ -16,6 +16,7 @@
 mod ask;
 mod backups;
 mod call;
+mod callers;
 mod edge;
 mod grpc;
 mod http;
@@ -30,7 +31,8 @@ mod wire;
 pub mod client;
 
 pub use backups::Backups;
+pub use callers::SignedTokens;
 pub use edge::{Allowed, Clock, CoreClock, Edge, EdgeConfig, EdgeCounters, EdgeReading};
 pub use recipes::serve_recipes;
-pub use serve::{serve_connection, serve_pages};
+pub use serve::{Client, Offer, serve_connection};
 pub use watches::serve_watches;

@@ -9,7 +9,7 @@ use super::edge::Edge;
 use super::http::{self, Check, Page, Route};
 use crate::api::status::{self, Status as RpcStatus};
 use crate::base::MemberId;
-use crate::shard::event::{AlarmKind, LocalRequest, Request, Response, Status};
+use crate::shard::event::{AlarmKind, Caller, LocalRequest, Request, Response, Status};
 
 /// Request for a page.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ pub(super) struct Pages {
 impl Pages {
     pub(super) fn new(edge: Rc<Edge>) -> Pages {
         Pages {
-            shard: ShardClient::new(Rc::clone(&edge)),
+            shard: ShardClient::new(Rc::clone(&edge), Caller::Member),
             edge,
         }
     }

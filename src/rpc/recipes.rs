@@ -1,10 +1,11 @@
-//! Calls for locks and elections. Each is a future that uses the ordinary requests and watches, as a client would.
+//! Calls for locks, elections and logins. Each is a future that uses the ordinary requests and watches, as a client would.
 //!
 //! One task of the core runs them, apart from the connections: after its client has gone, a call still has to leave the queue
 //! of its lock, so that others get their turn.
 
 mod election;
 mod lock;
+mod passwords;
 mod queue;
 
 use std::cell::{Cell, RefCell};
@@ -32,7 +33,7 @@ use crate::api::{form, forward};
 use crate::base::limits::{RECIPE_PAUSE, RECIPES_MAX};
 use crate::keyspace::request::{KeyRange, TxnRequest, TxnResponse};
 use crate::runtime::router::Doorbell;
-use crate::shard::event::{Header, Refusal, Request, Response};
+use crate::shard::event::{Caller, Header, Refusal, Request, Response};
 
 /// The recipes of a core.
 #[derive(Default)]
@@ -47,30 +48,31 @@ pub(super) struct Recipes {
 type Running = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Call of a recipe on its connection.
-pub(super) struct Caller {
+pub(super) struct CallPlace {
     pub(super) inbox: Rc<Inbox>,
     /// Slot of the call.
     pub(super) slot: u32,
     /// Set if the call is to fail while there is no leader.
     pub(super) needs_leader: bool,
+    pub(super) caller: Caller,
 }
 
 impl Recipes {
     /// Begins a recipe. Returns none if there are too many for one that may wait.
-    pub(super) fn begin(edge: &Rc<Edge>, caller: Caller, recipe: Recipe) -> Option<Handle> {
+    pub(super) fn begin(edge: &Rc<Edge>, place: CallPlace, recipe: Recipe) -> Option<Handle> {
         let recipes = &edge.recipes;
         if recipe.may_wait() && recipes.count.get() >= RECIPES_MAX {
             return None;
         }
         recipes.count.set(recipes.count.get() + 1);
         let link = Rc::new(Link {
-            caller,
+            place,
             output: RefCell::default(),
             reason: RefCell::new(None),
             waker: RefCell::new(None),
         });
         let run = Run {
-            shard: ShardClient::new(Rc::clone(edge)),
+            shard: ShardClient::new(Rc::clone(edge), link.place.caller.clone()),
             edge: Rc::clone(edge),
             link: Rc::clone(&link),
         };
@@ -103,7 +105,7 @@ pub async fn serve_recipes(edge: Rc<Edge>) {
 
 /// Link between a call and its recipe.
 struct Link {
-    caller: Caller,
+    place: CallPlace,
     output: RefCell<LinkOutput>,
     /// Reason to end early.
     reason: RefCell<Option<Status>>,
@@ -170,7 +172,7 @@ impl Link {
 
     fn send(&self, frame: Bytes) {
         self.output.borrow_mut().frames.push_back(frame);
-        self.caller.inbox.push(self.caller.slot);
+        self.place.inbox.push(self.place.slot);
     }
 
     /// Ends the call, with a last message if it was successful.
@@ -183,7 +185,7 @@ impl Link {
             Err(status) => status,
         };
         self.output.borrow_mut().end = Some(end);
-        self.caller.inbox.push(self.caller.slot);
+        self.place.inbox.push(self.place.slot);
     }
 
     /// Waits until the call has to end.
@@ -222,6 +224,9 @@ impl Run {
             Recipe::Leader(request) => self.leader(request).await,
             Recipe::Observe(request) => self.until_ended(self.observe(request)).await,
             Recipe::Resign(leader) => self.resign(leader).await,
+            Recipe::Authenticate(given) => self.authenticate(given).await,
+            Recipe::AddUser(given) => self.add_user(given).await,
+            Recipe::SetPassword(given) => self.set_password(given).await,
         }
     }
 
@@ -274,7 +279,7 @@ impl Run {
         from: i64,
         ignored: &[FilterType],
     ) -> Result<Option<pb::WatchResponse>, Status> {
-        let watch = Watch::open(&self.edge, self.link.caller.needs_leader);
+        let watch = Watch::open(&self.edge, &self.link.place);
         watch.create(pb::WatchCreateRequest {
             key: range.key,
             range_end: range.range_end,
@@ -306,10 +311,12 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    fn open(edge: &Edge, needs_leader: bool) -> Watch<'_> {
+    fn open<'a>(edge: &'a Edge, place: &CallPlace) -> Watch<'a> {
         let inbox = Rc::default();
         Watch {
-            stream: edge.watches.open(&inbox, 0, needs_leader),
+            stream: edge
+                .watches
+                .open(&inbox, 0, place.needs_leader, place.caller.clone()),
             edge,
             inbox,
             rest: RefCell::default(),

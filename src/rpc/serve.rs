@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,6 +15,23 @@ use super::http1;
 use super::http2::Http2;
 use super::wire::Wire;
 use crate::base::limits::EDGE_FIRST_BYTES_MS_MAX;
+
+/// Facts about a connection that its listener and its handshake have decided.
+#[derive(Clone, Debug, Default)]
+pub struct Client {
+    pub offer: Offer,
+    /// Name in the verified certificate of the client, if that counts as a user.
+    pub common_name: Option<Arc<str>>,
+}
+
+/// Requests that a listener accepts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Offer {
+    #[default]
+    Everything,
+    /// Pages for probes, and no keys.
+    Probes,
+}
 
 /// Protocol of a client, by its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +46,7 @@ enum Protocol {
 ///
 /// `io` is an accepted socket; the connection owns it and closes it. Completes when the client has gone,
 /// broke a limit, or the core has been stopped and the calls have ended.
-pub async fn serve_connection<IO>(io: IO, edge: Rc<Edge>)
+pub async fn serve_connection<IO>(io: IO, edge: Rc<Edge>, client: Client)
 where
     IO: AsyncRead + AsyncWrite + Unpin + 'static,
 {
@@ -53,20 +71,9 @@ where
     .await;
     drop(patience);
     match protocol {
-        Some(Protocol::Http2) => pin!(Http2::new(wire, edge, admission)).await,
+        Some(Protocol::Http2) => pin!(Http2::new(wire, edge, admission, client)).await,
         Some(Protocol::Http1) => http1::serve(wire, edge, admission).await,
         None => count(&edge.counters().expelled),
-    }
-}
-
-/// Serves a connection that may ask for pages only, over HTTP/1.1. Keys are not to be had there.
-pub async fn serve_pages<IO>(io: IO, edge: Rc<Edge>)
-where
-    IO: AsyncRead + AsyncWrite + Unpin + 'static,
-{
-    if let Some(admission) = edge.admit() {
-        let wire = Wire::new(io, Rc::clone(&edge));
-        http1::serve(wire, edge, admission).await;
     }
 }
 

@@ -32,11 +32,13 @@ use crate::base::limits::{
     WATCHES_PER_STREAM_MAX, WATCHES_READING_MAX,
 };
 use crate::base::planted::Planted;
+use crate::keyspace::auth::AuthError;
 use crate::keyspace::events::{Event, EventsCompacted};
 use crate::runtime::demand::Demand;
 use crate::runtime::router::{Router, Session};
 use crate::shard::event::{
-    Answer, ChangesRequest, Header, Identity, LocalRequest, Request, Response,
+    Answer, Caller, Changes, ChangesRequest, Header, Identity, LocalRequest, Refusal, Request,
+    Response,
 };
 use crate::shard::feed::Batch;
 use crate::shard::watch::{State, WatchCursor};
@@ -131,6 +133,7 @@ struct Stream {
     /// Set while the inbox knows of the stream.
     is_noted: bool,
     needs_leader: bool,
+    caller: Caller,
     end: Option<Status>,
 }
 
@@ -160,7 +163,13 @@ impl Watches {
     }
 
     /// Opens the stream of a call.
-    pub(super) fn open(&self, inbox: &Rc<Inbox>, slot: u32, needs_leader: bool) -> u32 {
+    pub(super) fn open(
+        &self,
+        inbox: &Rc<Inbox>,
+        slot: u32,
+        needs_leader: bool,
+        caller: Caller,
+    ) -> u32 {
         let mut hub = self.hub.borrow_mut();
         let number = hub.next_number();
         let stream = Stream {
@@ -172,6 +181,7 @@ impl Watches {
             slot,
             is_noted: false,
             needs_leader,
+            caller,
             end: None,
         };
         hub.streams.insert(number, stream);
@@ -350,15 +360,22 @@ impl Watches {
             range: watch.wanted.range.clone(),
             with_previous: watch.wanted.with_previous,
         };
-        if !self.submit(edge, number, request.into()) {
+        // As in etcd, the permission is checked once, when the watch is created.
+        let caller = if watch.cursor.state() == State::Creating && watch.refusal.is_none() {
+            let stream = hub.streams.get(&watch.stream);
+            stream.map_or(Caller::Anonymous, |stream| stream.caller.clone())
+        } else {
+            Caller::Member
+        };
+        if !self.submit(edge, number, caller, request.into()) {
             hub.refused.push(number);
         }
     }
 
     /// Returns false if the shard's queue is full.
-    fn submit(&self, edge: &Edge, question: u32, request: Request) -> bool {
+    fn submit(&self, edge: &Edge, question: u32, caller: Caller, request: Request) -> bool {
         let deadline = edge.clock.now() + PATIENCE;
-        edge.submit(&self.session, question, deadline, request)
+        edge.submit(&self.session, question, deadline, caller, request)
     }
 
     /// Lets a watch read older changes, now or when fewer others do.
@@ -379,6 +396,10 @@ impl Watches {
             Ok(Response::Changes(changes)) => changes,
             Ok(Response::Status(found)) if question == LEADER_QUESTION => {
                 return hub.note_leader(found.leader != MemberId(0));
+            }
+            Err(Refusal::Auth(error)) => {
+                hub.deny(question, error);
+                Changes::default()
             }
             _ => return hub.refused.push(question),
         };
@@ -583,7 +604,12 @@ impl Watches {
             hub.leaderless_looks = 0;
         } else {
             // Without an answer the next look asks again.
-            let _asked = self.submit(edge, LEADER_QUESTION, LocalRequest::Status.into());
+            let _asked = self.submit(
+                edge,
+                LEADER_QUESTION,
+                Caller::Member,
+                LocalRequest::Status.into(),
+            );
         }
     }
 }
@@ -596,6 +622,21 @@ impl Hub {
             let number = self.last_number;
             if !self.streams.contains_key(&number) && !self.watches.contains_key(&number) {
                 return number;
+            }
+        }
+    }
+
+    /// Marks a new watch as refused, and gives its id back.
+    fn deny(&mut self, number: u32, error: AuthError) {
+        let Some(watch) = self.watches.get_mut(&number) else {
+            return;
+        };
+        watch.refusal = Some(WatchRefusal::Auth(error));
+        let id = std::mem::replace(&mut watch.id, -1);
+        if let Some(stream) = self.streams.get_mut(&watch.stream) {
+            stream.watches.remove(&id);
+            if id >= 0 && id == stream.next_id - 1 {
+                stream.next_id = id;
             }
         }
     }

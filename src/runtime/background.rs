@@ -22,6 +22,11 @@ pub fn remember_cpus() {
     }
 }
 
+/// Returns the number of CPUs of this process.
+pub(super) fn cpu_count() -> usize {
+    ALLOWED.get().map_or(1, |allowed| allowed.count() as usize)
+}
+
 /// Starts a thread that is not pinned and avoids the CPU of the core that starts it.
 ///
 /// # Errors

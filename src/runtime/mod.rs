@@ -24,6 +24,7 @@ pub mod mmap;
 pub mod net;
 pub mod peer_socket;
 pub mod placement;
+pub mod pool;
 #[expect(
     unsafe_code,
     reason = "raw io_uring system calls, before the library may make them"

@@ -307,6 +307,7 @@ mod tests {
         let (router, outbound) = router();
         let session = router.open();
         let request = || ClientRequest {
+            caller: Default::default(),
             ticket: session.ticket(0),
             deadline: Instant(0),
             request: LocalRequest::Status.into(),

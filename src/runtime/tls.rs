@@ -228,6 +228,21 @@ impl Tls {
     }
 }
 
+/// Returns the common name in the certificate of the other side.
+#[must_use]
+pub fn common_name(connection: &rustls::CommonState) -> Option<Arc<str>> {
+    let (_, certificate) =
+        x509_parser::parse_x509_certificate(connection.peer_certificates()?.first()?).ok()?;
+    // Of several names Go takes the last.
+    let name = certificate
+        .subject()
+        .iter_common_name()
+        .last()?
+        .as_str()
+        .ok()?;
+    (!name.is_empty()).then(|| name.into())
+}
+
 /// Times of the last changes of all files. A file that is missing has none.
 fn changed_at(settings: &TlsSettings) -> Vec<Option<SystemTime>> {
     let files = [Some(&settings.cert_file), Some(&settings.key_file)];

@@ -74,6 +74,7 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
         data_dir: &path,
         wal_dir: None,
         name: &config.name,
+        auth: replayed.auth().clone(),
         founding: Founding {
             cluster_id: cluster,
             member_id: id,

@@ -5,15 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_lite::{AsyncRead, AsyncWrite};
-
 use super::tls::Handshakes;
 use super::{ClientListener, SHARD_CORE, peers};
 use crate::base::limits::{
     CHECKPOINT_RESPONSES_MAX, CONNECTION_DRAIN_SECONDS_MAX, DISK_RESPONSES_MAX,
     HAND_OVER_SECONDS_MAX, LEADER_WAIT_SECONDS_MAX, SEGMENT_SIZE_BYTES,
 };
-use crate::rpc::{self, CoreClock, Edge, EdgeConfig, EdgeReading};
+use crate::rpc::{self, Client, CoreClock, Edge, EdgeConfig, EdgeReading};
 use crate::runtime::active::open_active;
 use crate::runtime::clock::Clock;
 use crate::runtime::core::{Ending, Mail, ShardCore, Turns};
@@ -32,7 +30,7 @@ use crate::runtime::scrub::{self, Scrubbed};
 use crate::runtime::signals::Signal;
 use crate::runtime::stats::CoreStats;
 use crate::runtime::systemd::Systemd;
-use crate::runtime::tls::Tls;
+use crate::runtime::tls::{Tls, common_name};
 use crate::shard::event::{self, ClientRequest};
 use crate::shard::{Settings, Shard};
 use crate::wal::{Geometry, LogIdentity};
@@ -339,7 +337,8 @@ fn accept(listeners: Vec<ClientListener>, edge: &Rc<Edge>) {
     for ClientListener {
         socket,
         tls,
-        has_pages_only,
+        offer,
+        names_users,
     } in listeners
     {
         let edge = Rc::clone(edge);
@@ -349,29 +348,21 @@ fn accept(listeners: Vec<ClientListener>, edge: &Rc<Edge>) {
             let handshakes = Rc::clone(&handshakes);
             let tls = tls.clone();
             let connection = async move {
-                match tls {
-                    None => begin(accepted.into_stream(), edge, has_pages_only).await,
-                    Some(tls) => {
-                        if let Some(stream) = handshakes.accept(&tls, accepted).await {
-                            begin(stream, edge, has_pages_only).await;
-                        }
-                    }
+                let mut client = Client {
+                    offer,
+                    ..Client::default()
+                };
+                let Some(tls) = tls else {
+                    return rpc::serve_connection(accepted.into_stream(), edge, client).await;
+                };
+                if let Some(stream) = handshakes.accept(&tls, accepted).await {
+                    client.common_name = common_name(stream.get_ref().1).filter(|_| names_users);
+                    rpc::serve_connection(stream, edge, client).await;
                 }
             };
             spawn_local(Queue::Connections, connection).detach();
         });
         spawn_local(Queue::Connections, serve).detach();
-    }
-}
-
-async fn begin<IO>(io: IO, edge: Rc<Edge>, has_pages_only: bool)
-where
-    IO: AsyncRead + AsyncWrite + Unpin + 'static,
-{
-    if has_pages_only {
-        rpc::serve_pages(io, edge).await;
-    } else {
-        rpc::serve_connection(io, edge).await;
     }
 }
 

@@ -25,10 +25,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use self::member::{Part, Role, Shared, StoppedEarly, core_main};
+use crate::api::jwt::KeyError;
 use crate::base::limits::MAILBOX_BATCHES_MAX;
 use crate::base::{ClusterId, CoreId, MemberId, ShardId};
 use crate::config::{Config, ConfigError, Cores as CoresFlag, ListenUrl, WalWrite};
-use crate::rpc::EdgeReading;
+use crate::rpc::{EdgeReading, Offer};
 use crate::runtime::clock::Clock;
 use crate::runtime::core::Mail;
 use crate::runtime::disk::device::DeviceReport;
@@ -112,6 +113,12 @@ pub enum ServerError {
     /// The files for TLS cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// A key for tokens cannot be read.
+    #[error("--auth-token: {}: {source}", path.display())]
+    TokenFile { path: PathBuf, source: io::Error },
+    /// A key for tokens cannot be used.
+    #[error("--auth-token: {0}")]
+    TokenKey(#[from] KeyError),
     /// A port cannot be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),
@@ -157,6 +164,12 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         action: "start a thread",
         source,
     })?;
+    let signed_tokens = config
+        .auth
+        .jwt
+        .as_ref()
+        .map(settings::signed_tokens)
+        .transpose()?;
     let peer_tls = config.peer_tls.clone().map(Tls::start).transpose()?;
     if config.force_new_cluster {
         force::force_new_cluster(&config).map_err(Box::new)?;
@@ -202,6 +215,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
             &config,
             settings::connections_max(process.descriptors, cpus.len()),
             &checkpoints,
+            signed_tokens,
         ),
         log_identity: LogIdentity {
             cluster: identity.cluster,
@@ -346,8 +360,9 @@ struct ClientListener {
     socket: Listener,
     /// None for plain text.
     tls: Option<Arc<Tls>>,
-    /// Whether clients get pages only, and no keys.
-    has_pages_only: bool,
+    offer: Offer,
+    /// Whether the common name in a client's certificate counts as its user.
+    names_users: bool,
 }
 
 /// Listening sockets of all cores.
@@ -367,18 +382,27 @@ impl Sockets {
             addresses: Vec::new(),
             listeners: Vec::new(),
         };
-        let urls = config.urls.listen_client.iter().map(|url| (url, false));
-        let metrics = config.urls.listen_metrics.iter().map(|url| (url, true));
-        for (url, has_pages_only) in urls.chain(metrics) {
+        let urls = config
+            .urls
+            .listen_client
+            .iter()
+            .map(|url| (url, Offer::Everything));
+        let metrics = config
+            .urls
+            .listen_metrics
+            .iter()
+            .map(|url| (url, Offer::Probes));
+        for (url, offer) in urls.chain(metrics) {
             let listeners = open_sockets(url, core_count, config.reuse_port)?;
-            if !has_pages_only {
+            if offer == Offer::Everything {
                 sockets.addresses.push(listeners[0].local_addr());
             }
             let tls = tls.as_ref().filter(|_| url.is_secure());
             let listeners = listeners.into_iter().map(|socket| ClientListener {
                 socket,
                 tls: tls.cloned(),
-                has_pages_only,
+                offer,
+                names_users: config.auth.certificates_name_users,
             });
             sockets.listeners.push(listeners.collect());
         }

@@ -20,6 +20,7 @@ use crate::base::{Index, Term};
 use crate::checkpoint::{CheckpointId, Origin, Writer};
 use crate::config::{Founding, RestoreCommand};
 use crate::keyspace::Keyspace;
+use crate::keyspace::auth::AuthTable;
 use crate::keyspace::state::StateWalk;
 use crate::keyspace::steps::Steps;
 use crate::runtime::disk::checkpoint::store_received;
@@ -126,6 +127,7 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
         name: &command.name,
         founding: command.founding.clone(),
         position: FIRST,
+        auth: imported.auth,
     }
     .make(&mut keyspace)?;
     Ok(format!(
@@ -145,6 +147,7 @@ pub(super) struct NewMember<'a> {
     pub(super) wal_dir: Option<&'a Path>,
     pub(super) name: &'a str,
     pub(super) founding: Founding,
+    pub(super) auth: AuthTable,
     /// Position of the state.
     pub(super) position: CheckpointId,
 }
@@ -168,7 +171,7 @@ impl NewMember<'_> {
             peer_urls: texts(&member.peer_urls),
             ..Member::default()
         });
-        let rows = first_rows(&origin, members);
+        let rows = first_rows(&origin, members, &self.auth);
         let mut writer = Writer::new(origin, walk, &rows);
         let blocks = std::iter::from_fn(|| {
             while !writer.is_done() {

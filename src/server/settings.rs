@@ -1,20 +1,21 @@
 //! From flags to what the parts of a member are started with.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::birth::texts;
-use super::{CLUSTER_VERSION, SHARD};
+use super::{CLUSTER_VERSION, SHARD, ServerError};
+use crate::api::jwt::Jwt;
 use crate::base::FeatureLevel;
 use crate::base::limits::{
     DESCRIPTORS_RESERVED, EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT,
     EDGE_STREAMS_DEFAULT, RECENT_ENTRIES_BYTES_MAX,
 };
 use crate::base::planted::Planted;
-use crate::config::{AllowList, Config};
+use crate::config::{AllowList, Config, JwtSettings};
 use crate::raft::Windows;
-use crate::rpc::{Allowed, Backups, EdgeConfig};
+use crate::rpc::{Allowed, Backups, EdgeConfig, SignedTokens};
 use crate::runtime::disk::identity::Identity;
 use crate::shard::checkpoints::CheckpointLimits;
 use crate::shard::event::{self, KnownMembers, Member};
@@ -83,6 +84,7 @@ pub(super) fn shard_settings(
             payload_bytes_min: config.placement.checkpoint_payload_bytes,
             log_bytes_max: config.placement.checkpoint_log_bytes,
         },
+        token_ttl: config.auth.token_ttl,
         seed,
         planted: Planted::NOTHING,
     }
@@ -102,6 +104,7 @@ pub(super) fn edge_config(
     config: &Config,
     connections_max: usize,
     checkpoints: &Path,
+    signed_tokens: Option<SignedTokens>,
 ) -> EdgeConfig {
     const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
     EdgeConfig {
@@ -129,6 +132,8 @@ pub(super) fn edge_config(
         hosts: allowed(&config.host_whitelist),
         is_learner: Arc::default(),
         demand: Arc::default(),
+        signed_tokens: signed_tokens.map(Arc::new),
+        bcrypt_cost: config.auth.bcrypt_cost,
         watch_notify_interval: config.watch_notify_interval,
         backups: Backups::new(checkpoints.to_path_buf()),
     }
@@ -139,4 +144,26 @@ fn allowed(list: &AllowList) -> Allowed {
         AllowList::Any => Allowed::Any,
         AllowList::Only(these) => Allowed::These(these.clone()),
     }
+}
+
+/// Reads the keys of `--auth-token=jwt`.
+pub(super) fn signed_tokens(settings: &JwtSettings) -> Result<SignedTokens, ServerError> {
+    let read = |path: &PathBuf| {
+        std::fs::read(path).map_err(|source| ServerError::TokenFile {
+            path: path.clone(),
+            source,
+        })
+    };
+    let private = settings.private_key.as_ref().map(read).transpose()?;
+    let public = settings.public_key.as_ref().map(read).transpose()?;
+    let random = ring::rand::SystemRandom::new();
+    Ok(SignedTokens {
+        jwt: Jwt::new(
+            &settings.method,
+            private.as_deref(),
+            public.as_deref(),
+            &random,
+        )?,
+        ttl: settings.ttl,
+    })
 }

@@ -10,14 +10,16 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use super::request::{
-    Alarm, AlarmKind, AlarmRequest, Answer, Changes, ChangesRequest, ClientRequest, Header,
-    Identity, LeaseRequest, LeaseResponse, LocalRequest, Member, MembershipRefusal,
-    MembershipRequest, ReadRequest, Refusal, Request, Response, Status, Ticket, WriteRequest,
+    Alarm, AlarmKind, AlarmRequest, Answer, AuthQuery, AuthResponse, Caller, Changes,
+    ChangesRequest, ClientRequest, Header, Identity, LeaseRequest, LeaseResponse, LocalRequest,
+    Member, MembershipRefusal, MembershipRequest, ReadRequest, Refusal, Request, Response, Status,
+    Ticket, WriteRequest,
 };
 use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
 use crate::base::{FeatureLevel, Incarnation, Index, MemberId, Term};
 use crate::checkpoint::{Block, CheckpointError, CheckpointId, Source};
 use crate::keyspace::Keyspace;
+use crate::keyspace::auth::Principal;
 use crate::raft::{self, PeerError, PeerIncarnations, Position, Rebuild, StepDown};
 use crate::wal::{Commit, Location, PreparedSegment, Recovered, SegmentOpening, SegmentSequence};
 
@@ -376,6 +378,8 @@ pub enum PeerMessage {
         /// term, without an effect, and its entry names the sender and the number. With none, any leader accepts it,
         /// and its entry names no member.
         term: Option<Term>,
+        /// User whom the client has proved to be.
+        user: Option<Principal>,
         /// The request.
         body: WriteRequest,
     },

@@ -25,16 +25,16 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use self::event::{
-    ClientRequest, Effects, EndReason, Event, Header, Identity, KnownMembers, LeaseRequest,
+    Caller, ClientRequest, Effects, EndReason, Event, Header, Identity, KnownMembers, LeaseRequest,
     LocalRequest, LogEffect, Member, Notice, PeerMessage, Refusal, Request, Response, WriteRequest,
 };
 use self::group::Group;
 use self::group::consensus::has_others;
-use self::requests::Requests;
 pub use self::requests::deadlines::request_time_max;
 use self::requests::members::MembershipRules;
 use self::requests::origin::{Origin, Outgoing};
 use self::requests::pending::{Awaits, RequestKey};
+use self::requests::{Requests, needs};
 pub use self::requests::{members, size};
 use self::state::State;
 pub use self::state::auto_compaction::AutoCompaction;
@@ -54,6 +54,7 @@ use crate::base::limits::{
 };
 use crate::base::planted::{Defect, Planted};
 use crate::base::{Feature, FeatureLevel, Incarnation, Index, Instant, ShardId, Term};
+use crate::keyspace::auth::AuthError;
 use crate::keyspace::steps::Steps;
 use crate::raft::{self, Output, Raft, Windows};
 use crate::wal::{Appender, CommitStep};
@@ -102,6 +103,8 @@ pub struct Settings {
     pub auto_compaction: Option<AutoCompaction>,
     /// Conditions for taking a checkpoint.
     pub checkpoints: CheckpointLimits,
+    /// Time after its last use at which a simple token ends.
+    pub token_ttl: Duration,
     /// Decides every random choice.
     pub seed: u64,
     /// Planted defects; none in a build that serves.
@@ -180,6 +183,8 @@ impl Shard {
         }
         let memberships = state.cluster.memberships();
         state.commit(hard_state.commit);
+        // The age of the tokens in the log is unknown.
+        state.cluster.tokens.clear();
         // Removed members may still be in the file, if it was not written since.
         let mut known = settings.known.clone();
         known
@@ -236,11 +241,12 @@ impl Shard {
             Event::Requests(batch) => {
                 for ClientRequest {
                     ticket,
+                    caller,
                     deadline,
                     request,
                 } in batch.drain(..)
                 {
-                    self.take(Origin::Client(ticket), deadline, request);
+                    self.identify(Origin::Client(ticket), deadline, caller, request);
                 }
             }
             Event::CommitDurable(commit) => {
@@ -297,6 +303,7 @@ impl Shard {
                 self.watch_sync(now);
                 self.watch_disk_space(now);
                 self.tick_membership();
+                self.state.cluster.tokens.tick(now, self.settings.token_ttl);
                 if let Some(kept) = self.settings.auto_compaction {
                     let revision = self.state.keyspace.committed_revision();
                     self.compactor.tick(kept, now, revision);
@@ -328,12 +335,15 @@ impl Shard {
     }
 
     /// Takes a request of a client, here or at another member: answers it at once, or adds it to the pending ones.
-    fn take(&mut self, origin: Origin, deadline: Instant, request: Request) {
+    fn take(&mut self, origin: Origin, deadline: Instant, caller: Caller, request: Request) {
         if self.stopping {
             return self.refuse(origin, Refusal::Stopped);
         }
+        if caller == Caller::BadToken && self.state.cluster.auth().is_enabled() {
+            return self.refuse(origin, AuthError::InvalidToken.into());
+        }
         match request {
-            Request::Read(request) => self.take_read(origin, deadline, request),
+            Request::Read(request) => self.take_read(origin, deadline, caller, request),
             Request::Write(mut request) => {
                 if let Err(refusal) = self.prepare(&origin, &mut request) {
                     return self.refuse(origin, refusal);
@@ -342,27 +352,41 @@ impl Shard {
                     return self.refuse(origin, Refusal::TooManyRequests);
                 }
                 let key = self.requests.add(origin, deadline, Awaits::Evaluation);
-                self.requests.writes.push(key, &origin, request);
+                self.requests.writes.push(key, &origin, caller, request);
             }
-            Request::Local(LocalRequest::Status) => {
-                let status = Response::Status(Box::new(self.status()));
-                self.answer(origin, Ok(status));
-            }
-            Request::Local(LocalRequest::MemberList) => {
-                let members = Response::MemberList(self.state.cluster.members());
-                self.answer(origin, Ok(members));
-            }
-            Request::Local(LocalRequest::ReadMode) => {
-                let mode = Response::ReadMode(self.state.cluster.read_mode());
-                self.answer(origin, Ok(mode));
-            }
-            Request::Local(LocalRequest::MoveLeader(to)) => self.take_move(origin, deadline, to),
-            Request::Local(LocalRequest::Checkpoint) => self.take_backup(origin, deadline),
+            Request::Local(request) => self.take_local(origin, deadline, &caller, request),
         }
+    }
+
+    fn take_local(
+        &mut self,
+        origin: Origin,
+        deadline: Instant,
+        caller: &Caller,
+        request: LocalRequest,
+    ) {
+        let cluster = &self.state.cluster;
+        if let Err(refusal) = self.authorize(cluster.auth(), caller, |check| {
+            needs::of_local(request, check)
+        }) {
+            return self.refuse(origin, refusal);
+        }
+        let response = match request {
+            LocalRequest::Status => Response::Status(Box::new(self.status())),
+            LocalRequest::MemberList => Response::MemberList(cluster.members()),
+            LocalRequest::ReadMode => Response::ReadMode(cluster.read_mode()),
+            LocalRequest::RequireRoot => Response::Permitted,
+            LocalRequest::MoveLeader(to) => return self.take_move(origin, deadline, to),
+            LocalRequest::Checkpoint => return self.take_backup(origin, deadline),
+        };
+        self.answer(origin, Ok(response));
     }
 
     /// Decides what the member that the client has reached decides about a write.
     fn prepare(&self, origin: &Origin, request: &mut WriteRequest) -> Result<(), Refusal> {
+        if matches!(request, WriteRequest::Auth(_)) && !self.may_write(Feature::Auth) {
+            return Err(Refusal::OldBuild);
+        }
         if let WriteRequest::Lease(request) = request {
             if !self.may_write(Feature::Leases) {
                 return Err(Refusal::OldBuild);
@@ -391,6 +415,7 @@ impl Shard {
         self.raft.flush(now, &mut self.outputs);
         self.follow_raft(VecDeque::new());
         self.settle_reads();
+        self.identify_waiting();
         let for_reclaim = steps.part(share(self.state.reclaiming, SLICE_RECLAIM_STEPS));
         // What it keeps from being freed grows with every write.
         let is_awaited = self.state.keyspace.changes_pinned() > RECLAIM_UNPAID_CHANGES_MAX

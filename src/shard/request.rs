@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, Term};
+use crate::keyspace::auth::{self, AuthError, Permission, Principal, TokenDigest};
 use crate::keyspace::events::Event;
 use crate::keyspace::request::{
     DeleteRangeRequest, DeleteRangeResponse, KeyRange, KeyspaceError, PutRequest, PutResponse,
@@ -30,8 +31,37 @@ pub struct ClientRequest {
     pub ticket: Ticket,
     /// Time at which the client, or the server's own limit, gives up.
     pub deadline: Instant,
+    /// Sender of the request.
+    pub caller: Caller,
     /// The request.
     pub request: Request,
+}
+
+/// Sender of a request, as far as its connection knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Caller {
+    /// A client without a token or a certificate.
+    #[default]
+    Anonymous,
+    /// This member, for probes and for watches that were permitted before. It may read everything.
+    Member,
+    /// A client with a simple token. The shard finds the user.
+    Token(TokenDigest),
+    /// A client with a token that is forged, unknown or too old.
+    BadToken,
+    /// A client that has proved its name.
+    User(Principal),
+}
+
+impl Caller {
+    /// Returns the user, if one is proved.
+    #[must_use]
+    pub fn user(&self) -> Option<&Principal> {
+        match self {
+            Caller::User(user) => Some(user),
+            _ => None,
+        }
+    }
 }
 
 /// Request of a client to a shard. Its kind decides where it waits, and for what.
@@ -58,6 +88,32 @@ pub enum ReadRequest {
     Changes(ChangesRequest),
     /// Lease.LeaseLeases, linearizable.
     Leases,
+    /// Question about users and roles, linearizable.
+    Auth(AuthQuery),
+}
+
+/// Question about users and roles.
+#[derive(Clone, Debug)]
+pub enum AuthQuery {
+    Status,
+    Users,
+    Roles,
+    /// Roles of a user.
+    User(String),
+    /// Permissions of a role.
+    Role(String),
+    /// Hash of a user's password, for a login. No message of a client decodes to it.
+    Password(String),
+}
+
+/// Response to an [`AuthQuery`], or to a change of users and roles.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AuthResponse {
+    Done,
+    Status { is_enabled: bool, revision: u64 },
+    Names(Vec<String>),
+    Permissions(Vec<Permission>),
+    Password { hash: Vec<u8>, revision: u64 },
 }
 
 /// Question for the committed changes of some keys.
@@ -105,6 +161,8 @@ pub enum WriteRequest {
     /// Cluster.MemberAdd, MemberRemove, MemberPromote and MemberUpdate, and Admin.SetReadMode. Each waits until
     /// the one before is committed.
     Membership(MembershipRequest),
+    /// Change of users and roles.
+    Auth(auth::Change),
 }
 
 /// Request that the member it reached answers by itself.
@@ -120,6 +178,8 @@ pub enum LocalRequest {
     MoveLeader(MemberId),
     /// A durable checkpoint with everything that is committed now, for a backup.
     Checkpoint,
+    /// Succeeds if the caller has the role root, and does nothing.
+    RequireRoot,
 }
 
 /// Declares conversions from the parts of a request to the whole.
@@ -137,6 +197,8 @@ requests! {
     ReadRequest => Request::Read;
     WriteRequest => Request::Write;
     LocalRequest => Request::Local;
+    AuthQuery => |query| Request::Read(ReadRequest::Auth(query));
+    auth::Change => |change| Request::Write(WriteRequest::Auth(change));
     RangeRequest => |range| Request::Read(ReadRequest::Range(range));
     ChangesRequest => |changes| Request::Read(ReadRequest::Changes(changes));
     PutRequest => |put| Request::Write(WriteRequest::Put(put));
@@ -334,6 +396,10 @@ pub enum Response {
     Lease(LeaseResponse),
     /// To a request for a checkpoint: it has everything up to this index.
     Checkpoint(Index),
+    /// To a request about users and roles.
+    Auth(AuthResponse),
+    /// To [`LocalRequest::RequireRoot`].
+    Permitted,
 }
 
 /// A member's own view of itself and the cluster.
@@ -418,6 +484,9 @@ pub enum Refusal {
     /// The membership, or the leadership, cannot be changed so.
     #[error(transparent)]
     Membership(#[from] MembershipRefusal),
+    /// The caller lacks a permission, or users and roles cannot be changed so.
+    #[error(transparent)]
+    Auth(#[from] AuthError),
 }
 
 impl Refusal {

@@ -23,6 +23,7 @@ impl Shard {
             || ((!self.requests.writes.is_empty() || (self.leases.has_work() && !self.stopping))
                 && self.may_evaluate())
             || self.requests.reads.has_work()
+            || self.can_identify()
             || self.state.reclaiming
             || self.storage.checkpoints.has_work()
     }

@@ -91,6 +91,7 @@ impl Cluster {
             request: operation,
         };
         let request = ClientRequest {
+            caller: Default::default(),
             ticket,
             deadline,
             request,
@@ -164,6 +165,7 @@ pub(super) fn kind_of(result: &Result<Response, Refusal>) -> &'static str {
         Err(Refusal::TimedOut) => "timed out",
         Err(Refusal::TimedOutBy(_)) => "timed out by an outage",
         Err(Refusal::OldBuild) => "older build",
+        Err(Refusal::Auth(_)) => "not permitted",
         Err(Refusal::NoLeaderInTime) => "no leader in time",
         Err(Refusal::TooManyRequests) => "too many requests",
         Err(Refusal::NoSpace) => "no space",

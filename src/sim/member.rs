@@ -369,6 +369,7 @@ impl Member {
             version: (3, 7),
             level: FeatureLevel::NEWEST,
             quota_bytes: None,
+            token_ttl: std::time::Duration::from_mins(5),
             auto_compaction: None,
             memory_budget_bytes: u64::MAX,
             election_timeout: conditions.election_timeout,

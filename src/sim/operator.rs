@@ -249,6 +249,7 @@ impl Cluster {
         );
         let deadline = self.members[at].clock.read(self.now) + self.conditions.patience;
         let request = ClientRequest {
+            caller: Default::default(),
             ticket: Ticket {
                 core: OPERATOR_CORE,
                 connection: 0,

@@ -379,6 +379,7 @@ impl Cluster {
                     request: watch,
                 };
                 requests.push(ClientRequest {
+                    caller: Default::default(),
                     ticket,
                     deadline,
                     request: question.into(),

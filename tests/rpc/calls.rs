@@ -256,12 +256,12 @@ fn membership_calls() {
     });
 }
 
-/// Goal: a request to defragment succeeds at once, without the shard and without a header. It once was Unimplemented, and
+/// Goal: a request to defragment succeeds once the shard has permitted it, without a header. It once was Unimplemented, and
 /// runbooks stopped there, before `alarm disarm`.
 #[test]
 fn runbooks_stopped_at_defragment() {
     run(async {
-        let core = Core::start(EdgeConfig::default(), |request| panic!("{request:?}"));
+        let core = Core::start(EdgeConfig::default(), |_| Some(Ok(Response::Permitted)));
         let (client, _server) = core.client().await;
         let path = "/etcdserverpb.Maintenance/Defragment";
         let reply = call(&client, path, &pb::DefragmentRequest {}).await;
@@ -315,10 +315,10 @@ fn refused_by_framing() {
         )
         .await;
         check(
-            "/etcdserverpb.Auth/AuthEnable",
+            "/etcdserverpb.Auth/Nope",
             body.clone(),
             12,
-            "unknown method AuthEnable for service etcdserverpb.Auth",
+            "unknown method Nope for service etcdserverpb.Auth",
         )
         .await;
         check("/a.B/C", body.clone(), 12, "unknown service a.B").await;

@@ -534,7 +534,8 @@ fn no_reset() {
             let (ended, one_ended) = tokio::sync::oneshot::channel::<()>();
             let mut ended = Some(ended);
             let accept = listener.serve(move |accepted| {
-                let connection = serve_connection(accepted.into_stream(), Rc::clone(&edge));
+                let connection =
+                    serve_connection(accepted.into_stream(), Rc::clone(&edge), Default::default());
                 let ended = ended.take();
                 let connection = async move {
                     connection.await;

@@ -81,7 +81,11 @@ fn calls_over_tcp() {
             let listening = executor::spawn_local(
                 Queue::Connections,
                 listener.serve(move |accepted| {
-                    let serving = serve_connection(accepted.into_stream(), Rc::clone(&accepting));
+                    let serving = serve_connection(
+                        accepted.into_stream(),
+                        Rc::clone(&accepting),
+                        Default::default(),
+                    );
                     executor::spawn_local(Queue::Connections, serving).detach();
                 }),
             );

@@ -165,8 +165,11 @@ impl Core {
     /// A raw connection: the client's end, and the server's task.
     pub(crate) fn connect(&self, buffer_bytes: usize) -> (DuplexStream, JoinHandle<()>) {
         let (client, server) = tokio::io::duplex(buffer_bytes);
-        let task =
-            tokio::task::spawn_local(serve_connection(Socket(server), Rc::clone(&self.edge)));
+        let task = tokio::task::spawn_local(serve_connection(
+            Socket(server),
+            Rc::clone(&self.edge),
+            Default::default(),
+        ));
         (client, task)
     }
 

@@ -13,8 +13,9 @@ use kontiki::keyspace::steps::Steps;
 use kontiki::raft::{Position, Windows};
 use kontiki::shard::checkpoints::CheckpointLimits;
 use kontiki::shard::event::{
-    Answer, CheckpointEffect, ClientRequest, Effects, EndReason, Event, Identity, KnownMembers,
-    LogEffect, Member, Notice, PeerMessage, Refusal, Request, Response, Ticket, WriteRequest,
+    Answer, Caller, CheckpointEffect, ClientRequest, Effects, EndReason, Event, Identity,
+    KnownMembers, LogEffect, Member, Notice, PeerMessage, Refusal, Request, Response, Ticket,
+    WriteRequest,
 };
 use kontiki::shard::members::MembershipRules;
 use kontiki::shard::replay::{Piece, Replayed, Replayer};
@@ -72,6 +73,8 @@ pub(crate) struct Driver {
     pub(crate) disk: Disk,
     pub(crate) now: Instant,
     pub(crate) settings: Settings,
+    /// Sender of the next requests.
+    pub(crate) caller: Caller,
     /// Whether the disk has room for further segments.
     pub(crate) space: bool,
     /// Segments that the log gave back. They are used again on a full disk.
@@ -133,6 +136,7 @@ pub(crate) fn settings() -> Settings {
         version: (3, 7),
         level: FeatureLevel::NEWEST,
         quota_bytes: None,
+        token_ttl: Duration::from_mins(5),
         auto_compaction: None,
         memory_budget_bytes: u64::MAX,
         election_timeout: Duration::from_secs(1),
@@ -262,6 +266,7 @@ impl Driver {
             effects: Effects::default(),
             steps: None,
             requests: 0,
+            caller: Caller::Anonymous,
         }
     }
 
@@ -284,6 +289,7 @@ impl Driver {
                 request: self.requests,
             };
             batch.push(ClientRequest {
+                caller: self.caller.clone(),
                 ticket,
                 deadline: self.now + PATIENCE,
                 request,

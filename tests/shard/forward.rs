@@ -102,6 +102,7 @@ fn a_leader_holds_so_much_for_others() {
             request,
             patience: PATIENCE,
             term: None,
+            user: None,
             body: forwarded(put("k", value.clone())),
         };
         group.deliver(follower, leader, forward);
@@ -326,6 +327,7 @@ fn a_misled_forward_does_not_wait() {
         request: 7,
         patience: PATIENCE,
         term: None,
+        user: None,
         body: forwarded(put("k", "of another")),
     };
     group.deliver(other, follower, forward);
@@ -380,6 +382,7 @@ fn a_forward_that_is_not_heard_is_refused() {
             request: 7,
             patience: PATIENCE,
             term: None,
+            user: None,
             body: forwarded(put("k", "1")),
         },
     });

@@ -109,6 +109,7 @@ fn unknown_members_are_not_served() {
             request: 1,
             patience: SECOND,
             term: None,
+            user: None,
             body: forwarded(put("forged", "1")),
         };
         group.member(leader).hand_in(Event::Peer {

@@ -37,6 +37,7 @@ pub(crate) fn all(version: u8) -> Vec<(String, PeerMessage)> {
         add(
             format!("forward {name}"),
             PeerMessage::Forward {
+                user: None,
                 request: 0x0102_0304_0506_0708,
                 patience: Duration::from_nanos(7_000_000_001),
                 // Version 1 names no term.
@@ -89,6 +90,7 @@ pub(crate) fn all(version: u8) -> Vec<(String, PeerMessage)> {
                 request: 1,
                 patience: Duration::from_secs(7),
                 term: None,
+                user: None,
                 body: WriteRequest::Compact {
                     revision: 2,
                     physical: false,

@@ -253,6 +253,7 @@ fn nesting() {
             request: 1,
             patience: Default::default(),
             term: None,
+            user: None,
             body: WriteRequest::Txn(messages::nested(depth)),
         };
         decoded(&encoded_as(version, &forward))
@@ -277,6 +278,7 @@ fn new_requests_need_version_2() {
             request: 1,
             patience: Default::default(),
             term: None,
+            user: None,
             body,
         };
         let mut buffer = PageBuffer::new();
@@ -292,6 +294,7 @@ fn a_term_needs_version_2() {
         request: 1,
         patience: Default::default(),
         term: Some(Term(9)),
+        user: None,
         body: WriteRequest::Txn(messages::nested(1)),
     };
     let mut buffer = PageBuffer::new();

@@ -34,12 +34,14 @@ use crate::rpc::call::{Body, Call, Paging, Question, State, Stream};
 use crate::rpc::edge::{Edge, Share, count};
 use crate::rpc::grpc::{self, Assembler, RequestFields};
 use crate::rpc::watches::Inbox;
+use crate::rpc::{Client, Offer};
 use crate::runtime::router::Session;
-use crate::shard::event::{Answer, LocalRequest, Request, Response};
+use crate::shard::event::{Answer, Caller, LocalRequest, Request, Response};
 
 /// The calls of a connection, with the connection as HTTP/2 sees it.
 pub(super) struct Calls {
     edge: Rc<Edge>,
+    client: Client,
     session: Session,
     pub(super) connection: Connection<RequestFields>,
     calls: Slab<Call>,
@@ -75,7 +77,7 @@ fn time(now: Instant) -> Duration {
 }
 
 impl Calls {
-    pub(super) fn new(edge: Rc<Edge>, now: Instant) -> Calls {
+    pub(super) fn new(edge: Rc<Edge>, client: Client, now: Instant) -> Calls {
         let streams_max = edge
             .config
             .streams_per_connection_max
@@ -90,6 +92,7 @@ impl Calls {
             ..Settings::default()
         };
         Calls {
+            client,
             session: edge.router.open(),
             connection: Connection::server(settings, time(now)),
             calls: Slab::new(),
@@ -206,6 +209,11 @@ impl Calls {
         if let Some(page) = fields.page() {
             return self.begin_page(stream, page.clone());
         }
+        if self.client.offer != Offer::Everything {
+            return grpc::with_only_status("404", None, &status::NO_CALLS_HERE, |head| {
+                self.connection.send_head(stream, head, true);
+            });
+        }
         let head = match fields.check() {
             Ok(head) => head,
             Err(refused) => {
@@ -226,8 +234,16 @@ impl Calls {
             });
         }
         let assembler = Assembler::new(head.is_gzip);
+        let caller = match head.method {
+            // Clients send their old token when they ask for a new one.
+            Method::Authenticate => Caller::Anonymous,
+            _ => self
+                .edge
+                .caller(fields.token.as_ref(), self.client.common_name.as_ref()),
+        };
         let slot = self.insert(Call {
             method: Some(head.method),
+            caller,
             needs_leader: head.needs_leader,
             content_type: fields.response_content_type(),
             deadline: head.timeout.map(|timeout| self.now + timeout),
@@ -332,7 +348,7 @@ impl Calls {
     fn open_stream(&mut self, slot: u32, request: WatchRequest, assembler: Assembler) {
         let call = &mut self.calls[slot as usize];
         let watches = &self.edge.watches;
-        let number = watches.open(&self.inbox, slot, call.needs_leader);
+        let number = watches.open(&self.inbox, slot, call.needs_leader, call.caller.clone());
         call.state = State::Stream(Box::new(Stream {
             number,
             assembler,
@@ -395,7 +411,7 @@ impl Calls {
         };
         if call.needs_leader {
             call.state = State::Confirming(Box::new(question));
-            self.ask_shard(slot, LocalRequest::Status.into());
+            self.ask_for_leader(slot);
         } else {
             self.ask(slot, question);
         }
@@ -431,11 +447,33 @@ impl Calls {
 
     /// Submits a request that the shard may take this long for.
     fn ask_shard_within(&mut self, slot: u32, time_max: Duration, request: Request) {
+        self.submit(
+            slot,
+            time_max,
+            self.calls[slot as usize].caller.clone(),
+            request,
+        );
+    }
+
+    /// Asks whether there is a leader. Every caller may know that.
+    fn ask_for_leader(&mut self, slot: u32) {
+        self.submit(
+            slot,
+            self.edge.config.request_timeout,
+            Caller::Member,
+            LocalRequest::Status.into(),
+        );
+    }
+
+    fn submit(&mut self, slot: u32, time_max: Duration, caller: Caller, request: Request) {
         let call = &self.calls[slot as usize];
         let own = self.now + time_max;
         let deadline = call.deadline.map_or(own, |deadline| deadline.min(own));
         let number = u32::from(call.generation) << 16 | slot;
-        if !self.edge.submit(&self.session, number, deadline, request) {
+        if !self
+            .edge
+            .submit(&self.session, number, deadline, caller, request)
+        {
             self.refuse(slot, "the queue of the shard is full");
         }
     }

@@ -192,7 +192,10 @@ impl Run {
         self.ask(grant.into()).await?;
         Ok(CallLease {
             id,
-            renewals: Some(ShardClient::new(self.edge.clone())),
+            renewals: Some(ShardClient::new(
+                self.edge.clone(),
+                self.link.place.caller.clone(),
+            )),
         })
     }
 

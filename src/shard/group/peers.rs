@@ -229,6 +229,7 @@ impl Shard {
                 request,
                 patience,
                 term,
+                user,
                 body,
             } => {
                 let origin = Origin::Member {
@@ -236,7 +237,7 @@ impl Shard {
                     request,
                     term,
                 };
-                self.take_forward(origin, now + patience, body);
+                self.take_forward(origin, now + patience, user, body);
             }
             PeerMessage::Forwarded {
                 request,

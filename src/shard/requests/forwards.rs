@@ -35,9 +35,10 @@ use crate::base::limits::{
 };
 use crate::base::planted::Defect;
 use crate::base::{Feature, Index, Instant, MemberId, Term};
+use crate::keyspace::auth::Principal;
 use crate::raft::{Position, Role};
 use crate::shard::Shard;
-use crate::shard::event::{Header, PeerMessage, Refusal, Response, WriteRequest};
+use crate::shard::event::{Caller, Header, PeerMessage, Refusal, Response, WriteRequest};
 use crate::shard::state::applier::OwnWrite;
 use crate::shard::state::entry::ForwardId;
 use crate::shard::state::plan::is_of_keys;
@@ -400,12 +401,18 @@ impl Shard {
             }
             let (write, deadline) = self.requests.next_write().expect("just seen");
             let body = write.request.clone();
+            let user = write
+                .caller
+                .user()
+                .filter(|_| self.may_write(Feature::Auth))
+                .cloned();
             let term = traced.filter(|_| is_of_keys(&body));
             let forwards = &mut self.requests.forwards;
             let message = PeerMessage::Forward {
                 request: forwards.add(leader, write, deadline, term),
                 patience: deadline.since(now),
                 term,
+                user,
                 body,
             };
             if self.settings.planted.has(Defect::ForwardedTwice) {
@@ -428,6 +435,7 @@ impl Shard {
         &mut self,
         origin: Origin,
         deadline: Instant,
+        user: Option<Principal>,
         body: WriteRequest,
     ) {
         if let Origin::Member {
@@ -439,7 +447,8 @@ impl Shard {
         {
             return self.refuse(origin, Refusal::LeaderChanged);
         }
-        self.take(origin, deadline, body.into());
+        let caller = user.map_or(Caller::Anonymous, Caller::User);
+        self.take(origin, deadline, caller, body.into());
     }
 
     /// Decides the forwards of earlier terms, when the first entry of a term is committed here: one that has no entry will
@@ -595,7 +604,12 @@ mod tests {
         let request = WriteRequest::Put(put);
         let size = request_cost_bytes(&request);
         let mut writes = Writes::default();
-        writes.push(key(&mut Pending::default()), &ORIGIN, request);
+        writes.push(
+            key(&mut Pending::default()),
+            &ORIGIN,
+            Caller::Anonymous,
+            request,
+        );
         let write = writes.pop().expect("just pushed");
         let fill = |forwards: &mut Forwards| {
             let mut sent = Vec::new();

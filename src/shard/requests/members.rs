@@ -158,6 +158,7 @@ impl Shard {
         for change in std::mem::take(&mut self.requests.members.changes) {
             self.requests.put_back(QueuedWrite {
                 key: change.key,
+                caller: change.caller,
                 request: WriteRequest::Membership(change.request),
                 forward: change.forward,
                 member_bytes: change.member_bytes,

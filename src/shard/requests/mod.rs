@@ -3,11 +3,13 @@
 //! [`Pending`] knows them all: where the response goes, the deadline, and what the request awaits. The queues beside it
 //! hold the work, by what it waits for, and name its request by key.
 
+pub(crate) mod auth;
 pub(crate) mod backups;
 pub(crate) mod changes;
 pub(crate) mod deadlines;
 pub(crate) mod forwards;
 pub mod members;
+pub(crate) mod needs;
 pub(crate) mod origin;
 pub(crate) mod pending;
 pub(crate) mod reads;
@@ -15,6 +17,9 @@ pub mod size;
 pub(crate) mod waiters;
 pub(crate) mod writes;
 
+use std::collections::VecDeque;
+
+use self::auth::Unidentified;
 use self::forwards::Forwards;
 use self::members::MemberRequests;
 use self::origin::{Origin, Outgoing};
@@ -28,6 +33,8 @@ use crate::base::{Index, Instant, MemberId, Term};
 /// Pending requests and their work.
 pub(crate) struct Requests {
     pub(crate) pending: Pending,
+    /// Requests whose token is not known yet.
+    pub(crate) unidentified: VecDeque<Unidentified>,
     /// Writes that wait for evaluation, here or at the leader.
     pub(crate) writes: Writes,
     /// Write at the head that did not finish in one slice.
@@ -52,6 +59,7 @@ impl Requests {
     pub(crate) fn new(seed: u64) -> Requests {
         Requests {
             pending: Pending::default(),
+            unidentified: VecDeque::new(),
             writes: Writes::default(),
             job: None,
             forwards: Forwards::new(seed),
@@ -97,6 +105,7 @@ impl Requests {
         if !late.is_empty() {
             self.writes.retain(|write| is_pending(write.key));
             self.members.retain(is_pending);
+            self.unidentified.retain(|waiting| is_pending(waiting.key));
             self.reads.retain(is_pending);
             self.waiters.retain(is_pending);
             self.physical.retain(|(_, waiter)| is_pending(waiter.key));

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use super::changes::ChangesJob;
 use super::origin::Origin;
 use super::pending::{Awaits, RequestKey};
+use super::{auth, needs};
 use crate::base::limits::{
     SHARD_QUEUE_REQUESTS_MAX, SHARD_RANGE_JOBS_MAX, SHARD_ROUNDS_WAITING_MAX, SLICE_STEPS_MAX,
 };
@@ -23,7 +24,7 @@ use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::PlanJob;
 use crate::raft::Round;
 use crate::shard::Shard;
-use crate::shard::event::{LeaseResponse, ReadRequest, Refusal, Response};
+use crate::shard::event::{Caller, LeaseResponse, ReadRequest, Refusal, Response};
 use crate::shard::state::evaluate;
 
 /// Steps one long read may take before the next one has its turn.
@@ -34,6 +35,7 @@ const READ_STEPS: usize = 2;
 /// Read that has not begun.
 struct QueuedRead {
     key: RequestKey,
+    caller: Caller,
     request: ReadRequest,
 }
 
@@ -148,6 +150,7 @@ impl Shard {
         &mut self,
         origin: Origin,
         deadline: Instant,
+        caller: Caller,
         request: ReadRequest,
     ) {
         if self.requests.reads.is_full() {
@@ -155,7 +158,11 @@ impl Shard {
         }
         let is_linearizable = is_linearizable(&request);
         let key = self.requests.add(origin, deadline, Awaits::Read);
-        let read = QueuedRead { key, request };
+        let read = QueuedRead {
+            key,
+            caller,
+            request,
+        };
         if is_linearizable {
             let round = self.raft.read();
             self.requests.reads.unconfirmed.push_back((round, read));
@@ -175,8 +182,22 @@ impl Shard {
 
     fn start_read(&mut self, read: QueuedRead, steps: &mut Steps) {
         steps.take_many(READ_STEPS);
-        let QueuedRead { key, request } = read;
+        let QueuedRead {
+            key,
+            caller,
+            request,
+        } = read;
+        let table = self.state.cluster.auth();
+        if let Err(refusal) = self.authorize(table, &caller, |check| {
+            needs::of_read(&request, &self.state.keyspace, check)
+        }) {
+            return self.finish(key, Err(refusal));
+        }
         let job = match request {
+            ReadRequest::Auth(query) => {
+                let answer = auth::answer(table, &query);
+                return self.finish(key, answer.map(Response::Auth).map_err(Refusal::Auth));
+            }
             ReadRequest::Range(range) => self.start_range(range),
             ReadRequest::Txn(txn) => Ok(self.start_txn(txn)),
             ReadRequest::Changes(changes) => Ok(Job::Changes(ChangesJob::new(&changes))),
@@ -257,7 +278,7 @@ fn is_linearizable(request: &ReadRequest) -> bool {
     match request {
         ReadRequest::Range(range) => !range.serializable,
         ReadRequest::Txn(txn) => !txn.is_serializable(),
-        ReadRequest::MemberList | ReadRequest::Leases => true,
+        ReadRequest::MemberList | ReadRequest::Auth(_) | ReadRequest::Leases => true,
         ReadRequest::Changes(_) => false,
     }
 }

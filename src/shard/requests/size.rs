@@ -28,6 +28,7 @@ pub fn request_bytes(request: &WriteRequest) -> u64 {
         WriteRequest::Put(put) => put_bytes(put),
         WriteRequest::DeleteRange(deletion) => range_bytes(&deletion.range),
         WriteRequest::Txn(txn) => txn_bytes(txn),
+        WriteRequest::Auth(change) => change.encode().len() as u64,
         WriteRequest::Membership(
             MembershipRequest::Add { peer_urls, .. } | MembershipRequest::Update { peer_urls, .. },
         ) => peer_urls.iter().map(|url| url.len() as u64).sum(),

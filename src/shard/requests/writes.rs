@@ -9,13 +9,14 @@ use super::origin::Origin;
 use super::pending::RequestKey;
 use super::size::request_cost_bytes;
 use crate::base::limits::{SHARD_MEMBERS_WRITES_BYTES_MAX, SHARD_QUEUE_REQUESTS_MAX};
-use crate::shard::event::WriteRequest;
+use crate::shard::event::{Caller, WriteRequest};
 use crate::shard::state::entry::ForwardId;
 
 /// Write and the name of its pending request.
 #[derive(Clone, Debug)]
 pub(crate) struct QueuedWrite<R = WriteRequest> {
     pub(crate) key: RequestKey,
+    pub(crate) caller: Caller,
     pub(crate) request: R,
     /// Name of the write in the log, if the member that forwarded it looks for it there.
     pub(crate) forward: Option<ForwardId>,
@@ -46,11 +47,18 @@ impl Writes {
     }
 
     /// Appends a write that has arrived just now. The caller has checked that there is room.
-    pub(crate) fn push(&mut self, key: RequestKey, origin: &Origin, request: WriteRequest) {
+    pub(crate) fn push(
+        &mut self,
+        key: RequestKey,
+        origin: &Origin,
+        caller: Caller,
+        request: WriteRequest,
+    ) {
         let member_bytes = member_bytes(origin, &request);
         self.members_bytes += member_bytes;
         self.waiting.push_back(QueuedWrite {
             key,
+            caller,
             request,
             forward: forward_id(origin),
             member_bytes,
@@ -158,10 +166,10 @@ mod tests {
         let keys: Vec<RequestKey> = (0..6).map(|_| keys()).collect();
         let mut writes = Writes::default();
         for &key in &keys[..5] {
-            writes.push(key, &ORIGIN, WRITE);
+            writes.push(key, &ORIGIN, Caller::Anonymous, WRITE);
         }
         let taken: Vec<QueuedWrite> = std::iter::from_fn(|| writes.pop()).take(3).collect();
-        writes.push(keys[5], &ORIGIN, WRITE);
+        writes.push(keys[5], &ORIGIN, Caller::Anonymous, WRITE);
         for back in [1, 2, 0] {
             writes.put_back(taken[back].clone());
         }
@@ -194,7 +202,7 @@ mod tests {
                 deadline: Instant(1),
                 awaits: Awaits::Evaluation,
             });
-            writes.push(key, &origin, WRITE);
+            writes.push(key, &origin, Caller::Anonymous, WRITE);
             keys.push(key);
         }
         assert_eq!(writes.remove_forwarded(), [keys[1]]);

@@ -168,7 +168,10 @@ impl Applier {
                 return self.plan(keyspace, Box::new(plan), entry, number, steps);
             }
             Planning::Complete(plan) => plan.ok(),
-            Planning::Lease(_) | Planning::Alarm(_) | Planning::Membership(_) => None,
+            Planning::Lease(_)
+            | Planning::Alarm(_)
+            | Planning::Membership(_)
+            | Planning::Auth(_) => None,
         };
         let apply = apply_planned(keyspace, &entry, plan);
         self.apply(keyspace, apply, entry, Some(number), steps)

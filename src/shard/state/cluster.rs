@@ -1,12 +1,15 @@
-//! The part of the replicated state that belongs to the cluster and not to a key: members, alarms and
-//! the cluster version.
+//! The part of the replicated state that belongs to the cluster and not to a key: members, alarms, users
+//! and the cluster version.
 //!
 //! Like everything that is applied, it has a head (all the log holds) and a committed copy; only the
 //! committed one is shown. Cutting the log's tail throws the head's surplus away.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
+use super::tokens::Tokens;
 use crate::base::{FeatureLevel, Incarnation, Index, MemberId};
+use crate::keyspace::auth::{self, AuthTable};
 use crate::raft::{Change, Membership, ReadMode};
 use crate::shard::event::{Alarm, AlarmKind, Member};
 
@@ -64,6 +67,8 @@ pub enum ClusterChange {
         /// The member that is removed once the new one has a vote.
         old: MemberId,
     },
+    /// Users or roles change.
+    Auth(auth::Change),
 }
 
 /// One copy of the state.
@@ -76,6 +81,8 @@ struct Copy {
     incarnations: BTreeMap<MemberId, Incarnation>,
     read_mode: ReadMode,
     level: FeatureLevel,
+    /// Shared, because copies are made for questions about the membership.
+    auth: Arc<AuthTable>,
     /// Members that leave, by the member that takes their place.
     replacements: BTreeMap<MemberId, MemberId>,
     /// Index of the last change of the membership.
@@ -131,6 +138,8 @@ impl Copy {
                 self.incarnations.insert(*id, *incarnation);
             }
             ClusterChange::ReadMode(mode) => self.read_mode = *mode,
+            ClusterChange::Auth(auth::Change::Login { .. }) => {}
+            ClusterChange::Auth(change) => Arc::make_mut(&mut self.auth).apply(change),
             ClusterChange::Version { major, minor } => self.version = Some((*major, *minor)),
             ClusterChange::AlarmRaised(alarm) => {
                 self.alarms.insert(*alarm);
@@ -190,6 +199,7 @@ impl ClusterChange {
             | ClusterChange::AlarmRaised(_)
             | ClusterChange::AlarmCleared(_)
             | ClusterChange::FeatureLevel(_)
+            | ClusterChange::Auth(_)
             | ClusterChange::MemberReplaces { .. } => return None,
         })
     }
@@ -206,14 +216,16 @@ pub struct ClusterState {
     changed_at: Index,
     /// Number of changes of the head; observers look again when it differs.
     head_changes: u64,
+    /// Tokens of the committed logins.
+    pub(crate) tokens: Tokens,
 }
 
 impl ClusterState {
     /// Applies the change of the entry at `index` into the head.
     pub fn apply(&mut self, index: Index, change: ClusterChange) {
         self.head.apply(index, &change);
+        self.head_changes += u64::from(!matches!(change, ClusterChange::Auth(_)));
         self.pending.push_back((index, change));
-        self.head_changes += 1;
     }
 
     /// Everything up to `index` is committed.
@@ -221,7 +233,10 @@ impl ClusterState {
         while self.pending.front().is_some_and(|&(at, _)| at <= index) {
             let (at, change) = self.pending.pop_front().expect("the front was just seen");
             self.committed.apply(at, &change);
-            self.changed_at = at;
+            match &change {
+                ClusterChange::Auth(change) => self.tokens.apply(change),
+                _ => self.changed_at = at,
+            }
         }
     }
 
@@ -262,7 +277,8 @@ impl ClusterState {
         }
     }
 
-    /// The changes that make the committed state of nothing, always the same for the same state.
+    /// The changes that make the committed state of nothing, always the same for the same state. Users and roles
+    /// have a table of their own.
     #[must_use]
     pub fn committed_changes(&self) -> Vec<ClusterChange> {
         let Copy {
@@ -275,6 +291,7 @@ impl ClusterState {
             level,
             replacements,
             membership_index: _,
+            auth: _,
         } = &self.committed;
         let mut changes = Vec::new();
         if *level > FeatureLevel::FIRST {
@@ -307,6 +324,18 @@ impl ClusterState {
         changes.extend(version.map(|(major, minor)| ClusterChange::Version { major, minor }));
         changes.extend(alarms.iter().copied().map(ClusterChange::AlarmRaised));
         changes
+    }
+
+    /// Returns the committed users and roles.
+    #[must_use]
+    pub fn auth(&self) -> &AuthTable {
+        &self.committed.auth
+    }
+
+    /// Returns the users and roles at the head.
+    #[must_use]
+    pub fn auth_at_head(&self) -> &AuthTable {
+        &self.head.auth
     }
 
     /// The committed members, by id.

@@ -6,6 +6,7 @@
 use rkyv::{Archive, Serialize};
 
 use crate::base::{FeatureLevel, Incarnation, MemberId, Term};
+use crate::keyspace::auth;
 use crate::keyspace::effects::{ArchivedEffect, Effect};
 use crate::raft::ReadMode;
 use crate::shard::cluster::ClusterChange;
@@ -128,6 +129,11 @@ pub(crate) enum ClusterEffect {
         /// Member that leaves once the new one has a vote.
         old: u64,
     },
+    /// Users or roles change.
+    Auth {
+        /// Archive of an [`auth::Change`], which is larger than a variant may be.
+        change: Vec<u8>,
+    },
 }
 
 // Archives of earlier builds are read with these types.
@@ -182,6 +188,9 @@ impl From<&ClusterChange> for ClusterEffect {
                 major: *major,
                 minor: *minor,
             },
+            ClusterChange::Auth(change) => ClusterEffect::Auth {
+                change: change.encode(),
+            },
             ClusterChange::AlarmRaised(raised) => alarm(raised, true),
             ClusterChange::AlarmCleared(cleared) => alarm(cleared, false),
             ClusterChange::FeatureLevel(level) => ClusterEffect::FeatureLevel { level: level.0 },
@@ -202,6 +211,9 @@ pub(crate) enum EntryError {
     /// A name or URL that is not UTF-8.
     #[error("a name or URL is not UTF-8")]
     Text,
+    /// The change of users or roles is unknown.
+    #[error("a change of users or roles is not known")]
+    Auth,
     /// Only later builds know the level.
     #[error("the cluster has feature level {0}, and this build knows levels up to {known}", known = FeatureLevel::NEWEST)]
     FeatureLevel(FeatureLevel),
@@ -282,6 +294,9 @@ impl TryFrom<&ArchivedClusterEffect> for ClusterChange {
                 id: MemberId(id.to_native()),
                 old: MemberId(old.to_native()),
             },
+            ArchivedClusterEffect::Auth { change } => {
+                ClusterChange::Auth(auth::Change::decode(change).ok_or(EntryError::Auth)?)
+            }
             ArchivedClusterEffect::FeatureLevel { level } => {
                 let level = FeatureLevel(*level);
                 if level > FeatureLevel::NEWEST {

@@ -27,6 +27,7 @@ use crate::shard::Shard;
 use crate::shard::event::{
     Alarm, AlarmKind, AlarmRequest, LeaseRequest, LeaseResponse, Refusal, Response, WriteRequest,
 };
+use crate::shard::requests::needs;
 use crate::shard::requests::pending::RequestKey;
 use crate::shard::requests::waiters::{Teller, Waiter};
 use crate::shard::requests::writes::QueuedWrite;
@@ -198,13 +199,18 @@ impl Shard {
 
     fn start_write(&mut self, write: QueuedWrite, steps: &mut Steps) {
         let recipient = Recipient::of(&write);
-        if let Err(refusal) = self.check_state(&write.request) {
+        let table = self.state.cluster.auth_at_head();
+        let permitted = self.authorize(table, &write.caller, |check| {
+            needs::of_write(&write.request, check)
+        });
+        if let Err(refusal) = permitted.and_then(|()| self.check_state(&write.request)) {
             return self.wait_at_head(recipient, Err(refusal));
         }
         // Not always: a copy costs a tenth of what the usual transaction does.
         let kept = (!steps.has(plan_steps_max(&write.request))).then(|| Box::new(write.clone()));
         let QueuedWrite {
             key,
+            caller,
             request,
             forward,
             member_bytes,
@@ -216,9 +222,11 @@ impl Shard {
                 self.run_write(recipient, Stage::Plan(plan, kept), steps);
             }
             Planning::Lease(request) => self.answer_lease(recipient, request, steps),
+            Planning::Auth(change) => self.change_auth(recipient, change),
             Planning::Alarm(alarm) => self.change_alarm(recipient, alarm),
             Planning::Membership(request) => self.take_change(QueuedWrite {
                 key,
+                caller,
                 request,
                 forward,
                 member_bytes,
@@ -359,6 +367,10 @@ impl Shard {
                 | WriteRequest::Lease(LeaseRequest::KeepAlive(_) | LeaseRequest::TimeToLive { .. })
         ) {
             return Ok(());
+        }
+        if let WriteRequest::Auth(_) = request {
+            // Operators must log in to clear an alarm.
+            return self.storage.check_room(0);
         }
         if self.state.cluster.in_force(AlarmKind::Corrupt) {
             return Err(Refusal::Corrupt);

@@ -12,6 +12,7 @@ pub(crate) mod leases;
 pub(crate) mod plan;
 pub mod replay;
 pub(crate) mod rows;
+mod tokens;
 
 use self::applier::{Applier, OwnWrite};
 use self::cluster::{ClusterChange, ClusterState};

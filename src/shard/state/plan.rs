@@ -1,9 +1,9 @@
 //! Plans of writes: by a leader for the entry, and by the member that forwarded a write for its response.
 
-use crate::keyspace::Keyspace;
 use crate::keyspace::request::KeyspaceError;
 use crate::keyspace::revision::View;
 use crate::keyspace::txn::{Plan, PlanJob};
+use crate::keyspace::{Keyspace, auth};
 use crate::shard::event::{AlarmRequest, LeaseRequest, MembershipRequest, WriteRequest};
 
 /// Plan of a write against the head.
@@ -21,6 +21,8 @@ pub(crate) enum Planning {
     Alarm(AlarmRequest),
     /// Changes no key, and so needs no plan.
     Membership(MembershipRequest),
+    /// Changes no key, and so needs no plan.
+    Auth(auth::Change),
 }
 
 /// Begins the plan of a write.
@@ -43,12 +45,16 @@ pub(crate) fn plan(keyspace: &mut Keyspace, write: WriteRequest) -> Planning {
         WriteRequest::Lease(request) => Planning::Lease(request),
         WriteRequest::Alarm(alarm) => Planning::Alarm(alarm),
         WriteRequest::Membership(change) => Planning::Membership(change),
+        WriteRequest::Auth(change) => Planning::Auth(change),
     }
 }
 
 /// Whether a write changes keys or leases, if it changes anything.
 pub(crate) fn is_of_keys(write: &WriteRequest) -> bool {
-    !matches!(write, WriteRequest::Alarm(_) | WriteRequest::Membership(_))
+    !matches!(
+        write,
+        WriteRequest::Alarm(_) | WriteRequest::Membership(_) | WriteRequest::Auth(_)
+    )
 }
 
 /// Steps that a plan takes at most.

@@ -13,6 +13,7 @@ use crate::base::{HardState, Index, MemberId};
 use crate::checkpoint::{Restored, Source};
 use crate::frame::{self, AccessError, Record, RecordHeader};
 use crate::keyspace::Keyspace;
+use crate::keyspace::auth::AuthTable;
 use crate::keyspace::steps::Steps;
 use crate::raft::{LogTerms, Membership, Position};
 use crate::shard::event::UnknownRow;
@@ -42,6 +43,12 @@ impl Replayed {
     /// Returns the keyspace.
     pub fn keyspace_mut(&mut self) -> &mut Keyspace {
         &mut self.state.keyspace
+    }
+
+    /// Returns the users and roles at the end of the log.
+    #[must_use]
+    pub fn auth(&self) -> &AuthTable {
+        self.state.cluster.auth_at_head()
     }
 
     /// Returns the position of the last entry.

@@ -5,9 +5,10 @@ use super::cluster::{ClusterChange, ClusterState};
 use super::entry::{ArchivedEntryBody, ClusterEffect, EntryBody};
 use crate::base::limits::ENTRY_SIZE_BYTES_MAX;
 use crate::base::{Feature, Index};
-use crate::checkpoint::{Origin, Row};
+use crate::checkpoint::{Origin, Row, TABLE_AUTH};
 use crate::frame::{self, Encoder, PageBuffer, Record};
 use crate::keyspace::Keyspace;
+use crate::keyspace::auth::{self, AuthTable};
 use crate::shard::event::{Member, UnknownRow};
 
 /// Table of the cluster's state. Each row is an entry, as a log record; their changes together give the state.
@@ -29,7 +30,11 @@ impl State {
             }
         };
         let changes = self.cluster.committed_changes();
-        changes.into_iter().map(row).collect()
+        let auth = self.cluster.auth().changes().into_iter().map(|change| Row {
+            table: TABLE_AUTH,
+            bytes: change.encode(),
+        });
+        changes.into_iter().map(row).chain(auth).collect()
     }
 
     /// State of a checkpoint at `index`.
@@ -61,13 +66,24 @@ impl State {
 }
 
 /// Rows of a new cluster with these members, for a checkpoint that its log begins behind.
-pub fn first_rows(origin: &Origin, members: impl Iterator<Item = Member>) -> Vec<Row> {
+pub fn first_rows(
+    origin: &Origin,
+    members: impl Iterator<Item = Member>,
+    auth: &AuthTable,
+) -> Vec<Row> {
     let index = origin.mark.index;
     let mut state = State::default();
-    // A checkpoint with leases is readable for members of this level only.
-    let level = ClusterChange::FeatureLevel(Feature::Leases.level());
+    let auth = auth.changes();
+    // A checkpoint with leases or users is readable for members of their level only.
+    let feature = if auth.is_empty() {
+        Feature::Leases
+    } else {
+        Feature::Auth
+    };
+    let level = ClusterChange::FeatureLevel(feature.level());
+    let auth = auth.into_iter().map(ClusterChange::Auth);
     let members = members.map(ClusterChange::MemberAdded);
-    for change in std::iter::once(level).chain(members) {
+    for change in std::iter::once(level).chain(members).chain(auth) {
         state.cluster.apply(index, change);
     }
     state.cluster.commit(index);
@@ -75,6 +91,9 @@ pub fn first_rows(origin: &Origin, members: impl Iterator<Item = Member>) -> Vec
 }
 
 fn cluster_changes(row: &Row) -> Option<Vec<ClusterChange>> {
+    if row.table == TABLE_AUTH {
+        return Some(vec![ClusterChange::Auth(auth::Change::decode(&row.bytes)?)]);
+    }
     let (record, _) = Record::parse(&row.bytes).ok()?;
     let known = row.table == TABLE_CLUSTER;
     match frame::access::<EntryBody>(record.body).ok()? {

@@ -457,6 +457,8 @@ fn wrote(response: &Response) -> Option<bool> {
         | Response::LeaderMoved
         | Response::Changes(_)
         | Response::Checkpoint(_)
+        | Response::Auth(_)
+        | Response::Permitted
         | Response::Lease(_)
         | Response::ReadMode(_) => None,
     }

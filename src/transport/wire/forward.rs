@@ -9,6 +9,7 @@ use super::WireError;
 use crate::api::forward::{decode_response, decode_write, encode_response, encode_write};
 use crate::base::{Index, Term};
 use crate::frame::access;
+use crate::keyspace::auth::{AuthError, Principal, Proof};
 use crate::keyspace::request::KeyspaceError;
 use crate::shard::event::{
     Header, MembershipRefusal, PeerMessage, Refusal, Response, WriteRequest,
@@ -22,6 +23,22 @@ pub(super) struct Forward {
     term: Option<u64>,
     path: Bytes,
     message: Bytes,
+}
+
+/// A [`Forward`] whose client has proved to be a user. Sent from [`Feature::Auth`](crate::base::Feature::Auth) on.
+#[derive(Archive, Serialize)]
+pub(super) struct UserForward {
+    forward: Forward,
+    name: Vec<u8>,
+    proof: StoredProof,
+}
+
+/// A [`Proof`].
+#[derive(Archive, Serialize)]
+enum StoredProof {
+    Certificate,
+    SimpleToken(u64),
+    SignedToken(u64),
 }
 
 /// Response to a [`Forward`].
@@ -41,7 +58,7 @@ enum Outcome {
 }
 
 /// Numbers of refusals. A number is never used again for another one.
-const REFUSALS: [(u8, Refusal); 26] = [
+const REFUSALS: [(u8, Refusal); 44] = [
     (1, Refusal::NoLeader),
     (2, Refusal::LeaderChanged),
     (3, Refusal::TimedOut),
@@ -68,6 +85,24 @@ const REFUSALS: [(u8, Refusal); 26] = [
     (49, Refusal::Membership(MembershipRefusal::NotLeader)),
     (50, Refusal::Membership(MembershipRefusal::BadTransferee)),
     (51, Refusal::Membership(MembershipRefusal::TransferTimedOut)),
+    (60, Refusal::Auth(AuthError::UserEmpty)),
+    (61, Refusal::Auth(AuthError::InvalidToken)),
+    (62, Refusal::Auth(AuthError::OldRevision)),
+    (63, Refusal::Auth(AuthError::Denied)),
+    (64, Refusal::Auth(AuthError::NotEnabled)),
+    (65, Refusal::Auth(AuthError::LoginFailed)),
+    (66, Refusal::Auth(AuthError::NoPassword)),
+    (67, Refusal::Auth(AuthError::NoRootUser)),
+    (68, Refusal::Auth(AuthError::NoRootRole)),
+    (69, Refusal::Auth(AuthError::UserExists)),
+    (70, Refusal::Auth(AuthError::UserNotFound)),
+    (71, Refusal::Auth(AuthError::RoleEmpty)),
+    (72, Refusal::Auth(AuthError::RoleExists)),
+    (73, Refusal::Auth(AuthError::RoleNotFound)),
+    (74, Refusal::Auth(AuthError::RoleNotGranted)),
+    (75, Refusal::Auth(AuthError::PermissionNotGranted)),
+    (76, Refusal::Auth(AuthError::InvalidChange)),
+    (77, Refusal::Auth(AuthError::TooMany)),
 ];
 
 /// Number of [`Refusal::TimedOut`], also for a refusal without a number: the outcome is unknown.
@@ -92,14 +127,49 @@ impl Forward {
 
     /// Reads the message of an archive. Keys and values are parts of `archive`.
     pub(super) fn decode(archive: &Bytes) -> Result<PeerMessage, WireError> {
-        let forward = access::<Forward>(archive)?;
+        Forward::message(access::<Forward>(archive)?, None, archive)
+    }
+
+    fn message(
+        forward: &ArchivedForward,
+        user: Option<Principal>,
+        archive: &Bytes,
+    ) -> Result<PeerMessage, WireError> {
         let message = archive.slice_ref(&forward.message);
         Ok(PeerMessage::Forward {
             request: forward.request.to_native(),
             patience: Duration::from_nanos(forward.patience_nanos.to_native()),
             term: forward.term.as_ref().map(|term| Term(term.to_native())),
-            body: decode_write(path(&forward.path)?, message)?,
+            user,
+            body: decode_write(text(&forward.path)?, message)?,
         })
+    }
+}
+
+impl UserForward {
+    pub(super) fn new(forward: Forward, user: &Principal) -> UserForward {
+        UserForward {
+            forward,
+            name: user.name.as_bytes().to_vec(),
+            proof: match user.proof {
+                Proof::Certificate => StoredProof::Certificate,
+                Proof::SimpleToken(revision) => StoredProof::SimpleToken(revision),
+                Proof::SignedToken(revision) => StoredProof::SignedToken(revision),
+            },
+        }
+    }
+
+    pub(super) fn decode(archive: &Bytes) -> Result<PeerMessage, WireError> {
+        let stored = access::<UserForward>(archive)?;
+        let user = Principal {
+            name: text(&stored.name)?.into(),
+            proof: match stored.proof {
+                ArchivedStoredProof::Certificate => Proof::Certificate,
+                ArchivedStoredProof::SimpleToken(revision) => Proof::SimpleToken(revision.into()),
+                ArchivedStoredProof::SignedToken(revision) => Proof::SignedToken(revision.into()),
+            },
+        };
+        Forward::message(&stored.forward, Some(user), archive)
     }
 }
 
@@ -136,7 +206,7 @@ impl Forwarded {
                 message,
             } => {
                 // The write has happened, even if this build cannot read its response.
-                let response = decode_response(path(name)?, archive.slice_ref(message));
+                let response = decode_response(text(name)?, archive.slice_ref(message));
                 response.map_err(|_| Refusal::TimedOut)
             }
             ArchivedOutcome::Refused(number) => Err(refusal(*number)),
@@ -153,7 +223,7 @@ impl Forwarded {
     }
 }
 
-fn path(bytes: &[u8]) -> Result<&str, WireError> {
+fn text(bytes: &[u8]) -> Result<&str, WireError> {
     std::str::from_utf8(bytes).map_err(|_| WireError::Text)
 }
 

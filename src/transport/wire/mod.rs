@@ -46,6 +46,7 @@ const KIND_FORWARDED: u8 = 4;
 const KIND_CHECKPOINT_OFFER: u8 = 5;
 const KIND_CHECKPOINT_BLOCK: u8 = 6;
 const KIND_CHECKPOINT_POSITION: u8 = 7;
+const KIND_USER_FORWARD: u8 = 8;
 
 /// A client's write on its way to the leader, in version 1.
 #[derive(Archive, Serialize)]
@@ -140,17 +141,26 @@ pub fn encode(
             request,
             patience,
             term,
+            user,
             body,
         } if version >= VERSION_OF_MESSAGES => {
             let body = forward::Forward::new(*request, *patience, *term, body);
-            encoder.frame(label(KIND_FORWARD), &body, &[], buffer)
+            let Some(user) = user else {
+                return encoder.frame(label(KIND_FORWARD), &body, &[], buffer);
+            };
+            let body = forward::UserForward::new(body, user);
+            encoder.frame(label(KIND_USER_FORWARD), &body, &[], buffer)
         }
         // Members name a term only where all of them speak version 2. Without it the leader could not keep its promise.
-        PeerMessage::Forward { term: Some(_), .. } => Err(EncodeError::Body),
+        PeerMessage::Forward { term: Some(_), .. } | PeerMessage::Forward { user: Some(_), .. } => {
+            Err(EncodeError::Body)
+        }
         // Version 1 has no such request, and the leader would refuse it as long as a member speaks version 1.
         PeerMessage::Forward {
             body:
-                WriteRequest::Lease(_) | WriteRequest::Membership(MembershipRequest::Replace { .. }),
+                WriteRequest::Lease(_)
+                | WriteRequest::Auth(_)
+                | WriteRequest::Membership(MembershipRequest::Replace { .. }),
             ..
         } => Err(EncodeError::Body),
         // Its receiver would take the connection for broken.
@@ -162,6 +172,7 @@ pub fn encode(
             request,
             patience,
             term: None,
+            user: None,
             body,
         } => {
             let body = Forward {
@@ -262,12 +273,16 @@ pub fn decode(frame: &Frame, version: u8, shard: ShardId) -> Result<PeerMessage,
             Ok(PeerMessage::Introduce(member.try_into()?))
         }
         KIND_FORWARD if version >= VERSION_OF_MESSAGES => forward::Forward::decode(&frame.archive),
+        KIND_USER_FORWARD if version >= VERSION_OF_MESSAGES => {
+            forward::UserForward::decode(&frame.archive)
+        }
         KIND_FORWARD => {
             let forward = access::<Forward>(&frame.archive)?;
             Ok(PeerMessage::Forward {
                 request: forward.request.to_native(),
                 patience: Duration::from_nanos(forward.patience_nanos.to_native()),
                 term: None,
+                user: None,
                 body: (&forward.body).try_into()?,
             })
         }

@@ -229,7 +229,9 @@ impl From<&event::WriteRequest> for Request {
                 peer_urls: texts_to_bytes(peer_urls),
                 is_learner: *is_learner,
             },
-            Asked::Lease(_) | Asked::Membership(MembershipRequest::Replace { .. }) => {
+            Asked::Lease(_)
+            | Asked::Auth(_)
+            | Asked::Membership(MembershipRequest::Replace { .. }) => {
                 unreachable!("version 1 does not forward it")
             }
             Asked::Membership(MembershipRequest::Remove(id)) => {

@@ -216,7 +216,14 @@ impl From<&Result<event::Response, event::Refusal>> for Answer {
                 Answer::MembersChanged(members.iter().map(Member::from).collect())
             }
             Ok(Given::ReadMode(mode)) => Answer::ReadMode((*mode).into()),
-            Ok(Given::LeaderMoved | Given::Changes(_) | Given::Lease(_) | Given::Checkpoint(_)) => {
+            Ok(
+                Given::LeaderMoved
+                | Given::Changes(_)
+                | Given::Lease(_)
+                | Given::Checkpoint(_)
+                | Given::Auth(_)
+                | Given::Permitted,
+            ) => {
                 unreachable!("version 1 does not forward that")
             }
             Err(refusal) => Answer::Refused((*refusal).into()),
@@ -267,6 +274,7 @@ impl From<event::Refusal> for Refusal {
             | Of::TimedOutBy(_)
             | Of::NoLeaderInTime
             | Of::OldBuild
+            | Of::Auth(_)
             | Of::Keyspace(Keyspace::LeaseExists) => Refusal::TimedOut,
             Of::TooManyRequests => Refusal::TooManyRequests,
             Of::NoSpace => Refusal::NoSpace,

@@ -195,10 +195,7 @@ var commands = []command{
 
 // unbuilt are commands that kontiki does not offer yet. Each must fail with Unimplemented.
 var unbuilt = []command{
-	fails("auth-status", "auth", "status"),
-	fails("auth-enable", "auth", "enable"),
-	fails("user-add", "user", "add", "u:p"),
-	fails("role-list", "role", "list"),
+
 	fails("downgrade-validate", "downgrade", "validate", "3.6").onNewest(),
 }
 
@@ -219,7 +216,7 @@ func TestEtcdctl(t *testing.T) {
 				servers = append(servers, &server{Member: m})
 			}
 			compared := 0
-			for _, one := range slices.Concat(commands, leaseCommands) {
+			for _, one := range slices.Concat(commands, leaseCommands, authCommands) {
 				if one.newest && i > 0 {
 					continue
 				}

@@ -309,16 +309,8 @@ func TestRestoreRefused(t *testing.T) {
 		t.Skip("the server under test is etcd")
 	}
 	original := member.Start(t, newest, member.Options{})
-	client, ctx := connect(t, original)
-	if _, err := client.UserAdd(ctx, "alice", "secret"); err != nil {
-		t.Fatal(err)
-	}
 	file := save(t, original)
 	directory := filepath.Join(t.TempDir(), "data")
-	execute(t, "alice", subject.Binary, "restore", file, "--data-dir", directory)
-	if _, err := os.Stat(directory); err == nil {
-		t.Errorf("%s was made", directory)
-	}
 	content, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -333,4 +325,7 @@ func TestRestoreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	execute(t, "--skip-hash-check", subject.Binary, "restore", damaged, "--data-dir", directory)
+	if _, err := os.Stat(directory); err == nil {
+		t.Errorf("%s was made", directory)
+	}
 }

@@ -42,6 +42,8 @@ type step struct {
 	raw     []byte
 	// metadata are pairs of names and values sent with the request.
 	metadata []string
+	// user names the login whose token is sent with the request.
+	user string
 	// options are further call options, such as a compressor.
 	options []grpc.CallOption
 	// first stops a server stream after its first message.
@@ -135,6 +137,8 @@ type server struct {
 	connection *grpc.ClientConn
 	// added is the id of the member that was added last. Each server chooses its own.
 	added string
+	// tokens are those of the last logins, by user.
+	tokens map[string]string
 }
 
 // ask sends one step.
@@ -147,6 +151,9 @@ func (m *server) ask(s step) (outcome, error) {
 	}
 	if s.play != nil {
 		return s.play(m)
+	}
+	if s.user != "" {
+		s = s.with("token", m.tokens[s.user])
 	}
 	s.request = m.withAdded(s.request)
 	response, err := askGRPC(m.connection, s)

@@ -62,6 +62,7 @@ func chapters() []chapter {
 		{name: "watch", steps: watchSteps()},
 		{name: "lease", steps: leaseSteps(), restarted: restartedLeaseSteps()},
 		{name: "random-lease", steps: randomLeaseSteps(), newest: true},
+		{name: "auth", flags: []string{"--bcrypt-cost", "4"}, steps: authSteps(), restarted: restartedAuthSteps(), newest: true},
 		{name: "lock", steps: lockSteps()},
 		{name: "election", steps: electionSteps()},
 		{name: "random", steps: randomSteps("random", false)},
@@ -126,7 +127,7 @@ func runChapter(t *testing.T, part chapter, judges []judge, subject member.Kind)
 	}
 	var servers []*server
 	for _, m := range member.Group(t, member.Options{Flags: part.flags}, kinds...) {
-		servers = append(servers, &server{Member: m, connection: connect(t, m)})
+		servers = append(servers, &server{Member: m, connection: connect(t, m), tokens: map[string]string{}})
 	}
 	for _, s := range part.steps {
 		compareStep(t, s, judges, servers)

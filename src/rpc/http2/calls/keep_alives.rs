@@ -8,7 +8,7 @@ use crate::base::{LeaseId, MemberId};
 use crate::rpc::call::{Body, KeepAlives, State};
 use crate::rpc::edge::Share;
 use crate::rpc::grpc::Assembler;
-use crate::shard::event::{Answer, LeaseRequest, LeaseResponse, LocalRequest, Refusal, Response};
+use crate::shard::event::{Answer, LeaseRequest, LeaseResponse, Refusal, Response};
 
 impl Calls {
     /// Makes a call a stream of renewals, with its first message.
@@ -23,7 +23,7 @@ impl Calls {
             has_ended: false,
         }));
         if needs_leader {
-            self.ask_shard(slot, LocalRequest::Status.into());
+            self.ask_for_leader(slot);
         } else {
             self.renew(slot);
         }

@@ -8,7 +8,7 @@ use crate::api::status;
 use crate::base::limits::{EDGE_CALL_BYTES, RECIPE_BYTES};
 use crate::rpc::call::{Body, RecipeCall, State};
 use crate::rpc::edge::Share;
-use crate::rpc::recipes::{Caller, Recipes};
+use crate::rpc::recipes::{CallPlace, Recipes};
 use crate::rpc::watches::Output;
 
 impl Calls {
@@ -16,7 +16,8 @@ impl Calls {
         let call = &self.calls[slot as usize];
         // The keys of the recipe repeat the name from the message.
         let recipe_bytes = RECIPE_BYTES + 4 * (call.held.1 - EDGE_CALL_BYTES);
-        let caller = Caller {
+        let place = CallPlace {
+            caller: call.caller.clone(),
             inbox: Rc::clone(&self.inbox),
             slot,
             needs_leader: call.needs_leader,
@@ -30,7 +31,7 @@ impl Calls {
         if !self.has_room(share, recipe_bytes) {
             return self.refuse(slot, CALLS_FULL);
         }
-        let Some(recipe) = Recipes::begin(&self.edge, caller, recipe) else {
+        let Some(recipe) = Recipes::begin(&self.edge, place, recipe) else {
             return self.refuse(slot, "too many calls wait for locks and elections");
         };
         self.calls[slot as usize].state = State::Recipe(Box::new(RecipeCall {

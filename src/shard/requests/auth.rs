@@ -1,0 +1,146 @@
+//! Callers of requests, and the requests about users and roles.
+//!
+//! The member that a client reached finds the user of its token. Permissions are checked against the state that the request
+//! runs on: the leader's head for a write, the committed state for a read. So a revocation is linearizable too.
+
+use super::needs::{Check, Verdict};
+use super::origin::Origin;
+use super::pending::{Awaits, RequestKey};
+use crate::base::Instant;
+use crate::base::limits::SHARD_QUEUE_REQUESTS_MAX;
+use crate::keyspace::auth::{Access, AuthError, AuthTable, Change, Permission, ROOT, TokenDigest};
+use crate::raft::Round;
+use crate::shard::Shard;
+use crate::shard::cluster::ClusterChange;
+use crate::shard::event::{AuthQuery, AuthResponse, Caller, Refusal, Request, Response};
+use crate::shard::state::evaluate::Recipient;
+
+/// Request with a token that this member does not know. Its login may be committed elsewhere and not here yet.
+pub(crate) struct Unidentified {
+    pub(crate) key: RequestKey,
+    /// Round after which this member knows every login from before the request.
+    round: Round,
+    token: TokenDigest,
+    request: Request,
+}
+
+impl Shard {
+    /// Takes a request of a client of this member, as soon as its user is known.
+    pub(in crate::shard) fn identify(
+        &mut self,
+        origin: Origin,
+        deadline: Instant,
+        caller: Caller,
+        request: Request,
+    ) {
+        let Caller::Token(token) = caller else {
+            return self.take(origin, deadline, caller, request);
+        };
+        let caller = self.caller_of(token);
+        if caller != Caller::BadToken || self.stopping {
+            return self.take(origin, deadline, caller, request);
+        }
+        if self.requests.unidentified.len() >= SHARD_QUEUE_REQUESTS_MAX {
+            return self.refuse(origin, Refusal::TooManyRequests);
+        }
+        let key = self.requests.add(origin, deadline, Awaits::Read);
+        let round = self.raft.read();
+        self.requests.unidentified.push_back(Unidentified {
+            key,
+            round,
+            token,
+            request,
+        });
+    }
+
+    /// Returns whether [`Shard::identify_waiting`] has a request to take.
+    pub(in crate::shard) fn can_identify(&self) -> bool {
+        let first = self.requests.unidentified.front();
+        first.is_some_and(|first| first.round <= self.requests.reads.confirmed())
+    }
+
+    /// Looks a second time for the tokens whose round has ended.
+    pub(in crate::shard) fn identify_waiting(&mut self) {
+        while self.can_identify()
+            && let Some(waiting) = self.requests.unidentified.pop_front()
+        {
+            if let Some(pending) = self.requests.pending.remove(waiting.key) {
+                let caller = self.caller_of(waiting.token);
+                self.take(pending.origin, pending.deadline, caller, waiting.request);
+            }
+        }
+    }
+
+    fn caller_of(&mut self, token: TokenDigest) -> Caller {
+        if !self.state.cluster.auth().is_enabled() {
+            return Caller::Anonymous;
+        }
+        let user = self
+            .state
+            .cluster
+            .tokens
+            .use_token(token, self.settings.token_ttl);
+        user.map_or(Caller::BadToken, Caller::User)
+    }
+
+    /// Decides by `table` whether a caller meets all needs of a request.
+    pub(in crate::shard) fn authorize(
+        &self,
+        table: &AuthTable,
+        caller: &Caller,
+        needs: impl FnOnce(Check<'_>) -> Verdict,
+    ) -> Result<(), Refusal> {
+        if !table.is_enabled() || *caller == Caller::Member {
+            return Ok(());
+        }
+        Ok(needs(&|need| {
+            table.authorize(caller.user(), need, &self.state.keyspace)
+        })?)
+    }
+
+    /// Logs a change of users or roles, if it is valid at the head.
+    pub(in crate::shard) fn change_auth(&mut self, recipient: Recipient, change: Change) {
+        let done = Ok(Response::Auth(AuthResponse::Done));
+        let appended = match self.state.cluster.auth_at_head().check(&change) {
+            Ok(true) => self.append_cluster_change(ClusterChange::Auth(change)),
+            Ok(false) => return self.wait_at_head(recipient, done),
+            Err(error) => Err(error.into()),
+        };
+        match appended {
+            Ok(index) => self.wait(recipient, index, self.state.keyspace.head_revision(), done),
+            Err(refusal) => self.wait_at_head(recipient, Err(refusal)),
+        }
+    }
+}
+
+pub(super) fn answer(table: &AuthTable, query: &AuthQuery) -> Result<AuthResponse, AuthError> {
+    let revision = table.revision();
+    Ok(match query {
+        AuthQuery::Status => AuthResponse::Status {
+            is_enabled: table.is_enabled(),
+            revision,
+        },
+        AuthQuery::Users => AuthResponse::Names(table.users().keys().cloned().collect()),
+        AuthQuery::Roles => AuthResponse::Names(table.roles().keys().cloned().collect()),
+        AuthQuery::User(name) => {
+            AuthResponse::Names(table.user(name)?.roles.iter().cloned().collect())
+        }
+        AuthQuery::Role(name) => {
+            let granted = table.role(name)?.permissions();
+            let everything = Permission {
+                access: Access::ReadWrite,
+                key: Vec::new(),
+                range_end: vec![0],
+            };
+            AuthResponse::Permissions(if name == ROOT {
+                vec![everything]
+            } else {
+                granted.to_vec()
+            })
+        }
+        AuthQuery::Password(name) => AuthResponse::Password {
+            hash: table.password(name)?.to_vec(),
+            revision,
+        },
+    })
+}
