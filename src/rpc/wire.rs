@@ -193,7 +193,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
                 .buffers
                 .give_output(std::mem::take(&mut self.output));
         }
-        Poll::Ready(Ok(()))
+        // TLS takes bytes that its socket has no room for, and sends them only when it is asked again.
+        Pin::new(&mut self.io).poll_flush(cx)
     }
 
     /// Sends what is left and closes the socket's sending side.
