@@ -13,6 +13,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use crate::base::Instant;
 use crate::config::{ConfigError, LocalCluster, LocalMember, LocalShape};
 use crate::runtime::clock::Clock;
 use crate::runtime::placement::{self, CoreRequest, PlacementError};
+use crate::runtime::tls::{ClientFiles, SelfSigned, TlsError};
 
 /// File beside the members' directories that holds the [`LocalShape`].
 const SHAPE_FILE: &str = "cluster.json";
@@ -42,6 +44,9 @@ const SHOWN_LINES: usize = 3;
 /// Reason why a cluster does not start, or why it ended.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalClusterError {
+    /// The certificate cannot be made or read.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     /// The CPUs of this process are not known.
     #[error(transparent)]
     Placement(#[from] PlacementError),
@@ -104,7 +109,8 @@ pub fn run(mut cluster: LocalCluster) -> Result<(), LocalClusterError> {
     let program = std::env::current_exe().map_err(system("find this program"))?;
     let cpus = placement::choose(&CoreRequest::All)?;
     let (sender, events) = channel();
-    let prober = Prober::start(sender.clone()).map_err(system("start a thread"))?;
+    let tls = cluster.key_pair().map(prepare_tls).transpose()?;
+    let prober = Prober::start(sender.clone(), tls).map_err(system("start a thread"))?;
     // Before the first member starts, because a signal must reach all members.
     watch_signals(sender.clone())?;
     let mut starter = Starter {
@@ -118,7 +124,21 @@ pub fn run(mut cluster: LocalCluster) -> Result<(), LocalClusterError> {
             return Err(error);
         }
     }
-    Supervisor::begin(starter, prober).run(&events)
+    let mut supervisor = Supervisor::begin(starter, prober);
+    supervisor.ca_file = cluster.key_pair().map(|(cert, _)| cert);
+    supervisor.run(&events)
+}
+
+/// Makes the certificate of the members if there is none. Returns the TLS of their client.
+fn prepare_tls((cert, key): (PathBuf, PathBuf)) -> Result<Arc<rustls::ClientConfig>, TlsError> {
+    let hosts = vec!["127.0.0.1".into(), "localhost".into()];
+    SelfSigned { hosts, years: 10 }.ensure(&cert, &key)?;
+    ClientFiles {
+        ca_file: Some(cert.clone()),
+        own: Some((cert, key)),
+        ..ClientFiles::default()
+    }
+    .load(b"http/1.1")
 }
 
 /// Resumes an existing cluster with its stored shape, or stores the shape of a new one.
@@ -246,6 +266,8 @@ struct Supervisor {
     program: PathBuf,
     clock: Clock,
     prober: Prober,
+    /// Certificate that clients must trust.
+    ca_file: Option<PathBuf>,
     /// State of the start; `None` once all members serve or a stop was requested.
     wait: Option<Wait>,
     /// Time of the last request to stop.
@@ -288,6 +310,7 @@ impl Supervisor {
             program: starter.program,
             clock,
             prober,
+            ca_file: None,
             wait: Some(Wait {
                 since: now,
                 probe_at: Some(now + PROBE_INTERVAL),
@@ -388,8 +411,13 @@ impl Supervisor {
             .iter()
             .map(|member| member.address().to_string())
             .collect();
+        let trust = self
+            .ca_file
+            .as_ref()
+            .map(|path| format!(" --cacert {}", path.display()))
+            .unwrap_or_default();
         say(&format!(
-            "etcdctl --endpoints {} endpoint status -w table",
+            "etcdctl --endpoints {}{trust} endpoint status -w table",
             endpoints.join(",")
         ));
     }
@@ -561,7 +589,7 @@ mod tests {
                 pauses.count() < 600
             })
         };
-        let prober = Prober::start(starter.sender.clone()).expect("a thread");
+        let prober = Prober::start(starter.sender.clone(), None).expect("a thread");
         let attended = Supervisor::begin(starter, prober).run(&events);
         ended.store(true, Ordering::Release);
         assert!(attended.is_ok(), "{attended:?}");

@@ -376,13 +376,13 @@ fn every_flag_keeps_its_promise() {
 #[test]
 fn all_mistakes_are_told_at_once() {
     check_refused(
-        "--auto-tls --nmae m1 --heartbeat-interval=fast --key-file=/a.key --grpc-keepalive-timeout=-5s \
+        "--proxy=on --nmae m1 --heartbeat-interval=fast --key-file=/a.key --grpc-keepalive-timeout=-5s \
          --listen-peer-urls=https://10.0.0.1:2380 --max-request-bytes=0",
         "the configuration has 7 errors\n\
          - flag provided but not defined: -nmae\n\
          - invalid value \"fast\" for --heartbeat-interval: not a whole number\n\
-         - certificates are not made; name files with --cert-file and --key-file:\n    \
-             --auto-tls=true\n\
+         - the v2 proxy is gone since etcd 3.6; let clients connect to the members:\n    \
+             --proxy=on\n\
          - --max-request-bytes=0 is out of range: it must be 1 to 15728640 (the largest entry of the log)\n\
          - --grpc-keepalive-timeout=-5s is out of range: it must be zero or more\n\
          - --key-file=/a.key needs --cert-file\n\
@@ -547,8 +547,8 @@ fn file() {
         assert!(errors.starts_with(message), "{errors}");
     };
     refused(
-        "peer-transport-security: {auto-tls: true}",
-        "peer-transport-security.auto-tls: true (kontiki.yaml, line 1) asks for",
+        "peer-transport-security: {key-file: k}",
+        "peer-transport-security.key-file: k (kontiki.yaml, line 1) needs",
     );
     refused(
         "listen-client-urls: http://10.0.0.1:2379",
@@ -590,7 +590,8 @@ fn printed() {
 /// Goal: the page about configuration lists the flags as they are.
 #[test]
 fn the_page_is_current() {
-    let page = include_str!("../docs/configuration.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/configuration.md");
+    let page = std::fs::read_to_string(path).expect("the page exists");
     assert!(
         page.contains(&config::markdown()),
         "docs/configuration.md wants:\n{}",

@@ -241,7 +241,9 @@ const _: () = assert!((EDGE_STREAM_WINDOW_BYTES as u64) < EDGE_CONNECTION_HELD_B
 // Configuration and logs.
 
 /// Clients of one core that begin a TLS connection at the same time.
-pub const HANDSHAKES_MAX: usize = 1_024;
+pub const HANDSHAKES_MAX: usize = 2_048;
+/// Addresses that it takes to fill that number: each may have its share of it.
+pub const HANDSHAKE_SOURCES_MIN: usize = 4;
 /// Time for the beginning of a TLS connection.
 pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The largest configuration file that is read.

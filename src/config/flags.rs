@@ -322,8 +322,7 @@ const fn renamed(name: &'static str, kind: Kind, newer: &'static str) -> Flag {
 /// Advice for `unix` URLs.
 pub(super) const UNIX_SOCKETS: &str =
     "Unix sockets are not built; use a URL such as http://127.0.0.1:2379";
-const TLS_DETAIL: &str = "the address of a member is not compared with its certificate";
-const SELF_SIGNED: &str = "certificates are not made";
+
 const OWN_CLIENT: &str = "a member never connects to its own client port";
 const DISCOVERY: &str = "discovery is not built; name the members with --initial-cluster";
 const DISCOVERY_DETAIL: &str = "it only matters with discovery, which is not built";
@@ -439,19 +438,19 @@ pub const FLAGS: &[Flag] = &[
     works("client-cert-allowed-hostname", Text, "", Security, "Names of which a client certificate must have one."),
     no_meaning("client-cert-file", Text, "", Security, OWN_CLIENT),
     no_meaning("client-key-file", Text, "", Security, OWN_CLIENT),
-    not_yet("auto-tls", Bool, "false", Security, "certificates are not made; name files with --cert-file and --key-file"),
+    works("auto-tls", Bool, "false", Security, "Without --cert-file, use a self-signed certificate in <data-dir>/fixtures/client."),
     works("peer-cert-file", Text, "", Security, "Certificate chain for other members, in PEM."),
     works("peer-key-file", Text, "", Security, "Key of that certificate, in PEM."),
     works("peer-trusted-ca-file", Text, "", Security, "CAs of the certificates of all members."),
-    works("peer-client-cert-auth", Bool, "false", Security, "Always on with TLS between members."),
+    works("peer-client-cert-auth", Bool, "false", Security, "Always on with --peer-trusted-ca-file."),
     works("peer-crl-file", Text, "", Security, "Revoked certificates of members, in PEM or DER."),
-    not_yet("peer-cert-allowed-cn", Text, "", Security, "common names are not compared; use --peer-cert-allowed-hostname"),
+    works("peer-cert-allowed-cn", Text, "", Security, "Common names of which the certificate of a member must have one."),
     works("peer-cert-allowed-hostname", Text, "", Security, "Names of which the certificate of a member that connects must have one."),
     works("peer-client-cert-file", Text, "", Security, "Certificate chain for connections to other members; empty: --peer-cert-file."),
     works("peer-client-key-file", Text, "", Security, "Key of that certificate."),
-    not_yet("peer-auto-tls", Bool, "false", Security, "certificates are not made; name files with --peer-cert-file and --peer-key-file"),
-    no_meaning("peer-skip-client-san-verification", Bool, "false", Security, TLS_DETAIL),
-    no_meaning("self-signed-cert-validity", Uint, "1", Security, SELF_SIGNED),
+    works("peer-auto-tls", Bool, "false", Security, "Without --peer-cert-file, use a self-signed certificate. That encrypts, and authenticates no member."),
+    works("peer-skip-client-san-verification", Bool, "false", Security, "Accept every certificate of the CAs from a member, whichever host it names."),
+    works("self-signed-cert-validity", Uint, "1", Security, "Years for which a self-signed certificate is valid."),
     works("cipher-suites", Text, "", Security, "Ciphers for TLS 1.2, by the names of Go; empty: all safe ones."),
     works("tls-min-version", Text, "TLS1.2", Security, "Lowest version of TLS: TLS1.2 or TLS1.3."),
     works("tls-max-version", Text, "", Security, "Highest version of TLS; empty: the newest."),
@@ -507,7 +506,7 @@ pub const FLAGS: &[Flag] = &[
     older("experimental-wait-cluster-ready-timeout", Duration, "a member waits 5 seconds for a leader and then serves without one"),
     older("experimental-snapshot-catchup-entries", Uint, OWN_LOG),
     older("experimental-set-member-localaddr", Bool, "the kernel chooses the address of outgoing connections"),
-    older("experimental-peer-skip-client-san-verification", Bool, TLS_DETAIL),
+    renamed("experimental-peer-skip-client-san-verification", Bool, "peer-skip-client-san-verification"),
     older("experimental-enable-distributed-tracing", Bool, TRACING),
     older("experimental-distributed-tracing-address", Text, TRACING_DETAIL),
     older("experimental-distributed-tracing-service-name", Text, TRACING_DETAIL),

@@ -30,6 +30,8 @@ Usage:
     Directory of the members' data (m1, m2, ...) and logs (m1.log, m2.log, ...). A cluster that is there is resumed.
   --port '2379'
     The client port of the first member; its peer port follows it. Each further member has both 10000 higher.
+  --tls
+    TLS for clients and between the members, with a self-signed certificate in the directory tls of --data-dir.
 ";
 
 /// Cluster to start.
@@ -52,6 +54,9 @@ pub struct LocalShape {
     pub members: usize,
     /// The first member's client port.
     pub first_port: u16,
+    /// Whether all ports have TLS.
+    #[serde(default)]
+    pub has_tls: bool,
 }
 
 /// Request of a command line.
@@ -85,6 +90,7 @@ pub fn parse_local_cluster(words: &[String]) -> Result<LocalClusterInvocation, C
         shape: LocalShape {
             members: 3,
             first_port: FIRST_PORT,
+            has_tls: false,
         },
         data_dir: PathBuf::from(DATA_DIR),
         flags: Vec::new(),
@@ -113,6 +119,7 @@ pub fn parse_local_cluster(words: &[String]) -> Result<LocalClusterInvocation, C
                 cluster.shape.members = number("members", &value("members")?)?;
                 cluster.given.0 = true;
             }
+            "tls" if !flag.contains('=') => cluster.shape.has_tls = true,
             "data-dir" => cluster.data_dir = PathBuf::from(value("data-dir")?),
             "port" => {
                 cluster.shape.first_port = number("port", &value("port")?)?;
@@ -162,6 +169,15 @@ impl LocalCluster {
                 });
             }
         }
+        if wanted.has_tls && !found.has_tls {
+            return Err(ConfigError::OutOfRange {
+                given: Given::flag("tls", "true"),
+                bounds: format!(
+                    "left out, because the cluster in {} began without it",
+                    self.data_dir.display()
+                ),
+            });
+        }
         self.shape = found;
         Ok(())
     }
@@ -203,7 +219,7 @@ impl LocalCluster {
 
     fn member(&self, index: usize, cpus: &[usize], initial_cluster: &str) -> LocalMember {
         let name = name(index);
-        let client_url = format!("http://127.0.0.1:{}", self.client_port(index));
+        let client_url = self.url(self.client_port(index));
         let mut words = vec![
             format!("--name={name}"),
             format!("--data-dir={}", self.data_dir.join(&name).display()),
@@ -214,6 +230,14 @@ impl LocalCluster {
             format!("--initial-cluster={initial_cluster}"),
             format!("--initial-cluster-token={LOCAL_CLUSTER}"),
         ];
+        if let Some((cert, key)) = self.key_pair() {
+            words.extend(
+                ["cert", "peer-cert", "peer-trusted-ca"]
+                    .map(|flag| format!("--{flag}-file={}", cert.display())),
+            );
+            words
+                .extend(["key", "peer-key"].map(|flag| format!("--{flag}-file={}", key.display())));
+        }
         words.extend(cores(cpus, self.shape.members, index));
         // Last, because the last of two equal flags counts.
         words.extend(self.flags.iter().cloned());
@@ -231,7 +255,23 @@ impl LocalCluster {
     }
 
     fn peer_url(&self, index: usize) -> String {
-        format!("http://127.0.0.1:{}", self.client_port(index) + 1)
+        self.url(self.client_port(index) + 1)
+    }
+
+    fn url(&self, port: u16) -> String {
+        let scheme = if self.shape.has_tls { "https" } else { "http" };
+        format!("{scheme}://127.0.0.1:{port}")
+    }
+
+    /// Returns the certificate and the key of all members, if they have TLS.
+    #[must_use]
+    pub fn key_pair(&self) -> Option<(PathBuf, PathBuf)> {
+        self.shape.has_tls.then(|| {
+            (
+                self.data_dir.join("tls/cert.pem"),
+                self.data_dir.join("tls/key.pem"),
+            )
+        })
     }
 }
 
@@ -324,6 +364,7 @@ mod tests {
         let stored = LocalShape {
             members: 5,
             first_port: 3_379,
+            has_tls: false,
         };
         for line in ["", "--port=3379", "--members=5 --port=3379"] {
             let mut cluster = run(line);

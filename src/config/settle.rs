@@ -3,6 +3,7 @@
 //! A refused value is replaced by its default, so that the rest is checked too. The caller drops the result then.
 
 mod auth;
+mod tls;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,49 +15,9 @@ use super::sources::Settings;
 use super::{
     AllowList, AutoCompaction, ClusterState, Config, Cores, InitialCluster, Keepalive, Kind,
     Limits, ListenUrl, LogFormat, LogLevel, LogOutput, LogSettings, MembershipSettings, Notice,
-    Placement, RaftSettings, TlsSettings, TlsVersion, Url, UrlFault, Urls, Value, WalWrite, flags,
+    Placement, RaftSettings, Url, UrlFault, Urls, Value, WalWrite, flags,
 };
 use crate::base::limits::{ENTRY_SIZE_BYTES_MAX, MIB, QUOTA_BYTES_DEFAULT, SEGMENT_SIZE_BYTES};
-
-/// Flags for the TLS of one port.
-struct TlsFlags {
-    urls: &'static str,
-    cert_file: &'static str,
-    key_file: &'static str,
-    client_cert_file: &'static str,
-    client_key_file: &'static str,
-    client_cert_auth: &'static str,
-    trusted_ca_file: &'static str,
-    crl_file: &'static str,
-    allowed_hostname: &'static str,
-    is_peer: bool,
-}
-
-const CLIENT_TLS: TlsFlags = TlsFlags {
-    urls: "listen-client-urls",
-    cert_file: "cert-file",
-    key_file: "key-file",
-    client_cert_file: "client-cert-file",
-    client_key_file: "client-key-file",
-    client_cert_auth: "client-cert-auth",
-    trusted_ca_file: "trusted-ca-file",
-    crl_file: "client-crl-file",
-    allowed_hostname: "client-cert-allowed-hostname",
-    is_peer: false,
-};
-
-const PEER_TLS: TlsFlags = TlsFlags {
-    urls: "listen-peer-urls",
-    cert_file: "peer-cert-file",
-    key_file: "peer-key-file",
-    client_cert_file: "peer-client-cert-file",
-    client_key_file: "peer-client-key-file",
-    client_cert_auth: "peer-client-cert-auth",
-    trusted_ca_file: "peer-trusted-ca-file",
-    crl_file: "peer-crl-file",
-    allowed_hostname: "peer-cert-allowed-hostname",
-    is_peer: true,
-};
 
 /// etcd's bound for `--election-timeout`, in milliseconds.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
@@ -95,7 +56,7 @@ impl Checker<'_> {
             given if given.is_empty() => format!("{name}.kontiki"),
             given => given,
         };
-        let wal_dir = Some(settings.text("wal-dir")).filter(|path| !path.is_empty());
+
         self.choose("logger", "zap", |word| (word == "zap").then_some(()));
         let urls = self.urls();
         Config {
@@ -109,11 +70,8 @@ impl Checker<'_> {
                 timeout: self.positive_span("grpc-keepalive-timeout"),
             },
             reuse_port: settings.bool("socket-reuse-port"),
-            client_tls: self.tls(
-                &[&urls.listen_client[..], &urls.listen_metrics].concat(),
-                &CLIENT_TLS,
-            ),
-            peer_tls: self.tls(&urls.listen_peer, &PEER_TLS),
+            client_tls: self.client_tls(&urls, data_dir.as_ref()),
+            peer_tls: self.peer_tls(&urls, data_dir.as_ref()),
             force_new_cluster: settings.bool("force-new-cluster"),
             memory_mlock: settings.bool("memory-mlock"),
             cors: allow_list(settings, "cors"),
@@ -129,7 +87,7 @@ impl Checker<'_> {
             initial: self.initial_cluster(&name, &urls),
             name,
             data_dir: PathBuf::from(data_dir),
-            wal_dir: wal_dir.map(PathBuf::from),
+            wal_dir: self.path("wal-dir"),
             urls,
         }
     }
@@ -208,84 +166,27 @@ impl Checker<'_> {
         urls
     }
 
-    /// Returns the TLS of a port, if one of its URLs wants it.
-    fn tls(&mut self, urls: &[ListenUrl], flags: &TlsFlags) -> Option<TlsSettings> {
-        let file = |flag| Some(self.settings.text(flag)).filter(|path| !path.is_empty());
-        let (cert_file, key_file) = (file(flags.cert_file), file(flags.key_file));
-        let (trusted_ca_file, crl_file) = (file(flags.trusted_ca_file), file(flags.crl_file));
-        let own = (file(flags.client_cert_file), file(flags.client_key_file));
-        let is_wanted = urls.iter().any(ListenUrl::is_secure);
-        let (has_cert, has_key) = (cert_file.is_some(), key_file.is_some());
-        let has_cas = trusted_ca_file.is_some();
-        let lacks_cas =
-            !has_cas && (self.settings.bool(flags.client_cert_auth) || flags.is_peer && has_cert);
-        let missing = [
-            (has_cert && !has_key, flags.cert_file, flags.key_file),
-            (has_key && !has_cert, flags.key_file, flags.cert_file),
-            (
-                is_wanted && !has_cert && !has_key,
-                flags.urls,
-                flags.cert_file,
-            ),
-            (
-                is_wanted && lacks_cas,
-                flags.client_cert_auth,
-                flags.trusted_ca_file,
-            ),
-            (
-                is_wanted && !has_cas && crl_file.is_some(),
-                flags.crl_file,
-                flags.trusted_ca_file,
-            ),
-        ];
-        for (_, flag, needed) in missing.into_iter().filter(|(is_missing, ..)| *is_missing) {
-            let given = self.settings.given(flag);
-            self.refuse(ConfigError::Needs { given, needed });
+    /// Returns the path that a flag names, unless it is empty.
+    fn path(&self, flag: &'static str) -> Option<PathBuf> {
+        Some(self.settings.text(flag))
+            .filter(|path| !path.is_empty())
+            .map(PathBuf::from)
+    }
+
+    /// Returns a certificate and its key. Refuses one without the other.
+    fn key_pair(&mut self, cert: &'static str, key: &'static str) -> Option<(PathBuf, PathBuf)> {
+        match (self.path(cert), self.path(key)) {
+            (Some(cert), Some(key)) => return Some((cert, key)),
+            (Some(_), None) => self.needs(cert, key),
+            (None, Some(_)) => self.needs(key, cert),
+            (None, None) => {}
         }
-        if !is_wanted {
-            return None;
-        }
-        let version = |word: &str| match word {
-            "TLS1.2" => Some(TlsVersion::Tls12),
-            "TLS1.3" => Some(TlsVersion::Tls13),
-            _ => None,
-        };
-        let version_min = self.choose("tls-min-version", "TLS1.2, TLS1.3", version);
-        let version_max = self.choose("tls-max-version", "TLS1.2, TLS1.3", |word| match word {
-            "" => Some(TlsVersion::Tls13),
-            word => version(word),
-        });
-        if version_min > version_max {
-            self.out_of_range("tls-max-version", "at least --tls-min-version");
-        }
-        let list = |flag| {
-            let text = self.settings.text(flag);
-            let words = text
-                .split(',')
-                .map(str::trim)
-                .filter(|word| !word.is_empty());
-            words.map(ToOwned::to_owned).collect::<Vec<String>>()
-        };
-        let cipher_suites = list("cipher-suites");
-        let allowed_hostnames = list(flags.allowed_hostname);
-        if version_min == TlsVersion::Tls13 && !cipher_suites.is_empty() {
-            let bounds = "empty with --tls-min-version=TLS1.3, whose ciphers are fixed";
-            self.out_of_range("cipher-suites", bounds);
-        }
-        Some(TlsSettings {
-            cert_file: cert_file?.into(),
-            key_file: key_file?.into(),
-            client_files: own
-                .0
-                .zip(own.1)
-                .map(|(cert, key)| (cert.into(), key.into())),
-            trusted_ca_file: trusted_ca_file.map(PathBuf::from),
-            crl_file: crl_file.map(PathBuf::from),
-            allowed_hostnames,
-            version_min,
-            version_max,
-            cipher_suites,
-        })
+        None
+    }
+
+    fn needs(&mut self, flag: &'static str, needed: &'static str) {
+        let given = self.settings.given(flag);
+        self.refuse(ConfigError::Needs { given, needed });
     }
 
     fn initial_cluster(&mut self, name: &str, urls: &Urls) -> InitialCluster {
@@ -587,16 +488,20 @@ impl Checker<'_> {
 
 /// Parses a comma-separated list. `*` or an empty list allows everything.
 fn allow_list(settings: &Settings, flag: &'static str) -> AllowList {
-    let text = settings.text(flag);
-    let words: Vec<String> = text
-        .split(',')
-        .map(str::trim)
-        .filter(|word| !word.is_empty())
-        .map(ToOwned::to_owned)
-        .collect();
+    let words = list(settings, flag);
     if words.is_empty() || words.iter().any(|word| word == "*") {
         AllowList::Any
     } else {
         AllowList::Only(words)
     }
+}
+
+/// Returns the words between the commas of a flag.
+fn list(settings: &Settings, flag: &'static str) -> Vec<String> {
+    let text = settings.text(flag);
+    let words = text
+        .split(',')
+        .map(str::trim)
+        .filter(|word| !word.is_empty());
+    words.map(ToOwned::to_owned).collect()
 }

@@ -2,10 +2,13 @@
 //!
 //! Owns the thread that does so, because a member that accepts a connection and stays silent makes a probe last seconds.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::sync::mpsc::{Sender, SyncSender, sync_channel};
 use std::time::Duration;
+
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::Event;
 
@@ -22,13 +25,18 @@ pub(super) struct Prober {
 
 impl Prober {
     /// Starts the thread. It ends when this handle is dropped.
-    pub(super) fn start(events: Sender<Event>) -> io::Result<Prober> {
+    pub(super) fn start(
+        events: Sender<Event>,
+        tls: Option<Arc<ClientConfig>>,
+    ) -> io::Result<Prober> {
         let (requests, received) = sync_channel::<Vec<SocketAddr>>(1);
         std::thread::Builder::new()
             .name("probe".into())
             .spawn(move || {
                 for addresses in received {
-                    let all_serve = addresses.into_iter().all(serves);
+                    let all_serve = addresses
+                        .into_iter()
+                        .all(|address| serves(address, tls.as_ref()));
                     if events.send(Event::Probed(all_serve)).is_err() {
                         return;
                     }
@@ -45,17 +53,27 @@ impl Prober {
 }
 
 /// Returns whether a member reports that it is healthy: it knows a leader and can read.
-fn serves(address: SocketAddr) -> bool {
+fn serves(address: SocketAddr, tls: Option<&Arc<ClientConfig>>) -> bool {
     let ask = || -> io::Result<String> {
-        let mut stream = TcpStream::connect_timeout(&address, PROBE_TIME_MAX)?;
+        let stream = TcpStream::connect_timeout(&address, PROBE_TIME_MAX)?;
         stream.set_read_timeout(Some(PROBE_TIME_MAX))?;
         stream.set_write_timeout(Some(PROBE_TIME_MAX))?;
-        let request =
-            format!("GET /health HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes())?;
-        let mut answer = String::new();
-        stream.take(PROBE_BYTES_MAX).read_to_string(&mut answer)?;
-        Ok(answer)
+        let Some(tls) = tls else {
+            return health(stream, address);
+        };
+        let connection = ClientConnection::new(Arc::clone(tls), address.ip().into());
+        health(
+            StreamOwned::new(connection.map_err(io::Error::other)?, stream),
+            address,
+        )
     };
     ask().is_ok_and(|answer| answer.starts_with("HTTP/1.1 200 "))
+}
+
+fn health(mut stream: impl Read + Write, address: SocketAddr) -> io::Result<String> {
+    let request = format!("GET /health HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes())?;
+    let mut answer = String::new();
+    stream.take(PROBE_BYTES_MAX).read_to_string(&mut answer)?;
+    Ok(answer)
 }

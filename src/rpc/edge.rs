@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -158,7 +159,7 @@ impl Default for EdgeConfig {
 pub struct EdgeCounters {
     /// Connections taken.
     pub accepted: Cell<u64>,
-    /// Connections closed at once because the core had too many.
+    /// Connections closed at once because the core had too many, or for their handshake.
     pub refused: Cell<u64>,
     /// Connections closed for breaking a limit or the protocol, or for not reading.
     pub expelled: Cell<u64>,
@@ -223,6 +224,7 @@ pub struct Edge {
     counters: EdgeCounters,
     slow: RareLog,
     failed_logins: RareLog,
+    rejections: RareLog,
     overloads: RareLog,
     /// Source of ids that clients leave to the server.
     random: RefCell<Prng>,
@@ -254,6 +256,7 @@ impl Edge {
             watches: Watches::new(&router, Arc::clone(&config.demand), seed),
             recipes: Recipes::default(),
             checked_tokens: CheckedTokens::default(),
+            rejections: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             failed_logins: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             config,
             router,
@@ -351,6 +354,28 @@ impl Edge {
                 held_bytes = self.held_bytes(),
                 held_bytes_max = self.config.held_bytes_max,
                 "refused a request of a client: too many requests"
+            );
+        }
+    }
+
+    /// Returns the number of further connections that this core takes.
+    #[must_use]
+    pub fn connections_free(&self) -> usize {
+        self.config
+            .connections_max
+            .saturating_sub(self.connection_count())
+    }
+
+    /// Counts a connection that ended before its first request, and logs the reason at a limited rate.
+    pub fn note_rejected(&self, address: Option<SocketAddr>, error: &str) {
+        count(&self.counters.refused);
+        if let Some(unlogged) = self.rejections.may_log(self.clock.now()) {
+            let remote_addr = address.map(tracing::field::display);
+            tracing::warn!(
+                remote_addr,
+                error,
+                unlogged,
+                "rejected connection on client endpoint"
             );
         }
     }

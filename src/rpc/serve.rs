@@ -1,6 +1,7 @@
 //! One connection from its first byte to its last: finds out the protocol and hands over.
 
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::base::limits::EDGE_FIRST_BYTES_MS_MAX;
 #[derive(Clone, Debug, Default)]
 pub struct Client {
     pub offer: Offer,
+    pub address: Option<SocketAddr>,
     /// Name in the verified certificate of the client, if that counts as a user.
     pub common_name: Option<Arc<str>>,
 }
@@ -70,6 +72,9 @@ where
     })
     .await;
     drop(patience);
+    if let Some(reason) = wrong_port(wire.unread()) {
+        edge.note_rejected(client.address, reason);
+    }
     match protocol {
         Some(Protocol::Http2) => pin!(Http2::new(wire, edge, admission, client)).await,
         Some(Protocol::Http1) => http1::serve(wire, edge, admission).await,
@@ -95,5 +100,16 @@ where
             Ok(true) => {}
             Ok(false) | Err(_) => return Poll::Ready(None),
         }
+    }
+}
+
+/// Recognises the first bytes of programs that were given the wrong URL.
+fn wrong_port(first: &[u8]) -> Option<&'static str> {
+    match first {
+        [22, 3, ..] => Some("the client sent TLS to a port without it: use an http URL"),
+        [b'K', b'T', b'K', ..] => {
+            Some("a member takes this client port for a peer port: check its --initial-cluster")
+        }
+        _ => None,
     }
 }

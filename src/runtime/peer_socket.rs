@@ -78,21 +78,24 @@ impl PeerSocket {
         PeerSocket::relayed(stream)
     }
 
-    /// Binds an accepted connection to this core for good. Wrap it in a timeout if there is TLS.
+    /// Binds an accepted connection to this core for good. Wrap it in a timeout if there is TLS. TLS comes with the
+    /// hosts of the known members.
     ///
     /// # Errors
     /// The kernel's error, or that of the TLS handshake.
     pub async fn accepted(
         accepted: Accepted,
         silence: Duration,
-        tls: Option<&Tls>,
+        tls: Option<(&Tls, Vec<String>)>,
     ) -> io::Result<PeerSocket> {
+        let address = accepted.peer_addr().ip();
         let socket = accepted.into_socket();
         limit_silence(&socket, silence)?;
-        let Some(tls) = tls else {
+        let Some((tls, hosts)) = tls else {
             return PeerSocket::new(socket);
         };
         let stream = tls.accept(stream_of(&socket)?).await?;
+        tls.check_host(stream.get_ref().1, address, &hosts).await?;
         PeerSocket::relayed(stream)
     }
 

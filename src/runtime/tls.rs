@@ -3,61 +3,30 @@
 //! A thread looks for changed files every second. Connections go on with what they began with. Files that cannot be used leave the
 //! last ones in force, with a line in the log.
 
+mod files;
+mod handshake;
+mod names;
+mod self_signed;
+
 use std::io;
-use std::path::{Path, PathBuf};
+use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
-use rustls::client::verify_server_name;
-use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName};
-use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
-use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion, version};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, CommonState, ServerConfig, ServerConnection};
+
+pub use self::files::ClientFiles;
+use self::files::{CIPHERS, load};
+pub use self::names::common_name;
+pub use self::self_signed::SelfSigned;
+use super::pool::Pool;
 
 /// Pause between two looks at the files.
 const LOOK: Duration = Duration::from_secs(1);
-
-/// Ciphers by the names of Go.
-const CIPHERS: [(&str, rustls::CipherSuite); 8] = {
-    use rustls::CipherSuite as Suite;
-    [
-        (
-            "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
-            Suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
-        ),
-        (
-            "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
-            Suite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
-        ),
-        (
-            "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
-            Suite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
-        ),
-        (
-            "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
-            Suite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
-        ),
-        (
-            "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-            Suite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
-        ),
-        (
-            "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
-            Suite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
-        ),
-        (
-            "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
-            Suite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-        ),
-        (
-            "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
-            Suite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-        ),
-    ]
-};
 
 /// Files and rules for the TLS of one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,6 +43,12 @@ pub struct TlsSettings {
     pub crl_file: Option<PathBuf>,
     /// Names of which the certificate of a client must have one; empty for any.
     pub allowed_hostnames: Vec<String>,
+    /// Common names of which that certificate must have one; empty for any.
+    pub allowed_common_names: Vec<String>,
+    /// Whether the certificate of a member that connects must be one for its host.
+    pub checks_hosts: bool,
+    /// Set if the member makes certificate and key itself.
+    pub self_signed: Option<SelfSigned>,
     /// Lowest version.
     pub version_min: TlsVersion,
     /// Highest version.
@@ -112,22 +87,15 @@ pub enum TlsError {
         /// The fault.
         source: rustls::Error,
     },
-    /// The CAs or the revoked certificates cannot be used.
-    #[error("{}: {source}", path.display())]
-    Clients {
-        /// File of the CAs.
-        path: PathBuf,
-        /// The fault.
-        source: VerifierBuilderError,
-    },
+
     /// None of `--cipher-suites` can be used.
     #[error(
         "--cipher-suites has no cipher that this program offers: use {}",
         CIPHERS.map(|(name, _)| name).join(", ")
     )]
     Ciphers,
-    /// A name of `--client-cert-allowed-hostname` is none.
-    #[error("--client-cert-allowed-hostname: \"{0}\" is no host name")]
+    /// An allowed host name is malformed.
+    #[error("the allowed name of certificates \"{0}\" is no host name")]
     HostName(String),
     /// The thread for changed files cannot be started.
     #[error("cannot start a thread: {0}")]
@@ -138,15 +106,16 @@ pub enum TlsError {
 #[derive(Debug)]
 pub struct Tls {
     current: Mutex<Arc<Sides>>,
-    allowed: Vec<ServerName<'static>>,
+    settings: TlsSettings,
+    /// Each port has its own, so that clients cannot delay the handshakes of members.
+    pool: Pool,
 }
 
 /// Both sides of a port with the same certificates.
 #[derive(Debug)]
 struct Sides {
     server: Arc<ServerConfig>,
-    /// None without CAs, as nobody could be trusted.
-    client: Option<Arc<ClientConfig>>,
+    client: Arc<ClientConfig>,
 }
 
 impl Tls {
@@ -155,24 +124,22 @@ impl Tls {
     /// # Errors
     /// [`TlsError`].
     pub fn start(settings: TlsSettings) -> Result<Arc<Tls>, TlsError> {
-        let name = |text: &String| {
-            let name = ServerName::try_from(text.clone());
-            name.map_err(|_| TlsError::HostName(text.clone()))
-        };
-        let allowed = settings
-            .allowed_hostnames
-            .iter()
-            .map(name)
-            .collect::<Result<_, _>>()?;
+        for name in &settings.allowed_hostnames {
+            ServerName::try_from(name.as_str()).map_err(|_| TlsError::HostName(name.clone()))?;
+        }
+        if let Some(self_signed) = &settings.self_signed {
+            self_signed.ensure(&settings.cert_file, &settings.key_file)?;
+        }
         let seen = changed_at(&settings);
         let tls = Arc::new(Tls {
             current: Mutex::new(Arc::new(load(&settings)?)),
-            allowed,
+            settings,
+            pool: Pool::new("handshakes"),
         });
         let weak = Arc::downgrade(&tls);
         std::thread::Builder::new()
             .name("certificates".into())
-            .spawn(move || follow(&weak, &settings, seen))
+            .spawn(move || follow(&weak, seen))
             .map_err(TlsError::Thread)?;
         Ok(tls)
     }
@@ -188,15 +155,17 @@ impl Tls {
     /// The client does not speak TLS, or is not allowed.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
-        stream: S,
+        mut stream: S,
     ) -> io::Result<TlsStream<S>> {
         let server = Arc::clone(&self.current().server);
-        let stream = TlsAcceptor::from(server).accept(stream).await?;
-        if self.is_allowed(stream.get_ref().1.peer_certificates()) {
-            return Ok(stream.into());
-        }
-        let reason = "the certificate of the client has none of the allowed names";
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
+        let new = ServerConnection::new(Arc::clone(&server)).map_err(io::Error::other)?;
+        let done = handshake::complete(new, &mut stream, &self.pool).await?;
+        self.check_names(&done)?;
+        // The library has no other way to wrap a connection that exists.
+        Ok(TlsAcceptor::from(server)
+            .accept_with(stream, |new| *new = done)
+            .await?
+            .into())
     }
 
     /// Does the handshake with a server, whose certificate must be for `host`.
@@ -206,41 +175,55 @@ impl Tls {
     pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         host: &str,
-        stream: S,
+        mut stream: S,
     ) -> io::Result<TlsStream<S>> {
-        let client = self.current().client.clone();
-        let client = client.ok_or_else(|| io::Error::other("there are no CAs to trust"))?;
+        let client = Arc::clone(&self.current().client);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let stream = TlsConnector::from(client).connect(name, stream).await?;
-        Ok(stream.into())
+        let new =
+            ClientConnection::new(Arc::clone(&client), name.clone()).map_err(io::Error::other)?;
+        let done = handshake::complete(new, &mut stream, &self.pool).await?;
+        self.check_names(&done)?;
+        Ok(TlsConnector::from(client)
+            .connect_with(name, stream, |new| *new = done)
+            .await?
+            .into())
     }
 
-    /// Whether a client's certificate has one of the allowed names.
-    fn is_allowed(&self, certificates: Option<&[CertificateDer<'_>]>) -> bool {
-        let Some(own) = certificates.and_then(|chain| chain.first()) else {
-            return self.allowed.is_empty();
-        };
-        let has = |name| {
-            ParsedCertificate::try_from(own)
-                .is_ok_and(|parsed| verify_server_name(&parsed, name).is_ok())
-        };
-        self.allowed.is_empty() || self.allowed.iter().any(has)
+    /// Refuses a member that has connected from `address`, unless its certificate is for that address or for one of `hosts`.
+    /// Clients often have certificates of the same CA.
+    pub(super) async fn check_host(
+        &self,
+        connection: &CommonState,
+        address: IpAddr,
+        hosts: &[String],
+    ) -> io::Result<()> {
+        if !self.settings.checks_hosts
+            || hosts.iter().any(|host| names::is_for(connection, host))
+            || names::is_for_address(connection, address).await
+        {
+            return Ok(());
+        }
+        Err(io::Error::other(
+            "its certificate is neither for its address nor for the host of a member; if it is a member, \
+             set --peer-cert-allowed-cn or --peer-skip-client-san-verification",
+        ))
     }
-}
 
-/// Returns the common name in the certificate of the other side.
-#[must_use]
-pub fn common_name(connection: &rustls::CommonState) -> Option<Arc<str>> {
-    let (_, certificate) =
-        x509_parser::parse_x509_certificate(connection.peer_certificates()?.first()?).ok()?;
-    // Of several names Go takes the last.
-    let name = certificate
-        .subject()
-        .iter_common_name()
-        .last()?
-        .as_str()
-        .ok()?;
-    (!name.is_empty()).then(|| name.into())
+    fn check_names(&self, connection: &CommonState) -> io::Result<()> {
+        let (hosts, common) = (
+            &self.settings.allowed_hostnames,
+            &self.settings.allowed_common_names,
+        );
+        let has_host = hosts.is_empty() || hosts.iter().any(|host| names::is_for(connection, host));
+        let has_name = common.is_empty()
+            || common_name(connection).is_some_and(|name| common.iter().any(|one| **one == *name));
+        if has_host && has_name {
+            return Ok(());
+        }
+        Err(io::Error::other(
+            "client certificate authentication failed: it has none of the allowed names",
+        ))
+    }
 }
 
 /// Times of the last changes of all files. A file that is missing has none.
@@ -265,18 +248,18 @@ fn changed_at(settings: &TlsSettings) -> Vec<Option<SystemTime>> {
 }
 
 /// Loads changed files, as long as the member runs.
-fn follow(tls: &Weak<Tls>, settings: &TlsSettings, mut seen: Vec<Option<SystemTime>>) {
+fn follow(tls: &Weak<Tls>, mut seen: Vec<Option<SystemTime>>) {
     loop {
         std::thread::park_timeout(LOOK);
         let Some(tls) = tls.upgrade() else {
             return;
         };
-        let now = changed_at(settings);
+        let now = changed_at(&tls.settings);
         if now == seen {
             continue;
         }
         seen = now;
-        match load(settings) {
+        match load(&tls.settings) {
             Ok(config) => {
                 *tls.current() = Arc::new(config);
                 tracing::info!("the certificates have changed: new connections use them");
@@ -284,128 +267,4 @@ fn follow(tls: &Weak<Tls>, settings: &TlsSettings, mut seen: Vec<Option<SystemTi
             Err(error) => tracing::warn!("{error}. New connections use what was there before"),
         }
     }
-}
-
-fn load(settings: &TlsSettings) -> Result<Sides, TlsError> {
-    let provider = Arc::new(provider(&settings.cipher_suites)?);
-    let versions: Vec<&SupportedProtocolVersion> = [
-        (TlsVersion::Tls12, &version::TLS12),
-        (TlsVersion::Tls13, &version::TLS13),
-    ]
-    .into_iter()
-    .filter(|(version, _)| (settings.version_min..=settings.version_max).contains(version))
-    .map(|(_, version)| version)
-    .collect();
-    let pair = |source| TlsError::Pair {
-        cert: settings.cert_file.clone(),
-        key: settings.key_file.clone(),
-        source,
-    };
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&versions)
-        .map_err(pair)?;
-    let mut client = None;
-    let builder = match &settings.trusted_ca_file {
-        None => builder.with_no_client_auth(),
-        Some(path) => {
-            let clients = |source| TlsError::Clients {
-                path: path.clone(),
-                source,
-            };
-            let mut roots = RootCertStore::empty();
-            for certificate in certificates(path)? {
-                let added = roots.add(certificate);
-                added.map_err(|error| file_error(path, &error))?;
-            }
-            let roots = Arc::new(roots);
-            let (cert_file, key_file) = match &settings.client_files {
-                Some((cert_file, key_file)) => (cert_file, key_file),
-                None => (&settings.cert_file, &settings.key_file),
-            };
-            let built = ClientConfig::builder_with_provider(Arc::clone(&provider))
-                .with_protocol_versions(&versions)
-                .map_err(pair)?
-                .with_root_certificates(Arc::clone(&roots))
-                .with_client_auth_cert(certificates(cert_file)?, key(key_file)?);
-            client = Some(Arc::new(built.map_err(pair)?));
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider)
-                .with_crls(revoked(settings.crl_file.as_deref())?)
-                .only_check_end_entity_revocation()
-                .allow_unknown_revocation_status();
-            builder.with_client_cert_verifier(verifier.build().map_err(clients)?)
-        }
-    };
-    let mut config = builder
-        .with_single_cert(certificates(&settings.cert_file)?, key(&settings.key_file)?)
-        .map_err(pair)?;
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    if let Ok(ticketer) = ring::Ticketer::new() {
-        // Clients that come back save the signature.
-        config.ticketer = ticketer;
-    }
-    Ok(Sides {
-        server: Arc::new(config),
-        client,
-    })
-}
-
-fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_file(path).map_err(|error| file_error(path, &error))
-}
-
-/// Returns the ciphers to offer. Those of TLS 1.3 are fixed, as in Go.
-fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
-    let mut provider = ring::default_provider();
-    if names.is_empty() {
-        return Ok(provider);
-    }
-    let wanted: Vec<_> = CIPHERS
-        .iter()
-        .filter(|(name, _)| names.iter().any(|wanted| wanted == name))
-        .map(|(_, suite)| *suite)
-        .collect();
-    if wanted.is_empty() {
-        return Err(TlsError::Ciphers);
-    }
-    for name in names {
-        if !CIPHERS.iter().any(|(known, _)| name == known) {
-            tracing::warn!("--cipher-suites: {name} is not offered");
-        }
-    }
-    provider
-        .cipher_suites
-        .retain(|suite| suite.tls13().is_some() || wanted.contains(&suite.suite()));
-    Ok(provider)
-}
-
-fn file_error(path: &Path, error: &dyn std::fmt::Display) -> TlsError {
-    TlsError::File {
-        path: path.to_owned(),
-        reason: error.to_string(),
-    }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found = CertificateDer::pem_file_iter(path)
-        .and_then(|certificates| certificates.collect::<Result<Vec<_>, pem::Error>>())
-        .map_err(|error| file_error(path, &error))?;
-    if found.is_empty() {
-        return Err(file_error(path, &"no certificate is in the file"));
-    }
-    Ok(found)
-}
-
-/// Returns the lists in a file, in PEM or DER.
-fn revoked(path: Option<&Path>) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-    let Some(path) = path else {
-        return Ok(Vec::new());
-    };
-    let bytes = std::fs::read(path).map_err(|error| file_error(path, &error))?;
-    let lists = CertificateRevocationListDer::pem_slice_iter(&bytes);
-    let lists = lists.collect::<Result<Vec<_>, pem::Error>>();
-    let lists = lists.map_err(|error| file_error(path, &error))?;
-    Ok(match lists.is_empty() {
-        true => vec![bytes.into()],
-        false => lists,
-    })
 }

@@ -350,12 +350,13 @@ fn accept(listeners: Vec<ClientListener>, edge: &Rc<Edge>) {
             let connection = async move {
                 let mut client = Client {
                     offer,
+                    address: Some(accepted.peer_addr()),
                     ..Client::default()
                 };
                 let Some(tls) = tls else {
                     return rpc::serve_connection(accepted.into_stream(), edge, client).await;
                 };
-                if let Some(stream) = handshakes.accept(&tls, accepted).await {
+                if let Some(stream) = handshakes.accept(&tls, accepted, &edge).await {
                     client.common_name = common_name(stream.get_ref().1).filter(|_| names_users);
                     rpc::serve_connection(stream, edge, client).await;
                 }

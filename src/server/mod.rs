@@ -170,11 +170,12 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         .as_ref()
         .map(settings::signed_tokens)
         .transpose()?;
-    let peer_tls = config.peer_tls.clone().map(Tls::start).transpose()?;
+
     if config.force_new_cluster {
         force::force_new_cluster(&config).map_err(Box::new)?;
     }
     let directory = DataDirectory::open(&config.data_dir)?;
+    let peer_tls = config.peer_tls.clone().map(Tls::start).transpose()?;
     let apart = config
         .wal_dir
         .as_deref()

@@ -219,6 +219,7 @@ async fn hear(
 ) -> Result<Option<Greeted>, (Option<MemberId>, GreetError)> {
     let nobody = |error: GreetError| (None, error);
     let tls = shared.config.tls.as_deref();
+    let tls = tls.map(|tls| (tls, shared.table.borrow().hosts()));
     let accepting = PeerSocket::accepted(accepted, shared.config.silence_max, tls);
     let mut socket = timeout(shared.config.handshake_timeout, accepting)
         .await

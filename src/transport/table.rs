@@ -18,6 +18,7 @@ use super::outgoing::{Waiting, path_of};
 use super::{TransportEvent, TransportStats};
 use crate::base::MemberId;
 use crate::base::limits::{PEER_COMPLAINTS_MAX, PEER_UNKNOWN_MAX};
+use crate::base::url::Url;
 use crate::raft::PeerIncarnations;
 use crate::runtime::executor::Task;
 use crate::shard::event::{Admission, PeerMessage};
@@ -143,6 +144,16 @@ impl Table {
             lost: Rc::clone(&peer.lost),
             long_frame: self.long_frame.clone(),
         }
+    }
+
+    /// Returns the hosts in the URLs of all peers.
+    pub(super) fn hosts(&self) -> Vec<String> {
+        let urls = self
+            .peers
+            .values()
+            .flat_map(|peer| peer.urls.iter().flatten());
+        urls.filter_map(|url| Some(Url::parse(url).ok()?.host().to_owned()))
+            .collect()
     }
 
     /// Sets the URLs of a member, which is a known peer from now on. Returns the tasks that connected to its former

@@ -1,0 +1,198 @@
+//! The flags for TLS. A rule about certificates that could not be enforced is refused, and never ignored.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::{Checker, list};
+use crate::config::{ListenUrl, TlsSettings, TlsVersion, Url, Urls};
+use crate::runtime::tls::SelfSigned;
+
+/// Longest validity of a self-signed certificate.
+const YEARS_MAX: u64 = 1_000;
+
+/// Flags for the TLS of one port.
+struct TlsFlags {
+    urls: &'static str,
+    cert_file: &'static str,
+    key_file: &'static str,
+    client_cert_auth: &'static str,
+    trusted_ca_file: &'static str,
+    crl_file: &'static str,
+    allowed_hostname: &'static str,
+    auto_tls: &'static str,
+}
+
+const CLIENT_TLS: TlsFlags = TlsFlags {
+    urls: "listen-client-urls",
+    cert_file: "cert-file",
+    key_file: "key-file",
+    client_cert_auth: "client-cert-auth",
+    trusted_ca_file: "trusted-ca-file",
+    crl_file: "client-crl-file",
+    allowed_hostname: "client-cert-allowed-hostname",
+    auto_tls: "auto-tls",
+};
+
+const PEER_TLS: TlsFlags = TlsFlags {
+    urls: "listen-peer-urls",
+    cert_file: "peer-cert-file",
+    key_file: "peer-key-file",
+    client_cert_auth: "peer-client-cert-auth",
+    trusted_ca_file: "peer-trusted-ca-file",
+    crl_file: "peer-crl-file",
+    allowed_hostname: "peer-cert-allowed-hostname",
+    auto_tls: "peer-auto-tls",
+};
+
+impl Checker<'_> {
+    pub(super) fn client_tls(&mut self, urls: &Urls, data_dir: &Path) -> Option<TlsSettings> {
+        let listened = [&urls.listen_client[..], &urls.listen_metrics].concat();
+        self.tls(
+            &CLIENT_TLS,
+            &listened,
+            &urls.advertise_client,
+            &data_dir.join("fixtures/client"),
+        )
+    }
+
+    pub(super) fn peer_tls(&mut self, urls: &Urls, data_dir: &Path) -> Option<TlsSettings> {
+        const ALLOWED_CN: &str = "peer-cert-allowed-cn";
+        let mut tls = self.tls(
+            &PEER_TLS,
+            &urls.listen_peer,
+            &urls.advertise_peer,
+            &data_dir.join("fixtures/peer"),
+        )?;
+        if !urls.listen_peer.iter().all(ListenUrl::is_secure) {
+            self.out_of_range(PEER_TLS.urls, "all http or all https");
+        }
+        tls.client_files = self.key_pair("peer-client-cert-file", "peer-client-key-file");
+        tls.allowed_common_names = list(self.settings, ALLOWED_CN);
+        let has_cas = tls.trusted_ca_file.is_some();
+        let (has_names, has_hosts) = (
+            !tls.allowed_common_names.is_empty(),
+            !tls.allowed_hostnames.is_empty(),
+        );
+        match (tls.self_signed.is_some(), has_cas) {
+            (false, false) => self.needs(PEER_TLS.cert_file, PEER_TLS.trusted_ca_file),
+            (true, true) => self.needs(PEER_TLS.trusted_ca_file, PEER_TLS.cert_file),
+            (true, false) if has_names => self.needs(ALLOWED_CN, PEER_TLS.trusted_ca_file),
+            _ => {}
+        }
+        if has_names && has_hosts {
+            self.out_of_range(ALLOWED_CN, "empty beside --peer-cert-allowed-hostname");
+        }
+        tls.checks_hosts = has_cas
+            && !has_names
+            && !has_hosts
+            && !self.settings.bool("peer-skip-client-san-verification");
+        Some(tls)
+    }
+
+    /// Returns the TLS of a port, if one of its URLs wants it. A self-signed certificate is kept in `fixtures`.
+    fn tls(
+        &mut self,
+        flags: &TlsFlags,
+        listened: &[ListenUrl],
+        advertised: &[Url],
+        fixtures: &Path,
+    ) -> Option<TlsSettings> {
+        let given = self.key_pair(flags.cert_file, flags.key_file);
+        if !listened.iter().any(ListenUrl::is_secure) {
+            return None;
+        }
+        let (trusted_ca_file, crl_file) =
+            (self.path(flags.trusted_ca_file), self.path(flags.crl_file));
+        let allowed_hostnames = list(self.settings, flags.allowed_hostname);
+        for (flag, is_set) in [
+            (
+                flags.client_cert_auth,
+                self.settings.bool(flags.client_cert_auth),
+            ),
+            (flags.crl_file, crl_file.is_some()),
+            (flags.allowed_hostname, !allowed_hostnames.is_empty()),
+        ] {
+            if is_set && trusted_ca_file.is_none() {
+                self.needs(flag, flags.trusted_ca_file);
+            }
+        }
+        let (version_min, version_max) = self.tls_versions();
+        let cipher_suites = list(self.settings, "cipher-suites");
+        if version_min == TlsVersion::Tls13 && !cipher_suites.is_empty() {
+            self.out_of_range(
+                "cipher-suites",
+                "empty with --tls-min-version=TLS1.3, whose ciphers are fixed",
+            );
+        }
+        if given.is_none() && !self.settings.bool(flags.auto_tls) {
+            if self
+                .path(flags.cert_file)
+                .or(self.path(flags.key_file))
+                .is_none()
+            {
+                self.needs(flags.urls, flags.cert_file);
+            }
+            return None;
+        }
+        let self_signed = given
+            .is_none()
+            .then(|| self.self_signed(listened, advertised));
+        let (cert_file, key_file) =
+            given.unwrap_or_else(|| (fixtures.join("cert.pem"), fixtures.join("key.pem")));
+        Some(TlsSettings {
+            cert_file,
+            key_file,
+            client_files: None,
+            trusted_ca_file,
+            crl_file,
+            allowed_hostnames,
+            allowed_common_names: Vec::new(),
+            checks_hosts: false,
+            self_signed,
+            version_min,
+            version_max,
+            cipher_suites,
+        })
+    }
+
+    fn tls_versions(&mut self) -> (TlsVersion, TlsVersion) {
+        let mut version = |flag, unset| {
+            self.choose(flag, "TLS1.2, TLS1.3", |word| match word {
+                "" => Some(unset),
+                "TLS1.2" => Some(TlsVersion::Tls12),
+                "TLS1.3" => Some(TlsVersion::Tls13),
+                _ => None,
+            })
+        };
+        let (lowest, highest) = (
+            version("tls-min-version", TlsVersion::Tls12),
+            version("tls-max-version", TlsVersion::Tls13),
+        );
+        if lowest > highest {
+            self.out_of_range("tls-max-version", "at least --tls-min-version");
+        }
+        (lowest, highest)
+    }
+
+    fn self_signed(&mut self, listened: &[ListenUrl], advertised: &[Url]) -> SelfSigned {
+        let years = self.settings.uint("self-signed-cert-validity");
+        if !(1..=YEARS_MAX).contains(&years) {
+            self.out_of_range(
+                "self-signed-cert-validity",
+                &format!("1 to {YEARS_MAX} years"),
+            );
+        }
+        let addresses = listened
+            .iter()
+            .map(|url| url.socket_address().ip().to_string());
+        let hosts: BTreeSet<String> = advertised
+            .iter()
+            .map(|url| url.host().to_owned())
+            .chain(addresses)
+            .collect();
+        SelfSigned {
+            hosts: hosts.into_iter().collect(),
+            years: years as u32,
+        }
+    }
+}
