@@ -5,7 +5,7 @@
 use std::io::{self, Write as _};
 
 use crate::base::url::Url;
-use crate::config::ReadModeCommand;
+use crate::config::{ClientAccess, ReadModeCommand};
 use crate::raft::ReadMode;
 use crate::rpc::client::{self, ClientError};
 
@@ -36,16 +36,16 @@ pub enum ReadModeError {
 /// See [`ReadModeError`].
 pub fn run(command: &ReadModeCommand) -> Result<(), ReadModeError> {
     match command.wanted {
-        None => show(&command.endpoints),
-        Some(mode) => change(&command.endpoints, mode),
+        None => show(&command.endpoints, &command.access),
+        Some(mode) => change(&command.endpoints, &command.access, mode),
     }
 }
 
 /// Prints the mode of each member, because a member that lags may still have the old one.
-fn show(members: &[Url]) -> Result<(), ReadModeError> {
+fn show(members: &[Url], access: &ClientAccess) -> Result<(), ReadModeError> {
     let mut failures = Vec::new();
     for member in members {
-        match client::read_mode(member) {
+        match client::read_mode(member, access) {
             Ok(mode) => say(&format!("{member}: {mode}")),
             Err(source) => failures.push(ReadModeError::Member {
                 member: member.clone(),
@@ -57,10 +57,10 @@ fn show(members: &[Url]) -> Result<(), ReadModeError> {
 }
 
 /// Changes the mode through the first member that accepts the call.
-fn change(members: &[Url], wanted: ReadMode) -> Result<(), ReadModeError> {
+fn change(members: &[Url], access: &ClientAccess, wanted: ReadMode) -> Result<(), ReadModeError> {
     let mut failures = Vec::new();
     for member in members {
-        match client::set_read_mode(member, wanted) {
+        match client::set_read_mode(member, access, wanted) {
             Ok(mode) => {
                 say(&format!("the whole cluster: {mode}"));
                 return Ok(());

@@ -404,13 +404,16 @@ fn all_mistakes_are_told_at_once() {
     );
 }
 
-/// Goal: a password of an option that has no effect stays out of the log.
+/// Goal: the password for the discovery service stays out of the log.
 #[test]
 fn passwords_are_not_shown() {
     let variables = [("ETCD_DISCOVERY_PASSWORD", "secret")];
-    let (_, notices) = read("--discovery-user=u:secret", &variables, None).expect("accepted");
-    assert_eq!(without_effect(&notices).len(), 2);
-    assert!(!format!("{notices:?}").contains("secret"), "{notices:?}");
+    let line = "--discovery-user=ann --discovery-token=t --discovery-endpoints=a:1";
+    let shown = format!("{:?}", read(line, &variables, None).expect("accepted"));
+    assert!(
+        shown.contains("ann") && !shown.contains("secret"),
+        "{shown}"
+    );
 }
 
 /// Goal: quotes that docker or a shell loop left in a value led to a complaint about a URL's scheme.

@@ -16,9 +16,7 @@ pub enum UrlFault {
     /// unix or unixs.
     #[error("only http and https URLs work in this version of kontiki (no unix sockets yet)")]
     SchemeNotYet,
-    /// `https` for a command that cannot speak it.
-    #[error("only http URLs work with this command")]
-    PlainOnly,
+
     /// The address is not `host:port`.
     #[error("URL address does not have the form \"host:port\"")]
     HostPort,
@@ -89,6 +87,16 @@ impl Url {
             port,
             is_secure,
         })
+    }
+
+    /// Checks the URL of a server, which may lack its scheme. `is_secure` chooses that then.
+    pub fn parse_endpoint(text: &str, is_secure: bool) -> Result<Url, UrlFault> {
+        let scheme = match (text.contains("://"), is_secure) {
+            (true, _) => "",
+            (false, true) => "https://",
+            (false, false) => "http://",
+        };
+        Url::parse(&format!("{scheme}{}", text.trim()))
     }
 
     /// The URL as it was given.

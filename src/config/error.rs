@@ -255,6 +255,15 @@ pub enum ConfigError {
         /// What is missing.
         needed: &'static str,
     },
+    /// More than one way to find the first members.
+    #[error(
+        "multiple discovery or bootstrap flags are set: choose one of --initial-cluster, --discovery-srv and \
+         --discovery-endpoints{sources}"
+    )]
+    SeveralBootstraps { sources: Sources },
+    /// Discovery runs only at the first start of a member.
+    #[error("the first members are not discovered: name them with --initial-cluster")]
+    Undiscovered,
     /// `kontiki restore` without a file.
     #[error("name the snapshot: kontiki restore FILE --data-dir DIRECTORY")]
     NoSnapshot,

@@ -324,8 +324,9 @@ pub(super) const UNIX_SOCKETS: &str =
     "Unix sockets are not built; use a URL such as http://127.0.0.1:2379";
 
 const OWN_CLIENT: &str = "a member never connects to its own client port";
-const DISCOVERY: &str = "discovery is not built; name the members with --initial-cluster";
-const DISCOVERY_DETAIL: &str = "it only matters with discovery, which is not built";
+const DISCOVERY: &str =
+    "v2 discovery is gone since etcd 3.7; use --discovery-token and --discovery-endpoints";
+const DISCOVERY_PINGS: &str = "each request to the discovery service has a connection of its own";
 const TRACING: &str = "distributed tracing is not built; leave it out";
 const TRACING_DETAIL: &str = "it only matters with distributed tracing, which is not built";
 
@@ -376,22 +377,22 @@ pub const FLAGS: &[Flag] = &[
     works("max-learners", Int, "1", Clustering, "Learners that the cluster may have at a time."),
     works("auto-promote", Bool, "false", Clustering, "Give every learner a vote once it is in sync. The leader's flag counts, so set it on all members."),
     works("force-new-cluster", Bool, "false", Clustering, "Go on alone with the data of this member, as a new cluster, after the majority of the old one is lost."),
-    not_yet("discovery-srv", Text, "", Clustering, DISCOVERY),
-    no_meaning("discovery-srv-name", Text, "", Clustering, DISCOVERY_DETAIL),
-    no_meaning("discovery-fallback", Text, "exit", Clustering, DISCOVERY_DETAIL),
-    not_yet("discovery-token", Text, "", Clustering, DISCOVERY),
-    not_yet("discovery-endpoints", Text, "", Clustering, DISCOVERY),
-    no_meaning("discovery-dial-timeout", Duration, "2s", Clustering, DISCOVERY_DETAIL),
-    no_meaning("discovery-request-timeout", Duration, "5s", Clustering, DISCOVERY_DETAIL),
-    no_meaning("discovery-keepalive-time", Duration, "2s", Clustering, DISCOVERY_DETAIL),
-    no_meaning("discovery-keepalive-timeout", Duration, "6s", Clustering, DISCOVERY_DETAIL),
-    no_meaning("discovery-insecure-transport", Bool, "true", Clustering, DISCOVERY_DETAIL),
-    no_meaning("discovery-insecure-skip-tls-verify", Bool, "false", Clustering, DISCOVERY_DETAIL),
-    no_meaning("discovery-cert", Text, "", Clustering, DISCOVERY_DETAIL),
-    no_meaning("discovery-key", Text, "", Clustering, DISCOVERY_DETAIL),
-    no_meaning("discovery-cacert", Text, "", Clustering, DISCOVERY_DETAIL),
-    no_meaning("discovery-user", Text, "", Clustering, DISCOVERY_DETAIL),
-    no_meaning("discovery-password", Text, "", Clustering, DISCOVERY_DETAIL),
+    works("discovery-srv", Text, "", Clustering, "Domain whose SRV records _etcd-server-ssl._tcp and _etcd-server._tcp name the first members."),
+    works("discovery-srv-name", Text, "", Clustering, "Suffix of those services: _etcd-server-<name>._tcp."),
+    no_meaning("discovery-fallback", Text, "exit", Clustering, DISCOVERY),
+    works("discovery-token", Text, "", Clustering, "Name of the new cluster at the discovery service."),
+    works("discovery-endpoints", Text, "", Clustering, "Client URLs of the discovery service, an etcd or a Kontiki."),
+    works("discovery-dial-timeout", Duration, "2s", Clustering, "Time to connect to the discovery service."),
+    works("discovery-request-timeout", Duration, "5s", Clustering, "Time for one request to the discovery service."),
+    no_meaning("discovery-keepalive-time", Duration, "2s", Clustering, DISCOVERY_PINGS),
+    no_meaning("discovery-keepalive-timeout", Duration, "6s", Clustering, DISCOVERY_PINGS),
+    works("discovery-insecure-transport", Bool, "true", Clustering, "Use plain text for endpoints without a scheme, unless certificates are named."),
+    works("discovery-insecure-skip-tls-verify", Bool, "false", Clustering, "Accept every certificate of the discovery service."),
+    works("discovery-cert", Text, "", Clustering, "Client certificate for the discovery service."),
+    works("discovery-key", Text, "", Clustering, "Key of that certificate."),
+    works("discovery-cacert", Text, "", Clustering, "CAs of the discovery service; empty: those of the system."),
+    works("discovery-user", Text, "", Clustering, "User at the discovery service, or user:password."),
+    works("discovery-password", Text, "", Clustering, "Password of that user."),
 
     works("quota-backend-bytes", Int, "0", Limits, "Size of the keyspace above which writes get NOSPACE; 0: 2 GiB; negative: no quota."),
     works("max-txn-ops", Uint, "128", Limits, "Operations in one transaction."),
@@ -480,6 +481,7 @@ pub const FLAGS: &[Flag] = &[
     no_meaning("distributed-tracing-sampling-rate", Int, "0", Observability, TRACING_DETAIL),
 
     works("cores", Text, "all", Kontiki, "CPUs to use: all, a number of them, or a list such as 0,2-3 (2-2 for CPU 2 alone)."),
+    works("discovery-dns-server", Text, "", Kontiki, "Name server for the records of --discovery-srv, as IP:port; empty: those of /etc/resolv.conf."),
     works("shards", Uint32, "1", Kontiki, "Shards of the keyspace. Only 1 is accepted yet."),
     works("wal-write", Text, "written", Kontiki, "How the log is written: written (synchronous writes) or mapped (memory map and fdatasync, on a thread beside the core)."),
     works("checkpoint-payload-bytes", Uint, "268435456", Kontiki, "Size of the log entries after which a checkpoint replaces them; at least the size of the last checkpoint."),
@@ -519,7 +521,7 @@ pub const FLAGS: &[Flag] = &[
     older("log-package-levels", Text, "packages have no levels of their own; use --log-level"),
     renamed("log-output", Text, "log-outputs"),
     not_yet("discovery", Text, "", Older, DISCOVERY),
-    older("discovery-proxy", Text, DISCOVERY_DETAIL),
+    older("discovery-proxy", Text, DISCOVERY),
     not_yet("proxy", Text, "off", Older, PROXY),
     older("proxy-failure-wait", Uint, PROXY),
     older("proxy-refresh-interval", Uint, PROXY),

@@ -69,6 +69,22 @@ pub(super) fn founding(
     })
 }
 
+/// Returns the cluster of the members that `flag` has led to. `listed` has the form of `--initial-cluster`.
+pub fn discovered(
+    flag: &'static str,
+    listed: String,
+    name: &str,
+    advertised: &[Url],
+    token: &str,
+) -> Result<Founding, ConfigError> {
+    let initial = InitialMembers {
+        text: listed,
+        place: Place::Flag(flag),
+        allows_unnamed: false,
+    };
+    founding(&initial, name, advertised, token)
+}
+
 impl InitialMembers {
     /// Parses the list into the URLs of each member, by name.
     pub(super) fn parse(&self) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {

@@ -23,11 +23,13 @@ mod settle;
 mod sources;
 mod value;
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub use cores::{CPU_NUMBER_MAX, Cores};
 pub use error::{ConfigError, ConfigErrors, EXIT_SETTINGS, EXIT_USAGE};
+pub use founding::discovered;
 pub use given::{FileLine, Given, Place, Sources};
 pub use help::{ETCD_VERSION, KONTIKI_VERSION, markdown, usage, version};
 pub use local_cluster::{
@@ -42,6 +44,7 @@ pub use value::{Kind, Value, ValueError};
 pub use crate::base::etcd_ids::{cluster_id, member_id};
 pub use crate::base::url::{ListenUrl, Url, UrlFault};
 use crate::base::{ClusterId, MemberId};
+pub use crate::runtime::access::{ClientAccess, Login};
 pub use crate::runtime::tls::{TlsSettings, TlsVersion};
 use crate::shard::AutoCompaction;
 use args::CommandLine;
@@ -145,6 +148,25 @@ pub struct InitialCluster {
     pub token: String,
     /// New cluster of these settings. The error counts only for an empty data directory, as in etcd.
     pub founding: Result<Founding, ConfigError>,
+    /// Way to find the first members. `founding` is an error until they are found.
+    pub discovery: Option<Discovery>,
+}
+
+/// Way to find the first members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Discovery {
+    /// SRV records of a domain, from the system's name servers or from `server`.
+    Srv {
+        domain: String,
+        suffix: String,
+        server: Option<SocketAddr>,
+    },
+    /// Keys in another cluster.
+    Service {
+        token: String,
+        endpoints: Vec<Url>,
+        access: Box<ClientAccess>,
+    },
 }
 
 /// New cluster, as computed by each of its first members.

@@ -1,13 +1,15 @@
 //! Command line of `kontiki read-mode`. Pure, like the rest of the configuration.
 
-use super::UrlFault;
 use super::error::ConfigError;
 use super::given::{Given, Place};
+use super::{ClientAccess, Login};
 use crate::base::url::Url;
 use crate::raft::ReadMode;
+use std::collections::BTreeMap;
 
 /// The word on the command line.
 pub const READ_MODE: &str = "read-mode";
+const FLAGS: [&str; 6] = ["endpoints", "cacert", "cert", "key", "user", "password"];
 /// etcdctl's default.
 const ENDPOINT: &str = "127.0.0.1:2379";
 /// Upper bound of `--endpoints`; no cluster has more members.
@@ -30,6 +32,8 @@ Usage:
 
   --endpoints '127.0.0.1:2379'
     Client URLs of members, comma-separated.
+  --cacert FILE, --cert FILE, --key FILE, --user NAME[:PASSWORD], --password PASSWORD
+    As for etcdctl.
 ";
 
 /// Request of a command line.
@@ -48,6 +52,8 @@ pub struct ReadModeCommand {
     pub wanted: Option<ReadMode>,
     /// Client URLs of the members, at least one.
     pub endpoints: Vec<Url>,
+    /// Certificates and user.
+    pub access: Box<ClientAccess>,
 }
 
 /// Parses the words after `read-mode`.
@@ -56,7 +62,7 @@ pub struct ReadModeCommand {
 /// Unknown flags or modes, and malformed endpoints.
 pub fn parse_read_mode(words: &[String]) -> Result<ReadModeInvocation, ConfigError> {
     let mut wanted = None;
-    let mut endpoints = ENDPOINT.to_owned();
+    let mut values = BTreeMap::new();
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let Some(flag) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
@@ -73,18 +79,19 @@ pub fn parse_read_mode(words: &[String]) -> Result<ReadModeInvocation, ConfigErr
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (flag, None),
         };
-        match name {
-            "h" | "help" => return Ok(ReadModeInvocation::Print(USAGE)),
-            "endpoints" => {
-                let value = given.or_else(|| words.next().cloned());
-                endpoints = value.ok_or(ConfigError::MissingValue { name: "endpoints" })?;
-            }
-            _ => {
-                let name = name.to_owned();
-                return Err(ConfigError::UnknownFlag { name });
-            }
+        if matches!(name, "h" | "help") {
+            return Ok(ReadModeInvocation::Print(USAGE));
         }
+        let known = FLAGS.into_iter().find(|flag| *flag == name);
+        let name = known.ok_or_else(|| ConfigError::UnknownFlag {
+            name: name.to_owned(),
+        })?;
+        let value = given.or_else(|| words.next().cloned());
+        values.insert(name, value.ok_or(ConfigError::MissingValue { name })?);
     }
+    let access = access(&values)?;
+    let is_secure = access.files != Default::default();
+    let endpoints = values.get("endpoints").map_or(ENDPOINT, String::as_str);
     let count = endpoints.split(',').count();
     if count > ENDPOINTS_MAX {
         return Err(ConfigError::OutOfRange {
@@ -92,29 +99,44 @@ pub fn parse_read_mode(words: &[String]) -> Result<ReadModeInvocation, ConfigErr
             bounds: format!("1 to {ENDPOINTS_MAX}"),
         });
     }
-    let endpoints: Result<Vec<Url>, ConfigError> = endpoints.split(',').map(endpoint).collect();
+    let endpoints: Result<Vec<Url>, ConfigError> = endpoints
+        .split(',')
+        .map(|text| endpoint(text, is_secure))
+        .collect();
     Ok(ReadModeInvocation::Run(ReadModeCommand {
         wanted,
         endpoints: endpoints?,
+        access: Box::new(access),
     }))
 }
 
 /// Parses a client URL, which may lack its scheme.
-fn endpoint(text: &str) -> Result<Url, ConfigError> {
-    let parsed = if text.contains("://") {
-        Url::parse(text)
-    } else {
-        Url::parse(&format!("http://{}", text.trim()))
-    };
-    let plain = parsed.and_then(|url| match url.is_secure() {
-        true => Err(UrlFault::PlainOnly),
-        false => Ok(url),
-    });
-    plain.map_err(|fault| ConfigError::Url {
+fn endpoint(text: &str, is_secure: bool) -> Result<Url, ConfigError> {
+    Url::parse_endpoint(text, is_secure).map_err(|fault| ConfigError::Url {
         place: Place::Flag("endpoints"),
         url: text.to_owned(),
         fault,
     })
+}
+
+fn access(values: &BTreeMap<&str, String>) -> Result<ClientAccess, ConfigError> {
+    let text = |flag| values.get(flag).map_or("", String::as_str);
+    let path = |flag| values.get(flag).map(Into::into);
+    for (flag, needed) in [("cert", "key"), ("key", "cert")] {
+        if values.contains_key(flag) && !values.contains_key(needed) {
+            return Err(ConfigError::Needs {
+                given: Given::flag(flag, text(flag)),
+                needed,
+            });
+        }
+    }
+    let mut access = ClientAccess {
+        login: Login::of(text("user"), text("password")),
+        ..ClientAccess::default()
+    };
+    access.files.ca_file = path("cacert");
+    access.files.own = path("cert").zip(path("key"));
+    Ok(access)
 }
 
 #[cfg(test)]
@@ -164,7 +186,7 @@ mod tests {
         check("--endpoint=a:1", "not defined: -endpoint");
         check("--endpoints", "needs an argument: -endpoints");
         check("--endpoints=a", "--endpoints: URL address");
-        check("--endpoints=https://a:1", "only http URLs");
+        check("--cert=c", "needs --key");
         check("--endpoints=a:1,", "--endpoints: URL address");
     }
 }

@@ -3,6 +3,7 @@
 //! A refused value is replaced by its default, so that the rest is checked too. The caller drops the result then.
 
 mod auth;
+mod discovery;
 mod tls;
 
 use std::path::PathBuf;
@@ -222,9 +223,14 @@ impl Checker<'_> {
                 error => error,
             });
         }
+        let discovery = self.discovery();
         InitialCluster {
             state,
-            founding: founding::founding(&initial, name, &urls.advertise_peer, &token),
+            founding: match discovery {
+                Some(_) => Err(ConfigError::Undiscovered),
+                None => founding::founding(&initial, name, &urls.advertise_peer, &token),
+            },
+            discovery,
             token,
         }
     }

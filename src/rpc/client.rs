@@ -1,36 +1,45 @@
-//! One call to a member, for commands of operators: connects, asks and waits, and blocks its thread meanwhile.
+//! Calls to a member, for commands of operators and for discovery. Each connects, asks, and blocks its thread meanwhile.
 //!
-//! Not for a core of a server. Speaks the same HTTP/2 as the server side, over a plain socket; one question needs no
+//! Not for a core of a server. Speaks the same HTTP/2 as the server side, over a socket of its own; one question needs no
 //! runtime.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
 use kontiki_http2::{Closed, Connection, Event, Field, Fields, Head, Settings};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustls::{ClientConfig, ClientConnection};
 
 use super::grpc::{self, Assembler};
 use crate::api::admin;
 use crate::api::convert::frame;
 use crate::api::form;
 use crate::api::method::Method;
+use crate::api::pb::Message;
+use crate::api::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use crate::api::pb::kontiki as pb;
-use crate::api::status::{self, Code};
+use crate::api::status::{self, Code, Status};
 use crate::base::Instant;
 use crate::base::limits::{
-    CLIENT_ANSWER_BYTES_MAX, CLIENT_CALL_TIME_MAX, CLIENT_CONNECT_TIME_MAX,
-    CLIENT_HEADERS_BYTES_MAX, CLIENT_REASON_CHARS_MAX,
+    CLIENT_ANSWER_BYTES_MAX, CLIENT_HEADERS_BYTES_MAX, CLIENT_REASON_CHARS_MAX,
 };
 use crate::base::url::Url;
+use crate::keyspace::auth::AuthError;
 use crate::raft::ReadMode;
+use crate::runtime::access::ClientAccess;
 use crate::runtime::clock::Clock;
+use crate::runtime::tls::TlsError;
 
 /// Why there is no response.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
+    /// The files for TLS cannot be used.
+    #[error(transparent)]
+    Tls(#[from] Box<TlsError>),
     /// The name has no address, no program listens there, or the connection broke.
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -58,7 +67,7 @@ pub enum ClientError {
     #[error("the connection was closed before an answer")]
     Closed,
     /// Nothing came in time. What was asked for may have happened.
-    #[error("no answer within {CLIENT_CALL_TIME_MAX:?}")]
+    #[error("no answer in time")]
     Late,
     /// The response is invalid.
     #[error("the response is invalid")]
@@ -69,48 +78,137 @@ pub enum ClientError {
 ///
 /// # Errors
 /// See [`ClientError`].
-pub fn read_mode(member: &Url) -> Result<ReadMode, ClientError> {
-    let request = frame(&pb::ReadModeRequest {}).map_err(|_| ClientError::Nonsense)?;
-    mode(call(member, Method::ReadMode, request)?)
+pub fn read_mode(member: &Url, access: &ClientAccess) -> Result<ReadMode, ClientError> {
+    mode(Remote::open(member, access)?.call(Method::ReadMode, &pb::ReadModeRequest {})?)
 }
 
 /// Has a member change that for the whole cluster. To ask again does no harm.
 ///
 /// # Errors
 /// See [`ClientError`].
-pub fn set_read_mode(member: &Url, wanted: ReadMode) -> Result<ReadMode, ClientError> {
-    let mode_number = admin::number(wanted);
-    let request = pb::SetReadModeRequest { mode: mode_number };
-    let request = frame(&request).map_err(|_| ClientError::Nonsense)?;
-    mode(call(member, Method::SetReadMode, request)?)
+pub fn set_read_mode(
+    member: &Url,
+    access: &ClientAccess,
+    wanted: ReadMode,
+) -> Result<ReadMode, ClientError> {
+    let request = pb::SetReadModeRequest {
+        mode: admin::number(wanted),
+    };
+    mode(Remote::open(member, access)?.call(Method::SetReadMode, &request)?)
 }
 
-fn mode(answer: Bytes) -> Result<ReadMode, ClientError> {
-    let answer = form::decode::<pb::ReadModeResponse>(answer);
-    let answer = answer.map_err(|_| ClientError::Nonsense)?;
+fn mode(answer: pb::ReadModeResponse) -> Result<ReadMode, ClientError> {
     admin::mode(answer.mode).ok_or(ClientError::Nonsense)
 }
 
-/// Calls a member, and returns the message of its response.
-fn call(member: &Url, method: Method, message: Bytes) -> Result<Bytes, ClientError> {
-    let clock = Clock::new();
-    let due = clock.now() + CLIENT_CALL_TIME_MAX;
-    let stream = connect(member, &clock, due)?;
-    let field = |name, value| Field {
-        name,
-        value,
-        repeats: false,
-    };
-    let authority = authority(member);
-    let head = [
-        field(":method", &b"POST"[..]),
-        field(":scheme", b"http"),
-        field(":path", method.path().as_bytes()),
-        field(":authority", authority.as_bytes()),
-        field("content-type", b"application/grpc"),
-        field("te", b"trailers"),
-    ];
-    ask(stream, &head, &message, &clock, due)
+/// Member that this program calls.
+pub struct Remote<'a> {
+    url: &'a Url,
+    access: &'a ClientAccess,
+    tls: Option<Arc<ClientConfig>>,
+    token: Option<String>,
+}
+
+impl<'a> Remote<'a> {
+    /// Reads the certificates, and logs in if there is a user.
+    pub fn open(url: &'a Url, access: &'a ClientAccess) -> Result<Remote<'a>, ClientError> {
+        let tls = url
+            .is_secure()
+            .then(|| access.files.load(b"h2"))
+            .transpose()
+            .map_err(Box::new)?;
+        let mut remote = Remote {
+            url,
+            access,
+            tls,
+            token: None,
+        };
+        if let Some(login) = access.login.clone() {
+            let request = AuthenticateRequest {
+                name: login.user,
+                password: login.password,
+            };
+            remote.token = match remote.call::<AuthenticateResponse>(Method::Authenticate, &request)
+            {
+                Err(ClientError::Refused { message, .. })
+                    if message == Status::from(AuthError::NotEnabled).message =>
+                {
+                    None
+                }
+                response => Some(response?.token),
+            };
+        }
+        Ok(remote)
+    }
+
+    /// Makes a unary call.
+    pub fn call<R: Message + Default>(
+        &self,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<R, ClientError> {
+        let message = frame(request).map_err(|_| ClientError::Nonsense)?;
+        let clock = Clock::new();
+        let due = clock.now() + self.access.call_time;
+        let stream = connect(self.url, self.access.connect_time, &clock, due)?;
+        let authority = authority(self.url);
+        let head = grpc::request_head(
+            method,
+            self.tls.is_some(),
+            &authority,
+            self.token.as_deref(),
+        );
+        let session = |tls: &Arc<ClientConfig>| {
+            let name = self
+                .url
+                .host()
+                .to_owned()
+                .try_into()
+                .map_err(io::Error::other)?;
+            ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)
+        };
+        let tls = self.tls.as_ref().map(session).transpose()?;
+        let response = ask(Line { stream, tls }, &head, &message, &clock, due)?;
+        form::decode(response).map_err(|_| ClientError::Nonsense)
+    }
+}
+
+/// Socket that never blocks, with or without TLS.
+struct Line {
+    stream: TcpStream,
+    tls: Option<ClientConnection>,
+}
+
+impl Line {
+    /// Sends from the front of `out`, as much as the socket takes. Returns whether bytes are left.
+    fn send(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
+        let Some(tls) = &mut self.tls else {
+            let sent = self.stream.write(out)?;
+            out.drain(..sent);
+            return Ok(!out.is_empty());
+        };
+        let taken = tls.writer().write(out)?;
+        out.drain(..taken);
+        tls.write_tls(&mut self.stream)?;
+        Ok(tls.wants_write())
+    }
+
+    /// Appends the bytes that have arrived. Returns false at the end of the connection.
+    fn receive(&mut self, into: &mut Vec<u8>) -> io::Result<bool> {
+        let Some(tls) = &mut self.tls else {
+            let mut chunk = [0; 4_096];
+            let count = self.stream.read(&mut chunk)?;
+            into.extend_from_slice(&chunk[..count]);
+            return Ok(count > 0);
+        };
+        let count = tls.read_tls(&mut self.stream)?;
+        let ready = tls
+            .process_new_packets()
+            .map_err(io::Error::other)?
+            .plaintext_bytes_to_read();
+        tls.reader().take(ready as u64).read_to_end(into)?;
+        Ok(count > 0)
+    }
 }
 
 /// Fields of a response.
@@ -175,7 +273,7 @@ impl ResponseFields {
 
 /// Sends one request and reads its response, over a connection of their own.
 fn ask(
-    mut stream: TcpStream,
+    mut line: Line,
     head: &[Field<'_>],
     message: &[u8],
     clock: &Clock,
@@ -199,29 +297,26 @@ fn ask(
     let mut received = Vec::new();
     let mut assembler = Assembler::default();
     let mut answer = None;
-    let mut chunk = [0; 4_096];
     loop {
         let left = due.since(clock.now());
         if left == Duration::ZERO {
             return Err(ClientError::Late);
         }
-        let out = connection.output();
-        match stream.write(out) {
-            Ok(written) => drop(out.drain(..written)),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error.into()),
-        }
+        let has_more = match line.send(connection.output()) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => true,
+            sent => sent?,
+        };
         let mut flags = PollFlags::IN;
-        flags.set(PollFlags::OUT, !out.is_empty());
+        flags.set(PollFlags::OUT, has_more);
         let span = Timespec {
             tv_sec: i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: left.subsec_nanos().into(),
         };
         // If this is interrupted, the next turn asks again, for the time that is left.
-        let _ = poll(&mut [PollFd::new(&stream, flags)], Some(&span));
-        match stream.read(&mut chunk) {
-            Ok(0) => return Err(ClientError::Closed),
-            Ok(count) => received.extend_from_slice(&chunk[..count]),
+        let _ = poll(&mut [PollFd::new(&line.stream, flags)], Some(&span));
+        match line.receive(&mut received) {
+            Ok(false) => return Err(ClientError::Closed),
+            Ok(true) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
             Err(error) => return Err(error.into()),
         }
@@ -266,14 +361,19 @@ fn authority(member: &Url) -> String {
 }
 
 /// To the first address of its name that takes it. How long a name may take to look up, the system says.
-fn connect(member: &Url, clock: &Clock, due: Instant) -> Result<TcpStream, ClientError> {
+fn connect(
+    member: &Url,
+    time_max: Duration,
+    clock: &Clock,
+    due: Instant,
+) -> Result<TcpStream, ClientError> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in (member.host(), member.port()).to_socket_addrs()? {
         let left = due.since(clock.now());
         if left == Duration::ZERO {
             return Err(ClientError::Late);
         }
-        match TcpStream::connect_timeout(&address, left.min(CLIENT_CONNECT_TIME_MAX)) {
+        match TcpStream::connect_timeout(&address, left.min(time_max)) {
             Ok(stream) => {
                 stream.set_nodelay(true)?;
                 stream.set_nonblocking(true)?;
@@ -357,8 +457,8 @@ mod tests {
         let call = |noise| {
             let talking = talk(noise);
             let due = clock.now() + PATIENCE / 10;
-            let stream = connect(&member, &clock, due).expect("it listens");
-            let answer = ask(stream, &[], &[], &clock, due);
+            let stream = connect(&member, PATIENCE, &clock, due).expect("it listens");
+            let answer = ask(Line { stream, tls: None }, &[], &[], &clock, due);
             talking.join().expect("its peer has gone");
             answer
         };
@@ -367,7 +467,7 @@ mod tests {
         let unknown_frames = [0, 0, 0, 0xfa, 0, 0, 0, 0, 0].repeat(8 << 10);
         let answer = call(unknown_frames);
         assert!(matches!(answer, Err(ClientError::Http2(_))), "{answer:?}");
-        let answer = connect(&member, &clock, Instant(0));
+        let answer = connect(&member, PATIENCE, &clock, Instant(0));
         assert!(matches!(answer, Err(ClientError::Late)), "{answer:?}");
     }
 }

@@ -229,6 +229,26 @@ pub(super) fn field<'a>(
     }
 }
 
+/// Returns the fields of a call that this program makes.
+pub(super) fn request_head<'a>(
+    method: Method,
+    is_secure: bool,
+    authority: &'a str,
+    token: Option<&'a str>,
+) -> Vec<Field<'a>> {
+    let scheme = if is_secure { "https" } else { "http" };
+    let fixed = [
+        (":method", "POST"),
+        (":scheme", scheme),
+        (":path", method.path()),
+        (":authority", authority),
+        ("content-type", "application/grpc"),
+        ("te", "trailers"),
+    ];
+    let all = fixed.into_iter().chain(token.map(|token| ("token", token)));
+    all.map(|(name, value)| field(name, value, false)).collect()
+}
+
 fn content_type_field(content_type: Option<&[u8]>) -> Field<'_> {
     let repeats = content_type.is_none();
     field(

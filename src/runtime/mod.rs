@@ -6,6 +6,7 @@
 //! Start-up order: [`preflight`] (limits of this machine), [`disk`] (data directory), [`placement`] (one executor per
 //! core), [`net`] (sockets). [`signals`] begin the shutdown.
 
+pub mod access;
 pub mod active;
 mod announce;
 pub mod background;
@@ -14,6 +15,7 @@ pub mod clock;
 pub mod core;
 pub mod demand;
 pub mod disk;
+pub mod dns;
 pub mod executor;
 pub mod fatal;
 pub mod group;

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use super::discovery::discover;
 use super::join::{Place, cluster_of_others, find_place};
 use super::{JoinFailure, ServerError};
 use crate::base::{ClusterId, Incarnation, MemberId};
@@ -46,9 +47,13 @@ pub(super) fn load_or_create_identity(
     if has_segments || begun::is_marked(log_directory)? {
         return Err(ServerError::IdentityLost { directory: path });
     }
+    let founding = match &config.initial.discovery {
+        Some(discovery) => discover(discovery, config).map_err(Box::new)?,
+        None => config.initial.founding.clone()?,
+    };
     let (place, contacts) = match config.initial.state {
-        ClusterState::New => (found(config.initial.founding.clone()?), Vec::new()),
-        ClusterState::Existing => join(find_place(config, peer_tls)?),
+        ClusterState::New => (found(founding), Vec::new()),
+        ClusterState::Existing => join(find_place(config, &founding, peer_tls)?),
     };
     let identity = create(place, &config.name, directory, log_directory, false)?;
     tracing::info!(

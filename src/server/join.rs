@@ -9,7 +9,7 @@ use super::birth::texts;
 use crate::base::etcd_ids::member_id;
 use crate::base::limits::{JOIN_PAUSE, JOIN_TIME_MAX};
 use crate::base::{ClusterId, MemberId};
-use crate::config::{Config, ConfigError, Founding};
+use crate::config::{Config, Founding};
 use crate::runtime::clock::Clock;
 use crate::runtime::executor::{self, ExecutorError, sleep};
 use crate::runtime::tls::Tls;
@@ -31,9 +31,6 @@ pub(super) struct Place {
 /// Error that keeps a member from joining.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailure {
-    /// The flags list this member wrongly.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
     /// No other member is listed, so there is no cluster to join.
     #[error(
         "--initial-cluster-state=existing joins a running cluster, and --initial-cluster lists no member of it: list \
@@ -107,8 +104,12 @@ struct Newcomer {
 }
 
 /// Asks the listed members until one knows this one, for at most [`JOIN_TIME_MAX`].
-pub(super) fn find_place(config: &Config, tls: Option<&Tls>) -> Result<Place, JoinFailure> {
-    let others = listed_others(&config.initial.founding.clone()?);
+pub(super) fn find_place(
+    config: &Config,
+    founding: &Founding,
+    tls: Option<&Tls>,
+) -> Result<Place, JoinFailure> {
+    let others = listed_others(founding);
     if others.is_empty() {
         return Err(JoinFailure::NobodyListed);
     }

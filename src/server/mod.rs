@@ -8,6 +8,7 @@
 
 mod accept_cut;
 mod birth;
+mod discovery;
 mod force;
 mod inspect;
 mod join;
@@ -97,6 +98,9 @@ pub enum ServerError {
         /// Cluster that was to be joined.
         other: ClusterId,
     },
+    /// The first members were not found.
+    #[error("discovery failed: {0}")]
+    Discovery(#[from] Box<DiscoveryError>),
     /// A log without its identity file.
     #[error(
         "{}: there is a log but no identity file beside it; put a copy of that one file back (it never \
@@ -136,6 +140,7 @@ pub enum ServerError {
 }
 
 pub use accept_cut::{AcceptCutError, accept_cut};
+pub use discovery::DiscoveryError;
 pub use force::ForceError;
 pub use inspect::{Report, inspect};
 pub use join::JoinFailure;

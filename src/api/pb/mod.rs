@@ -18,3 +18,5 @@ pub mod mvccpb;
 pub mod v3electionpb;
 #[rustfmt::skip]
 pub mod v3lockpb;
+
+pub use prost::Message;

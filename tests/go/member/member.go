@@ -137,6 +137,12 @@ type Options struct {
 	// AdvertiseOwnURL advertises the URL that the member listens on, for clients that follow the member list.
 	// Otherwise FixedClientURL is advertised, so that responses agree.
 	AdvertiseOwnURL bool
+	// Secure adds a client listener with TLS, beside the plain one.
+	Secure bool
+	// SecurePeers gives the members of a cluster https URLs.
+	SecurePeers bool
+	// Discover returns the flags by which a cluster with these peer URLs is found, in place of --initial-cluster.
+	Discover func(peerURLs []string) []string
 	// Flags are added to the command line.
 	Flags []string
 	// Prepare makes the data directory before the first start, with the flags that name the member and its cluster. Without
@@ -150,6 +156,8 @@ type Member struct {
 	Kind Kind
 	// Address is host:port of the client listener.
 	Address string
+	// SecureAddress is that of the listener with TLS, and PeerURL that for other members.
+	SecureAddress, PeerURL string
 	// DataDir is its data directory.
 	DataDir string
 	process *process
@@ -178,11 +186,18 @@ func Cluster(t testing.TB, kind Kind, count int) []*Member {
 func ClusterOf(t testing.TB, kind Kind, count int, options Options) []*Member {
 	t.Helper()
 	places := make([]place, count)
-	var all []string
+	var all, urls []string
 	for i := range places {
-		url := "http://" + freeAddress(t)
+		url := "http://" + FreeAddress(t)
+		if options.SecurePeers {
+			url = strings.Replace(url, "http", "https", 1)
+		}
+		urls = append(urls, url)
 		places[i] = place{name: fmt.Sprintf("m%d", i), listenURL: url, advertisedURL: url}
 		all = append(all, places[i].name+"="+url)
+	}
+	if options.Discover != nil {
+		options.Flags, all = append(options.Discover(urls), options.Flags...), nil
 	}
 	processes := make([]*process, count)
 	for i, one := range places {
@@ -200,6 +215,33 @@ func allReady(t testing.TB, processes []*process) []*Member {
 		members[i] = p.member
 	}
 	return members
+}
+
+// Await repeats a check until it succeeds, and ends the test with its error if it never does.
+func Await(t testing.TB, check func() error) {
+	t.Helper()
+	late := time.After(readyTimeout)
+	tick := time.NewTicker(20 * time.Millisecond)
+	defer tick.Stop()
+	for err := check(); err != nil; err = check() {
+		select {
+		case <-tick.C:
+		case <-late:
+			t.Fatal(err)
+		}
+	}
+}
+
+// AwaitLog repeats an action until the log has a text. Lines about refusals are written at a limited rate.
+func (m *Member) AwaitLog(t testing.TB, text string, action func()) {
+	t.Helper()
+	Await(t, func() error {
+		action()
+		if !strings.Contains(m.process.log.tail(), text) {
+			return fmt.Errorf("no line of the log has %q", text)
+		}
+		return nil
+	})
 }
 
 // Stop ends the member before its test does.
@@ -241,7 +283,7 @@ type place struct {
 // alone is the place of a cluster's only member. All of them have the same ids.
 func alone(t testing.TB) place {
 	t.Helper()
-	return place{name: "default", listenURL: "http://" + freeAddress(t), advertisedURL: FixedPeerURL, cluster: "default=" + FixedPeerURL}
+	return place{name: "default", listenURL: "http://" + FreeAddress(t), advertisedURL: FixedPeerURL, cluster: "default=" + FixedPeerURL}
 }
 
 type process struct {
@@ -262,10 +304,15 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 	if err != nil {
 		t.Fatal(err)
 	}
-	member := &Member{Kind: kind, Address: freeAddress(t), DataDir: filepath.Join(dir, "data")}
+	member := &Member{PeerURL: at.listenURL, Kind: kind, Address: FreeAddress(t), DataDir: filepath.Join(dir, "data")}
 	advertised := FixedClientURL
 	if options.AdvertiseOwnURL {
 		advertised = member.URL()
+	}
+	listened := member.URL()
+	if options.Secure {
+		member.SecureAddress = FreeAddress(t)
+		listened += ",https://" + member.SecureAddress
 	}
 	founding := []string{
 		"--name", at.name,
@@ -274,7 +321,7 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 	}
 	arguments := append([]string{
 		"--data-dir", member.DataDir,
-		"--listen-client-urls", member.URL(),
+		"--listen-client-urls", listened,
 		"--advertise-client-urls", advertised,
 		"--listen-peer-urls", at.listenURL,
 	}, founding...)
@@ -395,12 +442,12 @@ func (m *Member) getJSON(ctx context.Context, path string, into any) error {
 	return json.Unmarshal(body, into)
 }
 
-// givenAddresses are the results of freeAddress in this process.
+// givenAddresses are the results of FreeAddress in this process.
 var givenAddresses sync.Map
 
-// freeAddress is a free loopback address. Its port is in the range of KONTIKI_TEST_PORTS, such as 46000-46999, or else
+// FreeAddress is a free loopback address. Its port is in the range of KONTIKI_TEST_PORTS, such as 46000-46999, or else
 // below the ports that the kernel gives to outgoing connections.
-func freeAddress(t testing.TB) string {
+func FreeAddress(t testing.TB) string {
 	t.Helper()
 	first, last := 12_000, 29_999
 	if ports := os.Getenv("KONTIKI_TEST_PORTS"); ports != "" {
