@@ -268,6 +268,7 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
         | Response::Status(_)
         | Response::Auth(_)
         | Response::Permitted
+        | Response::Figures(_)
         | Response::MemberList(_)
         | Response::Changes(_)
         | Response::Checkpoint(_)

@@ -220,12 +220,41 @@ methods! {
     HealthWatch "/grpc.health.v1.Health/Watch" health::watch;
 }
 
+/// Number of messages that a call has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    Unary,
+    /// One request, and any number of responses.
+    ServerStream,
+    /// Any number of both.
+    BothStreams,
+}
+
 impl Method {
+    #[must_use]
+    pub fn shape(self) -> Shape {
+        match self {
+            Method::Watch | Method::LeaseKeepAlive => Shape::BothStreams,
+            Method::RangeStream | Method::Snapshot | Method::Observe | Method::HealthWatch => {
+                Shape::ServerStream
+            }
+            _ => Shape::Unary,
+        }
+    }
+
+    /// Returns the names of its service and of itself.
+    #[must_use]
+    pub fn names(self) -> (&'static str, &'static str) {
+        self.path()[1..]
+            .split_once('/')
+            .expect("a path has two parts")
+    }
+
     /// Returns the status of a call without a message. Only streams of messages may be empty.
     #[must_use]
     pub fn without_message(self) -> Status {
-        match self {
-            Method::Watch | Method::LeaseKeepAlive => status::OK,
+        match self.shape() {
+            Shape::BothStreams => status::OK,
             _ => status::NO_MESSAGE,
         }
     }
@@ -251,8 +280,10 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
         }
         Response::Alarm(alarms) => convert::frame(&maintenance::alarm_response(header, &alarms)),
         Response::ReadMode(mode) => convert::frame(&admin::read_mode_response(header, mode)),
-        // Watches and backups make responses of their own.
-        Response::Changes(_) | Response::Checkpoint(_) => Err(status::WRONG_ANSWER),
+        // Watches, metrics and backups make responses of their own.
+        Response::Changes(_) | Response::Figures(_) | Response::Checkpoint(_) => {
+            Err(status::WRONG_ANSWER)
+        }
         // Without a header, as etcd's.
         Response::LeaderMoved => convert::frame(&MoveLeaderResponse { header: None }),
         Response::Permitted => convert::frame(&DefragmentResponse { header: None }),

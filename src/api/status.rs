@@ -14,6 +14,8 @@ use crate::shard::event::{MembershipRefusal, Refusal};
 pub enum Code {
     /// Success.
     Ok = 0,
+    /// The client has ended the call.
+    Canceled = 1,
     /// An error without a better code in etcd.
     Unknown = 2,
     /// The request can never succeed as it is.
@@ -43,11 +45,31 @@ pub enum Code {
 }
 
 impl Code {
+    /// All of them, by number.
+    pub const ALL: [Code; 15] = [
+        Code::Ok,
+        Code::Canceled,
+        Code::Unknown,
+        Code::InvalidArgument,
+        Code::DeadlineExceeded,
+        Code::NotFound,
+        Code::PermissionDenied,
+        Code::ResourceExhausted,
+        Code::FailedPrecondition,
+        Code::OutOfRange,
+        Code::Unimplemented,
+        Code::Internal,
+        Code::Unavailable,
+        Code::DataLoss,
+        Code::Unauthenticated,
+    ];
+
     /// Returns the code as the `grpc-status` trailer has it.
     #[must_use]
     pub fn header(self) -> &'static str {
         match self {
             Code::Ok => "0",
+            Code::Canceled => "1",
             Code::Unknown => "2",
             Code::InvalidArgument => "3",
             Code::DeadlineExceeded => "4",

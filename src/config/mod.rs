@@ -90,6 +90,8 @@ pub struct Config {
     pub host_whitelist: AllowList,
     /// Level, format and outputs of log lines.
     pub log: LogSettings,
+    /// Whether the durations of calls are measured.
+    pub has_extensive_metrics: bool,
     /// Duration above which a unary request is logged; `None`: never.
     pub slow_request: Option<Duration>,
     /// Time after which a watch that wants it gets an empty response.

@@ -78,6 +78,11 @@ impl Checker<'_> {
             cors: allow_list(settings, "cors"),
             host_whitelist: allow_list(settings, "host-whitelist"),
             log: self.log(),
+            has_extensive_metrics: self.choose("metrics", "basic, extensive", |word| match word {
+                "basic" | "" => Some(false),
+                "extensive" => Some(true),
+                _ => None,
+            }),
             slow_request: self.positive_span("warning-unary-request-duration"),
             watch_notify_interval: self.watch_notify_interval(),
             auto_compaction: self.auto_compaction(),

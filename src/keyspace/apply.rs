@@ -295,6 +295,7 @@ impl ApplyJob {
                 let (id, ttl_seconds) = (LeaseId(id.to_native()), ttl_seconds.to_native());
                 let index = self.index.expect("effects need an index");
                 keyspace.leases.grant(index, id, ttl_seconds);
+                keyspace.tally.leases_granted += 1;
                 self.digest.lease(id, ttl_seconds);
                 self.answer(ApplyResponse::LeaseGranted { id, ttl_seconds });
             }
@@ -308,6 +309,7 @@ impl ApplyJob {
                 }
                 let index = self.index.expect("effects need an index");
                 keyspace.leases.end(index, id);
+                keyspace.tally.leases_ended += 1;
                 self.digest.lease(id, 0);
                 self.answer(ApplyResponse::LeaseEnded);
             }
@@ -348,6 +350,8 @@ impl ApplyJob {
         });
         keyspace.size_bytes +=
             version_bytes(value) + if pushed.is_new { key_bytes(key) } else { 0 };
+        keyspace.tally.puts += 1;
+        keyspace.tally.put_bytes += (key.len() + value.len()) as u64;
         keyspace.leases.moved(&pushed.key, left, LeaseId(lease));
         keyspace.history.push(at, pushed.key, pushed.kind);
         response
@@ -360,6 +364,7 @@ impl ApplyJob {
         self.digest.version(key.bytes(), &record);
         let pushed = keyspace.keys.push(key.bytes(), |_| record);
         keyspace.size_bytes += version_bytes(&[]);
+        keyspace.tally.deletions += 1;
         keyspace.leases.moved(key, lease, LeaseId(0));
         keyspace.history.push(at, pushed.key, pushed.kind);
     }
@@ -372,6 +377,7 @@ impl ApplyJob {
         steps: &mut Steps,
     ) -> bool {
         let Keyspace {
+            tally,
             keys,
             history,
             reclaim,
@@ -406,6 +412,7 @@ impl ApplyJob {
                 *size_bytes += version_bytes(&[]);
                 history.push(at, key.clone(), ChangeKind::Deleted);
                 response.deleted += 1;
+                tally.deletions += 1;
             }
             ControlFlow::Continue(())
         });

@@ -80,6 +80,16 @@ enum Busy {
     Truncating,
 }
 
+/// Numbers of the effects that a keyspace has applied, for metrics.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tally {
+    pub puts: u64,
+    pub put_bytes: u64,
+    pub deletions: u64,
+    pub leases_granted: u64,
+    pub leases_ended: u64,
+}
+
 /// One shard's keys.
 #[derive(Debug)]
 pub struct Keyspace {
@@ -95,6 +105,7 @@ pub struct Keyspace {
     busy: Busy,
     pins: Pins,
     reclaim: Reclaim,
+    tally: Tally,
     size_bytes: u64,
     planted: Planted,
 }
@@ -123,6 +134,7 @@ impl Keyspace {
             committed: mark,
             commit_target: mark.index,
             busy: Busy::Free,
+            tally: Tally::default(),
             pins: Pins::default(),
             reclaim: Reclaim::default(),
             size_bytes: 0,
@@ -200,6 +212,21 @@ impl Keyspace {
         let keys = self.leases.keys(id);
         keys.map(|key| Bytes::copy_from_slice(key.bytes()))
             .collect()
+    }
+
+    /// Returns the numbers of applied effects.
+    #[must_use]
+    pub fn tally(&self) -> Tally {
+        self.tally
+    }
+
+    /// Returns the number of keys with a version, deleted ones included until they are compacted.
+    #[must_use]
+    pub fn key_count(&self) -> usize {
+        let lowest = Bytes::from_static(&[0]);
+        self.keys
+            .count(&span::Span::new(lowest.clone(), lowest))
+            .held
     }
 
     /// Returns the first key of a lease at the head that is not below `from`.

@@ -37,6 +37,7 @@ pub(super) struct Call {
     pub(super) has_begun: bool,
     /// Deadline of the client, if it has sent one.
     pub(super) deadline: Option<Instant>,
+    pub(super) began: Instant,
     /// Time of the last progress.
     pub(super) touched: Instant,
     /// Bytes counted for it, and their share.
@@ -58,6 +59,7 @@ impl Call {
             content_type: None,
             has_begun: false,
             deadline: None,
+            began: now,
             touched: now,
             held: (Share::Calls, 0),
             in_line: false,

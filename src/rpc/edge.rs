@@ -17,6 +17,8 @@ use slab::Slab;
 
 use super::backups::Backups;
 use super::callers::{CheckedTokens, SignedTokens};
+use super::counters::{EdgeCounters, count};
+use super::metrics::Metrics;
 use super::recipes::Recipes;
 use super::watches::Watches;
 use crate::api::form::FormLimits;
@@ -125,6 +127,8 @@ pub struct EdgeConfig {
     pub signed_tokens: Option<Arc<SignedTokens>>,
     /// `--bcrypt-cost`, 4 to 31.
     pub bcrypt_cost: u32,
+    /// Counters of all cores.
+    pub metrics: Arc<Metrics>,
 }
 
 impl Default for EdgeConfig {
@@ -150,62 +154,9 @@ impl Default for EdgeConfig {
             backups: Backups::default(),
             signed_tokens: None,
             bcrypt_cost: 10,
+            metrics: Arc::default(),
         }
     }
-}
-
-/// Counters of connections since the start, for metrics.
-#[derive(Debug, Default)]
-pub struct EdgeCounters {
-    /// Connections taken.
-    pub accepted: Cell<u64>,
-    /// Connections closed at once because the core had too many, or for their handshake.
-    pub refused: Cell<u64>,
-    /// Connections closed for breaking a limit or the protocol, or for not reading.
-    pub expelled: Cell<u64>,
-    /// Calls begun.
-    pub calls: Cell<u64>,
-    /// Calls refused because a budget or a queue was full.
-    pub overloaded: Cell<u64>,
-    /// Unary calls answered later than [`EdgeConfig::slow_request`].
-    pub slow: Cell<u64>,
-}
-
-/// A reading of [`EdgeCounters`], field by field.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct EdgeReading {
-    /// [`EdgeCounters::accepted`].
-    pub accepted: u64,
-    /// [`EdgeCounters::refused`].
-    pub refused: u64,
-    /// [`EdgeCounters::expelled`].
-    pub expelled: u64,
-    /// [`EdgeCounters::calls`].
-    pub calls: u64,
-    /// [`EdgeCounters::overloaded`].
-    pub overloaded: u64,
-    /// [`EdgeCounters::slow`].
-    pub slow: u64,
-}
-
-impl EdgeCounters {
-    /// The counters now, as a value that may leave the core.
-    #[must_use]
-    pub fn read(&self) -> EdgeReading {
-        EdgeReading {
-            accepted: self.accepted.get(),
-            refused: self.refused.get(),
-            expelled: self.expelled.get(),
-            calls: self.calls.get(),
-            overloaded: self.overloaded.get(),
-            slow: self.slow.get(),
-        }
-    }
-}
-
-/// Adds one to a counter.
-pub(super) fn count(counter: &Cell<u64>) {
-    counter.set(counter.get() + 1);
 }
 
 /// The shared part of one core's client connections.
@@ -221,7 +172,7 @@ pub struct Edge {
     pub(super) watches: Watches,
     pub(super) recipes: Recipes,
     pub(super) checked_tokens: CheckedTokens,
-    counters: EdgeCounters,
+    counters: Arc<EdgeCounters>,
     slow: RareLog,
     failed_logins: RareLog,
     rejections: RareLog,
@@ -263,7 +214,7 @@ impl Edge {
             clock,
             buffers: Buffers::default(),
             held_bytes: Default::default(),
-            counters: EdgeCounters::default(),
+            counters: Arc::default(),
             slow: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             overloads: RareLog::new(EDGE_OVERLOAD_LOG_INTERVAL),
             random: RefCell::new(Prng::from_seed(seed ^ identity.member.0)),
@@ -382,6 +333,7 @@ impl Edge {
 
     /// Logs a login with a wrong user or password, at a limited rate.
     pub(super) fn note_failed_login(&self, user: &str) {
+        count(&self.counters.failed_logins);
         if let Some(unlogged) = self.failed_logins.may_log(self.clock.now()) {
             tracing::warn!(
                 user = format!("{user:.64}"),
@@ -393,7 +345,7 @@ impl Edge {
 
     /// Returns the counters.
     #[must_use]
-    pub fn counters(&self) -> &EdgeCounters {
+    pub fn counters(&self) -> &Arc<EdgeCounters> {
         &self.counters
     }
 
@@ -427,6 +379,7 @@ impl Edge {
             return None;
         }
         count(&self.counters.accepted);
+        count(&self.counters.connections);
         Some(Admission {
             edge: Rc::clone(self),
             slot: connections.insert(None),
@@ -447,8 +400,7 @@ pub(super) enum Share {
 }
 
 impl Share {
-    pub(super) const ALL: [Share; 3] = [Share::Calls, Share::Watches, Share::Listings];
-    pub(super) const COUNT: usize = Share::ALL.len();
+    pub(super) const COUNT: usize = Share::Listings as usize + 1;
 }
 
 /// Log lines about one kind of event, at a limited rate.
@@ -508,6 +460,10 @@ impl Admission {
 impl Drop for Admission {
     fn drop(&mut self) {
         self.edge.connections.borrow_mut().remove(self.slot);
+        self.edge
+            .counters
+            .connections
+            .set(self.edge.connection_count() as u64);
     }
 }
 

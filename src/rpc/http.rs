@@ -14,6 +14,8 @@ use crate::shard::event::{Alarm, AlarmKind};
 pub(super) enum Route {
     /// A fixed answer.
     Page(Page),
+    /// `/metrics`.
+    Metrics,
     /// `/health`.
     Health {
         /// Alarms that do not count, by name.
@@ -175,6 +177,7 @@ pub(super) fn route(method: &str, path: &str, query: Option<&str>) -> Route {
         })
     };
     match path {
+        "/metrics" => Route::Metrics,
         "/version" => get(Route::Page(version_page())),
         "/health" => get(Route::Health {
             exclude: values(&parameters, "exclude"),
@@ -216,6 +219,17 @@ fn find_checks(path: &str) -> Option<Vec<Check>> {
     let name = family.strip_prefix('/')?;
     let check = checks.iter().find(|check| check.name() == name)?;
     Some(vec![*check])
+}
+
+/// Returns the response of `/metrics`; `None` if too many are being made.
+pub(super) fn metrics_page(text: Option<String>) -> Page {
+    match text {
+        Some(text) => Page {
+            content_type: Some("text/plain; version=0.0.4; charset=utf-8; escaping=underscores"),
+            ..Page::json(200, text)
+        },
+        None => Page::plain(503, "too many requests\n".to_owned()),
+    }
 }
 
 fn version_page() -> Page {

@@ -24,7 +24,8 @@ use hyper::service::service_fn;
 
 use self::body::Whole;
 use self::line::Line;
-use super::edge::{Admission, Edge, count};
+use super::counters::count;
+use super::edge::{Admission, Edge};
 use super::http::{self as rules, Page, Refusal};
 use super::pages::{PageRequest, Pages};
 use super::wire::Wire;

@@ -17,7 +17,8 @@ use kontiki_http2::FRAME_BYTES_MAX;
 
 use self::calls::Calls;
 use super::Client;
-use super::edge::{Admission, Edge, count};
+use super::counters::count;
+use super::edge::{Admission, Edge};
 use super::wire::Wire;
 use crate::base::Instant;
 use crate::base::limits::{
@@ -45,6 +46,8 @@ pub(super) struct Http2<IO> {
     pinged: Option<Instant>,
     /// Time at which the socket last took bytes, and their number then.
     drained: (Instant, u64),
+    /// Received and sent bytes that the counters of the core have.
+    counted: (u64, u64),
     /// End of the shutdown, once it has begun.
     drain_until: Option<Instant>,
 }
@@ -77,6 +80,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             pinged: None,
             drained: (now, 0),
             drain_until: None,
+            counted: (0, 0),
         }
     }
 
@@ -99,6 +103,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             self.drain_until = Some(self.now + Duration::from_millis(EDGE_DRAIN_MS_MAX));
             self.calls.finish();
         }
+    }
+
+    fn count_bytes(&mut self) {
+        let totals = (self.wire.read_total, self.wire.sent_total);
+        let before = std::mem::replace(&mut self.counted, totals);
+        let counters = self.edge.counters();
+        counters.received_bytes.add((totals.0 - before.0) as usize);
+        counters.sent_bytes.add((totals.1 - before.1) as usize);
     }
 
     /// Ready when the connection is over.
@@ -259,6 +271,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
             }
         }
         this.pause_for_pieces(cx);
+        this.count_bytes();
         let result = ready!(result);
         if result.is_err() {
             count(&this.edge.counters().expelled);

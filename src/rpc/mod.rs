@@ -8,7 +8,7 @@
 //!        -> http2    calls: read all, ask the shard, respond to all   -> call, grpc
 //!        -> http1    one request at a time                    -> pages, http
 //! recipes             locks and elections, with the requests that clients have     -> ask
-//! pages               /health, /livez, /readyz, /version over both
+//! pages               /health, /livez, /readyz, /version and /metrics over both   -> metrics
 //! edge               state that the connections of a core share
 //! client             calls to another member, for commands of operators
 //! ```
@@ -17,11 +17,13 @@ mod ask;
 mod backups;
 mod call;
 mod callers;
+mod counters;
 mod edge;
 mod grpc;
 mod http;
 mod http1;
 mod http2;
+mod metrics;
 mod pages;
 mod recipes;
 mod serve;
@@ -32,7 +34,9 @@ pub mod client;
 
 pub use backups::Backups;
 pub use callers::SignedTokens;
-pub use edge::{Allowed, Clock, CoreClock, Edge, EdgeConfig, EdgeCounters, EdgeReading};
+pub use counters::{EdgeCounters, EdgeReading};
+pub use edge::{Allowed, Clock, CoreClock, Edge, EdgeConfig};
+pub use metrics::Metrics;
 pub use recipes::serve_recipes;
 pub use serve::{Client, Offer, serve_connection};
 pub use watches::serve_watches;

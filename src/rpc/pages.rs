@@ -3,13 +3,18 @@
 //! `http` decides which path has which page, and what it says.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::ask::ShardClient;
+use super::counters::count;
 use super::edge::Edge;
 use super::http::{self, Check, Page, Route};
 use crate::api::status::{self, Status as RpcStatus};
 use crate::base::MemberId;
+use crate::runtime::pool::Pool;
 use crate::shard::event::{AlarmKind, Caller, LocalRequest, Request, Response, Status};
+
+static SCRAPES: Pool = Pool::new("metrics");
 
 /// Request for a page.
 #[derive(Clone, Copy, Debug)]
@@ -46,11 +51,18 @@ impl Pages {
         }
         let page = match http::route(request.verb, request.path, request.query) {
             Route::Page(page) => page,
+            Route::Metrics => http::metrics_page(self.metrics().await),
             Route::Health {
                 exclude,
                 serializable,
             } => {
                 let reason = self.health(&exclude, serializable).await;
+                let counters = self.edge.counters();
+                count(if reason.is_none() {
+                    &counters.healthy
+                } else {
+                    &counters.unhealthy
+                });
                 http::health_page(reason.as_deref())
             }
             Route::Checks { checks, verbose } => {
@@ -66,6 +78,21 @@ impl Pages {
             allowed_origin: origin.map(str::to_owned),
             ..page
         }
+    }
+
+    async fn metrics(&self) -> Option<String> {
+        let figures = match self.ask(LocalRequest::Figures.into()).await {
+            Ok(Response::Figures(figures)) => Some(figures),
+            _ => None,
+        };
+        let (metrics, own) = (
+            Arc::clone(&self.edge.config.metrics),
+            self.edge.identity.member,
+        );
+        SCRAPES
+            .run(move || metrics.page(own, figures.as_deref()))
+            .await
+            .ok()
     }
 
     /// Returns the reason why this member is not healthy, if it is not: alarms first, then the leader, then a read.

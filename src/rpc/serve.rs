@@ -11,7 +11,8 @@ use std::time::Duration;
 use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_http2::PREFACE;
 
-use super::edge::{Edge, count};
+use super::counters::count;
+use super::edge::Edge;
 use super::http1;
 use super::http2::Http2;
 use super::wire::Wire;

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 
 use self::index::Index;
+use super::counters::EdgeCounters;
 use super::edge::{Edge, Share};
 use crate::api::pb::etcdserverpb as pb;
 use crate::api::pb::etcdserverpb::watch_request::RequestUnion;
@@ -591,6 +592,7 @@ impl Watches {
     fn look(&self, edge: &Edge) {
         let mut hub = self.hub.borrow_mut();
         let hub = &mut *hub;
+        hub.publish(edge.counters());
         for question in std::mem::take(&mut hub.refused) {
             if hub.watches.contains_key(&question) {
                 self.ask(edge, hub, question);
@@ -639,6 +641,20 @@ impl Hub {
                 stream.next_id = id;
             }
         }
+    }
+
+    /// Sets the numbers of streams and watches for the metrics.
+    fn publish(&self, counters: &EdgeCounters) {
+        let behind: usize = self
+            .streams
+            .values()
+            .map(|stream| stream.behind.len())
+            .sum();
+        counters.watch_streams.set(self.streams.len() as u64);
+        counters.watches.set(self.watches.len() as u64);
+        counters
+            .slow_watches
+            .set((behind + self.reading.len() + self.waiting.len()) as u64);
     }
 
     fn note_header(&mut self, header: Header) {
@@ -758,6 +774,7 @@ impl Stream {
             return Ok(());
         };
         watch.has_events = true;
+        edge.counters().watch_events.add(encoded.chosen.len());
         let revision = watch.cursor.header_revision(last.revision);
         let counted = self.unread.bytes;
         let fragments = watch.wanted.fragments;

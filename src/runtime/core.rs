@@ -31,6 +31,7 @@ use super::router::{Doorbell, Outbound, Router};
 use super::scrub::Scrubbed;
 use super::signals::Signal;
 use super::stats::CoreStats;
+use super::timing::Timing;
 use crate::base::limits::{
     FEED_STEPS, SEAL_IDLE_MICROS, SLICE_STEPS_MAX, STOP_SECONDS_MAX, TICK_MILLIS,
 };
@@ -149,6 +150,7 @@ pub struct Turns {
     outgoing: Vec<Vec<Answer>>,
     reserve: CheckpointReserve,
     feed: Feed,
+    timing: Timing,
     /// Memory in use at the last tick.
     memory_used_bytes: u64,
     /// Whether this member has begun to serve clients.
@@ -180,6 +182,7 @@ impl Turns {
             outgoing,
             reserve: CheckpointReserve::default(),
             feed: Feed::default(),
+            timing: Timing::default(),
             memory_used_bytes: 0,
             serving: false,
             removal_told: false,
@@ -435,7 +438,9 @@ impl Turns {
     }
 
     fn hand_in(&mut self, event: Event<'_>, now: Instant, steps: &mut Steps) {
+        self.timing.note_event(&event, &self.core.shard, now);
         self.core.shard.handle(event, now, steps, &mut self.effects);
+        self.timing.note_effects(&self.effects, now);
         self.perform();
     }
 

@@ -21,6 +21,7 @@ pub mod fatal;
 pub mod group;
 mod log_reads;
 pub mod mailbox;
+pub mod meters;
 #[expect(unsafe_code, reason = "slices of a mapping, and the SIGBUS handler")]
 pub mod mmap;
 pub mod net;
@@ -39,5 +40,6 @@ pub mod signals;
 pub mod stats;
 pub mod survey;
 pub mod systemd;
+mod timing;
 pub mod tls;
 mod watchdog;

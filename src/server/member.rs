@@ -107,6 +107,10 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
     let clock: Rc<dyn rpc::Clock> = Rc::new(CoreClock(shared.clock));
     let identity = shared.settings.identity;
     let edge = Edge::new(identity, shared.edge.clone(), Rc::clone(&router), clock);
+    shared
+        .edge
+        .metrics
+        .add_core(core.id, edge.counters(), &core.stats);
     spawn_local(Queue::Connections, rpc::serve_watches(Rc::clone(&edge))).detach();
     spawn_local(Queue::Connections, rpc::serve_recipes(Rc::clone(&edge))).detach();
     match role {

@@ -219,7 +219,8 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         peer_tls,
         edge: settings::edge_config(
             &config,
-            settings::connections_max(process.descriptors, cpus.len()),
+            process.descriptors,
+            cpus.len(),
             &checkpoints,
             signed_tokens,
         ),

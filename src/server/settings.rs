@@ -15,7 +15,8 @@ use crate::base::limits::{
 use crate::base::planted::Planted;
 use crate::config::{AllowList, Config, JwtSettings};
 use crate::raft::Windows;
-use crate::rpc::{Allowed, Backups, EdgeConfig, SignedTokens};
+use crate::rpc::{Allowed, Backups, EdgeConfig, Metrics, SignedTokens};
+use crate::runtime::clock;
 use crate::runtime::disk::identity::Identity;
 use crate::shard::checkpoints::CheckpointLimits;
 use crate::shard::event::{self, KnownMembers, Member};
@@ -91,7 +92,7 @@ pub(super) fn shard_settings(
 }
 
 /// Client connections of one core, so that the log never lacks a descriptor because of them.
-pub(super) fn connections_max(descriptors: Option<u64>, core_count: usize) -> usize {
+fn connections_max(descriptors: Option<u64>, core_count: usize) -> usize {
     let for_clients = descriptors.map_or(usize::MAX, |descriptors| {
         usize::try_from(descriptors.saturating_sub(DESCRIPTORS_RESERVED)).unwrap_or(usize::MAX)
     });
@@ -102,7 +103,8 @@ pub(super) fn connections_max(descriptors: Option<u64>, core_count: usize) -> us
 
 pub(super) fn edge_config(
     config: &Config,
-    connections_max: usize,
+    descriptors: Option<u64>,
+    core_count: usize,
     checkpoints: &Path,
     signed_tokens: Option<SignedTokens>,
 ) -> EdgeConfig {
@@ -117,7 +119,12 @@ pub(super) fn edge_config(
             u32::MAX => EDGE_STREAMS_DEFAULT,
             asked => asked,
         },
-        connections_max,
+        connections_max: connections_max(descriptors, core_count),
+        metrics: Arc::new(Metrics::new(
+            core_count,
+            config.has_extensive_metrics,
+            clock::wall(),
+        )),
         // Well below what the process may use, whatever that is.
         held_bytes_max: config
             .memory_budget_bytes

@@ -17,6 +17,7 @@ mod storage;
 
 pub mod event;
 pub mod feed;
+pub mod figures;
 mod request;
 mod view;
 pub mod watch;
@@ -129,6 +130,7 @@ pub struct Shard {
     end: Option<EndReason>,
     memory_used_bytes: u64,
     stopping: bool,
+    counts: figures::Counts,
 }
 
 impl Shard {
@@ -224,6 +226,7 @@ impl Shard {
             end,
             memory_used_bytes: 0,
             stopping: false,
+            counts: figures::Counts::default(),
         }
     }
 
@@ -375,6 +378,7 @@ impl Shard {
             LocalRequest::Status => Response::Status(Box::new(self.status())),
             LocalRequest::MemberList => Response::MemberList(cluster.members()),
             LocalRequest::ReadMode => Response::ReadMode(cluster.read_mode()),
+            LocalRequest::Figures => Response::Figures(Box::new(self.figures())),
             LocalRequest::RequireRoot => Response::Permitted,
             LocalRequest::MoveLeader(to) => return self.take_move(origin, deadline, to),
             LocalRequest::Checkpoint => return self.take_backup(origin, deadline),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::figures::Figures;
 use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, Term};
 use crate::keyspace::auth::{self, AuthError, Permission, Principal, TokenDigest};
 use crate::keyspace::events::Event;
@@ -180,6 +181,8 @@ pub enum LocalRequest {
     Checkpoint,
     /// Succeeds if the caller has the role root, and does nothing.
     RequireRoot,
+    /// Figures for the metrics.
+    Figures,
 }
 
 /// Declares conversions from the parts of a request to the whole.
@@ -400,6 +403,8 @@ pub enum Response {
     Auth(AuthResponse),
     /// To [`LocalRequest::RequireRoot`].
     Permitted,
+    /// To a request for figures.
+    Figures(Box<Figures>),
 }
 
 /// A member's own view of itself and the cluster.

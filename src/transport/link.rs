@@ -88,6 +88,8 @@ pub(super) struct LinkShares {
     /// Whether the shard knows that a connection ended, and nothing was received since.
     pub(super) lost: Rc<Cell<bool>>,
     pub(super) long_frame: LongFrame,
+    pub(super) sent_bytes: prometheus::IntCounter,
+    pub(super) received_bytes: prometheus::IntCounter,
 }
 
 /// Permit for the one frame of full length from an unknown data directory. A member that leads from a new directory may
@@ -199,6 +201,7 @@ impl Link {
             };
             unsent.sent(count);
             handed_bytes += count;
+            self.shares.sent_bytes.inc_by(count as u64);
         }
     }
 
@@ -240,7 +243,10 @@ impl Link {
         }
         let mut unsent = self.unsent.borrow_mut();
         let sent = self.sender.borrow_mut().poll_send(cx, unsent.first());
-        sent.map_ok(|count| unsent.sent(count))
+        sent.map_ok(|count| {
+            unsent.sent(count);
+            self.shares.sent_bytes.inc_by(count as u64);
+        })
     }
 
     /// Receives until the connection ends, and returns the reason. `buffer` holds bytes that were received already.
@@ -319,6 +325,7 @@ impl Link {
             }
         }
         if end > 0 {
+            self.shares.received_bytes.inc_by(end as u64);
             let whole = split_front(buffer, end);
             for (start, header) in headers {
                 let body = whole.slice(start + FRAME_HEADER_BYTES..start + header.length);

@@ -170,7 +170,7 @@ impl Transport {
             own,
             config,
             inbox: Inbox::default(),
-            table: RefCell::default(),
+            table: RefCell::new(Table::new(own.member)),
             random: RefCell::new(Prng::from_seed(seed)),
             ended: Cell::new(false),
         });

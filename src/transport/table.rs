@@ -19,13 +19,15 @@ use super::{TransportEvent, TransportStats};
 use crate::base::MemberId;
 use crate::base::limits::{PEER_COMPLAINTS_MAX, PEER_UNKNOWN_MAX};
 use crate::base::url::Url;
-use crate::raft::PeerIncarnations;
+use crate::raft::{Body, PeerIncarnations};
 use crate::runtime::executor::Task;
+use crate::runtime::meters::{METERS, PeerMeters};
 use crate::shard::event::{Admission, PeerMessage};
 
 /// State of all peers. Never borrowed across a wait or while a task is started.
 #[derive(Default)]
 pub(super) struct Table {
+    own: MemberId,
     pub(super) peers: BTreeMap<MemberId, Peer>,
     pub(super) admission: Admission,
     /// Number of connections without a greeting so far.
@@ -37,8 +39,8 @@ pub(super) struct Table {
 }
 
 /// One peer.
-#[derive(Default)]
 pub(super) struct Peer {
+    meters: PeerMeters,
     /// URLs of the peer; `None` for one that only connects to this member.
     pub(super) urls: Option<Vec<String>>,
     /// Tasks that connect to the peer.
@@ -104,6 +106,13 @@ impl Lane {
 }
 
 impl Table {
+    pub(super) fn new(own: MemberId) -> Table {
+        Table {
+            own,
+            ..Table::default()
+        }
+    }
+
     /// Checks whether there is room for a connection of `member`. A limited number of members that this log does not
     /// name is accepted: a new member may be needed for a majority before the entry that adds it arrives here, and a
     /// removed member must be told.
@@ -138,11 +147,16 @@ impl Table {
 
     /// Returns the state that connections to a member share.
     pub(super) fn shared_by(&mut self, member: MemberId, path: Path) -> LinkShares {
-        let peer = self.peers.entry(member).or_default();
+        let peer = self
+            .peers
+            .entry(member)
+            .or_insert_with(|| Peer::new(self.own, member));
         LinkShares {
             waiting: Rc::clone(&peer.lanes[lane_of(path)].waiting),
             lost: Rc::clone(&peer.lost),
             long_frame: self.long_frame.clone(),
+            sent_bytes: peer.meters.sent_bytes.clone(),
+            received_bytes: peer.meters.received_bytes.clone(),
         }
     }
 
@@ -159,7 +173,10 @@ impl Table {
     /// Sets the URLs of a member, which is a known peer from now on. Returns the tasks that connected to its former
     /// URLs, or `None` if the URLs are the same.
     pub(super) fn found_at(&mut self, member: MemberId, urls: &[String]) -> Option<Vec<Task<()>>> {
-        let peer = self.peers.entry(member).or_default();
+        let peer = self
+            .peers
+            .entry(member)
+            .or_insert_with(|| Peer::new(self.own, member));
         if peer.urls.as_deref() == Some(urls) {
             return None;
         }
@@ -172,7 +189,10 @@ impl Table {
     /// keeps its connections.
     pub(super) fn opened(&mut self, own: MemberId, link: &Rc<Link>, inbox: &Inbox) {
         let terms = &link.terms;
-        let peer = self.peers.entry(terms.peer).or_default();
+        let peer = self
+            .peers
+            .entry(terms.peer)
+            .or_insert_with(|| Peer::new(self.own, terms.peer));
         if peer.links().any(|held| held.terms.outranks(terms)) {
             link.close();
             return;
@@ -190,6 +210,7 @@ impl Table {
         lane.choose(terms.path, own < terms.peer);
         peer.judge_links(&self.admission.peer_incarnations);
         peer.lost.set(false);
+        peer.meters.set_connected(true);
         self.complaints.settled(terms.peer, terms.dialed);
     }
 
@@ -210,6 +231,7 @@ impl Table {
             peer.tell_lost(terms.peer, terms.path, inbox);
         }
         let is_heard = peer.lanes.iter().any(|lane| lane.links().next().is_some());
+        peer.meters.set_connected(is_heard);
         if peer.urls.is_none() && !is_heard {
             self.peers.remove(&terms.peer);
         }
@@ -222,6 +244,7 @@ impl Table {
             return;
         };
         let (path, class) = path_of(&message);
+        let is_heartbeat = matches!(&message, PeerMessage::Raft { message, .. } if matches!(message.body, Body::Heartbeat(_)));
         let lane = match path {
             Path::Bulk => Some(&mut peer.lanes[lane_of(Path::Bulk)]),
             // One connection is enough at first.
@@ -242,7 +265,11 @@ impl Table {
                 peer.is_dirty = true;
                 self.stats.sent_messages += 1;
             }
-            _ => self.stats.dropped_messages += 1,
+            _ => {
+                self.stats.dropped_messages += 1;
+                peer.meters.sent_failures.inc();
+                METERS.heartbeats_dropped.inc_by(is_heartbeat.into());
+            }
         }
     }
 
@@ -307,6 +334,17 @@ impl Table {
 }
 
 impl Peer {
+    fn new(own: MemberId, id: MemberId) -> Peer {
+        Peer {
+            meters: PeerMeters::new(own, id),
+            urls: None,
+            dialers: Vec::new(),
+            lanes: Default::default(),
+            lost: Rc::default(),
+            is_dirty: false,
+        }
+    }
+
     fn links(&self) -> impl Iterator<Item = &Rc<Link>> {
         self.lanes.iter().flat_map(Lane::links)
     }

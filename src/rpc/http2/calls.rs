@@ -23,7 +23,7 @@ use crate::api::large::Large;
 use crate::api::method::{self, Context as CallContext, Method};
 use crate::api::pb::etcdserverpb::WatchRequest;
 use crate::api::range_stream::Pager;
-use crate::api::status::{self, Status};
+use crate::api::status::{self, Code, Status};
 use crate::base::limits::{
     EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_CONNECTION_WINDOW_BYTES,
     EDGE_HEADER_LIST_BYTES_MAX, EDGE_STALL_MS_MAX, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAMS_MAX,
@@ -31,7 +31,8 @@ use crate::base::limits::{
 };
 use crate::base::{Instant, MemberId};
 use crate::rpc::call::{Body, Call, Paging, Question, State, Stream};
-use crate::rpc::edge::{Edge, Share, count};
+use crate::rpc::counters::count;
+use crate::rpc::edge::{Edge, Share};
 use crate::rpc::grpc::{self, Assembler, RequestFields};
 use crate::rpc::watches::Inbox;
 use crate::rpc::{Client, Offer};
@@ -233,6 +234,7 @@ impl Calls {
                 self.connection.send_head(stream, head, true);
             });
         }
+        count(&self.edge.counters().of(head.method).started);
         let assembler = Assembler::new(head.is_gzip);
         let caller = match head.method {
             // Clients send their old token when they ask for a new one.
@@ -623,7 +625,7 @@ impl Calls {
 
     /// Ends a call with a status.
     fn end(&mut self, slot: u32, status: &Status) {
-        let call = self.remove(slot);
+        let call = self.remove_with(slot, status.code);
         if call.method.is_none() {
             // The end of a page has no fields.
             return match call.has_begun {
@@ -664,9 +666,21 @@ impl Calls {
         }
     }
 
+    /// Removes a call that gets no status.
     fn remove(&mut self, slot: u32) -> Call {
+        self.remove_with(slot, Code::Canceled)
+    }
+
+    fn remove_with(&mut self, slot: u32, code: Code) -> Call {
         self.account(slot, Share::Calls, 0);
         let call = self.calls.remove(slot as usize);
+        if let Some(method) = call.method {
+            count(&self.edge.counters().of(method).handled[code as usize]);
+            self.edge
+                .config
+                .metrics
+                .observe(method, self.now.since(call.began));
+        }
         if let State::Stream(stream) = &call.state {
             self.edge.watches.close(stream.number);
         }
@@ -697,13 +711,8 @@ impl Calls {
 
 impl Drop for Calls {
     fn drop(&mut self) {
-        for (_, call) in &self.calls {
-            if let State::Stream(stream) = &call.state {
-                self.edge.watches.close(stream.number);
-            }
-        }
-        for share in Share::ALL {
-            self.edge.account(share, self.held_bytes[share as usize], 0);
+        for slot in self.find(|_| true) {
+            self.remove(slot);
         }
     }
 }

@@ -78,7 +78,10 @@ impl Shard {
                         self.group.has_peers = has_others(self.raft.id(), membership.members());
                     }
                     Output::TransferAbandoned { to } => self.move_abandoned(to),
-                    Output::LeaderChanged(_) => self.leader_changed(),
+                    Output::LeaderChanged(leader) => {
+                        self.counts.leader_changes += u64::from(leader.is_some());
+                        self.leader_changed();
+                    }
                     Output::PeerRejected {
                         member,
                         incarnation,

@@ -32,6 +32,11 @@ impl Shard {
             outage.map_or(Refusal::TimedOut, Refusal::TimedOutBy)
         };
         for request in late {
+            match request.awaits {
+                Awaits::Evaluation | Awaits::Outcome => self.counts.late_writes += 1,
+                Awaits::Read => self.counts.late_reads += 1,
+                Awaits::LeaderMove => {}
+            }
             let refusal = match request.awaits {
                 Awaits::Evaluation if self.raft.leader().is_none() => Refusal::NoLeaderInTime,
                 Awaits::Evaluation | Awaits::Outcome => unknown,

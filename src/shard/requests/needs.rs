@@ -55,9 +55,10 @@ pub(crate) fn of_write(request: &WriteRequest, check: Check<'_>) -> Verdict {
 pub(crate) fn of_local(request: LocalRequest, check: Check<'_>) -> Verdict {
     check(match request {
         LocalRequest::Status | LocalRequest::MemberList | LocalRequest::ReadMode => Need::AnyUser,
-        LocalRequest::MoveLeader(_) | LocalRequest::Checkpoint | LocalRequest::RequireRoot => {
-            Need::Root
-        }
+        LocalRequest::MoveLeader(_)
+        | LocalRequest::Checkpoint
+        | LocalRequest::RequireRoot
+        | LocalRequest::Figures => Need::Root,
     })
 }
 

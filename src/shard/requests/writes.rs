@@ -34,6 +34,10 @@ pub(crate) struct Writes {
 }
 
 impl Writes {
+    pub(crate) fn len(&self) -> usize {
+        self.returned.len() + self.waiting.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.returned.is_empty() && self.waiting.is_empty()
     }
@@ -43,7 +47,7 @@ impl Writes {
     pub(crate) fn has_room(&self, origin: &Origin, request: &WriteRequest) -> bool {
         let bytes = self.members_bytes + member_bytes(origin, request);
         let fits = self.members_bytes == 0 || bytes <= SHARD_MEMBERS_WRITES_BYTES_MAX;
-        self.returned.len() + self.waiting.len() < SHARD_QUEUE_REQUESTS_MAX && fits
+        self.len() < SHARD_QUEUE_REQUESTS_MAX && fits
     }
 
     /// Appends a write that has arrived just now. The caller has checked that there is room.

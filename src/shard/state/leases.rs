@@ -265,6 +265,7 @@ impl Shard {
         if self.check_state(&end).is_ok()
             && let Ok(plan) = self.state.keyspace.plan_lease_end(id)
         {
+            self.counts.leases_expired += 1;
             self.carry_out(Recipient::NOBODY, plan, steps);
         }
         true
@@ -293,7 +294,10 @@ impl Shard {
                     _ => self.leases.renew(keyspace, id),
                 };
                 let renewed = ids.map(|id| (id, renew(id)));
-                LeaseResponse::KeptAlive(renewed.collect())
+                let renewed: Vec<_> = renewed.collect();
+                self.counts.leases_renewed +=
+                    renewed.iter().filter(|(_, ttl)| *ttl > 0).count() as u64;
+                LeaseResponse::KeptAlive(renewed)
             }
             LeaseRequest::TimeToLive { id, keys } => {
                 let keys = match keys {

@@ -459,6 +459,7 @@ fn wrote(response: &Response) -> Option<bool> {
         | Response::Checkpoint(_)
         | Response::Auth(_)
         | Response::Permitted
+        | Response::Figures(_)
         | Response::Lease(_)
         | Response::ReadMode(_) => None,
     }

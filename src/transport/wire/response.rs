@@ -222,7 +222,8 @@ impl From<&Result<event::Response, event::Refusal>> for Answer {
                 | Given::Lease(_)
                 | Given::Checkpoint(_)
                 | Given::Auth(_)
-                | Given::Permitted,
+                | Given::Permitted
+                | Given::Figures(_),
             ) => {
                 unreachable!("version 1 does not forward that")
             }

@@ -13,7 +13,8 @@ var fromBoth = []difference{
 
 	{"protocol/malformed-*", "status.message", "grpc: error unmarshalling request: ...", "grpc: error unmarshalling request: ...", "the protobuf library's own words; they change with etcd's version, too"},
 	{"watch/compacted-id-is-free", "watch.0.2*", anything, absent, "etcd confirms a second time that a compacted watch has ended, when the client cancels it"},
-	{"member/http-metrics", wholeAnswer, accepted, "404", "metrics are not offered yet"},
+	{"member/http-metrics", "http.body", anything, anything, "tests/go/operate compares the series"},
+{"member/http-metrics", "http.header.Content-Length", absent, anything, "etcd sends chunks"},
 	{"member/http-gateway", wholeAnswer, accepted, "404", "the JSON gateway is not offered yet"},
 }
 

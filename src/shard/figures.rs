@@ -1,0 +1,71 @@
+//! Figures of a shard for the metrics. Nothing here decides anything.
+
+use super::Shard;
+use super::event::Status;
+use crate::base::{FeatureLevel, MemberId};
+use crate::keyspace::Tally;
+
+/// Events since the start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counts {
+    pub leader_changes: u64,
+    /// Writes and reads whose deadline has passed.
+    pub late_writes: u64,
+    pub late_reads: u64,
+    pub leases_renewed: u64,
+    pub leases_expired: u64,
+}
+
+/// State of a shard at one moment.
+#[derive(Clone, Debug)]
+pub struct Figures {
+    pub status: Status,
+    pub counts: Counts,
+    pub tally: Tally,
+    /// Writes that wait for their entry, and entries that wait for their commit.
+    pub pending_writes: u64,
+    pub pending_requests: u64,
+    pub revision: u64,
+    pub compacted_revision: u64,
+    pub auth_revision: u64,
+    pub keys: u64,
+    pub leases: u64,
+    pub level: FeatureLevel,
+    pub memory_used_bytes: u64,
+    pub memory_budget_bytes: u64,
+    /// All members. A leader knows the number of entries that each follower lacks.
+    pub members: Vec<(MemberId, Option<u64>)>,
+}
+
+impl Shard {
+    pub(super) fn figures(&self) -> Figures {
+        let (keyspace, cluster) = (&self.state.keyspace, &self.state.cluster);
+        let last = self.raft.last_index().0;
+        let lag = |id| {
+            self.raft
+                .progress(id)
+                .filter(|_| id != self.raft.id())
+                .map(|progress| last.saturating_sub(progress.matched.0))
+        };
+        Figures {
+            status: self.status(),
+            counts: self.counts,
+            tally: keyspace.tally(),
+            pending_writes: self.requests.writes.len() as u64
+                + last.saturating_sub(self.raft.commit().0),
+            pending_requests: self.requests.pending.len() as u64,
+            revision: keyspace.committed_revision().unsigned_abs(),
+            compacted_revision: keyspace.compacted_revision().max(0).unsigned_abs(),
+            auth_revision: cluster.auth().revision(),
+            keys: keyspace.key_count() as u64,
+            leases: keyspace.lease_count() as u64,
+            level: cluster.feature_level(),
+            memory_used_bytes: self.memory_used_bytes,
+            memory_budget_bytes: self.settings.memory_budget_bytes,
+            members: cluster
+                .members_at_head()
+                .map(|member| (member.id, lag(member.id)))
+                .collect(),
+        }
+    }
+}
