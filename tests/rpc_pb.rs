@@ -31,6 +31,15 @@ fn generated_code_is_current() {
         [root.join("proto")],
     )
     .expect("proto/ compiles");
+    let mut bare = set.clone();
+    for file in &mut bare.file {
+        file.source_code_info = None;
+    }
+    check(
+        root,
+        "descriptors.bin",
+        &prost::Message::encode_to_vec(&bare),
+    );
     let modules = set.file.into_iter().map(|file| {
         let module = prost_build::Module::from_protobuf_package_name(file.package());
         (module, file)
@@ -44,16 +53,19 @@ fn generated_code_is_current() {
         let code = generated
             .remove(&prost_build::Module::from_protobuf_package_name(package))
             .expect("every package generates code");
-        let path = root.join("src/api/pb").join(name);
-        if std::env::var_os("REWRITE").is_some() {
-            std::fs::write(&path, code).expect("src/api/pb is writable");
-            continue;
-        }
-        let present = std::fs::read_to_string(&path).expect("generated code is checked in");
-        assert!(
-            present == code,
-            "{name} is stale: run with REWRITE=1 and commit the result"
-        );
+        check(root, name, code.as_bytes());
     }
     assert!(generated.is_empty(), "a package without a file in FILES");
+}
+
+fn check(root: &Path, name: &str, generated: &[u8]) {
+    let path = root.join("src/api/pb").join(name);
+    if std::env::var_os("REWRITE").is_some() {
+        std::fs::write(&path, generated).expect("src/api/pb is writable");
+    }
+    let present = std::fs::read(&path).expect("generated files are checked in");
+    assert!(
+        present == generated,
+        "{name} is stale: run with REWRITE=1 and commit the result"
+    );
 }

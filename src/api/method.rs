@@ -117,10 +117,10 @@ pub struct Context<'a> {
     pub stopping: bool,
 }
 
-/// Declares the table: for each method its variant, its path, and the function that decodes and checks its
-/// message.
+/// Declares the table: for each method its variant, its path, the function that decodes and checks its message,
+/// and its paths at the JSON gateway.
 macro_rules! methods {
-    ($($name:ident $path:literal $read:path;)+) => {
+    ($($name:ident $path:literal $read:path $(, $json:literal)*;)+) => {
         /// The calls that this server answers.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Method {
@@ -139,6 +139,15 @@ macro_rules! methods {
                 match path {
                     $($path => Ok(Method::$name),)+
                     _ => Err(unknown(path)),
+                }
+            }
+
+            /// Finds the method of a path of the JSON gateway, without `/v3/`.
+            #[must_use]
+            pub fn find_json(path: &str) -> Option<Method> {
+                match path {
+                    $($($json => Some(Method::$name),)*)+
+                    _ => None,
                 }
             }
 
@@ -164,57 +173,57 @@ macro_rules! methods {
 }
 
 methods! {
-    Range "/etcdserverpb.KV/Range" kv::range;
-    Put "/etcdserverpb.KV/Put" kv::put;
-    Txn "/etcdserverpb.KV/Txn" kv::txn;
-    DeleteRange "/etcdserverpb.KV/DeleteRange" kv::delete_range;
-    Compact "/etcdserverpb.KV/Compact" kv::compact;
+    Range "/etcdserverpb.KV/Range" kv::range, "kv/range";
+    Put "/etcdserverpb.KV/Put" kv::put, "kv/put";
+    Txn "/etcdserverpb.KV/Txn" kv::txn, "kv/txn";
+    DeleteRange "/etcdserverpb.KV/DeleteRange" kv::delete_range, "kv/deleterange";
+    Compact "/etcdserverpb.KV/Compact" kv::compact, "kv/compaction";
     RangeStream "/etcdserverpb.KV/RangeStream" kv::range_stream;
-    Status "/etcdserverpb.Maintenance/Status" maintenance::status;
-    Alarm "/etcdserverpb.Maintenance/Alarm" maintenance::alarm;
-    MoveLeader "/etcdserverpb.Maintenance/MoveLeader" maintenance::move_leader;
-    Defragment "/etcdserverpb.Maintenance/Defragment" maintenance::defragment;
-    Snapshot "/etcdserverpb.Maintenance/Snapshot" maintenance::snapshot;
-    Hash "/etcdserverpb.Maintenance/Hash" maintenance::hash;
-    HashKv "/etcdserverpb.Maintenance/HashKV" maintenance::hash_kv;
-    MemberList "/etcdserverpb.Cluster/MemberList" cluster::member_list;
-    MemberAdd "/etcdserverpb.Cluster/MemberAdd" cluster::member_add;
-    MemberRemove "/etcdserverpb.Cluster/MemberRemove" cluster::member_remove;
-    MemberUpdate "/etcdserverpb.Cluster/MemberUpdate" cluster::member_update;
-    MemberPromote "/etcdserverpb.Cluster/MemberPromote" cluster::member_promote;
+    Status "/etcdserverpb.Maintenance/Status" maintenance::status, "maintenance/status";
+    Alarm "/etcdserverpb.Maintenance/Alarm" maintenance::alarm, "maintenance/alarm";
+    MoveLeader "/etcdserverpb.Maintenance/MoveLeader" maintenance::move_leader, "maintenance/transfer-leadership";
+    Defragment "/etcdserverpb.Maintenance/Defragment" maintenance::defragment, "maintenance/defragment";
+    Snapshot "/etcdserverpb.Maintenance/Snapshot" maintenance::snapshot, "maintenance/snapshot";
+    Hash "/etcdserverpb.Maintenance/Hash" maintenance::hash, "maintenance/hash";
+    HashKv "/etcdserverpb.Maintenance/HashKV" maintenance::hash_kv, "maintenance/hashkv";
+    MemberList "/etcdserverpb.Cluster/MemberList" cluster::member_list, "cluster/member/list";
+    MemberAdd "/etcdserverpb.Cluster/MemberAdd" cluster::member_add, "cluster/member/add";
+    MemberRemove "/etcdserverpb.Cluster/MemberRemove" cluster::member_remove, "cluster/member/remove";
+    MemberUpdate "/etcdserverpb.Cluster/MemberUpdate" cluster::member_update, "cluster/member/update";
+    MemberPromote "/etcdserverpb.Cluster/MemberPromote" cluster::member_promote, "cluster/member/promote";
     ReadMode "/kontiki.Admin/ReadMode" admin::read_mode;
     SetReadMode "/kontiki.Admin/SetReadMode" admin::set_read_mode;
     ReplaceMember "/kontiki.Admin/ReplaceMember" admin::replace_member;
-    Watch "/etcdserverpb.Watch/Watch" watch::request;
-    LeaseGrant "/etcdserverpb.Lease/LeaseGrant" lease::grant;
-    LeaseRevoke "/etcdserverpb.Lease/LeaseRevoke" lease::revoke;
-    LeaseKeepAlive "/etcdserverpb.Lease/LeaseKeepAlive" lease::keep_alive;
-    LeaseTimeToLive "/etcdserverpb.Lease/LeaseTimeToLive" lease::time_to_live;
-    LeaseLeases "/etcdserverpb.Lease/LeaseLeases" lease::leases;
-    Lock "/v3lockpb.Lock/Lock" lock::lock;
-    Unlock "/v3lockpb.Lock/Unlock" lock::unlock;
-    Campaign "/v3electionpb.Election/Campaign" election::campaign;
-    Proclaim "/v3electionpb.Election/Proclaim" election::proclaim;
-    Leader "/v3electionpb.Election/Leader" election::leader;
-    Observe "/v3electionpb.Election/Observe" election::observe;
-    Resign "/v3electionpb.Election/Resign" election::resign;
-    AuthDisable "/etcdserverpb.Auth/AuthDisable" auth::disable;
-    AuthEnable "/etcdserverpb.Auth/AuthEnable" auth::enable;
-    AuthStatus "/etcdserverpb.Auth/AuthStatus" auth::status;
-    Authenticate "/etcdserverpb.Auth/Authenticate" auth::authenticate;
-    RoleAdd "/etcdserverpb.Auth/RoleAdd" auth::role_add;
-    RoleDelete "/etcdserverpb.Auth/RoleDelete" auth::role_delete;
-    RoleGet "/etcdserverpb.Auth/RoleGet" auth::role_get;
-    RoleGrantPermission "/etcdserverpb.Auth/RoleGrantPermission" auth::role_grant_permission;
-    RoleList "/etcdserverpb.Auth/RoleList" auth::role_list;
-    RoleRevokePermission "/etcdserverpb.Auth/RoleRevokePermission" auth::role_revoke_permission;
-    UserAdd "/etcdserverpb.Auth/UserAdd" auth::user_add;
-    UserChangePassword "/etcdserverpb.Auth/UserChangePassword" auth::user_change_password;
-    UserDelete "/etcdserverpb.Auth/UserDelete" auth::user_delete;
-    UserGet "/etcdserverpb.Auth/UserGet" auth::user_get;
-    UserGrantRole "/etcdserverpb.Auth/UserGrantRole" auth::user_grant_role;
-    UserList "/etcdserverpb.Auth/UserList" auth::user_list;
-    UserRevokeRole "/etcdserverpb.Auth/UserRevokeRole" auth::user_revoke_role;
+    Watch "/etcdserverpb.Watch/Watch" watch::request, "watch";
+    LeaseGrant "/etcdserverpb.Lease/LeaseGrant" lease::grant, "lease/grant";
+    LeaseRevoke "/etcdserverpb.Lease/LeaseRevoke" lease::revoke, "lease/revoke", "kv/lease/revoke";
+    LeaseKeepAlive "/etcdserverpb.Lease/LeaseKeepAlive" lease::keep_alive, "lease/keepalive";
+    LeaseTimeToLive "/etcdserverpb.Lease/LeaseTimeToLive" lease::time_to_live, "lease/timetolive", "kv/lease/timetolive";
+    LeaseLeases "/etcdserverpb.Lease/LeaseLeases" lease::leases, "lease/leases", "kv/lease/leases";
+    Lock "/v3lockpb.Lock/Lock" lock::lock, "lock/lock";
+    Unlock "/v3lockpb.Lock/Unlock" lock::unlock, "lock/unlock";
+    Campaign "/v3electionpb.Election/Campaign" election::campaign, "election/campaign";
+    Proclaim "/v3electionpb.Election/Proclaim" election::proclaim, "election/proclaim";
+    Leader "/v3electionpb.Election/Leader" election::leader, "election/leader";
+    Observe "/v3electionpb.Election/Observe" election::observe, "election/observe";
+    Resign "/v3electionpb.Election/Resign" election::resign, "election/resign";
+    AuthDisable "/etcdserverpb.Auth/AuthDisable" auth::disable, "auth/disable";
+    AuthEnable "/etcdserverpb.Auth/AuthEnable" auth::enable, "auth/enable";
+    AuthStatus "/etcdserverpb.Auth/AuthStatus" auth::status, "auth/status";
+    Authenticate "/etcdserverpb.Auth/Authenticate" auth::authenticate, "auth/authenticate";
+    RoleAdd "/etcdserverpb.Auth/RoleAdd" auth::role_add, "auth/role/add";
+    RoleDelete "/etcdserverpb.Auth/RoleDelete" auth::role_delete, "auth/role/delete";
+    RoleGet "/etcdserverpb.Auth/RoleGet" auth::role_get, "auth/role/get";
+    RoleGrantPermission "/etcdserverpb.Auth/RoleGrantPermission" auth::role_grant_permission, "auth/role/grant";
+    RoleList "/etcdserverpb.Auth/RoleList" auth::role_list, "auth/role/list";
+    RoleRevokePermission "/etcdserverpb.Auth/RoleRevokePermission" auth::role_revoke_permission, "auth/role/revoke";
+    UserAdd "/etcdserverpb.Auth/UserAdd" auth::user_add, "auth/user/add";
+    UserChangePassword "/etcdserverpb.Auth/UserChangePassword" auth::user_change_password, "auth/user/changepw";
+    UserDelete "/etcdserverpb.Auth/UserDelete" auth::user_delete, "auth/user/delete";
+    UserGet "/etcdserverpb.Auth/UserGet" auth::user_get, "auth/user/get";
+    UserGrantRole "/etcdserverpb.Auth/UserGrantRole" auth::user_grant_role, "auth/user/grant";
+    UserList "/etcdserverpb.Auth/UserList" auth::user_list, "auth/user/list";
+    UserRevokeRole "/etcdserverpb.Auth/UserRevokeRole" auth::user_revoke_role, "auth/user/revoke";
     HealthCheck "/grpc.health.v1.Health/Check" health::check;
     HealthList "/grpc.health.v1.Health/List" health::list;
     HealthWatch "/grpc.health.v1.Health/Watch" health::watch;

@@ -8,6 +8,7 @@
 //! form               checks that need no state            -> status   every error that a client can see
 //! convert            etcd's messages from and to the types of `keyspace::request` and `shard::event`
 //! forward            writes on their way to the leader, and their responses
+//! json               messages and errors as the JSON gateway has them
 //! jwt                signed tokens
 //! nested             transactions inside transactions, as bytes
 //! kv, lease, lock, election, cluster, maintenance, health, auth, admin    one file a service
@@ -23,6 +24,7 @@ pub mod election;
 pub mod form;
 pub mod forward;
 pub mod health;
+pub mod json;
 pub mod jwt;
 pub mod kv;
 pub mod large;

@@ -210,6 +210,8 @@ statuses! {
     LEADER_NOT_PROVIDED = Unknown, "\"leader\" field must be provided";
     /// The listener is one for pages.
     NO_CALLS_HERE = Unimplemented, "kontiki: this port has no gRPC: use one of --listen-client-urls";
+    /// The core has no memory for this response as JSON.
+    TOO_LARGE_FOR_JSON = ResourceExhausted, "kontiki: no room for this response as JSON: set a limit, or use gRPC";
     /// A grant without a permission.
     PERMISSION_NOT_GIVEN = InvalidArgument, "etcdserver: permission not given";
     /// bcrypt would ignore a part of the password.

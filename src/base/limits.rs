@@ -160,7 +160,7 @@ pub const EDGE_STREAMS_DEFAULT: u32 = 4_096;
 /// The most that flag may say: calls are numbered in 16 bits, with room for cancelled ones.
 pub const EDGE_STREAMS_MAX: u32 = 32_768;
 /// Pages, such as `/health`, that one HTTP/2 connection asks for at a time.
-pub const EDGE_PAGES_MAX: usize = 64;
+pub const EDGE_PAGES_MAX: usize = 256;
 /// Memory a call takes beside its bytes: its state here and in HTTP/2.
 pub const EDGE_CALL_BYTES: u64 = 1_024;
 /// Bytes of requests that one connection holds, and as many again of large responses. Above it: `too many requests`.
@@ -597,3 +597,16 @@ pub const POOL_JOBS_MAX: usize = 4_096;
 pub const POOL_THREADS_MAX: usize = 8;
 
 const _: () = assert!(4 * AUTH_BYTES_MAX <= CHECKPOINT_ROWS_BYTES_MAX);
+
+// The JSON gateway.
+
+/// Objects in the body of one request.
+pub const GATEWAY_OBJECTS_MAX: usize = 65_536;
+/// Size up to which a core converts a message itself. A background thread converts larger ones.
+pub const GATEWAY_INLINE_BYTES_MAX: usize = 8 * KIB as usize;
+/// Memory that is counted for each byte of a response: the message, its parsed form, and its text.
+pub const GATEWAY_RESPONSE_FACTOR: usize = 4;
+/// Memory that is counted for a call beside its messages.
+pub const GATEWAY_CALL_BYTES: usize = 8 * KIB as usize;
+/// Size of the pieces in which a response is handed to its connection.
+pub const GATEWAY_PIECE_BYTES: usize = 64 * KIB as usize;

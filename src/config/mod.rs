@@ -92,6 +92,8 @@ pub struct Config {
     pub log: LogSettings,
     /// Whether the durations of calls are measured.
     pub has_extensive_metrics: bool,
+    /// Whether the calls are offered as JSON.
+    pub has_gateway: bool,
     /// Duration above which a unary request is logged; `None`: never.
     pub slow_request: Option<Duration>,
     /// Time after which a watch that wants it gets an empty response.
@@ -126,13 +128,15 @@ pub struct JwtSettings {
     pub ttl: Duration,
 }
 
-/// Addresses of a member. No list is empty.
+/// Addresses of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Urls {
     /// Addresses that accept clients.
     pub listen_client: Vec<ListenUrl>,
     /// Further addresses for health pages.
     pub listen_metrics: Vec<ListenUrl>,
+    /// Addresses for pages and JSON. Empty if `listen_client` serves them.
+    pub listen_http: Vec<ListenUrl>,
     /// Addresses that accept other members.
     pub listen_peer: Vec<ListenUrl>,
     /// Client URLs to advertise, sorted.

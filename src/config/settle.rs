@@ -78,6 +78,7 @@ impl Checker<'_> {
             cors: allow_list(settings, "cors"),
             host_whitelist: allow_list(settings, "host-whitelist"),
             log: self.log(),
+            has_gateway: settings.bool("enable-grpc-gateway"),
             has_extensive_metrics: self.choose("metrics", "basic, extensive", |word| match word {
                 "basic" | "" => Some(false),
                 "extensive" => Some(true),
@@ -112,10 +113,8 @@ impl Checker<'_> {
         }
         Urls {
             listen_client: self.listened("listen-client-urls"),
-            listen_metrics: match self.settings.text("listen-metrics-urls").is_empty() {
-                true => Vec::new(),
-                false => self.listened("listen-metrics-urls"),
-            },
+            listen_metrics: self.listened_if_set("listen-metrics-urls"),
+            listen_http: self.listened_if_set("listen-client-http-urls"),
             listen_peer: self.listened("listen-peer-urls"),
             advertise_client: self.advertised("advertise-client-urls"),
             advertise_peer: self.advertised("initial-advertise-peer-urls"),
@@ -132,6 +131,13 @@ impl Checker<'_> {
             }
         }
         urls
+    }
+
+    fn listened_if_set(&mut self, flag: &'static str) -> Vec<ListenUrl> {
+        if self.settings.text(flag).is_empty() {
+            return Vec::new();
+        }
+        self.listened(flag)
     }
 
     fn advertised(&mut self, flag: &'static str) -> Vec<Url> {

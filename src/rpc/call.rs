@@ -7,8 +7,9 @@ use bytes::{Buf, Bytes};
 
 use super::backups::{Output, Running};
 use super::edge::Share;
-use super::grpc::Assembler;
-use super::http::Page;
+use super::gateway::{Pieces, RequestBody};
+use super::grpc::{Assembler, PageFields};
+use super::pages::{Pages, Reply};
 use super::recipes::Handle;
 use crate::api::large::Large;
 use crate::api::maintenance::Backup;
@@ -70,7 +71,11 @@ impl Call {
 /// Condition that a call waits for.
 pub(super) enum State {
     /// The shard's answers that a page needs.
-    Page(Pin<Box<dyn Future<Output = Page>>>),
+    Page(Pin<Box<dyn Future<Output = Reply>>>),
+    /// The rest of the body of a request to the JSON gateway.
+    PageBody(Box<(Pages, PageFields, RequestBody)>),
+    /// The next piece of a response of the JSON gateway, or windows for the present one.
+    Pieces(Box<(Pieces, Body)>),
     /// The rest of its message.
     Receiving(Assembler),
     /// The shard's word that there is a leader, before the question itself.

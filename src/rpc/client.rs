@@ -213,7 +213,7 @@ impl Line {
 
 /// Fields of a response.
 #[derive(Clone, Debug, Default)]
-struct ResponseFields {
+pub(super) struct ResponseFields {
     /// HTTP status, with its name.
     http_status: String,
     is_ok: bool,
@@ -241,6 +241,17 @@ impl Fields for ResponseFields {
 }
 
 impl ResponseFields {
+    /// Returns the status that ends a call.
+    pub(super) fn status(&self) -> Status {
+        let code = Code::ALL
+            .into_iter()
+            .find(|code| self.code.as_deref() == Some(code.header().as_bytes()));
+        Status::new(
+            code.unwrap_or(Code::Unknown),
+            status::message_text(&self.message),
+        )
+    }
+
     /// Checks the begin of a response. It may be the end too, or no response of gRPC.
     fn check_begin(&self, end: bool) -> Result<(), ClientError> {
         if !self.is_grpc || !end && !self.is_ok {

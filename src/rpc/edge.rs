@@ -127,6 +127,8 @@ pub struct EdgeConfig {
     pub signed_tokens: Option<Arc<SignedTokens>>,
     /// `--bcrypt-cost`, 4 to 31.
     pub bcrypt_cost: u32,
+    /// `--enable-grpc-gateway`.
+    pub has_gateway: bool,
     /// Counters of all cores.
     pub metrics: Arc<Metrics>,
 }
@@ -154,6 +156,7 @@ impl Default for EdgeConfig {
             backups: Backups::default(),
             signed_tokens: None,
             bcrypt_cost: 10,
+            has_gateway: true,
             metrics: Arc::default(),
         }
     }
@@ -401,6 +404,44 @@ pub(super) enum Share {
 
 impl Share {
     pub(super) const COUNT: usize = Share::Listings as usize + 1;
+}
+
+/// Bytes that count towards a share until this is dropped.
+pub(super) struct Held {
+    edge: Rc<Edge>,
+    share: Share,
+    bytes: u64,
+}
+
+impl Held {
+    pub(super) fn new(edge: &Rc<Edge>, share: Share) -> Held {
+        Held {
+            edge: Rc::clone(edge),
+            share,
+            bytes: 0,
+        }
+    }
+
+    /// Counts `bytes` from now on. Returns false, and changes nothing, if the share has no room for them.
+    pub(super) fn set(&mut self, bytes: usize) -> bool {
+        let bytes = bytes as u64;
+        if bytes > self.bytes && !self.edge.has_room(self.share, bytes - self.bytes) {
+            self.edge.note_overload(
+                "HTTP requests and responses take too much memory",
+                self.edge.clock.now(),
+            );
+            return false;
+        }
+        self.edge
+            .account(self.share, std::mem::replace(&mut self.bytes, bytes), bytes);
+        true
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.set(0);
+    }
 }
 
 /// Log lines about one kind of event, at a limited rate.

@@ -12,6 +12,7 @@ use kontiki_http2::{Field, Fields, Head as Http2Head};
 
 use super::callers::Token;
 use crate::api::convert::FRAME_PREFIX_BYTES;
+use crate::api::json;
 use crate::api::method::Method;
 use crate::api::status::{self, Code, Status};
 
@@ -23,7 +24,7 @@ pub(super) struct RequestFields {
     has_verb: bool,
     /// Host and port, if they came before the HTTP method.
     authority: Option<String>,
-    /// Set for an HTTP method other than POST.
+    /// Set for an HTTP method other than POST, and for a path of the JSON gateway.
     page: Option<Box<PageFields>>,
     /// Content type other than the plain one.
     content_type: Option<Box<[u8]>>,
@@ -42,7 +43,9 @@ pub(super) struct PageFields {
     pub(super) verb: String,
     /// Path and query.
     pub(super) target: String,
-    pub(super) authority: String,
+    pub(super) authority: Option<String>,
+    pub(super) token: Option<String>,
+    pub(super) needs_leader: bool,
     pub(super) origin: Option<String>,
 }
 
@@ -61,7 +64,9 @@ impl Fields for RequestFields {
             let text = String::from_utf8_lossy(value);
             match name {
                 b":path" => page.target = text.into_owned(),
-                b":authority" | b"host" => page.authority = text.into_owned(),
+                b":authority" | b"host" => page.authority = Some(text.into_owned()),
+                b"authorization" | b"grpc-metadata-token" => page.token = Some(text.into_owned()),
+                b"grpc-metadata-hasleader" => page.needs_leader = value == b"true",
                 b"origin" => page.origin = Some(text.into_owned()),
                 _ => {}
             }
@@ -72,7 +77,16 @@ impl Fields for RequestFields {
             }
             b":path" => {
                 let path = value.split(|byte| *byte == b'?').next().unwrap_or_default();
-                let method = Method::find(&String::from_utf8_lossy(shown(path)));
+                let path = String::from_utf8_lossy(shown(path));
+                let method = Method::find(&path);
+                if method.is_err() && self.page.is_none() && json::method_path(&path).is_some() {
+                    self.page = Some(Box::new(PageFields {
+                        verb: "POST".to_owned(),
+                        target: path.into_owned(),
+                        authority: self.authority.take(),
+                        ..PageFields::default()
+                    }));
+                }
                 self.method = Some(method.map_err(Box::new));
             }
             b":method" if value == b"POST" => self.has_verb = true,
@@ -80,7 +94,7 @@ impl Fields for RequestFields {
                 self.has_verb = true;
                 self.page = Some(Box::new(PageFields {
                     verb: String::from_utf8_lossy(shown(value)).into_owned(),
-                    authority: self.authority.take().unwrap_or_default(),
+                    authority: Some(self.authority.take().unwrap_or_default()),
                     ..PageFields::default()
                 }));
             }
@@ -370,6 +384,11 @@ impl Assembler {
     /// Returns the number of bytes kept until the message is complete.
     pub(super) fn held_bytes(&self) -> usize {
         self.partial.capacity()
+    }
+
+    /// Returns the size of the part of a message that has arrived.
+    pub(super) fn received_bytes(&self) -> usize {
+        self.partial.len()
     }
 
     /// Takes a message off the front of `received`. Returns `None` if it is incomplete; `received` is empty then.

@@ -41,6 +41,8 @@ pub(super) struct Page {
     pub(super) content_type: Option<&'static str>,
     /// Tells browsers to believe the type.
     pub(super) nosniff: bool,
+    /// Set for the response of a gRPC call.
+    pub(super) is_from_call: bool,
     /// Methods the path takes, with a 405.
     pub(super) allow: Option<&'static str>,
     /// Origin of the web pages that may read the response.
@@ -118,6 +120,10 @@ impl Page {
             ),
             ("content-type", self.content_type),
             ("allow", self.allow),
+            (
+                "grpc-metadata-content-type",
+                self.is_from_call.then_some("application/grpc"),
+            ),
             ("x-content-type-options", self.nosniff.then_some("nosniff")),
             (
                 "access-control-allow-origin",
@@ -135,17 +141,23 @@ impl Page {
             nosniff: true,
             allow: None,
             allowed_origin: None,
+            is_from_call: false,
             body,
         }
     }
 
-    fn json(status: u16, body: String) -> Page {
+    pub(super) fn not_found() -> Page {
+        Page::plain(404, "404 page not found\n".to_owned())
+    }
+
+    pub(super) fn json(status: u16, body: String) -> Page {
         Page {
             status,
             content_type: Some("application/json"),
             nosniff: false,
             allow: None,
             allowed_origin: None,
+            is_from_call: false,
             body,
         }
     }
@@ -160,6 +172,7 @@ pub(super) fn route(method: &str, path: &str, query: Option<&str>) -> Route {
             nosniff: false,
             allow: None,
             allowed_origin: None,
+            is_from_call: false,
             body: String::new(),
         });
     }
@@ -194,7 +207,7 @@ pub(super) fn route(method: &str, path: &str, query: Option<&str>) -> Route {
                     verbose: parameters.iter().any(|(name, _)| name == "verbose"),
                 })
             }
-            None => Route::Page(Page::plain(404, "404 page not found\n".to_owned())),
+            None => Route::Page(Page::not_found()),
         },
     }
 }

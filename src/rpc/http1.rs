@@ -6,6 +6,7 @@
 
 mod body;
 mod line;
+mod progress;
 
 use std::cell::Cell;
 use std::error::Error;
@@ -22,12 +23,15 @@ use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 
-use self::body::Whole;
+use self::body::ResponseBody;
 use self::line::Line;
+use self::progress::{Phase, Progress, Serving};
+use super::Offer;
 use super::counters::count;
 use super::edge::{Admission, Edge};
-use super::http::{self as rules, Page, Refusal};
-use super::pages::{PageRequest, Pages};
+use super::gateway::RequestBody;
+use super::http::{self as rules, Refusal};
+use super::pages::{PageRequest, Pages, Reply};
 use super::wire::Wire;
 use crate::base::limits::{
     EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX, EDGE_HTTP1_IDLE_MS_MAX,
@@ -37,20 +41,19 @@ use crate::base::limits::{
 /// Requests of one connection.
 struct Service {
     pages: Pages,
-    /// Requests that have been answered.
-    finished: Rc<Cell<u64>>,
+    progress: Rc<Progress>,
     /// Set when the body of a request was not read to its end.
     left_body: Cell<bool>,
 }
 
 /// Serves a connection that does not speak HTTP/2.
-pub(super) async fn serve<IO>(wire: Wire<IO>, edge: Rc<Edge>, admission: Admission)
+pub(super) async fn serve<IO>(wire: Wire<IO>, edge: Rc<Edge>, admission: Admission, offer: Offer)
 where
     IO: AsyncRead + AsyncWrite + Unpin + 'static,
 {
     let requests = Rc::new(Service {
-        pages: Pages::new(Rc::clone(&edge)),
-        finished: Rc::default(),
+        pages: Pages::new(Rc::clone(&edge), offer),
+        progress: Rc::default(),
         left_body: Cell::new(false),
     });
     let service = service_fn(|request| {
@@ -66,7 +69,7 @@ where
         .max_buf_size(EDGE_HTTP1_HEAD_BYTES_MAX)
         .max_header_size(EDGE_HTTP1_HEAD_BYTES_MAX)
         .max_headers(EDGE_HTTP1_HEADERS_MAX)
-        .serve_connection(Line::new(wire, Rc::clone(&requests.finished)), service);
+        .serve_connection(Line::new(wire, Rc::clone(&requests.progress)), service);
     let idle = Duration::from_millis(EDGE_HTTP1_IDLE_MS_MAX);
     let mut patience = edge.clock.sleep(idle);
     let mut finished = 0;
@@ -80,10 +83,10 @@ where
             return Poll::Ready(Some(ended));
         }
         while patience.as_mut().poll(cx).is_ready() {
-            if requests.finished.get() == finished {
+            if requests.progress.count() == finished && !requests.progress.waits_for_server() {
                 return Poll::Ready(None);
             }
-            finished = requests.finished.get();
+            finished = requests.progress.count();
             patience = edge.clock.sleep(idle);
         }
         Poll::Pending
@@ -167,7 +170,7 @@ impl Service {
     async fn serve(
         &self,
         request: http::Request<Incoming>,
-    ) -> Result<http::Response<Whole>, Refusal> {
+    ) -> Result<http::Response<ResponseBody>, Refusal> {
         let (head, body) = request.into_parts();
         let hosts = head.headers.get_all(header::HOST).iter();
         let needs_host = head.version == Version::HTTP_11 && head.method != Method::CONNECT;
@@ -179,19 +182,27 @@ impl Service {
                 .headers
                 .get(header::EXPECT)
                 .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-        let is_read = !is_waiting && body::skip(body).await;
-        let mut response = self.respond(&head).await;
+        let serving = Serving::begin(&self.progress);
+        let mut kept = self.pages.body_for(head.method.as_str(), head.uri.path());
+        let is_read = match &mut kept {
+            Some(kept) => body::collect(body, kept).await?,
+            None => !is_waiting && body::skip(body).await,
+        };
+        if kept.is_some() {
+            self.progress.phase.set(Phase::Calling);
+        }
+        let mut response = respond(self.answer(&head, kept).await, serving);
         if !is_read {
             self.left_body.set(true);
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(header::CONNECTION, close);
         }
-        self.finished.set(self.finished.get() + 1);
+
         Ok(response)
     }
 
-    async fn respond(&self, head: &http::request::Parts) -> http::Response<Whole> {
-        let header = |name| {
+    async fn answer(&self, head: &http::request::Parts, body: Option<RequestBody>) -> Reply {
+        let header = |name: &str| {
             let value = head.headers.get(name);
             value.and_then(|value| value.to_str().ok())
         };
@@ -201,17 +212,17 @@ impl Service {
             verb: head.method.as_str(),
             path: head.uri.path(),
             query: head.uri.query(),
-            authority: authority
-                .or_else(|| header(header::HOST))
-                .unwrap_or_default(),
-            origin: header(header::ORIGIN),
+            authority: authority.or_else(|| header("host")).or(Some("")),
+            origin: header("origin"),
+            token: header("grpc-metadata-token").or_else(|| header("authorization")),
+            needs_leader: header("grpc-metadata-hasleader") == Some("true"),
         };
-        respond(self.pages.answer(&request).await)
+        self.pages.answer(&request, body).await
     }
 }
 
-fn respond(page: Page) -> http::Response<Whole> {
-    let mut response = http::Response::new(Whole(None));
+fn respond(Reply { page, pieces }: Reply, serving: Serving) -> http::Response<ResponseBody> {
+    let mut response = http::Response::new(ResponseBody::Whole(None));
     *response.status_mut() = StatusCode::from_u16(page.status).expect("pages have valid statuses");
     for (name, value) in page.fields() {
         if let Ok(value) = HeaderValue::from_str(value) {
@@ -220,8 +231,10 @@ fn respond(page: Page) -> http::Response<Whole> {
                 .insert(HeaderName::from_static(name), value);
         }
     }
-    if !page.body.is_empty() {
-        *response.body_mut() = Whole(Some(page.body.into()));
+    if let Some(pieces) = pieces {
+        *response.body_mut() = ResponseBody::Pieces(pieces, serving);
+    } else if !page.body.is_empty() {
+        *response.body_mut() = ResponseBody::Whole(Some(page.body.into()));
     }
     response
 }

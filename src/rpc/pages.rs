@@ -5,10 +5,13 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::Offer;
 use super::ask::ShardClient;
 use super::counters::count;
 use super::edge::Edge;
+use super::gateway::{self, Pieces, RequestBody};
 use super::http::{self, Check, Page, Route};
+use crate::api::json;
 use crate::api::status::{self, Status as RpcStatus};
 use crate::base::MemberId;
 use crate::runtime::pool::Pool;
@@ -23,33 +26,78 @@ pub(super) struct PageRequest<'a> {
     pub(super) verb: &'a str,
     pub(super) path: &'a str,
     pub(super) query: Option<&'a str>,
-    /// Host and port that the client has asked for.
-    pub(super) authority: &'a str,
+    /// Host and port that the client has asked for. HTTP/2 does not keep them for a POST.
+    pub(super) authority: Option<&'a str>,
+    /// Value of `Authorization`.
+    pub(super) token: Option<&'a str>,
+    /// Set if a call is to fail while there is no leader.
+    pub(super) needs_leader: bool,
     /// Web page that the request comes from.
     pub(super) origin: Option<&'a str>,
+}
+
+/// Response to a request for a page.
+pub(super) struct Reply {
+    pub(super) page: Page,
+    /// Body, in place of that of the page.
+    pub(super) pieces: Option<Pieces>,
+}
+
+impl From<Page> for Reply {
+    fn from(page: Page) -> Reply {
+        Reply { page, pieces: None }
+    }
 }
 
 /// Way to the shard for one page after the other.
 pub(super) struct Pages {
     edge: Rc<Edge>,
+    offer: Offer,
     shard: ShardClient,
 }
 
 impl Pages {
-    pub(super) fn new(edge: Rc<Edge>) -> Pages {
+    pub(super) fn new(edge: Rc<Edge>, offer: Offer) -> Pages {
         Pages {
+            offer,
             shard: ShardClient::new(Rc::clone(&edge), Caller::Member),
             edge,
         }
     }
 
-    /// Returns the page for a request.
-    pub(super) async fn answer(&self, request: &PageRequest<'_>) -> Page {
+    /// Returns the place for the body of a request, if the request is one for the JSON gateway.
+    pub(super) fn body_for(&self, verb: &str, path: &str) -> Option<RequestBody> {
+        let is_offered =
+            self.edge.config.has_gateway && matches!(self.offer, Offer::Everything | Offer::Http);
+        (is_offered && verb != "OPTIONS" && json::method_path(path).is_some())
+            .then(|| RequestBody::new(&self.edge))
+    }
+
+    /// Returns the response to a request. `body` is from [`Pages::body_for`].
+    pub(super) async fn answer(
+        &self,
+        request: &PageRequest<'_>,
+        body: Option<RequestBody>,
+    ) -> Reply {
         let config = &self.edge.config;
-        if let Some(page) = http::misdirected(&config.hosts, request.authority) {
-            return page;
+        if let Some(page) = request
+            .authority
+            .and_then(|host| http::misdirected(&config.hosts, host))
+        {
+            return page.into();
         }
-        let page = match http::route(request.verb, request.path, request.query) {
+        let mut reply = match body {
+            Some(body) => gateway::call(&self.edge, request, body).await,
+            None if self.offer == Offer::Calls => Page::not_found().into(),
+            None => self.page(request).await.into(),
+        };
+        reply.page.allowed_origin =
+            http::allowed_origin(&config.origins, request.origin).map(str::to_owned);
+        reply
+    }
+
+    async fn page(&self, request: &PageRequest<'_>) -> Page {
+        match http::route(request.verb, request.path, request.query) {
             Route::Page(page) => page,
             Route::Metrics => http::metrics_page(self.metrics().await),
             Route::Health {
@@ -72,11 +120,6 @@ impl Pages {
                 }
                 http::checks_page(&results, verbose)
             }
-        };
-        let origin = http::allowed_origin(&config.origins, request.origin);
-        Page {
-            allowed_origin: origin.map(str::to_owned),
-            ..page
         }
     }
 

@@ -32,6 +32,10 @@ pub struct Client {
 pub enum Offer {
     #[default]
     Everything,
+    /// gRPC, while HTTP has listeners of its own.
+    Calls,
+    /// Pages and the JSON gateway.
+    Http,
     /// Pages for probes, and no keys.
     Probes,
 }
@@ -78,7 +82,7 @@ where
     }
     match protocol {
         Some(Protocol::Http2) => pin!(Http2::new(wire, edge, admission, client)).await,
-        Some(Protocol::Http1) => http1::serve(wire, edge, admission).await,
+        Some(Protocol::Http1) => http1::serve(wire, edge, admission, client.offer).await,
         None => count(&edge.counters().expelled),
     }
 }

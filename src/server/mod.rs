@@ -389,19 +389,23 @@ impl Sockets {
             addresses: Vec::new(),
             listeners: Vec::new(),
         };
-        let urls = config
-            .urls
-            .listen_client
+        let urls = &config.urls;
+        let for_clients = if urls.listen_http.is_empty() {
+            Offer::Everything
+        } else {
+            Offer::Calls
+        };
+        let lists = [
+            (&urls.listen_client, for_clients),
+            (&urls.listen_http, Offer::Http),
+            (&urls.listen_metrics, Offer::Probes),
+        ];
+        for (url, offer) in lists
             .iter()
-            .map(|url| (url, Offer::Everything));
-        let metrics = config
-            .urls
-            .listen_metrics
-            .iter()
-            .map(|url| (url, Offer::Probes));
-        for (url, offer) in urls.chain(metrics) {
+            .flat_map(|(urls, offer)| urls.iter().map(|url| (url, *offer)))
+        {
             let listeners = open_sockets(url, core_count, config.reuse_port)?;
-            if offer == Offer::Everything {
+            if offer == for_clients {
                 sockets.addresses.push(listeners[0].local_addr());
             }
             let tls = tls.as_ref().filter(|_| url.is_secure());

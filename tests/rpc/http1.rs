@@ -225,7 +225,7 @@ fn bodies_are_read() {
                 for (line, status) in [
                     ("GET /health", "200"),
                     ("POST /health", "405"),
-                    ("POST /v3/kv/range", "404"),
+                    ("POST /v2/keys", "404"),
                     ("OPTIONS /version", "200"),
                 ] {
                     let page = client

@@ -46,7 +46,12 @@ const PEER_TLS: TlsFlags = TlsFlags {
 
 impl Checker<'_> {
     pub(super) fn client_tls(&mut self, urls: &Urls, data_dir: &Path) -> Option<TlsSettings> {
-        let listened = [&urls.listen_client[..], &urls.listen_metrics].concat();
+        let listened = [
+            &urls.listen_client[..],
+            &urls.listen_metrics,
+            &urls.listen_http,
+        ]
+        .concat();
         self.tls(
             &CLIENT_TLS,
             &listened,

@@ -1,36 +1,57 @@
-//! Bodies over HTTP/1.1: those of responses are there as a whole, and those of requests are dropped, since no path takes
-//! one.
+//! Bodies over HTTP/1.1. Those of requests are dropped, unless they are for the JSON gateway.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
+use super::progress::Serving;
 use crate::base::limits::EDGE_HTTP1_BODY_BYTES_MAX;
+use crate::rpc::gateway::{Pieces, RequestBody};
+use crate::rpc::http::Refusal;
 
 /// The body of a response.
-pub(super) struct Whole(pub(super) Option<Bytes>);
+pub(super) enum ResponseBody {
+    Whole(Option<Bytes>),
+    Pieces(Pieces, Serving),
+}
 
-impl Body for Whole {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready(self.0.take().map(|bytes| Ok(Frame::data(bytes))))
+        let next = match &mut *self {
+            ResponseBody::Whole(bytes) => bytes.take(),
+            ResponseBody::Pieces(pieces, serving) => {
+                let piece = ready!(pieces.stream.as_mut().poll_next(cx));
+                serving.0.pieces.update(|count| count + 1);
+                piece
+            }
+        };
+        Poll::Ready(next.map(|bytes| Ok(Frame::data(bytes))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_none()
+        matches!(self, ResponseBody::Whole(None))
     }
 
     fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.0.as_ref().map_or(0, |bytes| bytes.len() as u64))
+        match self {
+            ResponseBody::Whole(bytes) => {
+                SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64))
+            }
+            ResponseBody::Pieces(pieces, _) => pieces
+                .size_bytes
+                .map(SizeHint::with_exact)
+                .unwrap_or_default(),
+        }
     }
 }
 
@@ -51,4 +72,18 @@ pub(super) async fn skip(mut body: Incoming) -> bool {
         }
     }
     true
+}
+
+/// Reads the body of a request for the gateway. Returns false if it was refused before its end.
+pub(super) async fn collect(mut body: Incoming, into: &mut RequestBody) -> Result<bool, Refusal> {
+    while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+        if frame
+            .map_err(|_| Refusal::Malformed)?
+            .data_ref()
+            .is_some_and(|data| !into.push(data))
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

@@ -1,6 +1,5 @@
 //! The wire as the HTTP/1.1 library reads and writes it.
 
-use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -8,6 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_lite::{AsyncRead, AsyncWrite};
 
+use super::progress::{Phase, Progress};
 use crate::rpc::wire::Wire;
 
 /// The wire of one HTTP/1.1 connection: a flush is a flush.
@@ -16,17 +16,17 @@ use crate::rpc::wire::Wire;
 /// responses are dropped here; `http1` writes etcd's.
 pub(super) struct Line<IO> {
     wire: Wire<IO>,
-    /// Responses of the service since the connection began.
-    responses: Rc<Cell<u64>>,
+
+    progress: Rc<Progress>,
     /// Responses written to the wire.
     written: u64,
 }
 
 impl<IO> Line<IO> {
-    pub(super) fn new(wire: Wire<IO>, responses: Rc<Cell<u64>>) -> Line<IO> {
+    pub(super) fn new(wire: Wire<IO>, progress: Rc<Progress>) -> Line<IO> {
         Line {
             wire,
-            responses,
+            progress,
             written: 0,
         }
     }
@@ -58,16 +58,30 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Write for Line<IO> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.written == self.responses.get() {
+        if self.progress.phase.get() == Phase::Idle && self.written == self.progress.responses.get()
+        {
             return Poll::Ready(Ok(bytes.len()));
         }
-        self.wire.poll_append(cx, &[IoSlice::new(bytes)])
+        let taken = self.wire.poll_append(cx, &[IoSlice::new(bytes)]);
+        self.progress.is_blocked.set(taken.is_pending());
+        taken
     }
 
-    /// The library flushes when it has written a response as a whole, and reads the next request after that.
+    /// The library flushes at the end of each of its turns, and reads the next request only after the last response.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.written = self.responses.get();
-        self.wire.poll_send(cx)
+        self.written = self.progress.responses.get();
+        let sent = self.wire.poll_send(cx);
+        self.progress.is_blocked.set(sent.is_pending());
+        if self.progress.phase.get() == Phase::Calling {
+            // The library does not read during a response, so the watch of a client that has gone would stay.
+            self.wire.begin_turn();
+            while let Poll::Ready(has_more) = self.wire.poll_more(cx) {
+                if !has_more? {
+                    return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+                }
+            }
+        }
+        sent
     }
 
     /// Only flushes: `http1` closes the connection.

@@ -64,6 +64,8 @@ pub(super) struct Calls {
     inbox: Rc<Inbox>,
     /// Requests for pages that are not ready.
     pages: Vec<u32>,
+    /// Whether one of them was added since they were looked at.
+    has_new_page: bool,
     /// Backups whose next message is awaited.
     backups: Vec<u32>,
     /// Whether one of them was added since they were looked at.
@@ -108,6 +110,7 @@ impl Calls {
             waiting_for_piece: VecDeque::new(),
             inbox: Rc::default(),
             pages: Vec::new(),
+            has_new_page: false,
             backups: Vec::new(),
             has_new_backup: false,
             answers: Vec::new(),
@@ -136,7 +139,7 @@ impl Calls {
 
     /// Returns whether there may be more to send in the next pass.
     pub(super) fn has_more(&self) -> bool {
-        self.room == 0 || self.has_new_backup
+        self.room == 0 || self.has_new_backup || self.has_new_page
     }
 
     pub(super) fn waits_for_piece(&self) -> bool {
@@ -208,9 +211,9 @@ impl Calls {
     fn begin(&mut self, stream: u32, fields: &RequestFields, end: bool) {
         count(&self.edge.counters().calls);
         if let Some(page) = fields.page() {
-            return self.begin_page(stream, page.clone());
+            return self.begin_page(stream, page.clone(), end);
         }
-        if self.client.offer != Offer::Everything {
+        if matches!(self.client.offer, Offer::Http | Offer::Probes) {
             return grpc::with_only_status("404", None, &status::NO_CALLS_HERE, |head| {
                 self.connection.send_head(stream, head, true);
             });
@@ -279,6 +282,7 @@ impl Calls {
                 call.touched = self.now;
                 assembler
             }
+            State::PageBody(_) => return self.receive_page_body(slot, data, end),
             State::Stream(_) => return self.receive_stream(slot, data),
             State::KeepAlives(_) => return self.receive_keep_alives(slot, data, end),
             _ => return,
@@ -567,6 +571,8 @@ impl Calls {
             State::Page(_)
             | State::Receiving(_)
             | State::Measuring(_)
+            | State::PageBody(_)
+            | State::Pieces(_)
             | State::Sending(_)
             | State::Paging(_)
             | State::Stream(_)
@@ -586,6 +592,9 @@ impl Calls {
             match &call.state {
                 // The shard has the deadline, and responds.
                 State::Page(_) | State::Confirming(_) | State::Waiting | State::Cancelled => {}
+                State::PageBody(_) if is_stalled => self.abandon(slot),
+                State::Pieces(rest) if !rest.1.frame.is_empty() && is_stalled => self.abandon(slot),
+                State::PageBody(_) | State::Pieces(_) => {}
                 // It moves on by itself.
                 State::Measuring(_) => {}
                 // The watches of a client that reads nothing fall behind, which costs no more.

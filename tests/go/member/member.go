@@ -32,7 +32,9 @@ const (
 	readyLine = "ready to serve client requests"
 	// FixedClientURL is advertised by all kinds where a test compares responses that hold the URL.
 	FixedClientURL = "http://127.0.0.1:2379"
-	// FixedPeerURL decides the member id and the cluster id, together with the cluster token.
+	// OwnURL stands in a flag for the URL of the member.
+OwnURL = "{url}"
+// FixedPeerURL decides the member id and the cluster id, together with the cluster token.
 	FixedPeerURL = "http://localhost:2380"
 )
 
@@ -325,7 +327,9 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 		"--advertise-client-urls", advertised,
 		"--listen-peer-urls", at.listenURL,
 	}, founding...)
-	arguments = append(arguments, options.Flags...)
+	for _, flag := range options.Flags {
+arguments = append(arguments, strings.ReplaceAll(flag, OwnURL, member.URL()))
+}
 	p := &process{member: member, dir: dir, arguments: arguments}
 	member.process = p
 	if options.Prepare != nil {

@@ -15,11 +15,12 @@ var fromBoth = []difference{
 	{"watch/compacted-id-is-free", "watch.0.2*", anything, absent, "etcd confirms a second time that a compacted watch has ended, when the client cancels it"},
 	{"member/http-metrics", "http.body", anything, anything, "tests/go/operate compares the series"},
 {"member/http-metrics", "http.header.Content-Length", absent, anything, "etcd sends chunks"},
-	{"member/http-gateway", wholeAnswer, accepted, "404", "the JSON gateway is not offered yet"},
+	
 }
 
 // fromNewest are the intended differences from the newest etcd.
 var fromNewest = []difference{
+{"gateway/malformed-*", "http.body", `{"code":3,...`, `{"code":3,...`, "the JSON library's own words"},
 	{"protocol/malformed-wrong-wire-type", wholeAnswer, "InvalidArgument: etcdserver: key is not provided", "Internal: grpc: error unmarshalling request: ...", "kontiki refuses a known field of another wire type; etcd ignores it since 3.7"},
 	{"txn/inside-5100", wholeAnswer, "Internal: grpc: error unmarshalling request: ...", tooManyOps, "the protobuf library reads 10,000 messages inside each other since 3.6; kontiki counts transactions"},
 }

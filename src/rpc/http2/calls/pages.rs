@@ -6,80 +6,134 @@ use std::task::{Context, Poll};
 use kontiki_http2::{Head, Reason};
 
 use super::Calls;
+use crate::api::status;
 use crate::base::limits::{EDGE_CALL_BYTES, EDGE_PAGES_MAX};
 use crate::rpc::call::{Body, Call, State};
 use crate::rpc::edge::Share;
+use crate::rpc::gateway::RequestBody;
 use crate::rpc::grpc::{self, PageFields};
-use crate::rpc::http::Page;
-use crate::rpc::pages::{PageRequest, Pages};
+use crate::rpc::pages::{PageRequest, Pages, Reply};
 
 impl Calls {
     /// Begins the response to a request for a page.
-    pub(super) fn begin_page(&mut self, stream: u32, fields: PageFields) {
+    pub(super) fn begin_page(&mut self, stream: u32, fields: PageFields, end: bool) {
         if self.pages.len() >= EDGE_PAGES_MAX || !self.has_room(Share::Calls, EDGE_CALL_BYTES) {
             self.edge
                 .note_overload("too many pages at a time", self.now);
             return self.connection.reset(stream, Reason::REFUSED_STREAM);
         }
-        let pages = Pages::new(Rc::clone(&self.edge));
-        let page = Box::pin(async move {
-            let (path, query) = match fields.target.split_once('?') {
-                Some((path, query)) => (path, Some(query)),
-                None => (&*fields.target, None),
-            };
-            let request = PageRequest {
-                verb: &fields.verb,
-                path,
-                query,
-                authority: &fields.authority,
-                origin: fields.origin.as_deref(),
-            };
-            let page = pages.answer(&request).await;
-            match fields.verb.as_str() {
-                "HEAD" => Page {
-                    body: String::new(),
-                    ..page
-                },
-                _ => page,
-            }
-        });
-        let slot = self.insert(Call::new(stream, State::Page(page), self.now));
+        let pages = Pages::new(Rc::clone(&self.edge), self.client.offer);
+        let state = match pages.body_for(&fields.verb, &fields.target) {
+            Some(body) if !end => State::PageBody(Box::new((pages, fields, body))),
+            body => State::Page(Box::pin(answer(pages, fields, body))),
+        };
+        let slot = self.insert(Call::new(stream, state, self.now));
         self.hold(slot, Share::Calls, 0);
-        self.pages.push(slot);
+        self.await_page(slot);
     }
 
-    /// Sends the pages that are ready.
+    /// Takes a part of the body of a request, and begins the response after the last one.
+    pub(super) fn receive_page_body(&mut self, slot: u32, data: &[u8], end: bool) {
+        let call = &mut self.calls[slot as usize];
+        call.touched = self.now;
+        call.state = match std::mem::replace(&mut call.state, State::Waiting) {
+            State::PageBody(mut request) => {
+                if request.2.push(data) && !end {
+                    State::PageBody(request)
+                } else {
+                    let (pages, fields, body) = *request;
+                    State::Page(Box::pin(answer(pages, fields, Some(body))))
+                }
+            }
+            other => other,
+        };
+    }
+
+    /// Has the next pass look for the page of a call, or for its next piece.
+    pub(super) fn await_page(&mut self, slot: u32) {
+        self.has_new_page = true;
+        if !self.pages.contains(&slot) {
+            self.pages.push(slot);
+        }
+    }
+
+    /// Sends the pages and pieces that are ready.
     pub(super) fn take_pages(&mut self, cx: &mut Context<'_>) {
+        self.has_new_page = false;
         for slot in std::mem::take(&mut self.pages) {
+            // The call may have ended, and its slot may have another one.
             let Some(call) = self.calls.get_mut(slot as usize) else {
                 continue;
             };
-            let State::Page(page) = &mut call.state else {
-                continue;
-            };
-            let Poll::Ready(page) = page.as_mut().poll(cx) else {
-                self.pages.push(slot);
-                continue;
-            };
-            let status = page.status.to_string();
-            let mut fields = vec![grpc::field(":status", &status, false)];
-            for (name, value) in page.fields() {
-                fields.push(grpc::field(name, value, false));
+            match &mut call.state {
+                State::PageBody(_) => self.pages.push(slot),
+                State::Page(page) => match page.as_mut().poll(cx) {
+                    Poll::Ready(reply) => self.send_page(slot, reply),
+                    Poll::Pending => self.pages.push(slot),
+                },
+                State::Pieces(rest) if rest.1.frame.is_empty() => {
+                    match rest.0.stream.as_mut().poll_next(cx) {
+                        Poll::Ready(Some(piece)) => {
+                            rest.1.frame = piece;
+                            call.touched = self.now;
+                            self.advance(slot);
+                        }
+                        Poll::Ready(None) => self.end(slot, &status::OK),
+                        Poll::Pending => self.pages.push(slot),
+                    }
+                }
+                _ => {}
             }
-            let head = Head {
-                fields: &fields,
-                number: None,
-            };
-            call.has_begun = true;
-            self.connection
-                .send_head(call.stream, &head, page.body.is_empty());
-            let size = page.body.len() as u64;
-            call.state = State::Sending(Body {
-                frame: page.body.into(),
-                rest: None,
-            });
-            self.hold(slot, Share::Calls, size);
-            self.advance(slot);
         }
     }
+
+    fn send_page(&mut self, slot: u32, Reply { page, pieces }: Reply) {
+        let status = page.status.to_string();
+        let fields = [(":status", status.as_str())]
+            .into_iter()
+            .chain(page.fields());
+        let fields: Vec<_> = fields
+            .map(|(name, value)| grpc::field(name, value, false))
+            .collect();
+        let head = Head {
+            fields: &fields,
+            number: None,
+        };
+        let call = &mut self.calls[slot as usize];
+        call.has_begun = true;
+        self.connection
+            .send_head(call.stream, &head, page.body.is_empty() && pieces.is_none());
+        if let Some(pieces) = pieces {
+            call.state = State::Pieces(Box::new((pieces, Body::default())));
+            return self.await_page(slot);
+        }
+        let size = page.body.len() as u64;
+        call.state = State::Sending(Body {
+            frame: page.body.into(),
+            rest: None,
+        });
+        self.hold(slot, Share::Calls, size);
+        self.advance(slot);
+    }
+}
+
+async fn answer(pages: Pages, fields: PageFields, body: Option<RequestBody>) -> Reply {
+    let (path, query) = match fields.target.split_once('?') {
+        Some((path, query)) => (path, Some(query)),
+        None => (&*fields.target, None),
+    };
+    let request = PageRequest {
+        verb: &fields.verb,
+        path,
+        query,
+        authority: fields.authority.as_deref(),
+        origin: fields.origin.as_deref(),
+        token: fields.token.as_deref(),
+        needs_leader: fields.needs_leader,
+    };
+    let mut reply = pages.answer(&request, body).await;
+    if fields.verb == "HEAD" {
+        reply.page.body.clear();
+    }
+    reply
 }

@@ -157,6 +157,7 @@ impl Calls {
             State::Sending(body) | State::Watching(body) => body,
             State::Paging(paging) if !paging.asking => &mut paging.body,
             State::KeepAlives(stream) if !stream.body.frame.is_empty() => &mut stream.body,
+            State::Pieces(rest) if !rest.1.frame.is_empty() => &mut rest.1,
             State::Backup(backup) if !backup.body.frame.is_empty() => &mut backup.body,
             State::Stream(stream) => {
                 if stream.body.frame.is_empty() {
@@ -225,6 +226,7 @@ impl Calls {
         match &mut self.calls[slot as usize].state {
             State::Watching(_) => return,
             State::KeepAlives(_) => return self.renew(slot),
+            State::Pieces(_) => return self.await_page(slot),
             State::Backup(_) => return self.await_message(slot),
             State::Paging(paging) => {
                 if let Some(page) = paging.next.take() {
