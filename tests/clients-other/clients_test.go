@@ -48,6 +48,16 @@ func TestPrograms(t *testing.T) {
 	}
 }
 
+// TestPythonLibrary: python-etcd3 logs in over TLS, and watches, leases and locks.
+func TestPythonLibrary(t *testing.T) {
+	ca := member.NewAuthority(t)
+	own := ca.Issue("host", "127.0.0.1")
+	for _, m := range member.Group(t, member.Options{Secure: true, Flags: ca.Flags("", own)}, member.Newest(t), member.Subject(t)) {
+		program := map[string][]string{"python": {pythonPath, "python/library.py"}}
+		runAll(t, m.Kind.Name, program, []string{m.SecureAddress, ca.CertFile, own.CertFile, own.KeyFile})
+	}
+}
+
 func runAll(t *testing.T, name string, programs map[string][]string, endpoints []string) {
 	t.Run(name, func(t *testing.T) {
 		for language, command := range programs {
