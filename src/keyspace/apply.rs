@@ -280,6 +280,7 @@ impl ApplyJob {
                     revision: self.revision(),
                     response,
                 });
+                keyspace.tally.deletions += 1;
             }
             ArchivedEffect::Compact { revision } => {
                 steps.take();
@@ -314,6 +315,7 @@ impl ApplyJob {
                 self.answer(ApplyResponse::LeaseEnded);
             }
         }
+
         self.effects_done += 1;
         self.steps_done += 1;
         true
@@ -377,7 +379,6 @@ impl ApplyJob {
         steps: &mut Steps,
     ) -> bool {
         let Keyspace {
-            tally,
             keys,
             history,
             reclaim,
@@ -412,7 +413,6 @@ impl ApplyJob {
                 *size_bytes += version_bytes(&[]);
                 history.push(at, key.clone(), ChangeKind::Deleted);
                 response.deleted += 1;
-                tally.deletions += 1;
             }
             ControlFlow::Continue(())
         });

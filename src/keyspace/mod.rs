@@ -220,13 +220,13 @@ impl Keyspace {
         self.tally
     }
 
-    /// Returns the number of keys with a version, deleted ones included until they are compacted.
+    /// Returns the number of live keys at the head.
     #[must_use]
     pub fn key_count(&self) -> usize {
         let lowest = Bytes::from_static(&[0]);
         self.keys
             .count(&span::Span::new(lowest.clone(), lowest))
-            .held
+            .live
     }
 
     /// Returns the first key of a lease at the head that is not below `from`.

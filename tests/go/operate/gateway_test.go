@@ -1,0 +1,101 @@
+package operate
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/sha256"
+	"encoding/json"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"kontiki/tests/member"
+)
+
+func post(t *testing.T, client *http.Client, url, token, body string, want int) *http.Response {
+	t.Helper()
+	request := member.Must(http.NewRequest(http.MethodPost, url, strings.NewReader(body)))
+	if token != "" {
+		request.Header.Set("Authorization", token)
+	}
+	response := member.Must(client.Do(request))
+	t.Cleanup(func() { _ = response.Body.Close() })
+	if response.StatusCode != want {
+		t.Fatalf("%s: %s: %s", url, response.Status, member.Must(io.ReadAll(response.Body)))
+	}
+	return response
+}
+
+// TestGatewayStreams: over HTTP/1.1 and HTTP/2 with TLS, a client logs in, watches, and gets large responses and a snapshot. Its
+// watch ends when it leaves, and its certificate names no user.
+func TestGatewayStreams(t *testing.T) {
+	t.Parallel()
+	ca := member.NewAuthority(t)
+	m := member.Start(t, member.Subject(t), member.Options{Secure: true, Flags: ca.Flags("", ca.Issue("server", "127.0.0.1"))})
+	admin, ctx := connect(t, m)
+	member.Must(admin.UserAdd(ctx, "root", "r"))
+	member.Must(admin.UserGrantRole(ctx, "root", "root"))
+	member.Must(admin.AuthEnable(ctx))
+	url := "https://" + m.SecureAddress + "/v3/"
+	value := strings.Repeat("dmFs", 400_000)
+	for _, version := range []int{1, 2} {
+		client := &http.Client{Timeout: 2 * time.Minute, Transport: &http.Transport{TLSClientConfig: ca.Client(ca.Issue("root", "")), ForceAttemptHTTP2: version == 2}}
+		post(t, client, url+"kv/range", "", `{"key":"YQ=="}`, http.StatusBadRequest)
+		post(t, client, url+"kv/range", "forged", `{"key":"YQ=="}`, http.StatusUnauthorized)
+		post(t, client, url+"maintenance/snapshot", "", "", http.StatusBadRequest)
+		var login struct{ Token string }
+		ok := func(path, body string) *http.Response {
+			return post(t, client, url+path, login.Token, body, http.StatusOK)
+		}
+		member.Must(0, json.NewDecoder(ok("auth/authenticate", `{"name":"root","password":"r"}`).Body).Decode(&login))
+
+		watch := ok("watch", `{"create_request":{"key":"YQ=="}}`)
+		if watch.ProtoMajor != version {
+			t.Fatal(watch.Proto)
+		}
+		lines := bufio.NewReader(watch.Body)
+		for _, want := range []string{`"created":true`, value, value} {
+			if line := member.Must(lines.ReadString('\n')); !strings.HasPrefix(line, `{"result":{"header"`) || !strings.Contains(line, want) {
+				t.Fatalf("a line of the watch: %.200s", line)
+			}
+			ok("kv/put", `{"key":"YQ==","value":"`+value+`"}`)
+		}
+		member.Must(lines.ReadString('\n'))
+		awaitSeries(t, m, "etcd_debugging_mvcc_watcher_total", 1, 1)
+		_ = watch.Body.Close()
+		awaitSeries(t, m, "etcd_debugging_mvcc_watcher_total", 0, 0)
+
+		var snapshot []byte
+		for parts := json.NewDecoder(ok("maintenance/snapshot", "").Body); parts.More(); {
+			var part struct{ Result struct{ Blob []byte } }
+			member.Must(0, parts.Decode(&part))
+			snapshot = append(snapshot, part.Result.Blob...)
+		}
+		if sum := sha256.Sum256(snapshot[:len(snapshot)-sha256.Size]); !bytes.HasSuffix(snapshot, sum[:]) {
+			t.Error("the snapshot is not whole")
+		}
+		post(t, client, url+"kv/put", login.Token, strings.Repeat(" ", 4<<20+1), http.StatusTooManyRequests)
+	}
+}
+
+// TestListeners: each kind of listener offers its own requests and no others.
+func TestListeners(t *testing.T) {
+	t.Parallel()
+	calls, probes := member.FreeAddress(t), member.FreeAddress(t)
+	m := member.Start(t, member.Subject(t), member.Options{Flags: []string{
+		"--listen-client-http-urls=" + member.OwnURL, "--listen-client-urls=http://" + calls, "--listen-metrics-urls=http://" + probes}})
+	for address, status := range map[string]int{m.Address: http.StatusOK, calls: http.StatusNotFound, probes: http.StatusNotFound} {
+		post(t, http.DefaultClient, "http://"+address+"/v3/maintenance/status", "", "", status)
+		client, ctx := connect(t, &member.Member{Address: address})
+		if _, err := client.Get(ctx, "k"); (err == nil) != (address == calls) {
+			t.Errorf("gRPC at %s: %v", address, err)
+		}
+	}
+	if scrape("http://" + probes).values["etcd_server_has_leader"] != 1 {
+		t.Error("the listener for probes has no metrics")
+	}
+	without := member.Start(t, member.Subject(t), member.Options{Flags: []string{"--enable-grpc-gateway=false"}})
+	post(t, http.DefaultClient, without.URL()+"/v3/maintenance/status", "", "", http.StatusNotFound)
+}

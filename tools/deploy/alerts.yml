@@ -1,0 +1,52 @@
+# Rules for Prometheus.
+groups:
+  - name: kontiki
+    rules:
+      - alert: KontikiNoLeader
+        expr: etcd_server_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader. Check that a majority runs and can connect."
+      - alert: KontikiAlarm
+        expr: etcd_debugging_server_alarms == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.alarm_type }}. Its log names the remedy."
+      - alert: KontikiPeerDown
+        expr: etcd_network_active_peers == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no connection to member {{ $labels.Remote }}."
+      - alert: KontikiFrequentElections
+        expr: increase(etcd_server_leader_changes_seen_total[15m]) > 4
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} sees many elections. Check disks and network, or raise --election-timeout."
+      - alert: KontikiSlowDisk
+        expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} needs more than 100 ms for one sync in a hundred."
+      - alert: KontikiQuotaNearlyUsed
+        expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.85
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} nears its quota. Compact, or raise --quota-backend-bytes."
+      - alert: KontikiMemoryNearlyUsed
+        expr: kontiki_memory_used_bytes / kontiki_memory_budget_bytes > 0.85
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} nears its memory budget. Compact, or add memory."
+      - alert: KontikiOverloaded
+        expr: sum without (core) (rate(kontiki_calls_overloaded_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses calls. Its log names the reason."
