@@ -594,11 +594,19 @@ fn printed() {
 #[test]
 fn the_page_is_current() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/configuration.md");
-    let page = std::fs::read_to_string(path).expect("the page exists");
+    let mut page = std::fs::read_to_string(path).expect("the page exists");
+    if std::env::var_os("REWRITE").is_some() {
+        let tables = config::markdown();
+        let first_line = tables.lines().next().expect("there are flags");
+        page.replace_range(
+            page.find(first_line).expect("the tables end the page")..,
+            &tables,
+        );
+        std::fs::write(path, &page).expect("the page is writable");
+    }
     assert!(
         page.contains(&config::markdown()),
-        "docs/configuration.md wants:\n{}",
-        config::markdown()
+        "docs/configuration.md is stale: run with REWRITE=1 and commit the result"
     );
 }
 
