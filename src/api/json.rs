@@ -1,17 +1,20 @@
 //! Messages as JSON, by the rules of etcd's gateway: bytes in base64, 64-bit numbers in quotes, zero values left out.
 
+use std::fmt::Write;
 use std::sync::LazyLock;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use prost::encoding::{decode_key, decode_varint};
 use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MethodDescriptor, SerializeOptions,
+    DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor,
 };
-use serde_json::{Deserializer, Serializer};
+use serde_json::{Deserializer, Value};
 
 use super::convert;
 use super::method::{Method, Shape};
 use super::status::{self, Code, Status};
-use crate::base::limits::GATEWAY_OBJECTS_MAX;
+use crate::base::limits::GATEWAY_VALUES_MAX;
 
 static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(&include_bytes!("pb/descriptors.bin")[..])
@@ -27,8 +30,13 @@ pub fn method_path(path: &str) -> Option<&str> {
 
 /// Turns the body of a request into gRPC messages. Only a stream takes more than the first object.
 pub fn requests(method: Method, body: &[u8]) -> Result<Bytes, Status> {
-    // An object takes two bytes here and some hundred in memory.
-    if body.iter().filter(|byte| **byte == b'{').count() > GATEWAY_OBJECTS_MAX {
+    // A value takes two bytes here and some hundred in memory.
+    if body
+        .iter()
+        .filter(|byte| matches!(byte, b'{' | b','))
+        .count()
+        > GATEWAY_VALUES_MAX
+    {
         return Err(status::REQUEST_TOO_LARGE);
     }
     let (input, is_stream) = (
@@ -60,20 +68,66 @@ pub fn requests(method: Method, body: &[u8]) -> Result<Bytes, Status> {
 
 /// Turns a message of a response into JSON. That of a stream is a line.
 pub fn response(method: Method, message: Bytes) -> Result<Bytes, Status> {
-    let message = DynamicMessage::decode(descriptor(method).output(), message)
-        .map_err(|_| status::WRONG_ANSWER)?;
     let (before, after) = if method.shape() == Shape::Unary {
         ("", "")
     } else {
         (r#"{"result":"#, "}\n")
     };
-    let mut text = Vec::from(before);
-    let options = SerializeOptions::new().use_proto_field_name(true);
-    message
-        .serialize_with_options(&mut Serializer::new(&mut text), &options)
-        .map_err(|_| status::WRONG_ANSWER)?;
-    text.extend_from_slice(after.as_bytes());
-    Ok(text.into())
+    let mut text = String::from(before);
+    write_message(&descriptor(method).output(), &message, &mut text).ok_or(status::WRONG_ANSWER)?;
+    Ok((text + after).into())
+}
+
+/// Converts field by field, because the library's parsed form takes a kilobyte for each key. Relies on this server's encoding:
+/// no zero values, and the elements of a list in a row.
+fn write_message(
+    descriptor: &MessageDescriptor,
+    mut bytes: &[u8],
+    text: &mut String,
+) -> Option<()> {
+    text.push('{');
+    let (mut last, mut closing) = (None, "");
+    while !bytes.is_empty() {
+        let (number, _) = decode_key(&mut bytes).ok()?;
+        let field = descriptor.get_field(number)?;
+        if last == Some(number) {
+            text.push(',');
+        } else {
+            let (open, close) = if field.is_list() {
+                ("[", "]")
+            } else {
+                ("", "")
+            };
+            text.extend([
+                closing,
+                last.map_or("\"", |_| ",\""),
+                field.name(),
+                "\":",
+                open,
+            ]);
+            (last, closing) = (Some(number), close);
+        }
+        write_value(&field.kind(), &mut bytes, text)?;
+    }
+    text.extend([closing, "}"]);
+    Some(())
+}
+
+fn write_value(kind: &Kind, bytes: &mut &[u8], text: &mut String) -> Option<()> {
+    let number = decode_varint(bytes).ok()?;
+    let mut content = || bytes.split_off(..usize::try_from(number).ok()?);
+    let value: Value = match kind {
+        Kind::Message(inner) => return write_message(inner, content()?, text),
+        Kind::Bytes => BASE64_STANDARD.encode(content()?).into(),
+        Kind::String => str::from_utf8(content()?).ok()?.into(),
+        Kind::Int64 => number.cast_signed().to_string().into(),
+        Kind::Uint64 => number.to_string().into(),
+        Kind::Uint32 => number.into(),
+        Kind::Bool => (number != 0).into(),
+        Kind::Enum(names) => names.get_value(number.try_into().ok()?)?.name().into(),
+        _ => return None,
+    };
+    write!(text, "{value}").ok()
 }
 
 /// Returns an error as JSON.
@@ -134,7 +188,7 @@ mod tests {
     fn bodies_are_bounded() {
         let wide = format!(
             r#"{{"success":[{}{{}}]}}"#,
-            "{},".repeat(GATEWAY_OBJECTS_MAX)
+            "{},".repeat(GATEWAY_VALUES_MAX)
         );
         let deep = r#"{"success":[{"request_txn":"#.repeat(10_000);
         for body in [wide, deep] {

@@ -251,6 +251,16 @@ impl Method {
         }
     }
 
+    /// Returns whether a call may last longer than the server's limit for a request.
+    #[must_use]
+    pub fn may_last(self) -> bool {
+        self.shape() != Shape::Unary
+            || matches!(
+                self,
+                Method::Lock | Method::Campaign | Method::Hash | Method::HashKv
+            )
+    }
+
     /// Returns the names of its service and of itself.
     #[must_use]
     pub fn names(self) -> (&'static str, &'static str) {

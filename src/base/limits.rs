@@ -581,6 +581,8 @@ pub const KEEP_ALIVES_AT_ONCE: usize = 1_024;
 
 /// Size of all users, roles and permissions: some 100,000 of them. A checkpoint encodes them in one turn.
 pub const AUTH_BYTES_MAX: usize = 16 * MIB as usize;
+/// Name of a user or a role: the longest key of a snapshot's database.
+pub const AUTH_NAME_BYTES_MAX: usize = 32_768;
 /// Permissions of one role.
 pub const AUTH_ROLE_PERMISSIONS_MAX: usize = 16_384;
 /// Size of a password's hash that a client sends. bcrypt's has 60 bytes.
@@ -600,11 +602,15 @@ const _: () = assert!(4 * AUTH_BYTES_MAX <= CHECKPOINT_ROWS_BYTES_MAX);
 
 // The JSON gateway.
 
-/// Objects in the body of one request.
-pub const GATEWAY_OBJECTS_MAX: usize = 65_536;
+/// Objects, fields and elements in the body of one request.
+pub const GATEWAY_VALUES_MAX: usize = 65_536;
+/// Unfinished bodies of one connection, beside the largest.
+pub const GATEWAY_BODIES_BYTES_MAX: usize = 16 * MIB as usize;
+/// Windows of a response that are copied before the core serves others.
+pub const GATEWAY_STEPS_PER_TURN: usize = 8;
 /// Size up to which a core converts a message itself. A background thread converts larger ones.
 pub const GATEWAY_INLINE_BYTES_MAX: usize = 8 * KIB as usize;
-/// Memory that is counted for each byte of a response: the message, its parsed form, and its text.
+/// Memory that is counted for each byte of a response: the message and its text.
 pub const GATEWAY_RESPONSE_FACTOR: usize = 4;
 /// Memory that is counted for a call beside its messages.
 pub const GATEWAY_CALL_BYTES: usize = 8 * KIB as usize;

@@ -273,7 +273,7 @@ impl Edge {
     /// Connections that are open.
     #[must_use]
     pub fn connection_count(&self) -> usize {
-        self.connections.borrow().len()
+        self.counters.connections.get() as usize
     }
 
     /// Bytes of requests and answers that the connections hold now.
@@ -286,6 +286,7 @@ impl Edge {
     pub(super) fn has_room(&self, share: Share, more: u64) -> bool {
         let bytes_max = match share {
             Share::Calls | Share::Watches => self.config.held_bytes_max / 4,
+            Share::Metrics => self.config.held_bytes_max / 32,
             Share::Listings => self.config.held_bytes_max / 2,
         };
         self.held_bytes[share as usize].get() + more <= bytes_max
@@ -376,17 +377,24 @@ impl Edge {
 
     /// Counts a new connection, unless there are too many or the core stops.
     pub(super) fn admit(self: &Rc<Self>) -> Option<Admission> {
-        let mut connections = self.connections.borrow_mut();
-        if self.is_stopping() || connections.len() >= self.config.connections_max {
+        if self.is_stopping() || self.connections_free() == 0 {
             count(&self.counters.refused);
             return None;
         }
         count(&self.counters.accepted);
         count(&self.counters.connections);
-        Some(Admission {
+        let mut admission = self.admit_in_memory();
+        admission.has_socket = true;
+        Some(admission)
+    }
+
+    /// Takes a connection of the gateway. It has no descriptor, and its memory is counted.
+    pub(super) fn admit_in_memory(self: &Rc<Self>) -> Admission {
+        Admission {
             edge: Rc::clone(self),
-            slot: connections.insert(None),
-        })
+            slot: self.connections.borrow_mut().insert(None),
+            has_socket: false,
+        }
     }
 }
 
@@ -398,6 +406,8 @@ pub(super) enum Share {
     Calls,
     /// Watches and their unread events, and calls that wait for locks and elections.
     Watches,
+    /// Pages of metrics, which every client of a port for probes may ask for.
+    Metrics,
     /// Large responses.
     Listings,
 }
@@ -481,6 +491,7 @@ impl RareLog {
 pub(super) struct Admission {
     edge: Rc<Edge>,
     slot: usize,
+    has_socket: bool,
 }
 
 impl Admission {
@@ -501,10 +512,8 @@ impl Admission {
 impl Drop for Admission {
     fn drop(&mut self) {
         self.edge.connections.borrow_mut().remove(self.slot);
-        self.edge
-            .counters
-            .connections
-            .set(self.edge.connection_count() as u64);
+        let open = &self.edge.counters.connections;
+        open.set(open.get() - u64::from(self.has_socket));
     }
 }
 

@@ -47,6 +47,10 @@ impl RequestBody {
         }
     }
 
+    pub(super) fn size_bytes(&self) -> usize {
+        self.bytes.as_ref().map_or(0, Vec::len)
+    }
+
     /// Adds received bytes. Returns false once the request is refused, and the rest is of no use.
     pub(super) fn push(&mut self, more: &[u8]) -> bool {
         if let Ok(bytes) = &mut self.bytes {
@@ -61,6 +65,10 @@ impl RequestBody {
         }
         self.bytes.is_ok()
     }
+}
+
+pub(super) fn method_of(path: &str) -> Option<Method> {
+    json::method_path(path).and_then(Method::find_json)
 }
 
 /// Responds to a request for a path of the gateway.
@@ -95,8 +103,8 @@ async fn open(
     request: &PageRequest<'_>,
     body: RequestBody,
 ) -> Result<Box<Exchange>, Status> {
-    let method = json::method_path(request.path).and_then(Method::find_json);
-    let method = method.ok_or_else(|| Status::new(Code::NotFound, "Not Found".into()))?;
+    let method =
+        method_of(request.path).ok_or_else(|| Status::new(Code::NotFound, "Not Found".into()))?;
     if request.verb != "POST" {
         return Err(Status::new(
             Code::Unimplemented,
@@ -135,9 +143,9 @@ async fn next_text(exchange: &mut Exchange) -> Result<Option<Bytes>, Status> {
         return Ok(None);
     };
     let method = exchange.method;
-    convert(message.len(), move || json::response(method, message))
-        .await
-        .map(Some)
+    let text = convert(message.len(), move || json::response(method, message)).await?;
+    exchange.hold(text.len())?;
+    Ok(Some(text))
 }
 
 async fn convert(

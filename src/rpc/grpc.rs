@@ -22,7 +22,7 @@ pub(super) struct RequestFields {
     method: Option<Result<Method, Box<Status>>>,
     /// Set once the HTTP method is known.
     has_verb: bool,
-    /// Host and port, if they came before the HTTP method.
+    /// Host and port, if they came before the HTTP method or the path.
     authority: Option<String>,
     /// Set for an HTTP method other than POST, and for a path of the JSON gateway.
     page: Option<Box<PageFields>>,
@@ -43,7 +43,7 @@ pub(super) struct PageFields {
     pub(super) verb: String,
     /// Path and query.
     pub(super) target: String,
-    pub(super) authority: Option<String>,
+    pub(super) authority: String,
     pub(super) token: Option<String>,
     pub(super) needs_leader: bool,
     pub(super) origin: Option<String>,
@@ -64,7 +64,7 @@ impl Fields for RequestFields {
             let text = String::from_utf8_lossy(value);
             match name {
                 b":path" => page.target = text.into_owned(),
-                b":authority" | b"host" => page.authority = Some(text.into_owned()),
+                b":authority" | b"host" => page.authority = text.into_owned(),
                 b"authorization" | b"grpc-metadata-token" => page.token = Some(text.into_owned()),
                 b"grpc-metadata-hasleader" => page.needs_leader = value == b"true",
                 b"origin" => page.origin = Some(text.into_owned()),
@@ -72,7 +72,7 @@ impl Fields for RequestFields {
             }
         }
         match name {
-            b":authority" if !self.has_verb => {
+            b":authority" if !self.has_verb || self.method.is_none() => {
                 self.authority = Some(String::from_utf8_lossy(value).into_owned());
             }
             b":path" => {
@@ -83,7 +83,7 @@ impl Fields for RequestFields {
                     self.page = Some(Box::new(PageFields {
                         verb: "POST".to_owned(),
                         target: path.into_owned(),
-                        authority: self.authority.take(),
+                        authority: self.authority.take().unwrap_or_default(),
                         ..PageFields::default()
                     }));
                 }
@@ -94,7 +94,7 @@ impl Fields for RequestFields {
                 self.has_verb = true;
                 self.page = Some(Box::new(PageFields {
                     verb: String::from_utf8_lossy(shown(value)).into_owned(),
-                    authority: Some(self.authority.take().unwrap_or_default()),
+                    authority: self.authority.take().unwrap_or_default(),
                     ..PageFields::default()
                 }));
             }

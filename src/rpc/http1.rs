@@ -29,7 +29,7 @@ use self::progress::{Phase, Progress, Serving};
 use super::Offer;
 use super::counters::count;
 use super::edge::{Admission, Edge};
-use super::gateway::RequestBody;
+use super::gateway::{self, RequestBody};
 use super::http::{self as rules, Refusal};
 use super::pages::{PageRequest, Pages, Reply};
 use super::wire::Wire;
@@ -188,7 +188,9 @@ impl Service {
             Some(kept) => body::collect(body, kept).await?,
             None => !is_waiting && body::skip(body).await,
         };
-        if kept.is_some() {
+        if kept.is_some()
+            && gateway::method_of(head.uri.path()).is_some_and(|method| method.may_last())
+        {
             self.progress.phase.set(Phase::Calling);
         }
         let mut response = respond(self.answer(&head, kept).await, serving);
@@ -212,7 +214,7 @@ impl Service {
             verb: head.method.as_str(),
             path: head.uri.path(),
             query: head.uri.query(),
-            authority: authority.or_else(|| header("host")).or(Some("")),
+            authority: authority.or_else(|| header("host")).unwrap_or_default(),
             origin: header("origin"),
             token: header("grpc-metadata-token").or_else(|| header("authorization")),
             needs_leader: header("grpc-metadata-hasleader") == Some("true"),

@@ -26,8 +26,8 @@ pub(super) struct PageRequest<'a> {
     pub(super) verb: &'a str,
     pub(super) path: &'a str,
     pub(super) query: Option<&'a str>,
-    /// Host and port that the client has asked for. HTTP/2 does not keep them for a POST.
-    pub(super) authority: Option<&'a str>,
+    /// Host and port that the client has asked for.
+    pub(super) authority: &'a str,
     /// Value of `Authorization`.
     pub(super) token: Option<&'a str>,
     /// Set if a call is to fail while there is no leader.
@@ -80,10 +80,7 @@ impl Pages {
         body: Option<RequestBody>,
     ) -> Reply {
         let config = &self.edge.config;
-        if let Some(page) = request
-            .authority
-            .and_then(|host| http::misdirected(&config.hosts, host))
-        {
+        if let Some(page) = http::misdirected(&config.hosts, request.authority) {
             return page.into();
         }
         let mut reply = match body {

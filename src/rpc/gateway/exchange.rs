@@ -15,7 +15,9 @@ use kontiki_http2::{Connection, Event, Head, Settings};
 
 use crate::api::method::Method;
 use crate::api::status::{self, Code, Status};
-use crate::base::limits::{GATEWAY_CALL_BYTES, GATEWAY_RESPONSE_FACTOR};
+use crate::base::limits::{
+    EDGE_PIECE_PAUSE, GATEWAY_CALL_BYTES, GATEWAY_RESPONSE_FACTOR, GATEWAY_STEPS_PER_TURN,
+};
 use crate::rpc::Client;
 use crate::rpc::client::ResponseFields;
 use crate::rpc::edge::{Edge, Held, Share};
@@ -55,7 +57,7 @@ impl Exchange {
         let server = Http2::new(
             Wire::new(pipe.clone(), Rc::clone(edge)),
             Rc::clone(edge),
-            edge.admit()?,
+            edge.admit_in_memory(),
             Client::default(),
         );
         let mut fields = grpc::request_head(method, false, "gateway", request.token);
@@ -90,34 +92,36 @@ impl Exchange {
 
     /// Returns the next message of the response, or `None` at its good end.
     pub(super) async fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
-        poll_fn(|cx| {
-            loop {
-                let size = self
-                    .messages
-                    .front()
-                    .map_or(self.assembler.received_bytes(), Bytes::len);
-                if !self
-                    .held
-                    .set(GATEWAY_CALL_BYTES + GATEWAY_RESPONSE_FACTOR * size)
-                {
-                    return Poll::Ready(Err(status::TOO_LARGE_FOR_JSON));
-                }
-                match (self.messages.pop_front(), &self.end) {
-                    (Some(message), _) => return Poll::Ready(Ok(Some(message))),
-                    (None, Some(end)) if end.code == Code::Ok => return Poll::Ready(Ok(None)),
-                    (None, Some(end)) => return Poll::Ready(Err(end.clone())),
-                    (None, None) => {}
-                }
-                if !self.step(cx)? {
-                    return Poll::Pending;
-                }
+        let mut steps = 0;
+        loop {
+            let size = self
+                .messages
+                .front()
+                .map_or(self.assembler.received_bytes(), Bytes::len);
+            self.hold(GATEWAY_RESPONSE_FACTOR * size)?;
+            match (self.messages.pop_front(), &self.end) {
+                (Some(message), _) => return Ok(Some(message)),
+                (None, Some(end)) if end.code == Code::Ok => return Ok(None),
+                (None, Some(end)) => return Err(end.clone()),
+                (None, None) => poll_fn(|cx| self.step(cx)).await?,
             }
-        })
-        .await
+            steps += 1;
+            if steps % GATEWAY_STEPS_PER_TURN == 0 {
+                self.edge.clock.sleep(EDGE_PIECE_PAUSE).await;
+            }
+        }
     }
 
-    /// Moves bytes to the server and back. Returns false if none came back; the server has the waker then.
-    fn step(&mut self, cx: &mut Context<'_>) -> Result<bool, Status> {
+    /// Counts the memory of the present response.
+    pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Status> {
+        self.held
+            .set(GATEWAY_CALL_BYTES + bytes)
+            .then_some(())
+            .ok_or(status::TOO_LARGE_FOR_JSON)
+    }
+
+    /// Moves bytes to the server and back. Pending if none came back; the server has the waker then.
+    fn step(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         if !self.unsent.is_empty() {
             self.client.next_writable();
             let sent = self.client.send_data(self.stream, &self.unsent, true);
@@ -142,7 +146,11 @@ impl Exchange {
         if is_over {
             self.end.get_or_insert(status::STOPPED);
         }
-        Ok(is_over || !received.is_empty())
+        if is_over || !received.is_empty() {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
     }
 
     fn take(&mut self, event: Event<'_, ResponseFields>) -> Result<(), Status> {

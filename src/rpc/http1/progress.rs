@@ -18,9 +18,9 @@ pub(super) struct Progress {
 pub(super) enum Phase {
     #[default]
     Idle,
-    /// A body is read, or a page is made. Both have a limited time.
+    /// A body is read, or a response is made. Both have a limited time.
     Serving,
-    /// A call of the gateway is under way. It may wait for ever, and ends when the client closes.
+    /// A call of the gateway that may wait for ever. It ends when the client closes.
     Calling,
 }
 

@@ -66,6 +66,8 @@ pub(super) struct Calls {
     pages: Vec<u32>,
     /// Whether one of them was added since they were looked at.
     has_new_page: bool,
+    /// Requests for pages, ready or not.
+    page_count: usize,
     /// Backups whose next message is awaited.
     backups: Vec<u32>,
     /// Whether one of them was added since they were looked at.
@@ -111,6 +113,7 @@ impl Calls {
             inbox: Rc::default(),
             pages: Vec::new(),
             has_new_page: false,
+            page_count: 0,
             backups: Vec::new(),
             has_new_backup: false,
             answers: Vec::new(),
@@ -683,6 +686,7 @@ impl Calls {
     fn remove_with(&mut self, slot: u32, code: Code) -> Call {
         self.account(slot, Share::Calls, 0);
         let call = self.calls.remove(slot as usize);
+        self.page_count -= usize::from(call.method.is_none());
         if let Some(method) = call.method {
             count(&self.edge.counters().of(method).handled[code as usize]);
             self.edge

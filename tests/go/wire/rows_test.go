@@ -14,13 +14,12 @@ var fromBoth = []difference{
 	{"protocol/malformed-*", "status.message", "grpc: error unmarshalling request: ...", "grpc: error unmarshalling request: ...", "the protobuf library's own words; they change with etcd's version, too"},
 	{"watch/compacted-id-is-free", "watch.0.2*", anything, absent, "etcd confirms a second time that a compacted watch has ended, when the client cancels it"},
 	{"member/http-metrics", "http.body", anything, anything, "tests/go/operate compares the series"},
-{"member/http-metrics", "http.header.Content-Length", absent, anything, "etcd sends chunks"},
-	
+	{"member/http-metrics", "http.header.Content-Length", absent, anything, "etcd sends chunks"},
 }
 
 // fromNewest are the intended differences from the newest etcd.
 var fromNewest = []difference{
-{"gateway/malformed-*", "http.body", `{"code":3,...`, `{"code":3,...`, "the JSON library's own words"},
+	{"gateway/malformed-*", "http.body", `{"code":3,...`, `{"code":3,...`, "the JSON library's own words"},
 	{"protocol/malformed-wrong-wire-type", wholeAnswer, "InvalidArgument: etcdserver: key is not provided", "Internal: grpc: error unmarshalling request: ...", "kontiki refuses a known field of another wire type; etcd ignores it since 3.7"},
 	{"txn/inside-5100", wholeAnswer, "Internal: grpc: error unmarshalling request: ...", tooManyOps, "the protobuf library reads 10,000 messages inside each other since 3.6; kontiki counts transactions"},
 }

@@ -410,11 +410,11 @@ func askWeb(m *member.Member, w web) (outcome, error) {
 		"http.body":     string(body),
 	}
 	if strings.HasPrefix(w.path, "/v3") {
-// The protobuf library puts blanks behind commas or not, by the build.
-result["http.body"] = strings.ReplaceAll(string(body), ", ", ",")
-response.Header.Del("Content-Length")
-}
-if strings.HasPrefix(w.path, "/readyz") {
+		// The protobuf library puts blanks behind commas or not, by the build.
+		result["http.body"] = strings.ReplaceAll(string(body), ", ", ",")
+		response.Header.Del("Content-Length")
+	}
+	if strings.HasPrefix(w.path, "/readyz") {
 		// One line for each check, in any order.
 		lines := strings.SplitAfter(string(body), "\n")
 		slices.Sort(lines)

@@ -64,7 +64,7 @@ func chapters() []chapter {
 		{name: "random-lease", steps: randomLeaseSteps(), newest: true},
 		{name: "auth", flags: []string{"--bcrypt-cost", "4"}, steps: authSteps(), restarted: restartedAuthSteps(), newest: true},
 		{name: "gateway", steps: gatewaySteps(), newest: true},
-{name: "lock", steps: lockSteps()},
+		{name: "lock", steps: lockSteps()},
 		{name: "election", steps: electionSteps()},
 		{name: "random", steps: randomSteps("random", false)},
 		{name: "random-newest", steps: randomSteps("random-newest", true), newest: true},

@@ -5,9 +5,9 @@ use std::task::{Context, Poll};
 
 use kontiki_http2::{Head, Reason};
 
-use super::Calls;
+use super::{CALLS_FULL, Calls, LISTINGS_FULL};
 use crate::api::status;
-use crate::base::limits::{EDGE_CALL_BYTES, EDGE_PAGES_MAX};
+use crate::base::limits::{EDGE_CALL_BYTES, EDGE_PAGES_MAX, GATEWAY_BODIES_BYTES_MAX};
 use crate::rpc::call::{Body, Call, State};
 use crate::rpc::edge::Share;
 use crate::rpc::gateway::RequestBody;
@@ -17,7 +17,13 @@ use crate::rpc::pages::{PageRequest, Pages, Reply};
 impl Calls {
     /// Begins the response to a request for a page.
     pub(super) fn begin_page(&mut self, stream: u32, fields: PageFields, end: bool) {
-        if self.pages.len() >= EDGE_PAGES_MAX || !self.has_room(Share::Calls, EDGE_CALL_BYTES) {
+        let texts = [&fields.target, &fields.authority]
+            .into_iter()
+            .chain(&fields.origin)
+            .chain(&fields.token);
+        let size: u64 = texts.map(|text| text.len() as u64).sum();
+        if self.page_count >= EDGE_PAGES_MAX || !self.has_room(Share::Calls, EDGE_CALL_BYTES + size)
+        {
             self.edge
                 .note_overload("too many pages at a time", self.now);
             return self.connection.reset(stream, Reason::REFUSED_STREAM);
@@ -28,12 +34,25 @@ impl Calls {
             body => State::Page(Box::pin(answer(pages, fields, body))),
         };
         let slot = self.insert(Call::new(stream, state, self.now));
-        self.hold(slot, Share::Calls, 0);
+        self.page_count += 1;
+        self.hold(slot, Share::Calls, size);
         self.await_page(slot);
     }
 
     /// Takes a part of the body of a request, and begins the response after the last one.
     pub(super) fn receive_page_body(&mut self, slot: u32, data: &[u8], end: bool) {
+        let others = self
+            .pages
+            .iter()
+            .filter(|other| **other != slot)
+            .filter_map(|other| self.calls.get(*other as usize));
+        let sizes = others.map(|call| match &call.state {
+            State::PageBody(request) => request.2.size_bytes(),
+            _ => 0,
+        });
+        if sizes.sum::<usize>() > GATEWAY_BODIES_BYTES_MAX {
+            return self.refuse(slot, CALLS_FULL);
+        }
         let call = &mut self.calls[slot as usize];
         call.touched = self.now;
         call.state = match std::mem::replace(&mut call.state, State::Waiting) {
@@ -88,6 +107,15 @@ impl Calls {
     }
 
     fn send_page(&mut self, slot: u32, Reply { page, pieces }: Reply) {
+        let size = page.body.len() as u64;
+        let share = if size > EDGE_CALL_BYTES {
+            Share::Metrics
+        } else {
+            Share::Calls
+        };
+        if share == Share::Metrics && !self.has_room(share, 0) {
+            return self.refuse(slot, LISTINGS_FULL);
+        }
         let status = page.status.to_string();
         let fields = [(":status", status.as_str())]
             .into_iter()
@@ -107,12 +135,12 @@ impl Calls {
             call.state = State::Pieces(Box::new((pieces, Body::default())));
             return self.await_page(slot);
         }
-        let size = page.body.len() as u64;
+
         call.state = State::Sending(Body {
             frame: page.body.into(),
             rest: None,
         });
-        self.hold(slot, Share::Calls, size);
+        self.hold(slot, share, size);
         self.advance(slot);
     }
 }
@@ -126,7 +154,7 @@ async fn answer(pages: Pages, fields: PageFields, body: Option<RequestBody>) -> 
         verb: &fields.verb,
         path,
         query,
-        authority: fields.authority.as_deref(),
+        authority: &fields.authority,
         origin: fields.origin.as_deref(),
         token: fields.token.as_deref(),
         needs_leader: fields.needs_leader,
