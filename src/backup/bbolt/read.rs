@@ -380,6 +380,10 @@ mod tests {
             ("b", items(1, large)),
             ("c", items(200, large)),
             ("d", items(60_000, large)),
+            (
+                "d, long keys",
+                (0..9).map(|byte| (vec![byte; 3_000], vec![byte])).collect(),
+            ),
         ];
         let file = write(&buckets);
         for (name, items) in &buckets {

@@ -193,7 +193,8 @@ impl Writer {
         }
         let page = &self.levels[level];
         let size = page.size_bytes() + ELEMENT_BYTES + data_bytes;
-        if size > PAGE_BYTES && !page.elements.is_empty() {
+        // A branch takes two keys of any length, or the levels would never get narrower.
+        if size > PAGE_BYTES && page.elements.len() > usize::from(level > 0) {
             self.close(level);
         }
     }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::access::{Need, Principal, Proof};
 pub use self::change::{Change, TokenDigest};
 pub use self::role::{Access, Permission, Role};
-use crate::base::limits::{AUTH_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX};
+use crate::base::limits::{AUTH_BYTES_MAX, AUTH_NAME_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX};
 
 /// Name of the role that may do everything, and of the user who must have it.
 pub const ROOT: &str = "root";
@@ -150,6 +150,7 @@ impl AuthTable {
             Change::AddUser { user, .. } => {
                 require(!user.is_empty(), AuthError::UserEmpty)?;
                 require(!self.users.contains_key(user), AuthError::UserExists)?;
+                require(user.len() <= AUTH_NAME_BYTES_MAX, AuthError::InvalidChange)?;
                 has_room(user.len())?;
             }
             Change::DeleteUser { user } => {
@@ -179,6 +180,7 @@ impl AuthTable {
             Change::AddRole { role } => {
                 require(!role.is_empty(), AuthError::RoleEmpty)?;
                 require(!self.roles.contains_key(role), AuthError::RoleExists)?;
+                require(role.len() <= AUTH_NAME_BYTES_MAX, AuthError::InvalidChange)?;
                 has_room(role.len())?;
             }
             Change::DeleteRole { role } => {

@@ -67,11 +67,15 @@ fn rows_make_the_table_again() {
 #[test]
 fn size_is_bounded() {
     let mut table = AuthTable::default();
-    let name = |letter: &str| letter.repeat(AUTH_BYTES_MAX / 2);
-    let second = Change::AddRole { role: name("b") };
-    table.apply(&Change::AddRole { role: name("a") });
+    let large = "a".repeat(AUTH_BYTES_MAX - ITEM_BYTES);
+    let second = Change::AddRole { role: "b".into() };
+    table.apply(&Change::AddRole {
+        role: large.clone(),
+    });
     assert_eq!(table.check(&second), Err(AuthError::TooMany));
-    table.apply(&Change::DeleteRole { role: name("a") });
+    table.apply(&Change::DeleteRole {
+        role: large.clone(),
+    });
     assert_eq!(table.check(&second), Ok(true));
 }
 
