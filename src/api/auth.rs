@@ -199,6 +199,6 @@ pub(super) fn response(
             let perm = permissions.into_iter().map(message).collect();
             convert::frame(&pb::AuthRoleGetResponse { header, perm })
         }
-        AuthResponse::Password { .. } => Err(status::WRONG_ANSWER),
+        AuthResponse::Password { .. } | AuthResponse::User(_) => Err(status::WRONG_ANSWER),
     }
 }

@@ -13,7 +13,7 @@ use crate::shard::event::{Answer, Caller, Header, Refusal, Request, Response};
 pub(super) struct ShardClient {
     edge: Rc<Edge>,
     session: Session,
-    caller: Caller,
+    pub(super) caller: Caller,
     /// Number of the last question.
     last: Cell<u32>,
 }

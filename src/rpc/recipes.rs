@@ -31,9 +31,10 @@ use crate::api::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::api::status::{self, Code, Status};
 use crate::api::{form, forward};
 use crate::base::limits::{RECIPE_PAUSE, RECIPES_MAX};
+use crate::keyspace::auth::Proof;
 use crate::keyspace::request::{KeyRange, TxnRequest, TxnResponse};
 use crate::runtime::router::Doorbell;
-use crate::shard::event::{Caller, Header, Refusal, Request, Response};
+use crate::shard::event::{AuthResponse, Caller, Header, LocalRequest, Refusal, Request, Response};
 
 /// The recipes of a core.
 #[derive(Default)]
@@ -54,12 +55,16 @@ pub(super) struct CallPlace {
     pub(super) slot: u32,
     /// Set if the call is to fail while there is no leader.
     pub(super) needs_leader: bool,
-    pub(super) caller: Caller,
 }
 
 impl Recipes {
     /// Begins a recipe. Returns none if there are too many for one that may wait.
-    pub(super) fn begin(edge: &Rc<Edge>, place: CallPlace, recipe: Recipe) -> Option<Handle> {
+    pub(super) fn begin(
+        edge: &Rc<Edge>,
+        place: CallPlace,
+        caller: Caller,
+        recipe: Recipe,
+    ) -> Option<Handle> {
         let recipes = &edge.recipes;
         if recipe.may_wait() && recipes.count.get() >= RECIPES_MAX {
             return None;
@@ -71,8 +76,8 @@ impl Recipes {
             reason: RefCell::new(None),
             waker: RefCell::new(None),
         });
-        let run = Run {
-            shard: ShardClient::new(Rc::clone(edge), link.place.caller.clone()),
+        let mut run = Run {
+            shard: ShardClient::new(Rc::clone(edge), caller),
             edge: Rc::clone(edge),
             link: Rc::clone(&link),
         };
@@ -215,7 +220,10 @@ struct Run {
 }
 
 impl Run {
-    async fn serve(&self, recipe: Recipe) -> Result<Bytes, Status> {
+    async fn serve(&mut self, recipe: Recipe) -> Result<Bytes, Status> {
+        if recipe.may_wait() && self.shard.caller != Caller::Anonymous {
+            self.keep_user().await?;
+        }
         match recipe {
             Recipe::Lock(request) => self.lock(request).await,
             Recipe::Unlock(request) => self.unlock(request).await,
@@ -228,6 +236,20 @@ impl Run {
             Recipe::AddUser(given) => self.add_user(given).await,
             Recipe::SetPassword(given) => self.set_password(given).await,
         }
+    }
+
+    /// Goes on as the user of the token, however old the token gets. Otherwise a call that has waited long could neither take
+    /// its lock nor leave the queue. Each request still needs the permissions that the user has then.
+    async fn keep_user(&mut self) -> Result<(), Status> {
+        if let (_, Response::Auth(AuthResponse::User(Some(mut user)))) =
+            self.ask(LocalRequest::User.into()).await?
+        {
+            if let Proof::SignedToken(revision) = user.proof {
+                user.proof = Proof::SimpleToken(revision);
+            }
+            self.shard.caller = Caller::User(user);
+        }
+        Ok(())
     }
 
     /// Returns the header of a response.
@@ -279,7 +301,11 @@ impl Run {
         from: i64,
         ignored: &[FilterType],
     ) -> Result<Option<pb::WatchResponse>, Status> {
-        let watch = Watch::open(&self.edge, &self.link.place);
+        let watch = Watch::open(
+            &self.edge,
+            self.link.place.needs_leader,
+            self.shard.caller.clone(),
+        );
         watch.create(pb::WatchCreateRequest {
             key: range.key,
             range_end: range.range_end,
@@ -311,12 +337,10 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    fn open<'a>(edge: &'a Edge, place: &CallPlace) -> Watch<'a> {
+    fn open(edge: &Edge, needs_leader: bool, caller: Caller) -> Watch<'_> {
         let inbox = Rc::default();
         Watch {
-            stream: edge
-                .watches
-                .open(&inbox, 0, place.needs_leader, place.caller.clone()),
+            stream: edge.watches.open(&inbox, 0, needs_leader, caller),
             edge,
             inbox,
             rest: RefCell::default(),

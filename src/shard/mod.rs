@@ -26,8 +26,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use self::event::{
-    Caller, ClientRequest, Effects, EndReason, Event, Header, Identity, KnownMembers, LeaseRequest,
-    LocalRequest, LogEffect, Member, Notice, PeerMessage, Refusal, Request, Response, WriteRequest,
+    AuthResponse, Caller, ClientRequest, Effects, EndReason, Event, Header, Identity, KnownMembers,
+    LeaseRequest, LocalRequest, LogEffect, Member, Notice, PeerMessage, Refusal, Request, Response,
+    WriteRequest,
 };
 use self::group::Group;
 use self::group::consensus::has_others;
@@ -379,9 +380,10 @@ impl Shard {
             LocalRequest::MemberList => Response::MemberList(cluster.members()),
             LocalRequest::ReadMode => Response::ReadMode(cluster.read_mode()),
             LocalRequest::Figures => Response::Figures(Box::new(self.figures())),
+            LocalRequest::User => Response::Auth(AuthResponse::User(caller.user().cloned())),
             LocalRequest::RequireRoot => Response::Permitted,
             LocalRequest::MoveLeader(to) => return self.take_move(origin, deadline, to),
-            LocalRequest::Checkpoint => return self.take_backup(origin, deadline),
+            LocalRequest::Checkpoint => return self.take_backup(origin, deadline, caller.clone()),
         };
         self.answer(origin, Ok(response));
     }

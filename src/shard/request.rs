@@ -113,6 +113,7 @@ pub enum AuthResponse {
     Done,
     Status { is_enabled: bool, revision: u64 },
     Names(Vec<String>),
+    User(Option<Principal>),
     Permissions(Vec<Permission>),
     Password { hash: Vec<u8>, revision: u64 },
 }
@@ -181,6 +182,8 @@ pub enum LocalRequest {
     Checkpoint,
     /// Succeeds if the caller has the role root, and does nothing.
     RequireRoot,
+    /// User of the caller.
+    User,
     /// Figures for the metrics.
     Figures,
 }

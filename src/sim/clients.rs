@@ -9,7 +9,9 @@ use super::cluster::{Cluster, Next, Phase};
 use super::hung::CALM_HANG_BEGINS;
 use super::operator::OPERATOR_CORE;
 use super::trace::What;
-use crate::shard::event::{Answer, ClientRequest, Event, Refusal, Request, Response, Ticket};
+use crate::shard::event::{
+    Answer, Caller, ClientRequest, Event, Refusal, Request, Response, Ticket,
+};
 
 /// Grace period after the faults end; from then on every request must succeed.
 const CALM_GRACE: Duration = Duration::from_secs(10);
@@ -91,7 +93,7 @@ impl Cluster {
             request: operation,
         };
         let request = ClientRequest {
-            caller: Default::default(),
+            caller: Caller::Anonymous,
             ticket,
             deadline,
             request,

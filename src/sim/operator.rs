@@ -15,8 +15,8 @@ use super::trace::What;
 use crate::base::limits::SIM_MEMBERS_MAX;
 use crate::raft::{ReadMode, Role};
 use crate::shard::event::{
-    Answer, ClientRequest, LocalRequest, Member as Listed, MembershipRequest, Refusal, Request,
-    Response, Ticket,
+    Answer, Caller, ClientRequest, LocalRequest, Member as Listed, MembershipRequest, Refusal,
+    Request, Response, Ticket,
 };
 
 /// Core of the operator's requests.
@@ -249,7 +249,7 @@ impl Cluster {
         );
         let deadline = self.members[at].clock.read(self.now) + self.conditions.patience;
         let request = ClientRequest {
-            caller: Default::default(),
+            caller: Caller::Anonymous,
             ticket: Ticket {
                 core: OPERATOR_CORE,
                 connection: 0,

@@ -24,7 +24,7 @@ use crate::keyspace::request::KeyRange;
 use crate::keyspace::steps::Steps;
 use crate::shard::Shard;
 use crate::shard::event::{
-    Answer, ChangesRequest, ClientRequest, Event as ShardEvent, Response, Ticket,
+    Answer, Caller, ChangesRequest, ClientRequest, Event as ShardEvent, Response, Ticket,
 };
 use crate::shard::feed::{Batch, Feed};
 use crate::shard::watch::{State, WatchCursor};
@@ -379,7 +379,7 @@ impl Cluster {
                     request: watch,
                 };
                 requests.push(ClientRequest {
-                    caller: Default::default(),
+                    caller: Caller::Member,
                     ticket,
                     deadline,
                     request: question.into(),

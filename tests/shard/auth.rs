@@ -12,7 +12,9 @@ use kontiki::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, KeyValue, PutRequest,
     RangeRequest, RequestOp, ResponseOp, TxnRequest,
 };
-use kontiki::shard::event::{Caller, LeaseRequest, LocalRequest, Refusal, Request, Response};
+use kontiki::shard::event::{
+    Caller, ChangesRequest, LeaseRequest, LocalRequest, Refusal, Request, Response,
+};
 
 use crate::driver::{Disk, Driver, put, settings};
 use crate::group::Group;
@@ -214,6 +216,26 @@ fn restart_keeps_users_and_drops_tokens() {
             Some(AuthError::InvalidToken)
         );
     }
+}
+
+/// Goal: a member that was down while authentication was turned on opened watches for every client, which then stayed open.
+#[test]
+fn watch_at_a_member_that_has_just_started() {
+    let mut group = Group::start(3, 1 << 20);
+    let follower = group.cut_off_follower();
+    users()
+        .into_iter()
+        .for_each(|change| group.change_auth(change));
+    group.restart(follower, FeatureLevel::NEWEST);
+    let watch = ChangesRequest {
+        from: i64::MAX,
+        range: crate::driver::everything(),
+        with_previous: false,
+    };
+    assert_eq!(
+        group.error_of(follower, &Caller::Anonymous, watch.into()),
+        Some(AuthError::UserEmpty)
+    );
 }
 
 /// Goal: no user enters a log that a member could not read.

@@ -194,7 +194,7 @@ impl Run {
             id,
             renewals: Some(ShardClient::new(
                 self.edge.clone(),
-                self.link.place.caller.clone(),
+                self.shard.caller.clone(),
             )),
         })
     }

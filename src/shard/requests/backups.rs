@@ -3,41 +3,51 @@
 //! Each waits for a durable checkpoint with everything that was committed when the request came. One is taken at once if
 //! the last one is older.
 
+use super::needs;
 use super::origin::Origin;
 use super::pending::Awaits;
 use crate::base::limits::SHARD_BACKUPS_WAITING_MAX;
 use crate::base::{Index, Instant};
 use crate::shard::Shard;
-use crate::shard::event::{Refusal, Response};
+use crate::shard::event::{Caller, LocalRequest, Refusal, Response};
 
 impl Shard {
-    pub(in crate::shard) fn take_backup(&mut self, origin: Origin, deadline: Instant) {
+    pub(in crate::shard) fn take_backup(
+        &mut self,
+        origin: Origin,
+        deadline: Instant,
+        caller: Caller,
+    ) {
         if self.requests.backups.len() >= SHARD_BACKUPS_WAITING_MAX {
             return self.refuse(origin, Refusal::TooManyRequests);
         }
         let key = self.requests.add(origin, deadline, Awaits::Read);
         // Nothing is committed before the first entry.
         let index = self.state.keyspace.committed_index().max(Index(1));
-        self.requests.backups.push((index, key));
+        self.requests.backups.push((index, key, caller));
     }
 
     /// Whether a backup needs a newer checkpoint than the last one.
     pub(in crate::shard) fn wants_backup(&self) -> bool {
         let last = self.storage.checkpoints.readable_index();
         let mut waiting = self.requests.backups.iter();
-        waiting.any(|(index, _)| *index > last)
+        waiting.any(|(index, ..)| *index > last)
     }
 
     /// Answers the requests for which the last checkpoint is new enough.
     pub(in crate::shard) fn answer_backups(&mut self) {
         let last = self.storage.checkpoints.readable_index();
-        for (index, key) in std::mem::take(&mut self.requests.backups) {
+        for (index, key, caller) in std::mem::take(&mut self.requests.backups) {
             if self.stopping {
                 self.finish(key, Err(Refusal::Stopped));
             } else if index <= last {
-                self.finish(key, Ok(Response::Checkpoint(last)));
+                // The checkpoint may be much newer than the state that has permitted the request.
+                let permitted = self.authorize(self.state.cluster.auth(), &caller, |check| {
+                    needs::of_local(LocalRequest::Checkpoint, check)
+                });
+                self.finish(key, permitted.map(|()| Response::Checkpoint(last)));
             } else {
-                self.requests.backups.push((index, key));
+                self.requests.backups.push((index, key, caller));
             }
         }
     }

@@ -27,6 +27,7 @@ use self::pending::{Awaits, Pending, PendingRequest, RequestKey};
 use self::reads::Reads;
 use self::waiters::{Teller, Waiter, Waiters};
 use self::writes::{QueuedWrite, Writes};
+use super::event::Caller;
 use super::state::evaluate::WriteJob;
 use crate::base::{Index, Instant, MemberId, Term};
 
@@ -49,7 +50,7 @@ pub(crate) struct Requests {
     /// Responses to compactions that wait until the space below this revision is free.
     pub(crate) physical: Vec<(i64, Waiter)>,
     /// Requests that wait for a checkpoint with everything up to an index.
-    pub(crate) backups: Vec<(Index, RequestKey)>,
+    pub(crate) backups: Vec<(Index, RequestKey, Caller)>,
     /// Responses that leave at the end of this event.
     pub(crate) outgoing: Vec<Outgoing>,
 }
@@ -109,7 +110,7 @@ impl Requests {
             self.reads.retain(is_pending);
             self.waiters.retain(is_pending);
             self.physical.retain(|(_, waiter)| is_pending(waiter.key));
-            self.backups.retain(|(_, key)| is_pending(*key));
+            self.backups.retain(|(_, key, _)| is_pending(*key));
         }
         late
     }

@@ -54,7 +54,10 @@ pub(crate) fn of_write(request: &WriteRequest, check: Check<'_>) -> Verdict {
 
 pub(crate) fn of_local(request: LocalRequest, check: Check<'_>) -> Verdict {
     check(match request {
-        LocalRequest::Status | LocalRequest::MemberList | LocalRequest::ReadMode => Need::AnyUser,
+        LocalRequest::Status
+        | LocalRequest::MemberList
+        | LocalRequest::ReadMode
+        | LocalRequest::User => Need::AnyUser,
         LocalRequest::MoveLeader(_)
         | LocalRequest::Checkpoint
         | LocalRequest::RequireRoot

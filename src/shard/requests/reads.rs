@@ -156,7 +156,11 @@ impl Shard {
         if self.requests.reads.is_full() {
             return self.refuse(origin, Refusal::TooManyRequests);
         }
-        let is_linearizable = is_linearizable(&request);
+        // A watch is checked once and lasts. A member that has just started may not know yet that authentication is on.
+        let is_early_watch = matches!(request, ReadRequest::Changes(_))
+            && caller != Caller::Member
+            && self.requests.reads.confirmed == Round::default();
+        let is_linearizable = is_linearizable(&request) || is_early_watch;
         let key = self.requests.add(origin, deadline, Awaits::Read);
         let read = QueuedRead {
             key,

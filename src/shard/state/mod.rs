@@ -85,8 +85,9 @@ impl State {
 
     /// Goes on from `state`, which a checkpoint holds. Returns the keyspace that it replaces.
     pub(crate) fn install(&mut self, state: State) -> Keyspace {
-        let before = std::mem::replace(self, state);
+        let mut before = std::mem::replace(self, state);
         self.cluster.replaces(&before.cluster);
+        self.cluster.tokens = std::mem::take(&mut before.cluster.tokens);
         before.keyspace
     }
 }

@@ -17,7 +17,6 @@ impl Calls {
         // The keys of the recipe repeat the name from the message.
         let recipe_bytes = RECIPE_BYTES + 4 * (call.held.1 - EDGE_CALL_BYTES);
         let place = CallPlace {
-            caller: call.caller.clone(),
             inbox: Rc::clone(&self.inbox),
             slot,
             needs_leader: call.needs_leader,
@@ -31,7 +30,7 @@ impl Calls {
         if !self.has_room(share, recipe_bytes) {
             return self.refuse(slot, CALLS_FULL);
         }
-        let Some(recipe) = Recipes::begin(&self.edge, place, recipe) else {
+        let Some(recipe) = Recipes::begin(&self.edge, place, call.caller.clone(), recipe) else {
             return self.refuse(slot, "too many calls wait for locks and elections");
         };
         self.calls[slot as usize].state = State::Recipe(Box::new(RecipeCall {
