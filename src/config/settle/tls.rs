@@ -1,10 +1,10 @@
-//! The flags for TLS. A rule about certificates that could not be enforced is refused, and never ignored.
+//! The flags for TLS. A rule about certificates that a port with TLS could not enforce is refused.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::{Checker, list};
-use crate::config::{ListenUrl, TlsSettings, TlsVersion, Url, Urls};
+use crate::config::{ListenUrl, Notice, TlsSettings, TlsVersion, Url, Urls};
 use crate::runtime::tls::SelfSigned;
 
 /// Longest validity of a self-signed certificate.
@@ -46,12 +46,15 @@ const PEER_TLS: TlsFlags = TlsFlags {
 
 impl Checker<'_> {
     pub(super) fn client_tls(&mut self, urls: &Urls, data_dir: &Path) -> Option<TlsSettings> {
-        let listened = [
-            &urls.listen_client[..],
-            &urls.listen_metrics,
-            &urls.listen_http,
-        ]
-        .concat();
+        // Probes without TLS are usual, and worth no warning.
+        let probes = urls.listen_metrics.iter().filter(|url| url.is_secure());
+        let listened: Vec<_> = urls
+            .listen_client
+            .iter()
+            .chain(&urls.listen_http)
+            .chain(probes)
+            .cloned()
+            .collect();
         self.tls(
             &CLIENT_TLS,
             &listened,
@@ -103,6 +106,17 @@ impl Checker<'_> {
         fixtures: &Path,
     ) -> Option<TlsSettings> {
         let given = self.key_pair(flags.cert_file, flags.key_file);
+        let wants_certificates = self.settings.bool(flags.client_cert_auth)
+            || self.path(flags.trusted_ca_file).is_some();
+        for url in listened
+            .iter()
+            .filter(|url| wants_certificates && !url.is_secure())
+        {
+            let message = "this URL has no TLS, so no certificate is asked for there";
+            self.report
+                .notices
+                .push(Notice::warning(message, &[("url", url.as_str())]));
+        }
         if !listened.iter().any(ListenUrl::is_secure) {
             return None;
         }

@@ -145,7 +145,10 @@ pub(super) fn load(settings: &TlsSettings) -> Result<Sides, TlsError> {
                 .only_check_end_entity_revocation()
                 .allow_unknown_revocation_status()
                 .build()
-                .map_err(|error| file_error(crl_file.as_ref().unwrap_or(path), &error))?
+                .map_err(|error| {
+                    let reason = format!("{error}; a list must be of version 2, with a CRL number");
+                    file_error(crl_file.as_ref().unwrap_or(path), &reason)
+                })?
         }
     };
     let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
