@@ -1,24 +1,36 @@
 //! `--force-new-cluster`: a member whose cluster has lost its majority goes on alone, as the only member of a new cluster.
 //!
-//! The new data directory is made beside the old one and takes its place in one step. It has an id of its own, so that the
-//! other members of the old cluster cannot interfere if they come back. The old directory is kept.
+//! The new cluster has an id of its own, so that the old members cannot interfere if they come back. All steps stay inside the
+//! data directory, which may be a mount point:
+//!
+//! ```text
+//! new-cluster.tmp/new/ is written -> renamed to new-cluster/ -> old and new parts change places -> renamed to before-ID/
+//!                                    from here on every start completes the rest
+//! ```
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::io;
-use std::path::PathBuf;
-
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use std::path::{Path, PathBuf};
 
 use super::offline::{Member, OfflineError};
 use super::restore::{NewMember, RestoreError};
 use crate::base::ClusterId;
 use crate::checkpoint::CheckpointId;
 use crate::config::{Config, FirstMember, Founding};
-use crate::runtime::disk::directory::DirectoryError;
-use crate::runtime::disk::directory::sync_directory;
-use crate::runtime::disk::identity;
+use crate::runtime::disk::directory::{
+    DataDirectory, DirectoryError, replace_file, sync_directory,
+};
+use crate::runtime::disk::identity::{self, IdentityError};
 
-/// The new cluster was not made. The old data is as it was.
+/// Directory of a new cluster that is decided and not in place yet.
+pub(super) const DECIDED: &str = "new-cluster";
+/// Directory of the new parts inside it.
+const NEW: &str = "new";
+/// File that exists from a start with the flag until a start without it.
+const MARK: &str = "forced";
+
+/// The new cluster was not made.  No data is lost.
 #[derive(Debug, thiserror::Error)]
 pub enum ForceError {
     /// The old data cannot be used.
@@ -27,19 +39,22 @@ pub enum ForceError {
     /// The new data cannot be written.
     #[error(transparent)]
     Write(#[from] RestoreError),
-    /// The parent directory cannot be synced.
+    /// The new identity cannot be read.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// A directory cannot be synced.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// Two directories cannot be exchanged in one step.
+    /// The log is on another file system.
     #[error(
         "--force-new-cluster does not work with --wal-dir: move the log into the data directory, or save a snapshot and use \
          `kontiki restore`"
     )]
     LogApart,
-    /// The directories cannot be exchanged.
-    #[error("{}: cannot take the place of the old data: {source}", path.display())]
+    /// A file cannot be moved or removed.
+    #[error("--force-new-cluster: {}: {source}", path.display())]
     Exchange {
-        /// The new directory.
+        /// The file.
         path: PathBuf,
         /// The kernel's error.
         source: io::Error,
@@ -49,9 +64,17 @@ pub enum ForceError {
     Random(io::Error),
 }
 
-/// Makes the member of `config` the only one of a new cluster, unless it is alone already or has no data.
+/// Decides that the member of `config` becomes the only one of a new cluster, unless it is alone already or has no data.
 pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
-    if !config.data_dir.join("identity").exists() {
+    let has = |name| config.data_dir.join(name).exists();
+    if has(MARK) {
+        // The cluster may have grown since, and its other members would go on without this one.
+        tracing::warn!(
+            "--force-new-cluster is ignored, because the last start had it too: take it off. To force again, start once without it"
+        );
+        return Ok(());
+    }
+    if has(DECIDED) || !has("identity") {
         return Ok(());
     }
     if config.wal_dir.is_some() {
@@ -66,12 +89,11 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
         return Ok(());
     }
     let cluster = ClusterId(identity::random_u64().map_err(ForceError::Random)? | 1);
-    let mut path = config.data_dir.clone().into_os_string();
-    path.push(format!(".before-{cluster}"));
-    let path = PathBuf::from(path);
+    let path = config.data_dir.join(DECIDED).with_extension("tmp");
+    remove_directory(&path)?;
     let last = replayed.position();
     NewMember {
-        data_dir: &path,
+        data_dir: &path.join(NEW),
         wal_dir: None,
         name: &config.name,
         auth: replayed.auth().clone(),
@@ -90,23 +112,63 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
         },
     }
     .make(replayed.keyspace_mut())?;
-    let exchanged = renameat_with(CWD, &path, CWD, &config.data_dir, RenameFlags::EXCHANGE);
-    exchanged.map_err(|errno| ForceError::Exchange {
-        path: path.clone(),
-        source: errno.into(),
-    })?;
-    if let Some(parent) = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-    {
-        sync_directory(parent)?;
+    rename(&path, &config.data_dir.join(DECIDED))
+}
+
+/// Puts a decided cluster in place, and notes whether this start has the flag. Every start calls it.
+pub(super) fn complete(directory: &DataDirectory, has_flag: bool) -> Result<(), ForceError> {
+    let (home, mark) = (directory.path(), directory.path().join(MARK));
+    match (has_flag, mark.exists()) {
+        (true, false) => replace_file(&mark, b"")?,
+        (false, true) => fs::remove_file(&mark).map_err(failed(&mark))?,
+        _ => {}
     }
-    tracing::warn!(
-        cluster_id = %cluster,
-        revision = replayed.committed_revision(),
-        "this member goes on alone in a new cluster, with everything that it had. Add new members with empty directories; those of the \
-         old cluster cannot join. Its old data is kept in {}",
-        path.display()
-    );
+    let decided = home.join(DECIDED);
+    if !decided.exists() {
+        return Ok(());
+    }
+    for part in [&format!("shard-{}", super::SHARD), "identity"] {
+        let (new, old) = (decided.join(NEW).join(part), decided.join(part));
+        if !old.exists() {
+            rename(&home.join(part), &old)?;
+        }
+        if new.exists() {
+            rename(&new, &home.join(part))?;
+        }
+    }
+    remove_directory(&decided.join(NEW))?;
+    let cluster = identity::load(directory)?
+        .ok_or_else(|| OfflineError::NoMember {
+            directory: home.to_owned(),
+        })?
+        .cluster;
+    let kept = home.join(format!("before-{cluster}"));
+    rename(&decided, &kept)?;
+    tracing::warn!(cluster_id = %cluster,
+"this member goes on alone in a new cluster, with everything that it had. Add new members with empty directories; those of the \
+         old cluster cannot join. Its old data is kept in {}", kept.display());
     Ok(())
+}
+
+/// Renames durably.
+fn rename(from: &Path, to: &Path) -> Result<(), ForceError> {
+    fs::rename(from, to).map_err(failed(from))?;
+    Ok([to, from]
+        .into_iter()
+        .filter_map(Path::parent)
+        .try_for_each(sync_directory)?)
+}
+
+fn remove_directory(path: &Path) -> Result<(), ForceError> {
+    if path.exists() {
+        fs::remove_dir_all(path).map_err(failed(path))?;
+    }
+    Ok(())
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> ForceError {
+    |source| ForceError::Exchange {
+        path: path.to_owned(),
+        source,
+    }
 }

@@ -38,12 +38,12 @@ pub fn inspect(config: &Config) -> Result<Report, OfflineError> {
              snapshot, or accept the loss with: kontiki recover --accept-cut",
             loss.first_lost, loss.last_known
         );
-    } else {
+    } else if member.known.rebuild.is_none() {
         let _ = writeln!(text, "nothing is lost");
     }
     Ok(Report {
         text,
-        is_damaged: found.loss.is_some(),
+        is_damaged: found.loss.is_some() || member.known.rebuild.is_some(),
     })
 }
 
@@ -72,6 +72,6 @@ fn describe(member: &Member, found: &Found, text: &mut String) {
         found.last_index, state.commit, state.term
     );
     if member.known.rebuild.is_some() {
-        text.push_str("state       to be rebuilt from the other members at its next start\n");
+        text.push_str("DAMAGE      found at an earlier start. The other members rebuild this one when it starts\n");
     }
 }

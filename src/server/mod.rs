@@ -180,6 +180,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         force::force_new_cluster(&config).map_err(Box::new)?;
     }
     let directory = DataDirectory::open(&config.data_dir)?;
+    force::complete(&directory, config.force_new_cluster).map_err(Box::new)?;
     let peer_tls = config.peer_tls.clone().map(Tls::start).transpose()?;
     let apart = config
         .wal_dir

@@ -38,9 +38,15 @@ pub enum OfflineError {
     /// The log cannot be read.
     #[error(transparent)]
     Survey(#[from] SurveyError),
-    /// The log is damaged.
-    #[error("{0}; see what is lost with: kontiki inspect")]
-    Damaged(Box<Damage>),
+    /// Entries that were durable are gone.
+    #[error(
+        "this member has lost a part of its log: use another member, or see the loss with `kontiki inspect` and accept it \
+         with `kontiki recover --accept-cut`"
+    )]
+    Damaged,
+    /// The old and the new data have not changed places yet.
+    #[error("--force-new-cluster was interrupted: start the member once, which completes it")]
+    Unfinished,
     /// The checkpoint is of another version of the program.
     #[error(transparent)]
     Unknown(#[from] UnknownRow),
@@ -87,6 +93,9 @@ impl Member {
         let nobody = || OfflineError::NoMember {
             directory: config.data_dir.clone(),
         };
+        if config.data_dir.join(super::force::DECIDED).exists() {
+            return Err(OfflineError::Unfinished);
+        }
         if !config.data_dir.join("identity").exists() {
             return Err(nobody());
         }
@@ -113,6 +122,9 @@ impl Member {
 
     /// Returns the state with everything that the log has, committed or not as far as this member knows.
     pub(super) fn replay(&self) -> Result<Replayed, OfflineError> {
+        if self.known.rebuild.is_some() || self.look()?.loss.is_some() {
+            return Err(OfflineError::Damaged);
+        }
         let loaded = load_newest(&self.checkpoints, self.identity.cluster, SHARD)?;
         let mut replayer = Replayer::default();
         let mut begin = (Index(0), None);
@@ -134,8 +146,8 @@ impl Member {
             self.known.just_cut,
             &mut take,
         )?;
-        if let Outcome::Corrupt(damage) = recovered.outcome {
-            return Err(OfflineError::Damaged(Box::new(damage)));
+        if let Outcome::Corrupt(_) = recovered.outcome {
+            return Err(OfflineError::Damaged);
         }
         Ok(replayer.finish(HardState {
             commit: recovered.last_index,
