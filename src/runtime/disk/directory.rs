@@ -90,7 +90,15 @@ impl DataDirectory {
     /// [`DirectoryError`] with the path and the cause.
     pub fn open(path: &Path) -> Result<DataDirectory, DirectoryError> {
         refuse_etcd(path)?;
+        let missing = path
+            .ancestors()
+            .take_while(|one| !one.as_os_str().is_empty() && !one.exists());
+        let parents: Vec<PathBuf> = missing.map(|one| one.join("..")).collect();
         make_directory(path)?;
+        // Otherwise a power cut could take the name of a new directory, and with it the whole log.
+        parents
+            .iter()
+            .try_for_each(|parent| sync_directory(parent))?;
         let lock_path = path.join("lock");
         let lock = File::options()
             .create(true)
