@@ -12,6 +12,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"flag"
 	"fmt"
 	"log"
@@ -46,6 +47,7 @@ var (
 	duration    = flag.Duration("duration", 3*time.Second, "time of each measurement")
 	connections = flag.Int("connections", 20, "clients")
 	callers     = flag.Int("callers", 200, "calls in flight")
+	secure      = flag.Bool("tls", false, "connect with TLS")
 	listed      = flag.Int("listed", 1_000_000, "keys for the lists; 0: no lists")
 )
 
@@ -102,11 +104,15 @@ func run(program string, report func(string, cost)) {
 	data, err := os.MkdirTemp(*dataDir, "go-client-")
 	check(err)
 	defer os.RemoveAll(data)
-	const address = "http://127.0.0.1:23797"
+	address, encryption := "http://127.0.0.1:23797", (*tls.Config)(nil)
+	if *secure {
+		// The server signs its own certificate.
+		address, encryption = "https://127.0.0.1:23797", &tls.Config{InsecureSkipVerify: true}
+	}
 	server := exec.Command("taskset", "-c", "0", program, "--data-dir", data, "--log-level", "error",
 		"--listen-client-urls", address, "--advertise-client-urls", address, "--listen-peer-urls", "http://127.0.0.1:23798",
 		"--initial-advertise-peer-urls", "http://127.0.0.1:23798", "--initial-cluster", "default=http://127.0.0.1:23798",
-		"--quota-backend-bytes", "8000000000")
+		"--quota-backend-bytes", "8000000000", fmt.Sprint("--auto-tls=", *secure))
 	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	// The signal comes when the thread that started the process ends.
 	runtime.LockOSThread()
@@ -118,7 +124,7 @@ func run(program string, report func(string, cost)) {
 	}()
 	var clients []*clientv3.Client
 	for range *connections {
-		client, err := clientv3.New(clientv3.Config{Endpoints: []string{address}, DialTimeout: 10 * time.Second})
+		client, err := clientv3.New(clientv3.Config{Endpoints: []string{address}, TLS: encryption, DialTimeout: 10 * time.Second})
 		check(err)
 		defer client.Close()
 		clients = append(clients, client)
