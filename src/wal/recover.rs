@@ -405,6 +405,10 @@ impl Recovery {
             Some((header, offset)) => (header.sequence, *offset),
             None => (SegmentSequence(0), 0),
         };
+        if self.newest_commit.0 > self.hard_state_commit.0 + 1 {
+            // A checkpoint replaces entries and no vote, and no commit behind the damage has repeated the vote.
+            self.damage = self.damage.or(self.covered.take());
+        }
         let ends_before = self.last_index < self.start || self.parted;
         // A member that installs has a log: without one, term and vote would be forgotten.
         let has_log = self.active.is_some() || self.was_cut;

@@ -195,6 +195,45 @@ fn damage_below_the_checkpoint() {
     }
 }
 
+/// Goal: a checkpoint does not cover the last commits of the log, which may hold the only copies of a vote.
+#[test]
+fn no_checkpoint_covers_a_vote() {
+    let mut disk = log();
+    let newest = disk.commits.last().expect("there").segment;
+    // The newest segment was opened and has no commit yet.
+    for commit in disk
+        .commits
+        .iter()
+        .filter(|commit| commit.segment == newest)
+    {
+        disk.files.get_mut(&newest).expect("there")[commit.range()].fill(0);
+    }
+    let older = disk
+        .commits
+        .iter()
+        .rev()
+        .filter(|commit| commit.segment < newest);
+    for commit in older.take(2) {
+        disk.files.get_mut(&commit.segment).expect("there")[commit.offset + 40] ^= 1;
+    }
+    let first = disk.commits.iter().find(|commit| commit.segment == newest);
+    let start = first.expect("there").last_index_before;
+    let checkpoint = Checkpoint {
+        term: Term(1),
+        led_to: Index(start),
+    };
+    let found = recover_after(
+        disk.geometry,
+        identity(),
+        &disk.files,
+        start,
+        Some(checkpoint),
+    )
+    .expect("accepted");
+    assert!(matches!(found.outcome(), Outcome::Corrupt(_)));
+    assert!(found.recovered.term_lost);
+}
+
 /// Goal: a newer format is refused as such, not taken for damage.
 #[test]
 fn newer_format() {
