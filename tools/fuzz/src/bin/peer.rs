@@ -138,7 +138,7 @@ fn seeds() -> Vec<Vec<u8>> {
         request: 1,
         patience: std::time::Duration::from_secs(1),
         term: None,
-user: None,
+        user: None,
         body,
     };
     let messages = [

@@ -1,5 +1,5 @@
 //! Messages of all methods: decoding, checks of form and conversion return a request or a status and never panic. The
-//! first byte chooses the method.
+//! first byte chooses the method. The rest is read as protobuf and as JSON.
 
 #![no_main]
 
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki::api::form::FormLimits;
+use kontiki::api::json;
 use kontiki::api::method::{Context, Method};
 use kontiki::api::pb::etcdserverpb as pb;
 use kontiki::base::MemberId;
@@ -38,6 +39,7 @@ fuzz_target!(
             stopping: false,
         };
         let method = Method::ALL[usize::from(method) % Method::ALL.len()];
+        std::hint::black_box(json::requests(method, &message).is_ok());
         std::hint::black_box(method.read(message, &context).is_ok());
     }
 );
@@ -119,6 +121,7 @@ fn seeds() -> Vec<Vec<u8>> {
         seed(Method::RangeStream, range.encode_to_vec()),
         seed(Method::Alarm, alarm.encode_to_vec()),
         seed(Method::MemberList, vec![8, 1]),
+seed(Method::Txn, br#"{"compare":[{"target":"MOD","modRevision":"1"}],"success":[{"requestPut":{"key":"YQ=="}}]}"#.to_vec()),
         seed(Method::Txn, deep.encode_to_vec()),
         seed(Method::HealthCheck, b"/etcdserverpb.KV/Put".to_vec()),
     ]
