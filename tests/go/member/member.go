@@ -33,8 +33,8 @@ const (
 	// FixedClientURL is advertised by all kinds where a test compares responses that hold the URL.
 	FixedClientURL = "http://127.0.0.1:2379"
 	// OwnURL stands in a flag for the URL of the member.
-OwnURL = "{url}"
-// FixedPeerURL decides the member id and the cluster id, together with the cluster token.
+	OwnURL = "{url}"
+	// FixedPeerURL decides the member id and the cluster id, together with the cluster token.
 	FixedPeerURL = "http://localhost:2380"
 )
 
@@ -246,6 +246,9 @@ func (m *Member) AwaitLog(t testing.TB, text string, action func()) {
 	})
 }
 
+// Pid is the id of the running process.
+func (m *Member) Pid() int { return m.process.cmd.Process.Pid }
+
 // Stop ends the member before its test does.
 func (m *Member) Stop(t testing.TB) {
 	t.Helper()
@@ -328,8 +331,8 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 		"--listen-peer-urls", at.listenURL,
 	}, founding...)
 	for _, flag := range options.Flags {
-arguments = append(arguments, strings.ReplaceAll(flag, OwnURL, member.URL()))
-}
+		arguments = append(arguments, strings.ReplaceAll(flag, OwnURL, member.URL()))
+	}
 	p := &process{member: member, dir: dir, arguments: arguments}
 	member.process = p
 	if options.Prepare != nil {

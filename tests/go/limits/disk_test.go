@@ -1,0 +1,139 @@
+//go:build limits
+
+package limits
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"kontiki/tests/member"
+)
+
+// mount makes a file system in a file, until the end of the test.
+func mount(t *testing.T, kind string, sizeMiB int) string {
+	image, path := filepath.Join(t.TempDir(), "image"), t.TempDir()
+	run(t, "truncate", "-s", fmt.Sprint(sizeMiB*mib), image)
+	run(t, "mkfs."+kind, "-q", image)
+	run(t, "mount", "-o", "loop", image, path)
+	t.Cleanup(func() { run(t, "umount", "--lazy", path) })
+	return path
+}
+
+// onDisks gives each member a file system of its own.
+func onDisks(t *testing.T, kind string, sizeMiB int) member.Options {
+	return member.Options{AdvertiseOwnURL: true, Prepare: func(directory string, _ []string) {
+		data := filepath.Join(mount(t, kind, sizeMiB), "data")
+		member.Must(0, errors.Join(os.Mkdir(data, 0o700), os.Symlink(data, directory)))
+	}}
+}
+
+func diskOf(m *member.Member) string { return filepath.Dir(member.Must(os.Readlink(m.DataDir))) }
+
+func onEachFileSystem(t *testing.T, test func(t *testing.T, kind string)) {
+	for _, kind := range []string{"ext4", "xfs", "btrfs"} {
+		t.Run(kind, func(t *testing.T) { test(t, kind) })
+	}
+}
+
+// TestLittleData: 5,000 keys are overwritten until the log would fill 380 MB ten times, and no write is refused.
+func TestLittleData(t *testing.T) {
+	onEachFileSystem(t, func(t *testing.T, kind string) {
+		l := connect(t, member.Start(t, member.Subject(t), onDisks(t, kind, 362)))
+		for round := range 9300 {
+			l.check(nil, l.batch(round*100%5000, 4096))
+			l.check(l.Put(l.soon(), "single", "v"))
+			if round%10 == 9 {
+				l.compact()
+			}
+		}
+	})
+}
+
+// TestMuchData: live data fills 1 GiB. The member says why it refuses, and goes on after a deletion and a compaction.
+func TestMuchData(t *testing.T) {
+	onEachFileSystem(t, func(t *testing.T, kind string) {
+		m := member.Start(t, member.Subject(t), onDisks(t, kind, 1024))
+		l := connect(t, m)
+		l.check(nil, l.batch(0, 4096))
+		if kind != "ext4" {
+			// From here on an overwrite of the log needs room.
+			run(t, "cp", "--reflink=always", filepath.Join(m.DataDir, "shard-0/wal/0000000000000001.wal"), diskOf(m))
+		}
+		for range 2 {
+			t.Logf("refused at %d MiB", l.fill(4096))
+			m.AwaitLog(t, "disk", func() {})
+			l.empty()
+		}
+		m.Kill(t)
+		m.Restart(t)
+		if count := member.Must(l.Get(l.soon(), "k/", clientv3.WithPrefix())).Count; count != 100 {
+			t.Errorf("%d keys", count)
+		}
+	})
+}
+
+// TestFullLeader: other files fill the disk of the leader, and the writes of the cluster go on.
+func TestFullLeader(t *testing.T) {
+	onEachFileSystem(t, func(t *testing.T, kind string) {
+		members := member.ClusterOf(t, member.Subject(t), 3, onDisks(t, kind, 2048))
+		at := slices.IndexFunc(members, func(m *member.Member) bool {
+			status := member.Must(connect(t, m).Status(t.Context(), m.Address))
+			return status.Leader == status.Header.MemberId
+		})
+		ballast := member.Must(os.Create(filepath.Join(diskOf(members[at]), "ballast")))
+		for size := int64(0); syscall.Fallocate(int(ballast.Fd()), 0, size, mib) == nil; size += mib {
+		}
+		_ = ballast.Close()
+		l := connect(t, members[(at+1)%3])
+		var longest time.Duration
+		for round := range 500 {
+			begun := time.Now()
+			member.Await(t, func() error { return l.batch(round*100, 4096) })
+			longest = max(longest, time.Since(begun))
+		}
+		t.Logf("longest time without a write: %v, at an election timeout of 1s", longest)
+		member.Must(0, os.Remove(ballast.Name()))
+		healed := connect(t, members[at])
+		member.Await(t, func() error { return healed.batch(0, 1) })
+	})
+}
+
+// TestFrozenDisk: while the file system is frozen for 35 s under writes, reads and probes are answered, and the member lives.
+func TestFrozenDisk(t *testing.T) {
+	m := member.Start(t, member.Subject(t), onDisks(t, "ext4", 1024))
+	l := connect(t, m)
+	l.check(nil, l.batch(0, 1))
+	run(t, "fsfreeze", "--freeze", diskOf(m))
+	thaw := sync.OnceFunc(func() { run(t, "fsfreeze", "--unfreeze", diskOf(m)) })
+	defer thaw()
+	var writes sync.WaitGroup
+	var longest time.Duration
+	pace := time.NewTicker(100 * time.Millisecond)
+	for range 350 {
+		<-pace.C
+		// They time out, or wait for the thaw.
+		writes.Go(func() { _ = l.batch(0, 1) })
+		begun := time.Now()
+		l.check(l.Get(l.soon(), "k/000000001"))
+		response := member.Must(http.Get(m.URL() + "/health"))
+		_ = response.Body.Close()
+		if response.StatusCode != http.StatusOK {
+			t.Fatal(response.Status)
+		}
+		longest = max(longest, time.Since(begun))
+	}
+	thaw()
+	writes.Wait()
+	l.check(nil, l.batch(0, 1))
+	t.Logf("longest read with probe: %v", longest)
+}
