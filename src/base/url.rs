@@ -14,9 +14,11 @@ pub enum UrlFault {
     #[error("URL scheme must be http, https, unix, or unixs")]
     Scheme,
     /// unix or unixs.
-    #[error("only http and https URLs work in this version of kontiki (no unix sockets yet)")]
+    #[error("only URLs for clients can name Unix sockets")]
     SchemeNotYet,
-
+    /// A Unix socket without a file.
+    #[error("URL must name the file of the socket")]
+    NoFile,
     /// The address is not `host:port`.
     #[error("URL address does not have the form \"host:port\"")]
     HostPort,
@@ -31,7 +33,7 @@ pub enum UrlFault {
     NotAnAddress,
 }
 
-/// A checked `http://host:port` or `https://host:port`.
+/// A checked `http://host:port` or `https://host:port`. For clients also a Unix socket, which counts as `localhost:0`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
     /// Text as given, without surrounding blanks. Member ids are computed from it.
@@ -89,6 +91,20 @@ impl Url {
         })
     }
 
+    /// Checks a URL for clients, which may also be `unix://file` or `unixs://file`.
+    pub fn parse_for_clients(text: &str) -> Result<Url, UrlFault> {
+        match socket_file(text.trim()) {
+            None => Url::parse(text),
+            Some(("", _)) => Err(UrlFault::NoFile),
+            Some((_, is_secure)) => Ok(Url {
+                text: text.trim().to_owned(),
+                host: "localhost".to_owned(),
+                port: 0,
+                is_secure,
+            }),
+        }
+    }
+
     /// Checks the URL of a server, which may lack its scheme. `is_secure` chooses that then.
     pub fn parse_endpoint(text: &str, is_secure: bool) -> Result<Url, UrlFault> {
         let scheme = match (text.contains("://"), is_secure) {
@@ -117,11 +133,18 @@ impl Url {
         self.port
     }
 
-    /// Whether the scheme is `https`.
+    /// Whether the scheme asks for TLS.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         self.is_secure
     }
+}
+
+/// Returns the file of a Unix socket, and whether it is for TLS.
+fn socket_file(url: &str) -> Option<(&str, bool)> {
+    let (scheme, file) = url.split_once("://")?;
+    let is_secure = scheme.eq_ignore_ascii_case("unixs");
+    (is_secure || scheme.eq_ignore_ascii_case("unix")).then_some((file, is_secure))
 }
 
 impl fmt::Display for Url {
@@ -138,9 +161,8 @@ pub struct ListenUrl {
 }
 
 impl ListenUrl {
-    /// Checks `text`. `localhost` is 127.0.0.1, as where etcd binds it.
-    pub fn parse(text: &str) -> Result<ListenUrl, UrlFault> {
-        let url = Url::parse(text)?;
+    /// Checks the host. `localhost` is 127.0.0.1, as where etcd binds it.
+    pub fn new(url: Url) -> Result<ListenUrl, UrlFault> {
         let address = if url.host == "localhost" {
             IpAddr::V4(Ipv4Addr::LOCALHOST)
         } else {
@@ -149,7 +171,13 @@ impl ListenUrl {
         Ok(ListenUrl { url, address })
     }
 
-    /// Returns the address to bind to.
+    /// Returns the file to bind to, if this is a Unix socket.
+    #[must_use]
+    pub fn socket_file(&self) -> Option<&str> {
+        socket_file(self.as_str()).map(|(file, _)| file)
+    }
+
+    /// Returns the address to bind to otherwise.
     #[must_use]
     pub fn socket_address(&self) -> SocketAddr {
         SocketAddr::new(self.address, self.url.port)
@@ -161,7 +189,7 @@ impl ListenUrl {
         self.url.as_str()
     }
 
-    /// Whether the scheme is `https`.
+    /// Whether the scheme asks for TLS.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         self.url.is_secure
@@ -216,7 +244,11 @@ mod tests {
     /// Goal: only addresses are listened on, and `localhost` is one of them.
     #[test]
     fn listen_urls() {
-        let bound = |text| ListenUrl::parse(text).map(|url| url.socket_address().to_string());
+        let bound = |text| {
+            Url::parse(text)
+                .and_then(ListenUrl::new)
+                .map(|url| url.socket_address().to_string())
+        };
         assert_eq!(
             bound("http://localhost:2379"),
             Ok("127.0.0.1:2379".to_owned())

@@ -321,7 +321,7 @@ const fn renamed(name: &'static str, kind: Kind, newer: &'static str) -> Flag {
 
 /// Advice for `unix` URLs.
 pub(super) const UNIX_SOCKETS: &str =
-    "Unix sockets are not built; use a URL such as http://127.0.0.1:2379";
+    "Unix sockets serve clients only; give members a URL such as http://127.0.0.1:2380";
 
 const OWN_CLIENT: &str = "a member never connects to its own client port";
 const DISCOVERY: &str =
@@ -358,7 +358,7 @@ pub const FLAGS: &[Flag] = &[
     works("name", Text, "default", Member, "Name of this member, for operators."),
     works("data-dir", Text, "", Member, "Directory of the data; empty: <name>.kontiki."),
     works("wal-dir", Text, "", Member, "Directory of the log, for another disk; empty: inside --data-dir."),
-    works("listen-client-urls", Text, "http://localhost:2379", Member, "Addresses to accept clients on (http or https, IP or localhost; 0.0.0.0 and [::] both mean all of both families)."),
+    works("listen-client-urls", Text, "http://localhost:2379", Member, "Addresses to accept clients on (http or https, IP or localhost; 0.0.0.0 and [::] both mean all of both families), or files (unix or unixs)."),
     works("advertise-client-urls", Text, "http://localhost:2379", Member, "URLs at which clients reach this member; required when --listen-client-urls is set."),
     works("listen-peer-urls", Text, "http://localhost:2380", Member, "Addresses to accept other members on (http or https, IP or localhost; 0.0.0.0 and [::] both mean all of both families)."),
     works("config-file", Text, "", Member, "YAML or JSON file with options. All other flags and variables are then ignored."),

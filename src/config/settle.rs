@@ -20,6 +20,8 @@ use super::{
 };
 use crate::base::limits::{ENTRY_SIZE_BYTES_MAX, MIB, QUOTA_BYTES_DEFAULT, SEGMENT_SIZE_BYTES};
 
+type UrlParser = fn(&str) -> Result<Url, UrlFault>;
+
 /// etcd's bound for `--election-timeout`, in milliseconds.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 /// Shortest time between two empty responses of a watch, as in etcd.
@@ -112,21 +114,24 @@ impl Checker<'_> {
             self.refuse(ConfigError::AdvertiseClientUrlsRequired { sources });
         }
         Urls {
-            listen_client: self.listened("listen-client-urls"),
+            listen_client: self.listened("listen-client-urls", Url::parse_for_clients),
             listen_metrics: self.listened_if_set("listen-metrics-urls"),
             listen_http: self.listened_if_set("listen-client-http-urls"),
-            listen_peer: self.listened("listen-peer-urls"),
-            advertise_client: self.advertised("advertise-client-urls"),
-            advertise_peer: self.advertised("initial-advertise-peer-urls"),
+            listen_peer: self.listened("listen-peer-urls", Url::parse),
+            advertise_client: self.advertised("advertise-client-urls", Url::parse_for_clients),
+            advertise_peer: self.advertised("initial-advertise-peer-urls", Url::parse),
         }
     }
 
     /// Returns the distinct addresses of a flag, because a second socket for an address would fail.
-    fn listened(&mut self, flag: &'static str) -> Vec<ListenUrl> {
+    fn listened(&mut self, flag: &'static str, parse: UrlParser) -> Vec<ListenUrl> {
         let mut urls: Vec<ListenUrl> = Vec::new();
-        for url in self.url_list(flag, ListenUrl::parse) {
-            let address = url.socket_address();
-            if urls.iter().all(|known| known.socket_address() != address) {
+        for url in self.url_list(flag, |text| parse(text).and_then(ListenUrl::new)) {
+            let place = (url.socket_address(), url.socket_file());
+            if urls
+                .iter()
+                .all(|known| (known.socket_address(), known.socket_file()) != place)
+            {
                 urls.push(url);
             }
         }
@@ -137,11 +142,11 @@ impl Checker<'_> {
         if self.settings.text(flag).is_empty() {
             return Vec::new();
         }
-        self.listened(flag)
+        self.listened(flag, Url::parse_for_clients)
     }
 
-    fn advertised(&mut self, flag: &'static str) -> Vec<Url> {
-        let mut urls = self.url_list(flag, Url::parse);
+    fn advertised(&mut self, flag: &'static str, parse: UrlParser) -> Vec<Url> {
+        let mut urls = self.url_list(flag, parse);
         urls.sort();
         urls
     }

@@ -6,13 +6,14 @@
 //! and may be sent to another core. Streams have no timeouts; callers keep their own deadlines.
 
 use std::io;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::fs::FileTypeExt as _;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use super::executor;
 use crate::base::limits::{ACCEPTS_PER_TURN_MAX, LISTEN_BACKLOG};
@@ -45,6 +46,14 @@ pub enum ListenError {
     Denied {
         /// The requested address.
         address: SocketAddr,
+    },
+    /// A Unix socket cannot be made.
+    #[error("cannot listen on the file {path}: {source}")]
+    File {
+        /// The requested file.
+        path: String,
+        /// The kernel's error.
+        source: io::Error,
     },
     /// Any other error.
     #[error("cannot listen on {address}: {source}")]
@@ -98,6 +107,52 @@ pub fn open(
     .map_err(explain)
 }
 
+/// Address that stands for both ends of a Unix socket.
+const THIS_MACHINE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+/// Opens a Unix socket with a listener for each of `count` cores. The core that wakes first takes a connection.
+///
+/// # Errors
+/// Another process listens there, the file is no socket, or it cannot be made.
+pub fn open_file(path: &str, count: usize) -> Result<Vec<Listener>, ListenError> {
+    let open = || {
+        let socket = once_free(|| bound_to_file(path))?;
+        socket.listen(LISTEN_BACKLOG)?;
+        (0..count)
+            .map(|_| {
+                Ok(Listener {
+                    socket: socket.try_clone()?,
+                    local: THIS_MACHINE,
+                })
+            })
+            .collect::<io::Result<_>>()
+    };
+    open().map_err(|source| ListenError::File {
+        path: path.to_owned(),
+        source,
+    })
+}
+
+/// Binds a Unix socket, in place of one whose process has ended.
+fn bound_to_file(path: &str) -> io::Result<Socket> {
+    let address = SockAddr::unix(path)?;
+    let new = || Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None);
+    if let Ok(found) = std::fs::symlink_metadata(path) {
+        if !found.file_type().is_socket() {
+            return Err(io::Error::other("it exists and is no socket"));
+        }
+        if new()?
+            .connect(&address)
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+        {
+            std::fs::remove_file(path)?;
+        }
+    }
+    let socket = new()?;
+    socket.bind(&address)?;
+    Ok(socket)
+}
+
 /// Pause between two attempts to bind a port.
 const BIND_RETRY: Duration = Duration::from_millis(20);
 /// Attempts to bind a port, for two seconds in all.
@@ -105,7 +160,7 @@ const BIND_ATTEMPTS: u32 = 100;
 
 fn open_exclusive(address: SocketAddr, count: usize) -> io::Result<Vec<Listener>> {
     // Bound without SO_REUSEPORT: that fails if any socket listens there, with or without it.
-    let probe = bound_once_free(address)?;
+    let probe = once_free(|| bound(address, false))?;
     let local = local_address(&probe)?;
     if count == 1 {
         probe.listen(LISTEN_BACKLOG)?;
@@ -133,16 +188,16 @@ fn open_shared(address: SocketAddr, count: usize) -> io::Result<Vec<Listener>> {
 
 /// Binds a socket, and waits for a process that has just exited. The kernel closes the listening socket of such a
 /// process only when it has released its io_uring.
-fn bound_once_free(address: SocketAddr) -> io::Result<Socket> {
+fn once_free(bind: impl Fn() -> io::Result<Socket>) -> io::Result<Socket> {
     for _ in 0..BIND_ATTEMPTS {
-        match bound(address, false) {
+        match bind() {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 std::thread::park_timeout(BIND_RETRY);
             }
             result => return result,
         }
     }
-    bound(address, false)
+    bind()
 }
 
 /// Returns a close-on-exec, non-blocking socket that is bound to `address`. The unspecified address of one family means
@@ -227,6 +282,10 @@ impl Listener {
             match self.socket.accept() {
                 Ok((socket, peer)) => {
                     let Some(peer) = peer.as_socket() else {
+                        on_connection(Accepted {
+                            socket,
+                            peer: THIS_MACHINE,
+                        });
                         continue;
                     };
                     // A socket of both families reports IPv4 addresses in their IPv6 form.

@@ -20,7 +20,7 @@ mod settings;
 mod tls;
 
 use std::io;
-use std::net::SocketAddr;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
@@ -201,7 +201,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     })?;
     let client_tls = config.client_tls.clone().map(Tls::start).transpose()?;
     let mut sockets = Sockets::open(&config, cpus.len(), client_tls)?;
-    let addresses = sockets.addresses.clone();
+    let addresses = sockets.addresses.join(", ");
     let mut peer_listeners = Vec::new();
     for url in &config.urls.listen_peer {
         peer_listeners.append(&mut open_sockets(url, 1, config.reuse_port)?);
@@ -310,20 +310,14 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     tracing::info!(
         cluster_id = %identity.cluster,
         member_id = %identity.member,
-        client_addresses = ?addresses,
+        client_addresses = %format_args!("[{addresses}]"),
         peer_addresses = ?peer_addresses,
         cpus = ?cpus,
         "ready to serve client requests"
     );
     systemd.serving(format!(
-        "Serving clients at {}; member {} of cluster {}",
-        addresses
-            .iter()
-            .map(SocketAddr::to_string)
-            .collect::<Vec<_>>()
-            .join(", "),
-        identity.member,
-        identity.cluster
+        "Serving clients at {addresses}; member {} of cluster {}",
+        identity.member, identity.cluster
     ));
     cores.join();
     for (core, (stats, clients)) in stats.iter().zip(fared).enumerate() {
@@ -375,7 +369,8 @@ struct ClientListener {
 
 /// Listening sockets of all cores.
 struct Sockets {
-    addresses: Vec<SocketAddr>,
+    /// Addresses and files at which calls are served.
+    addresses: Vec<String>,
     /// For each address, one listener for each core.
     listeners: Vec<Vec<ClientListener>>,
 }
@@ -407,7 +402,10 @@ impl Sockets {
         {
             let listeners = open_sockets(url, core_count, config.reuse_port)?;
             if offer == for_clients {
-                sockets.addresses.push(listeners[0].local_addr());
+                let file = url.socket_file().map(str::to_owned);
+                sockets
+                    .addresses
+                    .push(file.unwrap_or_else(|| listeners[0].local_addr().to_string()));
             }
             let tls = tls.as_ref().filter(|_| url.is_secure());
             let listeners = listeners.into_iter().map(|socket| ClientListener {
@@ -432,6 +430,9 @@ fn open_sockets(
     count: usize,
     reuse_port: bool,
 ) -> Result<Vec<Listener>, ListenError> {
+    if let Some(path) = url.socket_file() {
+        return net::open_file(path, count);
+    }
     let sharing = if reuse_port {
         Sharing::Shared
     } else {

@@ -234,14 +234,18 @@ fn test_setups_and_old_manifests() {
     );
 }
 
-/// Goal: a Unix socket is refused with a URL that works, and not as a mistake in the URL.
+/// Goal: the flags of Kubernetes' integration tests start a member. A Unix socket for members is refused with a URL that works.
 #[test]
 fn unix_sockets() {
     let line = "--listen-client-urls unix:///tmp/e.sock --advertise-client-urls http://127.0.0.111:0 \
                 --listen-peer-urls http://127.0.0.1:0 --log-level warn --quota-backend-bytes 8589934592";
-    let message = errors(line, &[], None).to_string();
+    assert_eq!(
+        run(line).urls.listen_client[0].socket_file(),
+        Some("/tmp/e.sock")
+    );
+    let message = errors("--listen-peer-urls unix://peer:1", &[], None).to_string();
     assert!(
-        message.ends_with("Unix sockets are not built; use a URL such as http://127.0.0.1:2379"),
+        message.ends_with("a URL such as http://127.0.0.1:2380"),
         "{message}"
     );
 }

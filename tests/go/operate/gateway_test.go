@@ -6,7 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"io"
-"net"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
@@ -83,28 +83,30 @@ func TestGatewayStreams(t *testing.T) {
 
 // TestHalfClosedRequest: a script that closed its side after a put got no response.
 func TestHalfClosedRequest(t *testing.T) {
-t.Parallel()
-connection := member.Must(net.Dial("tcp", member.Start(t, member.Subject(t), member.Options{}).Address)).(*net.TCPConn)
-defer connection.Close()
-member.Must(io.WriteString(connection, "POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: 14\r\n\r\n"+`{"key":"YQ=="}`))
-member.Must(0, connection.CloseWrite())
-if response := member.Must(io.ReadAll(connection)); !bytes.Contains(response, []byte(`"revision":"2"`)) { t.Errorf("%q", response) }
+	t.Parallel()
+	connection := member.Must(net.Dial("tcp", member.Start(t, member.Subject(t), member.Options{}).Address)).(*net.TCPConn)
+	defer connection.Close()
+	member.Must(io.WriteString(connection, "POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: 14\r\n\r\n"+`{"key":"YQ=="}`))
+	member.Must(0, connection.CloseWrite())
+	if response := member.Must(io.ReadAll(connection)); !bytes.Contains(response, []byte(`"revision":"2"`)) {
+		t.Errorf("%q", response)
+	}
 }
 
 // TestUnreadMetrics: pages of metrics that no client read took the memory of all calls.
 func TestUnreadMetrics(t *testing.T) {
-t.Parallel()
-m := member.Start(t, member.Subject(t), member.Options{Flags: []string{"--cores=1", "--memory-budget-bytes=268435456"}})
-transport := &http.Transport{Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 1}}
-transport.Protocols.SetUnencryptedHTTP2(true)
-connection := member.Must(transport.NewClientConn(t.Context(), "http", m.Address))
-defer connection.Close()
-m.AwaitLog(t, "too many requests", func() {
-// The last ones are refused.
-_, _ = connection.RoundTrip(member.Must(http.NewRequest(http.MethodGet, m.URL()+"/metrics", nil)))
-})
-client, ctx := connect(t, m)
-member.Must(client.Put(ctx, "k", strings.Repeat("v", 1<<20)))
+	t.Parallel()
+	m := member.Start(t, member.Subject(t), member.Options{Flags: []string{"--cores=1", "--memory-budget-bytes=268435456"}})
+	transport := &http.Transport{Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 1}}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	connection := member.Must(transport.NewClientConn(t.Context(), "http", m.Address))
+	defer connection.Close()
+	m.AwaitLog(t, "too many requests", func() {
+		// The last ones are refused.
+		_, _ = connection.RoundTrip(member.Must(http.NewRequest(http.MethodGet, m.URL()+"/metrics", nil)))
+	})
+	client, ctx := connect(t, m)
+	member.Must(client.Put(ctx, "k", strings.Repeat("v", 1<<20)))
 }
 
 // TestListeners: each kind of listener offers its own requests and no others.

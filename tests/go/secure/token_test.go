@@ -19,8 +19,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc/metadata"
-"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 
 	"kontiki/tests/member"
 )
@@ -104,21 +104,23 @@ func TestSignedTokenEnds(t *testing.T) {
 
 // TestLockOutlivesItsToken: a call whose token grew old while it waited got an error, and its key kept the lock.
 func TestLockOutlivesItsToken(t *testing.T) {
-t.Parallel()
-m := member.Start(t, member.Subject(t), member.Options{Flags: []string{"--auth-token=jwt,sign-method=HS256,priv-key=" + member.NewAuthority(t).KeyFile}})
-enableAuth(t, m)
-ann, root, ctx := connect(t, as("ann"), m.Address), connect(t, as("root"), m.Address), patient(t)
-held := member.Must(root.Put(ctx, "a/holder", "")).Header.Revision
-request := &v3lockpb.LockRequest{Name: []byte("a"), Lease: int64(member.Must(ann.Grant(ctx, 600)).ID)}
-locked := make(chan error)
-go func() {
-_, err := v3lockpb.NewLockClient(ann.ActiveConnection()).Lock(ctx, request)
-locked <- err
-}()
-<-root.Watch(ctx, "a/", clientv3.WithPrefix(), clientv3.WithRev(held+1))
-member.Must(root.RoleAdd(ctx, "new"))
-member.Must(root.Delete(ctx, "a/holder"))
-if err := <-locked; err != nil { t.Fatal(err) }
+	t.Parallel()
+	m := member.Start(t, member.Subject(t), member.Options{Flags: []string{"--auth-token=jwt,sign-method=HS256,priv-key=" + member.NewAuthority(t).KeyFile}})
+	enableAuth(t, m)
+	ann, root, ctx := connect(t, as("ann"), m.Address), connect(t, as("root"), m.Address), patient(t)
+	held := member.Must(root.Put(ctx, "a/holder", "")).Header.Revision
+	request := &v3lockpb.LockRequest{Name: []byte("a"), Lease: int64(member.Must(ann.Grant(ctx, 600)).ID)}
+	locked := make(chan error)
+	go func() {
+		_, err := v3lockpb.NewLockClient(ann.ActiveConnection()).Lock(ctx, request)
+		locked <- err
+	}()
+	<-root.Watch(ctx, "a/", clientv3.WithPrefix(), clientv3.WithRev(held+1))
+	member.Must(root.RoleAdd(ctx, "new"))
+	member.Must(root.Delete(ctx, "a/holder"))
+	if err := <-locked; err != nil {
+		t.Fatal(err)
+	}
 }
 
 // TestUsersOfACluster: one token serves at all members, permissions outlive each member's death, an open watch outlives its
