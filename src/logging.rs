@@ -4,8 +4,9 @@
 //! bounded queue. When it is full, lines are dropped and counted, and no core waits. Must not be used for every request,
 //! because formatting allocates.
 
+mod rotation;
+
 use std::fmt::{self, Write as _};
-use std::fs::OpenOptions;
 use std::io::{self, Write};
 
 use tracing::field::{Field, Visit};
@@ -17,6 +18,7 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 
 use crate::base::limits::{LOG_LINES_QUEUED_MAX, LOG_VALUE_BYTES_MAX};
 use crate::config::{LogFormat, LogLevel, LogOutput, LogSettings, Notice};
+use rotation::{RotatingFile, append_to};
 
 /// Reason why logging does not start.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +66,7 @@ impl Drop for Logging {
 
 /// Starts logging for the whole process.
 pub fn start(settings: &LogSettings) -> Result<Logging, LoggingError> {
-    let (layer, logging) = layer(settings, Outputs::open(&settings.outputs)?);
+    let (layer, logging) = layer(settings, Outputs::open(settings)?);
     let subscriber = tracing_subscriber::registry().with(layer);
     tracing::subscriber::set_global_default(subscriber).map_err(|_| LoggingError::Twice)?;
     Ok(logging)
@@ -133,21 +135,25 @@ fn layer(settings: &LogSettings, outputs: impl Write + Send + 'static) -> (LineL
 struct Outputs(Vec<Box<dyn Write + Send>>);
 
 impl Outputs {
-    fn open(outputs: &[LogOutput]) -> Result<Outputs, LoggingError> {
+    fn open(settings: &LogSettings) -> Result<Outputs, LoggingError> {
         let open = |output: &LogOutput| -> Result<Box<dyn Write + Send>, LoggingError> {
             Ok(match output {
                 LogOutput::Stderr => Box::new(io::stderr()),
                 LogOutput::Stdout => Box::new(io::stdout()),
                 LogOutput::File(path) => {
-                    let file = OpenOptions::new().create(true).append(true).open(path);
-                    Box::new(file.map_err(|source| LoggingError::Open {
+                    let failed = |source| LoggingError::Open {
                         path: path.display().to_string(),
                         source,
-                    })?)
+                    };
+                    match settings.rotation {
+                        Some(rules) => Box::new(RotatingFile::open(path, rules).map_err(failed)?),
+                        None => Box::new(append_to(path).map_err(failed)?),
+                    }
                 }
             })
         };
-        outputs
+        settings
+            .outputs
             .iter()
             .map(open)
             .collect::<Result<_, _>>()
@@ -364,6 +370,7 @@ mod tests {
             level,
             format,
             outputs: vec![LogOutput::Stderr],
+            rotation: None,
         };
         let (layer, logging) = layer(&settings, output.clone());
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), log);

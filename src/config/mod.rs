@@ -270,6 +270,21 @@ pub struct LogSettings {
     pub format: LogFormat,
     /// Outputs that each get every line; distinct, never empty.
     pub outputs: Vec<LogOutput>,
+    /// Rules for the outputs that are files. Without any, they grow.
+    pub rotation: Option<LogRotation>,
+}
+
+/// Rules for setting a log file aside, and for keeping the old ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogRotation {
+    /// Size of one file.
+    pub size_bytes_max: u64,
+    /// Time for which an old file is kept.
+    pub age_max: Option<Duration>,
+    /// Number of old files that are kept.
+    pub files_max: Option<usize>,
+    /// Whether old files are compressed with gzip.
+    pub compresses: bool,
 }
 
 /// The severity of a log line. etcd's `panic` and `fatal` are `Error` here.

@@ -4,6 +4,7 @@
 
 mod auth;
 mod discovery;
+mod rotation;
 mod tls;
 
 use std::path::PathBuf;
@@ -404,10 +405,12 @@ impl Checker<'_> {
             "console" => Some(LogFormat::Console),
             _ => None,
         });
+        let outputs = self.log_outputs();
         LogSettings {
             level,
             format,
-            outputs: self.log_outputs(),
+            rotation: self.log_rotation(&outputs),
+            outputs,
         }
     }
 

@@ -249,3 +249,27 @@ fn unix_sockets() {
         "{message}"
     );
 }
+
+/// Goal: etcd's rules for log files are read, and refused where they cannot work.
+#[test]
+fn log_rotation() {
+    let line = "--enable-log-rotation --log-outputs=stderr,a.log --log-rotation-config-json=";
+    let rules = |json: &str| {
+        let rules = run(&format!("{line}{json}")).log.rotation.expect("enabled");
+        (
+            rules.size_bytes_max >> 20,
+            rules.age_max,
+            rules.files_max,
+            rules.compresses,
+        )
+    };
+    assert_eq!(rules(""), (100, None, None, false));
+    let all = r#"{"MaxSize":5,"maxage":2,"maxbackups":3,"localtime":false,"compress":true}"#;
+    assert_eq!(
+        rules(all),
+        (5, Some(Duration::from_hours(48)), Some(3), true)
+    );
+    let refusal = |line: &str| errors(line, &[], None).to_string();
+    assert!(refusal(&format!("{line}{{")).contains("maxsize"));
+    assert!(refusal("--enable-log-rotation").contains("needs --log-outputs with a file"));
+}

@@ -1,0 +1,237 @@
+//! A log file that is set aside at a size. Old files have etcd's names, `STEM-TIME.EXTENSION`, so that its collectors find them.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use jiff::{SignedDuration, Timestamp};
+
+use crate::config::LogRotation;
+
+const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
+
+pub(super) fn append_to(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).open(path)
+}
+
+/// Takes whole lines, one for each write.
+pub(super) struct RotatingFile {
+    path: PathBuf,
+    rules: LogRotation,
+    /// None from a rotation until the next file could be made.
+    file: Option<File>,
+    /// Thread that compresses and removes old files, while lines go on.
+    tidying: Option<JoinHandle<()>>,
+}
+
+impl RotatingFile {
+    pub(super) fn open(path: &Path, rules: LogRotation) -> io::Result<RotatingFile> {
+        Ok(RotatingFile {
+            path: path.to_owned(),
+            rules,
+            file: Some(append_to(path)?),
+            tidying: None,
+        })
+    }
+
+    fn rotate(&mut self) -> io::Result<()> {
+        self.await_tidying();
+        self.file = None;
+        let (before, after) = around_time(&self.path);
+        let now = Offset::UTC.to_datetime(Timestamp::now());
+        // Names must rise even if the clock does not, because the lowest ones are removed.
+        let time = old_files(&self.path)?.last().map_or(now, |(newest, _)| {
+            now.max(newest.saturating_add(SignedDuration::from_millis(1)))
+        });
+        let name = format!("{before}{}{after}", time.strftime(TIME_FORMAT));
+        fs::rename(&self.path, self.path.with_file_name(name))?;
+        let (path, rules) = (self.path.clone(), self.rules);
+        self.tidying = Some(std::thread::Builder::new().name("old logs".into()).spawn(
+            move || {
+                if let Err(error) = tidy(&path, rules, now) {
+                    tracing::warn!(%error, "cannot compress or remove old log files");
+                }
+            },
+        )?);
+        Ok(())
+    }
+
+    fn await_tidying(&mut self) {
+        if let Some(thread) = self.tidying.take() {
+            // A panic has ended the process already.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Write for RotatingFile {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let size = self
+            .file
+            .as_ref()
+            .and_then(|file| file.metadata().ok())
+            .map_or(0, |found| found.len());
+        if size > 0
+            && size + line.len() as u64 > self.rules.size_bytes_max
+            && let Err(error) = self.rotate()
+        {
+            // The file grows and no line is lost. A line of the log would come back here.
+            let _ = writeln!(
+                io::stderr(),
+                "kontiki: cannot rotate {}: {error}",
+                self.path.display()
+            );
+        }
+        let file = self.file.take().map_or_else(|| append_to(&self.path), Ok)?;
+        self.file.insert(file).write_all(line)?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for RotatingFile {
+    fn drop(&mut self) {
+        self.await_tidying();
+    }
+}
+
+/// Returns the parts of an old file's name before and after its time.
+fn around_time(path: &Path) -> (String, String) {
+    let extension = path
+        .extension()
+        .map(|extension| format!(".{}", extension.display()));
+    (
+        format!("{}-", path.file_stem().unwrap_or_default().display()),
+        extension.unwrap_or_default(),
+    )
+}
+
+/// Returns the old files of a log, the oldest first.
+fn old_files(path: &Path) -> io::Result<Vec<(DateTime, PathBuf)>> {
+    let (before, after) = around_time(path);
+    let time_in = |name: &str| {
+        let time = name
+            .trim_end_matches(".gz")
+            .strip_prefix(&before)?
+            .strip_suffix(&after)?;
+        DateTime::strptime(TIME_FORMAT, time).ok()
+    };
+    let mut files = Vec::new();
+    for entry in fs::read_dir(path.with_file_name("."))? {
+        let entry = entry?;
+        files.extend(
+            entry
+                .file_name()
+                .to_str()
+                .and_then(time_in)
+                .map(|time| (time, entry.path())),
+        );
+    }
+    files.sort();
+    // An interrupted compression has left both forms. The plain one is whole.
+    files.dedup_by_key(|(time, _)| *time);
+    Ok(files)
+}
+
+fn tidy(path: &Path, rules: LogRotation, now: DateTime) -> io::Result<()> {
+    for (newer, (time, old)) in old_files(path)?.iter().rev().enumerate() {
+        let is_too_old = rules
+            .age_max
+            .is_some_and(|age| time.saturating_add(age) < now);
+        if is_too_old || rules.files_max.is_some_and(|count| newer >= count) {
+            fs::remove_file(old)?;
+        } else if rules.compresses && old.extension().is_none_or(|extension| extension != "gz") {
+            let mut packed = GzEncoder::new(
+                File::create(old.with_added_extension("gz"))?,
+                Compression::fast(),
+            );
+            io::copy(&mut File::open(old)?, &mut packed)?;
+            packed.finish()?.sync_all()?;
+            fs::remove_file(old)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use flate2::read::GzDecoder;
+
+    use super::*;
+
+    const KEEP_ALL: LogRotation = LogRotation {
+        size_bytes_max: 5,
+        age_max: None,
+        files_max: None,
+        compresses: false,
+    };
+
+    /// Writes seven lines over a restart, beside an ancient file and a foreign one, and compares the old files.
+    #[track_caller]
+    fn check(rules: LogRotation, expected: &[&str]) {
+        let directory = tempfile::tempdir().expect("made");
+        let path = directory.path().join("member.log");
+        let foreign = path.with_file_name("member-2.log");
+        fs::write(&foreign, "").expect("written");
+        fs::write(
+            path.with_file_name("member-2001-02-03T04-05-06.007.log"),
+            "0;",
+        )
+        .expect("written");
+        for numbers in [1..4, 4..8] {
+            let mut file = RotatingFile::open(&path, rules).expect("opened");
+            for number in numbers {
+                file.write_all(format!("{number};").as_bytes())
+                    .expect("written");
+            }
+        }
+        let read = |(_, old): (DateTime, PathBuf)| {
+            let file = File::open(old)?;
+            if rules.compresses {
+                io::read_to_string(GzDecoder::new(file))
+            } else {
+                io::read_to_string(file)
+            }
+        };
+        let old: io::Result<Vec<String>> = old_files(&path)
+            .expect("listed")
+            .into_iter()
+            .map(read)
+            .collect();
+        assert_eq!(old.expect("read"), expected);
+        assert_eq!(fs::read_to_string(&path).expect("read"), "7;");
+        assert!(foreign.exists());
+    }
+
+    /// Goal: no line is lost or split, and only the rules remove files.
+    #[test]
+    fn rules() {
+        let all = ["0;", "1;2;", "3;4;", "5;6;"];
+        check(KEEP_ALL, &all);
+        check(
+            LogRotation {
+                age_max: Some(Duration::from_hours(24)),
+                ..KEEP_ALL
+            },
+            &all[1..],
+        );
+        check(
+            LogRotation {
+                files_max: Some(2),
+                compresses: true,
+                ..KEEP_ALL
+            },
+            &all[2..],
+        );
+    }
+}
