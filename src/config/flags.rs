@@ -480,7 +480,7 @@ pub const FLAGS: &[Flag] = &[
     no_meaning("distributed-tracing-instance-id", Text, "", Observability, TRACING_DETAIL),
     no_meaning("distributed-tracing-sampling-rate", Int, "0", Observability, TRACING_DETAIL),
 
-    works("cores", Text, "all", Kontiki, "CPUs to use: all, a number of them, or a list such as 0,2-3 (2-2 for CPU 2 alone)."),
+    works("cores", Text, "all", Kontiki, "CPUs to use: all (within a container's quota), a number of them, or a list such as 0,2-3 (2-2 for CPU 2 alone)."),
     works("discovery-dns-server", Text, "", Kontiki, "Name server for the records of --discovery-srv, as IP:port; empty: those of /etc/resolv.conf."),
     works("shards", Uint32, "1", Kontiki, "Shards of the keyspace. Only 1 is accepted yet."),
     works("wal-write", Text, "written", Kontiki, "How the log is written: written (synchronous writes) or mapped (memory map and fdatasync, on a thread beside the core)."),

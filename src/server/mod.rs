@@ -160,11 +160,17 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         tracing::warn!("--memory-mlock has no effect: {refused}");
     }
     background::remember_cpus();
-    let cpus = placement::choose(&match &config.placement.cores {
+    let mut cpus = placement::choose(&match &config.placement.cores {
         CoresFlag::All => CoreRequest::All,
         CoresFlag::Count(count) => CoreRequest::Count(*count),
         CoresFlag::List(list) => CoreRequest::List(list.clone()),
     })?;
+    if config.placement.cores == CoresFlag::All
+        && let Ok(quota) = std::thread::available_parallelism()
+    {
+        // More busy cores than a container's quota allows are all paused together, the shard's too.
+        cpus.truncate(quota.get());
+    }
     let systemd = Systemd::start(cpus.len()).map_err(|source| ServerError::System {
         action: "start a thread",
         source,

@@ -15,15 +15,15 @@ import (
 	"kontiki/tests/member"
 )
 
-// confined is kontiki in a new control group with a limit of memory.
-func confined(t *testing.T, limitMiB int) member.Kind {
-	parent, limit := "/sys/fs/cgroup", "memory.max"
-	if own := regexp.MustCompile(`:memory:(.*)`).FindSubmatch(member.Must(os.ReadFile("/proc/self/cgroup"))); own != nil {
-		parent, limit = "/sys/fs/cgroup/memory"+string(own[1]), "memory.limit_in_bytes"
+// confined is kontiki in a new control group with a limit, whose file has another name in version 1 of control groups.
+func confined(t *testing.T, controller, olderFile string, value int) member.Kind {
+	parent, limit := "/sys/fs/cgroup", controller+".max"
+	if own := regexp.MustCompile(":" + controller + "(?:,.*)?:(.*)").FindSubmatch(member.Must(os.ReadFile("/proc/self/cgroup"))); own != nil {
+		parent, limit = filepath.Join(parent, controller, string(own[1])), olderFile
 	}
 	group := member.Must(os.MkdirTemp(parent, "kontiki-"))
 	t.Cleanup(func() { _ = os.Remove(group) })
-	member.Must(0, os.WriteFile(filepath.Join(group, limit), fmt.Append(nil, limitMiB*mib), 0))
+	member.Must(0, os.WriteFile(filepath.Join(group, limit), fmt.Append(nil, value), 0))
 	kind := member.Subject(t)
 	script := fmt.Sprintf("#!/bin/sh\necho $$ >%s/cgroup.procs && exec %q \"$@\"\n", group, kind.Binary)
 	kind.Binary = filepath.Join(t.TempDir(), "confined")
@@ -35,7 +35,7 @@ func confined(t *testing.T, limitMiB int) member.Kind {
 func TestMemoryLimit(t *testing.T) {
 	for _, limit := range []int{244, 488, 1024} {
 		t.Run(fmt.Sprint(limit, " MiB"), func(t *testing.T) {
-			m := member.Start(t, confined(t, limit), member.Options{})
+			m := member.Start(t, confined(t, "memory", "memory.limit_in_bytes", limit*mib), member.Options{})
 			l := connect(t, m)
 			for _, valueBytes := range []int{256, 4096, 256} {
 				t.Logf("values of %d B: refused at %d MiB of them, %d MiB resident", valueBytes, l.fill(valueBytes), residentMiB(m))
@@ -43,6 +43,12 @@ func TestMemoryLimit(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestCPUQuota: with the time of one CPU, a member uses one core.
+func TestCPUQuota(t *testing.T) {
+	m := member.Start(t, confined(t, "cpu", "cpu.cfs_quota_us", 100_000), member.Options{})
+	m.AwaitLog(t, `"cpus":"[0]"`, func() {})
 }
 
 // inParallel makes a number of calls, 200 at a time.
