@@ -43,6 +43,8 @@ fn main() -> ExitCode {
         Some((word, words)) if word == VERIFY => run_inspect(words, true),
         Some((word, words)) if word == RECOVER => run_recover(words),
         Some((word, words)) if word == RESTORE => run_restore(words),
+        Some((word, [])) if word == "manual" => print(&config::manual()),
+        Some((word, [])) if word == "completion" => print(&config::completion()),
         _ => run_member(&words),
     }
 }

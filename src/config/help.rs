@@ -1,4 +1,4 @@
-//! `--help` and `--version`, from the table of flags.
+//! `--help`, `--version`, the manual page and the completion of shells, from the table of flags.
 
 use std::fmt::Write as _;
 
@@ -21,24 +21,72 @@ pub fn version() -> String {
     )
 }
 
+/// Word, arguments and purpose of each command.
+#[rustfmt::skip]
+const COMMANDS: &[(&str, &str, &str)] = &[
+    ("", "[flags]", "Run a member."),
+    ("local-cluster", " [flags]", "Run a cluster on this machine; see `kontiki local-cluster --help`."),
+    ("read-mode", " [index|lease]", "Print or change how linearizable reads are confirmed; see `kontiki read-mode --help`."),
+    ("restore", " FILE", "Make a data directory from a snapshot; see `kontiki restore --help`."),
+    ("inspect", " [flags]", "Show what the data directory of a stopped member holds."),
+    ("verify", " [flags]", "The same; the exit code is 1 if something is damaged and lost."),
+    ("recover", " --accept-cut [flags]", "Delete the damaged end of a log that no other member can restore. Prints what is lost."),
+    ("manual", "", "Print the manual page, for man."),
+    ("completion", "", "Print the completion for bash, and for zsh with bashcompinit."),
+];
+
+const VARIABLES: &str = "Every flag has an environment variable: ETCD_ (KONTIKI_ for our own) and its name in capitals,\n\
+                         with _ for -. A flag and its variable must not both be set.\n";
+
+fn working_flags() -> impl Iterator<Item = &'static Flag> {
+    FLAGS
+        .iter()
+        .filter(|flag| matches!(flag.support, Support::Works | Support::Gates))
+}
+
+/// The manual page, in roff.
+#[must_use]
+pub fn manual() -> String {
+    let mut text = format!(".TH KONTIKI 1 \"\" \"kontiki {KONTIKI_VERSION}\"\n.nh\n.ad l\n");
+    text.push_str(".SH NAME\nkontiki - replicated store with etcd's v3 API\n.SH COMMANDS\n");
+    for (word, arguments, purpose) in COMMANDS {
+        let _ = writeln!(text, ".TP\n\\fBkontiki {word}\\fR{arguments}\n{purpose}");
+    }
+    let _ = write!(text, ".SH OPTIONS\n{VARIABLES}");
+    let mut group = None;
+    for flag in working_flags() {
+        if group.replace(flag.group) != Some(flag.group) {
+            let _ = writeln!(text, ".SS {}", flag.group.title());
+        }
+        let _ = writeln!(
+            text,
+            ".TP\n\\fB--{}\\fR {}\n\\&{}",
+            flag.name, flag.default, flag.help
+        );
+    }
+    text.replace('-', "\\-")
+}
+
+/// A line for bash that completes commands, flags of members, and files.
+#[must_use]
+pub fn completion() -> String {
+    let commands = COMMANDS.iter().map(|(word, ..)| (*word).to_owned());
+    let words: Vec<String> = commands
+        .chain(working_flags().map(|flag| format!("--{}", flag.name)))
+        .collect();
+    format!("complete -o default -W '{}' kontiki\n", words.join(" "))
+}
+
 /// Text of `--help`.
 #[must_use]
 pub fn usage() -> String {
-    let mut text = String::from(
-        "Usage:\n  kontiki [flags]\n    Run a member.\n\n  \
-         kontiki local-cluster [flags]\n    Run a cluster on this machine; see `kontiki local-cluster --help`.\n\n  \
-         kontiki read-mode [index|lease]\n    Print or change how linearizable reads are confirmed; see `kontiki read-mode --help`.\n\n  \
-         kontiki restore FILE\n    Make a data directory from a snapshot; see `kontiki restore --help`.\n\n  \
-         kontiki inspect [flags]\n    Show what the data directory of a stopped member holds.\n\n  \
-         kontiki verify [flags]\n    The same; the exit code is 1 if something is damaged and lost.\n\n  \
-         kontiki recover --accept-cut [flags]\n    Delete the damaged end of a log that no other member can restore, \
-         so that the member\n    starts again. Prints what is lost.\n\n\
-         Every flag has an environment variable: ETCD_ (KONTIKI_ for our own) and its name in capitals,\n\
-         with _ for -. A flag and its variable must not both be set.\n",
-    );
+    let mut text = String::from("Usage:\n");
+    for (word, arguments, purpose) in COMMANDS {
+        let _ = writeln!(text, "  kontiki {word}{arguments}\n    {purpose}\n");
+    }
+    text.push_str(VARIABLES);
     let mut group = None;
-    let works = |flag: &&Flag| matches!(flag.support, Support::Works | Support::Gates);
-    for flag in FLAGS.iter().filter(works) {
+    for flag in working_flags() {
         if group != Some(flag.group) {
             group = Some(flag.group);
             let _ = write!(text, "\n{}:\n", flag.group.title());

@@ -31,7 +31,7 @@ pub use cores::{CPU_NUMBER_MAX, Cores};
 pub use error::{ConfigError, ConfigErrors, EXIT_SETTINGS, EXIT_USAGE};
 pub use founding::discovered;
 pub use given::{FileLine, Given, Place, Sources};
-pub use help::{ETCD_VERSION, KONTIKI_VERSION, markdown, usage, version};
+pub use help::{ETCD_VERSION, KONTIKI_VERSION, completion, manual, markdown, usage, version};
 pub use local_cluster::{
     LOCAL_CLUSTER, LOCAL_MEMBERS_MAX, LocalCluster, LocalClusterInvocation, LocalMember,
     LocalShape, parse_local_cluster,
