@@ -6,6 +6,7 @@
 //! behind; writers and other watches do not notice.
 
 mod index;
+mod stream;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -20,21 +21,22 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 
 use self::index::Index;
+use self::stream::{Encoded, Stream, Unread};
 use super::counters::EdgeCounters;
 use super::edge::{Edge, Share};
 use crate::api::pb::etcdserverpb as pb;
 use crate::api::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::api::status::{self, Status};
-use crate::api::watch::{self, EncodedEvent, EncodedHeader, Frames, Wanted, WatchRefusal};
+use crate::api::watch::{self, Frames, Wanted, WatchRefusal};
 use crate::base::MemberId;
 use crate::base::limits::{
-    EDGE_PIECE_PAUSE, WATCH_BYTES, WATCH_JOINED_BYTES_MAX, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE,
-    WATCH_SLICE_EVENTS_MAX, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX,
-    WATCHES_PER_STREAM_MAX, WATCHES_READING_MAX,
+    EDGE_PIECE_PAUSE, WATCH_BYTES, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE, WATCH_SLICE_EVENTS_MAX,
+    WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX, WATCHES_PER_STREAM_MAX,
+    WATCHES_READING_MAX,
 };
 use crate::base::planted::Planted;
 use crate::keyspace::auth::AuthError;
-use crate::keyspace::events::{Event, EventsCompacted};
+use crate::keyspace::events::EventsCompacted;
 use crate::runtime::demand::Demand;
 use crate::runtime::router::{Router, Session};
 use crate::shard::event::{
@@ -48,8 +50,6 @@ use crate::shard::watch::{State, WatchCursor};
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Number of the question whether there is a leader. Watches have lower ones.
 const LEADER_QUESTION: u32 = u32::MAX;
-/// Growth of a stream's unread frames after which its connection counts them again.
-const COUNT_STEP_BYTES: usize = WATCH_STREAM_BYTES_MAX / 16;
 /// Looks without a leader after which streams end that want one.
 const LEADERLESS_LOOKS_MAX: u32 = 3;
 
@@ -118,24 +118,6 @@ struct Hub {
     refused: Vec<u32>,
     /// Looks in a row that have found no leader.
     leaderless_looks: u32,
-}
-
-/// Stream of one call.
-struct Stream {
-    /// Watches by the ids that the client knows.
-    watches: BTreeMap<i64, u32>,
-    next_id: i64,
-    unread: Unread,
-    /// Watches that go on once the client has read enough.
-    behind: Vec<u32>,
-    inbox: Rc<Inbox>,
-    /// Slot of the call on its connection.
-    slot: u32,
-    /// Set while the inbox knows of the stream.
-    is_noted: bool,
-    needs_leader: bool,
-    caller: Caller,
-    end: Option<Status>,
 }
 
 struct Watch {
@@ -737,172 +719,6 @@ impl Hub {
             && !stream.is_full(edge)
         {
             self.respond_progress(&edge.identity, number, -1, revision);
-        }
-    }
-}
-
-impl Stream {
-    /// Returns the next id that no watch has.
-    fn free_id(&mut self) -> i64 {
-        while self.watches.contains_key(&self.next_id) {
-            self.next_id += 1;
-        }
-        self.next_id += 1;
-        self.next_id - 1
-    }
-
-    /// Returns whether the client has to read before its watches go on.
-    fn is_full(&self, edge: &Edge) -> bool {
-        self.unread.bytes >= WATCH_STREAM_BYTES_MAX
-            || self.unread.bytes > 0 && !edge.has_room(Share::Watches, 0)
-    }
-
-    /// Sends the events at some places, as far as their kind is wanted.
-    ///
-    /// # Errors
-    /// They are too large for a response. The caller ends the watch, so that its client knows of the gap.
-    fn send_events(
-        &mut self,
-        edge: &Edge,
-        newest: &Header,
-        watch: &mut Watch,
-        encoded: &mut Encoded<'_>,
-        places: impl Iterator<Item = usize>,
-    ) -> Result<(), Status> {
-        encoded.choose(&watch.wanted, places);
-        let Some(last) = encoded.chosen.last() else {
-            return Ok(());
-        };
-        watch.has_events = true;
-        edge.counters().watch_events.add(encoded.chosen.len());
-        let revision = watch.cursor.header_revision(last.revision);
-        let counted = self.unread.bytes;
-        let fragments = watch.wanted.fragments;
-        let header = match encoded.header.take() {
-            Some(known) if known.revision == revision => known,
-            _ => EncodedHeader::new(
-                &edge.identity,
-                &Header {
-                    revision,
-                    ..*newest
-                },
-            ),
-        };
-        watch::events(
-            encoded.header.insert(header),
-            watch.id,
-            &encoded.chosen,
-            fragments.then(|| edge.message_size_bytes_max() as usize),
-            &mut self.unread,
-        )?;
-        self.note_more(counted);
-        Ok(())
-    }
-
-    /// Has the connection look at this stream after its unread responses have grown from `counted` bytes.
-    fn note_more(&mut self, counted: usize) {
-        if self.unread.bytes / COUNT_STEP_BYTES > counted / COUNT_STEP_BYTES {
-            // The connection counts the memory, even while it cannot send.
-            self.is_noted = false;
-        }
-        self.note();
-    }
-
-    /// Has the connection look at this stream.
-    fn note(&mut self) {
-        if !std::mem::replace(&mut self.is_noted, true) {
-            self.inbox.push(self.slot);
-        }
-    }
-}
-
-/// Responses that the client of a stream has not read. Small ones are joined: a client may take very many small DATA
-/// frames for an attack, and each costs both sides.
-#[derive(Default)]
-struct Unread {
-    /// Joined responses, with their number.
-    full: VecDeque<(Bytes, usize)>,
-    /// Responses that others may follow, and their number.
-    last: (Vec<u8>, usize),
-    bytes: usize,
-    responses: usize,
-}
-
-impl Unread {
-    fn pop(&mut self) -> Option<Bytes> {
-        if self.full.is_empty() {
-            self.close_last();
-        }
-        let (joined, responses) = self.full.pop_front()?;
-        self.bytes -= joined.len();
-        self.responses -= responses;
-        Some(joined)
-    }
-
-    fn close_last(&mut self) {
-        let (joined, responses) = std::mem::take(&mut self.last);
-        if responses > 0 {
-            self.full.push_back((joined.into(), responses));
-        }
-    }
-}
-
-impl Frames for Unread {
-    fn next(&mut self, size: usize) -> &mut Vec<u8> {
-        if self.last.0.len() + size > WATCH_JOINED_BYTES_MAX {
-            self.close_last();
-        }
-        self.bytes += size;
-        self.responses += 1;
-        self.last.1 += 1;
-        self.last.0.reserve(size);
-        &mut self.last.0
-    }
-}
-
-/// Events of a batch, each encoded at most once in each form.
-struct Encoded<'a> {
-    events: &'a [Event],
-    plain: Vec<Option<EncodedEvent>>,
-    with_previous: Vec<Option<EncodedEvent>>,
-    /// Events for the watch at hand.
-    chosen: Vec<EncodedEvent>,
-    /// Header of the last response. Most watches get the same one.
-    header: Option<EncodedHeader>,
-}
-
-impl Encoded<'_> {
-    fn new(events: &[Event]) -> Encoded<'_> {
-        Encoded {
-            events,
-            plain: vec![None; events.len()],
-            with_previous: vec![None; events.len()],
-            chosen: Vec::new(),
-            header: None,
-        }
-    }
-
-    /// Chooses the events at some places, as far as their kind is wanted.
-    fn choose(&mut self, wanted: &Wanted, places: impl Iterator<Item = usize>) {
-        let events = self.events;
-        let known = if wanted.with_previous {
-            &mut self.with_previous
-        } else {
-            &mut self.plain
-        };
-        self.chosen.clear();
-        for place in places {
-            let event = &events[place];
-            let is_wanted = if event.deleted {
-                wanted.deletions
-            } else {
-                wanted.puts
-            };
-            if is_wanted {
-                let encode = || EncodedEvent::new(event, wanted.with_previous);
-                let event = known[place].get_or_insert_with(encode);
-                self.chosen.push(event.clone());
-            }
         }
     }
 }
