@@ -9,6 +9,7 @@ import (
 	"maps"
 	"math"
 	"path"
+	"slices"
 	"testing"
 	"time"
 
@@ -35,10 +36,16 @@ const (
 func TestMembersAreKilled(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	members := member.Cluster(t, member.Subject(t), 3)
+	ca := member.NewAuthority(t)
+	own, client := ca.Issue("member", "127.0.0.1"), ca.Issue("kube-apiserver-etcd-client", "localhost")
+	// The flags of both sides are those that kubeadm writes.
+	flags := slices.Concat(ca.Flags("", own), ca.Flags("peer-", own),
+		[]string{"--feature-gates=InitialCorruptCheck=true", "--watch-progress-notify-interval=5s", "--snapshot-count=10000"})
+	access := []string{"--etcd-cafile", ca.CertFile, "--etcd-certfile", client.CertFile, "--etcd-keyfile", client.KeyFile}
+	members := member.ClusterOf(t, member.Subject(t), 3, member.Options{AdvertiseOwnURL: true, Secure: true, SecurePeers: true, Flags: flags})
 	core := standIn(t)
 	// The first one lists from its watch cache, which follows the store. The other passes each list and watch on to the store.
-	cached, direct := startAPIServer(t, core, members), startAPIServer(t, core, members, "--watch-cache=false")
+	cached, direct := startAPIServer(t, core, members, access...), startAPIServer(t, core, members, append(access, "--watch-cache=false")...)
 	servers := []*apiServer{cached, direct}
 	for _, server := range servers {
 		server.awaitReady(ctx, t)

@@ -74,7 +74,7 @@ func startAPIServer(t *testing.T, core string, members []*member.Member, flags .
 	}
 	var endpoints []string
 	for _, m := range members {
-		endpoints = append(endpoints, m.URL())
+		endpoints = append(endpoints, "https://"+m.SecureAddress)
 	}
 	program, err := os.Executable()
 	if err != nil {
