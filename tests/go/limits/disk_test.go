@@ -65,8 +65,8 @@ func TestMuchData(t *testing.T) {
 		m := member.Start(t, member.Subject(t), onDisks(t, kind, 1024))
 		l := connect(t, m)
 		l.check(nil, l.batch(0, 4096))
-		if kind != "ext4" {
-			// From here on an overwrite of the log needs room.
+		if kind == "xfs" {
+			// From here on an overwrite of the log needs room. On btrfs the log is never copied on write, and cp cannot share it.
 			run(t, "cp", "--reflink=always", filepath.Join(m.DataDir, "shard-0/wal/0000000000000001.wal"), diskOf(m))
 		}
 		for range 2 {
