@@ -349,9 +349,11 @@ fn every_flag_keeps_its_promise() {
             flags::Support::Works | flags::Support::Gates => {}
             flags::Support::Renamed(newer) => {
                 let newer = format!("--{newer}={other}");
-                let configs = [run(&option), run(&newer)];
+                // Some flags only have an effect with TLS.
+                let tls = "--peer-auto-tls --listen-peer-urls=https://localhost:2380 --initial-advertise-peer-urls=https://localhost:2380";
+                let configs = [&option, &newer].map(|flag| run(&format!("{tls} {flag}")));
                 assert_eq!(configs[0], configs[1], "{option}");
-                assert_ne!(configs[0], run(""), "{option}");
+                assert_ne!(configs[0], run(tls), "{option}");
             }
             flags::Support::NotYet(remedy) => {
                 run(&format!("--{}={}", flag.name, flag.default));
