@@ -126,7 +126,8 @@ fn full_leader_hands_over() {
         matches!(answer, Err(Refusal::NoSpace))
     });
     assert!(refused, "the disk never became full");
-    group.run(Duration::from_secs(5));
+    // Less than two election timeouts.
+    group.run(Duration::from_millis(1_800));
     let new = group.leader();
     assert_ne!(new, old);
     for number in 0..30 {
