@@ -87,7 +87,10 @@ impl State {
     pub(crate) fn install(&mut self, state: State) -> Keyspace {
         let mut before = std::mem::replace(self, state);
         self.cluster.replaces(&before.cluster);
-        self.cluster.tokens = std::mem::take(&mut before.cluster.tokens);
+        // A change that this member has missed may have ended tokens.
+        if self.cluster.auth().revision() == before.cluster.auth().revision() {
+            self.cluster.tokens = std::mem::take(&mut before.cluster.tokens);
+        }
         before.keyspace
     }
 }
