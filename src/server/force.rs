@@ -125,7 +125,8 @@ pub(super) fn complete(directory: &DataDirectory, has_flag: bool) -> Result<(), 
     }
     let decided = home.join(DECIDED);
     if !decided.exists() {
-        return Ok(());
+        // An attempt may have ended before its decision.
+        return remove_directory(&decided.with_extension("tmp"));
     }
     for part in [&format!("shard-{}", super::SHARD), "identity"] {
         let (new, old) = (decided.join(NEW).join(part), decided.join(part));
