@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
@@ -19,10 +20,20 @@ pub(super) fn append_to(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
+/// Opens a file of a log, with no more permissions than the first one has.
+fn append_with(mode: u32, path: &Path) -> io::Result<File> {
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        .mode(mode)
+        .open(path)
+}
+
 /// Takes whole lines, one for each write.
 pub(super) struct RotatingFile {
     path: PathBuf,
     rules: LogRotation,
+    mode: u32,
     /// None from a rotation until the next file could be made.
     file: Option<File>,
     /// Thread that compresses and removes old files, while lines go on.
@@ -31,10 +42,18 @@ pub(super) struct RotatingFile {
 
 impl RotatingFile {
     pub(super) fn open(path: &Path, rules: LogRotation) -> io::Result<RotatingFile> {
+        let file = append_to(path)?;
+        let found = file.metadata()?;
         Ok(RotatingFile {
-            path: path.to_owned(),
+            // A link stays in place. Pipes and devices have no size, and are never rotated.
+            path: if found.is_file() {
+                path.canonicalize()?
+            } else {
+                path.to_owned()
+            },
             rules,
-            file: Some(append_to(path)?),
+            mode: found.mode(),
+            file: Some(file),
             tidying: None,
         })
     }
@@ -87,7 +106,10 @@ impl Write for RotatingFile {
                 self.path.display()
             );
         }
-        let file = self.file.take().map_or_else(|| append_to(&self.path), Ok)?;
+        let file = self
+            .file
+            .take()
+            .map_or_else(|| append_with(self.mode, &self.path), Ok)?;
         self.file.insert(file).write_all(line)?;
         Ok(line.len())
     }
@@ -148,17 +170,27 @@ fn tidy(path: &Path, rules: LogRotation, now: DateTime) -> io::Result<()> {
             .is_some_and(|age| time.saturating_add(age) < now);
         if is_too_old || rules.files_max.is_some_and(|count| newer >= count) {
             fs::remove_file(old)?;
-        } else if rules.compresses && old.extension().is_none_or(|extension| extension != "gz") {
-            let mut packed = GzEncoder::new(
-                File::create(old.with_added_extension("gz"))?,
-                Compression::fast(),
-            );
-            io::copy(&mut File::open(old)?, &mut packed)?;
-            packed.finish()?.sync_all()?;
-            fs::remove_file(old)?;
+        }
+    }
+    // After the removals, which a full disk does not hinder.
+    for (_, old) in old_files(path)? {
+        if rules.compresses && old.extension().is_none_or(|extension| extension != "gz") {
+            let packed = old.with_added_extension("gz");
+            let outcome = compress(&old, &packed);
+            let removed = fs::remove_file(if outcome.is_ok() { old } else { packed });
+            outcome.and(removed)?;
         }
     }
     Ok(())
+}
+
+fn compress(from: &Path, to: &Path) -> io::Result<()> {
+    let mut plain = File::open(from)?;
+    let file = append_with(plain.metadata()?.mode(), to)?;
+    file.set_len(0)?;
+    let mut packed = GzEncoder::new(file, Compression::fast());
+    io::copy(&mut plain, &mut packed)?;
+    packed.finish()?.sync_all()
 }
 
 #[cfg(test)]
@@ -188,8 +220,11 @@ mod tests {
             "0;",
         )
         .expect("written");
+        append_with(0o600, &path).expect("made");
+        let link = path.with_file_name("link");
+        std::os::unix::fs::symlink(&path, &link).expect("linked");
         for numbers in [1..4, 4..8] {
-            let mut file = RotatingFile::open(&path, rules).expect("opened");
+            let mut file = RotatingFile::open(&link, rules).expect("opened");
             for number in numbers {
                 file.write_all(format!("{number};").as_bytes())
                     .expect("written");
@@ -211,6 +246,7 @@ mod tests {
         assert_eq!(old.expect("read"), expected);
         assert_eq!(fs::read_to_string(&path).expect("read"), "7;");
         assert!(foreign.exists());
+        assert_eq!(link.metadata().expect("there").mode() & 0o777, 0o600);
     }
 
     /// Goal: no line is lost or split, and only the rules remove files.
