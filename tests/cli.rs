@@ -46,11 +46,7 @@ fn help_and_version() {
 #[test]
 fn refusals() {
     check_refused(&["--nmae=a"], 2, "flag provided but not defined: -nmae");
-    check_refused(
-        &["--cert-file=c"],
-        2,
-        "--cert-file=c asks for what this version",
-    );
+    check_refused(&["--proxy=on"], 2, "--proxy=on asks for what this version");
     check_refused(
         &["--heartbeat-interval=0"],
         1,

@@ -350,7 +350,8 @@ fn every_flag_keeps_its_promise() {
             flags::Support::Renamed(newer) => {
                 let newer = format!("--{newer}={other}");
                 // Some flags only have an effect with TLS.
-                let tls = "--peer-auto-tls --listen-peer-urls=https://localhost:2380 --initial-advertise-peer-urls=https://localhost:2380";
+                let tls = "--peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=a \
+                           --listen-peer-urls=https://localhost:2380 --initial-advertise-peer-urls=https://localhost:2380";
                 let configs = [&option, &newer].map(|flag| run(&format!("{tls} {flag}")));
                 assert_eq!(configs[0], configs[1], "{option}");
                 assert_ne!(configs[0], run(tls), "{option}");
