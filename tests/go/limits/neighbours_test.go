@@ -85,7 +85,7 @@ func TestLogins(t *testing.T) {
 	for _, kind := range []member.Kind{member.Subject(t), member.Newest(t)} {
 		t.Run(kind.Name, func(t *testing.T) {
 			var loads []load
-			for _, m := range member.Group(t, member.Options{}, kind, kind) {
+			for _, m := range member.Group(t, member.Options{Flags: []string{"--bcrypt-cost=10"}}, kind, kind) {
 				l := connect(t, m)
 				l.check(l.UserAdd(l.ctx, "root", "r"))
 				l.check(l.UserGrantRole(l.ctx, "root", "root"))

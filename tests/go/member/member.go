@@ -329,6 +329,8 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 		"--listen-client-urls", listened,
 		"--advertise-client-urls", advertised,
 		"--listen-peer-urls", at.listenURL,
+		// At the default cost, a login at a debug build on a busy machine outlasts the patience of etcdctl.
+		"--bcrypt-cost", "4",
 	}, founding...)
 	for _, flag := range options.Flags {
 		arguments = append(arguments, strings.ReplaceAll(flag, OwnURL, member.URL()))

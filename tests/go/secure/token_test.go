@@ -54,7 +54,7 @@ func TestSignedTokens(t *testing.T) {
 	} {
 		t.Run(method, func(t *testing.T) {
 			t.Parallel()
-			flags := []string{"--bcrypt-cost=4", "--auth-token=jwt,sign-method=" + method + ",priv-key=" + keys}
+			flags := []string{"--auth-token=jwt,sign-method=" + method + ",priv-key=" + keys}
 			members := member.Group(t, member.Options{Flags: flags}, member.Newest(t), member.Subject(t))
 			var tokens []string
 			for _, m := range members {

@@ -62,7 +62,7 @@ func chapters() []chapter {
 		{name: "watch", steps: watchSteps()},
 		{name: "lease", steps: leaseSteps(), restarted: restartedLeaseSteps()},
 		{name: "random-lease", steps: randomLeaseSteps(), newest: true},
-		{name: "auth", flags: []string{"--bcrypt-cost", "4"}, steps: authSteps(), restarted: restartedAuthSteps(), newest: true},
+		{name: "auth", steps: authSteps(), restarted: restartedAuthSteps(), newest: true},
 		{name: "gateway", steps: gatewaySteps(), newest: true},
 		{name: "lock", steps: lockSteps()},
 		{name: "election", steps: electionSteps()},
