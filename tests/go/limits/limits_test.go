@@ -93,7 +93,11 @@ func (l load) compact() {
 // empty follows the way out that the manual names, and waits until puts work.
 func (l load) empty() {
 	l.t.Helper()
-	l.check(l.Delete(l.soon(), "k/", clientv3.WithPrefix()))
+	// On a busy machine, the deletion of two million keys outlasts the server's limit for a request.
+	member.Await(l.t, func() error {
+		_, err := l.Delete(l.soon(), "k/", clientv3.WithPrefix())
+		return err
+	})
 	l.compact()
 	l.check(l.AlarmDisarm(l.soon(), &clientv3.AlarmMember{}))
 	member.Await(l.t, func() error { return l.batch(0, 4096) })
