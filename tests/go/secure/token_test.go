@@ -153,7 +153,7 @@ func TestUsersOfACluster(t *testing.T) {
 		t.Errorf("a new watch: %v", response)
 	}
 	members[0].Stop(t)
-	for text, isStored := range map[string]bool{"password of": false, token: false, "$2a$10$": true} {
+	for text, isStored := range map[string]bool{"password of": false, token: false, "$2a$04$": true} {
 		if err := exec.Command("grep", "-rqF", "--", text, filepath.Dir(members[0].DataDir)).Run(); (err == nil) != isStored {
 			t.Errorf("%q in data and log: %v", text, err)
 		}
