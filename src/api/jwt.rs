@@ -175,7 +175,7 @@ impl Jwt {
         Some(format!("{signed}.{}", BASE64.encode(signature)))
     }
 
-    /// Returns the claims of a token whose signature holds. The caller checks their times.
+    /// Checks the signature of a token and returns its claims. The caller checks their times.
     #[must_use]
     pub fn verify(&self, token: &[u8]) -> Option<Claims> {
         let (signed, signature) = str::from_utf8(token).ok()?.rsplit_once('.')?;

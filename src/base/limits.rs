@@ -587,7 +587,7 @@ pub const AUTH_NAME_BYTES_MAX: usize = 32_768;
 pub const AUTH_ROLE_PERMISSIONS_MAX: usize = 16_384;
 /// Size of a password's hash that a client sends. bcrypt's has 60 bytes.
 pub const AUTH_HASH_BYTES_MAX: usize = 128;
-/// Simple tokens that a member knows. A further login ends one of them, whose client logs in again.
+/// Simple tokens that a member knows. A further login ends one of them, and that client logs in again.
 pub const AUTH_TOKENS_MAX: usize = 262_144;
 /// Simple tokens that are checked for their age at each tick.
 pub const AUTH_TOKENS_PER_TICK: usize = 128;

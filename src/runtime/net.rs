@@ -133,7 +133,7 @@ pub fn open_file(path: &str, count: usize) -> Result<Vec<Listener>, ListenError>
     })
 }
 
-/// Binds a Unix socket, in place of one whose process has ended.
+/// Binds a Unix socket. Replaces a socket file that no process listens on.
 fn bound_to_file(path: &str) -> io::Result<Socket> {
     let address = SockAddr::unix(path)?;
     let new = || Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None);

@@ -378,7 +378,7 @@ pub enum PeerMessage {
         /// term, without an effect, and its entry names the sender and the number. With none, any leader accepts it,
         /// and its entry names no member.
         term: Option<Term>,
-        /// User whom the client has proved to be.
+        /// Authenticated user.
         user: Option<Principal>,
         /// The request.
         body: WriteRequest,

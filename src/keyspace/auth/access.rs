@@ -7,7 +7,7 @@ use super::{Access, AuthError, AuthTable, ROOT, User, require};
 use crate::base::LeaseId;
 use crate::keyspace::Keyspace;
 
-/// User whom a client has proved to be.
+/// Authenticated user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal {
     pub name: Arc<str>,

@@ -16,7 +16,7 @@ pub use self::change::{Change, TokenDigest};
 pub use self::role::{Access, Permission, Role};
 use crate::base::limits::{AUTH_BYTES_MAX, AUTH_NAME_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX};
 
-/// Name of the role that may do everything, and of the user who must have it.
+/// Name of the role that may do everything, and of the user that must have it.
 pub const ROOT: &str = "root";
 /// Counted size of a user, a role or a permission, beside its texts.
 const ITEM_BYTES: usize = 128;
@@ -64,7 +64,7 @@ pub enum AuthError {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// bcrypt's hash. `None` for a user whom only a certificate can name.
+    /// bcrypt's hash. `None` if the user authenticates only with a certificate.
     pub password: Option<Vec<u8>>,
     pub roles: BTreeSet<String>,
     /// Revision at which the password was set. Older tokens are invalid.
