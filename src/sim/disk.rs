@@ -265,6 +265,7 @@ impl Disk {
         self.placed
             .retain(|placed| placed.segment != segment || placed.offset < from);
         self.accept_damage();
+        self.accept_loss();
     }
 
     /// Writes the page that recovery asks for.

@@ -444,8 +444,12 @@ impl Member {
             }
         }
         let torn = self.repair(&recovered);
-        // Damage that recovery accepted is part of the log now.
-        self.disk.accept_damage();
+        // Damage that an own checkpoint covers is still there, and a start from a received checkpoint will find it.
+        // Other damage that recovery accepted is part of the log now.
+        self.disk.accept_loss();
+        if recovered.covered.is_none() {
+            self.disk.accept_damage();
+        }
         let replayed = replayer.finish(recovered.hard_state);
         let appender = Appender::resume(self.disk.geometry(), self.log_identity(), recovered);
         let shard = Shard::new(self.settings(seed, planted), appender, replayed);

@@ -20,6 +20,8 @@ const KEPT: &[(usize, u64, u64)] = &[
     (1, 55, 10),
     // A leader among slow disks, limited by its own syncs, gave up leading to members that were no better.
     (3, 18, 10),
+    // The simulator forgot damage that an own checkpoint covered, and a later start found it.
+    (3, 103, 10),
 ];
 
 fn passes(report: &Report) {

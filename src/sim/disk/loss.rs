@@ -186,6 +186,10 @@ impl Disk {
     /// Accepts the damage of the log: it was repaired, cut off, or lies where nothing is read.
     pub fn accept_damage(&mut self) {
         self.damage.clear();
+    }
+
+    /// Accepts that files of the log are gone.
+    pub fn accept_loss(&mut self) {
         self.lost = None;
     }
 }
