@@ -10,7 +10,7 @@ use prost::Message;
 use super::method::Method;
 use super::nested::{self, Transaction};
 use super::pb::{etcdserverpb as pb, kontiki, mvccpb};
-use super::{admin, cluster, convert, lease, maintenance};
+use super::{admin, cluster, convert, downgrade, lease, maintenance};
 use crate::base::{LeaseId, MemberId};
 use crate::keyspace::auth;
 use crate::keyspace::request::{
@@ -45,6 +45,7 @@ pub fn encode_write(write: &WriteRequest) -> (Method, Bytes) {
         ),
         WriteRequest::Lease(request) => encode_lease_request(request),
         WriteRequest::Alarm(alarm) => named(Method::Alarm, &maintenance::alarm_message(*alarm)),
+        WriteRequest::Downgrade(step) => named(Method::Downgrade, &downgrade::message(*step)),
         WriteRequest::Membership(change) => encode_change(change),
         // One path for all changes: etcd has no message for a hashed login.
         WriteRequest::Auth(change) => (Method::AuthEnable, change.encode().into()),
@@ -193,6 +194,9 @@ pub fn decode_write(path: &str, message: Bytes) -> Result<WriteRequest, Unreadab
             WriteRequest::Lease(LeaseRequest::TimeToLive { id, keys })
         }
         Method::AuthEnable => WriteRequest::Auth(auth::Change::decode(&message).ok_or(Unreadable)?),
+        Method::Downgrade => {
+            WriteRequest::Downgrade(downgrade::request(&decode(message)?).map_err(|_| Unreadable)?)
+        }
         Method::Alarm => WriteRequest::Alarm(maintenance::alarm_request(&decode(message)?)),
         Method::MemberAdd => {
             let member: pb::Member = decode(message)?;
@@ -250,6 +254,9 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
         ),
         Response::Compact => (Method::Compact, Bytes::new()),
         Response::Lease(response) => return encode_lease_response(response),
+        Response::Downgrade(version) => {
+            named(Method::Downgrade, &downgrade::response(None, *version))
+        }
         Response::Alarm(alarms) => named(Method::Alarm, &maintenance::alarm_response(None, alarms)),
         Response::MemberAdded { member, members } => named(
             Method::MemberAdd,
@@ -309,6 +316,10 @@ pub fn decode_response(path: &str, message: Bytes) -> Result<Response, Unreadabl
                 granted_seconds: response.granted_ttl,
                 keys: response.keys,
             })
+        }
+        Method::Downgrade => {
+            let pb::DowngradeResponse { version, .. } = decode(message)?;
+            Response::Downgrade(downgrade::parse_version(&version).ok_or(Unreadable)?)
         }
         Method::Alarm => Response::Alarm(maintenance::alarms(&decode(message)?)),
         Method::MemberAdd => {

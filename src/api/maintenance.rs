@@ -190,9 +190,16 @@ pub fn status_response(header: Option<pb::ResponseHeader>, status: &Status) -> p
         errors,
         db_size_in_use: status.db_size_in_use_bytes,
         is_learner: status.is_learner,
-        storage_version: version::STORAGE.to_owned(),
+        storage_version: version::cluster(status.is_downgraded).to_owned(),
         db_size_quota: status.db_size_quota_bytes,
-        downgrade_info: Some(pb::DowngradeInfo::default()),
+        downgrade_info: Some(pb::DowngradeInfo {
+            enabled: status.is_downgraded,
+            target_version: if status.is_downgraded {
+                version::cluster(true).to_owned()
+            } else {
+                String::new()
+            },
+        }),
     }
 }
 

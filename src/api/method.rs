@@ -17,7 +17,8 @@ use super::pb::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest};
 use super::pb::v3lockpb::{LockRequest, UnlockRequest};
 use super::status::{self, Code, Status};
 use super::{
-    admin, auth, cluster, convert, election, health, kv, lease, lock, maintenance, nested, watch,
+    admin, auth, cluster, convert, downgrade, election, health, kv, lease, lock, maintenance,
+    nested, watch,
 };
 use crate::base::LeaseId;
 use crate::keyspace::request::RangeRequest;
@@ -183,6 +184,7 @@ methods! {
     Alarm "/etcdserverpb.Maintenance/Alarm" maintenance::alarm, "maintenance/alarm";
     MoveLeader "/etcdserverpb.Maintenance/MoveLeader" maintenance::move_leader, "maintenance/transfer-leadership";
     Defragment "/etcdserverpb.Maintenance/Defragment" maintenance::defragment, "maintenance/defragment";
+    Downgrade "/etcdserverpb.Maintenance/Downgrade" downgrade::read, "maintenance/downgrade";
     Snapshot "/etcdserverpb.Maintenance/Snapshot" maintenance::snapshot, "maintenance/snapshot";
     Hash "/etcdserverpb.Maintenance/Hash" maintenance::hash, "maintenance/hash";
     HashKv "/etcdserverpb.Maintenance/HashKV" maintenance::hash_kv, "maintenance/hashkv";
@@ -298,6 +300,7 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
             convert::frame(&cluster::member_list_response(header, members))
         }
         Response::Alarm(alarms) => convert::frame(&maintenance::alarm_response(header, &alarms)),
+        Response::Downgrade(version) => convert::frame(&downgrade::response(header, version)),
         Response::ReadMode(mode) => convert::frame(&admin::read_mode_response(header, mode)),
         // Watches, metrics and backups make responses of their own.
         Response::Changes(_) | Response::Figures(_) | Response::Checkpoint(_) => {

@@ -20,6 +20,7 @@ pub mod admin;
 pub mod auth;
 pub mod cluster;
 pub mod convert;
+mod downgrade;
 pub mod election;
 pub mod form;
 pub mod forward;

@@ -109,6 +109,14 @@ macro_rules! statuses {
 statuses! {
     /// Success.
     OK = Ok, "";
+    /// The target of a downgrade is no version.
+    DOWNGRADE_FORMAT = InvalidArgument, "etcdserver: wrong downgrade target version format";
+    /// The target of a downgrade is not the minor version before the cluster's.
+    DOWNGRADE_TARGET = InvalidArgument, "etcdserver: invalid downgrade target version";
+    /// A second downgrade.
+    DOWNGRADED = FailedPrecondition, "etcdserver: cluster has a downgrade job in progress";
+    /// A step of a downgrade outside the enumeration.
+    UNKNOWN_ACTION = Unknown, "etcdserver: unknown method";
     /// An empty key where one is needed.
     EMPTY_KEY = InvalidArgument, "etcdserver: key is not provided";
     /// `ignore_value` or `ignore_lease` on an absent key; also an operation without a variant.
@@ -241,6 +249,8 @@ impl From<Refusal> for Status {
             Refusal::LeaderChanged => LEADER_CHANGED,
             Refusal::TimedOut => TIMED_OUT,
             Refusal::OldBuild => NOT_CAPABLE,
+            Refusal::DowngradeTarget => DOWNGRADE_TARGET,
+            Refusal::Downgraded => DOWNGRADED,
             Refusal::NoLeaderInTime => DEADLINE_EXCEEDED,
             Refusal::TimedOutBy(Outage::LeaderFailed) => TIMED_OUT_LEADER_FAILED,
             Refusal::TimedOutBy(Outage::ConnectionLost) => TIMED_OUT_CONNECTION_LOST,

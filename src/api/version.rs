@@ -2,7 +2,10 @@
 
 /// Version of the API, in Status and `/version`.
 pub const SERVER: &str = "3.7.4";
-/// Version that all members have agreed on.
-pub const CLUSTER: &str = "3.7.0";
-/// Version of the stored data.
+/// Version of the format of snapshots.
 pub const STORAGE: &str = "3.7.0";
+
+/// Returns the version that all members have agreed on.
+pub fn cluster(is_downgraded: bool) -> &'static str {
+    if is_downgraded { "3.6.0" } else { "3.7.0" }
+}

@@ -13,7 +13,7 @@ impl FeatureLevel {
     /// Level of the first release, which announces none.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// Highest level that this build knows.
-    pub const NEWEST: FeatureLevel = FeatureLevel(4);
+    pub const NEWEST: FeatureLevel = FeatureLevel(5);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -35,6 +35,8 @@ pub enum Feature {
     Leases,
     /// Users and roles, and forwards that name a user.
     Auth,
+    /// The switch of Maintenance.Downgrade.
+    Downgrade,
 }
 
 impl Feature {
@@ -46,6 +48,7 @@ impl Feature {
             Feature::Replacement => FeatureLevel(2),
             Feature::Leases => FeatureLevel(3),
             Feature::Auth => FeatureLevel(4),
+            Feature::Downgrade => FeatureLevel(5),
         }
     }
 }

@@ -16,6 +16,8 @@ pub(super) enum Route {
     Page(Page),
     /// `/metrics`.
     Metrics,
+    /// `/version`.
+    Version,
     /// `/health`.
     Health {
         /// Alarms that do not count, by name.
@@ -191,7 +193,7 @@ pub(super) fn route(method: &str, path: &str, query: Option<&str>) -> Route {
     };
     match path {
         "/metrics" => Route::Metrics,
-        "/version" => get(Route::Page(version_page())),
+        "/version" => get(Route::Version),
         "/health" => get(Route::Health {
             exclude: values(&parameters, "exclude"),
             serializable: values(&parameters, "serializable")
@@ -245,11 +247,11 @@ pub(super) fn metrics_page(text: Option<String>) -> Page {
     }
 }
 
-fn version_page() -> Page {
-    let (server, cluster, storage) = (version::SERVER, version::CLUSTER, version::STORAGE);
+pub(super) fn version_page(is_downgraded: bool) -> Page {
+    let (server, cluster) = (version::SERVER, version::cluster(is_downgraded));
     Page::json(
         200,
-        format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{storage}"}}"#),
+        format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{cluster}"}}"#),
     )
 }
 
@@ -396,7 +398,7 @@ mod tests {
         assert_eq!(page("GET", "/livez/linearizable_read").0, 404);
         assert_eq!(page("GET", "/readyzz").0, 404);
         assert_eq!(
-            page("GET", "/version").1,
+            version_page(false).body,
             r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#
         );
         let health = |query| route("GET", "/health", query);

@@ -95,7 +95,8 @@ impl Metrics {
             (
                 "etcd_cluster_version",
                 "cluster_version",
-                version::CLUSTER.trim_end_matches(".0"),
+                version::cluster(figures.is_some_and(|figures| figures.status.is_downgraded))
+                    .trim_end_matches(".0"),
             ),
             ("kontiki_version", "version", env!("CARGO_PKG_VERSION")),
         ] {

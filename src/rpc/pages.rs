@@ -96,6 +96,9 @@ impl Pages {
     async fn page(&self, request: &PageRequest<'_>) -> Page {
         match http::route(request.verb, request.path, request.query) {
             Route::Page(page) => page,
+            Route::Version => {
+                http::version_page(self.status().await.is_ok_and(|status| status.is_downgraded))
+            }
             Route::Metrics => http::metrics_page(self.metrics().await),
             Route::Health {
                 exclude,

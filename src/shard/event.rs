@@ -11,9 +11,9 @@ use bytes::Bytes;
 
 pub use super::request::{
     Alarm, AlarmKind, AlarmRequest, Answer, AuthQuery, AuthResponse, Caller, Changes,
-    ChangesRequest, ClientRequest, Header, Identity, LeaseRequest, LeaseResponse, LocalRequest,
-    Member, MembershipRefusal, MembershipRequest, ReadRequest, Refusal, Request, Response, Status,
-    Ticket, WriteRequest,
+    ChangesRequest, ClientRequest, DowngradeRequest, Header, Identity, LeaseRequest, LeaseResponse,
+    LocalRequest, Member, MembershipRefusal, MembershipRequest, ReadRequest, Refusal, Request,
+    Response, Status, Ticket, WriteRequest,
 };
 use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
 use crate::base::{FeatureLevel, Incarnation, Index, MemberId, Term};

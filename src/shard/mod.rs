@@ -390,19 +390,20 @@ impl Shard {
 
     /// Decides what the member that the client has reached decides about a write.
     fn prepare(&self, origin: &Origin, request: &mut WriteRequest) -> Result<(), Refusal> {
-        if matches!(request, WriteRequest::Auth(_)) && !self.may_write(Feature::Auth) {
+        let feature = match request {
+            WriteRequest::Auth(_) => Feature::Auth,
+            WriteRequest::Lease(_) => Feature::Leases,
+            WriteRequest::Downgrade(_) => Feature::Downgrade,
+            _ => return Ok(()),
+        };
+        if !self.may_write(feature) {
             return Err(Refusal::OldBuild);
         }
-        if let WriteRequest::Lease(request) = request {
-            if !self.may_write(Feature::Leases) {
-                return Err(Refusal::OldBuild);
-            }
-            // A member that forwards a grant compares its entry with what it has sent.
-            if let LeaseRequest::Grant { ttl_seconds, .. } = request
-                && matches!(origin, Origin::Client(_))
-            {
-                *ttl_seconds = (*ttl_seconds).max(self.lease_seconds_min());
-            }
+        // A member that forwards a grant compares its entry with what it has sent.
+        if let WriteRequest::Lease(LeaseRequest::Grant { ttl_seconds, .. }) = request
+            && matches!(origin, Origin::Client(_))
+        {
+            *ttl_seconds = (*ttl_seconds).max(self.lease_seconds_min());
         }
         Ok(())
     }

@@ -165,6 +165,8 @@ pub enum WriteRequest {
     Membership(MembershipRequest),
     /// Change of users and roles.
     Auth(auth::Change),
+    /// Maintenance.Downgrade.
+    Downgrade(DowngradeRequest),
 }
 
 /// Request that the member it reached answers by itself.
@@ -210,6 +212,7 @@ requests! {
     PutRequest => |put| Request::Write(WriteRequest::Put(put));
     DeleteRangeRequest => |delete| Request::Write(WriteRequest::DeleteRange(delete));
     LeaseRequest => |lease| Request::Write(WriteRequest::Lease(lease));
+    DowngradeRequest => |step| Request::Write(WriteRequest::Downgrade(step));
     AlarmRequest => |alarm| Request::Write(WriteRequest::Alarm(alarm));
     MembershipRequest => |change| Request::Write(WriteRequest::Membership(change));
 }
@@ -313,6 +316,16 @@ pub enum LeaseResponse {
     Leases(Vec<LeaseId>),
 }
 
+/// Step of a downgrade. Versions are major and minor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DowngradeRequest {
+    /// Succeeds if [`DowngradeRequest::Enable`] would, and changes nothing.
+    Validate((u32, u32)),
+    /// Lowers the version that the cluster reports, and keeps its feature level from rising.
+    Enable((u32, u32)),
+    Cancel,
+}
+
 /// Request about alarms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlarmRequest {
@@ -406,6 +419,8 @@ pub enum Response {
     Auth(AuthResponse),
     /// To [`LocalRequest::RequireRoot`].
     Permitted,
+    /// To a step of a downgrade: the version of the cluster before it.
+    Downgrade((u32, u32)),
     /// To a request for figures.
     Figures(Box<Figures>),
 }
@@ -431,6 +446,8 @@ pub struct Status {
     pub alarms: Vec<Alarm>,
     /// Whether this member is a learner.
     pub is_learner: bool,
+    /// Whether a downgrade is enabled.
+    pub is_downgraded: bool,
 }
 
 /// One member as the committed membership knows it.
@@ -486,6 +503,12 @@ pub enum Refusal {
     /// A member runs a build that does not know what was asked for.
     #[error("a member runs an older build")]
     OldBuild,
+    /// The target of a downgrade is not the minor version before the cluster's.
+    #[error("invalid downgrade target")]
+    DowngradeTarget,
+    /// A downgrade is enabled already.
+    #[error("a downgrade is enabled")]
+    Downgraded,
     /// The member is stopping.
     #[error("server stopped")]
     Stopped,

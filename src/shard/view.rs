@@ -142,6 +142,7 @@ impl Shard {
             raft_applied_index: self.state.keyspace.committed_index().0,
             alarms: self.with_disk_alarm(self.state.cluster.alarms(), None),
             is_learner: self.raft.role() == Role::Learner,
+            is_downgraded: self.state.cluster.is_downgraded(),
         }
     }
 

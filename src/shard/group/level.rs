@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use crate::base::{Feature, FeatureLevel, Incarnation, MemberId};
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterChange;
+use crate::shard::event::{DowngradeRequest, Refusal, Response};
+use crate::shard::state::evaluate::Recipient;
 
 /// Levels that connected members have announced.
 #[derive(Debug, Default)]
@@ -47,6 +49,37 @@ impl Shard {
             .any(|member| member.id == id)
     }
 
+    /// Evaluates a step of a downgrade.
+    pub(crate) fn downgrade(&mut self, recipient: Recipient, step: DowngradeRequest) {
+        let was_enabled = self.state.cluster.is_downgraded_at_head();
+        let (major, minor) = self.settings.version;
+        let minor = minor - u32::from(was_enabled);
+        let is_enabled = match step {
+            DowngradeRequest::Cancel => Ok(false),
+            DowngradeRequest::Validate(target) | DowngradeRequest::Enable(target)
+                if target != (major, minor - 1) =>
+            {
+                Err(Refusal::DowngradeTarget)
+            }
+            _ if was_enabled => Err(Refusal::Downgraded),
+            DowngradeRequest::Validate(_) => Ok(false),
+            DowngradeRequest::Enable(_) => Ok(true),
+        };
+        let response = Response::Downgrade((major, minor));
+        if is_enabled != Ok(!was_enabled) {
+            return self.wait_at_head(recipient, is_enabled.map(|_| response));
+        }
+        match self.append_cluster_change(ClusterChange::Downgraded(!was_enabled)) {
+            Ok(index) => self.wait(
+                recipient,
+                index,
+                self.state.keyspace.head_revision(),
+                Ok(response),
+            ),
+            Err(refusal) => self.wait_at_head(recipient, Err(refusal)),
+        }
+    }
+
     /// Raises the cluster's level to the highest that all members know. Only for a leader.
     pub(crate) fn raise_level(&mut self) {
         let own = self.raft.id();
@@ -60,7 +93,9 @@ impl Shard {
         let Some(common) = members.map(|member| level_of(member.id)).min() else {
             return;
         };
-        if common > self.state.cluster.feature_level_at_head() {
+        if common > self.state.cluster.feature_level_at_head()
+            && !self.state.cluster.is_downgraded_at_head()
+        {
             // Without room in the log, the next tick tries again.
             let _appended = self.append_cluster_change(ClusterChange::FeatureLevel(common));
         }

@@ -47,6 +47,7 @@ pub(crate) fn of_write(request: &WriteRequest, check: Check<'_>) -> Verdict {
         WriteRequest::Auth(Change::Login { .. }) => Ok(()),
         WriteRequest::Compact { .. }
         | WriteRequest::Alarm(_)
+        | WriteRequest::Downgrade(_)
         | WriteRequest::Membership(_)
         | WriteRequest::Auth(_) => check(Need::Root),
     }

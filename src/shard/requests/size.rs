@@ -36,7 +36,8 @@ pub fn request_bytes(request: &WriteRequest) -> u64 {
         WriteRequest::Lease(_)
         | WriteRequest::Membership(_)
         | WriteRequest::Compact { .. }
-        | WriteRequest::Alarm(_) => 0,
+        | WriteRequest::Alarm(_)
+        | WriteRequest::Downgrade(_) => 0,
     }
 }
 

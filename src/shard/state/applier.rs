@@ -170,6 +170,7 @@ impl Applier {
             Planning::Complete(plan) => plan.ok(),
             Planning::Lease(_)
             | Planning::Alarm(_)
+            | Planning::Downgrade(_)
             | Planning::Membership(_)
             | Planning::Auth(_) => None,
         };

@@ -69,6 +69,8 @@ pub enum ClusterChange {
     },
     /// Users or roles change.
     Auth(auth::Change),
+    /// A downgrade is enabled or cancelled.
+    Downgraded(bool),
 }
 
 /// One copy of the state.
@@ -81,6 +83,7 @@ struct Copy {
     incarnations: BTreeMap<MemberId, Incarnation>,
     read_mode: ReadMode,
     level: FeatureLevel,
+    is_downgraded: bool,
     /// Shared, because copies are made for questions about the membership.
     auth: Arc<AuthTable>,
     /// Members that leave, by the member that takes their place.
@@ -138,6 +141,7 @@ impl Copy {
                 self.incarnations.insert(*id, *incarnation);
             }
             ClusterChange::ReadMode(mode) => self.read_mode = *mode,
+            ClusterChange::Downgraded(is_enabled) => self.is_downgraded = *is_enabled,
             ClusterChange::Auth(auth::Change::Login { .. }) => {}
             ClusterChange::Auth(change) => Arc::make_mut(&mut self.auth).apply(change),
             ClusterChange::Version { major, minor } => self.version = Some((*major, *minor)),
@@ -199,6 +203,7 @@ impl ClusterChange {
             | ClusterChange::AlarmRaised(_)
             | ClusterChange::AlarmCleared(_)
             | ClusterChange::FeatureLevel(_)
+            | ClusterChange::Downgraded(_)
             | ClusterChange::Auth(_)
             | ClusterChange::MemberReplaces { .. } => return None,
         })
@@ -290,6 +295,7 @@ impl ClusterState {
             read_mode,
             level,
             replacements,
+            is_downgraded,
             membership_index: _,
             auth: _,
         } = &self.committed;
@@ -322,6 +328,7 @@ impl ClusterState {
             changes.push(ClusterChange::ReadMode(*read_mode));
         }
         changes.extend(version.map(|(major, minor)| ClusterChange::Version { major, minor }));
+        changes.extend(is_downgraded.then_some(ClusterChange::Downgraded(true)));
         changes.extend(alarms.iter().copied().map(ClusterChange::AlarmRaised));
         changes
     }
@@ -437,6 +444,14 @@ impl ClusterState {
     #[must_use]
     pub fn version(&self) -> Option<(u32, u32)> {
         self.committed.version
+    }
+
+    pub(crate) fn is_downgraded(&self) -> bool {
+        self.committed.is_downgraded
+    }
+
+    pub(crate) fn is_downgraded_at_head(&self) -> bool {
+        self.head.is_downgraded
     }
 
     /// The cluster version at the head.

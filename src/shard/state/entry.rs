@@ -134,6 +134,8 @@ pub(crate) enum ClusterEffect {
         /// Archive of an [`auth::Change`], which is larger than a variant may be.
         change: Vec<u8>,
     },
+    /// A downgrade is enabled or cancelled.
+    Downgraded { is_enabled: bool },
 }
 
 // Archives of earlier builds are read with these types.
@@ -191,6 +193,7 @@ impl From<&ClusterChange> for ClusterEffect {
             ClusterChange::Auth(change) => ClusterEffect::Auth {
                 change: change.encode(),
             },
+            &ClusterChange::Downgraded(is_enabled) => ClusterEffect::Downgraded { is_enabled },
             ClusterChange::AlarmRaised(raised) => alarm(raised, true),
             ClusterChange::AlarmCleared(cleared) => alarm(cleared, false),
             ClusterChange::FeatureLevel(level) => ClusterEffect::FeatureLevel { level: level.0 },
@@ -294,6 +297,9 @@ impl TryFrom<&ArchivedClusterEffect> for ClusterChange {
                 id: MemberId(id.to_native()),
                 old: MemberId(old.to_native()),
             },
+            ArchivedClusterEffect::Downgraded { is_enabled } => {
+                ClusterChange::Downgraded(*is_enabled)
+            }
             ArchivedClusterEffect::Auth { change } => {
                 ClusterChange::Auth(auth::Change::decode(change).ok_or(EntryError::Auth)?)
             }

@@ -223,6 +223,7 @@ impl Shard {
             }
             Planning::Lease(request) => self.answer_lease(recipient, request, steps),
             Planning::Auth(change) => self.change_auth(recipient, change),
+            Planning::Downgrade(step) => self.downgrade(recipient, step),
             Planning::Alarm(alarm) => self.change_alarm(recipient, alarm),
             Planning::Membership(request) => self.take_change(QueuedWrite {
                 key,

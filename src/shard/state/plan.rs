@@ -4,7 +4,9 @@ use crate::keyspace::request::KeyspaceError;
 use crate::keyspace::revision::View;
 use crate::keyspace::txn::{Plan, PlanJob};
 use crate::keyspace::{Keyspace, auth};
-use crate::shard::event::{AlarmRequest, LeaseRequest, MembershipRequest, WriteRequest};
+use crate::shard::event::{
+    AlarmRequest, DowngradeRequest, LeaseRequest, MembershipRequest, WriteRequest,
+};
 
 /// Plan of a write against the head.
 #[expect(
@@ -23,6 +25,8 @@ pub(crate) enum Planning {
     Membership(MembershipRequest),
     /// Changes no key, and so needs no plan.
     Auth(auth::Change),
+    /// Changes no key, and so needs no plan.
+    Downgrade(DowngradeRequest),
 }
 
 /// Begins the plan of a write.
@@ -46,6 +50,7 @@ pub(crate) fn plan(keyspace: &mut Keyspace, write: WriteRequest) -> Planning {
         WriteRequest::Alarm(alarm) => Planning::Alarm(alarm),
         WriteRequest::Membership(change) => Planning::Membership(change),
         WriteRequest::Auth(change) => Planning::Auth(change),
+        WriteRequest::Downgrade(step) => Planning::Downgrade(step),
     }
 }
 
@@ -53,7 +58,10 @@ pub(crate) fn plan(keyspace: &mut Keyspace, write: WriteRequest) -> Planning {
 pub(crate) fn is_of_keys(write: &WriteRequest) -> bool {
     !matches!(
         write,
-        WriteRequest::Alarm(_) | WriteRequest::Membership(_) | WriteRequest::Auth(_)
+        WriteRequest::Alarm(_)
+            | WriteRequest::Membership(_)
+            | WriteRequest::Auth(_)
+            | WriteRequest::Downgrade(_)
     )
 }
 

@@ -452,6 +452,7 @@ fn wrote(response: &Response) -> Option<bool> {
         | Response::Status(_)
         | Response::MemberList(_)
         | Response::Alarm(_)
+        | Response::Downgrade(_)
         | Response::MemberAdded { .. }
         | Response::MembersChanged(_)
         | Response::LeaderMoved

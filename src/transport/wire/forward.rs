@@ -58,7 +58,7 @@ enum Outcome {
 }
 
 /// Numbers of refusals. A number is never used again for another one.
-const REFUSALS: [(u8, Refusal); 44] = [
+const REFUSALS: [(u8, Refusal); 46] = [
     (1, Refusal::NoLeader),
     (2, Refusal::LeaderChanged),
     (3, Refusal::TimedOut),
@@ -68,6 +68,8 @@ const REFUSALS: [(u8, Refusal); 44] = [
     (7, Refusal::TooLarge),
     (8, Refusal::Stopped),
     (9, Refusal::OldBuild),
+    (10, Refusal::DowngradeTarget),
+    (11, Refusal::Downgraded),
     (20, Refusal::Keyspace(KeyspaceError::KeyNotFound)),
     (21, Refusal::Keyspace(KeyspaceError::LeaseNotFound)),
     (22, Refusal::Keyspace(KeyspaceError::Compacted)),

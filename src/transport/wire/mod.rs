@@ -160,6 +160,7 @@ pub fn encode(
             body:
                 WriteRequest::Lease(_)
                 | WriteRequest::Auth(_)
+                | WriteRequest::Downgrade(_)
                 | WriteRequest::Membership(MembershipRequest::Replace { .. }),
             ..
         } => Err(EncodeError::Body),

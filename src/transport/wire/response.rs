@@ -222,6 +222,7 @@ impl From<&Result<event::Response, event::Refusal>> for Answer {
                 | Given::Lease(_)
                 | Given::Checkpoint(_)
                 | Given::Auth(_)
+                | Given::Downgrade(_)
                 | Given::Permitted
                 | Given::Figures(_),
             ) => {
@@ -275,6 +276,8 @@ impl From<event::Refusal> for Refusal {
             | Of::TimedOutBy(_)
             | Of::NoLeaderInTime
             | Of::OldBuild
+            | Of::DowngradeTarget
+            | Of::Downgraded
             | Of::Auth(_)
             | Of::Keyspace(Keyspace::LeaseExists) => Refusal::TimedOut,
             Of::TooManyRequests => Refusal::TooManyRequests,
@@ -468,6 +471,7 @@ impl From<&event::Status> for Status {
 impl From<&ArchivedStatus> for event::Status {
     fn from(status: &ArchivedStatus) -> event::Status {
         event::Status {
+            is_downgraded: false,
             db_size_bytes: status.db_size_bytes.to_native(),
             db_size_in_use_bytes: status.db_size_in_use_bytes.to_native(),
             db_size_quota_bytes: status.db_size_quota_bytes.to_native(),
