@@ -263,6 +263,14 @@ impl Method {
             )
     }
 
+    /// Returns whether a call is admitted while others are refused for overload.
+    pub fn is_urgent(self) -> bool {
+        matches!(
+            self,
+            Method::LeaseKeepAlive | Method::Status | Method::HealthCheck
+        )
+    }
+
     /// Returns the names of its service and of itself.
     #[must_use]
     pub fn names(self) -> (&'static str, &'static str) {

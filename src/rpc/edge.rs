@@ -26,8 +26,8 @@ use crate::api::method::Method;
 use crate::base::limits::{
     EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_IDLE_BUFFERS_MAX,
     EDGE_OUTPUT_BYTES_MAX, EDGE_OVERLOAD_LOG_INTERVAL, EDGE_READ_BUFFER_BYTES,
-    EDGE_SLOW_LOG_INTERVAL, EDGE_STREAMS_DEFAULT, GRPC_OVERHEAD_BYTES, REQUEST_SIZE_BYTES_DEFAULT,
-    TXN_OPERATIONS_DEFAULT,
+    EDGE_SLOW_LOG_INTERVAL, EDGE_STREAMS_DEFAULT, EDGE_URGENT_BYTES, GRPC_OVERHEAD_BYTES,
+    REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT,
 };
 use crate::base::prng::Prng;
 use crate::base::{Instant, ShardId};
@@ -284,12 +284,21 @@ impl Edge {
 
     /// Returns whether all calls together may hold `more` bytes in this share.
     pub(super) fn has_room(&self, share: Share, more: u64) -> bool {
-        let bytes_max = match share {
+        self.held_bytes[share as usize].get() + more <= self.bytes_max(share)
+    }
+
+    /// Returns whether a renewal or a probe may hold `more` bytes.
+    pub(super) fn has_reserve(&self, more: u64) -> bool {
+        self.held_bytes[Share::Calls as usize].get() + more
+            <= self.bytes_max(Share::Calls) + EDGE_URGENT_BYTES
+    }
+
+    fn bytes_max(&self, share: Share) -> u64 {
+        match share {
             Share::Calls | Share::Watches => self.config.held_bytes_max / 4,
             Share::Metrics => self.config.held_bytes_max / 32,
             Share::Listings => self.config.held_bytes_max / 2,
-        };
-        self.held_bytes[share as usize].get() + more <= bytes_max
+        }
     }
 
     /// Counts bytes that a call holds instead of others.

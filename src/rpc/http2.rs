@@ -123,7 +123,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
                 return Poll::Ready(Ok(()));
             }
             let mut progressed = false;
-            if self.wire.unread().len() >= FRAME_BYTES_MAX {
+            if self.calls.is_held_back() {
+                // Back-pressure: further requests wait in the socket.
+            } else if self.wire.unread().len() >= FRAME_BYTES_MAX {
                 // Whole frames, read before the protocol was known.
                 progressed = true;
             } else if self.unsent_bytes() < EDGE_OUTPUT_BYTES_MAX {

@@ -12,7 +12,10 @@ use std::task::{Context, Poll, Waker};
 
 use slab::Slab;
 
-use crate::base::limits::{FEED_BATCHES_MAX, SHARD_QUEUE_REQUESTS_MAX};
+use crate::base::limits::{
+    EDGE_CONGESTED_REQUESTS, EDGE_FAIR_REQUESTS_MIN, FEED_BATCHES_MAX, SHARD_QUEUE_REQUESTS_MAX,
+    URGENT_REQUESTS_MAX,
+};
 use crate::base::{CoreId, ShardId};
 use crate::shard::event::{Answer, ClientRequest, Ticket};
 use crate::shard::feed::Batch;
@@ -74,6 +77,9 @@ impl Outbound {
 #[derive(Default)]
 struct Slot {
     generation: u32,
+
+    /// Requests without a response.
+    waiting: usize,
     answers: Vec<Answer>,
     waiter: Option<Waker>,
 }
@@ -86,6 +92,8 @@ pub struct Router {
     generation: Cell<u32>,
     /// Requests without a response.
     waiting: Cell<usize>,
+    /// Connections with such requests.
+    waiting_slots: Cell<usize>,
     /// Changes for the watches of this core, and the task that takes them.
     changes: RefCell<Vec<Arc<Batch>>>,
     watcher: Doorbell,
@@ -101,6 +109,7 @@ impl Router {
             slots: RefCell::default(),
             generation: Cell::new(0),
             waiting: Cell::new(0),
+            waiting_slots: Cell::new(0),
             changes: RefCell::default(),
             watcher: Doorbell::default(),
         })
@@ -135,11 +144,18 @@ impl Router {
             if slot.generation != ticket.generation {
                 continue;
             }
+            self.set_waiting(slot, slot.waiting.saturating_sub(1));
             slot.answers.push(answer);
             if let Some(waker) = slot.waiter.take() {
                 waker.wake();
             }
         }
+    }
+
+    fn set_waiting(&self, slot: &mut Slot, waiting: usize) {
+        let before = std::mem::replace(&mut slot.waiting, waiting);
+        self.waiting_slots
+            .update(|count| count + usize::from(waiting > 0) - usize::from(before > 0));
     }
 
     /// Hands changes to the watches of this core.
@@ -197,6 +213,15 @@ impl Session {
         }
     }
 
+    /// Returns whether the shard is congested and this connection has its share of the requests. A response will wake it.
+    pub fn has_used_share(&self) -> bool {
+        let router = &self.router;
+        router.waiting.get() >= EDGE_CONGESTED_REQUESTS && {
+            let share = EDGE_CONGESTED_REQUESTS / router.waiting_slots.get().max(1);
+            router.slots.borrow()[self.slot].waiting >= share.max(EDGE_FAIR_REQUESTS_MIN)
+        }
+    }
+
     /// Submits a request to a shard.
     ///
     /// # Errors
@@ -206,13 +231,20 @@ impl Session {
             return Err(NotTaken);
         };
         let mut requests = outbound.requests.borrow_mut();
-        if requests.len() >= SHARD_QUEUE_REQUESTS_MAX {
+        let reserve = if request.is_urgent() {
+            URGENT_REQUESTS_MAX
+        } else {
+            0
+        };
+        if requests.len() >= SHARD_QUEUE_REQUESTS_MAX + reserve {
             return Err(NotTaken);
         }
         requests.push(request);
         drop(requests);
         let waiting = &self.router.waiting;
         waiting.set(waiting.get() + 1);
+        let slot = &mut self.router.slots.borrow_mut()[self.slot];
+        self.router.set_waiting(slot, slot.waiting + 1);
         outbound.doorbell.ring();
         Ok(())
     }
@@ -237,7 +269,8 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.router.slots.borrow_mut().remove(self.slot);
+        let mut slot = self.router.slots.borrow_mut().remove(self.slot);
+        self.router.set_waiting(&mut slot, 0);
     }
 }
 
@@ -310,7 +343,7 @@ mod tests {
             caller: Default::default(),
             ticket: session.ticket(0),
             deadline: Instant(0),
-            request: LocalRequest::Status.into(),
+            request: LocalRequest::MemberList.into(),
         };
         for _ in 0..SHARD_QUEUE_REQUESTS_MAX {
             session

@@ -38,6 +38,17 @@ pub struct ClientRequest {
     pub request: Request,
 }
 
+impl ClientRequest {
+    /// Returns whether this is a renewal or a probe. If overload refused these, leases would end and members be restarted.
+    pub fn is_urgent(&self) -> bool {
+        match &self.request {
+            Request::Write(write) => write.is_renewal(),
+            Request::Read(read) => read.is_probe(&self.caller),
+            Request::Local(local) => matches!(local, LocalRequest::Status | LocalRequest::Figures),
+        }
+    }
+}
+
 /// Sender of a request, as far as its connection knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Caller {
@@ -91,6 +102,12 @@ pub enum ReadRequest {
     Leases,
     /// Question about users and roles, linearizable.
     Auth(AuthQuery),
+}
+
+impl ReadRequest {
+    pub(crate) fn is_probe(&self, caller: &Caller) -> bool {
+        matches!((self, caller), (ReadRequest::Range(_), Caller::Member))
+    }
 }
 
 /// Question about users and roles.
@@ -167,6 +184,12 @@ pub enum WriteRequest {
     Auth(auth::Change),
     /// Maintenance.Downgrade.
     Downgrade(DowngradeRequest),
+}
+
+impl WriteRequest {
+    pub(crate) fn is_renewal(&self) -> bool {
+        matches!(self, WriteRequest::Lease(LeaseRequest::KeepAlive(_)))
+    }
 }
 
 /// Request that the member it reached answers by itself.

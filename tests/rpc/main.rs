@@ -5,6 +5,7 @@ mod calls;
 mod hostile;
 mod http1;
 mod locks;
+mod overload;
 mod recipes;
 mod sockets;
 mod support;

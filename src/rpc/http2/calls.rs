@@ -27,7 +27,7 @@ use crate::api::status::{self, Code, Status};
 use crate::base::limits::{
     EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_CONNECTION_WINDOW_BYTES,
     EDGE_HEADER_LIST_BYTES_MAX, EDGE_STALL_MS_MAX, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAMS_MAX,
-    EDGE_TURN_UNPACKED_BYTES_MAX,
+    EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
 };
 use crate::base::{Instant, MemberId};
 use crate::rpc::call::{Body, Call, Paging, Question, State, Stream};
@@ -136,6 +136,11 @@ impl Calls {
         self.unpacked_bytes >= EDGE_TURN_UNPACKED_BYTES_MAX
     }
 
+    /// Returns whether the input has to wait for responses of the shard.
+    pub(super) fn is_held_back(&self) -> bool {
+        self.session.has_used_share()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.calls.is_empty()
     }
@@ -184,6 +189,7 @@ impl Calls {
     /// Handles the frames that the client has sent.
     pub(super) fn receive(&mut self, input: &mut &[u8]) -> Result<(), Closed> {
         while !self.is_sated()
+            && !self.is_held_back()
             && let Some(event) = self.connection.poll(input, time(self.now))?
         {
             match event {
@@ -257,7 +263,7 @@ impl Calls {
             deadline: head.timeout.map(|timeout| self.now + timeout),
             ..Call::new(stream, State::Receiving(assembler), self.now)
         });
-        if !self.has_room(Share::Calls, EDGE_CALL_BYTES) {
+        if !self.admits(slot, EDGE_CALL_BYTES) {
             return self.refuse(slot, CALLS_FULL);
         }
         self.hold(slot, Share::Calls, 0);
@@ -310,7 +316,7 @@ impl Calls {
             Ok(None) => {
                 let held = assembler.held_bytes() as u64;
                 let more = held.saturating_sub(call.held.1);
-                if self.has_room(Share::Calls, more) {
+                if self.admits(slot, more) {
                     self.hold(slot, Share::Calls, held);
                 } else {
                     self.refuse(slot, CALLS_FULL);
@@ -370,7 +376,7 @@ impl Calls {
     /// Acts on a complete message.
     fn dispatch(&mut self, slot: u32, message: Bytes) {
         let size = message.len() as u64;
-        if !self.has_room(Share::Calls, size) {
+        if !self.admits(slot, size) {
             return self.refuse(slot, CALLS_FULL);
         }
         self.hold(slot, Share::Calls, size);
@@ -704,6 +710,17 @@ impl Calls {
     fn has_room(&self, share: Share, more: u64) -> bool {
         self.held_bytes[share as usize] + more <= EDGE_CONNECTION_HELD_BYTES_MAX
             && self.edge.has_room(share, more)
+    }
+
+    /// Returns whether a request may hold this many bytes more.
+    fn admits(&self, slot: u32, more: u64) -> bool {
+        self.has_room(Share::Calls, more)
+            || self.calls[slot as usize]
+                .method
+                .is_some_and(Method::is_urgent)
+                && self.edge.has_reserve(more)
+                && self.held_bytes[Share::Calls as usize] + more
+                    <= EDGE_CONNECTION_HELD_BYTES_MAX + EDGE_URGENT_BYTES
     }
 
     /// Sets what a call holds, beside what every call costs.

@@ -13,6 +13,7 @@ use super::pending::{Awaits, RequestKey};
 use super::{auth, needs};
 use crate::base::limits::{
     SHARD_QUEUE_REQUESTS_MAX, SHARD_RANGE_JOBS_MAX, SHARD_ROUNDS_WAITING_MAX, SLICE_STEPS_MAX,
+    URGENT_REQUESTS_MAX,
 };
 use crate::base::planted::Defect;
 use crate::base::{Index, Instant};
@@ -67,8 +68,9 @@ enum Job {
 }
 
 impl Reads {
-    pub(crate) fn is_full(&self) -> bool {
-        self.unconfirmed.len() + self.waiting.len() >= SHARD_QUEUE_REQUESTS_MAX
+    fn is_full(&self, is_urgent: bool) -> bool {
+        let reserve = if is_urgent { URGENT_REQUESTS_MAX } else { 0 };
+        self.unconfirmed.len() + self.waiting.len() >= SHARD_QUEUE_REQUESTS_MAX + reserve
     }
 
     /// Every round up to `round` is confirmed when `index` is committed here.
@@ -153,7 +155,7 @@ impl Shard {
         caller: Caller,
         request: ReadRequest,
     ) {
-        if self.requests.reads.is_full() {
+        if self.requests.reads.is_full(request.is_probe(&caller)) {
             return self.refuse(origin, Refusal::TooManyRequests);
         }
         // A watch is checked once and lasts. A member that has just started may not know yet that authentication is on.

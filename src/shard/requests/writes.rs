@@ -1,14 +1,17 @@
 //! Writes that wait: to be evaluated at the head, or to be sent to the leader.
 //!
 //! They take their turns in the order of arrival. A write that comes back without an effect, because the leadership has
-//! moved, goes ahead of those that arrived later. Owns the limits of the queue.
+//! moved, goes ahead of those that arrived later. Renewals pass a long queue. Owns the limits of the queue.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::origin::Origin;
 use super::pending::RequestKey;
 use super::size::request_cost_bytes;
-use crate::base::limits::{SHARD_MEMBERS_WRITES_BYTES_MAX, SHARD_QUEUE_REQUESTS_MAX};
+use crate::base::limits::{
+    SHARD_MEMBERS_WRITES_BYTES_MAX, SHARD_OVERTAKEN_WRITES_MIN, SHARD_QUEUE_REQUESTS_MAX,
+    URGENT_REQUESTS_MAX,
+};
 use crate::shard::event::{Caller, WriteRequest};
 use crate::shard::state::entry::ForwardId;
 
@@ -29,25 +32,40 @@ pub(crate) struct Writes {
     /// Writes that came back, ahead of all others.
     returned: BTreeMap<RequestKey, QueuedWrite>,
     waiting: VecDeque<QueuedWrite>,
+    /// Renewals that found a long queue. They alternate with its writes, so that neither kind starves.
+    overtaking: VecDeque<QueuedWrite>,
+    has_overtaken: bool,
     /// Bytes of the writes that other members forwarded.
     members_bytes: u64,
 }
 
 impl Writes {
     pub(crate) fn len(&self) -> usize {
-        self.returned.len() + self.waiting.len()
+        self.returned.len() + self.waiting.len() + self.overtaking.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.returned.is_empty() && self.waiting.is_empty()
+        self.len() == 0
     }
 
     /// Whether one more write may wait. Clients of this member are bounded by what their connections may hold; those of
     /// other members have no connection here. The limit for them is soft: a single write is always accepted.
     pub(crate) fn has_room(&self, origin: &Origin, request: &WriteRequest) -> bool {
+        if self.overtakes(request) {
+            return self.overtaking.len() < URGENT_REQUESTS_MAX;
+        }
         let bytes = self.members_bytes + member_bytes(origin, request);
         let fits = self.members_bytes == 0 || bytes <= SHARD_MEMBERS_WRITES_BYTES_MAX;
         self.len() < SHARD_QUEUE_REQUESTS_MAX && fits
+    }
+
+    fn overtakes(&self, request: &WriteRequest) -> bool {
+        request.is_renewal()
+            && self.returned.len() + self.waiting.len() >= SHARD_OVERTAKEN_WRITES_MIN
+    }
+
+    fn is_renewal_next(&self) -> bool {
+        !self.overtaking.is_empty() && (!self.has_overtaken || self.len() == self.overtaking.len())
     }
 
     /// Appends a write that has arrived just now. The caller has checked that there is room.
@@ -60,7 +78,12 @@ impl Writes {
     ) {
         let member_bytes = member_bytes(origin, &request);
         self.members_bytes += member_bytes;
-        self.waiting.push_back(QueuedWrite {
+        let queue = if self.overtakes(&request) {
+            &mut self.overtaking
+        } else {
+            &mut self.waiting
+        };
+        queue.push_back(QueuedWrite {
             key,
             caller,
             request,
@@ -78,13 +101,21 @@ impl Writes {
 
     /// Next write.
     pub(crate) fn first(&self) -> Option<&QueuedWrite> {
+        if self.is_renewal_next() {
+            return self.overtaking.front();
+        }
         let returned = self.returned.first_key_value().map(|(_, write)| write);
         returned.or_else(|| self.waiting.front())
     }
 
     pub(crate) fn pop(&mut self) -> Option<QueuedWrite> {
-        let returned = self.returned.pop_first().map(|(_, write)| write);
-        let write = returned.or_else(|| self.waiting.pop_front())?;
+        self.has_overtaken = self.is_renewal_next();
+        let write = if self.has_overtaken {
+            self.overtaking.pop_front()?
+        } else {
+            let returned = self.returned.pop_first().map(|(_, write)| write);
+            returned.or_else(|| self.waiting.pop_front())?
+        };
         self.members_bytes -= write.member_bytes;
         Some(write)
     }
@@ -115,6 +146,7 @@ impl Writes {
             keep
         };
         self.returned.retain(|_, write| keep(write));
+        self.overtaking.retain(&mut keep);
         self.waiting.retain(keep);
     }
 }
@@ -149,6 +181,34 @@ mod tests {
     use crate::shard::event::AlarmRequest;
 
     const WRITE: WriteRequest = WriteRequest::Alarm(AlarmRequest::Nothing);
+
+    /// Goal: a full queue takes renewals, and they alternate with its writes.
+    #[test]
+    fn renewals_pass_a_full_queue() {
+        let origin = Origin::Member {
+            member: crate::base::MemberId(2),
+            request: 0,
+            term: None,
+        };
+        let renewal = WriteRequest::Lease(crate::shard::event::LeaseRequest::KeepAlive(Vec::new()));
+        let mut writes = Writes::default();
+        while writes.has_room(&origin, &WRITE) {
+            writes.push(RequestKey::NOBODY, &origin, Caller::Anonymous, WRITE);
+        }
+        for _ in 0..2 {
+            assert!(writes.has_room(&origin, &renewal));
+            writes.push(
+                RequestKey::NOBODY,
+                &origin,
+                Caller::Anonymous,
+                renewal.clone(),
+            );
+        }
+        for is_renewal in [true, false, true, false, false] {
+            assert_eq!(writes.first().unwrap().request.is_renewal(), is_renewal);
+            assert_eq!(writes.pop().unwrap().request.is_renewal(), is_renewal);
+        }
+    }
     const ORIGIN: Origin = Origin::Member {
         member: MemberId(1),
         request: 1,

@@ -111,7 +111,7 @@ impl Calls {
         let waiting = size_of_val(stream.waiting.as_slice()) + stream.assembler.held_bytes();
         let held = waiting as u64 + stream.body.held_bytes();
         let more = held.saturating_sub(self.calls[slot as usize].held.1);
-        if self.has_room(Share::Calls, more) {
+        if self.admits(slot, more) {
             self.hold(slot, Share::Calls, held);
         } else {
             self.refuse(slot, CALLS_FULL);
