@@ -271,6 +271,19 @@ impl Method {
         )
     }
 
+    /// Returns whether a call may change keys or leases.
+    pub fn may_write(self) -> bool {
+        matches!(
+            self,
+            Method::Put
+                | Method::Txn
+                | Method::DeleteRange
+                | Method::Compact
+                | Method::LeaseGrant
+                | Method::LeaseRevoke
+        )
+    }
+
     /// Returns the names of its service and of itself.
     #[must_use]
     pub fn names(self) -> (&'static str, &'static str) {

@@ -236,6 +236,7 @@ impl Keyspace {
             return false;
         };
         self.forget(key, &record, key_gone);
+        self.tally.reclaimed += 1;
         true
     }
 }

@@ -88,6 +88,8 @@ pub struct Tally {
     pub deletions: u64,
     pub leases_granted: u64,
     pub leases_ended: u64,
+    /// Versions that compactions have freed.
+    pub reclaimed: u64,
 }
 
 /// One shard's keys.

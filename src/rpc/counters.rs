@@ -1,6 +1,7 @@
 //! Counters of one core's clients. That core writes them, and the core that serves `/metrics` reads them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use crate::api::method::Method;
 use crate::api::status::Code;
@@ -23,10 +24,58 @@ impl Counter {
     }
 }
 
+/// Histogram of durations with a single writer.
+#[derive(Debug, Default)]
+pub(super) struct Durations {
+    /// Each bucket ends at twice the duration of the one before. The last one has no end.
+    pub(super) buckets: [Counter; Durations::BOUNDS + 1],
+    pub(super) sum_micros: Counter,
+}
+
+impl Durations {
+    pub(super) const FIRST_BOUND_MICROS: u64 = 100;
+    pub(super) const BOUNDS: usize = 20;
+
+    pub(super) fn observe(&self, took: Duration) {
+        let micros = took.as_micros() as u64;
+        let bucket = micros
+            .div_ceil(Self::FIRST_BOUND_MICROS)
+            .next_power_of_two()
+            .ilog2();
+        count(&self.buckets[Self::BOUNDS.min(bucket as usize)]);
+        self.sum_micros.add(micros as usize);
+    }
+}
+
+/// Times of a unary call, until its response is back from the shard.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stages {
+    /// From its head to the end of its message.
+    pub(super) receiving: Duration,
+    /// In the mail to the shard, and behind other writes or without a leader.
+    pub(super) queued: Duration,
+    /// For a write: evaluation, replication and sync. For a read: confirmation of the leader, and reading.
+    pub(super) executing: Duration,
+}
+
+impl Stages {
+    pub(super) const NAMES: [&str; 3] = ["receiving", "queued", "executing"];
+
+    pub(super) fn all(&self) -> [Duration; 3] {
+        [self.receiving, self.queued, self.executing]
+    }
+}
+
 /// Counters of the calls of one method.
 #[derive(Debug, Default)]
 pub(super) struct CallCounters {
     pub(super) started: Counter,
+    pub(super) messages_received: Counter,
+    pub(super) messages_sent: Counter,
+    /// Whole calls that have failed, and those that have succeeded.
+    pub(super) durations: [Durations; 2],
+    /// The same for [`Stages::executing`].
+    pub(super) executions: [Durations; 2],
     /// Ended calls, by the number of their code.
     pub(super) handled: [Counter; Code::Unauthenticated as usize + 1],
 }
@@ -59,6 +108,12 @@ pub struct EdgeCounters {
     pub(super) received_bytes: Counter,
     pub(super) sent_bytes: Counter,
     pub(super) watch_events: Counter,
+    pub(super) stages: [Durations; Stages::NAMES.len()],
+    /// Unary calls and streams, by the minor version of their client; zero if it is unknown.
+    pub(super) by_client: [[Counter; 10]; 2],
+    /// Writes and reads whose execution was slow by etcd's limits.
+    pub(super) slow_writes: Counter,
+    pub(super) slow_reads: Counter,
     pub(super) failed_logins: Counter,
     /// Responses of `/health`.
     pub(super) healthy: Counter,
@@ -68,6 +123,7 @@ pub struct EdgeCounters {
     pub(super) watch_streams: Counter,
     pub(super) watches: Counter,
     pub(super) slow_watches: Counter,
+    pub(super) unread_watch_responses: Counter,
     by_method: ByMethod,
 }
 

@@ -17,7 +17,7 @@ use slab::Slab;
 
 use super::backups::Backups;
 use super::callers::{CheckedTokens, SignedTokens};
-use super::counters::{EdgeCounters, count};
+use super::counters::{EdgeCounters, Stages, count};
 use super::metrics::Metrics;
 use super::recipes::Recipes;
 use super::watches::Watches;
@@ -37,6 +37,10 @@ use crate::runtime::{
     router::{Router, Session},
 };
 use crate::shard::event::{Caller, ClientRequest, Identity, Request};
+
+/// Executions above which etcd's metrics call a write or a read slow.
+const SLOW_WRITE: Duration = Duration::from_millis(100);
+const SLOW_READ: Duration = Duration::from_millis(500);
 
 /// Time, as the driver of this core has it.
 pub trait Clock {
@@ -362,19 +366,58 @@ impl Edge {
         &self.counters
     }
 
-    /// A unary call was answered after `took`, which is too long.
-    #[cold]
-    pub(super) fn note_slow(&self, method: Method, took: Duration, now: Instant) {
-        count(&self.counters.slow);
-        if let Some(unlogged) = self.slow.may_log(now) {
-            tracing::warn!(
-                method = method.path(),
-                took = ?took,
-                expected_duration = ?self.config.slow_request,
-                unlogged,
-                "unary request took too long"
-            );
+    /// Counts the times of a unary call. Logs slow calls at a limited rate, and all at the level debug.
+    pub(super) fn note_stages(
+        &self,
+        method: Method,
+        is_ok: bool,
+        stages: Stages,
+        remote: Option<SocketAddr>,
+    ) {
+        let Stages {
+            receiving,
+            queued,
+            executing,
+        } = stages;
+        let counters = &self.counters;
+        for (durations, took) in counters.stages.iter().zip(stages.all()) {
+            durations.observe(took);
         }
+        counters.of(method).executions[usize::from(is_ok)].observe(executing);
+        if method.may_write() && executing > SLOW_WRITE {
+            count(&counters.slow_writes);
+        } else if method == Method::Range && executing > SLOW_READ {
+            count(&counters.slow_reads);
+        }
+        let (method, remote) = (method.path(), remote.map(tracing::field::display));
+        let (took, expected_duration) = (queued + executing, self.config.slow_request);
+        if took > expected_duration {
+            count(&counters.slow);
+            if let Some(unlogged) = self.slow.may_log(self.clock.now()) {
+                return tracing::warn!(
+                    method,
+                    remote,
+                    is_ok,
+                    ?took,
+                    ?receiving,
+                    ?queued,
+                    ?executing,
+                    ?expected_duration,
+                    unlogged,
+                    "request stats: unary request took too long"
+                );
+            }
+        }
+        tracing::debug!(
+            method,
+            remote,
+            is_ok,
+            ?took,
+            ?receiving,
+            ?queued,
+            ?executing,
+            "request stats"
+        );
     }
 
     /// The largest gRPC message taken from a client, in bytes.

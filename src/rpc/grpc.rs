@@ -33,6 +33,8 @@ pub(super) struct RequestFields {
     encoding: Encoding,
     needs_leader: bool,
     has_invalid_version: bool,
+    /// Minor version of the client, below 10; zero if it is unknown.
+    pub(super) client_minor: u8,
     pub(super) token: Option<Token>,
 }
 
@@ -115,7 +117,12 @@ impl Fields for RequestFields {
             b"token" => self.token = Some(Token::new(value)),
             b"authorization" if self.token.is_none() => self.token = Some(Token::new(value)),
             b"hasleader" => self.needs_leader = value == b"true",
-            b"client-api-version" => self.has_invalid_version = std::str::from_utf8(value).is_err(),
+            b"client-api-version" => {
+                self.has_invalid_version = std::str::from_utf8(value).is_err();
+                if let [b'3', b'.', minor @ b'0'..=b'9'] = value {
+                    self.client_minor = minor - b'0';
+                }
+            }
             _ => {}
         }
     }

@@ -2,7 +2,9 @@
 //!
 //! A background thread makes the page of the shard's figures, the counters of all cores, and `runtime::meters`.
 
+mod calls;
 mod process;
+mod rare;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -12,6 +14,8 @@ use prometheus::proto::MetricType::{COUNTER, GAUGE};
 use prometheus::proto::{self, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{HistogramOpts, HistogramVec, TextEncoder};
 
+use self::calls::CallSeries;
+pub(super) use self::rare::RARE;
 use super::counters::{Counter, EdgeCounters};
 use crate::api::method::{Method, Shape};
 use crate::api::status::Code;
@@ -84,9 +88,14 @@ impl Metrics {
             sheet.add_members(own, figures);
         }
         sheet.add_all(&[], self.client_rows());
-        self.add_calls(&mut sheet);
+        CallSeries {
+            metrics: self,
+            sheet: &mut sheet,
+        }
+        .add_all();
         for (core, (clients, turns)) in self.cores.iter().filter_map(OnceLock::get).enumerate() {
             sheet.add_all(&[("core", &core.to_string())], core_rows(clients, turns));
+            sheet.add_core_time(core, turns);
         }
         sheet.add_process(self.started);
         for (name, label, value) in [
@@ -109,6 +118,7 @@ impl Metrics {
             );
         }
         LazyLock::force(&METERS);
+        LazyLock::force(&RARE);
         let families: Vec<_> = sheet.0.into_values().chain(prometheus::gather()).collect();
         TextEncoder::new()
             .encode_to_string(&families)
@@ -121,37 +131,6 @@ impl Metrics {
             .filter_map(OnceLock::get)
             .map(|(clients, _)| counter(clients).get())
             .sum()
-    }
-
-    fn add_calls(&self, sheet: &mut Sheet) {
-        for &method in Method::ALL {
-            let labels: Vec<_> = CALL_LABELS.into_iter().zip(call_labels(method)).collect();
-            let started = self.sum(|core| &core.of(method).started);
-            sheet.add(
-                COUNTER,
-                "grpc_server_started_total",
-                "Calls begun.",
-                &labels,
-                started as f64,
-            );
-            // Zeros too: a rate misses the first value of a series.
-            for code in Code::ALL {
-                let name = if code == Code::Ok {
-                    "OK".to_owned()
-                } else {
-                    format!("{code:?}")
-                };
-                let labels = [&[("grpc_code", name.as_str())], &labels[..]].concat();
-                let handled = self.sum(|core| &core.of(method).handled[code as usize]);
-                sheet.add(
-                    COUNTER,
-                    "grpc_server_handled_total",
-                    "Calls ended.",
-                    &labels,
-                    handled as f64,
-                );
-            }
-        }
     }
 
     #[rustfmt::skip]
@@ -169,6 +148,10 @@ impl Metrics {
             (GAUGE, "etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", self.sum(|core| &core.watch_streams)),
             (GAUGE, "etcd_debugging_mvcc_watcher_total", "Open watches.", self.sum(|core| &core.watches)),
             (GAUGE, "etcd_debugging_mvcc_slow_watcher_total", "Watches that have not caught up.", self.sum(|core| &core.slow_watches)),
+            (GAUGE, "etcd_debugging_mvcc_pending_events_total", "Responses that watchers have not read.", self.sum(|core| &core.unread_watch_responses)),
+            (COUNTER, "etcd_server_slow_apply_total", "Writes that were executed in more than 100 ms.", self.sum(|core| &core.slow_writes)),
+            (COUNTER, "etcd_server_slow_read_indexes_total", "Reads that were executed in more than 500 ms.", self.sum(|core| &core.slow_reads)),
+            (GAUGE, "etcd_disk_defrag_inflight", "Always 0: there is nothing to defragment.", 0),
             (COUNTER, "kontiki_failed_logins_total", "Logins with a wrong user or password.", self.sum(|core| &core.failed_logins)),
         ]
     }
@@ -201,6 +184,9 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (COUNTER, "etcd_debugging_lease_revoked_total", "Leases revoked or expired.", tally.leases_ended),
         (COUNTER, "etcd_debugging_lease_renewed_total", "Renewals as the leader.", counts.leases_renewed),
         (COUNTER, "etcd_debugging_server_lease_expired_total", "Leases that this leader let expire.", counts.leases_expired),
+        (COUNTER, "etcd_debugging_mvcc_db_compaction_keys_total", "Versions that compactions have freed.", tally.reclaimed),
+        (GAUGE, "etcd_mvcc_db_open_read_transactions", "Reads that take several turns.", figures.long_reads),
+        (GAUGE, "etcd_server_snapshot_apply_in_progress_total", "1 while a checkpoint is received.", figures.is_receiving.into()),
         (GAUGE, "kontiki_leases", "Leases.", figures.leases),
         (GAUGE, "kontiki_term", "Current term.", status.raft_term),
         (GAUGE, "kontiki_feature_level", "Feature level of the cluster.", figures.level.0.into()),
@@ -217,6 +203,7 @@ fn core_rows(clients: &EdgeCounters, turns: &CoreStats) -> Vec<Row> {
         (COUNTER, "kontiki_core_turns_total", "Turns of a shard on this core.", turns.turns),
         (COUNTER, "kontiki_core_long_turns_total", "Turns that took longer than they should.", turns.stalls),
         (COUNTER, "kontiki_core_freezes_total", "Times that the watchdog saw no progress.", turns.freezes),
+        (COUNTER, "kontiki_core_mail_total", "Batches received from other cores.", turns.mail),
         (GAUGE, "kontiki_connections", "Open client connections.", clients.connections.get()),
         (COUNTER, "kontiki_connections_refused_total", "Connections refused, failed handshakes included.", clients.refused.get()),
         (COUNTER, "kontiki_connections_expelled_total", "Connections closed for breaking a rule.", clients.expelled.get()),
@@ -289,13 +276,7 @@ impl Sheet {
         labels: &[(&str, &str)],
         value: f64,
     ) {
-        let pair = |&(name, value): &(&str, &str)| {
-            let mut pair = LabelPair::default();
-            pair.set_name(name.into());
-            pair.set_value(value.into());
-            pair
-        };
-        let mut series = Metric::from_label(labels.iter().map(pair).collect());
+        let series = self.series(kind, name, help, labels);
         if kind == COUNTER {
             let mut counter = proto::Counter::default();
             counter.set_value(value);
@@ -305,10 +286,28 @@ impl Sheet {
             gauge.set_value(value);
             series.set_gauge(gauge);
         }
+    }
+
+    /// Adds a series without a value.
+    fn series(
+        &mut self,
+        kind: MetricType,
+        name: &'static str,
+        help: &str,
+        labels: &[(&str, &str)],
+    ) -> &mut Metric {
+        let pair = |&(name, value): &(&str, &str)| {
+            let mut pair = LabelPair::default();
+            pair.set_name(name.into());
+            pair.set_value(value.into());
+            pair
+        };
         let family = self.0.entry(name).or_default();
         family.set_name(name.into());
         family.set_help(help.into());
         family.set_field_type(kind);
-        family.mut_metric().push(series);
+        family
+            .mut_metric()
+            .push_mut(Metric::from_label(labels.iter().map(pair).collect()))
     }
 }

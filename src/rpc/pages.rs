@@ -11,6 +11,7 @@ use super::counters::count;
 use super::edge::Edge;
 use super::gateway::{self, Pieces, RequestBody};
 use super::http::{self, Check, Page, Route};
+use super::metrics::RARE;
 use crate::api::json;
 use crate::api::status::{self, Status as RpcStatus};
 use crate::base::MemberId;
@@ -116,7 +117,14 @@ impl Pages {
             Route::Checks { checks, verbose } => {
                 let mut results = Vec::with_capacity(checks.len());
                 for check in checks {
-                    results.push((check, self.check(check).await.err()));
+                    let failure = self.check(check).await.err();
+                    let page = if request.path.starts_with("/livez") {
+                        "livez"
+                    } else {
+                        "readyz"
+                    };
+                    RARE.note_check(page, check.name(), failure.is_none());
+                    results.push((check, failure));
                 }
                 http::checks_page(&results, verbose)
             }

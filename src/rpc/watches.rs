@@ -24,6 +24,7 @@ use self::index::Index;
 use self::stream::{Encoded, Stream, Unread};
 use super::counters::EdgeCounters;
 use super::edge::{Edge, Share};
+use crate::api::method::Method;
 use crate::api::pb::etcdserverpb as pb;
 use crate::api::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::api::status::{self, Status};
@@ -206,10 +207,15 @@ impl Watches {
         let Some(found) = hub.streams.get_mut(&stream) else {
             return Output::Nothing;
         };
+        let responses = found.unread.responses;
         let Some(frame) = found.unread.pop() else {
             found.is_noted = false;
             return found.end.take().map_or(Output::Nothing, Output::End);
         };
+        edge.counters()
+            .of(Method::Watch)
+            .messages_sent
+            .add(responses - found.unread.responses);
         if found.unread.bytes < WATCH_STREAM_BYTES_MAX / 2 {
             for watch in std::mem::take(&mut found.behind) {
                 self.read(edge, &mut hub, watch);
@@ -632,6 +638,12 @@ impl Hub {
             .values()
             .map(|stream| stream.behind.len())
             .sum();
+        counters.unread_watch_responses.set(
+            self.streams
+                .values()
+                .map(|stream| stream.unread.responses as u64)
+                .sum(),
+        );
         counters.watch_streams.set(self.streams.len() as u64);
         counters.watches.set(self.watches.len() as u64);
         counters

@@ -263,6 +263,7 @@ impl Turns {
         core.local.take_into(&mut gathered.requests);
         while let Poll::Ready(Some(mut batch)) = core.remote.poll_receive(cx) {
             gathered.requests.append(&mut batch);
+            core.stats.count_mail();
         }
         ready |= !gathered.requests.is_empty();
         while let Poll::Ready(done) = core.writer.poll_done(cx) {
@@ -418,6 +419,7 @@ impl Turns {
         if self.pause.is_none() && (self.core.shard.has_work() || self.feed.has_more) {
             self.pause = Some(Box::pin(sleep(SLICE_PAUSE)));
         }
+        self.timing.end_turn(&self.core.shard, now);
         self.core.stats.set_busy(self.core.shard.is_busy());
         self.core.stats.turn_end(self.core.clock.now());
     }

@@ -18,7 +18,16 @@ pub static METERS: LazyLock<Meters> = LazyLock::new(Meters::new);
 pub struct Meters {
     pub log_sync: Histogram,
     pub log_bytes: IntGauge,
+    pub log_write: Histogram,
     pub checkpoint: Histogram,
+    pub checkpoint_sync: Histogram,
+    pub received_checkpoint: Histogram,
+    pub received_checkpoint_sync: Histogram,
+    pub compaction_millis: Histogram,
+    pub last_compaction: IntGauge,
+    pub sending: TransferMeters,
+    pub receiving: TransferMeters,
+    received_failures: IntCounterVec,
     pub round_trip: HistogramVec,
     pub heartbeats_dropped: IntCounter,
     sent_bytes: IntCounterVec,
@@ -28,72 +37,78 @@ pub struct Meters {
     active: IntGaugeVec,
 }
 
+/// Transfers of checkpoints in one direction, by peer.
+pub struct TransferMeters {
+    pub in_flight: IntGaugeVec,
+    pub successes: IntCounterVec,
+    pub failures: IntCounterVec,
+    pub seconds: HistogramVec,
+}
+
 impl Meters {
+    #[rustfmt::skip]
     fn new() -> Meters {
-        let doubling = |name, help, first, count| {
-            HistogramOpts::new(name, help)
-                .buckets(exponential_buckets(first, 2.0, count).expect("positive numbers"))
-        };
-        let counters =
-            |name, help, labels| register(IntCounterVec::new(Opts::new(name, help), labels));
+        let gauge = |name, help| register(IntGauge::new(name, help));
         let pair = &["Local", "Remote"];
+        // etcd's buckets begin at 1 ms. NVMe needs four more below them.
+        let of_disk = |name, help| histogram(name, help, 0.001 / 16.0, 18);
         Meters {
-            // etcd's buckets begin at 1 ms. NVMe needs four more below them.
-            log_sync: register(Histogram::with_opts(doubling(
-                "etcd_disk_wal_fsync_duration_seconds",
-                "Time to make a commit durable.",
-                0.001 / 16.0,
-                18,
-            ))),
-            log_bytes: register(IntGauge::new(
-                "etcd_disk_wal_write_bytes_total",
-                "Bytes written to the log.",
-            )),
-            checkpoint: register(Histogram::with_opts(doubling(
-                "etcd_debugging_snap_save_total_duration_seconds",
-                "Time to write a checkpoint.",
-                0.001,
-                18,
-            ))),
-            round_trip: register(HistogramVec::new(
-                doubling(
-                    "etcd_network_peer_round_trip_time_seconds",
-                    "Time from a heartbeat to its response.",
-                    0.0001,
-                    16,
-                ),
-                &["To"],
-            )),
-            heartbeats_dropped: register(IntCounter::new(
-                "etcd_server_heartbeat_send_failures_total",
-                "Heartbeats that were dropped.",
-            )),
-            sent_bytes: counters(
-                "etcd_network_peer_sent_bytes_total",
-                "Bytes sent to a peer.",
-                &["To"],
-            ),
-            received_bytes: counters(
-                "etcd_network_peer_received_bytes_total",
-                "Bytes received from a peer.",
-                &["From"],
-            ),
-            sent_failures: counters(
-                "etcd_network_peer_sent_failures_total",
-                "Messages to a peer that were dropped.",
-                &["To"],
-            ),
-            disconnects: counters(
-                "etcd_network_disconnected_peers_total",
-                "Times that a peer was lost.",
-                pair,
-            ),
-            active: register(IntGaugeVec::new(
-                Opts::new("etcd_network_active_peers", "1 while a peer is connected."),
-                pair,
-            )),
+            log_sync: of_disk("etcd_disk_wal_fsync_duration_seconds", "Time to make a commit durable."),
+            log_write: of_disk("etcd_disk_wal_write_duration_seconds", "The same as the time to sync: writes are synchronous."),
+            log_bytes: gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log."),
+            checkpoint: histogram("etcd_debugging_snap_save_total_duration_seconds", "Time to write a checkpoint.", 0.001, 18),
+            checkpoint_sync: histogram("etcd_snap_fsync_duration_seconds", "Time to sync a checkpoint and read it back.", 0.001, 18),
+            received_checkpoint: histogram("etcd_snap_db_save_total_duration_seconds", "Time to write a received checkpoint.", 0.1, 12),
+            received_checkpoint_sync: histogram("etcd_snap_db_fsync_duration_seconds", "Time to sync it and read it back.", 0.001, 18),
+            compaction_millis: histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Time to free history.", 100.0, 14),
+            last_compaction: gauge("etcd_debugging_mvcc_db_compaction_last", "End of the last compaction, since the Unix epoch."),
+            sending: TransferMeters::new("send", "To"),
+            receiving: TransferMeters::new("receive", "From"),
+            round_trip: histograms("etcd_network_peer_round_trip_time_seconds", "Time from a heartbeat to its response.", 0.0001, "To"),
+            heartbeats_dropped: register(IntCounter::new("etcd_server_heartbeat_send_failures_total", "Heartbeats that were dropped.")),
+            sent_bytes: counters("etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.", &["To"]),
+            received_bytes: counters("etcd_network_peer_received_bytes_total", "Bytes received from a peer.", &["From"]),
+            sent_failures: counters("etcd_network_peer_sent_failures_total", "Messages to a peer that were dropped.", &["To"]),
+            received_failures: counters("etcd_network_peer_received_failures_total", "Connections from a peer that ended.", &["From"]),
+            disconnects: counters("etcd_network_disconnected_peers_total", "Times that a peer was lost.", pair),
+            active: gauges("etcd_network_active_peers", "1 while a peer is connected.", pair),
         }
     }
+}
+
+impl TransferMeters {
+    #[rustfmt::skip]
+    fn new(direction: &str, label: &str) -> TransferMeters {
+        let name = |end| format!("etcd_network_snapshot_{direction}_{end}");
+        TransferMeters {
+            in_flight: gauges(&name("inflights_total"), "1 during the transfer of a checkpoint.", &[label]),
+            successes: counters(&name("success"), "Transfers that were completed.", &[label]),
+            failures: counters(&name("failures"), "Transfers that were given up.", &[label]),
+            seconds: histograms(&name("total_duration_seconds"), "Time of completed transfers.", 0.1, label),
+        }
+    }
+}
+
+pub fn counters(name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
+    register(IntCounterVec::new(Opts::new(name, help), labels))
+}
+
+pub fn gauges(name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
+    register(IntGaugeVec::new(Opts::new(name, help), labels))
+}
+
+/// Registers a histogram with `count` bounds that double from `first` on.
+pub fn histogram(name: &str, help: &str, first: f64, count: usize) -> Histogram {
+    register(Histogram::with_opts(doubling(name, help, first, count)))
+}
+
+fn histograms(name: &str, help: &str, first: f64, label: &str) -> HistogramVec {
+    register(HistogramVec::new(doubling(name, help, first, 16), &[label]))
+}
+
+fn doubling(name: &str, help: &str, first: f64, count: usize) -> HistogramOpts {
+    HistogramOpts::new(name, help)
+        .buckets(exponential_buckets(first, 2.0, count).expect("positive numbers"))
 }
 
 /// Adds a metric to those of the process.
@@ -131,6 +146,10 @@ impl PeerMeters {
     pub fn set_connected(&self, is_connected: bool) {
         if self.active.get() == 1 && !is_connected {
             self.disconnects.inc();
+            METERS
+                .received_failures
+                .with_label_values(&self.labels[1..])
+                .inc();
         }
         self.active.set(is_connected.into());
     }
@@ -145,6 +164,7 @@ impl Drop for PeerMeters {
             METERS.received_bytes.remove_label_values(peer),
             METERS.sent_failures.remove_label_values(peer),
             METERS.round_trip.remove_label_values(peer),
+            METERS.received_failures.remove_label_values(peer),
             METERS.disconnects.remove_label_values(pair),
             METERS.active.remove_label_values(pair),
         ];

@@ -296,6 +296,7 @@ mod tests {
     fn answer(ticket: Ticket) -> Answer {
         Answer {
             ticket,
+            begun: Instant(0),
             header: Header::default(),
             result: Err(Refusal::NoLeader),
         }

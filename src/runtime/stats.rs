@@ -30,6 +30,7 @@ struct OwnCounters {
     ended: AtomicBool,
     turn_began: AtomicU64,
     turns: AtomicU64,
+    mail: AtomicU64,
     stalls: AtomicU64,
     longest_turn_nanos: AtomicU64,
 }
@@ -39,6 +40,8 @@ struct OwnCounters {
 pub struct Reading {
     /// Turns since the start.
     pub turns: u64,
+    /// Batches received from other cores.
+    pub mail: u64,
     /// Turns longer than [`TURN_MAX`].
     pub stalls: u64,
     /// The longest turn since the start.
@@ -75,12 +78,18 @@ impl CoreStats {
         self.own.busy.store(busy, Ordering::Relaxed);
     }
 
+    /// Counts a batch from another core.
+    pub fn count_mail(&self) {
+        bump(&self.own.mail);
+    }
+
     /// Returns the current counters.
     #[must_use]
     pub fn read(&self) -> Reading {
         let own = &self.own;
         Reading {
             turns: own.turns.load(Ordering::Relaxed),
+            mail: own.mail.load(Ordering::Relaxed),
             stalls: own.stalls.load(Ordering::Relaxed),
             longest_turn: Duration::from_nanos(own.longest_turn_nanos.load(Ordering::Relaxed)),
             freezes: self.freezes.load(Ordering::Relaxed),
@@ -94,7 +103,7 @@ impl CoreStats {
     }
 
     /// Returns the thread of the core, once it runs.
-    pub(super) fn thread(&self) -> Option<Pid> {
+    pub fn thread(&self) -> Option<Pid> {
         Pid::from_raw(self.own.thread.load(Ordering::Relaxed))
     }
 
@@ -145,6 +154,7 @@ mod tests {
             assert_eq!(stats.turn_end(now), Duration::from_micros(micros));
         }
         let expected = Reading {
+            mail: 0,
             turns: 5,
             stalls: 2,
             longest_turn: Duration::from_millis(30),

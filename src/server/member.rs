@@ -422,6 +422,7 @@ async fn forward(
             let refused = refused.into_batch();
             answers.deliver(refused.into_iter().map(|request| event::Answer {
                 ticket: request.ticket,
+                begun: Default::default(),
                 header: event::Header::default(),
                 result: Err(event::Refusal::TooManyRequests),
             }));
@@ -438,6 +439,7 @@ async fn receive_mail(
 ) {
     let mut listeners = Some(listeners);
     while let Some(received) = mail.receive().await {
+        own.stats.count_mail();
         match received {
             Mail::Answers(answers) => own.deliver(answers),
             Mail::Changes(changes) => own.router.deliver_changes(changes),

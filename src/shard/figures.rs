@@ -25,6 +25,8 @@ pub struct Figures {
     /// Writes that wait for their entry, and entries that wait for their commit.
     pub pending_writes: u64,
     pub pending_requests: u64,
+    pub long_reads: u64,
+    pub is_receiving: bool,
     pub revision: u64,
     pub compacted_revision: u64,
     pub auth_revision: u64,
@@ -50,6 +52,8 @@ impl Shard {
         Figures {
             status: self.status(),
             counts: self.counts,
+            long_reads: self.requests.reads.running_count() as u64,
+            is_receiving: self.checkpoint_sender().is_some(),
             tally: keyspace.tally(),
             pending_writes: self.requests.writes.len() as u64
                 + last.saturating_sub(self.raft.commit().0),

@@ -241,6 +241,7 @@ impl Shard {
         effects: &mut Effects,
     ) {
         self.leases.advance(now);
+        self.requests.pending.now = now;
         match event {
             Event::Requests(batch) => {
                 for ClientRequest {
@@ -530,7 +531,7 @@ impl Shard {
 
     fn finish_at(&mut self, key: RequestKey, revision: i64, result: Result<Response, Refusal>) {
         if let Some(request) = self.requests.pending.remove(key) {
-            self.answer_at(request.origin, revision, result);
+            self.answer_at(request.origin, request.begun, revision, result);
         }
     }
 
@@ -540,16 +541,28 @@ impl Shard {
 
     /// Answers at the state that readers see.
     fn answer(&mut self, origin: Origin, result: Result<Response, Refusal>) {
-        self.answer_at(origin, self.state.keyspace.committed_revision(), result);
+        self.answer_at(
+            origin,
+            self.requests.pending.now,
+            self.state.keyspace.committed_revision(),
+            result,
+        );
     }
 
-    fn answer_at(&mut self, to: Origin, revision: i64, result: Result<Response, Refusal>) {
+    fn answer_at(
+        &mut self,
+        to: Origin,
+        begun: Instant,
+        revision: i64,
+        result: Result<Response, Refusal>,
+    ) {
         let header = Header {
             revision,
             term: self.raft.term(),
         };
         self.requests.outgoing.push(Outgoing {
             to,
+            begun,
             index: self.state.keyspace.committed_index(),
             header,
             result,

@@ -385,6 +385,8 @@ pub struct Alarm {
 pub struct Answer {
     /// From the request.
     pub ticket: Ticket,
+    /// Time at which the shard began to work on the request: the end of its wait in queues.
+    pub begun: Instant,
     /// For the response header.
     pub header: Header,
     /// The answer itself.

@@ -26,6 +26,7 @@ async fn shard(doorbell: Rc<Doorbell>, outbound: Rc<Outbound>, router: Rc<Router
         outbound.take_into(&mut batch);
         router.deliver(batch.drain(..).map(|request| Answer {
             ticket: request.ticket,
+            begun: Default::default(),
             header: Header::default(),
             result: Ok(match request.request {
                 Request::Read(ReadRequest::Range(range)) if range.keys_only => {

@@ -192,6 +192,7 @@ impl Core {
 fn answer(request: &ClientRequest, revision: i64, result: Result<Response, Refusal>) -> Answer {
     Answer {
         ticket: request.ticket,
+        begun: Default::default(),
         header: Header {
             revision,
             term: Term(7),

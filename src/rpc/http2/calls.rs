@@ -20,7 +20,7 @@ use slab::Slab;
 
 use crate::api::form;
 use crate::api::large::Large;
-use crate::api::method::{self, Context as CallContext, Method};
+use crate::api::method::{self, Context as CallContext, Method, Shape};
 use crate::api::pb::etcdserverpb::WatchRequest;
 use crate::api::range_stream::Pager;
 use crate::api::status::{self, Code, Status};
@@ -31,13 +31,14 @@ use crate::base::limits::{
 };
 use crate::base::{Instant, MemberId};
 use crate::rpc::call::{Body, Call, Paging, Question, State, Stream};
-use crate::rpc::counters::count;
+use crate::rpc::counters::{Stages, count};
 use crate::rpc::edge::{Edge, Share};
 use crate::rpc::grpc::{self, Assembler, RequestFields};
+use crate::rpc::metrics::RARE;
 use crate::rpc::watches::Inbox;
 use crate::rpc::{Client, Offer};
 use crate::runtime::router::Session;
-use crate::shard::event::{Answer, Caller, LocalRequest, Request, Response};
+use crate::shard::event::{Answer, Caller, LeaseResponse, LocalRequest, Request, Response};
 
 /// The calls of a connection, with the connection as HTTP/2 sees it.
 pub(super) struct Calls {
@@ -247,6 +248,9 @@ impl Calls {
             });
         }
         count(&self.edge.counters().of(head.method).started);
+        let by_minor =
+            &self.edge.counters().by_client[usize::from(head.method.shape() != Shape::Unary)];
+        count(&by_minor[usize::from(fields.client_minor)]);
         let assembler = Assembler::new(head.is_gzip);
         let caller = match head.method {
             // Clients send their old token when they ask for a new one.
@@ -338,6 +342,7 @@ impl Calls {
                 Ok(None) => break,
                 Err(status) => Err(status),
             };
+            count(&self.edge.counters().of(Method::Watch).messages_received);
             match request {
                 Ok(request) => self
                     .edge
@@ -390,6 +395,7 @@ impl Calls {
         let Some(method) = call.method else {
             return;
         };
+        count(&self.edge.counters().of(method).messages_received);
         let question = match method.read(message, &context) {
             Ok(asked) if self.edge.is_learner() && !asked.suits_learner() => {
                 return self.end(slot, &status::NOT_FOR_LEARNERS);
@@ -522,20 +528,30 @@ impl Calls {
         if u32::from(call.generation) != generation {
             return;
         }
-        let took = self
-            .now
-            .since(std::mem::replace(&mut call.touched, self.now));
+        let asked = std::mem::replace(&mut call.touched, self.now);
         match &mut call.state {
             State::Waiting => {
-                if took > self.edge.config.slow_request
-                    && let Some(method) = call.method
-                {
-                    self.edge.note_slow(method, took, self.now);
+                if let Some(method) = call.method {
+                    let begun = answer.begun.max(asked).min(self.now);
+                    let stages = Stages {
+                        receiving: asked.since(call.began),
+                        queued: begun.since(asked),
+                        executing: self.now.since(begun),
+                    };
+                    self.edge.note_stages(
+                        method,
+                        answer.result.is_ok(),
+                        stages,
+                        self.client.address,
+                    );
                 }
                 let response = match answer.result {
                     Ok(response) => response,
                     Err(refusal) => return self.end(slot, &refusal.into()),
                 };
+                if let Response::Lease(LeaseResponse::Granted { ttl_seconds, .. }) = response {
+                    RARE.lease_seconds.observe(ttl_seconds as f64);
+                }
                 match Large::take(&self.edge.identity, &answer.header, response) {
                     Ok(large) => self.begin_measuring(slot, large),
                     Err(response) => {
@@ -644,6 +660,9 @@ impl Calls {
     /// Ends a call with a status.
     fn end(&mut self, slot: u32, status: &Status) {
         let call = self.remove_with(slot, status.code);
+        if status.code != Code::Ok {
+            RARE.note_error(status);
+        }
         if call.method.is_none() {
             // The end of a page has no fields.
             return match call.has_begun {
@@ -694,7 +713,13 @@ impl Calls {
         let call = self.calls.remove(slot as usize);
         self.page_count -= usize::from(call.method.is_none());
         if let Some(method) = call.method {
-            count(&self.edge.counters().of(method).handled[code as usize]);
+            let counters = self.edge.counters().of(method);
+            count(&counters.handled[code as usize]);
+            counters.durations[usize::from(code == Code::Ok)].observe(self.now.since(call.began));
+            // etcd counts an error as a message too.
+            if method.shape() == Shape::Unary {
+                count(&counters.messages_sent);
+            }
             self.edge
                 .config
                 .metrics

@@ -5,11 +5,27 @@ use std::time::Duration;
 use rustix::process::{Resource, getrlimit};
 
 use super::{COUNTER, GAUGE, Sheet};
+use crate::runtime::stats::CoreStats;
 
 /// Unit of the times in `/proc`, on every architecture.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 impl Sheet {
+    pub(super) fn add_core_time(&mut self, core: usize, stats: &CoreStats) {
+        if let Some(thread) = stats.thread()
+            && let Some(seconds) =
+                cpu_seconds(&format!("/proc/self/task/{}/stat", thread.as_raw_nonzero()))
+        {
+            self.add(
+                COUNTER,
+                "kontiki_core_busy_seconds_total",
+                "User and system time of a core.",
+                &[("core", &core.to_string())],
+                seconds,
+            );
+        }
+    }
+
     /// Leaves out the series that cannot be read.
     pub(super) fn add_process(&mut self, started: Duration) {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -48,7 +64,7 @@ impl Sheet {
                 self.add(GAUGE, name, help, &[], value);
             }
         }
-        if let Some(seconds) = cpu_seconds() {
+        if let Some(seconds) = cpu_seconds("/proc/self/stat") {
             self.add(
                 COUNTER,
                 "process_cpu_seconds_total",
@@ -60,8 +76,8 @@ impl Sheet {
     }
 }
 
-fn cpu_seconds() -> Option<f64> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+fn cpu_seconds(path: &str) -> Option<f64> {
+    let stat = std::fs::read_to_string(path).ok()?;
     // Fields 14 and 15. Field 2 is the name, in brackets and perhaps with blanks.
     let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
     times

@@ -24,7 +24,7 @@ use crate::base::limits::{
     CHECKPOINT_BLOCK_BYTES, CHECKPOINT_BLOCKS_WAITING_MAX, TRANSFER_BLOCK_STEPS,
     TRANSFER_WINDOW_BLOCKS,
 };
-use crate::base::{Instant, MemberId, Term};
+use crate::base::{Index, Instant, MemberId, Term};
 use crate::checkpoint::{Block, CheckpointError, CheckpointId, Reader, Source};
 use crate::keyspace::steps::Steps;
 use crate::raft::Position;
@@ -148,6 +148,12 @@ impl Checkpoints {
 }
 
 impl Shard {
+    /// Returns the member from which a checkpoint is being received, with its index.
+    pub fn checkpoint_sender(&self) -> Option<(MemberId, Index)> {
+        let receiving = self.storage.checkpoints.incoming.receiving.as_ref()?;
+        Some((receiving.from, receiving.id.index))
+    }
+
     /// The leader has a checkpoint for this member.
     pub(in crate::shard) fn take_checkpoint_offer(
         &mut self,

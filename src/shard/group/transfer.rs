@@ -153,6 +153,15 @@ impl Transfers {
 }
 
 impl Shard {
+    /// Returns the members to which a checkpoint is being sent, each with its index.
+    pub fn checkpoint_receivers(&self) -> impl Iterator<Item = (MemberId, Index)> {
+        self.group
+            .transfers
+            .to
+            .iter()
+            .filter_map(|(to, transfer)| Some((*to, transfer.sending.as_ref()?.id.index)))
+    }
+
     /// Begins, continues and repeats transfers.
     pub(in crate::shard) fn drive_transfers(&mut self, now: Instant) {
         if self.group.transfers.to.is_empty() {

@@ -43,7 +43,17 @@ impl Shard {
                 Awaits::Read => Refusal::TimedOut,
                 Awaits::LeaderMove => MembershipRefusal::TransferTimedOut.into(),
             };
-            self.refuse(request.origin, refusal);
+            let begun = if request.awaits == Awaits::Evaluation {
+                now
+            } else {
+                request.begun
+            };
+            self.answer_at(
+                request.origin,
+                begun,
+                self.state.keyspace.committed_revision(),
+                Err(refusal),
+            );
         }
     }
 }

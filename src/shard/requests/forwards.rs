@@ -531,6 +531,7 @@ impl Shard {
             if let Some(request) = self.requests.pending.remove(answered.key) {
                 self.requests.outgoing.push(Outgoing {
                     to: request.origin,
+                    begun: request.begun,
                     index,
                     header: answered.header,
                     result: answered.result,
@@ -559,6 +560,7 @@ mod tests {
 
     fn key(pending: &mut Pending) -> RequestKey {
         pending.insert(PendingRequest {
+            begun: Default::default(),
             origin: ORIGIN,
             deadline: Instant(10),
             awaits: Awaits::Outcome,

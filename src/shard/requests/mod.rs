@@ -78,6 +78,7 @@ impl Requests {
             origin,
             deadline,
             awaits,
+            begun: self.pending.now,
         })
     }
 
@@ -137,7 +138,7 @@ impl Requests {
             if let Some(request) = pending.remove(waiter.key)
                 && !is_told
             {
-                outgoing.push(waiter.into_outgoing(request.origin, term));
+                outgoing.push(waiter.into_outgoing(&request, term));
             }
         };
         let is_free = |(revision, _): &mut (i64, Waiter)| *revision <= reclaimed;

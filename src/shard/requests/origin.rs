@@ -1,6 +1,6 @@
 //! Origin of a request, and the response that goes back there.
 
-use crate::base::{Index, MemberId, Term};
+use crate::base::{Index, Instant, MemberId, Term};
 use crate::shard::event::{Answer, Header, Refusal, Response, Ticket};
 
 /// Client that a response goes to.
@@ -22,6 +22,7 @@ pub(crate) enum Origin {
 #[derive(Clone, Debug)]
 pub(crate) struct Outgoing {
     pub(crate) to: Origin,
+    pub(crate) begun: Instant,
     /// Index that the member of the client must have committed before the client gets the response.
     pub(crate) index: Index,
     pub(crate) header: Header,
@@ -33,6 +34,7 @@ impl Outgoing {
     pub(crate) fn into_answer(self, ticket: Ticket) -> Answer {
         Answer {
             ticket,
+            begun: self.begun,
             header: self.header,
             result: self.result,
         }

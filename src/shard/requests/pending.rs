@@ -34,6 +34,8 @@ pub(crate) struct PendingRequest {
     pub(crate) origin: Origin,
     pub(crate) deadline: Instant,
     pub(crate) awaits: Awaits,
+    /// Time at which a write left the queue, or any other request arrived.
+    pub(crate) begun: Instant,
 }
 
 /// Event that a request waits for. Decides the error that its client gets at the deadline.
@@ -55,6 +57,8 @@ pub(crate) struct Pending {
     slots: Vec<Option<(u64, PendingRequest)>>,
     free: Vec<u32>,
     next_number: u64,
+    /// Time of the present event.
+    pub(crate) now: Instant,
     /// Earliest first. A request that has left may still have its deadline here.
     deadlines: BinaryHeap<Reverse<(Instant, RequestKey)>>,
 }
@@ -93,6 +97,7 @@ impl Pending {
             && *number == key.number
         {
             request.awaits = awaits;
+            request.begun = self.now;
         }
     }
 
@@ -137,6 +142,7 @@ mod tests {
 
     fn request(number: u64, deadline: u64) -> PendingRequest {
         PendingRequest {
+            begun: Default::default(),
             origin: Origin::Member {
                 member: MemberId(1),
                 request: number,

@@ -105,6 +105,10 @@ impl Reads {
         self.confirmed
     }
 
+    pub(crate) fn running_count(&self) -> usize {
+        self.running.len()
+    }
+
     pub(crate) fn has_work(&self) -> bool {
         !self.running.is_empty() || !self.waiting.is_empty()
     }

@@ -8,8 +8,8 @@
 
 use std::collections::VecDeque;
 
-use super::origin::{Origin, Outgoing};
-use super::pending::RequestKey;
+use super::origin::Outgoing;
+use super::pending::{PendingRequest, RequestKey};
 use crate::base::{Index, MemberId, Term};
 use crate::raft::Round;
 use crate::shard::event::{Header, Refusal, Response};
@@ -112,13 +112,14 @@ impl Waiters {
 }
 
 impl Waiter {
-    pub(crate) fn into_outgoing(self, to: Origin, term: Term) -> Outgoing {
+    pub(crate) fn into_outgoing(self, request: &PendingRequest, term: Term) -> Outgoing {
         let header = Header {
             revision: self.revision,
             term,
         };
         Outgoing {
-            to,
+            to: request.origin,
+            begun: request.begun,
             index: self.index,
             header,
             result: self.result,
@@ -131,6 +132,7 @@ mod tests {
     use super::super::pending::{Awaits, Pending, PendingRequest};
     use super::*;
     use crate::base::Instant;
+    use crate::shard::requests::origin::Origin;
 
     /// Queue of responses that wait for these indexes, and one more without an entry, for an index and a round.
     fn queue(indexes: &[u64], unlogged: (u64, u64)) -> Waiters {
@@ -142,6 +144,7 @@ mod tests {
                 term: None,
             };
             let key = pending.insert(PendingRequest {
+                begun: Default::default(),
                 origin,
                 deadline: Instant(9),
                 awaits: Awaits::Outcome,

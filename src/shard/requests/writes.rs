@@ -222,6 +222,7 @@ mod tests {
         let mut pending = Pending::default();
         let mut keys = || {
             pending.insert(PendingRequest {
+                begun: Default::default(),
                 origin: ORIGIN,
                 deadline: Instant(1),
                 awaits: Awaits::Evaluation,
@@ -262,6 +263,7 @@ mod tests {
         let mut keys = Vec::new();
         for origin in [own, ORIGIN, own] {
             let key = pending.insert(PendingRequest {
+                begun: Default::default(),
                 origin,
                 deadline: Instant(1),
                 awaits: Awaits::Evaluation,

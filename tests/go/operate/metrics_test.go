@@ -44,7 +44,7 @@ func scrape(url string) page {
 	found := page{map[string]float64{}, map[string]string{}}
 	for line := range strings.Lines(string(member.Must(io.ReadAll(response.Body)))) {
 		if words := strings.Fields(line); words[0] != "#" {
-			found.values[words[0]] = member.Must(strconv.ParseFloat(words[len(words)-1], 64))
+			found.values[strings.Join(words[:len(words)-1], " ")] = member.Must(strconv.ParseFloat(words[len(words)-1], 64))
 		} else if words[1] == "TYPE" {
 			found.types[words[2]] = words[3]
 		}
@@ -64,6 +64,9 @@ func awaitSeries(t *testing.T, m *member.Member, series string, least, most floa
 }
 
 const many = 1e15
+
+// ofEtcdOnly matches the metrics of parts that kontiki does not have. docs/monitoring.md lists them.
+var ofEtcdOnly = regexp.MustCompile(`^go_|^promhttp_|_go_version|_grpc_proxy_|_debugging_store_|_backend_commit_|_pause_duration_|_marshalling_|_watch_send_loop_|_feature_enabled|^process_network_|^process_virtual_memory_max`)
 
 // TestKnownLoad: after the same requests, kontiki and etcd show the same values, under the same names, labels and types.
 func TestKnownLoad(t *testing.T) {
@@ -86,34 +89,46 @@ func TestKnownLoad(t *testing.T) {
 		member.Must(client.Revoke(ctx, lease))
 		member.Must(client.Grant(ctx, 1))
 		member.Must(client.RoleAdd(ctx, "r"))
+		member.Must(client.Get(ctx, "k"))
+		member.Must(client.HashKV(ctx, m.Address, 0))
+		_ = member.Must(http.Get(m.URL() + "/livez")).Body.Close()
 		member.Must(pb.NewMaintenanceClient(client.ActiveConnection()).Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 7, Alarm: pb.AlarmType_NOSPACE}))
 		for series, want := range map[string]float64{
-			`grpc_server_started_total{` + put:                                 11,
-			`grpc_server_handled_total{grpc_code="OK",` + put:                  10,
-			`grpc_server_handled_total{grpc_code="InvalidArgument",` + put:     1,
-			`grpc_server_handling_seconds_count{` + put:                        11,
-			`etcd_debugging_server_alarms{alarm_type="NOSPACE",server_id="7"}`: 1,
-			`etcd_server_id{server_id="8e9e05c52164694d"}`:                     1,
-			`etcd_cluster_version{cluster_version="3.7"}`:                      1,
-			"etcd_server_has_leader":                                           1,
-			"etcd_server_is_leader":                                            1,
-			"etcd_server_leader_changes_seen_total":                            1,
-			"etcd_server_proposals_pending":                                    0,
-			"etcd_server_quota_backend_bytes":                                  2 << 30,
-			"etcd_mvcc_put_total":                                              10,
-			"etcd_debugging_mvcc_total_put_size_in_bytes":                      70,
-			"etcd_mvcc_delete_total":                                           1,
-			"etcd_debugging_mvcc_keys_total":                                   7,
-			"etcd_debugging_mvcc_current_revision":                             12,
-			"etcd_debugging_mvcc_compact_revision":                             5,
-			"etcd_debugging_mvcc_events_total":                                 13,
-			"etcd_debugging_mvcc_watcher_total":                                1,
-			"etcd_debugging_mvcc_watch_stream_total":                           1,
-			"etcd_debugging_lease_granted_total":                               2,
-			"etcd_debugging_lease_renewed_total":                               1,
-			"etcd_debugging_lease_revoked_total":                               2,
-			"etcd_debugging_server_lease_expired_total":                        1,
-			"etcd_debugging_auth_revision":                                     2,
+			`grpc_server_started_total{` + put:                                                       11,
+			`grpc_server_handled_total{grpc_code="OK",` + put:                                        10,
+			`grpc_server_handled_total{grpc_code="InvalidArgument",` + put:                           1,
+			`grpc_server_handling_seconds_count{` + put:                                              11,
+			`etcd_debugging_server_alarms{alarm_type="NOSPACE",server_id="7"}`:                       1,
+			`etcd_server_id{server_id="8e9e05c52164694d"}`:                                           1,
+			`etcd_cluster_version{cluster_version="3.7"}`:                                            1,
+			`grpc_server_msg_received_total{` + put:                                                  11,
+			`grpc_server_msg_sent_total{` + put:                                                      11,
+			`etcd_server_apply_duration_seconds_count{op="Put",success="true",version="v3"}`:         10,
+			`etcd_server_request_duration_seconds_count{success="true",type="Put"}`:                  10,
+			`etcd_server_client_requests_total{client_api_version="3.7",type="stream"}`:              2,
+			`etcd_server_healthchecks_total{name="serializable_read",status="success",type="livez"}`: 1,
+			"etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count":                    1,
+			"etcd_mvcc_hash_rev_duration_seconds_count":                                              1,
+			"etcd_debugging_lease_ttl_total_count":                                                   2,
+			"etcd_server_has_leader":                                                                 1,
+			"etcd_server_is_leader":                                                                  1,
+			"etcd_server_leader_changes_seen_total":                                                  1,
+			"etcd_server_proposals_pending":                                                          0,
+			"etcd_server_quota_backend_bytes":                                                        2 << 30,
+			"etcd_mvcc_put_total":                                                                    10,
+			"etcd_debugging_mvcc_total_put_size_in_bytes":                                            70,
+			"etcd_mvcc_delete_total":                                                                 1,
+			"etcd_debugging_mvcc_keys_total":                                                         7,
+			"etcd_debugging_mvcc_current_revision":                                                   12,
+			"etcd_debugging_mvcc_compact_revision":                                                   5,
+			"etcd_debugging_mvcc_events_total":                                                       13,
+			"etcd_debugging_mvcc_watcher_total":                                                      1,
+			"etcd_debugging_mvcc_watch_stream_total":                                                 1,
+			"etcd_debugging_lease_granted_total":                                                     2,
+			"etcd_debugging_lease_renewed_total":                                                     1,
+			"etcd_debugging_lease_revoked_total":                                                     2,
+			"etcd_debugging_server_lease_expired_total":                                              1,
+			"etcd_debugging_auth_revision":                                                           2,
 		} {
 			awaitSeries(t, m, series, want, want)
 		}
@@ -121,8 +136,15 @@ func TestKnownLoad(t *testing.T) {
 			awaitSeries(t, m, series, 10, many)
 		}
 	}
-	theirs := scrape(members[0].URL())
-	for name, kind := range scrape(members[1].URL()).types {
+	awaitSeries(t, members[1], `kontiki_errors_total{error="etcdserver: key is not provided"}`, 1, 1)
+	awaitSeries(t, members[1], `kontiki_call_stage_seconds_count{stage="executing"}`, 18, 18)
+	theirs, ours := scrape(members[0].URL()), scrape(members[1].URL())
+	for name := range theirs.types {
+		if ours.types[name] == "" && !ofEtcdOnly.MatchString(name) {
+			t.Errorf("%s is missing", name)
+		}
+	}
+	for name, kind := range ours.types {
 		if !strings.HasPrefix(name, "kontiki_") && theirs.types[name] != kind {
 			t.Errorf("%s is a %s, and in etcd %q", name, kind, theirs.types[name])
 		}

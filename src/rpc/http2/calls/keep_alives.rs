@@ -2,10 +2,12 @@
 
 use super::{CALLS_FULL, Calls};
 use crate::api::lease;
+use crate::api::method::Method;
 use crate::api::status;
 use crate::base::limits::{KEEP_ALIVES_AT_ONCE, KEEP_ALIVES_WAITING_MAX};
 use crate::base::{LeaseId, MemberId};
 use crate::rpc::call::{Body, KeepAlives, State};
+use crate::rpc::counters;
 use crate::rpc::edge::Share;
 use crate::rpc::grpc::Assembler;
 use crate::shard::event::{Answer, LeaseRequest, LeaseResponse, Refusal, Response};
@@ -42,6 +44,13 @@ impl Calls {
                 Ok(None) => break,
                 Err(status) => Err(status),
             };
+            counters::count(
+                &self
+                    .edge
+                    .counters()
+                    .of(Method::LeaseKeepAlive)
+                    .messages_received,
+            );
             match renewed {
                 Ok(_) if stream.waiting.len() >= KEEP_ALIVES_WAITING_MAX => {
                     return self.refuse(slot, "a client sends renewals faster than they are made");
@@ -85,6 +94,11 @@ impl Calls {
         stream.is_asking = false;
         let frames = match answer.result {
             Ok(Response::Lease(LeaseResponse::KeptAlive(leases))) => {
+                self.edge
+                    .counters()
+                    .of(Method::LeaseKeepAlive)
+                    .messages_sent
+                    .add(leases.len());
                 lease::kept_alive(&self.edge.identity, &answer.header, &leases)
             }
             Ok(Response::Status(found)) if found.leader != MemberId(0) => return self.renew(slot),

@@ -6,10 +6,12 @@ use kontiki_http2::Connection;
 use super::{Calls, LISTINGS_FULL};
 use crate::api::convert;
 use crate::api::large::Large;
+use crate::api::method::Shape;
 use crate::api::range_stream::Step;
 use crate::api::status::{self, Status};
 use crate::base::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
 use crate::rpc::call::{Body, Sent, State};
+use crate::rpc::counters::count;
 use crate::rpc::edge::Share;
 use crate::rpc::grpc::{self, RequestFields};
 use crate::rpc::watches::Output;
@@ -194,6 +196,13 @@ impl Calls {
         if room < share {
             call.touched = self.now;
             self.room -= share - room;
+        }
+        if sent == Sent::Done
+            && room < share
+            && let Some(method) = call.method
+            && method.shape() == Shape::ServerStream
+        {
+            count(&self.edge.counters().of(method).messages_sent);
         }
         let held = body.held_bytes();
         match sent {
