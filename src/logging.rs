@@ -8,7 +8,10 @@ mod rotation;
 
 use std::fmt::{self, Write as _};
 use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use signal_hook::consts::{SIGUSR1, SIGUSR2};
+use signal_hook::iterator::Signals;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
@@ -19,6 +22,9 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use crate::base::limits::{LOG_LINES_QUEUED_MAX, LOG_VALUE_BYTES_MAX};
 use crate::config::{LogFormat, LogLevel, LogOutput, LogSettings, Notice};
 use rotation::{RotatingFile, append_to};
+
+/// Set between SIGUSR1 and SIGUSR2.
+static IS_DEBUG: AtomicBool = AtomicBool::new(false);
 
 /// Reason why logging does not start.
 #[derive(Debug, thiserror::Error)]
@@ -31,6 +37,9 @@ pub enum LoggingError {
         /// The system's error.
         source: io::Error,
     },
+    /// The kernel refuses the handlers or their thread.
+    #[error("cannot watch the signals for the log level: {0}")]
+    Signals(io::Error),
     /// The process has a subscriber already.
     #[error("logging was started twice")]
     Twice,
@@ -69,7 +78,25 @@ pub fn start(settings: &LogSettings) -> Result<Logging, LoggingError> {
     let (layer, logging) = layer(settings, Outputs::open(settings)?);
     let subscriber = tracing_subscriber::registry().with(layer);
     tracing::subscriber::set_global_default(subscriber).map_err(|_| LoggingError::Twice)?;
+    follow_signals().map_err(LoggingError::Signals)?;
     Ok(logging)
+}
+
+/// Lets SIGUSR1 switch to the level debug, and SIGUSR2 back to `--log-level`.
+fn follow_signals() -> io::Result<()> {
+    let mut signals = Signals::new([SIGUSR1, SIGUSR2])?;
+    let follow = move || {
+        for signal in signals.forever() {
+            let is_debug = signal == SIGUSR1;
+            IS_DEBUG.store(is_debug, Ordering::Relaxed);
+            tracing::callsite::rebuild_interest_cache();
+            tracing::info!(is_debug, "log level changed");
+        }
+    };
+    std::thread::Builder::new()
+        .name("log-level".into())
+        .spawn(follow)
+        .map(drop)
 }
 
 /// Logs the remarks of the configuration.
@@ -185,15 +212,25 @@ struct LineLayer {
     writer: NonBlocking,
 }
 
+impl LineLayer {
+    fn level(&self) -> Level {
+        if IS_DEBUG.load(Ordering::Relaxed) {
+            Level::DEBUG
+        } else {
+            self.level
+        }
+    }
+}
+
 impl<S: Subscriber> Layer<S> for LineLayer {
     /// Drops lines of libraries below a warning, because they describe every HTTP/2 frame.
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
         let ours = metadata.target().starts_with(env!("CARGO_PKG_NAME"));
-        *metadata.level() <= self.level && (ours || *metadata.level() <= Level::WARN)
+        *metadata.level() <= self.level() && (ours || *metadata.level() <= Level::WARN)
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(LevelFilter::from_level(self.level))
+        Some(LevelFilter::from_level(self.level()))
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {

@@ -17,7 +17,7 @@ use crate::config::LogRotation;
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
 pub(super) fn append_to(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path)
+    append_with(0o666, path)
 }
 
 /// Opens a file of a log, with no more permissions than the first one has.

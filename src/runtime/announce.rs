@@ -170,3 +170,15 @@ impl Announcer {
         (self.leader, self.term) = (leader, term);
     }
 }
+
+/// Logs the difference between two lists of members with their peer URLs.
+pub(super) fn members(before: &[(MemberId, Vec<String>)], now: &[(MemberId, Vec<String>)]) {
+    for (with, without, change) in [(now, before, "added"), (before, now, "removed")] {
+        for (id, urls) in with
+            .iter()
+            .filter(|(id, _)| without.iter().all(|(other, _)| other != id))
+        {
+            tracing::info!(peer = %id, peer_urls = urls.join(","), "{change} member");
+        }
+    }
+}

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use super::announce::Announcer;
+use super::announce::{self, Announcer};
 use super::background::spawn_background;
 use super::clock::Clock;
 use super::core::Timer;
@@ -214,6 +214,7 @@ impl Group {
         // Most changes leave the addresses as they are.
         if self.others != others {
             self.peers.set_peers(&others);
+            announce::members(&self.others, &others);
             self.others = others;
         }
     }

@@ -313,6 +313,9 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         started => started?,
     };
     let stats = cores.stats().to_vec();
+    for address in &sockets.addresses {
+        tracing::info!(address, "serving client traffic");
+    }
     tracing::info!(
         cluster_id = %identity.cluster,
         member_id = %identity.member,

@@ -247,7 +247,7 @@ pub enum Notice {
         acknowledged: Index,
     },
     /// This member goes on from the leader's checkpoint.
-    #[error("the state is that of the checkpoint at index {} from now on", id.index)]
+    #[error("applied snapshot: the state is that of the checkpoint at index {} from now on", id.index)]
     Installed {
         /// The checkpoint.
         id: CheckpointId,

@@ -313,10 +313,10 @@ fn complain(shared: &Shared, member: Option<MemberId>, address: SocketAddr, erro
     }
     match member {
         Some(member) => {
-            tracing::warn!(peer = %member, %address, reason = %error, "refused a connection to the peer port");
+            tracing::warn!(peer = %member, %address, reason = %error, "rejected connection on peer endpoint");
         }
         None => {
-            tracing::warn!(%address, reason = %error, "refused a connection to the peer port");
+            tracing::warn!(%address, reason = %error, "rejected connection on peer endpoint");
         }
     }
 }

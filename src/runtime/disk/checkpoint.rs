@@ -314,7 +314,7 @@ impl Worker {
             .and_then(|()| File::open(&self.directory)?.sync_all());
         match named {
             Ok(()) => {
-                tracing::info!(index = %id.index, term = %id.term, ?source, "checkpoint durable");
+                tracing::info!(index = %id.index, term = %id.term, ?source, "saved snapshot: checkpoint durable");
                 self.size_bytes_min = 0;
                 self.failure_reported = false;
                 Some(CheckpointResponse::Durable(id))

@@ -246,6 +246,19 @@ func (m *Member) AwaitLog(t testing.TB, text string, action func()) {
 	})
 }
 
+// Log is the end of the member's log.
+func (m *Member) Log() string { return m.process.log.tail() }
+
+// HasEnded reports whether the process is gone.
+func (m *Member) HasEnded() bool {
+	select {
+	case <-m.process.exited:
+		return true
+	default:
+		return false
+	}
+}
+
 // Pid is the id of the running process.
 func (m *Member) Pid() int { return m.process.cmd.Process.Pid }
 
