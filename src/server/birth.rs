@@ -182,7 +182,7 @@ fn new_known_members(identity: &Identity) -> KnownMembers {
 }
 
 /// Returns whether this member is the only first member.
-fn is_alone(identity: &Identity) -> bool {
+pub(super) fn is_alone(identity: &Identity) -> bool {
     identity.first_members.len() == 1 && !identity.has_joined()
 }
 

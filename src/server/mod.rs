@@ -13,6 +13,7 @@ mod force;
 mod inspect;
 mod join;
 mod member;
+mod mend;
 mod offline;
 mod peers;
 mod restore;
@@ -111,6 +112,9 @@ pub enum ServerError {
         /// The data directory.
         directory: PathBuf,
     },
+    /// `--wal-dir` may name a log that was given up for lost.
+    #[error("{}: this log has replaced a lost one, so the log in {} may be out of date. Start without --wal-dir, or move this log there", inside.display(), apart.display())]
+    TwoLogs { inside: PathBuf, apart: PathBuf },
     /// `--force-new-cluster` has failed.
     #[error(transparent)]
     Force(#[from] Box<ForceError>),
@@ -193,13 +197,14 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         .as_deref()
         .map(DataDirectory::open)
         .transpose()?;
-    let log_directory = apart.as_ref().unwrap_or(&directory).log_directory(SHARD)?;
+    let log_directory = mend::log_directory(&directory, apart.as_ref())?;
     let checkpoints = directory.checkpoint_directory(SHARD)?;
     let (identity, contacts) =
         birth::load_or_create_identity(&config, &directory, &log_directory, peer_tls.as_deref())?;
     if removed::is_marked(&log_directory)? {
         removed::end(&log_directory);
     }
+    mend::prepare(&directory, &identity, &log_directory)?;
     let known = birth::load_known(&log_directory)?;
     mmap::install_sigbus_handler(&log_directory).map_err(|source| ServerError::System {
         action: "handle SIGBUS",

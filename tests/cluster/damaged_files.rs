@@ -13,7 +13,7 @@ use crate::group::{Group, put};
 
 /// Files, by how the table calls them and what their names begin and end with.
 const FILES: [(&str, &str, &str); 7] = [
-    ("`identity`", "identity", ""),
+    ("`identity`", "identity", "identity"),
     ("`shard-0/wal/owner`", "shard-0/wal/owner", ""),
     ("`shard-0/wal/members`", "shard-0/wal/members", ""),
     ("`shard-0/wal/begun`", "shard-0/wal/begun", ""),

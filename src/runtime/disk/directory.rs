@@ -125,7 +125,12 @@ impl DataDirectory {
     /// # Errors
     /// [`DirectoryError`] with the path and the cause.
     pub fn log_directory(&self, shard: ShardId) -> Result<PathBuf, DirectoryError> {
-        self.part_of_shard(shard, "wal")
+        self.make_part(self.log_path(shard))
+    }
+
+    /// Returns the directory of a shard's log, which need not exist.
+    pub fn log_path(&self, shard: ShardId) -> PathBuf {
+        self.path.join(format!("shard-{shard}/wal"))
     }
 
     /// Returns the directory of a shard's checkpoints, and creates it durably if it is missing.
@@ -133,16 +138,14 @@ impl DataDirectory {
     /// # Errors
     /// [`DirectoryError`] with the path and the cause.
     pub fn checkpoint_directory(&self, shard: ShardId) -> Result<PathBuf, DirectoryError> {
-        self.part_of_shard(shard, "checkpoints")
+        self.make_part(self.log_path(shard).with_file_name("checkpoints"))
     }
 
-    fn part_of_shard(&self, shard: ShardId, name: &str) -> Result<PathBuf, DirectoryError> {
-        let shard_path = self.path.join(format!("shard-{shard}"));
-        let part_path = shard_path.join(name);
-        make_directory(&shard_path)?;
+    fn make_part(&self, part_path: PathBuf) -> Result<PathBuf, DirectoryError> {
+        let shard_path = part_path.parent().unwrap_or(&self.path);
         make_directory(&part_path)?;
         sync_directory(&self.path)?;
-        sync_directory(&shard_path)?;
+        sync_directory(shard_path)?;
         Ok(part_path)
     }
 }

@@ -128,7 +128,10 @@ struct MemberLine {
 /// # Errors
 /// [`IdentityError`]. A damaged file is never taken for a missing one.
 pub fn load(directory: &DataDirectory) -> Result<Option<Identity>, IdentityError> {
-    let path = file_path(directory);
+    read(file_path(directory))
+}
+
+fn read(path: PathBuf) -> Result<Option<Identity>, IdentityError> {
     match std::fs::read(&path) {
         Ok(bytes) => parse(&path, &bytes).map(Some),
         Err(source) if source.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -142,6 +145,42 @@ pub fn load(directory: &DataDirectory) -> Result<Option<Identity>, IdentityError
 /// [`IdentityError::Directory`].
 pub fn store(directory: &DataDirectory, identity: &Identity) -> Result<(), IdentityError> {
     Ok(replace_file(&file_path(directory), &render(identity))?)
+}
+
+/// Second file with the identity, beside the first.
+const COPY: &str = "identity.copy";
+
+/// Restores the identity file from its copy if it is damaged, missing or another member's. The log tells which of the two is right.
+pub fn restore_from_copy(
+    directory: &DataDirectory,
+    log_directory: &Path,
+) -> Result<(), IdentityError> {
+    let Ok(Some(copy)) = read(directory.path().join(COPY)) else {
+        return Ok(());
+    };
+    let is_own = |identity: &Identity| has_segment_of(log_directory, identity.incarnation);
+    let is_lost = match load(directory) {
+        Ok(Some(identity)) => identity != copy && !is_own(&identity)?,
+        Ok(None) | Err(IdentityError::Damaged { .. }) => true,
+        Err(error) => return Err(error),
+    };
+    if is_lost && is_own(&copy)? {
+        tracing::warn!(
+            "{}: the file was damaged or gone, and is restored from {COPY}",
+            file_path(directory).display()
+        );
+        store(directory, &copy)?;
+    }
+    Ok(())
+}
+
+/// Writes the copy of the identity unless it is right.
+pub fn keep_copy(directory: &DataDirectory, identity: &Identity) -> Result<(), DirectoryError> {
+    let path = directory.path().join(COPY);
+    if read(path.clone()).ok().flatten().as_ref() == Some(identity) {
+        return Ok(());
+    }
+    replace_file(&path, &render(identity))
 }
 
 /// File in a log's directory with the incarnation of the log's member. It exists before the log does.
