@@ -25,6 +25,7 @@ use super::disk::removed;
 use super::disk::segments::{DiskResponse, DiskThread, PreparedSegment};
 use super::executor::{TaskBudget, sleep};
 use super::fatal::fatal;
+use super::fence::Fence;
 use super::group::{Group, Peers};
 use super::mailbox::{Receiver, SendError, Sender};
 use super::router::{Doorbell, Outbound, Router};
@@ -39,7 +40,8 @@ use crate::base::{CoreId, Instant};
 use crate::keyspace::steps::Steps;
 use crate::shard::Shard;
 use crate::shard::event::{
-    Answer, CheckpointEffect, ClientRequest, Effects, EndReason, Event, LogEffect, Notice,
+    Answer, CheckpointEffect, ClientRequest, Effects, EndReason, Event, Header, LogEffect, Notice,
+    Refusal,
 };
 use crate::shard::feed::{Batch, Feed};
 use crate::wal::{self, SegmentSequence};
@@ -151,6 +153,8 @@ pub struct Turns {
     reserve: CheckpointReserve,
     feed: Feed,
     timing: Timing,
+    /// Set once the state has diverged. The shard gets no event from then on.
+    fence: Option<Fence>,
     /// Memory in use at the last tick.
     memory_used_bytes: u64,
     /// Whether this member has begun to serve clients.
@@ -183,6 +187,7 @@ impl Turns {
             reserve: CheckpointReserve::default(),
             feed: Feed::default(),
             timing: Timing::default(),
+            fence: None,
             memory_used_bytes: 0,
             serving: false,
             removal_told: false,
@@ -307,6 +312,9 @@ impl Turns {
 
     fn turn(&mut self) {
         let now = self.core.clock.now();
+        if self.fence.is_some() {
+            return self.fenced_turn(now);
+        }
         self.core.stats.turn_begin(now);
         self.feed
             .begin_turn(&self.core.shard, self.core.demand.has_watches());
@@ -424,6 +432,26 @@ impl Turns {
         self.core.stats.turn_end(self.core.clock.now());
     }
 
+    /// Refuses all requests, and sends nothing to other members.
+    fn fenced_turn(&mut self, now: Instant) {
+        let Some(fence) = &mut self.fence else {
+            return;
+        };
+        while let Some(event) = self.group.next_event() {
+            fence.hear(&event, now);
+        }
+        fence.end_if_decided(&self.core.log_directory, now);
+        let requests = std::mem::take(&mut self.gathered).requests.into_iter();
+        self.effects.answers.extend(requests.map(|request| Answer {
+            ticket: request.ticket,
+            begun: now,
+            header: Header::default(),
+            result: Err(Refusal::Stopped),
+        }));
+        self.perform();
+        self.mail_answers();
+    }
+
     /// Sends committed changes to all cores while there are watches.
     fn mail_changes(&mut self) {
         let wants_previous = self.core.demand.wants_previous();
@@ -440,9 +468,19 @@ impl Turns {
     }
 
     fn hand_in(&mut self, event: Event<'_>, now: Instant, steps: &mut Steps) {
+        if self.fence.is_some() {
+            return;
+        }
         self.timing.note_event(&event, &self.core.shard, now);
         self.core.shard.handle(event, now, steps, &mut self.effects);
         self.timing.note_effects(&self.effects, now);
+        if let Some(reason @ EndReason::Diverged(_)) = self.effects.end {
+            let shard = &self.core.shard;
+            let leader = (shard.raft().leader(), shard.raft().term());
+            self.fence = Some(Fence::new(reason, leader, shard.election_timeout(), now));
+            self.effects = Effects::default();
+            self.feed = Feed::default();
+        }
         self.perform();
     }
 

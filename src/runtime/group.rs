@@ -177,10 +177,11 @@ impl Group {
             self.store(known);
         }
         match effects.end {
-            None => {}
+            // The caller fences a member that has diverged.
+            None | Some(EndReason::Diverged(_)) => {}
             // Messages and responses about the removal leave first.
             Some(EndReason::Removed) => self.removed = true,
-            Some(reason @ (EndReason::OtherDirectory | EndReason::Diverged(_))) => fatal(reason),
+            Some(reason @ EndReason::OtherDirectory) => fatal(reason),
         }
     }
 

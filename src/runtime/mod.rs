@@ -18,6 +18,7 @@ pub mod disk;
 pub mod dns;
 pub mod executor;
 pub mod fatal;
+mod fence;
 pub mod group;
 mod log_reads;
 pub mod mailbox;

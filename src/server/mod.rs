@@ -39,7 +39,7 @@ use crate::runtime::disk::directory::{DataDirectory, DirectoryError};
 use crate::runtime::disk::identity::{self, IdentityError};
 use crate::runtime::disk::known::KnownError;
 use crate::runtime::disk::log::WriteMode;
-use crate::runtime::disk::removed;
+use crate::runtime::disk::{diverged, removed};
 use crate::runtime::mailbox::mailbox;
 use crate::runtime::net::{self, ListenError, Listener, Sharing};
 use crate::runtime::placement::{self, CoreRequest, PlacementError, StartError};
@@ -205,6 +205,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         removed::end(&log_directory);
     }
     mend::prepare(&directory, &identity, &log_directory)?;
+    diverged::set_aside(&log_directory, &checkpoints)?;
     let known = birth::load_known(&log_directory)?;
     mmap::install_sigbus_handler(&log_directory).map_err(|source| ServerError::System {
         action: "handle SIGBUS",

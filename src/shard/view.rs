@@ -1,5 +1,7 @@
 //! Read-only view of a shard: for its driver, which paces it, for clients, and for checks from outside.
 
+use std::time::Duration;
+
 use super::Shard;
 use super::cluster::ClusterState;
 use super::event::{Admission, Member, Status};
@@ -74,6 +76,10 @@ impl Shard {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         self.raft.next_deadline()
+    }
+
+    pub fn election_timeout(&self) -> Duration {
+        self.settings.election_timeout
     }
 
     /// Consensus, for checks from outside.

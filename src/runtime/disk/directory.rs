@@ -177,7 +177,7 @@ fn refuse_etcd(path: &Path) -> Result<(), DirectoryError> {
     Ok(())
 }
 
-fn make_directory(path: &Path) -> Result<(), DirectoryError> {
+pub(super) fn make_directory(path: &Path) -> Result<(), DirectoryError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     match made {
         Ok(()) => Ok(()),

@@ -20,6 +20,7 @@ pub mod checkpoint;
 pub mod cut;
 pub mod device;
 pub mod directory;
+pub mod diverged;
 pub mod identity;
 pub mod known;
 pub mod log;

@@ -147,6 +147,10 @@ type Options struct {
 	Discover func(peerURLs []string) []string
 	// Flags are added to the command line.
 	Flags []string
+	// MayFail lets starts return before the member serves.
+	MayFail bool
+	// FlagsOf returns further flags for one member of a cluster.
+	FlagsOf func(number int) []string
 	// Prepare makes the data directory before the first start, with the flags that name the member and its cluster. Without
 	// it, the member begins empty.
 	Prepare func(directory string, cluster []string)
@@ -204,7 +208,11 @@ func ClusterOf(t testing.TB, kind Kind, count int, options Options) []*Member {
 	processes := make([]*process, count)
 	for i, one := range places {
 		one.cluster = strings.Join(all, ",")
-		processes[i] = launch(t, kind, one, options)
+		own := options
+		if options.FlagsOf != nil {
+			own.Flags = append(options.FlagsOf(i), options.Flags...)
+		}
+		processes[i] = launch(t, kind, one, own)
 	}
 	return allReady(t, processes)
 }
@@ -312,6 +320,7 @@ type process struct {
 	cmd       *exec.Cmd
 	log       *logFile
 	exited    chan struct{}
+	mayFail   bool
 	// exit is set before exited is closed.
 	exit error
 }
@@ -348,7 +357,7 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 	for _, flag := range options.Flags {
 		arguments = append(arguments, strings.ReplaceAll(flag, OwnURL, member.URL()))
 	}
-	p := &process{member: member, dir: dir, arguments: arguments}
+	p := &process{member: member, dir: dir, arguments: arguments, mayFail: options.MayFail}
 	member.process = p
 	if options.Prepare != nil {
 		options.Prepare(member.DataDir, founding)
@@ -405,6 +414,9 @@ func (p *process) stop(t testing.TB) {
 // the member's responses do not change by themselves.
 func (p *process) awaitReady(t testing.TB) {
 	t.Helper()
+	if p.mayFail {
+		return
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
 	defer cancel()
 	select {

@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -62,5 +63,48 @@ func TestLostLogDirectory(t *testing.T) {
 	out, _ := exec.CommandContext(t.Context(), members[2].Kind.Binary, "--data-dir", members[2].DataDir, "--wal-dir", t.TempDir()).CombinedOutput()
 	if !strings.Contains(string(out), "has replaced a lost one") {
 		t.Errorf("a start with another log: %s", out)
+	}
+}
+
+// TestDivergence: of members that were restored from different snapshots, the one in the minority is rebuilt, whether it led or not.
+func TestDivergence(t *testing.T) {
+	t.Parallel()
+	right, wrong := restorer(t, "right"), restorer(t, "wrong")
+	for name, timeouts := range map[string][2]string{"follower": {"2000", "500"}, "leader": {"500", "2000"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			restores := []func(string, []string){wrong, right, right}
+			members := member.ClusterOf(t, member.Subject(t), 3, member.Options{
+				Prepare: func(directory string, cluster []string) {
+					restores[0](directory, cluster)
+					restores = restores[1:]
+				},
+				MayFail: true,
+				FlagsOf: func(number int) []string { return []string{"--election-timeout=" + timeouts[min(number, 1)]} },
+			})
+			member.Await(t, func() error {
+				// The way out that the message names, if the majority has fenced itself.
+				if members[1].HasEnded() && members[2].HasEnded() {
+					members[0].Kill(t)
+					members[1].Restart(t)
+					members[2].Restart(t)
+					client, ctx := connect(t, members[1])
+					member.Must(client.Get(ctx, "k"))
+				}
+				if members[0].HasEnded() {
+					members[0].Restart(t)
+				}
+				if !strings.Contains(members[0].Log(), rebuilt) {
+					return fmt.Errorf("not rebuilt")
+				}
+				return nil
+			})
+			for number, m := range members {
+				has(t, m, "right")
+				if kept := member.Must(filepath.Glob(m.DataDir + "/shard-0/*/set-aside/*")); (len(kept) > 0) != (number == 0) {
+					t.Errorf("member %d has set aside %v", number, kept)
+				}
+			}
+		})
 	}
 }
