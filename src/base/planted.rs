@@ -81,6 +81,8 @@ pub enum Defect {
     LossTakenForTheCut,
     /// A new leader ends the leases of its predecessor at once.
     LeasesEndWithTheLeader,
+    /// A leader confirms a renewal without asking whether it still leads.
+    RenewedByDeposedLeader,
 }
 
 impl Defect {
@@ -129,6 +131,7 @@ impl Defect {
         Defect::CorruptVotes,
         Defect::LossTakenForTheCut,
         Defect::LeasesEndWithTheLeader,
+        Defect::RenewedByDeposedLeader,
     ];
 }
 

@@ -420,11 +420,13 @@ impl Shard {
         result: Result<Response, Refusal>,
     ) {
         let revision = self.state.keyspace.head_revision();
+        let is_renewal = matches!(result, Ok(Response::Lease(LeaseResponse::KeptAlive(_))));
         let waiter = waiter(recipient, self.raft.last_index(), revision, result);
-        if self
-            .settings
-            .planted
-            .has(Defect::FailedCompareAnsweredAtOnce)
+        if is_renewal && self.settings.planted.has(Defect::RenewedByDeposedLeader)
+            || self
+                .settings
+                .planted
+                .has(Defect::FailedCompareAnsweredAtOnce)
         {
             return self.requests.physical.push((i64::MIN, waiter));
         }
