@@ -33,8 +33,11 @@ const (
 
 // TestMembersAreKilled: objects are written, listed and watched through API servers, while each member of their store is killed
 // and started again. Watches show every write once and in order. Each list is the state at its own revision.
-func TestMembersAreKilled(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+func TestMembersAreKilled(t *testing.T) { restartEach(t, (*member.Member).Kill, 0) }
+
+// restartEach ends and starts each member. With a span, it does so once a minute for that long, beside slower writers.
+func restartEach(t *testing.T, end func(*member.Member, testing.TB), span time.Duration) {
+	ctx, cancel := context.WithTimeout(t.Context(), span+testTimeout)
 	defer cancel()
 	ca := member.NewAuthority(t)
 	own, client := ca.Issue("member", "127.0.0.1"), ca.Issue("kube-apiserver-etcd-client", "localhost")
@@ -60,6 +63,7 @@ func TestMembersAreKilled(t *testing.T) {
 	var writers []*writer
 	for i := range writersPerServer * len(servers) {
 		w := newWriter(fmt.Sprintf("w%d", i), servers[i%len(servers)].flunders)
+		w.pause = min(span, 3*time.Second)
 		writers = append(writers, w)
 		group.Go(func() error { return w.run(ctx, stop) })
 	}
@@ -86,11 +90,15 @@ func TestMembersAreKilled(t *testing.T) {
 			}
 		}
 	}
-	for _, m := range members {
-		m.Kill(t)
+	uncertain.Store(0)
+	for begun, count := time.Now(), 0; count < len(members) || time.Since(begun) < span; count++ {
+		m := members[count%len(members)]
+		end(m, t)
 		awaitRounds()
 		m.Restart(t)
-		awaitRounds()
+		for awaitRounds(); time.Since(begun) < min(span, time.Duration(count+1)*time.Minute); {
+			awaitRounds()
+		}
 	}
 	close(stop)
 	if err := group.Wait(); err != nil {
@@ -103,7 +111,7 @@ func TestMembersAreKilled(t *testing.T) {
 		checkSame(t, "changes watched and written by "+w.name, changesOf(w, long), w.changes)
 		listings = append(listings, w.listings...)
 	}
-	t.Logf("%d changes, %d lists", len(long), len(listings))
+	t.Logf("%d changes, %d lists, %d failed requests", len(long), len(listings), uncertain.Load())
 	for _, server := range servers {
 		last, err := list(context.Background(), server.flunders)
 		if err != nil {

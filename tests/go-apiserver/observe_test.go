@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -120,13 +121,24 @@ func follow(ctx context.Context, client flunders, revision int64, writers, chang
 	return history, nil
 }
 
+// uncertain counts the requests that had to be repeated, and lastError is the reason of the last one.
+var (
+	uncertain atomic.Int64
+	lastError atomic.Value
+)
+
 // settle repeats a request until its outcome is certain. An error such as that of a lost connection does not tell whether a
 // write has happened. So each write has a condition that is false afterwards, and its repetition is refused.
 func settle(ctx context.Context, request func() error) error {
 	var last error
 	err := wait.PollUntilContextCancel(ctx, retryInterval, true, func(context.Context) (bool, error) {
 		last = request()
-		return last == nil || isRefusal(last), nil
+		if last == nil || isRefusal(last) {
+			return true, nil
+		}
+		uncertain.Add(1)
+		lastError.Store(last.Error())
+		return false, nil
 	})
 	if err != nil {
 		return fmt.Errorf("%w; last attempt: %v", err, last)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -29,6 +30,8 @@ type writer struct {
 	objects map[string]*v1alpha1.Flunder
 	// references counts the values written. Each is used once.
 	references int
+	// pause is the time between two rounds.
+	pause time.Duration
 	// rounds hands out a value at the start of a round if anything waits for it.
 	rounds chan struct{}
 	// changes are those that a watch must show.
@@ -54,6 +57,7 @@ func (w *writer) run(ctx context.Context, stop <-chan struct{}) error {
 		if err := w.round(ctx, round); err != nil {
 			return fmt.Errorf("round %d of %s: %w", round, w.name, err)
 		}
+		time.Sleep(w.pause)
 	}
 }
 

@@ -297,6 +297,15 @@ func Start(t testing.TB, kind Kind, options Options) *Member {
 	return Group(t, options, kind)[0]
 }
 
+// Join starts an empty member beside the only one of a cluster from ClusterOf, which has added the peer URL.
+func (m *Member) Join(t testing.TB, peerURL string, options Options) *Member {
+	t.Helper()
+	options.Flags = append([]string{"--initial-cluster-state=existing"}, options.Flags...)
+	p := launch(t, m.Kind, place{name: "m1", listenURL: peerURL, advertisedURL: peerURL, cluster: "m0=" + m.PeerURL + ",m1=" + peerURL}, options)
+	p.awaitReady(t)
+	return p.member
+}
+
 // place is a member's part in its cluster.
 type place struct {
 	name string

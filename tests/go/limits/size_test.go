@@ -1,0 +1,178 @@
+//go:build limits
+
+package limits
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"kontiki/tests/member"
+)
+
+var largeMiB = flag.Int("large", 5<<10, "live data of TestLargeState, in MiB")
+
+var roomy = []string{"--quota-backend-bytes=17179869184"}
+
+// bothKinds runs a test for kontiki and for etcd.
+func bothKinds(t *testing.T, test func(*testing.T, *member.Member, load)) {
+	for _, kind := range []member.Kind{member.Subject(t), member.Newest(t)} {
+		t.Run(kind.Name, func(t *testing.T) {
+			m := member.ClusterOf(t, kind, 1, member.Options{Flags: roomy})[0]
+			test(t, m, connect(t, m))
+		})
+	}
+}
+
+// spread calls a function with each number below a count, from several callers.
+func spread(callers, count int, call func(int)) {
+	var next atomic.Int64
+	var group sync.WaitGroup
+	for range callers {
+		group.Go(func() {
+			for number := int(next.Add(1)); number <= count; number = int(next.Add(1)) {
+				call(number - 1)
+			}
+		})
+	}
+	group.Wait()
+}
+
+func (l load) putKeys(count, valueBytes int) {
+	spread(4, count/100, func(number int) { member.Must(0, l.batch(100*number, valueBytes)) })
+}
+
+// during starts a put every 2 ms while some work lasts, whether the earlier ones are answered or not, and prints their latency.
+func (l load) during(name string, work func()) {
+	l.t.Helper()
+	var times []time.Duration
+	var mutex sync.Mutex
+	var group sync.WaitGroup
+	var isDone atomic.Bool
+	group.Go(func() {
+		for pace := time.Tick(2 * time.Millisecond); !isDone.Load(); <-pace {
+			group.Go(func() {
+				begun := time.Now()
+				member.Must(l.Put(l.ctx, fmt.Sprint("probe/", rand.IntN(1000)), strings.Repeat("v", 256)))
+				mutex.Lock()
+				defer mutex.Unlock()
+				times = append(times, time.Since(begun).Round(10*time.Microsecond))
+			})
+		}
+	})
+	begun := time.Now()
+	work()
+	took := time.Since(begun)
+	isDone.Store(true)
+	group.Wait()
+	slices.Sort(times)
+	l.t.Logf("%s, %.1f s: puts p50 %v, p99 %v, longest %v", name, took.Seconds(), times[len(times)/2], times[len(times)*99/100], times[len(times)-1])
+}
+
+func (l load) calm() { l.t.Helper(); l.during("calm", func() { time.Sleep(10 * time.Second) }) }
+
+// until polls a condition for as long as the client lives.
+func (l load) until(holds func() bool) {
+	for pace := time.Tick(50 * time.Millisecond); !holds(); <-pace {
+		member.Must(0, l.ctx.Err())
+	}
+}
+
+// copyToLearner adds a learner, waits until it has the present revision, and removes it.
+func (l load) copyToLearner(m *member.Member) {
+	l.t.Helper()
+	peerURL := "http://" + member.FreeAddress(l.t)
+	revision := member.Must(l.Get(l.ctx, "none")).Header.Revision
+	added := member.Must(l.MemberAddAsLearner(l.ctx, []string{peerURL}))
+	var learner *member.Member
+	l.during("copy to a new member", func() {
+		learner = m.Join(l.t, peerURL, member.Options{Flags: roomy, MayFail: true})
+		l.until(func() bool { return strings.Contains(learner.Log(), "ready to serve client requests") })
+		own := connect(l.t, learner)
+		l.until(func() bool {
+			found, err := own.Get(l.ctx, "none", clientv3.WithSerializable())
+			return err == nil && found.Header.Revision >= revision
+		})
+	})
+	learner.Kill(l.t)
+	l.check(l.MemberRemove(l.ctx, added.Member.ID))
+}
+
+// restart prints the time from a start until the member is healthy, with its files on the disk and not in the page cache.
+func restart(t *testing.T, m *member.Member) {
+	t.Helper()
+	m.Kill(t)
+	run(t, "find", m.DataDir, "-type", "f", "-exec", "dd", "if={}", "iflag=nocache", "count=0", ";")
+	begun := time.Now()
+	m.Restart(t)
+	t.Logf("restart: %.2f s", time.Since(begun).Seconds())
+}
+
+// TestTwoMillionKeys: memory, the copy to a new member and a restart, with values of 256 bytes.
+func TestTwoMillionKeys(t *testing.T) {
+	bothKinds(t, func(t *testing.T, m *member.Member, l load) {
+		memory := func(name string) {
+			l.calm()
+			t.Logf("%s: %d MiB resident, %d MiB in use", name, residentMiB(m), member.Must(l.Status(l.ctx, m.Address)).DbSizeInUse/mib)
+		}
+		t.Logf("empty: %d MiB resident", residentMiB(m))
+		l.putKeys(2_000_000, 256)
+		memory("2 million keys")
+		l.copyToLearner(m)
+		restart(t, m)
+		l = connect(t, m)
+		for part := range 100 {
+			l.check(l.Delete(l.ctx, fmt.Sprintf("k/%05d", 2*part), clientv3.WithPrefix()))
+		}
+		l.check(l.Compact(l.ctx, member.Must(l.Put(l.ctx, "last", "")).Header.Revision, clientv3.WithCompactPhysical()))
+		memory("half of them deleted")
+		if count := member.Must(l.Get(l.ctx, "k/", clientv3.WithPrefix(), clientv3.WithCountOnly())).Count; count != 1_000_000 {
+			t.Errorf("%d keys", count)
+		}
+	})
+}
+
+// TestWrittenBytes: bytes that reach the disk for puts of 1 KiB to 100,000 keys, from 64 callers, with compactions and checkpoints.
+func TestWrittenBytes(t *testing.T) {
+	const rounds, puts = 6, 100_000
+	bothKinds(t, func(t *testing.T, m *member.Member, l load) {
+		value := strings.Repeat("v", 1024)
+		for range rounds {
+			spread(64, puts, func(int) { member.Must(l.Put(l.ctx, fmt.Sprint("k/", rand.IntN(100_000)), value)) })
+			l.compact()
+		}
+		written := regexp.MustCompile(`\nwrite_bytes: (\d+)`).FindSubmatch(member.Must(os.ReadFile(fmt.Sprintf("/proc/%d/io", m.Pid()))))[1]
+		t.Logf("%.2f bytes written per byte put", member.Must(strconv.ParseFloat(string(written), 64))/(rounds*puts*1024))
+	})
+}
+
+// TestLargeState: latency of puts beside the work that grows with the data.
+func TestLargeState(t *testing.T) {
+	const valueBytes = 4000
+	m := member.ClusterOf(t, member.Subject(t), 1, member.Options{Flags: append([]string{"--memory-budget-bytes=10000000000"}, roomy...)})[0]
+	l, keys := connect(t, m), *largeMiB*mib/valueBytes
+	l.putKeys(keys, valueBytes)
+	l.putKeys(keys/4, valueBytes)
+	checkpoint := func() {
+		// A snapshot needs a new checkpoint, and its first bytes follow that.
+		_ = member.Must(l.SnapshotWithVersion(l.ctx)).Snapshot.Close()
+	}
+	checkpoint()
+	l.calm()
+	l.during("compaction", l.compact)
+	l.during("checkpoint", checkpoint)
+	l.calm()
+	l.copyToLearner(m)
+	restart(t, m)
+}
