@@ -3,6 +3,7 @@
 //! Pure functions, on the connection's core.
 
 use bytes::Bytes;
+use prost::Message as _;
 
 use super::convert;
 use super::form;
@@ -143,6 +144,9 @@ pub(super) fn lease_messages(leases: &[LeaseId]) -> Vec<pb::LeaseStatus> {
     leases.map(|id| pb::LeaseStatus { id: id.0 }).collect()
 }
 
+/// Usual size of a response to a renewal, with its prefix and without its header.
+const KEPT_ALIVE_BYTES: usize = 20;
+
 /// Encodes the responses to renewals, one message for each.
 ///
 /// # Errors
@@ -152,13 +156,23 @@ pub fn kept_alive(
     header: &Header,
     leases: &[(LeaseId, i64)],
 ) -> Result<Bytes, Status> {
-    let mut frames = Vec::new();
+    let header = pb::LeaseKeepAliveResponse {
+        header: convert::header(identity, header),
+        id: 0,
+        ttl: 0,
+    }
+    .encode_to_vec();
+    let mut frames = Vec::with_capacity(leases.len() * (header.len() + KEPT_ALIVE_BYTES));
     for &(id, ttl) in leases {
-        frames.extend_from_slice(&convert::frame(&pb::LeaseKeepAliveResponse {
-            header: convert::header(identity, header),
+        // Two messages in a row are one message with the fields of both.
+        let rest = pb::LeaseKeepAliveResponse {
+            header: None,
             id: id.0,
             ttl,
-        })?);
+        };
+        frames.extend_from_slice(&convert::frame_prefix(header.len() + rest.encoded_len())?);
+        frames.extend_from_slice(&header);
+        rest.encode(&mut frames).expect("a vector grows");
     }
     Ok(frames.into())
 }

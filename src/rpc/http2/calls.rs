@@ -61,6 +61,8 @@ pub(super) struct Calls {
     waiting_for_room: VecDeque<u32>,
     /// Calls with a large response that wait for the next turn.
     waiting_for_piece: VecDeque<u32>,
+    /// Streams of renewals with new messages in the input at hand.
+    renewing: Vec<u32>,
     /// Watch streams with something to send.
     inbox: Rc<Inbox>,
     /// Requests for pages that are not ready.
@@ -111,6 +113,7 @@ impl Calls {
             pieces: 0,
             waiting_for_room: VecDeque::new(),
             waiting_for_piece: VecDeque::new(),
+            renewing: Vec::new(),
             inbox: Rc::default(),
             pages: Vec::new(),
             has_new_page: false,
@@ -212,6 +215,12 @@ impl Calls {
                 }
                 Event::Trailers { token, .. } => self.receive_message(token as u32, &[], true),
                 Event::Reset { token, .. } => self.cancel(token as u32),
+            }
+        }
+        // One request for all messages of a stream that came together.
+        while let Some(slot) = self.renewing.pop() {
+            if self.calls.contains(slot as usize) {
+                self.renew(slot);
             }
         }
         Ok(())

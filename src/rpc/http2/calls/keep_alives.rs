@@ -59,7 +59,9 @@ impl Calls {
                 Err(status) => return self.end(slot, &status),
             }
         }
-        self.renew(slot);
+        if self.renewing.last() != Some(&slot) {
+            self.renewing.push(slot);
+        }
     }
 
     /// Asks the shard for the next renewals, once the client has the responses to those before. Ends the stream after the
