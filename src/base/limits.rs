@@ -628,3 +628,7 @@ pub const EDGE_URGENT_BYTES: u64 = 4 * MIB;
 pub const URGENT_REQUESTS_MAX: usize = 16_384;
 /// Waiting writes from which on renewals pass them. Fewer are evaluated within a few turns.
 pub const SHARD_OVERTAKEN_WRITES_MIN: usize = 512;
+
+/// Steps of a short turn for each kind of background work, and for each request or message that has arrived.
+pub const SLICE_BACKGROUND_STEPS: usize = SLICE_STEPS_MAX / 8;
+pub const SLICE_ARRIVAL_STEPS: usize = 32;

@@ -33,9 +33,7 @@ use super::scrub::Scrubbed;
 use super::signals::Signal;
 use super::stats::CoreStats;
 use super::timing::Timing;
-use crate::base::limits::{
-    FEED_STEPS, SEAL_IDLE_MICROS, SLICE_STEPS_MAX, STOP_SECONDS_MAX, TICK_MILLIS,
-};
+use crate::base::limits::{FEED_STEPS, SEAL_IDLE_MICROS, STOP_SECONDS_MAX, TICK_MILLIS};
 use crate::base::{CoreId, Instant};
 use crate::keyspace::steps::Steps;
 use crate::shard::Shard;
@@ -318,7 +316,10 @@ impl Turns {
         self.core.stats.turn_begin(now);
         self.feed
             .begin_turn(&self.core.shard, self.core.demand.has_watches());
-        let mut steps = Steps::new(SLICE_STEPS_MAX);
+        let mut steps = self
+            .core
+            .shard
+            .turn_steps(self.gathered.requests.len() + self.group.event_count());
         let steps = &mut steps;
         let mut requests = std::mem::take(&mut self.gathered.requests);
         if !requests.is_empty() {

@@ -135,6 +135,10 @@ impl Group {
         due
     }
 
+    pub(super) fn event_count(&self) -> usize {
+        self.events.len()
+    }
+
     /// Returns the next event.
     pub(super) fn next_event(&mut self) -> Option<Event<'static>> {
         if let Some(event) = self.events.pop_front() {

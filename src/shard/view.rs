@@ -6,8 +6,11 @@ use super::Shard;
 use super::cluster::ClusterState;
 use super::event::{Admission, Member, Status};
 use crate::base::Instant;
-use crate::base::limits::PAGE_SIZE_BYTES;
+use crate::base::limits::{
+    PAGE_SIZE_BYTES, SLICE_ARRIVAL_STEPS, SLICE_BACKGROUND_STEPS, SLICE_STEPS_MAX,
+};
 use crate::keyspace::Keyspace;
+use crate::keyspace::steps::Steps;
 use crate::raft::{Raft, Role};
 use crate::wal::Appender;
 
@@ -20,14 +23,36 @@ impl Shard {
     /// Whether [`Event::Continue`](super::event::Event::Continue) would get something done.
     #[must_use]
     pub fn has_work(&self) -> bool {
+        self.has_awaited_work() || self.background_count() > 0
+    }
+
+    fn has_awaited_work(&self) -> bool {
         self.has_job()
             || self.state.applier.has_work()
-            || ((!self.requests.writes.is_empty() || (self.leases.has_work() && !self.stopping))
-                && self.may_evaluate())
+            || (!self.requests.writes.is_empty() && self.may_evaluate())
             || self.requests.reads.has_work()
             || self.can_identify()
-            || self.state.reclaiming
-            || self.storage.checkpoints.has_work()
+    }
+
+    /// Counts the kinds of work that go on without a client.
+    fn background_count(&self) -> usize {
+        let has_leases = self.leases.has_work() && !self.stopping && self.may_evaluate();
+        usize::from(has_leases)
+            + usize::from(self.state.reclaiming)
+            + usize::from(self.storage.checkpoints.has_work())
+    }
+
+    /// Returns the steps of a turn for this many new requests and messages. Background work takes all that they leave, and each
+    /// put waits for several turns. So turns with such work are short while the shard keeps up with its clients.
+    pub fn turn_steps(&self, arrivals: usize) -> Steps {
+        let background = self.background_count();
+        if background == 0 || self.has_awaited_work() {
+            return Steps::new(SLICE_STEPS_MAX);
+        }
+        Steps::new(
+            SLICE_STEPS_MAX
+                .min(background * SLICE_BACKGROUND_STEPS + arrivals * SLICE_ARRIVAL_STEPS),
+        )
     }
 
     /// Whether the last commit is durable and nothing on disk says so yet: a seal is due after about a
