@@ -3,66 +3,41 @@
 //! Two events of one moment happen in the order in which they were planned, so nothing depends on how a heap breaks
 //! ties.
 
-use std::cmp::Ordering;
+use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+
+use slab::Slab;
 
 use super::clock::Moment;
 
 /// Queue of planned events.
 #[derive(Debug)]
 pub(super) struct Schedule<T> {
-    heap: BinaryHeap<Planned<T>>,
+    /// Time, number and place of each event. Events are large, and a heap moves its elements.
+    heap: BinaryHeap<Reverse<(Moment, u64, usize)>>,
+    events: Slab<T>,
     planned: u64,
-}
-
-#[derive(Debug)]
-struct Planned<T> {
-    at: Moment,
-    order: u64,
-    what: T,
 }
 
 impl<T> Schedule<T> {
     pub(super) fn new() -> Schedule<T> {
         Schedule {
             heap: BinaryHeap::new(),
+            events: Slab::new(),
             planned: 0,
         }
     }
 
     pub(super) fn plan(&mut self, at: Moment, what: T) {
         self.planned += 1;
-        self.heap.push(Planned {
-            at,
-            order: self.planned,
-            what,
-        });
+        self.heap
+            .push(Reverse((at, self.planned, self.events.insert(what))));
     }
 
     /// Returns the next event and its time.
     pub(super) fn next(&mut self) -> Option<(Moment, T)> {
-        self.heap.pop().map(|planned| (planned.at, planned.what))
-    }
-}
-
-impl<T> PartialEq for Planned<T> {
-    fn eq(&self, other: &Planned<T>) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl<T> Eq for Planned<T> {}
-
-impl<T> PartialOrd for Planned<T> {
-    fn partial_cmp(&self, other: &Planned<T>) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<T> Ord for Planned<T> {
-    /// Reversed, because the heap returns the greatest first.
-    fn cmp(&self, other: &Planned<T>) -> Ordering {
-        (other.at, other.order).cmp(&(self.at, self.order))
+        let Reverse((at, _, place)) = self.heap.pop()?;
+        Some((at, self.events.remove(place)))
     }
 }
 

@@ -28,6 +28,9 @@ use kontiki::sim::{Options, run};
 
 use self::survey::{Survey, keep};
 
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Simulates clusters under faults, each from one seed.
 #[derive(Parser, Debug)]
 struct Arguments {
