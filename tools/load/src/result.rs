@@ -332,10 +332,16 @@ impl RunResult {
         named.map_or_else(Latency::new, |done| done.latency.clone())
     }
 
-    /// Returns the highest rate of ending leases that held; `None` if none did.
+    /// Returns the highest rate of ending leases that held, or zero; `None` if none was tried.
     pub fn expiries_per_second(&self) -> Option<f64> {
-        let held = self.steps.iter().filter(|step| step.held);
-        held.map(|step| step.achieved_per_second).reduce(f64::max)
+        let held = |step: &RampStep| {
+            if step.held {
+                step.achieved_per_second
+            } else {
+                0.0
+            }
+        };
+        self.steps.iter().map(held).reduce(f64::max)
     }
 
     /// Returns the CPU time of all watched servers; `None` if none was watched.

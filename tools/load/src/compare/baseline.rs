@@ -9,7 +9,7 @@ use crate::result::{Latency, RampStep, RunResult};
 use crate::run::{self, Verdict};
 use crate::workload::Kind;
 
-/// Rates of ending leases, tried in turn until one does not hold.
+/// Rates of ending leases, tried in turn until two in a row do not hold.
 const EXPIRIES_PER_SECOND: [f64; 5] = [500.0, 1_000.0, 5_000.0, 20_000.0, 50_000.0];
 /// Highest 99th percentile of puts beside ending leases, relative to that beside lasting ones.
 const P99_FACTOR_MAX: f64 = 2.0;
@@ -52,15 +52,14 @@ pub(super) fn lease_expiries(
         if held || best.is_none() {
             best = Some(ending);
         }
-        if !held {
+        // One miss may be a stall of the disk.
+        if matches!(&steps[..], [.., before, last] if !before.held && !last.held) {
             break;
         }
     }
     let mut result = best.expect("the first rate was tried");
-    if !steps[0].held {
-        result
-            .partial
-            .get_or_insert_with(|| "no rate held".to_owned());
+    if steps.iter().all(|step| !step.held) {
+        result.notes.push("no rate held".to_owned());
     }
     result.steps = steps;
     Ok(result)
@@ -126,13 +125,21 @@ mod tests {
             assert_eq!(steps, expected);
             let held = expected.iter().rev().find(|(_, held)| *held);
             let highest = held.map(|(rate, _)| *rate);
-            assert_eq!(found.expiries_per_second(), highest);
-            assert_eq!(found.partial.is_some(), highest.is_none());
+            assert_eq!(found.expiries_per_second(), highest.or(Some(0.0)));
         };
-        let slow_ends = [(500.0, true), (1_000.0, true), (1_100.0, false)];
+        let slow_ends = [
+            (500.0, true),
+            (1_000.0, true),
+            (1_100.0, false),
+            (1_100.0, false),
+        ];
         check(1_100.0, f64::MAX, &slow_ends);
-        check(f64::MAX, 600.0, &[(500.0, true), (1_000.0, false)]);
-        check(100.0, f64::MAX, &[(100.0, false)]);
+        check(
+            f64::MAX,
+            600.0,
+            &[(500.0, true), (1_000.0, false), (5_000.0, false)],
+        );
+        check(100.0, f64::MAX, &[(100.0, false); 2]);
     }
 
     /// Goal: puts with watchers have the same puts without them as their baseline, from before and after.
@@ -141,7 +148,7 @@ mod tests {
         let fan_out = FanOut {
             keys: 1,
             watchers_per_key: 5,
-            puts_per_second: 1,
+            puts: crate::compare::point::Pace::PerSecond(1),
         };
         let mut watchers = Vec::new();
         let run = |load: &Load| {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::point::{ClosedLoop, Connections, Data, FanOut, HIGHEST_IN_FLIGHT, OpenLoop, Operation};
+use super::point::{
+    ClosedLoop, Connections, Data, FanOut, HIGHEST_IN_FLIGHT, OpenLoop, Operation, Pace,
+};
 use crate::shape::Shape;
 use crate::workload::{KUBE_MIX, KeySpec, Kind, ValueSpec, WorkloadSpec};
 
@@ -72,7 +74,10 @@ impl Load {
         let connections = connections.count(fan_out.watchers() as usize);
         Load::new(
             workload,
-            open(f64::from(fan_out.puts_per_second)),
+            match fan_out.puts {
+                Pace::PerSecond(rate) => open(rate.into()),
+                Pace::InFlight(in_flight) => Shape::Closed { in_flight },
+            },
             connections,
         )
     }

@@ -9,24 +9,35 @@ pub const IN_FLIGHT_MAX: usize = 100_000;
 pub const IDLE_CLIENTS_MAX: usize = 10_000;
 /// Operations in flight of the closed loop that finds the highest rate.
 pub(super) const HIGHEST_IN_FLIGHT: usize = 1_000;
-/// Fan-outs of [`Measure::WatchEvents`]: many watchers of one key, and a few of each of many keys.
-const FAN_OUTS: [FanOut; 2] = [
+/// Fan-outs of [`Measure::WatchEvents`]: many watchers of one key, and a few of each of many keys. At a fixed
+/// rate most CPU time goes into wake-ups and syncs; a closed loop shows the cost of events on a busy server.
+const FAN_OUTS: [FanOut; 4] = [
     FanOut {
         keys: 1,
         watchers_per_key: 1_000,
-        puts_per_second: 100,
+        puts: Pace::PerSecond(100),
     },
     FanOut {
         keys: 1_000,
         watchers_per_key: 10,
-        puts_per_second: 5_000,
+        puts: Pace::PerSecond(5_000),
+    },
+    FanOut {
+        keys: 1,
+        watchers_per_key: 1_000,
+        puts: Pace::InFlight(1),
+    },
+    FanOut {
+        keys: 1_000,
+        watchers_per_key: 10,
+        puts: Pace::InFlight(256),
     },
 ];
 /// Fan-out of [`Measure::WatchedPuts`].
 const WATCHED_PUTS: FanOut = FanOut {
     keys: 100,
     watchers_per_key: 10,
-    puts_per_second: 2_000,
+    puts: Pace::PerSecond(2_000),
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -123,12 +134,19 @@ pub enum Rate {
     HalfOfOwn,
 }
 
-/// Puts to watched keys at a fixed rate. Each put causes one event for each watcher of its key.
+/// Puts to watched keys. Each put causes one event for each watcher of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FanOut {
     pub keys: u64,
     pub watchers_per_key: u64,
-    pub puts_per_second: u32,
+    pub puts: Pace,
+}
+
+/// Open or closed loop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    PerSecond(u32),
+    InFlight(usize),
 }
 
 impl FanOut {
@@ -140,8 +158,12 @@ impl FanOut {
 impl fmt::Display for FanOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = counted(self.keys as usize, "key");
-        let (puts, watchers) = (self.puts_per_second, self.watchers_per_key);
-        write!(f, "{puts} puts/s to {keys} with {watchers} watchers each")
+        let watchers = self.watchers_per_key;
+        let puts = match self.puts {
+            Pace::PerSecond(rate) => format!("{rate} puts/s"),
+            Pace::InFlight(count) => format!("{} in flight", counted(count, "put")),
+        };
+        write!(f, "{puts} to {keys} with {watchers} watchers each")
     }
 }
 
@@ -420,7 +442,7 @@ mod tests {
             found,
             [
                 "G1", "G2", "G2", "G2", "G3", "G4", "G5", "G6", "G7", "G8", "G9", "G10", "G10",
-                "G10", "G10", "G11", "G11", "G12", "G13", "G13", "G14", "G15", "G26"
+                "G10", "G10", "G11", "G11", "G11", "G11", "G12", "G13", "G13", "G14", "G15", "G26"
             ]
         );
     }
