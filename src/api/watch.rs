@@ -1,8 +1,9 @@
 //! Messages of watch streams: form of the requests, and responses with events that are encoded once for all watches.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
-use prost::Message;
-use prost::encoding::message;
+use prost::encoding::{self, int64, message};
 
 use super::convert::{self, FRAME_PREFIX_BYTES};
 use super::form;
@@ -17,6 +18,8 @@ use crate::shard::event::{Header, Identity};
 
 /// Number of the field with the header.
 const HEADER_TAG: u32 = 1;
+const WATCH_ID_TAG: u32 = 2;
+const FRAGMENT_TAG: u32 = 7;
 /// Number of the field with the events.
 const EVENTS_TAG: u32 = 11;
 
@@ -101,7 +104,7 @@ pub fn check(request: pb::WatchCreateRequest) -> Result<Wanted, WatchRefusal> {
 pub struct EncodedEvent {
     /// Main revision.
     pub revision: i64,
-    field: Bytes,
+    field: Rc<[u8]>,
 }
 
 impl EncodedEvent {
@@ -120,7 +123,7 @@ impl EncodedEvent {
             kv: Some(convert::key_value(event.kv.clone())),
             prev_kv: previous.map(convert::key_value),
         };
-        let mut field = Vec::new();
+        let mut field = Vec::with_capacity(message::encoded_len(EVENTS_TAG, &message));
         message::encode(EVENTS_TAG, &message, &mut field);
         EncodedEvent {
             revision: event.revision.main,
@@ -132,8 +135,6 @@ impl EncodedEvent {
 /// Header in the form that responses contain.
 #[derive(Debug)]
 pub struct EncodedHeader {
-    /// Revision in the header.
-    pub revision: i64,
     field: Vec<u8>,
 }
 
@@ -142,12 +143,9 @@ impl EncodedHeader {
     #[must_use]
     pub fn new(identity: &Identity, header: &Header) -> EncodedHeader {
         let message = convert::header(identity, header).expect("there is always one");
-        let mut field = Vec::new();
+        let mut field = Vec::with_capacity(message::encoded_len(HEADER_TAG, &message));
         message::encode(HEADER_TAG, &message, &mut field);
-        EncodedHeader {
-            revision: header.revision,
-            field,
-        }
+        EncodedHeader { field }
     }
 }
 
@@ -188,19 +186,22 @@ pub fn events(
         let count = rest.iter().take_while(fits).count().max(1);
         let (part, after) = rest.split_at(count);
         rest = after;
-        let between = pb::WatchResponse {
-            watch_id: watch,
-            fragment: !rest.is_empty(),
-            ..pb::WatchResponse::default()
-        };
+        let (has_id, is_fragment) = (watch != 0, !rest.is_empty());
+        let between = usize::from(has_id) * int64::encoded_len(WATCH_ID_TAG, &watch)
+            + usize::from(is_fragment) * encoding::bool::encoded_len(FRAGMENT_TAG, &true);
         let events_bytes: usize = part.iter().map(|event| event.field.len()).sum();
-        let size = header.field.len() + between.encoded_len() + events_bytes;
+        let size = header.field.len() + between + events_bytes;
         let prefix = convert::frame_prefix(size)?;
         let frame = frames.next(FRAME_PREFIX_BYTES + size);
         frame.extend_from_slice(&prefix);
         // The header has the lowest number of all fields, and events have the highest.
         frame.extend_from_slice(&header.field);
-        between.encode(frame).expect("a vector grows");
+        if has_id {
+            int64::encode(WATCH_ID_TAG, &watch, frame);
+        }
+        if is_fragment {
+            encoding::bool::encode(FRAGMENT_TAG, &true, frame);
+        }
         for event in part {
             frame.extend_from_slice(&event.field);
         }
@@ -210,6 +211,8 @@ pub fn events(
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+
     use super::*;
     use crate::api::status::Code;
     use crate::base::{ClusterId, MemberId, Term};

@@ -163,9 +163,9 @@ impl Keyspace {
             packer.pack(key, record, Parts::ALL)
         };
         let before = revision.main - 1;
-        let prev = versions
-            .live_at(before)
-            .filter(|_| prev_kv && before >= self.compacted_revision());
+        let prev = (prev_kv && before >= self.compacted_revision())
+            .then(|| versions.live_at(before))
+            .flatten();
         Event {
             revision,
             deleted,

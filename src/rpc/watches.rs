@@ -6,10 +6,11 @@
 //! behind; writers and other watches do not notice.
 
 mod index;
+mod numbers;
 mod stream;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -18,9 +19,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use foldhash::fast::FixedState;
 
 use self::index::Index;
+use self::numbers::ByNumber;
 use self::stream::{Encoded, Stream, Unread};
 use super::counters::EdgeCounters;
 use super::edge::{Edge, Share};
@@ -97,8 +98,8 @@ pub(super) struct Watches {
 
 #[derive(Default)]
 struct Hub {
-    streams: HashMap<u32, Stream, FixedState>,
-    watches: HashMap<u32, Watch, FixedState>,
+    streams: ByNumber<Stream>,
+    watches: ByNumber<Watch>,
     /// Live watches by key.
     index: Index,
     /// Last number of a stream or a watch.

@@ -1,9 +1,10 @@
 //! The stream of one Watch call: events become responses, which wait for the client.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use foldhash::fast::FixedState;
 
 use super::{Inbox, Watch};
 use crate::api::status::Status;
@@ -71,18 +72,17 @@ impl Stream {
         let revision = watch.cursor.header_revision(last.revision);
         let counted = self.unread.bytes;
         let fragments = watch.wanted.fragments;
-        let header = match encoded.header.take() {
-            Some(known) if known.revision == revision => known,
-            _ => EncodedHeader::new(
+        let header = encoded.headers.entry(revision).or_insert_with(|| {
+            EncodedHeader::new(
                 &edge.identity,
                 &Header {
                     revision,
                     ..*newest
                 },
-            ),
-        };
+            )
+        });
         watch::events(
-            encoded.header.insert(header),
+            header,
             watch.id,
             &encoded.chosen,
             fragments.then(|| edge.message_size_bytes_max() as usize),
@@ -119,6 +119,8 @@ pub(super) struct Unread {
     last: (Vec<u8>, usize),
     pub(super) bytes: usize,
     pub(super) responses: usize,
+    /// Size of the last joined responses. The next ones get as much room at once.
+    usual_bytes: usize,
 }
 
 impl Unread {
@@ -135,6 +137,7 @@ impl Unread {
     fn close_last(&mut self) {
         let (joined, responses) = std::mem::take(&mut self.last);
         if responses > 0 {
+            self.usual_bytes = joined.len().min(WATCH_JOINED_BYTES_MAX);
             self.full.push_back((joined.into(), responses));
         }
     }
@@ -148,7 +151,12 @@ impl Frames for Unread {
         self.bytes += size;
         self.responses += 1;
         self.last.1 += 1;
-        self.last.0.reserve(size);
+        let room = if self.last.0.is_empty() {
+            size.max(self.usual_bytes)
+        } else {
+            size
+        };
+        self.last.0.reserve(room);
         &mut self.last.0
     }
 }
@@ -160,8 +168,8 @@ pub(super) struct Encoded<'a> {
     with_previous: Vec<Option<EncodedEvent>>,
     /// Events for the watch at hand.
     chosen: Vec<EncodedEvent>,
-    /// Header of the last response. Most watches get the same one.
-    header: Option<EncodedHeader>,
+    /// Headers by their revision.
+    headers: HashMap<i64, EncodedHeader, FixedState>,
 }
 
 impl Encoded<'_> {
@@ -171,7 +179,7 @@ impl Encoded<'_> {
             plain: vec![None; events.len()],
             with_previous: vec![None; events.len()],
             chosen: Vec::new(),
-            header: None,
+            headers: HashMap::default(),
         }
     }
 
