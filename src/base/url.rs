@@ -141,7 +141,7 @@ impl Url {
 }
 
 /// Returns the file of a Unix socket, and whether it is for TLS.
-fn socket_file(url: &str) -> Option<(&str, bool)> {
+pub(crate) fn socket_file(url: &str) -> Option<(&str, bool)> {
     let (scheme, file) = url.split_once("://")?;
     let is_secure = scheme.eq_ignore_ascii_case("unixs");
     (is_secure || scheme.eq_ignore_ascii_case("unix")).then_some((file, is_secure))

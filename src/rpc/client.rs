@@ -1,38 +1,36 @@
-//! Calls to a member, for commands of operators and for discovery. Each connects, asks, and blocks its thread meanwhile.
+//! Calls to a member, for commands of operators and for discovery. They block their thread, so no core may make them.
 //!
-//! Not for a core of a server. Speaks the same HTTP/2 as the server side, over a socket of its own; one question needs no
-//! runtime.
+//! [`Remote`] connects for each call. A [`Channel`] keeps its connection, and has streams. Both speak the same HTTP/2 as
+//! the server side, without a runtime.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _};
-use std::sync::Arc;
-use std::time::Duration;
+mod channel;
+mod line;
 
-use bytes::Bytes;
+use std::io;
+
 use http::StatusCode;
-use kontiki_http2::{Closed, Connection, Event, Field, Fields, Head, Settings};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustls::{ClientConfig, ClientConnection};
+use kontiki_http2::{Closed, Fields};
 
-use super::grpc::{self, Assembler};
+pub use self::channel::{Channel, ChannelSettings, KeepAlive};
+use self::line::{Line, time_left};
+use super::grpc;
 use crate::api::admin;
-use crate::api::convert::frame;
 use crate::api::form;
 use crate::api::method::Method;
 use crate::api::pb::Message;
 use crate::api::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use crate::api::pb::kontiki as pb;
 use crate::api::status::{self, Code, Status};
-use crate::base::Instant;
-use crate::base::limits::{
-    CLIENT_ANSWER_BYTES_MAX, CLIENT_HEADERS_BYTES_MAX, CLIENT_REASON_CHARS_MAX,
-};
+use crate::base::limits::{CLIENT_ANSWER_BYTES_MAX, CLIENT_REASON_CHARS_MAX};
 use crate::base::url::Url;
 use crate::keyspace::auth::AuthError;
 use crate::raft::ReadMode;
 use crate::runtime::access::ClientAccess;
 use crate::runtime::clock::Clock;
 use crate::runtime::tls::TlsError;
+
+/// Largest HTTP response, such as that of `/metrics`.
+const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Why there is no response.
 #[derive(Debug, thiserror::Error)]
@@ -105,7 +103,7 @@ fn mode(answer: pb::ReadModeResponse) -> Result<ReadMode, ClientError> {
 pub struct Remote<'a> {
     url: &'a Url,
     access: &'a ClientAccess,
-    tls: Option<Arc<ClientConfig>>,
+    settings: ChannelSettings,
     token: Option<String>,
 }
 
@@ -120,7 +118,12 @@ impl<'a> Remote<'a> {
         let mut remote = Remote {
             url,
             access,
-            tls,
+            settings: ChannelSettings {
+                tls,
+                connect_time: access.connect_time,
+                response_bytes_max: CLIENT_ANSWER_BYTES_MAX as u64,
+                keep_alive: None,
+            },
             token: None,
         };
         if let Some(login) = access.login.clone() {
@@ -147,68 +150,49 @@ impl<'a> Remote<'a> {
         method: Method,
         request: &impl Message,
     ) -> Result<R, ClientError> {
-        let message = frame(request).map_err(|_| ClientError::Nonsense)?;
-        let clock = Clock::new();
-        let due = clock.now() + self.access.call_time;
-        let stream = connect(self.url, self.access.connect_time, &clock, due)?;
-        let authority = authority(self.url);
-        let head = grpc::request_head(
-            method,
-            self.tls.is_some(),
-            &authority,
-            self.token.as_deref(),
-        );
-        let session = |tls: &Arc<ClientConfig>| {
-            let name = self
-                .url
-                .host()
-                .to_owned()
-                .try_into()
-                .map_err(io::Error::other)?;
-            ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)
-        };
-        let tls = self.tls.as_ref().map(session).transpose()?;
-        let response = ask(Line { stream, tls }, &head, &message, &clock, due)?;
-        form::decode(response).map_err(|_| ClientError::Nonsense)
+        let due = Clock::new().now() + self.access.call_time;
+        let mut channel = Channel::connect(self.url, &self.settings, due)?;
+        let token = self.token.as_deref().map(|token| ("token", token));
+        channel.begin(method.path(), token.as_slice())?;
+        channel.send(request, true)?;
+        match channel.finish(due) {
+            Err(ClientError::Refused { code, .. }) if code == Code::Unimplemented as u32 => {
+                Err(ClientError::Unknown)
+            }
+            response => form::decode(response?).map_err(|_| ClientError::Nonsense),
+        }
     }
 }
 
-/// Socket that never blocks, with or without TLS.
-struct Line {
-    stream: TcpStream,
-    tls: Option<ClientConnection>,
-}
-
-impl Line {
-    /// Sends from the front of `out`, as much as the socket takes. Returns whether bytes are left.
-    fn send(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
-        let Some(tls) = &mut self.tls else {
-            let sent = self.stream.write(out)?;
-            out.drain(..sent);
-            return Ok(!out.is_empty());
-        };
-        let taken = tls.writer().write(out)?;
-        out.drain(..taken);
-        tls.write_tls(&mut self.stream)?;
-        Ok(tls.wants_write())
+/// Fetches a page such as `/readyz`. Returns its status and its body.
+pub fn page(
+    url: &Url,
+    access: &ClientAccess,
+    path: &str,
+) -> Result<(StatusCode, String), ClientError> {
+    let due = Clock::new().now() + access.call_time;
+    let tls = url
+        .is_secure()
+        .then(|| access.files.load(b"http/1.1"))
+        .transpose()
+        .map_err(Box::new)?;
+    let mut line = Line::connect(url, tls.as_ref(), access.connect_time, due)?;
+    // With version 1.0 the body has no chunks, and ends with the connection.
+    let mut request =
+        format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", authority(url)).into_bytes();
+    let mut response = Vec::new();
+    while line.exchange(&mut request, &mut response, time_left(due)?)? {
+        if response.len() > PAGE_BYTES_MAX {
+            return Err(ClientError::Nonsense);
+        }
     }
-
-    /// Appends the bytes that have arrived. Returns false at the end of the connection.
-    fn receive(&mut self, into: &mut Vec<u8>) -> io::Result<bool> {
-        let Some(tls) = &mut self.tls else {
-            let mut chunk = [0; 4_096];
-            let count = self.stream.read(&mut chunk)?;
-            into.extend_from_slice(&chunk[..count]);
-            return Ok(count > 0);
-        };
-        let count = tls.read_tls(&mut self.stream)?;
-        let ready = tls
-            .process_new_packets()
-            .map_err(io::Error::other)?
-            .plaintext_bytes_to_read();
-        tls.reader().take(ready as u64).read_to_end(into)?;
-        Ok(count > 0)
-    }
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response.split_once("\r\n\r\n").ok_or(ClientError::Closed)?;
+    let status = head
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok());
+    Ok((status.ok_or(ClientError::Nonsense)?, body.to_owned()))
 }
 
 /// Fields of a response.
@@ -272,92 +256,10 @@ impl ResponseFields {
         if code == Code::Ok as u32 {
             return Ok(());
         }
-        if code == Code::Unimplemented as u32 {
-            return Err(ClientError::Unknown);
-        }
         Err(ClientError::Refused {
             code,
             message: shown(&status::message_text(&self.message)),
         })
-    }
-}
-
-/// Sends one request and reads its response, over a connection of their own.
-fn ask(
-    mut line: Line,
-    head: &[Field<'_>],
-    message: &[u8],
-    clock: &Clock,
-    due: Instant,
-) -> Result<Bytes, ClientError> {
-    let settings = Settings {
-        header_list_bytes_max: CLIENT_HEADERS_BYTES_MAX,
-        stream_window_bytes: CLIENT_ANSWER_BYTES_MAX as u32,
-        ..Settings::default()
-    };
-    let mut connection = Connection::<ResponseFields>::client(settings, Duration::ZERO);
-    let head = Head {
-        fields: head,
-        number: None,
-    };
-    let request = connection
-        .open(&head, false, 0)
-        .ok_or(ClientError::Closed)?;
-    // Requests of operators are smaller than the first window.
-    connection.send_data(request, message, true);
-    let mut received = Vec::new();
-    let mut assembler = Assembler::default();
-    let mut answer = None;
-    loop {
-        let left = due.since(clock.now());
-        if left == Duration::ZERO {
-            return Err(ClientError::Late);
-        }
-        let has_more = match line.send(connection.output()) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => true,
-            sent => sent?,
-        };
-        let mut flags = PollFlags::IN;
-        flags.set(PollFlags::OUT, has_more);
-        let span = Timespec {
-            tv_sec: i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
-            tv_nsec: left.subsec_nanos().into(),
-        };
-        // If this is interrupted, the next turn asks again, for the time that is left.
-        let _ = poll(&mut [PollFd::new(&line.stream, flags)], Some(&span));
-        match line.receive(&mut received) {
-            Ok(false) => return Err(ClientError::Closed),
-            Ok(true) => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
-            Err(error) => return Err(error.into()),
-        }
-        let mut input = &received[..];
-        while let Some(event) = connection.poll(&mut input, Duration::ZERO)? {
-            match event {
-                Event::Head { fields, end, .. } => {
-                    fields.check_begin(end)?;
-                    if end {
-                        return Err(ClientError::Nonsense);
-                    }
-                }
-                Event::Data { mut data, end, .. } => {
-                    if answer.is_none() {
-                        let taken = assembler.take(&mut data, CLIENT_ANSWER_BYTES_MAX as u64);
-                        answer = taken.map_err(|_| ClientError::Nonsense)?;
-                    }
-                    if end {
-                        return Err(ClientError::Nonsense);
-                    }
-                }
-                Event::Trailers { fields, .. } => {
-                    fields.check_end()?;
-                    return answer.ok_or(ClientError::Nonsense);
-                }
-                Event::Reset { .. } => return Err(ClientError::Closed),
-            }
-        }
-        let left = input.len();
-        received.drain(..received.len() - left);
     }
 }
 
@@ -371,33 +273,8 @@ fn authority(member: &Url) -> String {
     }
 }
 
-/// To the first address of its name that takes it. How long a name may take to look up, the system says.
-fn connect(
-    member: &Url,
-    time_max: Duration,
-    clock: &Clock,
-    due: Instant,
-) -> Result<TcpStream, ClientError> {
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for address in (member.host(), member.port()).to_socket_addrs()? {
-        let left = due.since(clock.now());
-        if left == Duration::ZERO {
-            return Err(ClientError::Late);
-        }
-        match TcpStream::connect_timeout(&address, left.min(time_max)) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                stream.set_nonblocking(true)?;
-                return Ok(stream);
-            }
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure.into())
-}
-
 /// Makes a text of the peer fit for a terminal: of limited length, and without control characters.
-fn shown(text: &str) -> String {
+pub fn shown(text: &str) -> String {
     let visible = |letter: char| match letter {
         // What turns the direction of the text around it.
         '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
@@ -414,7 +291,9 @@ fn shown(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read as _, Write as _};
     use std::net::TcpListener;
+    use std::time::Duration;
 
     use super::*;
 
@@ -454,7 +333,13 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
         let member = Url::parse(&format!("http://{address}")).expect("a URL");
-        let clock = Clock::new();
+        let ask = |call_time| {
+            let access = ClientAccess {
+                call_time,
+                ..ClientAccess::default()
+            };
+            read_mode(&member, &access)
+        };
         let talk = |noise: Vec<u8>| {
             let listener = listener.try_clone().expect("another handle");
             std::thread::spawn(move || {
@@ -467,9 +352,7 @@ mod tests {
         };
         let call = |noise| {
             let talking = talk(noise);
-            let due = clock.now() + PATIENCE / 10;
-            let stream = connect(&member, PATIENCE, &clock, due).expect("it listens");
-            let answer = ask(Line { stream, tls: None }, &[], &[], &clock, due);
+            let answer = ask(PATIENCE / 10);
             talking.join().expect("its peer has gone");
             answer
         };
@@ -478,7 +361,7 @@ mod tests {
         let unknown_frames = [0, 0, 0, 0xfa, 0, 0, 0, 0, 0].repeat(8 << 10);
         let answer = call(unknown_frames);
         assert!(matches!(answer, Err(ClientError::Http2(_))), "{answer:?}");
-        let answer = connect(&member, PATIENCE, &clock, Instant(0));
+        let answer = ask(Duration::ZERO);
         assert!(matches!(answer, Err(ClientError::Late)), "{answer:?}");
     }
 }
