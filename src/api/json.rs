@@ -16,7 +16,8 @@ use super::method::{Method, Shape};
 use super::status::{self, Code, Status};
 use crate::base::limits::GATEWAY_VALUES_MAX;
 
-static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+/// Services and messages of `proto/`.
+pub static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(&include_bytes!("pb/descriptors.bin")[..])
         .expect("a test compares the file with proto/")
 });

@@ -53,8 +53,8 @@ pub enum FileError {
 /// File of bbolt.
 pub struct File<'a, R: ?Sized> {
     source: &'a R,
-    page_bytes: u64,
-    page_count: u64,
+    pub page_bytes: u64,
+    pub page_count: u64,
     root: u64,
 }
 
