@@ -5,6 +5,8 @@ compile_error!(
     "a server is not built with the feature `planted`: its defects are for the simulator"
 );
 
+mod ctl;
+
 use std::ffi::OsString;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -32,6 +34,12 @@ const ACCEPT_CUT: &str = "--accept-cut";
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|word| word == ctl::CTL)
+    {
+        return ctl::run(std::env::args_os().skip(2));
+    }
     let words = match words() {
         Ok(words) => words,
         Err(error) => return refuse("kontiki", &error.into()),

@@ -336,8 +336,8 @@ fn arrows_point_down() {
         if path.file_stem().is_some_and(|stem| stem == "tests") {
             continue;
         }
-        let known =
-            LAYERS.iter().any(|(name, _)| *name == layer) || matches!(layer, "lib" | "main");
+        let known = LAYERS.iter().any(|(name, _)| *name == layer)
+            || matches!(layer, "lib" | "main" | "ctl");
         assert!(
             known,
             "src/{layer} is no layer of the picture in src/lib.rs"

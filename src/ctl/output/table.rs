@@ -1,0 +1,66 @@
+//! Rows of text: with commas, in a frame, or in bare columns.
+
+pub(crate) struct Table {
+    titles: Vec<String>,
+    /// Cells of each row, as many as there are titles.
+    rows: Vec<Vec<String>>,
+}
+
+impl Table {
+    /// Creates a table. `titles` are separated by commas.
+    pub(crate) fn new(titles: &str, rows: impl IntoIterator<Item = Vec<String>>) -> Table {
+        Table {
+            titles: titles.split(", ").map(str::to_uppercase).collect(),
+            rows: rows.into_iter().collect(),
+        }
+    }
+
+    pub(crate) fn with_commas(&self) -> String {
+        self.rows.iter().map(|row| row.join(", ") + "\n").collect()
+    }
+
+    pub(crate) fn with_frame(&self) -> String {
+        let widths = self.widths();
+        let bars: Vec<_> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
+        let titles: Vec<_> = self
+            .titles
+            .iter()
+            .zip(&widths)
+            .map(|(title, width)| format!("{title:^width$}"))
+            .collect();
+        let mut text = format!("┌{}┐\n│ {} │\n", bars.join("┬"), titles.join(" │ "));
+        if !self.rows.is_empty() {
+            text += &format!("├{}┤\n", bars.join("┼"));
+        }
+        for row in &self.rows {
+            text += &format!("│ {} │\n", aligned(row, &widths).join(" │ "));
+        }
+        text + &format!("└{}┘\n", bars.join("┴"))
+    }
+
+    pub(crate) fn bare(&self) -> String {
+        let widths = self.widths();
+        [&self.titles]
+            .into_iter()
+            .chain(&self.rows)
+            .map(|row| aligned(row, &widths).join("  ") + "\n")
+            .collect()
+    }
+
+    fn widths(&self) -> Vec<usize> {
+        let width = |(column, title): (usize, &String)| {
+            self.rows
+                .iter()
+                .map(|row| row[column].chars().count())
+                .fold(title.len(), usize::max)
+        };
+        self.titles.iter().enumerate().map(width).collect()
+    }
+}
+
+fn aligned(row: &[String], widths: &[usize]) -> Vec<String> {
+    row.iter()
+        .zip(widths)
+        .map(|(cell, width)| format!("{:>width$}", cell.trim()))
+        .collect()
+}
