@@ -39,6 +39,8 @@ type command struct {
 	until string
 	// background is set for a command that runs beside the ones after it.
 	background bool
+	// variables are added to the environment.
+	variables []string
 }
 
 func ok(id string, arguments ...string) command { return command{id: id, arguments: arguments} }
@@ -58,6 +60,8 @@ type server struct {
 	granted string
 	// names of all ids that were printed.
 	names map[uint64]string
+	// words come before all flags, for a program that has more than etcdctl's commands.
+	words []string
 }
 
 // onNewest limits a command to the newest etcdctl and etcd.
@@ -284,6 +288,8 @@ type printed struct {
 	// message is the error at etcdctl's end.
 	message string
 	failed  bool
+	// exitCode is 0 for a command that the test has ended.
+	exitCode int
 }
 
 // memberAdded is the first line of etcdctl member add.
@@ -330,7 +336,7 @@ func run(t *testing.T, program string, m *server, one command) printed {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
-	arguments := []string{"--endpoints", m.Address}
+	arguments := slices.Concat(m.words, []string{"--endpoints", m.Address})
 	for _, argument := range one.arguments {
 		switch argument {
 		case addedMember:
@@ -342,19 +348,20 @@ func run(t *testing.T, program string, m *server, one command) printed {
 	}
 	cmd := exec.CommandContext(ctx, program, arguments...)
 	stdin, err := cmd.StdinPipe()
-	if err == nil {
-		_, err = io.WriteString(stdin, one.stdin)
-	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	// An interactive watch ends with its input.
-	if one.until == "" {
-		_ = stdin.Close()
-	}
+	// The input may be larger than a pipe.
+	go func() {
+		_, _ = io.WriteString(stdin, one.stdin)
+		// An interactive watch ends with its input.
+		if one.until == "" {
+			_ = stdin.Close()
+		}
+	}()
 	cmd.Dir = t.TempDir()
 	// None of the machine's own settings for etcdctl.
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + cmd.Dir}
+	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + cmd.Dir}, one.variables...)
 	var stderr strings.Builder
 	stdout := output{until: one.until, end: cancel}
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
@@ -375,6 +382,9 @@ func run(t *testing.T, program string, m *server, one command) printed {
 		text = before + one.until
 	}
 	result := printed{stdout: neutral(text, m), failed: err != nil}
+	if exit != nil {
+		result.exitCode = exit.ExitCode()
+	}
 	for _, line := range strings.Split(neutral(stderr.String(), m), "\n") {
 		// Log lines of the client library carry times and addresses of its own.
 		if !strings.HasPrefix(line, "{") {
@@ -402,8 +412,8 @@ func neutral(text string, m *server) string {
 
 func compare(etcd, kontiki printed) []string {
 	var reports []string
-	if etcd.failed != kontiki.failed {
-		reports = append(reports, fmt.Sprintf("etcd failed: %v, kontiki failed: %v", etcd.failed, kontiki.failed))
+	if etcd.exitCode != kontiki.exitCode {
+		reports = append(reports, fmt.Sprintf("exit codes: etcd %d, kontiki %d", etcd.exitCode, kontiki.exitCode))
 	}
 	for name, texts := range map[string][2]string{"stdout": {etcd.stdout, kontiki.stdout}, "stderr": {etcd.message, kontiki.message}} {
 		left, right := strings.Split(texts[0], "\n"), strings.Split(texts[1], "\n")

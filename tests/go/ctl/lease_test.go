@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
 	"testing"
 )
@@ -56,7 +57,7 @@ func mirrors(id string, arguments ...string) command {
 func start(t *testing.T, program string, m *server, one command) printed {
 	t.Helper()
 	ctx, stop := context.WithCancel(context.Background())
-	cmd := exec.CommandContext(ctx, program, append(append([]string{"--endpoints", m.Address}, one.arguments...), m.Address)...)
+	cmd := exec.CommandContext(ctx, program, slices.Concat(m.words, []string{"--endpoints", m.Address}, one.arguments, []string{m.Address})...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 	if err := cmd.Start(); err != nil {
 		t.Errorf("%s: %v", one.id, err)
@@ -109,8 +110,11 @@ var leaseCommands = []command{
 	fails("lock-failing-command", "lock", "l", "false"),
 	ok("lock-ttl", "lock", "l", "--ttl", "5", "true"),
 	runs("lock", "\n\n", "lock", "l"),
+	// The key of a killed client would expire at any time, and change all later revisions.
+	ok("lock-delete", "del", "l/", "--prefix"),
 	fails("lock-nothing", "lock"),
 	runs("elect", "proposal\n", "elect", "e", "proposal"),
+	ok("elect-delete", "del", "e/", "--prefix"),
 	fails("elect-nothing", "elect", "e"),
 	fails("elect-proposal-and-listen", "elect", "e", "proposal", "--listen"),
 	ok("elect-put", "put", "observed/leader", "somebody"),
