@@ -126,7 +126,7 @@ impl Scanner {
                 return Ok(0);
             }
             each(Found::Origin(parse_origin(stream)?), Place(0))?;
-            self.checksum.update(&stream[..STREAM_HEADER_BYTES]);
+
             self.has_origin = true;
             taken = STREAM_HEADER_BYTES;
         }
@@ -136,13 +136,17 @@ impl Scanner {
                 ItemError::Kind(kind) => CheckpointError::Kind { kind },
                 ItemError::TooLarge(size_bytes) => CheckpointError::TooLarge { size_bytes },
             })?;
+            // Once for all items: a checksum of few bytes costs much more per byte.
+            if matches!(parsed, None | Some((Item::End(_), _))) && !self.ended {
+                self.checksum.update(&stream[..taken]);
+            }
             let Some((item, size)) = parsed else {
                 return Ok(taken);
             };
             if let Some(found) = self.check_item(item)? {
                 each(found, Place(self.place + taken as u64))?;
             }
-            self.checksum.update(&rest[..size]);
+
             taken += size;
         }
     }

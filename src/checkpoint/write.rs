@@ -77,7 +77,7 @@ impl Stream {
         &self.bytes[self.taken..]
     }
 
-    /// Adds an item and counts it into the checksum.
+    /// Adds items and counts them into the checksum.
     fn add(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.bytes.len();
         write(&mut self.bytes);
@@ -171,8 +171,9 @@ impl Writer {
         }
         let stream = &mut self.stream;
         if !stream.has_block() && !self.walk.is_done() {
+            let start = stream.bytes.len();
             self.walk.run(keyspace, steps, &mut |version| {
-                stream.add(|bytes| write_version(&version, bytes));
+                write_version(&version, &mut stream.bytes);
                 stream.end.versions += 1;
                 if stream.has_block() {
                     ControlFlow::Break(())
@@ -180,6 +181,7 @@ impl Writer {
                     ControlFlow::Continue(())
                 }
             });
+            stream.checksum.update(&stream.bytes[start..]);
             if self.walk.is_done() {
                 stream.end.checksum = stream.checksum.finish();
                 write_end(&stream.end, &mut stream.bytes);

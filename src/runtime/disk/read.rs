@@ -1,4 +1,4 @@
-//! Reads of segment files, and the syncs that end a recovery.
+//! Reads of segments and checkpoints, and the syncs that end a recovery.
 //!
 //! Everything here blocks: call it on background threads only. Recovery and the scrub must read the disk and not the
 //! page cache, because after a failed sync the cache shows bytes that never reached the disk. The io_uring library's
@@ -9,13 +9,18 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use crossbeam::channel::bounded;
 use rustix::fs::{Advice, fadvise};
 
 use crate::base::limits::{MIB, PAGE_SIZE_BYTES};
 use crate::frame::PageBuffer;
+use crate::runtime::background::spawn_background;
 
 /// Size of one read: large enough for the full speed of a disk.
 const READ_BYTES: usize = MIB as usize;
+
+/// Pieces that are read ahead of their use.
+const PIECES_AHEAD_MAX: usize = 4;
 
 /// A file could not be read or synced.
 #[derive(Debug, thiserror::Error)]
@@ -46,50 +51,88 @@ impl ReadError {
 /// # Errors
 /// [`ReadError`].
 pub fn read_from_disk(path: &Path, buffer: &mut Vec<u8>) -> Result<(), ReadError> {
-    match read_direct(path, buffer) {
-        Err(error) if error.source.kind() == io::ErrorKind::InvalidInput => {
-            read_uncached(path, buffer)
-        }
-        read => read,
-    }
+    let file =
+        open_past_cache(path).map_err(|source| ReadError::new(path, "open the file", source))?;
+    read_all(&file, buffer).map_err(|source| ReadError::new(path, "read the file", source))
 }
 
-fn read_direct(path: &Path, buffer: &mut Vec<u8>) -> Result<(), ReadError> {
-    let file = File::options()
-        .read(true)
-        .custom_flags(libc::O_DIRECT)
-        .open(path)
-        .map_err(|source| ReadError::new(path, "open the file", source))?;
-    read_all(path, &file, buffer)
-}
-
-fn read_uncached(path: &Path, buffer: &mut Vec<u8>) -> Result<(), ReadError> {
-    let file = File::open(path).map_err(|source| ReadError::new(path, "open the file", source))?;
-    fadvise(&file, 0, None, Advice::DontNeed)
-        .map_err(|errno| ReadError::new(path, "drop the cache of the file", errno.into()))?;
-    read_all(path, &file, buffer)
-}
-
-/// Replaces the contents of `buffer` by those of the file, in reads that direct I/O allows: of whole pages, into
-/// page-aligned memory.
-fn read_all(path: &Path, file: &File, buffer: &mut Vec<u8>) -> Result<(), ReadError> {
-    let failed = |source| ReadError::new(path, "read the file", source);
-    let size = file.metadata().map_err(failed)?.len();
-    let size = usize::try_from(size).map_err(|_| failed(io::ErrorKind::FileTooLarge.into()))?;
+fn read_all(file: &File, buffer: &mut Vec<u8>) -> io::Result<()> {
+    let size = usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
     buffer.clear();
     buffer.reserve_exact(size);
     let mut piece = PageBuffer::new();
     piece.resize(READ_BYTES, 0);
     while buffer.len() < size {
-        // A short read may have ended within a page.
-        let known = buffer.len() % PAGE_SIZE_BYTES as usize;
-        let offset = (buffer.len() - known) as u64;
-        let count = read_once(file, &mut piece, offset).map_err(failed)?;
-        if count <= known {
-            // Truncated while it was read.
-            return Err(failed(io::ErrorKind::UnexpectedEof.into()));
+        let length = READ_BYTES.min(size - buffer.len());
+        read_at_least(file, &mut piece, buffer.len() as u64, length)?;
+        buffer.extend_from_slice(&piece[..length]);
+    }
+    Ok(())
+}
+
+/// Shows a file from the disk in pieces of 1 MiB, while another thread reads the next ones.
+pub(super) fn read_ahead<E: From<io::Error>>(
+    path: &Path,
+    mut show: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    let file = open_past_cache(path)?;
+    let size = file.metadata()?.len();
+    let (empty, to_fill) = bounded::<PageBuffer>(PIECES_AHEAD_MAX);
+    let (filled, to_show) = bounded(PIECES_AHEAD_MAX);
+    spawn_background("read-ahead", move || {
+        let pieces = std::iter::repeat_with(PageBuffer::new)
+            .take(PIECES_AHEAD_MAX)
+            .chain(to_fill);
+        for (offset, mut piece) in (0..size).step_by(READ_BYTES).zip(pieces) {
+            piece.resize(READ_BYTES, 0);
+            let length = (size - offset).min(MIB) as usize;
+            let read = read_at_least(&file, &mut piece, offset, length);
+            if filled.send(read.map(|()| (piece, length))).is_err() {
+                break;
+            }
         }
-        buffer.extend_from_slice(&piece[known..count]);
+        // Without direct reads the file would stay in the cache.
+        let _ = fadvise(&file, 0, None, Advice::DontNeed);
+    })?;
+    for read in to_show {
+        let (piece, length) = read?;
+        show(&piece[..length])?;
+        // The thread has ended if it needs no further buffer.
+        let _ = empty.send(piece);
+    }
+    Ok(())
+}
+
+/// Opens a file for direct reads, or else without its cached pages.
+fn open_past_cache(path: &Path) -> io::Result<File> {
+    let mut page = PageBuffer::new();
+    page.resize(PAGE_SIZE_BYTES as usize, 0);
+    let direct = File::options()
+        .read(true)
+        .custom_flags(libc::O_DIRECT)
+        .open(path);
+    match direct.and_then(|file| read_once(&file, &mut page, 0).map(|_| file)) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+            let file = File::open(path)?;
+            fadvise(&file, 0, None, Advice::DontNeed)?;
+            Ok(file)
+        }
+        opened => opened,
+    }
+}
+
+/// Reads `length` bytes or more as direct I/O allows: whole pages, into page-aligned memory.
+fn read_at_least(file: &File, piece: &mut [u8], offset: u64, length: usize) -> io::Result<()> {
+    let mut filled = 0;
+    while filled < length {
+        // A short read may have ended within a page.
+        let from = filled - filled % PAGE_SIZE_BYTES as usize;
+        let end = from + read_once(file, &mut piece[from..], offset + from as u64)?;
+        if end <= filled {
+            // Truncated while it was read.
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        filled = end;
     }
     Ok(())
 }
@@ -141,6 +184,12 @@ pub fn sync_files(paths: &[PathBuf]) -> Result<(), ReadError> {
 mod tests {
     use super::*;
 
+    fn in_pieces(path: &Path, buffer: &mut Vec<u8>) -> Result<(), ReadError> {
+        buffer.clear();
+        read_ahead(path, |piece| io::Write::write_all(buffer, piece))
+            .map_err(|source| ReadError::new(path, "read the file", source))
+    }
+
     /// Goal: files of any length are read whole, where direct reads work and where they do not.
     #[test]
     fn whole_files() {
@@ -149,7 +198,7 @@ mod tests {
         for size in [0, 1, 4_095, 4_096, 4_097, READ_BYTES, READ_BYTES + 5_000] {
             let written: Vec<u8> = (0..size).map(|at| (at / 7) as u8).collect();
             std::fs::write(&path, &written).expect("written");
-            for read in [read_from_disk, read_uncached] {
+            for read in [read_from_disk, in_pieces] {
                 let mut buffer = vec![1; 10];
                 read(&path, &mut buffer).expect("readable");
                 assert!(buffer == written, "{size} bytes");

@@ -5,15 +5,11 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Advice, fadvise};
-
 use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
 use crate::base::{ClusterId, Index, ShardId};
 use crate::checkpoint::{CheckpointError, CheckpointId, Reader, Restored, Source};
 use crate::runtime::disk::directory::{DirectoryError, files_in};
-
-/// Number of blocks in one read.
-const READ_BLOCKS: usize = 16;
+use crate::runtime::disk::read::read_ahead;
 
 /// Returns the checkpoints of a directory, the newest first. Of two at one index, the received one comes first, because
 /// it promises less about the log.
@@ -124,25 +120,12 @@ fn load(
     cluster: ClusterId,
     shard: ShardId,
 ) -> Result<Restored, FileError> {
-    let file = File::open(path)?;
-    // Drops the cache first, because after a failed sync it shows bytes that are not on the disk.
-    fadvise(&file, 0, None, Advice::DontNeed).map_err(io::Error::from)?;
-    fadvise(&file, 0, None, Advice::Sequential).map_err(io::Error::from)?;
     let mut reader = Reader::new(cluster, shard);
-    let mut buffer = vec![0; READ_BLOCKS * CHECKPOINT_BLOCK_BYTES];
-    let mut offset = 0;
-    loop {
-        let length = fill(&file, offset, &mut buffer)?;
-        offset += length as u64;
-        for block in buffer[..length].chunks(CHECKPOINT_BLOCK_BYTES) {
-            reader.push(block)?;
-        }
-        if length < buffer.len() {
-            break;
-        }
-    }
-    // The state is in memory, so the cache is not needed.
-    let _ = fadvise(&file, 0, None, Advice::DontNeed);
+    read_ahead(path, |piece| {
+        piece
+            .chunks(CHECKPOINT_BLOCK_BYTES)
+            .try_for_each(|block| reader.push(block).map_err(FileError::from))
+    })?;
     let restored = reader.finish()?;
     let found = restored.origin.mark.index;
     if found != index {
