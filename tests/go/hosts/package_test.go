@@ -1,0 +1,42 @@
+//go:build hosts
+
+package hosts
+
+import (
+	"testing"
+
+	"kontiki/tests/member"
+)
+
+func makePackage(t *testing.T) string {
+	return run(t, deployTools+"make-deb", member.Subject(t).Binary, t.TempDir())
+}
+
+// TestPackageUnderSystemd: the unit starts a member and restarts it after kill -9. The removal stops it and leaves only the data.
+func TestPackageUnderSystemd(t *testing.T) {
+	h := bootHosts(t, 1)[0]
+	run(t, "cp", makePackage(t), h.root+"/tmp/kontiki.deb")
+	run(t, "cp", member.Etcdctls(t)[0], h.root+"/tmp/etcdctl")
+	h.run("dpkg --install /tmp/kontiki.deb")
+	if h.pid() != "0" {
+		t.Fatal("the package has started a member without settings")
+	}
+	h.run("systemctl enable --now kontiki; /tmp/etcdctl put key kept")
+	contains(t, h.run("stat --format %U /proc/"+h.pid()), "kontiki")
+
+	h.run("kill -9 " + h.pid())
+	h.await("systemctl show kontiki | grep -x NRestarts=1; systemctl is-active kontiki")
+	contains(t, h.run("/tmp/etcdctl get key"), "kept")
+
+	pid := h.pid()
+	h.run("dpkg --install /tmp/kontiki.deb")
+	if h.pid() != pid {
+		t.Fatal("an upgrade has restarted the member")
+	}
+
+	h.run("dpkg --purge kontiki; test ! -e /proc/" + pid + "; test -e /var/lib/kontiki/data/identity")
+	contains(t, h.run("systemctl show --property LoadState kontiki"), "not-found")
+	if left := run(t, "find", h.root+"/../upper", "-name", "*kontiki*"); left != "" {
+		t.Errorf("left behind:\n%s", left)
+	}
+}
