@@ -1,0 +1,78 @@
+//! Histograms of durations, from the text format of Prometheus.
+
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub(super) struct Histogram {
+    /// Upper bounds in seconds, ascending, each with the number of all samples up to it.
+    buckets: Vec<(f64, u64)>,
+}
+
+impl Histogram {
+    /// Returns the histograms of a metric that have samples, by their label `To`. Skips malformed lines.
+    pub(super) fn parse<'a>(page: &'a str, metric: &str) -> BTreeMap<&'a str, Histogram> {
+        let bucket = |line: &'a str| {
+            let (labels, count) = line
+                .strip_prefix(metric)?
+                .strip_prefix("_bucket{")?
+                .split_once("} ")?;
+            let label = |name| {
+                labels
+                    .split(',')
+                    .find_map(|pair| pair.strip_prefix(name)?.split('"').nth(1))
+            };
+            // Large counts may have an exponent.
+            let count = count.parse::<f64>().ok()? as u64;
+            Some((
+                label("To=").unwrap_or(""),
+                label("le=")?.parse().ok()?,
+                count,
+            ))
+        };
+        let mut histograms = BTreeMap::<_, Histogram>::new();
+        for (peer, bound, count) in page.lines().filter_map(bucket) {
+            histograms
+                .entry(peer)
+                .or_default()
+                .buckets
+                .push((bound, count));
+        }
+        histograms.retain(|_, histogram| histogram.count() > 0);
+        histograms
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.buckets.last().map_or(0, |&(_, count)| count)
+    }
+
+    /// Returns the upper bound of the bucket with this quantile.
+    pub(super) fn quantile_ms(&self, share: f64) -> f64 {
+        let rank = share * self.count() as f64;
+        let bucket = self
+            .buckets
+            .iter()
+            .find(|&&(_, count)| count as f64 >= rank);
+        bucket.map_or(f64::INFINITY, |(seconds, _)| seconds * 1e3)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: quantiles round up, and other series do not count.
+    #[test]
+    fn quantiles() {
+        let page = r#"
+t_bucket{To="a",le="0.001"} 500
+t_bucket{To="a",le="0.002"} 999
+t_bucket{To="a",le="+Inf"} 1e+03
+t_bucket{To="b",le="+Inf"} 0
+t_bucket{To="c",le="soon"} 1
+t2_bucket{To="d",le="1"} 1"#;
+        let found = Histogram::parse(page, "t");
+        assert_eq!(found.len(), 1);
+        let quantiles = [0.5, 0.99, 0.9999].map(|share| found["a"].quantile_ms(share));
+        assert_eq!(quantiles, [1.0, 2.0, f64::INFINITY]);
+    }
+}
