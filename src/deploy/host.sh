@@ -1,0 +1,113 @@
+# Functions that kontiki deploy calls on a host, as root. All may be repeated after an interruption.
+#
+# Marks in /etc/kontiki:
+#   package    digest of the installed package
+#   changed    the member was not started since its files changed
+#   prepared   the member waits for its first start
+#   started    a member has run here, so a missing data directory is a loss
+set -eu
+umask 022
+etc=/etc/kontiki
+units=/etc/systemd/system
+state=/var/lib/kontiki
+backup_files="$etc/backup.pem $etc/backup.sh $units/kontiki-backup.service $units/kontiki-backup.timer"
+member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf"
+
+fail() {
+    echo "$1" >&2
+    exit 1
+}
+
+# survey [SCHEDULE]: prints one fact a line, and changes nothing.
+survey() {
+    [ -d /run/systemd/system ] && command -v dpkg >/dev/null || fail "this host needs systemd and dpkg"
+    [ $# -eq 0 ] || systemd-analyze calendar -- "$1" >/dev/null
+    for mark in changed prepared started; do
+        if [ -e $etc/$mark ]; then echo $mark; fi
+    done
+    if [ -e /usr/bin/kontiki ] || [ -e $etc/package ]; then echo installed; fi
+    if [ -e /usr/bin/kontiki ] && [ -e $etc/package ]; then echo "package $(cat $etc/package)"; fi
+    if [ -d $state/data ] && [ -n "$(ls $state/data)" ]; then echo data; fi
+    if systemctl --quiet is-active kontiki; then echo running; fi
+    grep -so 'listen-peer-urls=[^"]*' $units/kontiki.service.d/deploy.conf || true
+    for file in $etc/ca.crt $member_files $backup_files; do
+        if [ -e "$file" ]; then echo "file $(sha256sum "$file")"; fi
+    done
+}
+
+# install_package DIGEST: installs standard input. A running member goes on with its old program.
+install_package() {
+    package=$(mktemp)
+    trap 'rm -f "$package"' EXIT
+    cat >"$package"
+    echo "$1  $package" | sha256sum --check --quiet
+    [ "$(dpkg-deb --field "$package" Package)" = kontiki ] || fail "this is not a package of kontiki"
+    mkdir -p $etc
+    rm -f $etc/package
+    touch $etc/changed
+    dpkg --force-confold --install "$package"
+    put $etc/package "$1"
+}
+
+# put PATH TEXT: replaces a file in one step. Only the member reads keys.
+put() {
+    case "$1" in *.pem) mode=640 ;; *) mode=644 ;; esac
+    touch $etc/changed
+    install -D --mode $mode --group kontiki /dev/null "$1.new"
+    printf %s "$2" >"$1.new"
+    sync "$1.new"
+    mv "$1.new" "$1"
+}
+
+remove_backup_schedule() {
+    if [ -e $units/kontiki-backup.timer ]; then systemctl disable --now kontiki-backup.timer; fi
+    rm -f $backup_files
+}
+
+preflight() {
+    kontiki preflight --data-dir $state --seconds 0
+}
+
+# prepare VARIABLES: tells a new member its cluster.
+prepare() {
+    put $etc/first-start.env "$1"
+    touch $etc/prepared
+}
+
+start() {
+    systemctl daemon-reload
+    systemctl --quiet enable kontiki
+    systemctl reset-failed kontiki 2>/dev/null || true
+    systemctl restart kontiki || fail "$(journalctl --unit kontiki --lines 10 --output cat)"
+    if [ -e $units/kontiki-backup.timer ]; then
+        systemctl --quiet enable kontiki-backup.timer
+        systemctl restart kontiki-backup.timer
+    fi
+    touch $etc/started
+    rm -f $etc/changed $etc/prepared
+}
+
+set_aside() {
+    if [ -e /usr/bin/kontiki ]; then systemctl disable --now kontiki; fi
+    if [ -e $state/data ]; then mv -T $state/data "$state/data-until-$(date --utc +%Y%m%dT%H%M%SZ)"; fi
+}
+
+# Keeps the files that tie the data to its cluster.
+uninstall() {
+    remove_backup_schedule
+    dpkg --purge kontiki
+    rm -f $member_files $etc/package
+    rmdir $units/kontiki.service.d 2>/dev/null || true
+    systemctl daemon-reload
+    [ -e $state/data ] || [ -e $etc/started ] || delete_marks
+}
+
+delete_data() {
+    rm -rf $state/data $state/data-until-*
+    delete_marks
+}
+
+delete_marks() {
+    rm -f $etc/first-start.env $etc/ca.crt $etc/changed $etc/prepared $etc/started
+    rmdir $etc 2>/dev/null || true
+}
