@@ -5,7 +5,11 @@ compile_error!(
     "a server is not built with the feature `planted`: its defects are for the simulator"
 );
 
+mod command;
 mod ctl;
+mod deploy;
+mod preflight;
+mod tune;
 
 use std::ffi::OsString;
 use std::io::{self, Read as _, Write as _};
@@ -51,6 +55,9 @@ fn main() -> ExitCode {
         Some((word, words)) if word == VERIFY => run_inspect(words, true),
         Some((word, words)) if word == RECOVER => run_recover(words),
         Some((word, words)) if word == RESTORE => run_restore(words),
+        Some((word, words)) if word == "preflight" => command::run(word, words, preflight::run),
+        Some((word, words)) if word == "deploy" => command::run(word, words, deploy::run),
+        Some((word, words)) if word == "tune" => command::run(word, words, tune::run),
         Some((word, [])) if word == "manual" => print(&config::manual()),
         Some((word, [])) if word == "completion" => print(&config::completion()),
         _ => run_member(&words),

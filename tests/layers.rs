@@ -87,6 +87,10 @@ const LAYERS: &[(&str, &[&str])] = &[
             "base",
         ],
     ),
+    ("command", &[]),
+    ("preflight", &["command"]),
+    ("deploy", &["command"]),
+    ("tune", &["command"]),
     ("logging", &["config", "base"]),
     ("read_mode", &["config", "rpc", "raft", "base"]),
     (

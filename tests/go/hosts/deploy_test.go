@@ -1,0 +1,231 @@
+//go:build hosts
+
+package hosts
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"kontiki/tests/member"
+)
+
+// site is the directory of an operator, with the inventory and the certificates.
+type site struct {
+	t              *testing.T
+	directory, deb string
+	// hosts are called m0, m1 and so on.
+	hosts, retired []*host
+	// more has further lines of the inventory.
+	more string
+}
+
+func newSite(t *testing.T, hosts []*host) *site {
+	return &site{t: t, directory: t.TempDir(), deb: makePackage(t), hosts: hosts}
+}
+
+func (s *site) try(flags ...string) (string, error) {
+	text := fmt.Sprintf("cluster: test\npackage: %s\nssh-options: [-F, %s]\nhosts:\n", s.deb, s.hosts[0].sshConfig)
+	for i, h := range s.hosts {
+		text += fmt.Sprintf("- {name: m%d, address: %s, retired: %v}\n", i, h.address, slices.Contains(s.retired, h))
+	}
+	write(s.directory+"/inventory.yaml", text+s.more)
+	out, err := try(member.Subject(s.t).Binary, append([]string{"deploy", s.directory + "/inventory.yaml"}, flags...)...)
+	s.t.Logf("deploy %v\n%s", flags, out)
+	return out, err
+}
+
+// apply deploys, and checks that nothing is left for a second run.
+func (s *site) apply(flags ...string) {
+	s.t.Helper()
+	if _, err := s.try(append(flags, "--apply")...); err != nil {
+		s.t.Fatal("the deployment has failed")
+	}
+	contains(s.t, member.Must(s.try(flags...)), "Nothing to do")
+}
+
+func (s *site) fails(reason string, flags ...string) {
+	s.t.Helper()
+	_, err := s.try(append(flags, "--apply")...)
+	contains(s.t, fmt.Sprint(err), reason)
+}
+
+func (s *site) pki(name string) string { return s.directory + "/test.pki/" + name }
+
+func endpoints(hosts []*host) (urls []string) {
+	for _, h := range hosts {
+		urls = append(urls, "https://"+h.address+":2379")
+	}
+	return urls
+}
+
+func (s *site) connect(hosts ...*host) *clientv3.Client {
+	own := member.Must(tls.LoadX509KeyPair(s.pki("root.pem"), s.pki("root.pem")))
+	config := &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{own}}
+	config.RootCAs.AppendCertsFromPEM(member.Must(os.ReadFile(s.pki("ca.crt"))))
+	client := member.Must(clientv3.New(clientv3.Config{Endpoints: endpoints(hosts), TLS: config, Logger: zap.NewNop()}))
+	s.t.Cleanup(func() { _ = client.Close() })
+	return client
+}
+
+// underWrites puts new keys through these hosts during an action, and returns the keys. No put may fail.
+func (s *site) underWrites(prefix string, hosts []*host, action func()) (keys []string) {
+	client, ended := s.connect(hosts...), make(chan error, 1)
+	writing, stop := context.WithCancel(s.t.Context())
+	defer stop()
+	go func() {
+		var err error
+		for pace := time.Tick(10 * time.Millisecond); err == nil && writing.Err() == nil; <-pace {
+			key := fmt.Sprint(prefix, len(keys))
+			keys = append(keys, key)
+			_, err = client.Put(s.t.Context(), key, key)
+		}
+		ended <- err
+	}()
+	action()
+	stop()
+	if err := <-ended; err != nil {
+		s.t.Fatalf("%s: put %d: %v", prefix, len(keys), err)
+	}
+	s.t.Logf("%s: %d puts", prefix, len(keys))
+	return keys
+}
+
+// holds checks that these hosts are the members, and that each has exactly these keys.
+func (s *site) holds(keys []string, hosts ...*host) {
+	s.t.Helper()
+	slices.Sort(keys)
+	for _, h := range hosts {
+		client := s.connect(h)
+		var found []string
+		for _, pair := range member.Must(client.Get(s.t.Context(), "", clientv3.WithPrefix())).Kvs {
+			found = append(found, string(pair.Value))
+		}
+		members := member.Must(client.MemberList(s.t.Context())).Members
+		if !slices.Equal(found, keys) || len(members) != len(hosts) {
+			s.t.Fatalf("%s has %d keys of %d, and the members %v", h.address, len(found), len(keys), members)
+		}
+	}
+}
+
+// repack returns a package with a higher version, after a script has run in its tree.
+func repack(t *testing.T, deb, script string) string {
+	directory := t.TempDir()
+	run(t, "sh", "-ec", `cd "$0"; dpkg-deb --raw-extract "$1" tree; cd tree; sed -i '/^Version/s/$/+next/' DEBIAN/control
+		`+script+`; dpkg-deb -Znone --build . ../next.deb`, directory, deb)
+	return directory + "/next.deb"
+}
+
+// TestLifeOfACluster: from bare hosts over upgrades and replacements to the removal, no put fails or is lost.
+func TestLifeOfACluster(t *testing.T) {
+	hosts := bootHosts(t, 4)
+	first, second := hosts[:3], hosts[1:]
+	s := newSite(t, first)
+	contains(t, member.Must(s.try()), "m2: prepare a new cluster", "No host was changed")
+	hosts[0].run("test ! -e /usr/bin/kontiki; test ! -e /etc/kontiki")
+	s.apply()
+
+	keys := s.underWrites("upgrade", first, func() {
+		next := repack(t, s.deb, "true")
+		s.deb = repack(t, s.deb, "cp /usr/bin/false usr/bin/kontiki")
+		s.fails("kontiki.service")
+		untouched := func(h *host) bool { return !strings.Contains(h.run("dpkg-query --show kontiki"), "+next") }
+		if broken := slices.DeleteFunc(slices.Clone(first), untouched); len(broken) != 1 {
+			t.Fatalf("a bad package has reached %d hosts", len(broken))
+		}
+		s.deb, s.more = next, `settings: {heartbeat-interval: 50, cors: "http://a'b\"${c}%n\\"}`
+		s.apply()
+	})
+	for _, h := range first {
+		process := "/proc/" + h.pid()
+		h.run("test " + process + "/exe -ef /usr/bin/kontiki")
+		contains(t, h.run("dpkg-query --show kontiki; cat "+process+"/cmdline"), "+next", "--heartbeat-interval=50", `a'b"${c}%n\`)
+	}
+	t.Log(run(t, member.Subject(t).Binary, "tune", "--endpoints", strings.Join(endpoints(first), ","),
+		"--cacert", s.pki("ca.crt"), "--cert", s.pki("root.pem"), "--key", s.pki("root.pem")))
+
+	keys = append(keys, s.underWrites("replace-live", hosts[1:3], func() {
+		s.hosts, s.retired = hosts, hosts[:1]
+		s.apply()
+	})...)
+	s.holds(keys, second...)
+	hosts[0].run("test ! -e /usr/bin/kontiki; test ! -e /etc/kontiki/peer.pem; test -e /var/lib/kontiki/data/identity")
+
+	keys = append(keys, s.underWrites("lose-disk", hosts[2:], func() {
+		hosts[1].run("systemctl stop kontiki; rm -r /var/lib/kontiki/data")
+		s.fails("--rejoin m1")
+		s.apply("--rejoin", "m1")
+	})...)
+
+	hosts[3].powerOff()
+	// Spares ssh its timeouts.
+	run(t, "ip", "route", "add", "unreachable", hosts[3].address)
+	defer run(t, "ip", "route", "delete", hosts[3].address)
+	s.fails("m3 cannot be reached")
+	keys = append(keys, s.underWrites("replace-dead", hosts[1:3], func() {
+		s.retired = hosts[3:]
+		s.fails("--rejoin m0")
+		s.apply("--rejoin", "m0")
+	})...)
+	hosts[0].run("test -e /var/lib/kontiki/data-until-*/identity")
+
+	s.hosts = first
+	stranger := *s
+	stranger.directory = t.TempDir()
+	stranger.fails("was not deployed with", "--remove", "--delete-data")
+	alias := *s
+	alias.more = "- {name: old, address: " + hosts[3].address + ", ssh: deployer@" + hosts[0].address + ", retired: true}"
+	alias.fails("ssh to old reaches the member", "--delete-data")
+	s.apply("--remove")
+	s.apply()
+	s.holds(keys, first...)
+
+	s.apply("--remove", "--delete-data")
+	for _, h := range first {
+		if left := h.run("find /etc /usr/bin -name '*kontiki*'; ls /var/lib/kontiki"); left != "" {
+			t.Errorf("left behind on %s:\n%s", h.address, left)
+		}
+	}
+}
+
+// TestScheduledBackup: the timer saves snapshots and keeps the newest, also with authentication. A snapshot brings a lost cluster back.
+func TestScheduledBackup(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h := s.hosts[0]
+	s.more = "backup: {schedule: sometimes, keep: 2}"
+	s.fails("sometimes")
+	s.more = ""
+	s.apply()
+	client := s.connect(h)
+	member.Must(client.Put(t.Context(), "kept", "kept"))
+	member.Must(client.UserAdd(t.Context(), "root", "password"))
+	member.Must(client.UserGrantRole(t.Context(), "root", "root"))
+	member.Must(client.AuthEnable(t.Context()))
+
+	// By default, systemd may delay a timer by a minute.
+	h.run(`mkdir /run/systemd/system/timer.d; printf '[Timer]\nAccuracySec=1ms\n' >/run/systemd/system/timer.d/exact.conf`)
+	s.more = "backup: {schedule: '*:*:0/3', keep: 2}"
+	s.apply()
+	const list = "ls /var/lib/kontiki-backups/*.db"
+	h.await(list)
+	h.await("test ! -e " + h.run(list+" | head -1"))
+	s.more = ""
+	s.apply()
+	h.await("test $(" + list + " | wc -l) = 2; ! systemctl is-active kontiki-backup.timer")
+
+	h.run("systemctl stop kontiki; rm -r /var/lib/kontiki/data")
+	s.fails("restore a backup")
+	h.run(fmt.Sprintf(`runuser -u kontiki -- kontiki restore $(%s | tail -1) --data-dir /var/lib/kontiki/data --name m0 \
+		--initial-cluster m0=%[2]s --initial-advertise-peer-urls %[2]s`, list, "https://"+h.address+":2380"))
+	s.apply()
+	s.holds([]string{"kept"}, h)
+}

@@ -1,0 +1,34 @@
+package operate
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+
+	"kontiki/tests/member"
+)
+
+// TestTune: the metrics of a real cluster give flags with which a member starts. Without round trips there is no advice.
+func TestTune(t *testing.T) {
+	t.Parallel()
+	kind := member.Subject(t)
+	var endpoints, flags []string
+	for _, m := range member.Cluster(t, kind, 3) {
+		endpoints = append(endpoints, m.Address)
+	}
+	advice := regexp.MustCompile(`--heartbeat-interval=\d+ --election-timeout=\d+`)
+	member.Await(t, func() error {
+		out, err := output(t, kind.Binary, "tune", "--endpoints", strings.Join(endpoints, ","))
+		flags = strings.Fields(advice.FindString(out))
+		// A stall of a busy machine may exceed every timeout.
+		if err == nil && len(flags) == 2 || strings.Contains(out, "too long for any election timeout") {
+			return nil
+		}
+		return fmt.Errorf("%v:\n%s", err, out)
+	})
+	lone := member.Start(t, kind, member.Options{Flags: flags})
+	if out, err := output(t, kind.Binary, "tune", "--endpoints", lone.Address); err == nil || !strings.Contains(out, "lone member") {
+		t.Errorf("%v:\n%s", err, out)
+	}
+}
