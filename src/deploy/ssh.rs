@@ -13,7 +13,7 @@ const FUNCTIONS: &str = include_str!("host.sh");
 const SCRIPT_SECONDS_MAX: u32 = 1_800;
 /// Exit code of ssh for its own errors.
 const EXIT_SSH: i32 = 255;
-/// They follow the options of the inventory, because ssh takes the first value of each.
+/// Placed after the options of the inventory, because ssh takes the first value of each.
 const DEFAULT_OPTIONS: [&str; 4] = [
     "-T",
     "-oBatchMode=yes",
