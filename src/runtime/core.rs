@@ -441,7 +441,11 @@ impl Turns {
         while let Some(event) = self.group.next_event() {
             fence.hear(&event, now);
         }
-        fence.end_if_decided(&self.core.log_directory, now);
+        fence.end_if_decided(
+            &self.core.log_directory,
+            self.core.ending.leaving.get(),
+            now,
+        );
         let requests = std::mem::take(&mut self.gathered).requests.into_iter();
         self.effects.answers.extend(requests.map(|request| Answer {
             ticket: request.ticket,

@@ -1,8 +1,9 @@
 //! The end of a member whose state differs from its leader's.
 //!
-//! Either of the two may be damaged, and a follower must not copy a damaged leader. So the member falls silent and listens. Every
-//! follower that disagrees does the same, and a leader without a majority steps down within two election timeouts. If heartbeats
-//! of the same term still arrive long after that, a majority agrees with the leader, and this member gives up its state.
+//! Either state may be damaged. So the follower stops sending, and only receives. Every follower that disagrees does the same, and a
+//! leader without a majority steps down within two election timeouts. If heartbeats of the same term arrive long after that, a
+//! majority follows the leader, and this member sets its state aside. A follower that lags has not compared yet, so the state is
+//! never deleted.
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,7 +22,7 @@ const COMPARISON: Duration = Duration::from_secs(2);
 pub(super) struct Fence {
     reason: EndReason,
     leader: (Option<MemberId>, Term),
-    /// Time from which on a heartbeat proves a majority.
+    /// Earliest time at which a heartbeat proves a majority.
     proves_from: Instant,
     ends: Instant,
     /// Time at which the first such heartbeat was seen.
@@ -68,18 +69,25 @@ impl Fence {
     }
 
     /// Ends the process once it is known which side has the majority. May block then.
-    pub(super) fn end_if_decided(&self, log_directory: &Path, now: Instant) {
-        let outcome = if !self.is_outvoted {
+    pub(super) fn end_if_decided(&self, log_directory: &Path, is_stopping: bool, now: Instant) {
+        let outcome = if is_stopping {
+            "This member was told to stop, and keeps its data"
+        } else if !self.is_outvoted {
             if now < self.ends {
                 return;
             }
-            "No majority follows that leader, so this member keeps its data. Start it again, and stop that leader until another one is elected"
+            "No majority follows that leader, so this member keeps its data. Stop that leader, start the other members, and then start it again"
         } else if diverged::is_repeated(log_directory) {
             "This member has diverged before. Check its memory and its disk, and remove the directories set-aside to allow another rebuild"
         } else {
             diverged::mark(log_directory).unwrap_or_else(|error| fatal(error));
             "A majority follows that leader. Start this member again: it will set its data aside and be rebuilt"
         };
-        fatal(format_args!("{}. {outcome}", self.reason));
+        fatal(format_args!(
+            "{}: {} (leader {}). {outcome}",
+            log_directory.display(),
+            self.reason,
+            self.leader.0.unwrap_or_default()
+        ));
     }
 }

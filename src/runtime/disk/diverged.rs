@@ -9,7 +9,9 @@ use super::begun;
 use super::directory::{
     DirectoryError, explain, files_in, make_directory, replace_file, sync_directory,
 };
+use super::known::{self, KnownError};
 use crate::checkpoint::CheckpointId;
+use crate::shard::event::KnownMembers;
 use crate::wal::SegmentSequence;
 
 const FILE: &str = "diverged";
@@ -27,12 +29,24 @@ pub(in crate::runtime) fn is_repeated(log_directory: &Path) -> bool {
 }
 
 /// Sets the state aside if it is marked.
-pub fn set_aside(log_directory: &Path, checkpoints: &Path) -> Result<(), DirectoryError> {
+pub fn set_aside(log_directory: &Path, checkpoints: &Path) -> Result<(), KnownError> {
     let mark = log_directory.join(FILE);
     if !mark.exists() {
         return Ok(());
     }
     begun::mark(log_directory)?;
+    match known::load(log_directory) {
+        // Otherwise the empty log would pass for the result of an earlier cut, and the member would vote.
+        Ok(Some(known)) => known::store(
+            log_directory,
+            &KnownMembers {
+                just_cut: false,
+                ..known
+            },
+        )?,
+        Ok(None) | Err(KnownError::Damaged { .. }) => {}
+        Err(error) => return Err(error),
+    }
     for directory in [log_directory, checkpoints] {
         let aside = directory.join(ASIDE);
         make_directory(&aside)?;
@@ -53,5 +67,5 @@ pub fn set_aside(log_directory: &Path, checkpoints: &Path) -> Result<(), Directo
         );
     }
     std::fs::remove_file(&mark).map_err(|source| explain(&mark, "remove the file", source))?;
-    sync_directory(log_directory)
+    Ok(sync_directory(log_directory)?)
 }
