@@ -74,7 +74,7 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
         );
         return Ok(());
     }
-    if has(DECIDED) || !has("identity") {
+    if has(DECIDED) || !identity::exists(&config.data_dir) {
         return Ok(());
     }
     if config.wal_dir.is_some() {

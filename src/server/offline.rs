@@ -96,7 +96,7 @@ impl Member {
         if config.data_dir.join(super::force::DECIDED).exists() {
             return Err(OfflineError::Unfinished);
         }
-        if !config.data_dir.join("identity").exists() {
+        if !identity::exists(&config.data_dir) {
             return Err(nobody());
         }
         let directory = DataDirectory::open(&config.data_dir)?;
@@ -105,7 +105,8 @@ impl Member {
             .as_deref()
             .map(DataDirectory::open)
             .transpose()?;
-        let log = apart.as_ref().unwrap_or(&directory).log_directory(SHARD)?;
+        let log = apart.as_ref().unwrap_or(&directory).log_path(SHARD);
+        identity::restore_from_copy(&directory, &log)?;
         let identity = identity::load(&directory)?.ok_or_else(nobody)?;
         identity::check_owner(&log, identity.incarnation)?;
         let known =

@@ -150,6 +150,13 @@ pub fn store(directory: &DataDirectory, identity: &Identity) -> Result<(), Ident
 /// Second file with the identity, beside the first.
 const COPY: &str = "identity.copy";
 
+/// Returns whether a data directory has an identity file, or its copy.
+pub fn exists(directory: &Path) -> bool {
+    ["identity", COPY]
+        .iter()
+        .any(|name| directory.join(name).exists())
+}
+
 /// Restores the identity file from its copy if it is damaged, missing or another member's. The log tells which of the two is right.
 pub fn restore_from_copy(
     directory: &DataDirectory,
