@@ -136,7 +136,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
                     Poll::Pending => {}
                 }
             }
-            if self.wire.read_total != self.heard.1 {
+            if self.wire.read_total != self.heard.1 || self.calls.is_held_back() {
                 self.heard = (self.now, self.wire.read_total);
                 self.pinged = None;
             }

@@ -63,6 +63,8 @@ pub(super) struct Calls {
     waiting_for_piece: VecDeque<u32>,
     /// Streams of renewals with new messages in the input at hand.
     renewing: Vec<u32>,
+    /// Open streams of renewals.
+    renewal_streams: usize,
     /// Watch streams with something to send.
     inbox: Rc<Inbox>,
     /// Requests for pages that are not ready.
@@ -114,6 +116,7 @@ impl Calls {
             waiting_for_room: VecDeque::new(),
             waiting_for_piece: VecDeque::new(),
             renewing: Vec::new(),
+            renewal_streams: 0,
             inbox: Rc::default(),
             pages: Vec::new(),
             has_new_page: false,
@@ -140,9 +143,10 @@ impl Calls {
         self.unpacked_bytes >= EDGE_TURN_UNPACKED_BYTES_MAX
     }
 
-    /// Returns whether the input has to wait for responses of the shard.
+    /// Returns whether the input has to wait for responses of the shard. Renewals must not wait, so only the budgets limit
+    /// their connections.
     pub(super) fn is_held_back(&self) -> bool {
-        self.session.has_used_share()
+        self.renewal_streams == 0 && self.session.has_used_share()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -289,6 +293,7 @@ impl Calls {
     fn insert(&mut self, mut call: Call) -> u32 {
         self.generation = self.generation.wrapping_add(1);
         call.generation = self.generation;
+        self.renewal_streams += usize::from(call.method == Some(Method::LeaseKeepAlive));
         let stream = call.stream;
         let slot = slot_number(self.calls.insert(call));
         self.connection.set_token(stream, u64::from(slot));
@@ -721,6 +726,7 @@ impl Calls {
         self.account(slot, Share::Calls, 0);
         let call = self.calls.remove(slot as usize);
         self.page_count -= usize::from(call.method.is_none());
+        self.renewal_streams -= usize::from(call.method == Some(Method::LeaseKeepAlive));
         if let Some(method) = call.method {
             let counters = self.edge.counters().of(method);
             count(&counters.handled[code as usize]);
