@@ -7,7 +7,8 @@ use super::cluster::ClusterState;
 use super::event::{Admission, Member, Status};
 use crate::base::Instant;
 use crate::base::limits::{
-    PAGE_SIZE_BYTES, SLICE_ARRIVAL_STEPS, SLICE_BACKGROUND_STEPS, SLICE_STEPS_MAX,
+    PAGE_SIZE_BYTES, RECLAIM_UNPAID_CHANGES_MAX, SLICE_ARRIVAL_STEPS, SLICE_BACKGROUND_STEPS,
+    SLICE_STEPS_MAX,
 };
 use crate::keyspace::Keyspace;
 use crate::keyspace::steps::Steps;
@@ -46,7 +47,9 @@ impl Shard {
     /// put waits for several turns. So turns with such work are short while the shard keeps up with its clients.
     pub fn turn_steps(&self, arrivals: usize) -> Steps {
         let background = self.background_count();
-        if background == 0 || self.has_awaited_work() {
+        // A checkpoint that holds up reclaim reserves more than a short turn has.
+        let is_hurried = self.state.keyspace.changes_pinned() > RECLAIM_UNPAID_CHANGES_MAX;
+        if background == 0 || is_hurried || self.has_awaited_work() {
             return Steps::new(SLICE_STEPS_MAX);
         }
         Steps::new(
