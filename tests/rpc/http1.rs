@@ -496,7 +496,10 @@ fn idle_connections_end() {
 #[test]
 fn stop() {
     run(async {
-        let core = Core::start(EdgeConfig::default(), |_| None);
+        let core = Core::start(EdgeConfig::default(), |request| {
+            matches!(request, kontiki::shard::event::Request::Local(_))
+                .then(|| Ok(Response::Status(Box::default())))
+        });
         let mut idle = Client::connect(&core);
         idle.is_kept().await;
         let mut busy = Client::connect(&core);

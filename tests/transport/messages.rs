@@ -482,6 +482,7 @@ fn results(version: u8) -> Vec<(String, Result<Response, Refusal>)> {
         ],
     };
     let status = Status {
+        is_downgraded: false,
         db_size_bytes: 1,
         db_size_in_use_bytes: 2,
         db_size_quota_bytes: 3,

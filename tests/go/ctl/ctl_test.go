@@ -197,12 +197,6 @@ var commands = []command{
 	fails("watch-compacted", "watch", "last", "--rev", "2"),
 }
 
-// unbuilt are commands that kontiki does not offer yet. Each must fail with Unimplemented.
-var unbuilt = []command{
-
-	fails("downgrade-validate", "downgrade", "validate", "3.6").onNewest(),
-}
-
 // TestEtcdctl: etcdctl prints the same for kontiki as for etcd, the newest etcdctl and an older one.
 func TestEtcdctl(t *testing.T) {
 	newest, subject := member.Newest(t), member.Subject(t)
@@ -240,23 +234,8 @@ func TestEtcdctl(t *testing.T) {
 				}
 			}
 			fmt.Printf("etcdctl %s: %d commands compared\n", version, compared)
-			if !strict {
-				checkUnbuilt(t, program, servers[0], i == 0)
-			}
-		})
-	}
-}
 
-// checkUnbuilt runs the commands that kontiki does not offer. Each must fail with gRPC's own code for that.
-func checkUnbuilt(t *testing.T, program string, kontiki *server, newest bool) {
-	for _, one := range unbuilt {
-		if one.newest && !newest {
-			continue
-		}
-		output := run(t, program, kontiki, one)
-		if !output.failed || !strings.Contains(output.stdout+output.message, "Unimplemented") {
-			t.Errorf("%s: expected to fail with Unimplemented, failed: %v, printed\n%s%s", one.id, output.failed, output.stdout, output.message)
-		}
+		})
 	}
 }
 
