@@ -25,6 +25,10 @@ pub fn version() -> String {
 #[rustfmt::skip]
 const COMMANDS: &[(&str, &str, &str)] = &[
     ("", "[flags]", "Run a member."),
+    ("ctl", " COMMAND", "The commands of etcdctl and etcdutl, top and explain; see `kontiki ctl --help`."),
+    ("preflight", " [--fix]", "Check this host, and measure its disk."),
+    ("deploy", " FILE", "Install, upgrade or change a cluster over ssh; see `kontiki deploy --help`."),
+    ("tune", " [--prove]", "Advise timeouts for a running cluster."),
     ("local-cluster", " [flags]", "Run a cluster on this machine; see `kontiki local-cluster --help`."),
     ("read-mode", " [index|lease]", "Print or change how linearizable reads are confirmed; see `kontiki read-mode --help`."),
     ("restore", " FILE", "Make a data directory from a snapshot; see `kontiki restore --help`."),
