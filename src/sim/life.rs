@@ -161,13 +161,24 @@ impl Cluster {
         self.members[number].die(power, &mut self.dice, self.now);
     }
 
+    /// Returns whether a member has its own directory back, and a peer has met only the emptied directory.
+    fn is_mistaken(&self, number: usize) -> bool {
+        let member = &self.members[number];
+        let mut stored = self
+            .members
+            .iter()
+            .filter_map(|peer| peer.known.incarnations.get(&member_id(number)));
+        !member.is_displaced() && stored.any(|stored| *stored != member.incarnation())
+    }
+
     /// Handles a member's decision that it must not go on.
     pub(super) fn ended(&mut self, number: usize, reason: EndReason) -> Verdict {
+        let is_mistaken = self.is_mistaken(number);
         let (words, expected) = match reason {
             EndReason::Removed => ("removed", self.group.is_removed(member_id(number))),
             EndReason::OtherDirectory => {
                 let member = &self.members[number];
-                let unsettled = member.adopted && !member.log_names_own();
+                let unsettled = (member.adopted || is_mistaken) && !member.log_names_own();
                 ("other directory", member.is_wiped() || unsettled)
             }
             EndReason::Diverged(_) => ("diverged", false),
@@ -186,7 +197,7 @@ impl Cluster {
             self.unwipe(number);
             // The cluster may not have committed this directory everywhere yet.
             let adopted = self.members[number].adopted;
-            if adopted || self.members[number].is_displaced() {
+            if adopted || is_mistaken || self.members[number].is_displaced() {
                 self.crash(number, None);
             }
         }

@@ -564,6 +564,15 @@ impl Cluster {
     /// Notes what every client must have at the end. Later changes, such as the end of a lease, may still be on their way.
     pub(super) fn note_last_changes(&mut self) {
         self.watchers.last_revision = self.history.model().revision();
+        // A pause of a client may be longer than the rest of the run.
+        for place in 0..CLIENTS {
+            let client = &mut self.watchers.clients[place];
+            if std::mem::replace(&mut client.slow_until, Moment(0)) > self.now
+                && let Some(Stream { member, life, .. }) = client.stream
+            {
+                self.plan_in(Duration::ZERO, Next::Watches(member, life));
+            }
+        }
     }
 
     /// Checks that every client got everything in the end.

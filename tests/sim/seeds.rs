@@ -22,6 +22,13 @@ const KEPT: &[(usize, u64, u64)] = &[
     (3, 18, 10),
     // The simulator forgot damage that an own checkpoint covered, and a later start found it.
     (3, 103, 10),
+    // The last commit was damaged while its seal waited for a segment, which no recovery can notice.
+    (1, 1698, 10),
+    // The run ended while a watcher read nothing.
+    (3, 1307, 10),
+    (5, 368, 10),
+    // A peer had met only the emptied directory of a member, and rejected the right one.
+    (5, 137, 10),
 ];
 
 fn passes(report: &Report) {
