@@ -238,6 +238,10 @@ fn reset_flood() {
         let mut stream = 1;
         while !server.is_finished() {
             assert!(stream < 40_000, "the flood is never stopped");
+            // A congested connection is read again when the shard responds, at the latest at a deadline.
+            while core.unanswered.borrow().len() >= kontiki::base::limits::EDGE_CONGESTED_REQUESTS {
+                core.answer_oldest(Err(kontiki::shard::event::Refusal::TimedOut));
+            }
             let mut bytes = http2_frame(1, 4, stream, &block);
             bytes.extend(http2_frame(0, 1, stream, &body));
             bytes.extend(http2_frame(3, 0, stream, &[0, 0, 0, 8]));
