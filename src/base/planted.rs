@@ -81,8 +81,8 @@ pub enum Defect {
     LossTakenForTheCut,
     /// A new leader ends the leases of its predecessor at once.
     LeasesEndWithTheLeader,
-    /// A leader confirms a renewal without asking whether it still leads.
-    RenewedByDeposedLeader,
+    /// A renewal is answered at once, from a head that may vanish and without asking whether this member still leads.
+    RenewalAnsweredAtOnce,
 }
 
 impl Defect {
@@ -131,7 +131,7 @@ impl Defect {
         Defect::CorruptVotes,
         Defect::LossTakenForTheCut,
         Defect::LeasesEndWithTheLeader,
-        Defect::RenewedByDeposedLeader,
+        Defect::RenewalAnsweredAtOnce,
     ];
 }
 

@@ -422,7 +422,7 @@ impl Shard {
         let revision = self.state.keyspace.head_revision();
         let is_renewal = matches!(result, Ok(Response::Lease(LeaseResponse::KeptAlive(_))));
         let waiter = waiter(recipient, self.raft.last_index(), revision, result);
-        if is_renewal && self.settings.planted.has(Defect::RenewedByDeposedLeader)
+        if is_renewal && self.settings.planted.has(Defect::RenewalAnsweredAtOnce)
             || self
                 .settings
                 .planted
