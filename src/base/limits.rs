@@ -617,7 +617,7 @@ pub const GATEWAY_CALL_BYTES: usize = 8 * KIB as usize;
 /// Size of the pieces in which a response is handed to its connection.
 pub const GATEWAY_PIECE_BYTES: usize = 64 * KIB as usize;
 
-/// Requests of one core at the shard from which on its connections get equal shares. The rest of a larger load waits in the
+/// Threshold of pending requests at which the connections of a core get equal shares. The rest of a larger load waits in the
 /// sockets, where it costs no CPU and delays no other client.
 pub const EDGE_CONGESTED_REQUESTS: usize = 8_192;
 /// Smallest of these shares, so that a few long calls do not stop their connection.
@@ -626,7 +626,7 @@ pub const EDGE_FAIR_REQUESTS_MIN: usize = 8;
 pub const EDGE_URGENT_BYTES: u64 = 4 * MIB;
 /// Places above the limit of a queue of requests, for renewals and probes only.
 pub const URGENT_REQUESTS_MAX: usize = 16_384;
-/// Waiting writes from which on renewals pass them. Fewer are evaluated within a few turns.
+/// Threshold of waiting writes at which renewals pass them. Fewer are evaluated within a few turns.
 pub const SHARD_OVERTAKEN_WRITES_MIN: usize = 512;
 
 /// Steps of a short turn for each kind of background work, and for each request or message that has arrived.

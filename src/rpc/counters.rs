@@ -74,7 +74,7 @@ pub(super) struct CallCounters {
     pub(super) messages_sent: Counter,
     /// Whole calls that have failed, and those that have succeeded.
     pub(super) durations: [Durations; 2],
-    /// The same for [`Stages::executing`].
+    /// Times in [`Stages::executing`], of failed calls and of successful calls.
     pub(super) executions: [Durations; 2],
     /// Ended calls, by the number of their code.
     pub(super) handled: [Counter; Code::Unauthenticated as usize + 1],

@@ -1,4 +1,4 @@
-//! `lock` and `elect`: a key with a lease in a queue, whose oldest key wins.
+//! `lock` and `elect`: a key with a lease in a queue. The oldest key wins.
 //!
 //! The client waits by itself and not through the Lock service, so it keeps its place when its member fails.
 

@@ -30,7 +30,7 @@ pub(super) struct Printer {
 }
 
 impl Printer {
-    /// Prints a response whose simple form is `simple`.
+    /// Prints a response. `simple` is its text in the simple format.
     pub(super) fn show(self, response: &impl Response, simple: impl AsRef<[u8]>) -> Outcome {
         match self.format {
             Format::Simple => print(simple),

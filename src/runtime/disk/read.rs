@@ -190,7 +190,7 @@ mod tests {
             .map_err(|source| ReadError::new(path, "read the file", source))
     }
 
-    /// Goal: files of any length are read whole, where direct reads work and where they do not.
+    /// Goal: files of any length are read whole, at once and in pieces.
     #[test]
     fn whole_files() {
         let root = tempfile::tempdir().expect("a directory");
