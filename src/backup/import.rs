@@ -16,6 +16,7 @@ use crate::base::{Index, LeaseId};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::AuthTable;
 use crate::keyspace::digest::Digest;
+use crate::keyspace::leases::Grant;
 use crate::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
 
@@ -96,7 +97,9 @@ pub fn import<R: ReadAt + ?Sized>(
     }
     let mut builder = Builder::new(mark)?;
     for (id, ttl_seconds) in leases {
-        builder.state.push_lease(id, ttl_seconds)?;
+        builder
+            .state
+            .push_lease(id, Grant::without_generation(ttl_seconds))?;
     }
     versions(file, compacted, &mut |key, record| {
         builder.push(key, record)

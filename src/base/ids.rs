@@ -48,6 +48,16 @@ id!(
     Index(u64), "{}"
 );
 
+impl ShardId {
+    /// Shard with the members, leases and users, and with all keys outside the prefixes.
+    pub const ROOT: ShardId = ShardId(0);
+
+    /// Returns the place of this shard in a list of all shards.
+    pub fn place(self) -> usize {
+        self.0 as usize
+    }
+}
+
 impl Index {
     /// The index after this one.
     #[must_use]

@@ -13,7 +13,7 @@ impl FeatureLevel {
     /// Level of the first release, which announces none.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// Highest level that this build knows.
-    pub const NEWEST: FeatureLevel = FeatureLevel(5);
+    pub const NEWEST: FeatureLevel = FeatureLevel(6);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -37,6 +37,8 @@ pub enum Feature {
     Auth,
     /// The switch of Maintenance.Downgrade.
     Downgrade,
+    /// Entries by which prefix shards follow the root shard, and generations of leases.
+    Shards,
 }
 
 impl Feature {
@@ -49,6 +51,7 @@ impl Feature {
             Feature::Leases => FeatureLevel(3),
             Feature::Auth => FeatureLevel(4),
             Feature::Downgrade => FeatureLevel(5),
+            Feature::Shards => FeatureLevel(6),
         }
     }
 }

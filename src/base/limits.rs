@@ -27,6 +27,16 @@ pub const QUOTA_BYTES_DEFAULT: i64 = 2_147_483_648;
 pub const REQUEST_TIME: Duration = Duration::from_secs(5);
 /// Requests a shard holds that are waiting for evaluation. Above it: `too many requests`.
 pub const SHARD_QUEUE_REQUESTS_MAX: usize = 65_536;
+/// Shards of a cluster, the root shard included.
+pub const SHARDS_MAX: usize = 32;
+/// Length of the prefix of a shard.
+pub const SHARD_PREFIX_BYTES_MAX: usize = 256;
+/// Ended leases that the root shard remembers. A prefix shard that has missed more compares all its leases.
+pub const ENDED_LEASES_MAX: usize = 16_384;
+/// Leases, or tokens, after which a question to the root shard is full.
+pub const ROOT_QUESTION_ITEMS_MAX: usize = 1_024;
+/// Rows of the table that maps revisions of the root shard to those of a prefix shard.
+pub const REVISION_PAIRS_MAX: usize = 512;
 /// Entries proposed and not yet committed. etcd refuses above 5,000; a batch here is far larger.
 pub const SHARD_UNCOMMITTED_ENTRIES_MAX: usize = 65_536;
 /// Their bytes. Above either, requests wait in the queue until their deadlines.

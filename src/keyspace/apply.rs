@@ -12,6 +12,7 @@ use super::answer::{self, Packer, Parts};
 use super::digest::Digest;
 use super::effects::ArchivedEffect;
 use super::history::ChangeKind;
+use super::leases::Grant;
 use super::leases::lease_of;
 use super::range::Scan;
 use super::record::{Key, Record};
@@ -295,8 +296,34 @@ impl ApplyJob {
                 steps.take();
                 let (id, ttl_seconds) = (LeaseId(id.to_native()), ttl_seconds.to_native());
                 let index = self.index.expect("effects need an index");
-                keyspace.leases.grant(index, id, ttl_seconds);
+                keyspace.leases.grant(
+                    index,
+                    id,
+                    Grant {
+                        ttl_seconds,
+                        generation: index,
+                    },
+                );
                 keyspace.tally.leases_granted += 1;
+                self.digest.lease(id, ttl_seconds);
+                self.answer(ApplyResponse::LeaseGranted { id, ttl_seconds });
+            }
+            ArchivedEffect::AdoptLease {
+                id,
+                ttl_seconds,
+                generation,
+            } => {
+                steps.take();
+                let (id, ttl_seconds) = (LeaseId(id.to_native()), ttl_seconds.to_native());
+                let index = self.index.expect("effects need an index");
+                keyspace.leases.grant(
+                    index,
+                    id,
+                    Grant {
+                        ttl_seconds,
+                        generation: Index(generation.to_native()),
+                    },
+                );
                 self.digest.lease(id, ttl_seconds);
                 self.answer(ApplyResponse::LeaseGranted { id, ttl_seconds });
             }

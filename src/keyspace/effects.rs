@@ -45,6 +45,12 @@ pub enum Effect {
         /// Id of the lease.
         id: i64,
     },
+    /// Copies a lease of the root shard into a prefix shard. Written from [`Feature::Shards`](crate::base::Feature::Shards) on.
+    AdoptLease {
+        id: i64,
+        ttl_seconds: i64,
+        generation: u64,
+    },
 }
 
 #[cfg(test)]

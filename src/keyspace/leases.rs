@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use super::record::{Key, Record};
+use crate::base::limits::ENDED_LEASES_MAX;
 use crate::base::{Index, LeaseId};
 
 /// Memory of a lease in the table.
@@ -22,8 +23,36 @@ pub struct Lease {
     pub ttl_seconds: i64,
     /// Index of the entry that granted it.
     granted: Index,
+    generation: Index,
     /// Belongs to the leader; meaningless on other members.
     pub timer: LeaseTimer,
+}
+
+impl Lease {
+    pub fn grant(&self) -> Grant {
+        Grant {
+            ttl_seconds: self.ttl_seconds,
+            generation: self.generation,
+        }
+    }
+}
+
+/// Replicated part of a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Grant {
+    pub ttl_seconds: i64,
+    /// Index of the grant in the root shard, which tells successive leases with the same id apart. Zero for a lease from a
+    /// snapshot.
+    pub generation: Index,
+}
+
+impl Grant {
+    pub fn without_generation(ttl_seconds: i64) -> Grant {
+        Grant {
+            ttl_seconds,
+            generation: Index(0),
+        }
+    }
 }
 
 /// Times of a lease by the leader's clock for leases, in milliseconds.
@@ -45,6 +74,16 @@ pub(super) struct Leases {
     pending: VecDeque<Change>,
     /// Checkpoint that has not shown all leases.
     walk: Option<Walk>,
+    /// Set in a cluster with several shards.
+    ended: Option<Ended>,
+}
+
+/// Committed ends of leases, oldest first.
+#[derive(Debug)]
+struct Ended {
+    /// Index behind which no end is missing.
+    after: Index,
+    leases: VecDeque<(Index, LeaseId)>,
 }
 
 #[derive(Debug)]
@@ -60,8 +99,8 @@ struct Walk {
     index: Index,
     /// The last lease that was shown.
     shown: Option<LeaseId>,
-    /// Leases that ended after the index, with their time to live.
-    ended: BTreeMap<LeaseId, i64>,
+    /// Leases that ended after the index.
+    ended: BTreeMap<LeaseId, Grant>,
 }
 
 impl Walk {
@@ -96,9 +135,10 @@ impl Leases {
     }
 
     /// Applies the grant of the entry at `index`.
-    pub(super) fn grant(&mut self, index: Index, id: LeaseId, ttl_seconds: i64) {
+    pub(super) fn grant(&mut self, index: Index, id: LeaseId, grant: Grant) {
         let lease = Lease {
-            ttl_seconds,
+            ttl_seconds: grant.ttl_seconds,
+            generation: grant.generation,
             granted: index,
             timer: LeaseTimer::default(),
         };
@@ -119,18 +159,58 @@ impl Leases {
             && lease.granted <= walk.index
             && !walk.has_shown(id)
         {
-            walk.ended.insert(id, lease.ttl_seconds);
+            walk.ended.insert(id, lease.grant());
         }
         self.pending.push_back(Change { index, id, before });
     }
 
     /// Forgets what was before entries that are committed.
     pub(super) fn commit(&mut self, index: Index) {
-        while self
-            .pending
-            .pop_front_if(|change| change.index <= index)
-            .is_some()
-        {}
+        while let Some(change) = self.pending.pop_front_if(|change| change.index <= index) {
+            if let Some(ended) = &mut self.ended
+                && change.before.is_some()
+            {
+                if ended.leases.len() == ENDED_LEASES_MAX
+                    && let Some((forgotten, _)) = ended.leases.pop_front()
+                {
+                    ended.after = forgotten;
+                }
+                ended.leases.push_back((change.index, change.id));
+            }
+        }
+    }
+
+    pub(super) fn share(&mut self, committed: Index) {
+        self.ended.get_or_insert_with(|| Ended {
+            after: committed,
+            leases: VecDeque::new(),
+        });
+    }
+
+    pub(super) fn is_shared(&self) -> bool {
+        self.ended.is_some()
+    }
+
+    pub(super) fn ended_since(&self, index: Index) -> Option<Vec<LeaseId>> {
+        let ended = self.ended.as_ref().filter(|ended| ended.after <= index)?;
+        let first = ended.leases.partition_point(|(at, _)| *at <= index);
+        Some(ended.leases.range(first..).map(|(_, id)| *id).collect())
+    }
+
+    pub(super) fn committed_grants(
+        &self,
+        index: Index,
+        ids: &[LeaseId],
+    ) -> Vec<(LeaseId, Option<Grant>)> {
+        let ended = self.ended_after(index);
+        let present = |id| {
+            self.get(id)
+                .filter(|lease| lease.granted <= index)
+                .map(Lease::grant)
+        };
+        ids.iter()
+            .map(|&id| (id, present(id).or(ended.get(&id).copied())))
+            .collect()
     }
 
     /// Takes back the changes of the entries after `after`.
@@ -154,9 +234,10 @@ impl Leases {
     }
 
     /// Restores a lease that a checkpoint at `index` holds.
-    pub(super) fn restore(&mut self, index: Index, id: LeaseId, ttl_seconds: i64) {
+    pub(super) fn restore(&mut self, index: Index, id: LeaseId, grant: Grant) {
         let lease = Lease {
-            ttl_seconds,
+            ttl_seconds: grant.ttl_seconds,
+            generation: grant.generation,
             granted: index,
             timer: LeaseTimer::default(),
         };
@@ -174,12 +255,12 @@ impl Leases {
     }
 
     /// Returns the leases that existed at the committed `index` and were ended since.
-    fn ended_after(&self, index: Index) -> BTreeMap<LeaseId, i64> {
+    fn ended_after(&self, index: Index) -> BTreeMap<LeaseId, Grant> {
         let changes = self.pending.iter();
         let before = changes.filter_map(|change| Some((change.id, change.before.as_ref()?)));
         before
             .filter(|(_, lease)| lease.granted <= index)
-            .map(|(id, lease)| (id, lease.ttl_seconds))
+            .map(|(id, lease)| (id, lease.grant()))
             .collect()
     }
 
@@ -192,15 +273,18 @@ impl Leases {
         });
     }
 
-    /// Returns the next lease of the walk with its time to live. None at its end.
-    pub(super) fn walk_next(&mut self) -> Option<(LeaseId, i64)> {
+    /// Returns the next lease of the walk. None at its end.
+    pub(super) fn walk_next(&mut self) -> Option<(LeaseId, Grant)> {
         let walk = self.walk.as_mut()?;
         let mut rest = self.table.range(behind(walk.shown));
         let known = rest.find(|(_, lease)| lease.granted <= walk.index);
-        let known = known.map(|(id, lease)| (*id, lease.ttl_seconds));
-        let ended = walk.ended.first_key_value().map(|(id, ttl)| (*id, *ttl));
+        let known = known.map(|(id, lease)| (*id, lease.grant()));
+        let ended = walk
+            .ended
+            .first_key_value()
+            .map(|(id, grant)| (*id, *grant));
         let next = match (known, ended) {
-            (Some(known), Some(ended)) => Some(known.min(ended)),
+            (Some(known), Some(ended)) => Some(std::cmp::min_by_key(known, ended, |(id, _)| *id)),
             (known, ended) => known.or(ended),
         };
         match next {
@@ -210,7 +294,11 @@ impl Leases {
             }
             None => self.walk = None,
         }
-        next
+        match self.ended {
+            Some(_) => next,
+            // A cluster with a single shard may have members that cannot read generations.
+            None => next.map(|(id, grant)| (id, Grant::without_generation(grant.ttl_seconds))),
+        }
     }
 
     /// Returns the first key of a lease, in the order of the keys.

@@ -50,7 +50,7 @@ use compact::{Pins, Reclaim};
 use digest::Digest;
 use history::History;
 use index::KeyIndex;
-use leases::{Lease, LeaseTimer, Leases, lease_of};
+use leases::{Grant, Lease, LeaseTimer, Leases, lease_of};
 use record::Record;
 use revision::{FIRST_MAIN, FLOOR_NONE};
 use steps::{Steps, TRUNCATE_STEPS};
@@ -234,6 +234,25 @@ impl Keyspace {
     /// Returns the first key of a lease at the head that is not below `from`.
     fn lease_key_from(&self, id: LeaseId, from: &[u8]) -> Option<&[u8]> {
         Some(self.leases.key_from(id, from)?.bytes())
+    }
+
+    /// Prepares for other shards that use the leases: checkpoints have their generations, and their ends are remembered.
+    pub fn share_leases(&mut self) {
+        self.leases.share(self.committed.index);
+    }
+
+    pub fn shares_leases(&self) -> bool {
+        self.leases.is_shared()
+    }
+
+    /// Returns the leases with a committed end behind `index`, or `None` if some are forgotten.
+    pub fn leases_ended_since(&self, index: Index) -> Option<Vec<LeaseId>> {
+        self.leases.ended_since(index)
+    }
+
+    /// Looks leases up in the committed state.
+    pub fn committed_grants(&self, ids: &[LeaseId]) -> Vec<(LeaseId, Option<Grant>)> {
+        self.leases.committed_grants(self.committed.index, ids)
     }
 
     /// Returns the committed leases, in the order of their ids.

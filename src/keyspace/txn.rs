@@ -15,6 +15,7 @@ use smallvec::{SmallVec, smallvec};
 use super::answer;
 use super::compact::Pin;
 use super::effects::Effect;
+use super::leases::Grant;
 use super::record::{Key, Record};
 use super::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, KeyspaceError, PutRequest,
@@ -112,6 +113,19 @@ impl Keyspace {
         }
         let id = id.0;
         Ok(self.plan_one(Effect::GrantLease { id, ttl_seconds }, false))
+    }
+
+    /// Plans the copy of a lease of the root shard. The caller has ended any other lease with this id.
+    pub fn plan_lease_adoption(&self, id: LeaseId, grant: Grant) -> Plan {
+        self.assert_free();
+        self.plan_one(
+            Effect::AdoptLease {
+                id: id.0,
+                ttl_seconds: grant.ttl_seconds,
+                generation: grant.generation.0,
+            },
+            false,
+        )
     }
 
     /// Plans the end of a lease and of its keys against the head.
