@@ -13,11 +13,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use signal_hook::consts::{SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 use tracing::field::{Field, Visit};
+use tracing::span::{Attributes, Id};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
+use tracing_subscriber::registry::LookupSpan;
 
 use crate::base::limits::{LOG_LINES_QUEUED_MAX, LOG_VALUE_BYTES_MAX};
 use crate::config::{LogFormat, LogLevel, LogOutput, LogSettings, Notice};
@@ -222,7 +224,7 @@ impl LineLayer {
     }
 }
 
-impl<S: Subscriber> Layer<S> for LineLayer {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LineLayer {
     /// Drops lines of libraries below a warning, because they describe every HTTP/2 frame.
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
         let ours = metadata.target().starts_with(env!("CARGO_PKG_NAME"));
@@ -233,15 +235,32 @@ impl<S: Subscriber> Layer<S> for LineLayer {
         Some(LevelFilter::from_level(self.level()))
     }
 
-    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let line = line(event, self.format, jiff::Timestamp::now());
+    /// Keeps the fields of a span, such as the number of a shard, for the lines inside it.
+    fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
+        let mut values = Values::default();
+        attributes.record(&mut values);
+        if let Some(span) = context.span(id) {
+            span.extensions_mut().replace(values);
+        }
+    }
+
+    fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
+        let values = context
+            .event_span(event)
+            .and_then(|span| span.extensions().get::<Values>().cloned());
+        let line = line(
+            event,
+            values.unwrap_or_default(),
+            self.format,
+            jiff::Timestamp::now(),
+        );
         // Never fails; a full queue counts the line as lost.
         let _ = self.writer.clone().write_all(line.as_bytes());
     }
 }
 
 /// Formats `event` as a line with its end.
-fn line(event: &Event<'_>, format: LogFormat, now: jiff::Timestamp) -> String {
+fn line(event: &Event<'_>, mut values: Values, format: LogFormat, now: jiff::Timestamp) -> String {
     let metadata = event.metadata();
     let level = match *metadata.level() {
         Level::TRACE | Level::DEBUG => "debug",
@@ -251,7 +270,6 @@ fn line(event: &Event<'_>, format: LogFormat, now: jiff::Timestamp) -> String {
     };
     let time = now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ");
     let caller = Caller(metadata);
-    let mut values = Values::default();
     event.record(&mut values);
     let Values { message, fields } = values;
     match format {
@@ -289,7 +307,7 @@ impl fmt::Display for Caller<'_> {
 }
 
 /// Values of an event.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Values {
     /// Value of `message`.
     message: String,

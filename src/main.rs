@@ -44,6 +44,12 @@ fn main() -> ExitCode {
     {
         return ctl::run(std::env::args_os().skip(2));
     }
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|word| word == "backup")
+    {
+        return ctl::run(std::env::args_os().skip(1));
+    }
     let words = match words() {
         Ok(words) => words,
         Err(error) => return refuse("kontiki", &error.into()),
@@ -256,7 +262,8 @@ fn plan_memory(config: &Config) -> MemoryPlan {
     let meminfo = read(Path::new("/proc/meminfo"));
     let limit = config::memory_limit(meminfo.as_deref(), limits.iter().map(String::as_str));
     let core_count = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
-    let fixed = FixedMemory::new(core_count);
+    let fixed =
+        FixedMemory::new(core_count).with_prefixes(server::prefixes_of(config).texts().len());
     MemoryPlan::new(limit, fixed, config.memory_budget_bytes)
 }
 

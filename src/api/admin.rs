@@ -1,4 +1,4 @@
-//! The Admin service, our own: the read mode of the cluster.
+//! The Admin service, our own: the read mode, replacements of members, and shards.
 //!
 //! Pure functions, on the connection's core.
 
@@ -12,7 +12,7 @@ use super::{cluster, form};
 use crate::base::MemberId;
 use crate::base::etcd_ids::joining_member_id;
 use crate::raft::ReadMode;
-use crate::shard::event::{LocalRequest, MembershipRequest};
+use crate::shard::event::{LocalRequest, MembershipRequest, ShardStatus};
 
 /// Decodes a request for the read mode.
 ///
@@ -74,6 +74,35 @@ pub fn mode(number: i32) -> Option<ReadMode> {
         Ok(pb::ReadMode::Index) => Some(ReadMode::Quorum),
         Ok(pb::ReadMode::Lease) => Some(ReadMode::Lease),
         Ok(pb::ReadMode::Unspecified) | Err(_) => None,
+    }
+}
+
+/// Decodes a request for the shards.
+pub fn shards(message: Bytes, _: &Context<'_>) -> Result<Call, Status> {
+    let pb::ShardsRequest {} = form::decode(message)?;
+    Ok(LocalRequest::Shards.into())
+}
+
+pub fn shards_response(
+    header: Option<ResponseHeader>,
+    shards: Vec<ShardStatus>,
+) -> pb::ShardsResponse {
+    let message = |ShardStatus {
+                       id,
+                       prefix,
+                       revision,
+                       status,
+                   }| pb::Shard {
+        id: id.0,
+        prefix,
+        leader: status.leader.0,
+        revision,
+        db_size: status.db_size_bytes,
+        is_learner: status.is_learner,
+    };
+    pb::ShardsResponse {
+        header,
+        shards: shards.into_iter().map(message).collect(),
     }
 }
 

@@ -47,6 +47,7 @@ pub fn encode_write(write: &WriteRequest) -> (Method, Bytes) {
         WriteRequest::Alarm(alarm) => named(Method::Alarm, &maintenance::alarm_message(*alarm)),
         WriteRequest::Downgrade(step) => named(Method::Downgrade, &downgrade::message(*step)),
         WriteRequest::Membership(change) => encode_change(change),
+        WriteRequest::CatchUp(id) => named(Method::Shards, &pb::LeaseStatus { id: id.0 }),
         // One path for all changes: etcd has no message for a hashed login.
         WriteRequest::Auth(change) => (Method::AuthEnable, change.encode().into()),
     }
@@ -193,6 +194,7 @@ pub fn decode_write(path: &str, message: Bytes) -> Result<WriteRequest, Unreadab
             let id = LeaseId(id);
             WriteRequest::Lease(LeaseRequest::TimeToLive { id, keys })
         }
+        Method::Shards => WriteRequest::CatchUp(LeaseId(decode::<pb::LeaseStatus>(message)?.id)),
         Method::AuthEnable => WriteRequest::Auth(auth::Change::decode(&message).ok_or(Unreadable)?),
         Method::Downgrade => {
             WriteRequest::Downgrade(downgrade::request(&decode(message)?).map_err(|_| Unreadable)?)
@@ -253,6 +255,7 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
             nested::encode(&convert::transaction_response(None, txn.clone())),
         ),
         Response::Compact => (Method::Compact, Bytes::new()),
+        Response::Permitted => (Method::Shards, Bytes::new()),
         Response::Lease(response) => return encode_lease_response(response),
         Response::Downgrade(version) => {
             named(Method::Downgrade, &downgrade::response(None, *version))
@@ -274,7 +277,8 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
         Response::Range(_)
         | Response::Status(_)
         | Response::Auth(_)
-        | Response::Permitted
+        | Response::Root(_)
+        | Response::Shards(_)
         | Response::Figures(_)
         | Response::MemberList(_)
         | Response::Changes(_)
@@ -293,6 +297,7 @@ pub fn decode_response(path: &str, message: Bytes) -> Result<Response, Unreadabl
         Method::DeleteRange => Response::DeleteRange(delete_range_response(decode(message)?)),
         Method::Txn => Response::Txn(txn_response(decode_txn(message)?)),
         Method::Compact => Response::Compact,
+        Method::Shards => Response::Permitted,
         Method::AuthEnable => Response::Auth(AuthResponse::Done),
         Method::LeaseGrant => {
             let pb::LeaseGrantRequest { ttl, id } = decode(message)?;

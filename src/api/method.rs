@@ -88,11 +88,13 @@ impl Recipe {
 
 impl Call {
     /// Returns whether a learner accepts it. As in etcd, that is Status, Snapshot and serializable ranges, and here also
-    /// the read mode.
+    /// the read mode and the shards.
     #[must_use]
     pub fn suits_learner(&self) -> bool {
         match self {
-            Call::Ask(Request::Local(LocalRequest::Status | LocalRequest::ReadMode)) => true,
+            Call::Ask(Request::Local(
+                LocalRequest::Status | LocalRequest::ReadMode | LocalRequest::Shards,
+            )) => true,
             Call::Ask(Request::Read(ReadRequest::Range(range))) => range.serializable,
             Call::Backup(Backup::Snapshot) => true,
             _ => false,
@@ -196,6 +198,7 @@ methods! {
     ReadMode "/kontiki.Admin/ReadMode" admin::read_mode;
     SetReadMode "/kontiki.Admin/SetReadMode" admin::set_read_mode;
     ReplaceMember "/kontiki.Admin/ReplaceMember" admin::replace_member;
+    Shards "/kontiki.Admin/Shards" admin::shards;
     Watch "/etcdserverpb.Watch/Watch" watch::request, "watch";
     LeaseGrant "/etcdserverpb.Lease/LeaseGrant" lease::grant, "lease/grant";
     LeaseRevoke "/etcdserverpb.Lease/LeaseRevoke" lease::revoke, "lease/revoke", "kv/lease/revoke";
@@ -324,12 +327,14 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
         Response::Downgrade(version) => convert::frame(&downgrade::response(header, version)),
         Response::ReadMode(mode) => convert::frame(&admin::read_mode_response(header, mode)),
         // Watches, metrics and backups make responses of their own.
-        Response::Changes(_) | Response::Figures(_) | Response::Checkpoint(_) => {
-            Err(status::WRONG_ANSWER)
-        }
+        Response::Changes(_)
+        | Response::Figures(_)
+        | Response::Checkpoint(_)
+        | Response::Root(_) => Err(status::WRONG_ANSWER),
         // Without a header, as etcd's.
         Response::LeaderMoved => convert::frame(&MoveLeaderResponse { header: None }),
         Response::Permitted => convert::frame(&DefragmentResponse { header: None }),
+        Response::Shards(shards) => convert::frame(&admin::shards_response(header, shards)),
         Response::Auth(response) => auth::response(header, response),
         Response::MemberAdded { member, members } => {
             convert::frame(&cluster::member_add_response(header, member, members))

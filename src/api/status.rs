@@ -251,6 +251,9 @@ impl From<Refusal> for Status {
             Refusal::OldBuild => NOT_CAPABLE,
             Refusal::DowngradeTarget => DOWNGRADE_TARGET,
             Refusal::Downgraded => DOWNGRADED,
+            Refusal::SpansShards(..) => {
+                Status::new(Code::FailedPrecondition, format!("kontiki: {refusal}"))
+            }
             Refusal::NoLeaderInTime => DEADLINE_EXCEEDED,
             Refusal::TimedOutBy(Outage::LeaderFailed) => TIMED_OUT_LEADER_FAILED,
             Refusal::TimedOutBy(Outage::ConnectionLost) => TIMED_OUT_CONNECTION_LOST,
@@ -413,6 +416,12 @@ pub fn message_text(header: &[u8]) -> String {
     }
     String::from_utf8_lossy(&text).into_owned()
 }
+
+/// The metadata `kontiki-shard` names no shard of this cluster.
+pub const NO_SUCH_SHARD: Status = Status {
+    code: Code::InvalidArgument,
+    message: Cow::Borrowed("kontiki: there is no such shard"),
+};
 
 #[cfg(test)]
 mod tests {

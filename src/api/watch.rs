@@ -14,7 +14,7 @@ use super::status::Status;
 use crate::keyspace::auth::AuthError;
 use crate::keyspace::events::Event;
 use crate::keyspace::request::KeyRange;
-use crate::shard::event::{Header, Identity};
+use crate::shard::event::{Header, Identity, Refusal};
 
 /// Number of the field with the header.
 const HEADER_TAG: u32 = 1;
@@ -68,6 +68,9 @@ pub enum WatchRefusal {
     /// The caller may not read the keys. Clients compare the text, which is that of an error of Go's gRPC.
     #[error("rpc error: code = {:?} desc = {}", Status::from(*.0).code, Status::from(*.0).message)]
     Auth(AuthError),
+    /// The keys lie in several shards.
+    #[error("kontiki: {0}")]
+    Shards(Refusal),
 }
 
 /// Checks a request for a watch.

@@ -6,6 +6,7 @@ use super::given::{Given, Place, Sources};
 use super::value::ValueError;
 use crate::base::limits::RAFT_MEMBERS_MAX;
 use crate::base::url::{Url, UrlFault};
+use crate::shard::PrefixError;
 
 /// Exit code for a command line that cannot be read, and for features that are not built.
 pub const EXIT_USAGE: u8 = 2;
@@ -177,6 +178,12 @@ pub enum ConfigError {
         election_ms: u64,
         /// The option.
         sources: Sources,
+    },
+    /// `--shard-prefixes` does not divide the keys.
+    #[error("{given}: {fault}")]
+    Prefixes {
+        given: Given,
+        fault: Box<PrefixError>,
     },
     /// A number outside its range.
     #[error("{given} is out of range: it must be {bounds}")]

@@ -482,7 +482,8 @@ pub const FLAGS: &[Flag] = &[
 
     works("cores", Text, "all", Kontiki, "CPUs to use: all (within a container's quota), a number of them, or a list such as 0,2-3 (2-2 for CPU 2 alone)."),
     works("discovery-dns-server", Text, "", Kontiki, "Name server for the records of --discovery-srv, as IP:port; empty: those of /etc/resolv.conf."),
-    works("shards", Uint32, "1", Kontiki, "Shards of the keyspace. Only 1 is accepted yet."),
+    works("shard-prefixes", Text, "", Kontiki, "Key prefixes that each get a shard with its own log, revisions and core, comma-separated. Counts at the first start of a cluster, and must be the same on all first members."),
+    works("shards", Uint32, "1", Kontiki, "Number of shards, as a check: one more than there are --shard-prefixes. 1 checks nothing."),
     works("wal-write", Text, "written", Kontiki, "How the log is written: written (synchronous writes) or mapped (memory map and fdatasync, on a thread beside the core)."),
     works("checkpoint-payload-bytes", Uint, "268435456", Kontiki, "Size of the log entries after which a checkpoint replaces them; at least the size of the last checkpoint."),
     works("checkpoint-log-bytes", Uint, "2147483648", Kontiki, "Size of the log files at which a checkpoint is taken, however few entries they have."),

@@ -31,6 +31,7 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("tune", " [--prove]", "Advise timeouts for a running cluster."),
     ("local-cluster", " [flags]", "Run a cluster on this machine; see `kontiki local-cluster --help`."),
     ("read-mode", " [index|lease]", "Print or change how linearizable reads are confirmed; see `kontiki read-mode --help`."),
+    ("backup", " DIRECTORY", "Save a snapshot of each shard of a running member; see `kontiki backup --help`."),
     ("restore", " FILE", "Make a data directory from a snapshot; see `kontiki restore --help`."),
     ("inspect", " [flags]", "Show what the data directory of a stopped member holds."),
     ("verify", " [flags]", "The same; the exit code is 1 if something is damaged and lost."),

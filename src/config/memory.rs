@@ -50,6 +50,12 @@ impl FixedMemory {
         FixedMemory(buffers_bytes)
     }
 
+    /// Adds the buffers of prefix shards.
+    #[must_use]
+    pub fn with_prefixes(self, count: usize) -> FixedMemory {
+        FixedMemory(self.0 + count as u64 * FixedMemory::new(0).0)
+    }
+
     /// Smallest limit that leaves the least budget a member can work with.
     fn limit_min(self) -> u64 {
         self.limit_for(MEMORY_BUDGET_BYTES_MIN)

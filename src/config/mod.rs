@@ -46,7 +46,7 @@ pub use crate::base::url::{ListenUrl, Url, UrlFault};
 use crate::base::{ClusterId, MemberId};
 pub use crate::runtime::access::{ClientAccess, Login};
 pub use crate::runtime::tls::{TlsSettings, TlsVersion};
-use crate::shard::AutoCompaction;
+use crate::shard::{AutoCompaction, Prefixes};
 use args::CommandLine;
 use report::Report;
 use sources::Settings;
@@ -325,8 +325,8 @@ pub enum LogOutput {
 pub struct Placement {
     /// CPUs that run an executor.
     pub cores: Cores,
-    /// Shards of the keyspace; always one in this version.
-    pub shard_count: u32,
+    /// Prefixes of the shards of a new cluster.
+    pub prefixes: Prefixes,
     /// Method of log writes.
     pub wal_write: WalWrite,
     /// Size of log entries after which a checkpoint is taken.

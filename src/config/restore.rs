@@ -20,6 +20,7 @@ Usage:
     Make the data directory of a new member from a snapshot: one that `etcdctl snapshot save` has saved from kontiki
     or etcd, or a copy of member/snap/db of an etcd that was stopped. For a cluster of several members, run it once for
     each of them, with the same file. The flags are those of `etcdutl snapshot restore`.
+FILE may also be a directory that `kontiki backup` has made, with all shards of a cluster.
 
   --data-dir ''
     New directory of the data; empty: <name>.kontiki.

@@ -20,6 +20,7 @@ use super::{
     Placement, RaftSettings, Url, UrlFault, Urls, Value, WalWrite, flags,
 };
 use crate::base::limits::{ENTRY_SIZE_BYTES_MAX, MIB, QUOTA_BYTES_DEFAULT, SEGMENT_SIZE_BYTES};
+use crate::shard::Prefixes;
 
 type UrlParser = fn(&str) -> Result<Url, UrlFault>;
 
@@ -444,10 +445,18 @@ impl Checker<'_> {
     }
 
     fn placement(&mut self) -> Placement {
-        if self.settings.uint("shards") != 1 {
+        let prefixes =
+            Prefixes::new(list(self.settings, "shard-prefixes")).unwrap_or_else(|fault| {
+                self.refuse(ConfigError::Prefixes {
+                    given: self.settings.given("shard-prefixes"),
+                    fault: Box::new(fault),
+                });
+                Prefixes::default()
+            });
+        if ![1, prefixes.shard_count() as u64].contains(&self.settings.uint("shards")) {
             self.refuse(ConfigError::NotYet {
                 given: self.settings.given("shards"),
-                remedy: "several shards are not built; leave it at 1",
+                remedy: "keys are divided by prefix only; name each further shard in --shard-prefixes",
             });
         }
         let cores = "all, a count, or CPU numbers such as 0,2-3";
@@ -456,7 +465,7 @@ impl Checker<'_> {
             // The active segment, the one before it, and one on each side.
             checkpoint_log_bytes: self.at_least("checkpoint-log-bytes", 4 * SEGMENT_SIZE_BYTES),
             cores: self.choose("cores", cores, Cores::parse),
-            shard_count: 1,
+            prefixes,
             wal_write: self.choose("wal-write", "mapped, written", |word| match word {
                 "mapped" => Some(WalWrite::Mapped),
                 "written" => Some(WalWrite::Written),

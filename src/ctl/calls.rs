@@ -1,6 +1,7 @@
 //! Table of requests: the path of each, its response, and whether it may be sent twice.
 
 use kontiki::api::json::DESCRIPTORS;
+use kontiki::api::pb::kontiki::{ShardsRequest, ShardsResponse};
 use kontiki::api::pb::{Message, etcdserverpb as pb};
 use prost_reflect::DynamicMessage;
 
@@ -73,6 +74,18 @@ calls! {
     Auth RoleDelete AuthRoleDeleteRequest AuthRoleDeleteResponse false;
     Auth RoleGrantPermission AuthRoleGrantPermissionRequest AuthRoleGrantPermissionResponse false;
     Auth RoleRevokePermission AuthRoleRevokePermissionRequest AuthRoleRevokePermissionResponse false;
+}
+
+impl Request for ShardsRequest {
+    type Response = ShardsResponse;
+    const PATH: &str = "/kontiki.Admin/Shards";
+    const IS_REPEATABLE: bool = true;
+}
+
+impl Response for ShardsResponse {
+    fn reflect(&self) -> DynamicMessage {
+        reflect("ShardsResponse", &self.encode_to_vec())
+    }
 }
 
 fn reflect(name: &str, encoded: &[u8]) -> DynamicMessage {

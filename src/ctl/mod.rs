@@ -1,4 +1,4 @@
-//! `kontiki ctl`: the commands of etcdctl and etcdutl, with their flags, output and exit codes, and two of our own.
+//! `kontiki ctl`: the commands of etcdctl and etcdutl, with their flags, output and exit codes, and some of our own.
 //!
 //! Part of the program and not of the library. Blocks its threads, and starts no server.
 //!

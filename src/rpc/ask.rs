@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use super::edge::Edge;
+use crate::base::ShardId;
 use crate::runtime::router::Session;
 use crate::shard::event::{Answer, Caller, Header, Refusal, Request, Response};
 
@@ -28,14 +29,25 @@ impl ShardClient {
         }
     }
 
-    /// Asks the shard and waits for the response. Drops responses to earlier questions, which were given up.
+    /// Asks the shard that has the keys of the request.
     pub(super) async fn ask(&self, request: Request) -> Result<(Header, Response), Refusal> {
+        self.ask_shard(self.edge.config.prefixes.shard_of(&request)?, request)
+            .await
+    }
+
+    /// Asks a shard and waits for the response. Drops responses to earlier questions, which were given up.
+    pub(super) async fn ask_shard(
+        &self,
+        shard: ShardId,
+        request: Request,
+    ) -> Result<(Header, Response), Refusal> {
         let number = self.last.get().wrapping_add(1);
         self.last.set(number);
         let ticket = self.session.ticket(number);
         let deadline = self.edge.clock.now() + self.edge.config.request_timeout;
         if !self.edge.submit(
             &self.session,
+            shard,
             number,
             deadline,
             self.caller.clone(),

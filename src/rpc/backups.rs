@@ -15,8 +15,8 @@ use crate::api::maintenance::{self, Backup};
 use crate::api::status::{self, Code, Status};
 use crate::backup::export::{Archive, ExportError};
 use crate::backup::hash::HashError;
-use crate::base::Index;
 use crate::base::limits::{BACKUPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHOT_MESSAGES_WAITING_MAX};
+use crate::base::{Index, ShardId};
 use crate::runtime::background::spawn_background;
 use crate::runtime::disk::checkpoint::open_shared;
 use crate::runtime::mailbox::{Receiver, Sender, mailbox};
@@ -29,7 +29,7 @@ pub(super) const BACKUP_HELD_BYTES: u64 =
 /// Checkpoints of the member, and the number of threads that read them. Shared by all cores.
 #[derive(Clone, Debug, Default)]
 pub struct Backups {
-    directory: PathBuf,
+    directories: Vec<PathBuf>,
     running: Arc<AtomicUsize>,
 }
 
@@ -49,11 +49,11 @@ impl Drop for Running {
 }
 
 impl Backups {
-    /// Backups of the checkpoints in `directory`.
+    /// Backups of the checkpoints in `directories`, by shard.
     #[must_use]
-    pub fn new(directory: PathBuf) -> Backups {
+    pub fn new(directories: Vec<PathBuf>) -> Backups {
         Backups {
-            directory,
+            directories,
             running: Arc::default(),
         }
     }
@@ -69,13 +69,18 @@ impl Backups {
     pub(super) fn start(
         &self,
         running: Running,
+        shard: ShardId,
         backup: Backup,
         index: Index,
         identity: Identity,
         header: Header,
     ) -> io::Result<Receiver<Output>> {
         let (sender, receiver) = mailbox(SNAPSHOT_MESSAGES_WAITING_MAX);
-        let directory = self.directory.clone();
+        let directory = self
+            .directories
+            .get(shard.place())
+            .ok_or(io::ErrorKind::NotFound)?
+            .clone();
         spawn_background("backup", move || {
             let _running = running;
             let work = Work {

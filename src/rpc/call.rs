@@ -15,7 +15,7 @@ use crate::api::large::Large;
 use crate::api::maintenance::Backup;
 use crate::api::method::{Method, Recipe};
 use crate::api::range_stream::Pager;
-use crate::base::{Instant, LeaseId};
+use crate::base::{Instant, LeaseId, ShardId};
 use crate::keyspace::request::RangeRequest;
 use crate::runtime::mailbox::Receiver;
 use crate::shard::event::{Caller, Request};
@@ -30,6 +30,8 @@ pub(super) struct Call {
     pub(super) method: Option<Method>,
     pub(super) caller: Caller,
     pub(super) state: State,
+    /// Shard that the client names for a snapshot, a hash or a compaction.
+    pub(super) shard: ShardId,
     /// Set if the call is to fail while there is no leader.
     pub(super) needs_leader: bool,
     /// Content type of the response, if it is not the plain one.
@@ -54,6 +56,7 @@ impl Call {
             generation: 0,
             stream,
             method: None,
+            shard: ShardId::ROOT,
             caller: Caller::Anonymous,
             state,
             needs_leader: false,

@@ -23,6 +23,7 @@ use super::recipes::Recipes;
 use super::watches::Watches;
 use crate::api::form::FormLimits;
 use crate::api::method::Method;
+use crate::api::status::{Code, Status};
 use crate::base::limits::{
     EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_IDLE_BUFFERS_MAX,
     EDGE_OUTPUT_BYTES_MAX, EDGE_OVERLOAD_LOG_INTERVAL, EDGE_READ_BUFFER_BYTES,
@@ -36,7 +37,8 @@ use crate::runtime::{
     self,
     router::{Router, Session},
 };
-use crate::shard::event::{Caller, ClientRequest, Identity, Request};
+use crate::shard::Prefixes;
+use crate::shard::event::{Caller, ClientRequest, Identity, Refusal, Request};
 
 /// Executions above which etcd's metrics call a write or a read slow.
 const SLOW_WRITE: Duration = Duration::from_millis(100);
@@ -125,6 +127,8 @@ pub struct EdgeConfig {
     pub demand: Arc<Demand>,
     /// `--watch-progress-notify-interval`: time after which a watch that wants it gets an empty response.
     pub watch_notify_interval: Duration,
+    /// Division of the keys among the shards.
+    pub prefixes: Prefixes,
     /// Snapshots and hashes.
     pub backups: Backups,
     /// `--auth-token=jwt`. `None` for simple tokens.
@@ -158,6 +162,7 @@ impl Default for EdgeConfig {
             demand: Arc::default(),
             watch_notify_interval: Duration::from_secs(10 * 60),
             backups: Backups::default(),
+            prefixes: Prefixes::default(),
             signed_tokens: None,
             bcrypt_cost: 10,
             has_gateway: true,
@@ -192,9 +197,6 @@ pub struct Edge {
 }
 
 impl Edge {
-    /// The shard that holds every key; others follow with sharding.
-    const SHARD: ShardId = ShardId(0);
-
     /// Builds the shared part for one core.
     #[must_use]
     pub fn new(
@@ -234,6 +236,7 @@ impl Edge {
     pub(super) fn submit(
         &self,
         session: &Session,
+        shard: ShardId,
         number: u32,
         deadline: Instant,
         caller: Caller,
@@ -245,7 +248,26 @@ impl Edge {
             caller,
             request,
         };
-        session.submit(Edge::SHARD, request).is_ok()
+        session.submit(shard, request).is_ok()
+    }
+
+    /// Returns the status of a refusal, with the prefixes of the shards that it names.
+    pub(super) fn explain(&self, refusal: Refusal) -> Status {
+        let Refusal::SpansShards(one, other) = refusal else {
+            return refusal.into();
+        };
+        let name = |shard| match self.config.prefixes.text(shard) {
+            "" => "shard 0 (no prefix)".to_owned(),
+            prefix => format!("shard {shard} ({prefix})"),
+        };
+        Status::new(
+            Code::FailedPrecondition,
+            format!(
+                "kontiki: the keys of a request must lie in a single shard, and these lie in {} and {}",
+                name(one),
+                name(other)
+            ),
+        )
     }
 
     /// Begins the shutdown: every connection finishes its calls, for a limited time, takes no new

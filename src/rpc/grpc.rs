@@ -15,6 +15,7 @@ use crate::api::convert::FRAME_PREFIX_BYTES;
 use crate::api::json;
 use crate::api::method::Method;
 use crate::api::status::{self, Code, Status};
+use crate::base::ShardId;
 
 /// Fields of a request, as far as the server looks at them. What is usual takes no allocation.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +34,8 @@ pub(super) struct RequestFields {
     encoding: Encoding,
     needs_leader: bool,
     has_invalid_version: bool,
+    /// Value of `kontiki-shard`. A text that is no number names no shard of any cluster.
+    pub(super) shard: ShardId,
     /// Minor version of the client, below 10; zero if it is unknown.
     pub(super) client_minor: u8,
     pub(super) token: Option<Token>,
@@ -116,6 +119,9 @@ impl Fields for RequestFields {
             }
             b"token" => self.token = Some(Token::new(value)),
             b"authorization" if self.token.is_none() => self.token = Some(Token::new(value)),
+            b"kontiki-shard" => {
+                self.shard = ShardId(String::from_utf8_lossy(value).parse().unwrap_or(u32::MAX))
+            }
             b"hasleader" => self.needs_leader = value == b"true",
             b"client-api-version" => {
                 self.has_invalid_version = std::str::from_utf8(value).is_err();

@@ -20,7 +20,7 @@ use super::counters::{Counter, EdgeCounters};
 use crate::api::method::{Method, Shape};
 use crate::api::status::Code;
 use crate::api::version;
-use crate::base::{CoreId, MemberId};
+use crate::base::{CoreId, MemberId, ShardId};
 use crate::runtime::meters::{METERS, register};
 use crate::runtime::stats::CoreStats;
 use crate::shard::event::AlarmKind;
@@ -81,11 +81,14 @@ impl Metrics {
     }
 
     /// Returns the page. Reads files of `/proc`, so it must not run on a core. A shard that is overloaded gives no figures.
-    pub(super) fn page(&self, own: MemberId, figures: Option<&Figures>) -> String {
+    pub(super) fn page(&self, own: MemberId, figures: &[(ShardId, Figures)]) -> String {
         let mut sheet = Sheet::default();
-        if let Some(figures) = figures {
-            sheet.add_all(&[], shard_rows(own, figures));
-            sheet.add_members(own, figures);
+        for (shard, figures) in figures {
+            let number = shard.to_string();
+            // The root shard has the series of etcd, without a further label.
+            let label = (*shard != ShardId::ROOT).then_some(("shard", number.as_str()));
+            sheet.add_all(label.as_slice(), shard_rows(own, figures));
+            sheet.add_members(own, label.as_slice(), figures);
         }
         sheet.add_all(&[], self.client_rows());
         CallSeries {
@@ -104,8 +107,12 @@ impl Metrics {
             (
                 "etcd_cluster_version",
                 "cluster_version",
-                version::cluster(figures.is_some_and(|figures| figures.status.is_downgraded))
-                    .trim_end_matches(".0"),
+                version::cluster(
+                    figures
+                        .first()
+                        .is_some_and(|(_, figures)| figures.status.is_downgraded),
+                )
+                .trim_end_matches(".0"),
             ),
             ("kontiki_version", "version", env!("CARGO_PKG_VERSION")),
         ] {
@@ -224,14 +231,14 @@ fn call_labels(method: Method) -> [&'static str; 3] {
 }
 
 impl Sheet {
-    fn add_members(&mut self, own: MemberId, figures: &Figures) {
+    fn add_members(&mut self, own: MemberId, shard: &[(&str, &str)], figures: &Figures) {
         for (id, lag) in &figures.members {
             let (own, id) = (own.to_string(), id.to_string());
             self.add(
                 GAUGE,
                 "etcd_network_known_peers",
                 "1 for each member.",
-                &[("Local", &own), ("Remote", &id)],
+                &[&[("Local", &*own), ("Remote", &*id)], shard].concat(),
                 1.0,
             );
             if let Some(lag) = *lag {
@@ -239,7 +246,7 @@ impl Sheet {
                     GAUGE,
                     "kontiki_follower_lag_entries",
                     "Entries that a follower lacks.",
-                    &[("To", &id)],
+                    &[&[("To", &*id)], shard].concat(),
                     lag as f64,
                 );
             }
@@ -254,9 +261,13 @@ impl Sheet {
                 "etcd_debugging_server_alarms",
                 "1 for each alarm.",
                 &[
-                    ("alarm_type", kind),
-                    ("server_id", &alarm.member.to_string()),
-                ],
+                    &[
+                        ("alarm_type", kind),
+                        ("server_id", &*alarm.member.to_string()),
+                    ],
+                    shard,
+                ]
+                .concat(),
                 1.0,
             );
         }

@@ -14,7 +14,7 @@ use super::http::{self, Check, Page, Route};
 use super::metrics::RARE;
 use crate::api::json;
 use crate::api::status::{self, Status as RpcStatus};
-use crate::base::MemberId;
+use crate::base::{MemberId, ShardId};
 use crate::runtime::pool::Pool;
 use crate::shard::event::{AlarmKind, Caller, LocalRequest, Request, Response, Status};
 
@@ -97,9 +97,11 @@ impl Pages {
     async fn page(&self, request: &PageRequest<'_>) -> Page {
         match http::route(request.verb, request.path, request.query) {
             Route::Page(page) => page,
-            Route::Version => {
-                http::version_page(self.status().await.is_ok_and(|status| status.is_downgraded))
-            }
+            Route::Version => http::version_page(
+                self.status(ShardId::ROOT)
+                    .await
+                    .is_ok_and(|status| status.is_downgraded),
+            ),
             Route::Metrics => http::metrics_page(self.metrics().await),
             Route::Health {
                 exclude,
@@ -132,23 +134,39 @@ impl Pages {
     }
 
     async fn metrics(&self) -> Option<String> {
-        let figures = match self.ask(LocalRequest::Figures.into()).await {
-            Ok(Response::Figures(figures)) => Some(figures),
-            _ => None,
-        };
+        let mut figures = Vec::new();
+        for shard in self.edge.config.prefixes.shards() {
+            if let Ok(Response::Figures(found)) =
+                self.ask(shard, LocalRequest::Figures.into()).await
+            {
+                figures.push((shard, *found));
+            }
+        }
         let (metrics, own) = (
             Arc::clone(&self.edge.config.metrics),
             self.edge.identity.member,
         );
-        SCRAPES
-            .run(move || metrics.page(own, figures.as_deref()))
-            .await
-            .ok()
+        SCRAPES.run(move || metrics.page(own, &figures)).await.ok()
     }
 
-    /// Returns the reason why this member is not healthy, if it is not: alarms first, then the leader, then a read.
+    /// Returns the reason why this member is not healthy, if it is not.
     async fn health(&self, exclude: &[String], serializable: bool) -> Option<String> {
-        let status = match self.status().await {
+        for shard in self.edge.config.prefixes.shards() {
+            if let Some(reason) = self.health_of(shard, exclude, serializable).await {
+                return Some(in_shard(shard, reason));
+            }
+        }
+        None
+    }
+
+    /// Looks at the alarms first, then at the leader, then at a read.
+    async fn health_of(
+        &self,
+        shard: ShardId,
+        exclude: &[String],
+        serializable: bool,
+    ) -> Option<String> {
+        let status = match self.status(shard).await {
             Ok(status) => status,
             Err(status) => return Some(http::read_reason(&status)),
         };
@@ -158,19 +176,38 @@ impl Pages {
         if !serializable && status.leader == MemberId(0) {
             return Some("RAFT NO LEADER".to_owned());
         }
-        let read = self.ask(Request::from(http::probe(serializable))).await;
+        let read = self.probe(shard, serializable).await;
         read.err().map(|status| http::read_reason(&status))
     }
 
     async fn check(&self, check: Check) -> Result<(), String> {
+        for shard in self.edge.config.prefixes.shards() {
+            self.check_shard(shard, check)
+                .await
+                .map_err(|reason| in_shard(shard, reason))?;
+        }
+        Ok(())
+    }
+
+    /// Reads of a prefix shard wait while the root shard catches up. That must not fail a probe of liveness.
+    async fn probe(&self, shard: ShardId, serializable: bool) -> Result<(), RpcStatus> {
+        let request = if serializable && shard != ShardId::ROOT {
+            LocalRequest::Status.into()
+        } else {
+            http::probe(serializable).into()
+        };
+        self.ask(shard, request).await.map(drop)
+    }
+
+    async fn check_shard(&self, shard: ShardId, check: Check) -> Result<(), String> {
         let text = |status: RpcStatus| status.message.into_owned();
         match check {
-            Check::SerializableRead | Check::LinearizableRead => {
-                let probe = http::probe(check == Check::SerializableRead);
-                self.ask(Request::from(probe)).await.map(drop).map_err(text)
-            }
+            Check::SerializableRead | Check::LinearizableRead => self
+                .probe(shard, check == Check::SerializableRead)
+                .await
+                .map_err(text),
             Check::DataCorruption => {
-                let status = self.status().await.map_err(text)?;
+                let status = self.status(shard).await.map_err(text)?;
                 let mut kinds = status.alarms.iter().map(|alarm| alarm.kind);
                 if kinds.any(|kind| kind == AlarmKind::Corrupt) {
                     Err("alarm activated: CORRUPT".to_owned())
@@ -179,7 +216,7 @@ impl Pages {
                 }
             }
             Check::NonLearner => {
-                let status = self.status().await.map_err(text)?;
+                let status = self.status(shard).await.map_err(text)?;
                 if status.is_learner {
                     Err("not supported for learner".to_owned())
                 } else {
@@ -189,17 +226,25 @@ impl Pages {
         }
     }
 
-    async fn status(&self) -> Result<Box<Status>, RpcStatus> {
-        match self.ask(Request::from(LocalRequest::Status)).await? {
+    async fn status(&self, shard: ShardId) -> Result<Box<Status>, RpcStatus> {
+        match self.ask(shard, LocalRequest::Status.into()).await? {
             Response::Status(status) => Ok(status),
             _ => Err(status::WRONG_ANSWER),
         }
     }
 
-    async fn ask(&self, request: Request) -> Result<Response, RpcStatus> {
-        let answer = self.shard.ask(request).await;
+    async fn ask(&self, shard: ShardId, request: Request) -> Result<Response, RpcStatus> {
+        let answer = self.shard.ask_shard(shard, request).await;
         answer
             .map(|(_, response)| response)
             .map_err(RpcStatus::from)
+    }
+}
+
+fn in_shard(shard: ShardId, reason: String) -> String {
+    if shard == ShardId::ROOT {
+        reason
+    } else {
+        format!("{reason} in shard {shard}")
     }
 }

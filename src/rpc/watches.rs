@@ -30,13 +30,13 @@ use crate::api::pb::etcdserverpb as pb;
 use crate::api::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::api::status::{self, Status};
 use crate::api::watch::{self, Frames, Wanted, WatchRefusal};
-use crate::base::MemberId;
 use crate::base::limits::{
-    EDGE_PIECE_PAUSE, WATCH_BYTES, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE, WATCH_SLICE_EVENTS_MAX,
-    WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX, WATCHES_PER_STREAM_MAX,
-    WATCHES_READING_MAX,
+    EDGE_PIECE_PAUSE, SHARDS_MAX, WATCH_BYTES, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE,
+    WATCH_SLICE_EVENTS_MAX, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX,
+    WATCHES_PER_STREAM_MAX, WATCHES_READING_MAX,
 };
 use crate::base::planted::Planted;
+use crate::base::{MemberId, ShardId};
 use crate::keyspace::auth::AuthError;
 use crate::keyspace::events::EventsCompacted;
 use crate::runtime::demand::Demand;
@@ -50,8 +50,8 @@ use crate::shard::watch::{State, WatchCursor};
 
 /// Time that a question of a watch may take. There is always an answer before.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Number of the question whether there is a leader. Watches have lower ones.
-const LEADER_QUESTION: u32 = u32::MAX;
+/// Number of the question whether the root shard has a leader; those for the other shards follow. Watches have lower numbers.
+const LEADER_QUESTION: u32 = u32::MAX - SHARDS_MAX as u32;
 /// Looks without a leader after which streams end that want one.
 const LEADERLESS_LOOKS_MAX: u32 = 3;
 
@@ -104,10 +104,7 @@ struct Hub {
     index: Index,
     /// Last number of a stream or a watch.
     last_number: u32,
-    /// Live watches have all events below this revision.
-    position: i64,
-    /// Header of the newest response of the shard.
-    header: Header,
+    sources: [Source; SHARDS_MAX],
     /// Watches that have asked the shard for older changes. They stay here until its answer, even if they end before.
     reading: BTreeSet<u32>,
     /// Watches that wait until fewer are reading.
@@ -118,12 +115,22 @@ struct Hub {
     to_begin: VecDeque<u32>,
     /// Questions that the shard has refused.
     refused: Vec<u32>,
+}
+
+/// State of the changes from a shard.
+#[derive(Clone, Copy, Default)]
+struct Source {
+    /// Live watches have all events below this revision.
+    position: i64,
+    /// Header of the newest response of the shard.
+    header: Header,
     /// Looks in a row that have found no leader.
     leaderless_looks: u32,
 }
 
 struct Watch {
     stream: u32,
+    shard: ShardId,
     id: i64,
     wanted: Wanted,
     cursor: WatchCursor,
@@ -160,6 +167,8 @@ impl Watches {
         let stream = Stream {
             watches: BTreeMap::new(),
             next_id: 0,
+            beginning: (ShardId::ROOT, 0),
+            deferred: VecDeque::new(),
             unread: Unread::default(),
             behind: Vec::new(),
             inbox: Rc::clone(inbox),
@@ -179,7 +188,11 @@ impl Watches {
         let Some(closed) = hub.streams.remove(&stream) else {
             return;
         };
-        for watch in closed.watches.values() {
+        for watch in closed
+            .watches
+            .values()
+            .chain(closed.deferred.iter().map(|(_, watch)| watch))
+        {
             self.forget(&mut hub, *watch);
         }
     }
@@ -195,7 +208,7 @@ impl Watches {
     /// Removes a watch that its stream does not know any more.
     fn forget(&self, hub: &mut Hub, number: u32) {
         if let Some(watch) = hub.watches.remove(&number) {
-            self.demand.remove(watch.wanted.with_previous);
+            self.demand.remove(watch.shard, watch.wanted.with_previous);
             if watch.cursor.state() == State::Live {
                 hub.index.remove(number, &watch.wanted.range);
             }
@@ -243,15 +256,19 @@ impl Watches {
         }
     }
 
-    /// Removes a watch from its stream. Returns the stream and the id that the client knows.
-    fn end(&self, hub: &mut Hub, number: u32) -> Option<(u32, i64)> {
+    /// Removes a watch from its stream. Returns the stream, the id that the client knows, and the newest header.
+    fn end(&self, hub: &mut Hub, number: u32) -> Option<(u32, i64, Header)> {
         let watch = hub.watches.get(&number)?;
-        let (stream, id) = (watch.stream, watch.id);
+        let (stream, id, header) = (
+            watch.stream,
+            watch.id,
+            hub.sources[watch.shard.place()].header,
+        );
         if let Some(stream) = hub.streams.get_mut(&stream) {
             stream.watches.remove(&id);
         }
         self.forget(hub, number);
-        Some((stream, id))
+        Some((stream, id, header))
     }
 
     /// Ends a watch for its client. A new one is reported first.
@@ -268,14 +285,14 @@ impl Watches {
 
     /// Ends a watch, and tells its client the reason.
     fn cancel_because(&self, edge: &Edge, hub: &mut Hub, number: u32, cancel_reason: String) {
-        if let Some((stream, watch_id)) = self.end(hub, number) {
+        if let Some((stream, watch_id, header)) = self.end(hub, number) {
             let response = pb::WatchResponse {
                 watch_id,
                 canceled: true,
                 cancel_reason,
                 ..pb::WatchResponse::default()
             };
-            hub.respond(&edge.identity, stream, response);
+            hub.respond(&edge.identity, header, stream, response);
         }
     }
 
@@ -292,10 +309,17 @@ impl Watches {
         {
             wanted = wanted.and(Err(WatchRefusal::TooMany));
         }
-        let (wanted, refusal) = match wanted {
-            Ok(wanted) => (wanted, None),
-            Err(refusal) => (Wanted::default(), Some(refusal)),
-        };
+        let placed = wanted.and_then(|wanted| {
+            Ok((
+                edge.config
+                    .prefixes
+                    .shard_of_range(&wanted.range)
+                    .map_err(WatchRefusal::Shards)?,
+                wanted,
+            ))
+        });
+        let refusal = placed.as_ref().err().copied();
+        let (shard, wanted) = placed.unwrap_or_default();
         let id = match refusal {
             Some(_) => -1,
             None if wished_id == 0 => found.free_id(),
@@ -305,9 +329,10 @@ impl Watches {
             found.watches.insert(id, number);
         }
         // Before the question for the current revision: from then on no change is missed.
-        self.demand.add(wanted.with_previous);
+        self.demand.add(shard, wanted.with_previous);
         let watch = Watch {
             stream,
+            shard,
             id,
             cursor: WatchCursor::new(wanted.start, Planted::NOTHING),
             wanted,
@@ -316,7 +341,11 @@ impl Watches {
             refusal,
         };
         hub.watches.insert(number, watch);
-        hub.to_begin.push_back(number);
+        if found.deferred.is_empty() && found.admit(shard) {
+            hub.to_begin.push_back(number);
+        } else {
+            found.deferred.push_back((shard, number));
+        }
         self.go_on_asking(edge, hub);
     }
 
@@ -357,15 +386,22 @@ impl Watches {
         } else {
             Caller::Member
         };
-        if !self.submit(edge, number, caller, request.into()) {
+        if !self.submit(edge, watch.shard, number, caller, request.into()) {
             hub.refused.push(number);
         }
     }
 
     /// Returns false if the shard's queue is full.
-    fn submit(&self, edge: &Edge, question: u32, caller: Caller, request: Request) -> bool {
+    fn submit(
+        &self,
+        edge: &Edge,
+        shard: ShardId,
+        question: u32,
+        caller: Caller,
+        request: Request,
+    ) -> bool {
         let deadline = edge.clock.now() + PATIENCE;
-        edge.submit(&self.session, question, deadline, caller, request)
+        edge.submit(&self.session, shard, question, deadline, caller, request)
     }
 
     /// Lets a watch read older changes, now or when fewer others do.
@@ -384,8 +420,11 @@ impl Watches {
         let question = answer.ticket.request;
         let changes = match answer.result {
             Ok(Response::Changes(changes)) => changes,
-            Ok(Response::Status(found)) if question == LEADER_QUESTION => {
-                return hub.note_leader(found.leader != MemberId(0));
+            Ok(Response::Status(found)) if question >= LEADER_QUESTION => {
+                return hub.note_leader(
+                    ShardId(question - LEADER_QUESTION),
+                    found.leader != MemberId(0),
+                );
             }
             Err(Refusal::Auth(error)) => {
                 hub.deny(question, error);
@@ -393,7 +432,9 @@ impl Watches {
             }
             _ => return hub.refused.push(question),
         };
-        hub.note_header(answer.header);
+        if let Some(watch) = hub.watches.get(&question) {
+            hub.note_header(watch.shard, answer.header);
+        }
         let is_new = hub.beginning.remove(&question);
         hub.reading.remove(&question);
         if is_new {
@@ -403,7 +444,13 @@ impl Watches {
             let mut encoded = Encoded::new(&changes.events);
             let all = 0..changes.events.len();
             let sent = match hub.streams.get_mut(&watch.stream) {
-                Some(stream) => stream.send_events(edge, &hub.header, watch, &mut encoded, all),
+                Some(stream) => stream.send_events(
+                    edge,
+                    &hub.sources[watch.shard.place()].header,
+                    watch,
+                    &mut encoded,
+                    all,
+                ),
                 None => Ok(()),
             };
             match (sent, taken) {
@@ -423,7 +470,8 @@ impl Watches {
             return;
         };
         // The response may tell a newer revision than the answer.
-        let begun = watch.cursor.begin(hub.header.revision, floor);
+        let header = hub.sources[watch.shard.place()].header;
+        let begun = watch.cursor.begin(header.revision, floor);
         let (stream, watch_id, is_cancelled) = (watch.stream, watch.id, watch.is_cancelled);
         let refusal = watch.refusal;
         let response = pb::WatchResponse {
@@ -433,7 +481,8 @@ impl Watches {
             cancel_reason: refusal.map_or_else(String::new, |refusal| refusal.to_string()),
             ..pb::WatchResponse::default()
         };
-        hub.respond(&edge.identity, stream, response);
+        hub.respond(&edge.identity, header, stream, response);
+        hub.admit_deferred(stream);
         if refusal.is_some() {
             self.forget(hub, number);
         } else if let Err(compacted) = begun {
@@ -455,10 +504,11 @@ impl Watches {
         let Some(stream) = hub.streams.get_mut(&watch.stream) else {
             return;
         };
-        match watch
-            .cursor
-            .go_on(revision, hub.position, stream.is_full(edge))
-        {
+        match watch.cursor.go_on(
+            revision,
+            hub.sources[watch.shard.place()].position,
+            stream.is_full(edge),
+        ) {
             State::Behind => stream.behind.push(number),
             State::Live => hub.index.insert(number, &watch.wanted.range),
             State::Reading | State::Creating => self.read(edge, hub, number),
@@ -473,7 +523,7 @@ impl Watches {
         number: u32,
         EventsCompacted { floor }: EventsCompacted,
     ) {
-        let Some((stream, watch_id)) = self.end(hub, number) else {
+        let Some((stream, watch_id, header)) = self.end(hub, number) else {
             return;
         };
         let response = pb::WatchResponse {
@@ -484,7 +534,7 @@ impl Watches {
         };
         let header = Header {
             revision: 0,
-            ..hub.header
+            ..header
         };
         hub.send(stream, watch::response(&edge.identity, &header, response));
     }
@@ -501,11 +551,13 @@ impl Watches {
     ) -> Option<usize> {
         let mut hub = self.hub.borrow_mut();
         let hub = &mut *hub;
-        hub.note_header(batch.header);
-        let position = hub.position;
+        hub.note_header(batch.shard, batch.header);
+        let position = hub.sources[batch.shard.place()].position;
         if begin == 0 && batch.from > position {
             // A batch was lost, or this is the first one: watches that miss something read it.
-            let misses = |watch: &Watch| watch.cursor.misses(batch.from, position);
+            let misses = |watch: &Watch| {
+                watch.shard == batch.shard && watch.cursor.misses(batch.from, position)
+            };
             let watches = hub.watches.iter().filter(|(_, watch)| misses(watch));
             let mut behind: Vec<u32> = watches.map(|(number, _)| *number).collect();
             behind.sort_unstable();
@@ -547,13 +599,19 @@ impl Watches {
             let cursor = watch.cursor;
             let takes = |place: &usize| cursor.takes(batch.events[*place].revision.main);
             let places = events.iter().map(|(_, place)| *place).filter(takes);
-            let sent = stream.send_events(edge, &hub.header, watch, &mut encoded, places);
+            let sent = stream.send_events(
+                edge,
+                &hub.sources[watch.shard.place()].header,
+                watch,
+                &mut encoded,
+                places,
+            );
             if let Err(status) = sent {
                 self.cancel_because(edge, hub, number, status.message.into_owned());
             }
         }
         let next = rest.map_or(batch.next, |place| batch.events[place].revision.main);
-        hub.position = hub.position.max(next);
+        hub.sources[batch.shard.place()].position = position.max(next);
         rest
     }
 
@@ -566,14 +624,14 @@ impl Watches {
             let had_events = std::mem::take(&mut watch.has_events);
             if watch.wanted.notifies
                 && !had_events
-                && let Some(revision) = watch.cursor.progress(hub.position)
+                && let Some(header) = watch.progress(&hub.sources)
             {
-                quiet.push((*number, watch.stream, watch.id, revision));
+                quiet.push((*number, watch.stream, watch.id, header));
             }
         }
-        quiet.sort_unstable();
-        for (_, stream, watch_id, revision) in quiet {
-            hub.respond_progress(&edge.identity, stream, watch_id, revision);
+        quiet.sort_unstable_by_key(|(number, ..)| *number);
+        for (_, stream, watch_id, header) in quiet {
+            hub.respond_progress(&edge.identity, stream, watch_id, header);
         }
     }
 
@@ -591,21 +649,52 @@ impl Watches {
             }
         }
         self.go_on_asking(edge, hub);
-        if !hub.streams.values().any(|stream| stream.needs_leader) {
-            hub.leaderless_looks = 0;
-        } else {
-            // Without an answer the next look asks again.
-            let _asked = self.submit(
-                edge,
-                LEADER_QUESTION,
-                Caller::Member,
-                LocalRequest::Status.into(),
-            );
+        let needs_leader = hub.streams.values().any(|stream| stream.needs_leader);
+        for shard in edge.config.prefixes.shards() {
+            if needs_leader {
+                // Without an answer the next look asks again.
+                let _asked = self.submit(
+                    edge,
+                    shard,
+                    LEADER_QUESTION + shard.0,
+                    Caller::Member,
+                    LocalRequest::Status.into(),
+                );
+            } else {
+                hub.sources[shard.place()].leaderless_looks = 0;
+            }
         }
     }
 }
 
+impl Watch {
+    /// Returns a header with the revision up to which the client has everything. `None` while the watch has not caught up.
+    fn progress(&self, sources: &[Source]) -> Option<Header> {
+        let Source {
+            position, header, ..
+        } = sources[self.shard.place()];
+        Some(Header {
+            revision: self.cursor.progress(position)?,
+            ..header
+        })
+    }
+}
+
 impl Hub {
+    /// Lets further watches of a stream begin, after a watch has begun.
+    fn admit_deferred(&mut self, stream: u32) {
+        let Some(stream) = self.streams.get_mut(&stream) else {
+            return;
+        };
+        stream.beginning.1 -= 1;
+        while let Some(&(shard, number)) = stream.deferred.front()
+            && stream.admit(shard)
+        {
+            stream.deferred.pop_front();
+            self.to_begin.push_back(number);
+        }
+    }
+
     /// Returns a number that no stream and no watch has.
     fn next_number(&mut self) -> u32 {
         loop {
@@ -652,25 +741,31 @@ impl Hub {
             .set((behind + self.reading.len() + self.waiting.len()) as u64);
     }
 
-    fn note_header(&mut self, header: Header) {
-        if header.revision >= self.header.revision {
-            self.header = header;
+    fn note_header(&mut self, shard: ShardId, header: Header) {
+        let newest = &mut self.sources[shard.place()].header;
+        if header.revision >= newest.revision {
+            *newest = header;
         }
     }
 
-    /// Ends streams that want a leader after there was none for a while.
-    fn note_leader(&mut self, has_leader: bool) {
-        self.leaderless_looks = if has_leader {
-            0
-        } else {
-            self.leaderless_looks + 1
+    /// Ends streams that want a leader after a shard of their watches had none for a while.
+    fn note_leader(&mut self, shard: ShardId, has_leader: bool) {
+        let looks = &mut self.sources[shard.place()].leaderless_looks;
+        *looks = if has_leader { 0 } else { *looks + 1 };
+        if *looks < LEADERLESS_LOOKS_MAX {
+            return;
+        }
+        let is_there = |watch: &u32| {
+            self.watches
+                .get(watch)
+                .is_some_and(|watch| watch.shard == shard)
         };
-        if self.leaderless_looks >= LEADERLESS_LOOKS_MAX {
-            for stream in self
-                .streams
-                .values_mut()
-                .filter(|stream| stream.needs_leader)
-            {
+        for stream in self
+            .streams
+            .values_mut()
+            .filter(|stream| stream.needs_leader)
+        {
+            if stream.watches.is_empty() || stream.watches.values().any(is_there) {
                 stream.end = Some(status::NO_LEADER);
                 stream.note();
             }
@@ -694,9 +789,15 @@ impl Hub {
         }
     }
 
-    /// Responds with the newest known revision. Ends the stream if its client asks without end and reads nothing.
-    fn respond(&mut self, identity: &Identity, stream: u32, response: pb::WatchResponse) {
-        let frame = watch::response(identity, &self.header, response);
+    /// Responds on a stream. Ends the stream if its client asks without end and reads nothing.
+    fn respond(
+        &mut self,
+        identity: &Identity,
+        header: Header,
+        stream: u32,
+        response: pb::WatchResponse,
+    ) {
+        let frame = watch::response(identity, &header, response);
         if let Some(stream) = self.streams.get_mut(&stream)
             && stream.unread.responses >= WATCH_STREAM_FRAMES_MAX
         {
@@ -708,15 +809,18 @@ impl Hub {
     }
 
     /// Responds that everything up to a revision was sent.
-    fn respond_progress(&mut self, identity: &Identity, stream: u32, watch_id: i64, revision: i64) {
+    fn respond_progress(
+        &mut self,
+        identity: &Identity,
+        stream: u32,
+        watch_id: i64,
+        header: Header,
+    ) {
         let response = pb::WatchResponse {
             watch_id,
             ..pb::WatchResponse::default()
         };
-        let header = Header {
-            revision,
-            ..self.header
-        };
+
         self.send(stream, watch::response(identity, &header, response));
     }
 
@@ -725,13 +829,29 @@ impl Hub {
         let Some(stream) = self.streams.get(&number) else {
             return;
         };
-        let progress = |watch: &u32| self.watches.get(watch)?.cursor.progress(self.position);
-        let progress: Option<Vec<i64>> = stream.watches.values().map(progress).collect();
-        let seen_by_all = progress.and_then(|progress| progress.into_iter().min());
-        if let Some(revision) = seen_by_all
-            && !stream.is_full(edge)
-        {
-            self.respond_progress(&edge.identity, number, -1, revision);
+        if stream.is_full(edge) {
+            return;
+        }
+        let progress = |watch: &u32| {
+            let watch = self.watches.get(watch)?;
+            Some((watch.shard, watch.id, watch.progress(&self.sources)?))
+        };
+        let progress: Vec<_> = stream
+            .watches
+            .values()
+            .map(progress)
+            .collect::<Option<_>>()
+            .unwrap_or_default();
+        let Some(&(shard, _, oldest)) = progress.iter().min_by_key(|(.., header)| header.revision)
+        else {
+            return;
+        };
+        if progress.iter().all(|(other, ..)| *other == shard) {
+            return self.respond_progress(&edge.identity, number, -1, oldest);
+        }
+        // No revision holds for the watches of several shards.
+        for (_, watch_id, header) in progress {
+            self.respond_progress(&edge.identity, number, watch_id, header);
         }
     }
 }

@@ -28,18 +28,17 @@ use super::fatal::fatal;
 use super::fence::Fence;
 use super::group::{Group, Peers};
 use super::mailbox::{Receiver, SendError, Sender};
-use super::router::{Doorbell, Outbound, Router};
+use super::router::{Doorbell, Outbound, Router, Session};
 use super::scrub::Scrubbed;
 use super::signals::Signal;
 use super::stats::CoreStats;
 use super::timing::Timing;
 use crate::base::limits::{FEED_STEPS, SEAL_IDLE_MICROS, STOP_SECONDS_MAX, TICK_MILLIS};
-use crate::base::{CoreId, Instant};
+use crate::base::{CoreId, Instant, ShardId};
 use crate::keyspace::steps::Steps;
 use crate::shard::Shard;
 use crate::shard::event::{
-    Answer, CheckpointEffect, ClientRequest, Effects, EndReason, Event, Header, LogEffect, Notice,
-    Refusal,
+    Answer, CheckpointEffect, ClientRequest, Effects, EndReason, Event, LogEffect, Notice, Refusal,
 };
 use crate::shard::feed::{Batch, Feed};
 use crate::wal::{self, SegmentSequence};
@@ -54,7 +53,7 @@ pub enum Mail {
     Answers(Vec<Answer>),
     /// Committed changes, for watches of the receiving core.
     Changes(Arc<Batch>),
-    /// The shard serves, so the core may accept connections.
+    /// All shards serve, so the core may accept connections.
     Serve,
 }
 
@@ -121,6 +120,8 @@ pub(super) type Timer = Pin<Box<dyn Future<Output = ()>>>;
 #[derive(Default)]
 struct Gathered {
     requests: Vec<ClientRequest>,
+    /// Responses of other shards.
+    answers: Vec<Answer>,
     done: VecDeque<LogDone<LogBytes>>,
     prepared: VecDeque<DiskResponse>,
     checkpoint: VecDeque<CheckpointResponse>,
@@ -135,6 +136,8 @@ struct Gathered {
 pub struct Turns {
     core: ShardCore,
     group: Group,
+    /// Way to the other shards of this member.
+    session: Session,
     gathered: Gathered,
     effects: Effects,
     /// File of the spare segment.
@@ -176,6 +179,7 @@ impl Turns {
             },
             effects: Effects::default(),
             spare: None,
+            session: core.router.open(),
             needless: VecDeque::new(),
             tick: Box::pin(sleep(Duration::from_millis(TICK_MILLIS))),
             seal: None,
@@ -208,7 +212,9 @@ impl Turns {
     pub async fn until_serving(&mut self) {
         self.turn();
         let mut budget = TaskBudget::new(self.core.clock);
-        while !(self.core.shard.is_serving() && self.core.shard.is_listed()) {
+        while !(self.core.shard.is_serving() && self.core.shard.is_listed()
+            || self.group.is_removed())
+        {
             self.next_turn(&mut budget).await;
         }
     }
@@ -228,9 +234,14 @@ impl Turns {
         while !self.is_done() {
             self.next_turn(&mut budget).await;
         }
-        if self.group.is_removed() {
+        if self.has_left_cluster() {
             removed::end(&self.core.log_directory);
         }
+    }
+
+    /// A member leaves the root shard last.
+    fn has_left_cluster(&self) -> bool {
+        self.group.is_removed() && self.core.shard.id() == ShardId::ROOT
     }
 
     /// Stops a member that its group has removed, as a signal would: pending calls get their responses, and new calls
@@ -269,6 +280,10 @@ impl Turns {
             core.stats.count_mail();
         }
         ready |= !gathered.requests.is_empty();
+        ready |= self
+            .session
+            .poll_answers(cx, &mut gathered.answers)
+            .is_ready();
         while let Poll::Ready(done) = core.writer.poll_done(cx) {
             gathered.done.push_back(done);
             ready = true;
@@ -314,8 +329,10 @@ impl Turns {
             return self.fenced_turn(now);
         }
         self.core.stats.turn_begin(now);
-        self.feed
-            .begin_turn(&self.core.shard, self.core.demand.has_watches());
+        self.feed.begin_turn(
+            &self.core.shard,
+            self.core.demand.has_watches(self.core.shard.id()),
+        );
         let mut steps = self
             .core
             .shard
@@ -327,6 +344,9 @@ impl Turns {
             self.hand_in(Event::Requests(&mut requests), now, steps);
         }
         self.gathered.requests = requests;
+        for answer in std::mem::take(&mut self.gathered.answers) {
+            self.hand_in(Event::Answered(answer), now, steps);
+        }
         // Also before it: entries from the leader share the next commit.
         while let Some(event) = self.group.next_event() {
             self.hand_in(event, now, steps);
@@ -415,7 +435,7 @@ impl Turns {
         self.mail_answers();
         self.mail_changes();
         self.group.end_turn(&self.core.shard, now);
-        if self.group.is_removed() {
+        if self.has_left_cluster() {
             self.leave_group();
         }
         if leaving {
@@ -429,7 +449,10 @@ impl Turns {
             self.pause = Some(Box::pin(sleep(SLICE_PAUSE)));
         }
         self.timing.end_turn(&self.core.shard, now);
-        self.core.stats.set_busy(self.core.shard.is_busy());
+        self.core.stats.set_busy(self.core.router.is_waiting());
+        self.core
+            .stats
+            .set_shard_busy(self.core.shard.id(), self.core.shard.is_busy());
         self.core.stats.turn_end(self.core.clock.now());
     }
 
@@ -447,19 +470,16 @@ impl Turns {
             now,
         );
         let requests = std::mem::take(&mut self.gathered).requests.into_iter();
-        self.effects.answers.extend(requests.map(|request| Answer {
-            ticket: request.ticket,
-            begun: now,
-            header: Header::default(),
-            result: Err(Refusal::Stopped),
-        }));
+        self.effects
+            .answers
+            .extend(requests.map(|request| Answer::refused(request.ticket, Refusal::Stopped)));
         self.perform();
         self.mail_answers();
     }
 
     /// Sends committed changes to all cores while there are watches.
     fn mail_changes(&mut self) {
-        let wants_previous = self.core.demand.wants_previous();
+        let wants_previous = self.core.demand.wants_previous(self.core.shard.id());
         let mut steps = Steps::new(FEED_STEPS);
         let Some(batch) = self.feed.read(&self.core.shard, wants_previous, &mut steps) else {
             return;
@@ -605,6 +625,18 @@ impl Turns {
             }
         }
         self.group.perform(&mut self.effects, &self.core.shard);
+        for question in self.effects.questions.drain(..) {
+            let ticket = self.session.ticket(question.number);
+            if self
+                .session
+                .submit(question.to, question.with_ticket(ticket))
+                .is_err()
+            {
+                self.gathered
+                    .answers
+                    .push(Answer::refused(ticket, Refusal::TooManyRequests));
+            }
+        }
         let own = self.core.core.0;
         if self
             .effects

@@ -1,6 +1,6 @@
 //! Metrics of the disk and of the connections between members. One process is one member, so they are global.
 //!
-//! Only the shard's core writes them, so no cache line moves between cores. Counters of calls are per core, in `rpc`.
+//! All shards add to the same series, a few times a turn. Counters of calls are per core, in `rpc`.
 
 use std::sync::LazyLock;
 
@@ -10,7 +10,7 @@ use prometheus::{
     exponential_buckets,
 };
 
-use crate::base::MemberId;
+use crate::base::{MemberId, ShardId};
 
 pub static METERS: LazyLock<Meters> = LazyLock::new(Meters::new);
 
@@ -122,6 +122,8 @@ pub fn register<M: Collector + Clone + 'static>(metric: prometheus::Result<M>) -
 pub struct PeerMeters {
     /// Ids of this member and of the peer.
     labels: [String; 2],
+    /// Whether these series follow the connections of the root shard. Other shards only add their traffic.
+    is_root: bool,
     pub sent_bytes: IntCounter,
     pub received_bytes: IntCounter,
     pub sent_failures: IntCounter,
@@ -131,9 +133,10 @@ pub struct PeerMeters {
 
 impl PeerMeters {
     #[must_use]
-    pub fn new(own: MemberId, peer: MemberId) -> PeerMeters {
+    pub fn new(own: MemberId, peer: MemberId, shard: ShardId) -> PeerMeters {
         let labels = [own.to_string(), peer.to_string()];
         PeerMeters {
+            is_root: shard == ShardId::ROOT,
             sent_bytes: METERS.sent_bytes.with_label_values(&labels[1..]),
             received_bytes: METERS.received_bytes.with_label_values(&labels[1..]),
             sent_failures: METERS.sent_failures.with_label_values(&labels[1..]),
@@ -144,6 +147,9 @@ impl PeerMeters {
     }
 
     pub fn set_connected(&self, is_connected: bool) {
+        if !self.is_root {
+            return;
+        }
         if self.active.get() == 1 && !is_connected {
             self.disconnects.inc();
             METERS
@@ -157,6 +163,9 @@ impl PeerMeters {
 
 impl Drop for PeerMeters {
     fn drop(&mut self) {
+        if !self.is_root {
+            return;
+        }
         let (pair, peer) = (&self.labels, &self.labels[1..]);
         // Ignore errors: a series that was never used does not exist.
         let _removed = [

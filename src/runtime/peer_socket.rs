@@ -41,6 +41,17 @@ pub struct PeerSocket {
     pub receiver: Receiver,
 }
 
+/// Connection on its way to another core. The task for its TLS stays where it is.
+#[derive(Debug)]
+pub struct MovingSocket(Socket);
+
+impl MovingSocket {
+    /// Binds the connection to this core.
+    pub fn settle(self) -> io::Result<PeerSocket> {
+        PeerSocket::new(self.0)
+    }
+}
+
 /// Sending half. [`Self::close`] closes both halves.
 #[derive(Debug)]
 pub struct Sender {
@@ -106,6 +117,11 @@ impl PeerSocket {
         let relay = relay_between(stream, stream_of(&relay)?);
         spawn_local(Queue::Connections, relay).detach();
         PeerSocket::new(own)
+    }
+
+    /// Releases a connection without a read in flight from this core.
+    pub fn release(self) -> io::Result<MovingSocket> {
+        self.sender.socket.try_clone().map(MovingSocket)
     }
 
     fn new(socket: Socket) -> io::Result<PeerSocket> {

@@ -163,7 +163,7 @@ impl Router {
         let mut changes = self.changes.borrow_mut();
         if changes.len() >= FEED_BATCHES_MAX {
             // The gap tells the watches to catch up.
-            changes.clear();
+            changes.retain(|older| older.shard != batch.shard);
         }
         changes.push(batch);
         self.watcher.ring();

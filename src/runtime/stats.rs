@@ -10,6 +10,7 @@ use crossbeam::utils::CachePadded;
 use rustix::process::Pid;
 
 use crate::base::Instant;
+use crate::base::ShardId;
 use crate::base::limits::TURN_MAX;
 
 /// Counters of one core. Only the core itself may call `turn_begin` and `turn_end`.
@@ -27,6 +28,8 @@ struct OwnCounters {
     thread: AtomicI32,
     heartbeats: AtomicU64,
     busy: AtomicBool,
+    /// A bit for each shard of this core that has work.
+    busy_shards: AtomicU64,
     ended: AtomicBool,
     turn_began: AtomicU64,
     turns: AtomicU64,
@@ -78,6 +81,14 @@ impl CoreStats {
         self.own.busy.store(busy, Ordering::Relaxed);
     }
 
+    /// Sets whether a shard of this core has work, with the same effect.
+    pub fn set_shard_busy(&self, shard: ShardId, busy: bool) {
+        let others = self.own.busy_shards.load(Ordering::Relaxed) & !(1 << shard.0);
+        self.own
+            .busy_shards
+            .store(others | u64::from(busy) << shard.0, Ordering::Relaxed);
+    }
+
     /// Counts a batch from another core.
     pub fn count_mail(&self) {
         bump(&self.own.mail);
@@ -108,7 +119,7 @@ impl CoreStats {
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        self.own.busy.load(Ordering::Relaxed)
+        self.own.busy.load(Ordering::Relaxed) || self.own.busy_shards.load(Ordering::Relaxed) != 0
     }
 
     /// Counts a heartbeat of the executor.

@@ -36,12 +36,15 @@ pub enum AcceptCutError {
 /// # Errors
 /// [`AcceptCutError`].
 pub fn accept_cut(config: &Config) -> Result<String, AcceptCutError> {
-    Member::open(config)?.accept()
+    Member::open(config)?
+        .iter_mut()
+        .map(Member::accept)
+        .collect()
 }
 
 impl Member {
     fn accept(&mut self) -> Result<String, AcceptCutError> {
-        let mut lines = String::new();
+        let mut lines = self.heading();
         for _ in 0..=RECOVERY_CUTS_MAX {
             let found = self.look()?;
             let base = found.base;

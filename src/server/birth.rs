@@ -8,13 +8,14 @@ use std::path::Path;
 use super::discovery::discover;
 use super::join::{Place, cluster_of_others, find_place};
 use super::{JoinFailure, ServerError};
-use crate::base::{ClusterId, Incarnation, MemberId};
+use crate::base::{ClusterId, Incarnation, MemberId, ShardId};
 use crate::config::{self, ClusterState, Config, Founding, Url};
 use crate::runtime::disk::begun;
 use crate::runtime::disk::directory::{DataDirectory, files_in};
 use crate::runtime::disk::identity::{self, FirstMember, Identity};
 use crate::runtime::disk::known::{self, KnownError};
 use crate::runtime::tls::Tls;
+use crate::shard::Prefixes;
 use crate::shard::event::{KnownMembers, Member};
 use crate::transport::join::ListedMember;
 use crate::wal::SegmentSequence;
@@ -24,12 +25,14 @@ use crate::wal::SegmentSequence;
 pub(super) fn load_or_create_identity(
     config: &Config,
     directory: &DataDirectory,
-    log_directory: &Path,
+    logs: &DataDirectory,
     peer_tls: Option<&Tls>,
 ) -> Result<(Identity, Vec<Member>), ServerError> {
+    let log_directory = &logs.log_path(ShardId::ROOT);
     if let Some(identity) = identity::load(directory)? {
         identity::check_owner(log_directory, identity.incarnation)?;
         check_cluster_to_join(config, directory, &identity, peer_tls)?;
+        check_prefixes(config, &identity.prefixes)?;
         warn_of_other_flags(config, &identity);
         let identity = with_first_members(identity, config);
         let contacts = if identity.has_joined() {
@@ -52,10 +55,14 @@ pub(super) fn load_or_create_identity(
         None => config.initial.founding.clone()?,
     };
     let (place, contacts) = match config.initial.state {
-        ClusterState::New => (found(founding), Vec::new()),
-        ClusterState::Existing => join(find_place(config, &founding, peer_tls)?),
+        ClusterState::New => (
+            found(founding, config.placement.prefixes.clone()),
+            Vec::new(),
+        ),
+        ClusterState::Existing => join(find_place(config, &founding, peer_tls)?)?,
     };
-    let identity = create(place, &config.name, directory, log_directory, false)?;
+    check_prefixes(config, &place.prefixes)?;
+    let identity = create(place, &config.name, directory, logs, false)?;
     tracing::info!(
         cluster_id = %identity.cluster,
         member_id = %identity.member,
@@ -73,18 +80,19 @@ pub(super) fn load_or_create_identity(
 /// Creates the identity of a first member whose directory has a checkpoint and no log.
 pub(super) fn restored(
     founding: Founding,
+    prefixes: Prefixes,
     name: &str,
     directory: &DataDirectory,
-    log_directory: &Path,
+    logs: &DataDirectory,
 ) -> Result<Identity, ServerError> {
-    create(found(founding), name, directory, log_directory, true)
+    create(found(founding, prefixes), name, directory, logs, true)
 }
 
 fn create(
     place: Origin,
     name: &str,
     directory: &DataDirectory,
-    log_directory: &Path,
+    logs: &DataDirectory,
     has_checkpoint: bool,
 ) -> Result<Identity, ServerError> {
     let incarnation = identity::random_u128().map_err(|source| ServerError::System {
@@ -98,14 +106,19 @@ fn create(
         name: name.to_owned(),
         created_by: config::KONTIKI_VERSION.to_owned(),
         first_members: place.first_members,
+        prefixes: place.prefixes,
     };
-    identity::store_owner(log_directory, identity.incarnation)?;
+
     let known = KnownMembers {
         // The log begins anew behind the checkpoint, as after a cut.
         just_cut: has_checkpoint,
         ..new_known_members(&identity)
     };
-    known::store(log_directory, &known)?;
+    for shard in identity.prefixes.shards() {
+        let log_directory = logs.log_directory(shard)?;
+        identity::store_owner(&log_directory, identity.incarnation)?;
+        known::store(&log_directory, &known)?;
+    }
     // Last: a directory with an identity has everything else.
     identity::store(directory, &identity)?;
     Ok(identity)
@@ -116,21 +129,23 @@ struct Origin {
     cluster: ClusterId,
     member: MemberId,
     first_members: Vec<FirstMember>,
+    prefixes: Prefixes,
 }
 
-fn found(founding: Founding) -> Origin {
+fn found(founding: Founding, prefixes: Prefixes) -> Origin {
     let first_members = founding.members.into_iter().map(|member| FirstMember {
         id: member.id,
         peer_urls: texts(&member.peer_urls),
     });
     Origin {
-        cluster: founding.cluster_id,
+        cluster: prefixes.cluster_id(founding.cluster_id),
+        prefixes,
         member: founding.member_id,
         first_members: first_members.collect(),
     }
 }
 
-fn join(place: Place) -> (Origin, Vec<Member>) {
+fn join(place: Place) -> Result<(Origin, Vec<Member>), JoinFailure> {
     let first_member = |listed: &ListedMember| FirstMember {
         id: listed.id(),
         peer_urls: listed.peer_urls.clone(),
@@ -140,11 +155,12 @@ fn join(place: Place) -> (Origin, Vec<Member>) {
     let others = others.filter(|member| member.id != place.member);
     let contacts = others.map(|member| contact(&member)).collect();
     let origin = Origin {
+        prefixes: Prefixes::new(view.prefixes.clone())?,
         cluster: place.cluster,
         member: place.member,
         first_members: view.first_members.iter().map(first_member).collect(),
     };
-    (origin, contacts)
+    Ok((origin, contacts))
 }
 
 fn contact(member: &FirstMember) -> Member {
@@ -208,7 +224,9 @@ fn check_cluster_to_join(
     let Ok(founding) = &config.initial.founding else {
         return Ok(());
     };
-    if config.initial.state == ClusterState::New || founding.cluster_id == identity.cluster {
+    if config.initial.state == ClusterState::New
+        || identity.prefixes.cluster_id(founding.cluster_id) == identity.cluster
+    {
         return Ok(());
     }
     match cluster_of_others(founding, peer_tls).map_err(JoinFailure::from)? {
@@ -222,13 +240,24 @@ fn check_cluster_to_join(
     }
 }
 
+/// Refuses a flag that names other prefixes than the cluster has. The flag may be left out.
+fn check_prefixes(config: &Config, prefixes: &Prefixes) -> Result<(), ServerError> {
+    if config.placement.prefixes.is_empty() || config.placement.prefixes == *prefixes {
+        return Ok(());
+    }
+    Err(ServerError::OtherPrefixes(prefixes.texts().join(",")))
+}
+
 /// Warns if the flags describe another cluster. They are ignored, because the members may have changed since. An
 /// operator who wants that other cluster must learn that it does not exist.
 fn warn_of_other_flags(config: &Config, identity: &Identity) {
     if config.initial.state == ClusterState::New
         && !identity.has_joined()
         && let Ok(founding) = &config.initial.founding
-        && (founding.cluster_id, founding.member_id) != (identity.cluster, identity.member)
+        && (
+            identity.prefixes.cluster_id(founding.cluster_id),
+            founding.member_id,
+        ) != (identity.cluster, identity.member)
     {
         let urls = |member: &FirstMember| member.peer_urls.join(",");
         tracing::warn!(

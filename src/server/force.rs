@@ -14,8 +14,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::offline::{Member, OfflineError};
-use super::restore::{NewMember, RestoreError};
+use super::restore::{FirstState, NewMember, RestoreError};
 use crate::base::ClusterId;
+use crate::base::limits::SHARDS_MAX;
 use crate::checkpoint::CheckpointId;
 use crate::config::{Config, FirstMember, Founding};
 use crate::runtime::disk::directory::{
@@ -80,23 +81,39 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
     if config.wal_dir.is_some() {
         return Err(ForceError::LogApart);
     }
-    let member = Member::open(config)?;
-    let id = member.identity.member;
-    let mut replayed = member.replay()?;
-    let membership = replayed.membership();
-    if membership.voters == BTreeSet::from([id]) && membership.learners.is_empty() {
+    let shards = Member::open(config)?;
+    let (id, prefixes) = (
+        shards[0].identity.member,
+        shards[0].identity.prefixes.clone(),
+    );
+    let replayed = shards
+        .iter()
+        .map(Member::replay)
+        .collect::<Result<Vec<_>, _>>()?;
+    let mut memberships = replayed.iter().map(|shard| shard.membership());
+    if memberships.all(|group| group.voters == BTreeSet::from([id]) && group.learners.is_empty()) {
         tracing::info!("--force-new-cluster has nothing to do: this member is the only one");
         return Ok(());
     }
     let cluster = ClusterId(identity::random_u64().map_err(ForceError::Random)? | 1);
     let path = config.data_dir.join(DECIDED).with_extension("tmp");
     remove_directory(&path)?;
-    let last = replayed.position();
+    let states = replayed.into_iter().map(|mut shard| {
+        let last = shard.position();
+        FirstState {
+            auth: shard.auth().clone(),
+            position: CheckpointId {
+                index: last.index,
+                term: last.term,
+            },
+            keyspace: std::mem::take(shard.keyspace_mut()),
+        }
+    });
     NewMember {
         data_dir: &path.join(NEW),
         wal_dir: None,
         name: &config.name,
-        auth: replayed.auth().clone(),
+        prefixes,
         founding: Founding {
             cluster_id: cluster,
             member_id: id,
@@ -106,12 +123,8 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
                 peer_urls: config.urls.advertise_peer.clone(),
             }],
         },
-        position: CheckpointId {
-            index: last.index,
-            term: last.term,
-        },
     }
-    .make(replayed.keyspace_mut())?;
+    .make(states.collect())?;
     rename(&path, &config.data_dir.join(DECIDED))
 }
 
@@ -128,14 +141,18 @@ pub(super) fn complete(directory: &DataDirectory, has_flag: bool) -> Result<(), 
         // An attempt may have ended before its decision.
         return remove_directory(&decided.with_extension("tmp"));
     }
-    for part in [&format!("shard-{}", super::SHARD), "identity"] {
-        let (new, old) = (decided.join(NEW).join(part), decided.join(part));
+    for part in (0..SHARDS_MAX)
+        .map(|shard| format!("shard-{shard}"))
+        .chain(["identity".to_owned()])
+    {
+        let (new, old) = (decided.join(NEW).join(&part), decided.join(&part));
+        if !new.exists() {
+            continue;
+        }
         if !old.exists() {
-            rename(&home.join(part), &old)?;
+            rename(&home.join(&part), &old)?;
         }
-        if new.exists() {
-            rename(&new, &home.join(part))?;
-        }
+        rename(&new, &home.join(&part))?;
     }
     remove_directory(&decided.join(NEW))?;
     let cluster = identity::load(directory)?

@@ -19,10 +19,20 @@ pub struct Report {
 /// # Errors
 /// [`OfflineError`]: nothing can be said about the data.
 pub fn inspect(config: &Config) -> Result<Report, OfflineError> {
-    let member = Member::open(config)?;
+    let reports = Member::open(config)?
+        .iter()
+        .map(inspect_shard)
+        .collect::<Result<Vec<_>, _>>()?;
+    Ok(Report {
+        is_damaged: reports.iter().any(|report| report.is_damaged),
+        text: reports.into_iter().map(|report| report.text).collect(),
+    })
+}
+
+fn inspect_shard(member: &Member) -> Result<Report, OfflineError> {
     let found = member.look()?;
-    let mut text = String::new();
-    describe(&member, &found, &mut text);
+    let mut text = member.heading();
+    describe(member, &found, &mut text);
     if let Some(damage) = found.covered {
         let _ = writeln!(
             text,

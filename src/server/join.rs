@@ -13,6 +13,7 @@ use crate::config::{Config, Founding};
 use crate::runtime::clock::Clock;
 use crate::runtime::executor::{self, ExecutorError, sleep};
 use crate::runtime::tls::Tls;
+use crate::shard::PrefixError;
 use crate::transport::join::{ClusterView, ask};
 
 /// Default of `--initial-cluster-token`. `etcdctl member add` does not print the token, so a new member of any cluster
@@ -91,6 +92,9 @@ pub enum JoinFailure {
         /// `--initial-advertise-peer-urls`.
         urls: String,
     },
+    /// The prefixes of the cluster are not valid in this version.
+    #[error(transparent)]
+    Prefixes(#[from] PrefixError),
     /// This machine cannot open the connections.
     #[error(transparent)]
     Executor(#[from] ExecutorError),

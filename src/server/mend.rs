@@ -6,8 +6,9 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use super::ServerError;
 use super::birth::is_alone;
-use super::{SHARD, ServerError};
+use crate::base::ShardId;
 use crate::runtime::disk::begun;
 use crate::runtime::disk::directory::{DataDirectory, replace_file};
 use crate::runtime::disk::identity::{self, Identity};
@@ -22,8 +23,9 @@ const REPLACEMENT: &str = "replacement";
 pub(super) fn log_directory(
     directory: &DataDirectory,
     apart: Option<&DataDirectory>,
+    shard: ShardId,
 ) -> Result<PathBuf, ServerError> {
-    let inside = directory.log_path(SHARD);
+    let inside = directory.log_path(shard);
     if let Some(apart) = apart
         && inside.join(REPLACEMENT).exists()
     {
@@ -33,7 +35,7 @@ pub(super) fn log_directory(
         });
     }
     let is_lost = apart.is_none() && !inside.exists() && was_inside(directory);
-    let log = apart.unwrap_or(directory).log_directory(SHARD)?;
+    let log = apart.unwrap_or(directory).log_directory(shard)?;
     identity::restore_from_copy(directory, &log)?;
     if is_lost
         && let Some(identity) = identity::load(directory)?
@@ -55,14 +57,17 @@ pub(super) fn log_directory(
 pub(super) fn prepare(
     directory: &DataDirectory,
     identity: &Identity,
-    log: &Path,
+    logs: &DataDirectory,
 ) -> Result<(), ServerError> {
     let own = directory.path().canonicalize().ok();
-    let is_inside = own
-        .zip(log.canonicalize().ok())
-        .is_some_and(|(own, real)| real.starts_with(own))
-        && log == directory.log_path(SHARD)
-        && device(log) == device(directory.path());
+    let is_inside = identity.prefixes.shards().all(|shard| {
+        let log = logs.log_path(shard);
+        own.as_ref()
+            .zip(log.canonicalize().ok())
+            .is_some_and(|(own, real)| real.starts_with(own))
+            && log == directory.log_path(shard)
+            && device(&log) == device(directory.path())
+    });
     let path = directory.path().join(LOG_PLACE);
     let mut stored = identity::keep_copy(directory, identity);
     match (was_inside(directory), is_inside) {

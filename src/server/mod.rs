@@ -12,24 +12,26 @@ mod discovery;
 mod force;
 mod inspect;
 mod join;
+mod manifest;
 mod member;
 mod mend;
 mod offline;
 mod peers;
 mod restore;
 mod settings;
+mod shards;
 mod tls;
 
 use std::io;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+
 use std::sync::{Arc, OnceLock};
 
-use self::member::{Part, Role, Shared, StoppedEarly, core_main};
+use self::member::{Countdown, Part, Shared, StoppedEarly, core_main};
 use crate::api::jwt::KeyError;
 use crate::base::limits::MAILBOX_BATCHES_MAX;
-use crate::base::{ClusterId, CoreId, MemberId, ShardId};
+use crate::base::{ClusterId, MemberId, ShardId};
 use crate::config::{Config, ConfigError, Cores as CoresFlag, ListenUrl, WalWrite};
 use crate::rpc::{EdgeReading, Offer};
 use crate::runtime::clock::Clock;
@@ -39,23 +41,18 @@ use crate::runtime::disk::directory::{DataDirectory, DirectoryError};
 use crate::runtime::disk::identity::{self, IdentityError};
 use crate::runtime::disk::known::KnownError;
 use crate::runtime::disk::log::WriteMode;
-use crate::runtime::disk::{diverged, removed};
+use crate::runtime::disk::removed;
 use crate::runtime::mailbox::mailbox;
 use crate::runtime::net::{self, ListenError, Listener, Sharing};
 use crate::runtime::placement::{self, CoreRequest, PlacementError, StartError};
 use crate::runtime::preflight::{self, PreflightError};
-use crate::runtime::recovery::ShardPaths;
+
 use crate::runtime::signals::{self, Signal};
 use crate::runtime::systemd::Systemd;
 use crate::runtime::tls::{Tls, TlsError};
 use crate::runtime::{background, fatal, mmap};
-use crate::shard::event::ClientRequest;
-use crate::wal::LogIdentity;
+use crate::shard::Prefixes;
 
-/// The only shard.
-const SHARD: ShardId = ShardId(0);
-/// The core that owns the shard.
-const SHARD_CORE: CoreId = CoreId(0);
 /// Version of the API that the members agree on.
 const CLUSTER_VERSION: (u32, u32) = (3, 7);
 
@@ -99,6 +96,11 @@ pub enum ServerError {
         /// Cluster that was to be joined.
         other: ClusterId,
     },
+    /// `--shard-prefixes` are not those of the cluster.
+    #[error(
+        "this cluster was founded with --shard-prefixes={0:?}, and that cannot change: leave the flag out, or copy the keys to a new cluster"
+    )]
+    OtherPrefixes(String),
     /// The first members were not found.
     #[error("discovery failed: {0}")]
     Discovery(#[from] Box<DiscoveryError>),
@@ -148,8 +150,14 @@ pub use discovery::DiscoveryError;
 pub use force::ForceError;
 pub use inspect::{Report, inspect};
 pub use join::JoinFailure;
+pub use manifest::{Manifest, SavedShard};
 pub use offline::OfflineError;
 pub use restore::{RestoreError, restore};
+
+/// Returns the prefixes that a member will have, as far as they are known before it starts.
+pub fn prefixes_of(config: &Config) -> Prefixes {
+    identity::peek_prefixes(&config.data_dir).unwrap_or_else(|| config.placement.prefixes.clone())
+}
 
 /// Runs a member until it is told to stop.
 ///
@@ -197,116 +205,83 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         .as_deref()
         .map(DataDirectory::open)
         .transpose()?;
-    let log_directory = mend::log_directory(&directory, apart.as_ref())?;
-    let checkpoints = directory.checkpoint_directory(SHARD)?;
+    let log_directory = mend::log_directory(&directory, apart.as_ref(), ShardId::ROOT)?;
+    let logs = apart.as_ref().unwrap_or(&directory);
     let (identity, contacts) =
-        birth::load_or_create_identity(&config, &directory, &log_directory, peer_tls.as_deref())?;
+        birth::load_or_create_identity(&config, &directory, logs, peer_tls.as_deref())?;
     if removed::is_marked(&log_directory)? {
         removed::end(&log_directory);
     }
-    mend::prepare(&directory, &identity, &log_directory)?;
-    diverged::set_aside(&log_directory, &checkpoints)?;
-    let known = birth::load_known(&log_directory)?;
-    mmap::install_sigbus_handler(&log_directory).map_err(|source| ServerError::System {
+    let (mut shards, requests) =
+        shards::open(&config, &directory, apart.as_ref(), &identity, &contacts)?;
+    mend::prepare(&directory, &identity, logs)?;
+    mmap::install_sigbus_handler(logs.path()).map_err(|source| ServerError::System {
         action: "handle SIGBUS",
         source,
     })?;
     let client_tls = config.client_tls.clone().map(Tls::start).transpose()?;
     let mut sockets = Sockets::open(&config, cpus.len(), client_tls)?;
     let addresses = sockets.addresses.join(", ");
-    let mut peer_listeners = Vec::new();
+    let peer_listeners = &mut shards[0].port.listeners;
     for url in &config.urls.listen_peer {
         peer_listeners.append(&mut open_sockets(url, 1, config.reuse_port)?);
     }
     let peer_addresses: Vec<_> = peer_listeners.iter().map(Listener::local_addr).collect();
     report_device(&log_directory)?;
 
-    let seed = identity::random_u64().map_err(|source| ServerError::System {
-        action: "read random bytes",
-        source,
-    })?;
-    let shared = Shared {
+    let (mail, received): (Vec<_>, Vec<_>) = cpus
+        .iter()
+        .map(|_| mailbox::<Mail>(MAILBOX_BATCHES_MAX * shards.len()))
+        .unzip();
+    let (stop, stopped): (Vec<_>, Vec<_>) = cpus.iter().map(|_| mailbox::<Signal>(1)).unzip();
+    let checkpoints = shards
+        .iter()
+        .map(|shard| shard.paths.checkpoints.clone())
+        .collect();
+    let shared = Arc::new(Shared {
         clock: Clock::new(),
-        settings: settings::shard_settings(&config, &identity, contacts, known, seed),
+        identity: shards[0].settings.identity,
         first_members: identity.first_members.clone(),
         peer_tls,
         edge: settings::edge_config(
             &config,
             process.descriptors,
             cpus.len(),
-            &checkpoints,
+            &identity.prefixes,
+            checkpoints,
             signed_tokens,
         ),
-        log_identity: LogIdentity {
-            cluster: identity.cluster,
-            member: identity.member,
-            incarnation: identity.incarnation,
-            shard: SHARD,
-        },
-        places: ShardPaths {
-            log: log_directory,
-            checkpoints,
-        },
         mode: match config.placement.wal_write {
             WalWrite::Mapped => WriteMode::Mapped,
             WalWrite::Written => WriteMode::Written,
         },
-        closing: Arc::new(AtomicBool::new(false)),
-        open_edges: Arc::new(AtomicUsize::new(cpus.len())),
+        requests,
+        mail,
+        stop: stop.clone(),
+        starting: Countdown::new(cpus.len()),
+        handing_over: Countdown::new(cpus.len()),
+        draining: Countdown::new(cpus.len()),
+        sealing: Countdown::new(cpus.len()),
         systemd: systemd.clone(),
-    };
-    let mut mail = Vec::new();
-    let mut received = Vec::new();
-    let mut stop = Vec::new();
-    let mut stopped = Vec::new();
-    for _ in &cpus {
-        let (sender, receiver) = mailbox::<Mail>(MAILBOX_BATCHES_MAX);
-        mail.push(sender);
-        received.push(receiver);
-        let (sender, receiver) = mailbox::<Signal>(1);
-        stop.push(sender);
-        stopped.push(receiver);
-    }
-    let (requests, requests_received) = mailbox::<Vec<ClientRequest>>(MAILBOX_BATCHES_MAX);
-    let mut requests_received = Some(requests_received);
+    });
     let mut places = Vec::new();
     let mut fared: Vec<Arc<OnceLock<EdgeReading>>> = Vec::new();
-    for (id, ((&cpu, mail_received), stopped)) in (0..)
-        .map(CoreId)
-        .zip(cpus.iter().zip(received).zip(stopped))
-    {
-        let role = match requests_received.take() {
-            Some(requests) => {
-                let others = (0..).map(CoreId).zip(&mail);
-                let others = others.map(|(other, mail)| (other != id).then(|| mail.clone()));
-                Role::Shard {
-                    requests,
-                    cores: others.collect(),
-                    peer_listeners: std::mem::take(&mut peer_listeners),
-                    stop: stop.clone(),
-                }
-            }
-            None => Role::Connections {
-                requests: requests.clone(),
-            },
+    for (core, (mail, stopped)) in received.into_iter().zip(stopped).enumerate() {
+        let part = Part {
+            shared: Arc::clone(&shared),
+            listeners: sockets.for_core(),
+            mail,
+            stopped,
+            clients: Arc::default(),
+            shards: shards
+                .extract_if(.., |shard| {
+                    shard.settings.shard.place() % cpus.len() == core
+                })
+                .collect(),
         };
-        let listeners = sockets.for_core();
-        let shared = shared.clone();
-        let clients = Arc::new(OnceLock::new());
-        fared.push(Arc::clone(&clients));
-        places.push((
-            cpu,
-            Part {
-                shared,
-                listeners,
-                mail: mail_received,
-                stopped,
-                clients,
-                role,
-            },
-        ));
+        fared.push(Arc::clone(&part.clients));
+        places.push((cpus[core], part));
     }
-    drop((requests, mail));
     signals::watch(stop).map_err(|source| ServerError::System {
         action: "watch signals",
         source,

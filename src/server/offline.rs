@@ -1,10 +1,11 @@
 //! Data of a member that does not run, for the commands of operators.
 
 use std::path::PathBuf;
+use std::rc::Rc;
 
-use super::{SHARD, birth};
+use super::birth;
 use crate::base::limits::{SEGMENT_SIZE_BYTES, SLICE_STEPS_MAX};
-use crate::base::{HardState, Index};
+use crate::base::{HardState, Index, ShardId};
 use crate::checkpoint::Restored;
 use crate::config::Config;
 use crate::keyspace::steps::Steps;
@@ -77,19 +78,20 @@ pub(super) struct Found {
     pub(super) loss: Option<Loss>,
 }
 
-/// A member that does not run. Its directories are locked until this is dropped.
+/// A shard of a member that does not run. Its directories are locked until this is dropped.
 pub(super) struct Member {
+    pub(super) shard: ShardId,
     pub(super) log: PathBuf,
     pub(super) checkpoints: PathBuf,
     pub(super) geometry: Geometry,
     pub(super) identity: Identity,
     pub(super) known: KnownMembers,
-    _locked: (DataDirectory, Option<DataDirectory>),
+    _locked: Rc<(DataDirectory, Option<DataDirectory>)>,
 }
 
 impl Member {
-    /// Opens the directories of `config`.
-    pub(super) fn open(config: &Config) -> Result<Member, OfflineError> {
+    /// Opens the directories of `config`, for each shard.
+    pub(super) fn open(config: &Config) -> Result<Vec<Member>, OfflineError> {
         let nobody = || OfflineError::NoMember {
             directory: config.data_dir.clone(),
         };
@@ -105,20 +107,36 @@ impl Member {
             .as_deref()
             .map(DataDirectory::open)
             .transpose()?;
-        let log = apart.as_ref().unwrap_or(&directory).log_path(SHARD);
-        identity::restore_from_copy(&directory, &log)?;
-        let identity = identity::load(&directory)?.ok_or_else(nobody)?;
-        identity::check_owner(&log, identity.incarnation)?;
-        let known =
-            birth::load_known(&log).map_err(|error| OfflineError::Known(error.to_string()))?;
-        Ok(Member {
-            log,
-            checkpoints: directory.checkpoint_directory(SHARD)?,
-            geometry: Geometry::new(SEGMENT_SIZE_BYTES),
-            identity,
-            known,
-            _locked: (directory, apart),
-        })
+        let locked = Rc::new((directory, apart));
+        let (directory, logs) = (&locked.0, locked.1.as_ref().unwrap_or(&locked.0));
+        identity::restore_from_copy(directory, &logs.log_path(ShardId::ROOT))?;
+        let identity = identity::load(directory)?.ok_or_else(nobody)?;
+        let open = |shard| {
+            let log = logs.log_path(shard);
+            identity::check_owner(&log, identity.incarnation)?;
+            let known =
+                birth::load_known(&log).map_err(|error| OfflineError::Known(error.to_string()))?;
+            Ok(Member {
+                log,
+                checkpoints: directory.checkpoint_directory(shard)?,
+                geometry: Geometry::new(SEGMENT_SIZE_BYTES),
+                shard,
+                identity: identity.clone(),
+                known,
+                _locked: Rc::clone(&locked),
+            })
+        };
+        identity.prefixes.shards().map(open).collect()
+    }
+
+    /// Returns the line before a report about this shard. It is empty if there is no other shard.
+    pub(super) fn heading(&self) -> String {
+        let prefixes = &self.identity.prefixes;
+        if prefixes.is_empty() {
+            String::new()
+        } else {
+            format!("shard       {} {}\n", self.shard, prefixes.text(self.shard))
+        }
     }
 
     /// Returns the state with everything that the log has, committed or not as far as this member knows.
@@ -126,7 +144,7 @@ impl Member {
         if self.known.rebuild.is_some() || self.look()?.loss.is_some() {
             return Err(OfflineError::Damaged);
         }
-        let loaded = load_newest(&self.checkpoints, self.identity.cluster, SHARD)?;
+        let loaded = load_newest(&self.checkpoints, self.identity.cluster, self.shard)?;
         let mut replayer = Replayer::default();
         let mut begin = (Index(0), None);
         if let Some(restored) = loaded.restored {
@@ -161,13 +179,13 @@ impl Member {
             cluster: self.identity.cluster,
             member: self.identity.member,
             incarnation: self.identity.incarnation,
-            shard: SHARD,
+            shard: self.shard,
         }
     }
 
     /// Reads everything, and returns what holds and the first loss.
     pub(super) fn look(&self) -> Result<Found, OfflineError> {
-        let loaded = load_newest(&self.checkpoints, self.identity.cluster, SHARD)?;
+        let loaded = load_newest(&self.checkpoints, self.identity.cluster, self.shard)?;
         let base = loaded
             .restored
             .as_ref()

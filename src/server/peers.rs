@@ -10,17 +10,25 @@ use crate::base::{Instant, MemberId};
 use crate::runtime::clock::Clock;
 use crate::runtime::disk::identity::FirstMember;
 use crate::runtime::group::{PeerEvent, Peers};
+use crate::runtime::mailbox::{Receiver, Sender};
 use crate::runtime::net::Listener;
 use crate::runtime::tls::Tls;
 use crate::shard::Settings;
 use crate::shard::event::{Admission, PeerMessage};
-use crate::transport::{Transport, TransportConfig, TransportEvent, TransportStats};
+use crate::transport::{Arrival, Transport, TransportConfig, TransportEvent, TransportStats};
+
+/// A shard's part of the peer port. Only the root shard has listeners.
+pub(super) struct PeerPort {
+    pub(super) listeners: Vec<Listener>,
+    pub(super) shards: Vec<Sender<Arrival>>,
+    pub(super) arrivals: Receiver<Arrival>,
+}
 
 /// Begins to listen for other members, on the shard's core.
 pub(super) fn start(
     settings: &Settings,
     first_members: &[FirstMember],
-    listeners: Vec<Listener>,
+    port: PeerPort,
     tls: Option<Arc<Tls>>,
     is_learner: Arc<AtomicBool>,
 ) -> Box<dyn Peers> {
@@ -31,14 +39,17 @@ pub(super) fn start(
         settings.shard,
     );
     config.tls = tls;
+    config.prefixes = settings.prefixes.clone();
     let first_members = first_members.iter();
     config.first_members = first_members
         .map(|member| (member.id, member.peer_urls.clone()))
         .collect();
+    let mut transport = Transport::start(config, port.listeners);
+    transport.share_port(port.shards, port.arrivals);
     Box::new(Connections {
         own: settings.identity.member,
         is_learner,
-        transport: Transport::start(config, listeners),
+        transport,
         clock: Clock::new(),
         peers: Vec::new(),
         leaving: Vec::new(),

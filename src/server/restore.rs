@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
+use super::ServerError;
 use super::birth::{self, texts};
-use super::{SHARD, ServerError};
+use super::manifest::{self, Manifest};
 use crate::backup::ReadAt;
 use crate::backup::bbolt::{self, FileError};
 use crate::backup::import::{ImportError, import};
 use crate::base::limits::{MIB, SLICE_STEPS_MAX};
-use crate::base::{Index, Term};
+use crate::base::{Index, ShardId, Term};
 use crate::checkpoint::{CheckpointId, Origin, Writer};
 use crate::config::{Founding, RestoreCommand};
 use crate::keyspace::Keyspace;
@@ -26,6 +27,7 @@ use crate::keyspace::steps::Steps;
 use crate::runtime::disk::checkpoint::store_received;
 use crate::runtime::disk::directory::{DataDirectory, DirectoryError};
 use crate::runtime::disk::identity::Identity;
+use crate::shard::Prefixes;
 use crate::shard::event::Member;
 use crate::shard::first_rows;
 
@@ -66,6 +68,9 @@ pub enum RestoreError {
         /// The snapshot.
         path: PathBuf,
     },
+    /// The manifest of a backup lists another digest.
+    #[error("{}: this is not the snapshot that the manifest beside it lists", path.display())]
+    NotListed { path: PathBuf },
     /// The content cannot be used.
     #[error("{}: {source}", path.display())]
     Content {
@@ -105,14 +110,59 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
     for path in directories.into_iter().flatten() {
         refuse_content(path)?;
     }
-    let path = &command.file;
+    let (files, prefixes) = if command.file.is_dir() {
+        let (manifest, prefixes) =
+            Manifest::load(&command.file).map_err(|source| RestoreError::Read {
+                path: command.file.join(manifest::FILE),
+                source,
+            })?;
+        let files = prefixes
+            .shards()
+            .zip(manifest.shards)
+            .map(|(shard, saved)| {
+                (
+                    Manifest::snapshot_path(&command.file, shard),
+                    Some(saved.sha256),
+                )
+            });
+        (files.collect(), prefixes)
+    } else {
+        (vec![(command.file.clone(), None)], Prefixes::default())
+    };
+    let states = files
+        .iter()
+        .map(|(path, listed)| read_snapshot(path, listed.as_deref(), command))
+        .collect::<Result<Vec<_>, _>>()?;
+    let revision = states[0].keyspace.committed_revision();
+    let identity = NewMember {
+        data_dir: &command.data_dir,
+        wal_dir: command.wal_dir.as_deref(),
+        name: &command.name,
+        founding: command.founding.clone(),
+        prefixes,
+    }
+    .make(states)?;
+    Ok(format!(
+        "restored revision {revision} into {}, for member {} of cluster {}\n",
+        command.data_dir.display(),
+        identity.member,
+        identity.cluster
+    ))
+}
+
+/// `listed` is the digest that a manifest has for the file.
+fn read_snapshot(
+    path: &PathBuf,
+    listed: Option<&str>,
+    command: &RestoreCommand,
+) -> Result<FirstState, RestoreError> {
     let unreadable = |source| RestoreError::Read {
         path: path.clone(),
         source,
     };
     let file = File::open(path).map_err(unreadable)?;
     let size_bytes = file.metadata().map_err(unreadable)?.len();
-    let size_bytes = check_digest(&file, size_bytes, command)?;
+    let size_bytes = check_digest(&file, size_bytes, path.clone(), listed, command)?;
     let content = |source| RestoreError::Content {
         path: path.clone(),
         source,
@@ -120,23 +170,18 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
     let database = bbolt::File::open(&file, size_bytes);
     let database = database.map_err(|error: FileError| content(error.into()))?;
     let imported = import(&database, FIRST.index, command.bump_revision).map_err(content)?;
-    let mut keyspace = imported.keyspace;
-    let identity = NewMember {
-        data_dir: &command.data_dir,
-        wal_dir: command.wal_dir.as_deref(),
-        name: &command.name,
-        founding: command.founding.clone(),
-        position: FIRST,
+    Ok(FirstState {
+        keyspace: imported.keyspace,
         auth: imported.auth,
-    }
-    .make(&mut keyspace)?;
-    Ok(format!(
-        "restored revision {} into {}, for member {} of cluster {}\n",
-        imported.revision,
-        command.data_dir.display(),
-        identity.member,
-        identity.cluster
-    ))
+        position: FIRST,
+    })
+}
+
+/// State that a shard of a new cluster begins with.
+pub(super) struct FirstState {
+    pub(super) keyspace: Keyspace,
+    pub(super) auth: AuthTable,
+    pub(super) position: CheckpointId,
 }
 
 /// First member of a new cluster that begins with a state.
@@ -147,23 +192,42 @@ pub(super) struct NewMember<'a> {
     pub(super) wal_dir: Option<&'a Path>,
     pub(super) name: &'a str,
     pub(super) founding: Founding,
-    pub(super) auth: AuthTable,
-    /// Position of the state.
-    pub(super) position: CheckpointId,
+    pub(super) prefixes: Prefixes,
 }
 
 impl NewMember<'_> {
     /// Makes the directories.
-    pub(super) fn make(self, keyspace: &mut Keyspace) -> Result<Identity, RestoreError> {
+    pub(super) fn make(self, states: Vec<FirstState>) -> Result<Identity, RestoreError> {
         let directory = DataDirectory::open(self.data_dir)?;
         let apart = self.wal_dir.map(DataDirectory::open).transpose()?;
-        let log_directory = apart.as_ref().unwrap_or(&directory).log_directory(SHARD)?;
-        let checkpoints = directory.checkpoint_directory(SHARD)?;
+        for (shard, state) in self.prefixes.shards().zip(states) {
+            self.store(&directory, shard, state)?;
+        }
+        Ok(birth::restored(
+            self.founding,
+            self.prefixes,
+            self.name,
+            &directory,
+            apart.as_ref().unwrap_or(&directory),
+        )?)
+    }
+
+    fn store(
+        &self,
+        directory: &DataDirectory,
+        shard: ShardId,
+        mut state: FirstState,
+    ) -> Result<(), RestoreError> {
+        let keyspace = &mut state.keyspace;
+        if !self.prefixes.is_empty() {
+            keyspace.share_leases();
+        }
+        let checkpoints = directory.checkpoint_directory(shard)?;
         let walk = StateWalk::new(keyspace);
         let origin = Origin {
-            cluster: self.founding.cluster_id,
-            shard: SHARD,
-            term: self.position.term,
+            cluster: self.prefixes.cluster_id(self.founding.cluster_id),
+            shard,
+            term: state.position.term,
             mark: walk.mark(),
         };
         let members = self.founding.members.iter().map(|member| Member {
@@ -171,7 +235,7 @@ impl NewMember<'_> {
             peer_urls: texts(&member.peer_urls),
             ..Member::default()
         });
-        let rows = first_rows(&origin, members, &self.auth);
+        let rows = first_rows(&origin, members, &state.auth);
         let mut writer = Writer::new(origin, walk, &rows);
         let blocks = std::iter::from_fn(|| {
             while !writer.is_done() {
@@ -182,14 +246,12 @@ impl NewMember<'_> {
             }
             None
         });
-        store_received(&checkpoints, self.position.index, blocks).map_err(|source| {
+        store_received(&checkpoints, state.position.index, blocks).map_err(|source| {
             RestoreError::Write {
                 path: checkpoints.clone(),
                 source,
             }
-        })?;
-        let made = birth::restored(self.founding, self.name, &directory, &log_directory);
-        Ok(made?)
+        })
     }
 }
 
@@ -209,9 +271,10 @@ fn refuse_content(path: &Path) -> Result<(), RestoreError> {
 fn check_digest(
     file: &File,
     size_bytes: u64,
+    path: PathBuf,
+    listed: Option<&str>,
     command: &RestoreCommand,
 ) -> Result<u64, RestoreError> {
-    let path = command.file.clone();
     let has_digest = size_bytes % SECTOR_BYTES == DIGEST_BYTES;
     let content_bytes = size_bytes - if has_digest { DIGEST_BYTES } else { 0 };
     if !command.checks_digest {
@@ -238,9 +301,12 @@ fn check_digest(
     }
     let mut expected = [0; DIGEST_BYTES as usize];
     read(offset, &mut expected)?;
-    if digest.finalize().as_slice() == expected {
-        Ok(content_bytes)
-    } else {
-        Err(RestoreError::WrongDigest { path })
+    let digest = digest.finalize();
+    if digest.as_slice() != expected {
+        return Err(RestoreError::WrongDigest { path });
     }
+    if listed.is_some_and(|listed| listed != format!("{digest:x}")) {
+        return Err(RestoreError::NotListed { path });
+    }
+    Ok(content_bytes)
 }

@@ -1,13 +1,14 @@
 //! From flags to what the parts of a member are started with.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::birth::texts;
-use super::{CLUSTER_VERSION, SHARD, ServerError};
+use super::{CLUSTER_VERSION, ServerError};
 use crate::api::jwt::Jwt;
 use crate::base::FeatureLevel;
+use crate::base::ShardId;
 use crate::base::limits::{
     DESCRIPTORS_RESERVED, EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT,
     EDGE_STREAMS_DEFAULT, RECENT_ENTRIES_BYTES_MAX,
@@ -18,6 +19,7 @@ use crate::raft::Windows;
 use crate::rpc::{Allowed, Backups, EdgeConfig, Metrics, SignedTokens};
 use crate::runtime::clock;
 use crate::runtime::disk::identity::Identity;
+use crate::shard::Prefixes;
 use crate::shard::checkpoints::CheckpointLimits;
 use crate::shard::event::{self, KnownMembers, Member};
 use crate::shard::members::MembershipRules;
@@ -28,6 +30,7 @@ use crate::shard::{Settings, request_time_max};
 pub(super) fn shard_settings(
     config: &Config,
     identity: &Identity,
+    shard: ShardId,
     contacts: Vec<Member>,
     known: KnownMembers,
     seed: u64,
@@ -47,7 +50,8 @@ pub(super) fn shard_settings(
         None => Vec::new(),
     };
     Settings {
-        shard: SHARD,
+        shard,
+        prefixes: identity.prefixes.clone(),
         identity: event::Identity {
             cluster: identity.cluster,
             member: identity.member,
@@ -92,10 +96,14 @@ pub(super) fn shard_settings(
 }
 
 /// Client connections of one core, so that the log never lacks a descriptor because of them.
-fn connections_max(descriptors: Option<u64>, core_count: usize) -> usize {
-    let for_clients = descriptors.map_or(usize::MAX, |descriptors| {
-        usize::try_from(descriptors.saturating_sub(DESCRIPTORS_RESERVED)).unwrap_or(usize::MAX)
-    });
+fn connections_max(descriptors: Option<u64>, core_count: usize, shard_count: usize) -> usize {
+    let for_clients =
+        descriptors.map_or(usize::MAX, |descriptors| {
+            usize::try_from(descriptors.saturating_sub(
+                (DESCRIPTORS_RESERVED * shard_count as u64).min(descriptors / 4 * 3),
+            ))
+            .unwrap_or(usize::MAX)
+        });
     EDGE_CONNECTIONS_DEFAULT
         .min(for_clients / core_count)
         .max(1)
@@ -105,7 +113,8 @@ pub(super) fn edge_config(
     config: &Config,
     descriptors: Option<u64>,
     core_count: usize,
-    checkpoints: &Path,
+    prefixes: &Prefixes,
+    checkpoints: Vec<PathBuf>,
     signed_tokens: Option<SignedTokens>,
 ) -> EdgeConfig {
     const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
@@ -119,7 +128,7 @@ pub(super) fn edge_config(
             u32::MAX => EDGE_STREAMS_DEFAULT,
             asked => asked,
         },
-        connections_max: connections_max(descriptors, core_count),
+        connections_max: connections_max(descriptors, core_count, prefixes.shard_count()),
         metrics: Arc::new(Metrics::new(
             core_count,
             config.has_extensive_metrics,
@@ -143,7 +152,8 @@ pub(super) fn edge_config(
         signed_tokens: signed_tokens.map(Arc::new),
         bcrypt_cost: config.auth.bcrypt_cost,
         watch_notify_interval: config.watch_notify_interval,
-        backups: Backups::new(checkpoints.to_path_buf()),
+        backups: Backups::new(checkpoints),
+        prefixes: prefixes.clone(),
     }
 }
 

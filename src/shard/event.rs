@@ -13,10 +13,10 @@ pub use super::request::{
     Alarm, AlarmKind, AlarmRequest, Answer, AuthQuery, AuthResponse, Caller, Changes,
     ChangesRequest, ClientRequest, DowngradeRequest, Header, Identity, LeaseRequest, LeaseResponse,
     LocalRequest, Member, MembershipRefusal, MembershipRequest, ReadRequest, Refusal, Request,
-    Response, Status, Ticket, WriteRequest,
+    Response, ShardStatus, Status, Ticket, WriteRequest,
 };
 use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
-use crate::base::{FeatureLevel, Incarnation, Index, MemberId, Term};
+use crate::base::{FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId, Term};
 use crate::checkpoint::{Block, CheckpointError, CheckpointId, Source};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::Principal;
@@ -28,6 +28,8 @@ use crate::wal::{Commit, Location, PreparedSegment, Recovered, SegmentOpening, S
 pub enum Event<'a> {
     /// Clients asked; the shard empties the batch.
     Requests(&'a mut Vec<ClientRequest>),
+    /// Response to one of [`Effects::questions`]. Its ticket has the number of the question.
+    Answered(Answer),
     /// The bytes of [`LogEffect::Commit`] are on disk.
     CommitDurable(Commit),
     /// The opening of [`LogEffect::OpenSegment`] is on disk.
@@ -105,6 +107,8 @@ pub struct Effects {
     /// For clients, in any order between connections and in this order on one connection. None of
     /// them promises anything that is not yet durable.
     pub answers: Vec<Answer>,
+    /// For other shards of this member.
+    pub questions: Vec<Question>,
     /// For other members, in this order for each of them. They may be lost, and may leave at once: what
     /// they promise is durable.
     pub messages: Vec<(MemberId, PeerMessage)>,
@@ -118,6 +122,27 @@ pub struct Effects {
     pub notices: Vec<Notice>,
     /// This member must not go on: say why, and end.
     pub end: Option<EndReason>,
+}
+
+/// Request to another shard of this member.
+#[derive(Clone, Debug)]
+pub struct Question {
+    pub to: ShardId,
+    pub number: u32,
+    pub deadline: Instant,
+    pub caller: Caller,
+    pub request: Request,
+}
+
+impl Question {
+    pub fn with_ticket(self, ticket: Ticket) -> ClientRequest {
+        ClientRequest {
+            ticket,
+            deadline: self.deadline,
+            caller: self.caller,
+            request: self.request,
+        }
+    }
 }
 
 /// Decides which connections of other members are accepted.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::Shard;
 use super::event::Header;
+use crate::base::ShardId;
 use crate::keyspace::events::{Event, EventCursor, EventFilter, EventsCompacted, EventsRead};
 use crate::keyspace::request::KeyRange;
 use crate::keyspace::revision::Revision;
@@ -15,6 +16,7 @@ use crate::keyspace::steps::Steps;
 /// Committed changes of one or more turns.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
+    pub shard: ShardId,
     /// Main revision of the first change.
     pub from: i64,
     /// Main revision behind the last change. All changes in between are in the batch.
@@ -101,6 +103,7 @@ impl Feed {
             ..Batch::default()
         };
         Some(Batch {
+            shard: shard.id(),
             next: next.main,
             header: Header {
                 revision: next.main - 1,

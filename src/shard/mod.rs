@@ -12,6 +12,7 @@
 
 mod group;
 mod requests;
+mod sharding;
 mod state;
 mod storage;
 
@@ -38,6 +39,8 @@ use self::requests::origin::{Origin, Outgoing};
 use self::requests::pending::{Awaits, RequestKey};
 use self::requests::{Requests, needs};
 pub use self::requests::{members, size};
+use self::sharding::Sharding;
+pub use self::sharding::prefixes::{PrefixError, Prefixes};
 use self::state::State;
 pub use self::state::auto_compaction::AutoCompaction;
 use self::state::auto_compaction::AutoCompactor;
@@ -66,6 +69,8 @@ use crate::wal::{Appender, CommitStep};
 pub struct Settings {
     /// Number of the shard.
     pub shard: ShardId,
+    /// Prefixes of all shards of the cluster.
+    pub prefixes: Prefixes,
     /// Cluster and member.
     pub identity: Identity,
     /// Introduction of this member: name, peer and client URLs.
@@ -125,6 +130,7 @@ pub struct Shard {
     leases: LeaseTimers,
     compactor: AutoCompactor,
     group: Group,
+    sharding: Sharding,
     /// Reports for the operator, of this event.
     notices: Vec<Notice>,
     /// Reason why this member must not go on.
@@ -150,6 +156,9 @@ impl Shard {
         let mut log = log;
         log.plant(settings.planted);
         state.keyspace.plant(settings.planted);
+        if !settings.prefixes.is_empty() {
+            state.keyspace.share_leases();
+        }
         let mut hard_state = hard_state;
         // A log that was lost as a whole comes back from the leader, from its first entry on.
         let founds = !settings.initial_members.is_empty() && settings.known.rebuild.is_none();
@@ -221,6 +230,7 @@ impl Shard {
             requests: Requests::new(settings.seed),
             leases: LeaseTimers::default(),
             compactor: AutoCompactor::default(),
+            sharding: Sharding::default(),
             group: Group::new(has_peers, &settings.known, known, settings.recent_bytes_max),
             settings,
             notices: Vec::new(),
@@ -244,16 +254,15 @@ impl Shard {
         self.requests.pending.now = now;
         match event {
             Event::Requests(batch) => {
-                for ClientRequest {
-                    ticket,
-                    caller,
-                    deadline,
-                    request,
-                } in batch.drain(..)
-                {
-                    self.identify(Origin::Client(ticket), deadline, caller, request);
+                for request in batch.drain(..) {
+                    if self.concerns_all_shards(&request) {
+                        self.spread(request);
+                    } else {
+                        self.take_from_client(request);
+                    }
                 }
             }
+            Event::Answered(answer) => self.shard_answered(answer),
             Event::CommitDurable(commit) => {
                 self.storage.sync.end();
                 let durable = self.storage.log.durable(commit);
@@ -313,6 +322,7 @@ impl Shard {
                     let revision = self.state.keyspace.committed_revision();
                     self.compactor.tick(kept, now, revision);
                 }
+                self.tick_sharding(now);
                 self.expire(now);
             }
             Event::LogIdle => {
@@ -339,12 +349,21 @@ impl Shard {
         self.upkeep(now, steps, effects);
     }
 
+    fn take_from_client(&mut self, asked: ClientRequest) {
+        self.identify(
+            Origin::Client(asked.ticket),
+            asked.deadline,
+            asked.caller,
+            asked.request,
+        );
+    }
+
     /// Takes a request of a client, here or at another member: answers it at once, or adds it to the pending ones.
     fn take(&mut self, origin: Origin, deadline: Instant, caller: Caller, request: Request) {
-        if self.stopping {
+        if self.stopping || self.has_left_before_root() {
             return self.refuse(origin, Refusal::Stopped);
         }
-        if caller == Caller::BadToken && self.state.cluster.auth().is_enabled() {
+        if caller == Caller::BadToken && self.auth().is_enabled() {
             return self.refuse(origin, AuthError::InvalidToken.into());
         }
         match request {
@@ -370,16 +389,20 @@ impl Shard {
         caller: &Caller,
         request: LocalRequest,
     ) {
+        if *caller != Caller::Member && !self.has_auth() {
+            return self.refuse(origin, Refusal::NoLeader);
+        }
         let cluster = &self.state.cluster;
-        if let Err(refusal) = self.authorize(cluster.auth(), caller, |check| {
-            needs::of_local(request, check)
-        }) {
+        if let Err(refusal) =
+            self.authorize(self.auth(), caller, |check| needs::of_local(request, check))
+        {
             return self.refuse(origin, refusal);
         }
         let response = match request {
             LocalRequest::Status => Response::Status(Box::new(self.status())),
             LocalRequest::MemberList => Response::MemberList(cluster.members()),
             LocalRequest::ReadMode => Response::ReadMode(cluster.read_mode()),
+            LocalRequest::Shards => Response::Shards(vec![self.shard_status()]),
             LocalRequest::Figures => Response::Figures(Box::new(self.figures())),
             LocalRequest::User => Response::Auth(AuthResponse::User(caller.user().cloned())),
             LocalRequest::RequireRoot => Response::Permitted,
@@ -464,6 +487,7 @@ impl Shard {
         self.compare_digest();
         self.drive_log(now, effects);
         self.release();
+        self.ask_root();
         self.deliver(effects);
     }
 
@@ -573,6 +597,9 @@ impl Shard {
     fn deliver(&mut self, effects: &mut Effects) {
         for response in self.requests.outgoing.drain(..) {
             match response.to {
+                Origin::Client(ticket) if self.sharding.is_spread(ticket) => {
+                    self.sharding.root_answered(response.into_answer(ticket))
+                }
                 Origin::Client(ticket) => effects.answers.push(response.into_answer(ticket)),
                 // That member finds the outcome in its log, or another leader's.
                 Origin::Member { term: Some(_), .. }
@@ -596,6 +623,7 @@ impl Shard {
                 }
             }
         }
+        self.sharding.deliver(effects);
         self.send_lagging(&mut effects.log_reads);
         let admission_version = (
             self.membership_changes(),

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::figures::Figures;
-use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, Term};
+use super::sharding::root::{RootQuestion, RootView};
+use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, ShardId, Term};
 use crate::keyspace::auth::{self, AuthError, Permission, Principal, TokenDigest};
 use crate::keyspace::events::Event;
 use crate::keyspace::request::{
@@ -102,11 +103,18 @@ pub enum ReadRequest {
     Leases,
     /// Question about users and roles, linearizable.
     Auth(AuthQuery),
+    /// Question of a prefix shard to the root shard of the same member.
+    Root(Box<RootQuestion>),
+    /// Succeeds if the caller may delete the keys that this shard has of a lease. Linearizable.
+    MayRevoke(LeaseId),
 }
 
 impl ReadRequest {
     pub(crate) fn is_probe(&self, caller: &Caller) -> bool {
-        matches!((self, caller), (ReadRequest::Range(_), Caller::Member))
+        matches!(
+            (self, caller),
+            (ReadRequest::Range(_) | ReadRequest::Root(_), Caller::Member)
+        )
     }
 }
 
@@ -184,6 +192,8 @@ pub enum WriteRequest {
     Auth(auth::Change),
     /// Maintenance.Downgrade.
     Downgrade(DowngradeRequest),
+    /// Succeeds once a prefix shard has followed the present users, roles and floor of the root shard, and the end of this lease.
+    CatchUp(LeaseId),
 }
 
 impl WriteRequest {
@@ -209,6 +219,8 @@ pub enum LocalRequest {
     RequireRoot,
     /// User of the caller.
     User,
+    /// Admin.Shards.
+    Shards,
     /// Figures for the metrics.
     Figures,
 }
@@ -393,6 +405,18 @@ pub struct Answer {
     pub result: Result<Response, Refusal>,
 }
 
+impl Answer {
+    /// Returns the response to a request that has reached no shard.
+    pub fn refused(ticket: Ticket, refusal: Refusal) -> Answer {
+        Answer {
+            ticket,
+            begun: Instant::default(),
+            header: Header::default(),
+            result: Err(refusal),
+        }
+    }
+}
+
 /// The parts of etcd's ResponseHeader that vary; ids are the same for every answer of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
@@ -442,12 +466,26 @@ pub enum Response {
     Checkpoint(Index),
     /// To a request about users and roles.
     Auth(AuthResponse),
-    /// To [`LocalRequest::RequireRoot`].
+    /// To a request that only succeeds or fails.
     Permitted,
+    /// To [`ReadRequest::Root`].
+    Root(Box<RootView>),
+    /// To [`LocalRequest::Shards`], in the order of the ids.
+    Shards(Vec<ShardStatus>),
     /// To a step of a downgrade: the version of the cluster before it.
     Downgrade((u32, u32)),
     /// To a request for figures.
     Figures(Box<Figures>),
+}
+
+/// A member's view of a shard.
+#[derive(Clone, Debug)]
+pub struct ShardStatus {
+    pub id: ShardId,
+    /// Empty for the root shard.
+    pub prefix: String,
+    pub revision: i64,
+    pub status: Status,
 }
 
 /// A member's own view of itself and the cluster.
@@ -534,6 +572,9 @@ pub enum Refusal {
     /// A downgrade is enabled already.
     #[error("a downgrade is enabled")]
     Downgraded,
+    /// The keys of the request lie in these two shards, and perhaps in more.
+    #[error("the keys lie in the shards {0} and {1}")]
+    SpansShards(ShardId, ShardId),
     /// The member is stopping.
     #[error("server stopped")]
     Stopped,

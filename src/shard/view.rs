@@ -6,6 +6,7 @@ use super::Shard;
 use super::cluster::ClusterState;
 use super::event::{Admission, Member, Status};
 use crate::base::Instant;
+use crate::base::ShardId;
 use crate::base::limits::{
     PAGE_SIZE_BYTES, RECLAIM_UNPAID_CHANGES_MAX, SLICE_ARRIVAL_STEPS, SLICE_BACKGROUND_STEPS,
     SLICE_STEPS_MAX,
@@ -31,7 +32,8 @@ impl Shard {
         self.has_job()
             || self.state.applier.has_work()
             || (!self.requests.writes.is_empty() && self.may_evaluate())
-            || self.requests.reads.has_work()
+            || self.requests.reads.has_work() && self.has_auth()
+            || self.can_follow_root() && self.may_evaluate()
             || self.can_identify()
     }
 
@@ -104,6 +106,10 @@ impl Shard {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         self.raft.next_deadline()
+    }
+
+    pub fn id(&self) -> ShardId {
+        self.settings.shard
     }
 
     pub fn election_timeout(&self) -> Duration {

@@ -172,6 +172,7 @@ pub(super) fn kind_of(result: &Result<Response, Refusal>) -> &'static str {
         Err(Refusal::NoLeaderInTime) => "no leader in time",
         Err(Refusal::TooManyRequests) => "too many requests",
         Err(Refusal::NoSpace) => "no space",
+        Err(Refusal::SpansShards(..)) => "several shards",
         Err(Refusal::Corrupt) => "corrupt",
         Err(Refusal::TooLarge) => "too large",
         Err(Refusal::Stopped) => "stopped",

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use super::dice::Dice;
 use super::network::Weather;
+use crate::base::ShardId;
 use crate::raft::Windows;
+use crate::shard::Prefixes;
 use crate::shard::checkpoints::CheckpointLimits;
 use crate::shard::members::MembershipRules;
 use crate::wal::Geometry;
@@ -108,6 +110,8 @@ const GROUP_MAX: usize = 7;
 /// Conditions of one run.
 #[derive(Clone, Debug)]
 pub struct Conditions {
+    pub shard: ShardId,
+    pub prefixes: Prefixes,
     /// Faults with their relative frequency.
     pub faults: Vec<(u32, FaultKind)>,
     /// Mean time between two faults.
@@ -214,6 +218,8 @@ impl Conditions {
         // A transaction has up to four values.
         let value_long_max = Geometry::new(segment_size_bytes).entry_size_bytes_max() / 5;
         Conditions {
+            shard: ShardId::ROOT,
+            prefixes: Prefixes::default(),
             faults,
             fault_interval: dice.time(millis(450), millis(850)),
             pursued_per_million: [0, 0, 200_000, 600_000][dice.place(4)],

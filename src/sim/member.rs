@@ -14,7 +14,7 @@ use super::trace::StartFailure;
 use super::watchers::Hub;
 use crate::base::limits::{PAGE_SIZE_BYTES, RECOVERY_CUTS_MAX};
 use crate::base::planted::{Defect, Planted};
-use crate::base::{ClusterId, FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId};
+use crate::base::{ClusterId, FeatureLevel, Incarnation, Index, Instant, MemberId};
 use crate::checkpoint::Source;
 use crate::shard::event::{Admission, Identity, KnownMembers, LogRead, Member as ShardMember};
 use crate::shard::{Settings, Shard};
@@ -343,14 +343,15 @@ impl Member {
             cluster: CLUSTER,
             member: self.id(),
             incarnation: self.incarnation,
-            shard: ShardId(0),
+            shard: self.conditions.shard,
         }
     }
 
     fn settings(&self, seed: u64, planted: Planted) -> Settings {
         let conditions = &self.conditions;
         Settings {
-            shard: ShardId(0),
+            shard: conditions.shard,
+            prefixes: conditions.prefixes.clone(),
             identity: Identity {
                 cluster: CLUSTER,
                 member: self.id(),

@@ -17,8 +17,9 @@ use crate::base::limits::{PEER_HANDSHAKES_MAX, PEER_RECEIVE_BUFFER_BYTES};
 use crate::base::{MemberId, Term};
 use crate::raft::{Body, Message};
 use crate::runtime::executor::{Elapsed, Queue, spawn_local, timeout};
+use crate::runtime::mailbox;
 use crate::runtime::net::{Accepted, Listener};
-use crate::runtime::peer_socket::{PeerSocket, Receiver, Sender};
+use crate::runtime::peer_socket::{MovingSocket, PeerSocket, Receiver, Sender};
 use crate::shard::event::PeerMessage;
 
 /// Error of a greeting.
@@ -194,29 +195,80 @@ impl Drop for Unknown {
     }
 }
 
-/// Serves an accepted connection.
+/// Connection with a hello for another shard than the one that has accepted it.
+pub struct Arrival {
+    socket: MovingSocket,
+    address: SocketAddr,
+    hello: Hello,
+}
+
+/// Serves the connections that another shard passes on.
+pub(super) async fn take_arrivals(shared: Weak<Shared>, mut arrivals: mailbox::Receiver<Arrival>) {
+    while let Some(Arrival {
+        socket,
+        address,
+        hello,
+    }) = arrivals.receive().await
+        && let Some(shared) = shared.upgrade()
+    {
+        match socket.settle() {
+            Ok(socket) => {
+                spawn_local(Queue::Connections, serve(shared, socket, address, hello)).detach()
+            }
+            Err(error) => complain(&shared, Some(hello.from.member), address, &error.into()),
+        }
+    }
+}
+
+/// Serves an accepted connection, or passes it on to its shard.
 async fn welcome(shared: Rc<Shared>, unknown: Unknown, accepted: Accepted) {
     let address = accepted.peer_addr();
     let heard = hear(&shared, accepted).await;
     drop(unknown);
-    match heard {
-        Ok(None) => tracing::info!(%address, "told a new member who belongs to the cluster"),
-        Ok(Some(greeted)) => {
-            let peer = greeted.link.terms.peer;
-            let path = greeted.link.terms.path;
+    let (socket, hello) = match heard {
+        Ok(Some(heard)) => heard,
+        Ok(None) => return tracing::info!(%address, "told a new member who belongs to the cluster"),
+        Err((member, error)) => return complain(&shared, member, address, &error),
+    };
+    let shard = hello.from.shard;
+    let other = shared
+        .shards
+        .borrow()
+        .get(shard.place())
+        .filter(|_| shard != shared.own.shard)
+        .cloned();
+    let Some(other) = other else {
+        return serve(shared, socket, address, hello).await;
+    };
+    // Ignore errors: the connection is closed, and the peer tries again.
+    let _passed = socket.release().map(|socket| {
+        other
+            .send(Arrival {
+                socket,
+                address,
+                hello,
+            })
+            .is_ok()
+    });
+}
+
+async fn serve(shared: Rc<Shared>, socket: PeerSocket, address: SocketAddr, hello: Hello) {
+    let (peer, path) = (hello.from.member, hello.path);
+    match reply(&shared, socket, hello) {
+        Ok(greeted) => {
             tracing::debug!(%peer, %path, %address, "peer connected");
             let error = greeted.run(&shared).await;
             complain_of_link(&shared, peer, &error);
         }
-        Err((member, error)) => complain(&shared, member, address, &error),
+        Err(error) => complain(&shared, Some(peer), address, &error),
     }
 }
 
-/// Reads the greeting and replies to it. Returns `None` if the peer only asked for the members.
+/// Reads the greeting. Returns `None` if the peer only asked for the members.
 async fn hear(
     shared: &Shared,
     accepted: Accepted,
-) -> Result<Option<Greeted>, (Option<MemberId>, GreetError)> {
+) -> Result<Option<(PeerSocket, Hello)>, (Option<MemberId>, GreetError)> {
     let nobody = |error: GreetError| (None, error);
     let tls = shared.config.tls.as_deref();
     let tls = tls.map(|tls| (tls, shared.table.borrow().hosts()));
@@ -247,22 +299,26 @@ async fn hear(
         .map_err(|error| nobody(error.into()))?
         .map_err(nobody)?;
     let Some(hello) = hello else {
-        let view = {
+        let mut view = {
             let admission = &shared.table.borrow().admission;
             ClusterView::new(shared.own.cluster, &shared.config.first_members, admission)
         };
+        view.prefixes = shared.config.prefixes.texts().to_vec();
         let answered = join::answer(socket.sender, &view).await;
         return answered.map(|()| None).map_err(|e| nobody(e.into()));
     };
+    if buffer.len() > HELLO_BYTES {
+        return Err((Some(hello.from.member), GreetError::More));
+    }
+    Ok(Some((socket, hello)))
+}
+
+fn reply(shared: &Shared, socket: PeerSocket, hello: Hello) -> Result<Greeted, GreetError> {
     // Without this, a connection could outlive the transport, and its messages would reach nothing.
     if shared.ended.get() {
-        return Err(nobody(GreetError::Closed));
+        return Err(GreetError::Closed);
     }
     let member = hello.from.member;
-    let because = |error: GreetError| (Some(member), error);
-    if buffer.len() > HELLO_BYTES {
-        return Err(because(GreetError::More));
-    }
     let reply = {
         let table = shared.table.borrow();
         let verdict = hello
@@ -273,10 +329,8 @@ async fn hear(
             verdict,
         }
     };
-    send_whole(&socket.sender, &reply.to_bytes(member)).map_err(|e| because(e.into()))?;
-    let version = reply
-        .verdict
-        .map_err(|refusal| because(GreetError::Refused(refusal)))?;
+    send_whole(&socket.sender, &reply.to_bytes(member))?;
+    let version = reply.verdict.map_err(GreetError::Refused)?;
     let terms = LinkTerms {
         peer: member,
         incarnation: hello.from.incarnation,
@@ -288,12 +342,11 @@ async fn hear(
         shard: shared.own.shard,
     };
     let link = open_link(shared, terms, socket.sender);
-    buffer.clear();
-    Ok(Some(Greeted {
+    Ok(Greeted {
         link,
         receiver: socket.receiver,
-        rest: buffer,
-    }))
+        rest: Vec::with_capacity(PEER_RECEIVE_BUFFER_BYTES),
+    })
 }
 
 /// Logs why an accepted connection is refused.

@@ -44,6 +44,9 @@ pub struct ClusterView {
     pub first_members: Vec<ListedMember>,
     /// Present members.
     pub members: Vec<ListedMember>,
+    /// Prefixes of the shards.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub prefixes: Vec<String>,
 }
 
 /// A member in a [`ClusterView`].
@@ -81,6 +84,7 @@ impl ClusterView {
             index: admission.members_at.0,
             first_members: first_members.collect(),
             members: members.collect(),
+            prefixes: Vec::new(),
         }
     }
 

@@ -38,9 +38,13 @@ use crate::base::prng::Prng;
 use crate::base::{ClusterId, FeatureLevel, Incarnation, MemberId, ShardId};
 use crate::runtime::clock;
 use crate::runtime::executor::{Queue, Task, spawn_local};
+use crate::runtime::mailbox::{Receiver, Sender};
 use crate::runtime::net::Listener;
 use crate::runtime::tls::Tls;
+use crate::shard::Prefixes;
 use crate::shard::event::{Admission, PeerMessage};
+
+pub use self::greet::Arrival;
 
 /// Identity of this member, and its timeouts.
 #[derive(Clone, Debug)]
@@ -57,6 +61,8 @@ pub struct TransportConfig {
     pub level: FeatureLevel,
     /// First members of the cluster with their peer URLs, for members that join.
     pub first_members: Vec<(MemberId, Vec<String>)>,
+    /// Prefixes of the shards, for members that join.
+    pub prefixes: Prefixes,
     /// TLS of the peer port, if it has some.
     pub tls: Option<Arc<Tls>>,
     /// Timeout for the peer's kernel to accept a connection.
@@ -92,6 +98,7 @@ impl TransportConfig {
             level: FeatureLevel::NEWEST,
             first_members: Vec::new(),
             tls: None,
+            prefixes: Prefixes::default(),
             connect_timeout: PEER_CONNECT_TIMEOUT,
             handshake_timeout: PEER_HANDSHAKE_TIMEOUT,
             frame_timeout: PEER_FRAME_TIMEOUT,
@@ -141,6 +148,8 @@ struct Shared {
     config: TransportConfig,
     inbox: Inbox,
     table: RefCell<Table>,
+    /// Transports of all shards of this member, by their ids.
+    shards: RefCell<Vec<Sender<Arrival>>>,
     /// Randomness for the pauses between attempts.
     random: RefCell<Prng>,
     /// Set when the transport is dropped. A greeting that arrives later gets no connection.
@@ -150,7 +159,7 @@ struct Shared {
 /// Connections of one shard. Dropping it closes them.
 pub struct Transport {
     shared: Rc<Shared>,
-    _listening: Vec<Task<()>>,
+    listening: Vec<Task<()>>,
 }
 
 impl Transport {
@@ -170,7 +179,8 @@ impl Transport {
             own,
             config,
             inbox: Inbox::default(),
-            table: RefCell::new(Table::new(own.member)),
+            table: RefCell::new(Table::new(own.member, own.shard)),
+            shards: RefCell::default(),
             random: RefCell::new(Prng::from_seed(seed)),
             ended: Cell::new(false),
         });
@@ -181,10 +191,16 @@ impl Transport {
                 spawn_local(Queue::Connections, accepting)
             })
             .collect();
-        Transport {
-            shared,
-            _listening: listening,
-        }
+        Transport { shared, listening }
+    }
+
+    /// Shares the peer port among shards: passes connections on to the shard that they greet, and takes those for this shard.
+    pub fn share_port(&mut self, shards: Vec<Sender<Arrival>>, arrivals: Receiver<Arrival>) {
+        self.shared.shards.replace(shards);
+        self.listening.push(spawn_local(
+            Queue::Connections,
+            greet::take_arrivals(Rc::downgrade(&self.shared), arrivals),
+        ));
     }
 
     /// Sets the peers with their URLs. Disconnects members that are not among them any more, and connects to new URLs.

@@ -16,9 +16,9 @@ use super::inbox::Inbox;
 use super::link::{Link, LinkShares, LinkTerms, LongFrame};
 use super::outgoing::{Waiting, path_of};
 use super::{TransportEvent, TransportStats};
-use crate::base::MemberId;
 use crate::base::limits::{PEER_COMPLAINTS_MAX, PEER_UNKNOWN_MAX};
 use crate::base::url::Url;
+use crate::base::{MemberId, ShardId};
 use crate::raft::{Body, PeerIncarnations};
 use crate::runtime::executor::Task;
 use crate::runtime::meters::{METERS, PeerMeters};
@@ -28,6 +28,7 @@ use crate::shard::event::{Admission, PeerMessage};
 #[derive(Default)]
 pub(super) struct Table {
     own: MemberId,
+    shard: ShardId,
     pub(super) peers: BTreeMap<MemberId, Peer>,
     pub(super) admission: Admission,
     /// Number of connections without a greeting so far.
@@ -106,9 +107,10 @@ impl Lane {
 }
 
 impl Table {
-    pub(super) fn new(own: MemberId) -> Table {
+    pub(super) fn new(own: MemberId, shard: ShardId) -> Table {
         Table {
             own,
+            shard,
             ..Table::default()
         }
     }
@@ -150,7 +152,7 @@ impl Table {
         let peer = self
             .peers
             .entry(member)
-            .or_insert_with(|| Peer::new(self.own, member));
+            .or_insert_with(|| Peer::new(self.own, self.shard, member));
         LinkShares {
             waiting: Rc::clone(&peer.lanes[lane_of(path)].waiting),
             lost: Rc::clone(&peer.lost),
@@ -176,7 +178,7 @@ impl Table {
         let peer = self
             .peers
             .entry(member)
-            .or_insert_with(|| Peer::new(self.own, member));
+            .or_insert_with(|| Peer::new(self.own, self.shard, member));
         if peer.urls.as_deref() == Some(urls) {
             return None;
         }
@@ -192,7 +194,7 @@ impl Table {
         let peer = self
             .peers
             .entry(terms.peer)
-            .or_insert_with(|| Peer::new(self.own, terms.peer));
+            .or_insert_with(|| Peer::new(self.own, self.shard, terms.peer));
         if peer.links().any(|held| held.terms.outranks(terms)) {
             link.close();
             return;
@@ -334,9 +336,9 @@ impl Table {
 }
 
 impl Peer {
-    fn new(own: MemberId, id: MemberId) -> Peer {
+    fn new(own: MemberId, shard: ShardId, id: MemberId) -> Peer {
         Peer {
-            meters: PeerMeters::new(own, id),
+            meters: PeerMeters::new(own, id, shard),
             urls: None,
             dialers: Vec::new(),
             lanes: Default::default(),

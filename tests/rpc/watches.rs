@@ -103,6 +103,7 @@ impl Rig {
         self.core.clock.advance(WATCH_ROUND_PAUSE);
         if !is_lost {
             self.core.router.deliver_changes(Arc::new(Batch {
+                shard: kontiki::base::ShardId::ROOT,
                 from,
                 next,
                 header: Header {

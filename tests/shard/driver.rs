@@ -19,7 +19,7 @@ use kontiki::shard::event::{
 };
 use kontiki::shard::members::MembershipRules;
 use kontiki::shard::replay::{Piece, Replayed, Replayer};
-use kontiki::shard::{Settings, Shard};
+use kontiki::shard::{Prefixes, Settings, Shard};
 use kontiki::wal::{
     Appender, Cut, Geometry, LogIdentity, Outcome, PreparedSegment, Recovery, SegmentFile,
     SegmentSequence,
@@ -120,6 +120,7 @@ pub(crate) fn settings() -> Settings {
     };
     Settings {
         shard: ShardId(0),
+        prefixes: Prefixes::default(),
         identity: Identity {
             cluster: CLUSTER,
             member: MEMBER,

@@ -25,6 +25,30 @@ pub struct ReadModeResponse {
     #[prost(enumeration = "ReadMode", tag = "2")]
     pub mode: i32,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<Shard>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Shard {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub leader: u64,
+    #[prost(int64, tag = "4")]
+    pub revision: i64,
+    #[prost(int64, tag = "5")]
+    pub db_size: i64,
+    #[prost(bool, tag = "6")]
+    pub is_learner: bool,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ReadMode {

@@ -19,10 +19,12 @@ mod user;
 
 mod check;
 mod explain;
+mod shards;
 mod top;
 
 use clap::{Args, Subcommand};
 use kontiki::config::{ETCD_VERSION, KONTIKI_VERSION};
+use std::path::PathBuf;
 
 use super::failure::{Failure, Outcome};
 use super::flags::Flags;
@@ -79,6 +81,10 @@ pub(super) enum Command {
     /// Put a load on the cluster, and judge the result
     #[command(subcommand)]
     Check(check::Check),
+    /// Show the shards, as a member sees them
+    Shards,
+    /// Save a snapshot of each shard in a new directory, for `kontiki restore`
+    Backup { directory: PathBuf },
     /// Show what the members do now
     Top(top::Top),
     /// Say why a member is not ready, and what to do
@@ -126,6 +132,8 @@ impl Command {
             Command::User(command) => command.run(flags.client()?, out),
             Command::Role(command) => command.run(flags.client()?, out),
             Command::Check(command) => command.run(flags.client()?),
+            Command::Shards => shards::show(flags.client()?, out),
+            Command::Backup { directory } => shards::back_up(flags, &directory),
             Command::Top(command) => command.run(flags.client()?, out),
             Command::Explain(command) => command.run(flags.client()?, out),
             Command::Version => {

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use kontiki::api::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use kontiki::api::pb::kontiki::ShardsRequest;
 use kontiki::base::Instant;
+use kontiki::base::ShardId;
 use kontiki::config::{RestoreInvocation, parse_restore};
 use kontiki::server;
 use sha2::{Digest as _, Sha256};
@@ -111,28 +113,47 @@ impl Restore {
     }
 }
 
-fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
+pub(super) fn require_single_endpoint(client: &mut Client) -> Outcome {
     if client.split(false)?.len() > 1 {
         return Err(Failure::error(
             "a snapshot is the state of one member: name a single endpoint",
         ));
     }
+    Ok(())
+}
+
+fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
+    require_single_endpoint(&mut client)?;
     let part = path.with_added_extension("part");
-    let saved = download(client, &part, due).and_then(|version| {
+    let saved = download(&mut client, ShardId::ROOT, &part, due).and_then(|(version, _)| {
         publish(&part, path).map_err(file_error(path))?;
         Ok(version)
     });
     // Ignore errors: the file may never have been created.
     let version = saved.inspect_err(|_| drop(fs::remove_file(&part)))?;
     print_line(format!("Snapshot saved at {}", path.display()))?;
+    if client
+        .call(&ShardsRequest {})
+        .is_ok_and(|response| response.shards.len() > 1)
+    {
+        eprintln!(
+            "Warning: the snapshot lacks the keys of the prefix shards; `kontiki backup` saves all shards"
+        );
+    }
     if !version.is_empty() {
         print_line(format!("Server version {version}"))?;
     }
     Ok(())
 }
 
-/// Writes a snapshot, whose last message is the digest of the earlier ones. Returns the version of its storage.
-fn download(mut client: Client, path: &Path, due: Instant) -> Outcome<String> {
+/// Writes a snapshot, whose last message is the digest of the earlier ones. Returns the version of its storage, and
+/// the digest.
+pub(super) fn download(
+    client: &mut Client,
+    shard: ShardId,
+    path: &Path,
+    due: Instant,
+) -> Outcome<(String, String)> {
     let mut file = File::options()
         .write(true)
         .create(true)
@@ -140,7 +161,10 @@ fn download(mut client: Client, path: &Path, due: Instant) -> Outcome<String> {
         .mode(0o600)
         .open(path)
         .map_err(file_error(path))?;
-    client.stream(SnapshotRequest::PATH, &[])?;
+    client.stream(
+        SnapshotRequest::PATH,
+        &[("kontiki-shard", &shard.to_string())],
+    )?;
     client.send(&SnapshotRequest {}, true)?;
     let (mut digest, mut last) = (Sha256::new(), SnapshotResponse::default());
     while let Some(message) = client.receive::<SnapshotResponse>(due)? {
@@ -154,14 +178,14 @@ fn download(mut client: Client, path: &Path, due: Instant) -> Outcome<String> {
         ));
     }
     file.sync_all().map_err(file_error(path))?;
-    Ok(last.version)
+    Ok((last.version, format!("{:x}", last.blob)))
 }
 
-fn publish(part: &Path, path: &Path) -> io::Result<()> {
+pub(super) fn publish(part: &Path, path: &Path) -> io::Result<()> {
     fs::rename(part, path)?;
     File::open(path.with_file_name("."))?.sync_all()
 }
 
-fn file_error(path: &Path) -> impl Fn(io::Error) -> Failure {
+pub(super) fn file_error(path: &Path) -> impl Fn(io::Error) -> Failure {
     |error| Failure::error(format!("{}: {error}", path.display()))
 }

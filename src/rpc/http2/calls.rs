@@ -29,7 +29,7 @@ use crate::base::limits::{
     EDGE_HEADER_LIST_BYTES_MAX, EDGE_STALL_MS_MAX, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAMS_MAX,
     EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
 };
-use crate::base::{Instant, MemberId};
+use crate::base::{Instant, MemberId, ShardId};
 use crate::rpc::call::{Body, Call, Paging, Question, State, Stream};
 use crate::rpc::counters::{Stages, count};
 use crate::rpc::edge::{Edge, Share};
@@ -38,7 +38,9 @@ use crate::rpc::metrics::RARE;
 use crate::rpc::watches::Inbox;
 use crate::rpc::{Client, Offer};
 use crate::runtime::router::Session;
-use crate::shard::event::{Answer, Caller, LeaseResponse, LocalRequest, Request, Response};
+use crate::shard::event::{
+    Answer, Caller, LeaseResponse, LocalRequest, Refusal, Request, Response, WriteRequest,
+};
 
 /// The calls of a connection, with the connection as HTTP/2 sees it.
 pub(super) struct Calls {
@@ -274,6 +276,7 @@ impl Calls {
         };
         let slot = self.insert(Call {
             method: Some(head.method),
+            shard: fields.shard,
             caller,
             needs_leader: head.needs_leader,
             content_type: fields.response_content_type(),
@@ -284,7 +287,9 @@ impl Calls {
             return self.refuse(slot, CALLS_FULL);
         }
         self.hold(slot, Share::Calls, 0);
-        if end {
+        if fields.shard.place() >= self.edge.config.prefixes.shard_count() {
+            self.end(slot, &status::NO_SUCH_SHARD);
+        } else if end {
             self.end(slot, &head.method.without_message());
         }
     }
@@ -482,32 +487,58 @@ impl Calls {
 
     /// Submits a request that the shard may take this long for.
     fn ask_shard_within(&mut self, slot: u32, time_max: Duration, request: Request) {
-        self.submit(
-            slot,
-            time_max,
-            self.calls[slot as usize].caller.clone(),
-            request,
-        );
+        match self.shard_of(slot, &request) {
+            Ok(shard) => self.submit(
+                slot,
+                shard,
+                time_max,
+                self.calls[slot as usize].caller.clone(),
+                request,
+            ),
+            Err(refusal) => self.end(slot, &self.edge.explain(refusal)),
+        }
+    }
+
+    fn shard_of(&self, slot: u32, request: &Request) -> Result<ShardId, Refusal> {
+        match request {
+            Request::Local(LocalRequest::Checkpoint)
+            | Request::Write(WriteRequest::Compact { .. }) => Ok(self.calls[slot as usize].shard),
+            _ => self.edge.config.prefixes.shard_of(request),
+        }
     }
 
     /// Asks whether there is a leader. Every caller may know that.
     fn ask_for_leader(&mut self, slot: u32) {
+        let shard = match &self.calls[slot as usize].state {
+            State::Confirming(question) if let Question::Unary(request) = &**question => {
+                self.shard_of(slot, request).unwrap_or(ShardId::ROOT)
+            }
+            _ => ShardId::ROOT,
+        };
         self.submit(
             slot,
+            shard,
             self.edge.config.request_timeout,
             Caller::Member,
             LocalRequest::Status.into(),
         );
     }
 
-    fn submit(&mut self, slot: u32, time_max: Duration, caller: Caller, request: Request) {
+    fn submit(
+        &mut self,
+        slot: u32,
+        shard: ShardId,
+        time_max: Duration,
+        caller: Caller,
+        request: Request,
+    ) {
         let call = &self.calls[slot as usize];
         let own = self.now + time_max;
         let deadline = call.deadline.map_or(own, |deadline| deadline.min(own));
         let number = u32::from(call.generation) << 16 | slot;
         if !self
             .edge
-            .submit(&self.session, number, deadline, caller, request)
+            .submit(&self.session, shard, number, deadline, caller, request)
         {
             self.refuse(slot, "the queue of the shard is full");
         }

@@ -9,6 +9,7 @@ use foldhash::fast::FixedState;
 use super::{Inbox, Watch};
 use crate::api::status::Status;
 use crate::api::watch::{self, EncodedEvent, EncodedHeader, Frames, Wanted};
+use crate::base::ShardId;
 use crate::base::limits::{WATCH_JOINED_BYTES_MAX, WATCH_STREAM_BYTES_MAX};
 use crate::keyspace::events::Event;
 use crate::rpc::edge::{Edge, Share};
@@ -22,6 +23,10 @@ pub(super) struct Stream {
     /// Watches by the ids that the client knows.
     pub(super) watches: BTreeMap<i64, u32>,
     pub(super) next_id: i64,
+    /// Shard and number of the new watches that have been allowed to ask for the current revision.
+    pub(super) beginning: (ShardId, u32),
+    /// New watches that wait for those of another shard, because clients expect responses in the order of their requests.
+    pub(super) deferred: VecDeque<(ShardId, u32)>,
     pub(super) unread: Unread,
     /// Watches that go on once the client has read enough.
     pub(super) behind: Vec<u32>,
@@ -43,6 +48,16 @@ impl Stream {
         }
         self.next_id += 1;
         self.next_id - 1
+    }
+
+    /// Returns whether a new watch of this shard may begin, and counts it if so.
+    pub(super) fn admit(&mut self, shard: ShardId) -> bool {
+        let (present, count) = self.beginning;
+        let is_admitted = count == 0 || present == shard;
+        if is_admitted {
+            self.beginning = (shard, count + 1);
+        }
+        is_admitted
     }
 
     /// Returns whether the client has to read before its watches go on.

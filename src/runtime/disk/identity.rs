@@ -16,10 +16,13 @@ use super::checked::{self, CheckedError};
 use super::directory::{DataDirectory, DirectoryError, files_in, replace_file};
 use crate::base::limits::PAGE_SIZE_BYTES;
 use crate::base::{ClusterId, Incarnation, MemberId};
+use crate::shard::Prefixes;
 use crate::wal::{SegmentHeader, SegmentSequence};
 
 /// Newest format that this version reads. Format 1 had no first members.
-const FORMAT_VERSION: u32 = 3;
+const FORMAT_VERSION: u32 = 4;
+/// Format of a member with prefix shards, which older versions would overlook.
+const FORMAT_WITH_PREFIXES: u32 = 4;
 /// Format of a first member of its cluster.
 const FORMAT_OF_FIRST_MEMBERS: u32 = 2;
 /// Format of a member that joined. The fields are the same, but a version that knows format 2 only must refuse the
@@ -42,6 +45,8 @@ pub struct Identity {
     /// First members of the cluster, sorted by id. A member that joined later is not among them. Empty in format 1, which
     /// is of single members.
     pub first_members: Vec<FirstMember>,
+    /// Prefixes of the shards.
+    pub prefixes: Prefixes,
 }
 
 impl Identity {
@@ -115,6 +120,8 @@ struct Line {
     created_by: String,
     #[serde(default)]
     first_members: Vec<MemberLine>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    prefixes: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -129,6 +136,11 @@ struct MemberLine {
 /// [`IdentityError`]. A damaged file is never taken for a missing one.
 pub fn load(directory: &DataDirectory) -> Result<Option<Identity>, IdentityError> {
     read(file_path(directory))
+}
+
+/// Returns the prefixes of a data directory that is not locked, if its identity can be read.
+pub fn peek_prefixes(directory: &Path) -> Option<Prefixes> {
+    Some(read(directory.join("identity")).ok()??.prefixes)
 }
 
 fn read(path: PathBuf) -> Result<Option<Identity>, IdentityError> {
@@ -250,7 +262,10 @@ fn file_path(directory: &DataDirectory) -> PathBuf {
 
 fn render(identity: &Identity) -> Vec<u8> {
     let line = Line {
-        format: if identity.has_joined() {
+        prefixes: identity.prefixes.texts().to_vec(),
+        format: if !identity.prefixes.is_empty() {
+            FORMAT_WITH_PREFIXES
+        } else if identity.has_joined() {
             FORMAT_OF_JOINED_MEMBERS
         } else {
             FORMAT_OF_FIRST_MEMBERS
@@ -301,6 +316,8 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, IdentityError> {
                 .map_err(|_| damaged("the incarnation is not a number"))?,
         ),
         name: line.name,
+        prefixes: Prefixes::new(line.prefixes)
+            .map_err(|_| damaged("the prefixes are not valid"))?,
         created_by: line.created_by,
     })
 }
@@ -332,6 +349,7 @@ mod tests {
 
     fn identity() -> Identity {
         Identity {
+            prefixes: Prefixes::default(),
             cluster: ClusterId(0xcdf8_1819_4e3a_8c32),
             member: MemberId(0x8e9e_05c5_2164_694d),
             incarnation: Incarnation(random_u128().expect("random")),
@@ -418,11 +436,11 @@ mod tests {
             );
             assert!(parse(path, &bytes[..at]).is_err(), "cut at {at}");
         }
-        let line = r#"{"format":4,"something":"else"}"#;
+        let line = r#"{"format":5,"something":"else"}"#;
         let newer = format!("{line}\n{:08x}\n", crc32c(line.as_bytes()));
         let outcome = parse(path, newer.as_bytes());
         assert!(
-            matches!(outcome, Err(IdentityError::Newer { version: 4, .. })),
+            matches!(outcome, Err(IdentityError::Newer { version: 5, .. })),
             "{outcome:?}"
         );
     }

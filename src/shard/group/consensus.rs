@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::base::limits::SHARD_REFUSED_PEERS_MAX;
-use crate::base::{Index, MemberId};
+use crate::base::{Index, MemberId, ShardId};
 use crate::frame::Record;
 use crate::raft::{Change, Output, StateDigest};
 use crate::shard::Shard;
@@ -118,7 +118,11 @@ impl Shard {
     /// The first entries of a term: the no-op that commits what came before, and what this member has
     /// to say about itself.
     fn lead(&mut self) {
-        self.leases.lead(self.settings.planted);
+        if self.settings.shard == ShardId::ROOT {
+            self.leases.lead(self.settings.planted);
+        } else {
+            self.sharding.following.lead();
+        }
         let appended = self.append(&EntryBody::Noop, None);
         let (index, _) = appended.expect("the log has room for an election's entries");
         self.state.append_changes(index, []);
@@ -301,6 +305,7 @@ impl Shard {
         self.leases.step_down();
         self.abandon_evaluation();
         self.give_back_changes();
+        self.give_back_awaiting_root();
         self.refuse_forwarded();
         self.group.sending.clear();
         self.group.transfers.clear();

@@ -93,6 +93,12 @@ impl Shard {
         let Some(common) = members.map(|member| level_of(member.id)).min() else {
             return;
         };
+        // Older builds cannot be members of a cluster with prefixes.
+        let common = if self.settings.prefixes.is_empty() {
+            common
+        } else {
+            common.max(Feature::Shards.level())
+        };
         if common > self.state.cluster.feature_level_at_head()
             && !self.state.cluster.is_downgraded_at_head()
         {

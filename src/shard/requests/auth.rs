@@ -7,6 +7,7 @@ use super::needs::{Check, Verdict};
 use super::origin::Origin;
 use super::pending::{Awaits, RequestKey};
 use crate::base::Instant;
+use crate::base::ShardId;
 use crate::base::limits::SHARD_QUEUE_REQUESTS_MAX;
 use crate::keyspace::auth::{Access, AuthError, AuthTable, Change, Permission, ROOT, TokenDigest};
 use crate::raft::Round;
@@ -36,6 +37,9 @@ impl Shard {
         let Caller::Token(token) = caller else {
             return self.take(origin, deadline, caller, request);
         };
+        if self.settings.shard != ShardId::ROOT {
+            return self.identify_by_root(origin, deadline, token, request);
+        }
         let caller = self.caller_of(token);
         if caller != Caller::BadToken || self.stopping {
             return self.take(origin, deadline, caller, request);
@@ -71,7 +75,7 @@ impl Shard {
         }
     }
 
-    fn caller_of(&mut self, token: TokenDigest) -> Caller {
+    pub(in crate::shard) fn caller_of(&mut self, token: TokenDigest) -> Caller {
         if !self.state.cluster.auth().is_enabled() {
             return Caller::Anonymous;
         }

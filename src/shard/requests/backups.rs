@@ -42,7 +42,7 @@ impl Shard {
                 self.finish(key, Err(Refusal::Stopped));
             } else if index <= last {
                 // The checkpoint may be much newer than the state that has permitted the request.
-                let permitted = self.authorize(self.state.cluster.auth(), &caller, |check| {
+                let permitted = self.authorize(self.auth(), &caller, |check| {
                     needs::of_local(LocalRequest::Checkpoint, check)
                 });
                 self.finish(key, permitted.map(|()| Response::Checkpoint(last)));

@@ -23,6 +23,7 @@ impl Shard {
         if late.is_empty() {
             return;
         }
+        self.forget_late_awaiting_root();
         // A request with a shorter limit of its own has no client any more that would hear of an outage.
         let span = request_time_max(self.settings.election_timeout);
         let unknown = if self.settings.planted.has(Defect::TimeoutAnsweredAsRefusal) {

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use super::origin::Origin;
 use super::pending::{Awaits, RequestKey};
 use super::writes::QueuedWrite;
+use crate::base::ShardId;
 use crate::base::limits::{LEARNERS_MAX, SHARD_MEMBERSHIP_REQUESTS_MAX, SHARD_MOVE_REQUESTS_MAX};
 use crate::base::{Feature, Index, Instant, MemberId};
 use crate::raft::{ChangeError, Membership, Role, TransferError, majority_size};
@@ -53,6 +54,8 @@ impl Default for MembershipRules {
 pub(crate) struct MemberRequests {
     /// Changes that wait until the one before is committed.
     changes: VecDeque<QueuedWrite<MembershipRequest>>,
+    /// Removals that wait for the prefix shards.
+    removals: Vec<(MemberId, QueuedWrite<MembershipRequest>)>,
     moves: Vec<Move>,
 }
 
@@ -68,14 +71,21 @@ struct Move {
 impl MemberRequests {
     pub(crate) fn retain(&mut self, keep: impl Fn(RequestKey) -> bool) {
         self.changes.retain(|change| keep(change.key));
+        self.removals.retain(|(_, change)| keep(change.key));
         self.moves.retain(|one| keep(one.key));
+    }
+
+    pub(crate) fn has_removals(&self) -> bool {
+        !self.removals.is_empty()
     }
 }
 
 impl Shard {
     /// Takes a change from the queue of writes.
     pub(in crate::shard) fn take_change(&mut self, change: QueuedWrite<MembershipRequest>) {
-        if self.requests.members.changes.len() >= SHARD_MEMBERSHIP_REQUESTS_MAX {
+        if self.requests.members.changes.len() + self.requests.members.removals.len()
+            >= SHARD_MEMBERSHIP_REQUESTS_MAX
+        {
             return self.finish(change.key, Err(Refusal::TooManyRequests));
         }
         self.requests.members.changes.push_back(change);
@@ -85,10 +95,19 @@ impl Shard {
     /// wait in the order of the log.
     pub(in crate::shard) fn change_members(&mut self) {
         while self.requests.job.is_none() && self.raft.may_change() {
-            let Some(change) = self.requests.members.changes.pop_front() else {
+            let Some(change) = self.next_change() else {
                 return self.make_due_change();
             };
             let recipient = Recipient::from(change.key);
+            if let MembershipRequest::Remove(id) = change.request
+                && !self.has_left_prefix_shards(id)
+            {
+                match self.begin_leaving(id) {
+                    Ok(()) => self.requests.members.removals.push((id, change)),
+                    Err(refusal) => self.wait_at_head(recipient, Err(refusal)),
+                }
+                continue;
+            }
             let request = change.request;
             if let MembershipRequest::ReadMode(mode) = request
                 && mode == self.raft.membership().read_mode
@@ -110,12 +129,31 @@ impl Shard {
         }
     }
 
-    /// Makes a change that no client asks for now.
+    fn next_change(&mut self) -> Option<QueuedWrite<MembershipRequest>> {
+        let mut removals = self.requests.members.removals.iter();
+        match removals.position(|(id, _)| self.has_left_prefix_shards(*id)) {
+            Some(place) => Some(self.requests.members.removals.remove(place).1),
+            None => self.requests.members.changes.pop_front(),
+        }
+    }
+
+    /// Makes a change that no client asks for now. If it is refused, a later turn tries again.
     fn make_due_change(&mut self) {
-        if let Some(request) = self.due_change() {
-            // If it is refused, a later turn tries again.
-            let changes = self.check_change(&request);
-            let _appended = changes.and_then(|changes| self.append_cluster_changes(changes));
+        let own = self
+            .due_change()
+            .filter(|_| self.settings.shard == ShardId::ROOT);
+        for request in self.due_changes_among_shards().into_iter().chain(own) {
+            if let MembershipRequest::Remove(id) = request
+                && !self.has_left_prefix_shards(id)
+            {
+                let _begun = self.begin_leaving(id);
+            } else if self
+                .check_change(&request)
+                .and_then(|changes| self.append_cluster_changes(changes))
+                .is_ok()
+            {
+                return;
+            }
         }
     }
 
@@ -146,7 +184,7 @@ impl Shard {
         Ok(index)
     }
 
-    fn has_caught_up(&self, learner: MemberId) -> bool {
+    pub(in crate::shard) fn has_caught_up(&self, learner: MemberId) -> bool {
         let last = self.raft.log().last_index();
         let progress = self.raft.progress(learner);
         let lacks_little = progress.is_some_and(|of| of.matched.0 + PROMOTION_LAG_MAX >= last.0);
@@ -155,7 +193,10 @@ impl Shard {
 
     /// Returns waiting changes to the queue of writes, ahead of later ones, when this member leads no longer.
     pub(in crate::shard) fn give_back_changes(&mut self) {
-        for change in std::mem::take(&mut self.requests.members.changes) {
+        let removals = std::mem::take(&mut self.requests.members.removals)
+            .into_iter()
+            .map(|(_, change)| change);
+        for change in removals.chain(std::mem::take(&mut self.requests.members.changes)) {
             self.requests.put_back(QueuedWrite {
                 key: change.key,
                 caller: change.caller,
@@ -181,7 +222,10 @@ impl Shard {
     }
 
     /// Returns the changes for a request, if it is allowed.
-    fn check_change(&self, request: &MembershipRequest) -> Result<Vec<ClusterChange>, Refusal> {
+    pub(in crate::shard) fn check_change(
+        &self,
+        request: &MembershipRequest,
+    ) -> Result<Vec<ClusterChange>, Refusal> {
         if matches!(request, MembershipRequest::Replace { .. })
             && !self.may_write(Feature::Replacement)
         {
@@ -247,6 +291,10 @@ impl Shard {
         peer_urls: &[String],
         is_learner: bool,
     ) -> Result<(), MembershipRefusal> {
+        // The root shard has made these checks.
+        if self.settings.shard != ShardId::ROOT {
+            return Ok(());
+        }
         let (voters, started) = (self.voters(id), self.started_voters(id));
         // A cluster of one must be able to grow.
         let lone = voters == 1 && started == 1;
@@ -296,7 +344,7 @@ impl Shard {
             .members_at_head()
             .filter(|member| member.id != id);
         let used = |member: &Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
-        if others.any(used) {
+        if self.settings.shard == ShardId::ROOT && others.any(used) {
             return Err(MembershipRefusal::PeerUrlExists);
         }
         Ok(())

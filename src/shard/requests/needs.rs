@@ -19,6 +19,8 @@ pub(crate) fn of_read(request: &ReadRequest, keyspace: &Keyspace, check: Check<'
         ReadRequest::Range(range) => check(keys(Access::Read, &range.range)),
         ReadRequest::Changes(changes) => check(keys(Access::Read, &changes.range)),
         ReadRequest::Txn(txn) => of_txn(txn, check),
+        ReadRequest::Root(_) => check(Need::Root),
+        ReadRequest::MayRevoke(id) => check(Need::Lease(Access::Write, *id)),
         ReadRequest::MemberList => check(Need::AnyUser),
         ReadRequest::Leases => check(Need::Root).or_else(|_| {
             check(Need::AnyUser)?;
@@ -45,6 +47,8 @@ pub(crate) fn of_write(request: &WriteRequest, check: Check<'_>) -> Verdict {
         | WriteRequest::Alarm(AlarmRequest::List(_)) => check(Need::AnyUser),
         // No message decodes to it. The connection's core asks for it after it has compared the password.
         WriteRequest::Auth(Change::Login { .. }) => Ok(()),
+        // No message of a client decodes to it.
+        WriteRequest::CatchUp(_) => Ok(()),
         WriteRequest::Compact { .. }
         | WriteRequest::Alarm(_)
         | WriteRequest::Downgrade(_)
@@ -58,6 +62,7 @@ pub(crate) fn of_local(request: LocalRequest, check: Check<'_>) -> Verdict {
         LocalRequest::Status
         | LocalRequest::MemberList
         | LocalRequest::ReadMode
+        | LocalRequest::Shards
         | LocalRequest::User => Need::AnyUser,
         LocalRequest::MoveLeader(_)
         | LocalRequest::Checkpoint

@@ -182,7 +182,10 @@ impl Shard {
     }
 
     fn start_reads(&mut self, steps: &mut Steps) {
-        while !steps.spent() && self.requests.reads.running.len() < SHARD_RANGE_JOBS_MAX {
+        while !steps.spent()
+            && self.has_auth()
+            && self.requests.reads.running.len() < SHARD_RANGE_JOBS_MAX
+        {
             let Some(read) = self.requests.reads.waiting.pop_front() else {
                 break;
             };
@@ -197,7 +200,7 @@ impl Shard {
             caller,
             request,
         } = read;
-        let table = self.state.cluster.auth();
+        let table = self.auth();
         if let Err(refusal) = self.authorize(table, &caller, |check| {
             needs::of_read(&request, &self.state.keyspace, check)
         }) {
@@ -209,6 +212,11 @@ impl Shard {
                 return self.finish(key, answer.map(Response::Auth).map_err(Refusal::Auth));
             }
             ReadRequest::Range(range) => self.start_range(range),
+            ReadRequest::MayRevoke(_) => return self.finish(key, Ok(Response::Permitted)),
+            ReadRequest::Root(question) => {
+                let view = self.root_view(*question, steps);
+                return self.finish(key, Ok(Response::Root(Box::new(view))));
+            }
             ReadRequest::Txn(txn) => Ok(self.start_txn(txn)),
             ReadRequest::Changes(changes) => Ok(Job::Changes(ChangesJob::new(&changes))),
             ReadRequest::Leases => {
@@ -288,7 +296,11 @@ fn is_linearizable(request: &ReadRequest) -> bool {
     match request {
         ReadRequest::Range(range) => !range.serializable,
         ReadRequest::Txn(txn) => !txn.is_serializable(),
-        ReadRequest::MemberList | ReadRequest::Auth(_) | ReadRequest::Leases => true,
+        ReadRequest::MemberList
+        | ReadRequest::Auth(_)
+        | ReadRequest::Leases
+        | ReadRequest::MayRevoke(_) => true,
+        ReadRequest::Root(question) => question.is_linearizable,
         ReadRequest::Changes(_) => false,
     }
 }

@@ -37,6 +37,7 @@ pub fn request_bytes(request: &WriteRequest) -> u64 {
         | WriteRequest::Membership(_)
         | WriteRequest::Compact { .. }
         | WriteRequest::Alarm(_)
+        | WriteRequest::CatchUp(_)
         | WriteRequest::Downgrade(_) => 0,
     }
 }

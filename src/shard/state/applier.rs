@@ -171,6 +171,7 @@ impl Applier {
             Planning::Lease(_)
             | Planning::Alarm(_)
             | Planning::Downgrade(_)
+            | Planning::CatchUp
             | Planning::Membership(_)
             | Planning::Auth(_) => None,
         };

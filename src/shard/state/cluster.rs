@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::revision_pairs::{RevisionPair, RevisionPairs};
 use super::tokens::Tokens;
 use crate::base::{FeatureLevel, Incarnation, Index, MemberId};
 use crate::keyspace::auth::{self, AuthTable};
@@ -71,6 +72,12 @@ pub enum ClusterChange {
     Auth(auth::Change),
     /// A downgrade is enabled or cancelled.
     Downgraded(bool),
+    /// The root shard asks the prefix shards to remove a member, before it does so itself.
+    MemberLeaves(MemberId),
+    /// A prefix shard needs the users and roles that the root shard has at this index, or later.
+    RootAuth(Index),
+    /// A prefix shard notes a pair of revisions, and forgets those up to its floor.
+    Revisions { pair: RevisionPair, floor: i64 },
 }
 
 /// One copy of the state.
@@ -84,6 +91,9 @@ struct Copy {
     read_mode: ReadMode,
     level: FeatureLevel,
     is_downgraded: bool,
+    leaving: BTreeSet<MemberId>,
+    root_auth: Index,
+    revisions: RevisionPairs,
     /// Shared, because copies are made for questions about the membership.
     auth: Arc<AuthTable>,
     /// Members that leave, by the member that takes their place.
@@ -116,6 +126,7 @@ impl Copy {
                 self.incarnations.remove(id);
                 self.alarms.retain(|alarm| alarm.member != *id);
                 self.removed.insert(*id);
+                self.leaving.remove(id);
                 // A learner still gets the vote that it was promised.
                 self.replacements.remove(id);
                 let members = &self.members;
@@ -141,6 +152,11 @@ impl Copy {
                 self.incarnations.insert(*id, *incarnation);
             }
             ClusterChange::ReadMode(mode) => self.read_mode = *mode,
+            ClusterChange::MemberLeaves(id) => {
+                self.leaving.insert(*id);
+            }
+            ClusterChange::RootAuth(index) => self.root_auth = self.root_auth.max(*index),
+            ClusterChange::Revisions { pair, floor } => self.revisions.push(*pair, *floor),
             ClusterChange::Downgraded(is_enabled) => self.is_downgraded = *is_enabled,
             ClusterChange::Auth(auth::Change::Login { .. }) => {}
             ClusterChange::Auth(change) => Arc::make_mut(&mut self.auth).apply(change),
@@ -204,6 +220,9 @@ impl ClusterChange {
             | ClusterChange::AlarmCleared(_)
             | ClusterChange::FeatureLevel(_)
             | ClusterChange::Downgraded(_)
+            | ClusterChange::MemberLeaves(_)
+            | ClusterChange::RootAuth(_)
+            | ClusterChange::Revisions { .. }
             | ClusterChange::Auth(_)
             | ClusterChange::MemberReplaces { .. } => return None,
         })
@@ -219,6 +238,8 @@ pub struct ClusterState {
     pending: VecDeque<(Index, ClusterChange)>,
     /// Index of the last change of the committed copy.
     changed_at: Index,
+    /// Index at or before which users and roles had their last committed change.
+    auth_changed_at: Index,
     /// Number of changes of the head; observers look again when it differs.
     head_changes: u64,
     /// Tokens of the committed logins.
@@ -229,7 +250,10 @@ impl ClusterState {
     /// Applies the change of the entry at `index` into the head.
     pub fn apply(&mut self, index: Index, change: ClusterChange) {
         self.head.apply(index, &change);
-        self.head_changes += u64::from(!matches!(change, ClusterChange::Auth(_)));
+        self.head_changes += u64::from(!matches!(
+            change,
+            ClusterChange::Auth(_) | ClusterChange::Revisions { .. }
+        ));
         self.pending.push_back((index, change));
     }
 
@@ -239,7 +263,13 @@ impl ClusterState {
             let (at, change) = self.pending.pop_front().expect("the front was just seen");
             self.committed.apply(at, &change);
             match &change {
-                ClusterChange::Auth(change) => self.tokens.apply(change),
+                ClusterChange::Auth(change) => {
+                    self.tokens.apply(change);
+                    if !matches!(change, auth::Change::Login { .. }) {
+                        self.auth_changed_at = at;
+                    }
+                }
+                ClusterChange::Revisions { .. } => {}
                 _ => self.changed_at = at,
             }
         }
@@ -296,6 +326,9 @@ impl ClusterState {
             level,
             replacements,
             is_downgraded,
+            leaving,
+            root_auth,
+            revisions,
             membership_index: _,
             auth: _,
         } = &self.committed;
@@ -328,6 +361,14 @@ impl ClusterState {
             changes.push(ClusterChange::ReadMode(*read_mode));
         }
         changes.extend(version.map(|(major, minor)| ClusterChange::Version { major, minor }));
+        changes.extend(leaving.iter().copied().map(ClusterChange::MemberLeaves));
+        changes.extend((*root_auth > Index(0)).then_some(ClusterChange::RootAuth(*root_auth)));
+        changes.extend(
+            revisions
+                .all()
+                .iter()
+                .map(|&pair| ClusterChange::Revisions { pair, floor: 0 }),
+        );
         changes.extend(is_downgraded.then_some(ClusterChange::Downgraded(true)));
         changes.extend(alarms.iter().copied().map(ClusterChange::AlarmRaised));
         changes
@@ -337,6 +378,31 @@ impl ClusterState {
     #[must_use]
     pub fn auth(&self) -> &AuthTable {
         &self.committed.auth
+    }
+
+    /// Returns the committed users and roles for another shard, with the index from which on they are the same.
+    pub(crate) fn shared_auth(&self) -> (Index, Arc<AuthTable>) {
+        (self.auth_changed_at, Arc::clone(&self.committed.auth))
+    }
+
+    pub(crate) fn root_auth_at_head(&self) -> Index {
+        self.head.root_auth
+    }
+
+    pub(crate) fn revisions_at_head(&self) -> &RevisionPairs {
+        &self.head.revisions
+    }
+
+    pub(crate) fn leaving(&self) -> &BTreeSet<MemberId> {
+        &self.committed.leaving
+    }
+
+    pub(crate) fn leaving_at_head(&self) -> &BTreeSet<MemberId> {
+        &self.head.leaving
+    }
+
+    pub(crate) fn removed(&self) -> &BTreeSet<MemberId> {
+        &self.committed.removed
     }
 
     /// Returns the users and roles at the head.

@@ -5,7 +5,8 @@
 
 use rkyv::{Archive, Serialize};
 
-use crate::base::{FeatureLevel, Incarnation, MemberId, Term};
+use super::revision_pairs::RevisionPair;
+use crate::base::{FeatureLevel, Incarnation, Index, MemberId, Term};
 use crate::keyspace::auth;
 use crate::keyspace::effects::{ArchivedEffect, Effect};
 use crate::raft::ReadMode;
@@ -135,7 +136,20 @@ pub(crate) enum ClusterEffect {
         change: Vec<u8>,
     },
     /// A downgrade is enabled or cancelled.
-    Downgraded { is_enabled: bool },
+    Downgraded {
+        is_enabled: bool,
+    },
+    MemberLeaves {
+        id: u64,
+    },
+    RootAuth {
+        index: u64,
+    },
+    Revisions {
+        root: i64,
+        own: i64,
+        floor: i64,
+    },
 }
 
 // Archives of earlier builds are read with these types.
@@ -194,6 +208,12 @@ impl From<&ClusterChange> for ClusterEffect {
                 change: change.encode(),
             },
             &ClusterChange::Downgraded(is_enabled) => ClusterEffect::Downgraded { is_enabled },
+            ClusterChange::MemberLeaves(id) => ClusterEffect::MemberLeaves { id: id.0 },
+            ClusterChange::RootAuth(index) => ClusterEffect::RootAuth { index: index.0 },
+            &ClusterChange::Revisions {
+                pair: RevisionPair { root, own },
+                floor,
+            } => ClusterEffect::Revisions { root, own, floor },
             ClusterChange::AlarmRaised(raised) => alarm(raised, true),
             ClusterChange::AlarmCleared(cleared) => alarm(cleared, false),
             ClusterChange::FeatureLevel(level) => ClusterEffect::FeatureLevel { level: level.0 },
@@ -300,6 +320,19 @@ impl TryFrom<&ArchivedClusterEffect> for ClusterChange {
             ArchivedClusterEffect::Downgraded { is_enabled } => {
                 ClusterChange::Downgraded(*is_enabled)
             }
+            ArchivedClusterEffect::MemberLeaves { id } => {
+                ClusterChange::MemberLeaves(MemberId(id.to_native()))
+            }
+            ArchivedClusterEffect::RootAuth { index } => {
+                ClusterChange::RootAuth(Index(index.to_native()))
+            }
+            ArchivedClusterEffect::Revisions { root, own, floor } => ClusterChange::Revisions {
+                pair: RevisionPair {
+                    root: root.to_native(),
+                    own: own.to_native(),
+                },
+                floor: floor.to_native(),
+            },
             ArchivedClusterEffect::Auth { change } => {
                 ClusterChange::Auth(auth::Change::decode(change).ok_or(EntryError::Auth)?)
             }

@@ -104,6 +104,7 @@ impl Shard {
             && self.has_room_uncommitted()
             && self.storage.log.staged_bytes() < SHARD_STAGED_BYTES_MAX / 2
             && !self.group.transfers.holds_writes()
+            && self.has_auth()
     }
 
     /// Whether what is decided by nobody yet leaves room for more. Who asked may have gone long ago: followers whose
@@ -136,15 +137,15 @@ impl Shard {
                 self.compact_automatically(steps);
             }
         }
-        let mut has_ended_lease = false;
+        let mut has_done_own = false;
         while self.requests.job.is_none() && self.apply(steps) {
             if steps.spent() || !self.may_evaluate() {
                 break;
             }
-            // Clients and leases that are over take turns.
-            has_ended_lease =
-                (!has_ended_lease || self.requests.writes.is_empty()) && self.end_lease(steps);
-            if has_ended_lease {
+            // Writes of clients alternate with the shard's own work.
+            has_done_own = (!has_done_own || self.requests.writes.is_empty())
+                && (self.end_lease(steps) || self.follow_root(steps));
+            if has_done_own {
                 steps.take_many(WRITE_STEPS);
                 continue;
             }
@@ -152,7 +153,11 @@ impl Shard {
                 break;
             };
             steps.take_many(WRITE_STEPS);
-            self.start_write(write, steps);
+            if self.needs_root(&write.request) {
+                self.await_root(write);
+            } else {
+                self.start_write(write, steps);
+            }
         }
     }
 
@@ -197,9 +202,9 @@ impl Shard {
             .is_some_and(|job| self.may_resume(job))
     }
 
-    fn start_write(&mut self, write: QueuedWrite, steps: &mut Steps) {
+    pub(in crate::shard) fn start_write(&mut self, write: QueuedWrite, steps: &mut Steps) {
         let recipient = Recipient::of(&write);
-        let table = self.state.cluster.auth_at_head();
+        let table = self.auth_at_head();
         let permitted = self.authorize(table, &write.caller, |check| {
             needs::of_write(&write.request, check)
         });
@@ -224,6 +229,7 @@ impl Shard {
             Planning::Lease(request) => self.answer_lease(recipient, request, steps),
             Planning::Auth(change) => self.change_auth(recipient, change),
             Planning::Downgrade(step) => self.downgrade(recipient, step),
+            Planning::CatchUp => self.wait_at_head(recipient, Ok(Response::Permitted)),
             Planning::Alarm(alarm) => self.change_alarm(recipient, alarm),
             Planning::Membership(request) => self.take_change(QueuedWrite {
                 key,
@@ -365,6 +371,7 @@ impl Shard {
             request,
             WriteRequest::Alarm(_)
                 | WriteRequest::Membership(_)
+                | WriteRequest::CatchUp(_)
                 | WriteRequest::Lease(LeaseRequest::KeepAlive(_) | LeaseRequest::TimeToLive { .. })
         ) {
             return Ok(());

@@ -11,6 +11,7 @@ pub(crate) mod evaluate;
 pub(crate) mod leases;
 pub(crate) mod plan;
 pub mod replay;
+pub(crate) mod revision_pairs;
 pub(crate) mod rows;
 mod tokens;
 
@@ -87,6 +88,9 @@ impl State {
     pub(crate) fn install(&mut self, state: State) -> Keyspace {
         let mut before = std::mem::replace(self, state);
         self.cluster.replaces(&before.cluster);
+        if before.keyspace.shares_leases() {
+            self.keyspace.share_leases();
+        }
         // A change that this member has missed may have ended tokens.
         if self.cluster.auth().revision() == before.cluster.auth().revision() {
             self.cluster.tokens = std::mem::take(&mut before.cluster.tokens);

@@ -27,6 +27,8 @@ pub(crate) enum Planning {
     Auth(auth::Change),
     /// Changes no key, and so needs no plan.
     Downgrade(DowngradeRequest),
+    /// Adds no entry of its own.
+    CatchUp,
 }
 
 /// Begins the plan of a write.
@@ -51,6 +53,7 @@ pub(crate) fn plan(keyspace: &mut Keyspace, write: WriteRequest) -> Planning {
         WriteRequest::Membership(change) => Planning::Membership(change),
         WriteRequest::Auth(change) => Planning::Auth(change),
         WriteRequest::Downgrade(step) => Planning::Downgrade(step),
+        WriteRequest::CatchUp(_) => Planning::CatchUp,
     }
 }
 

@@ -29,20 +29,25 @@ impl Tokens {
                 token,
                 revision,
             } => {
-                if self.round.len() == AUTH_TOKENS_MAX
-                    && let Some(first) = self.round.pop_front()
-                {
-                    self.known.remove(&first);
-                }
                 let user = Principal {
                     name: user.as_str().into(),
                     proof: Proof::SimpleToken(*revision),
                 };
-                self.known.insert(*token, (user, self.now));
-                self.round.push_back(*token);
+                self.insert(*token, user);
             }
             Change::Disable => self.clear(),
             _ => {}
+        }
+    }
+
+    pub(crate) fn insert(&mut self, token: TokenDigest, user: Principal) {
+        if self.known.insert(token, (user, self.now)).is_none() {
+            self.round.push_back(token);
+        }
+        if self.round.len() > AUTH_TOKENS_MAX
+            && let Some(first) = self.round.pop_front()
+        {
+            self.known.remove(&first);
         }
     }
 

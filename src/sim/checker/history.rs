@@ -460,6 +460,8 @@ fn wrote(response: &Response) -> Option<bool> {
         | Response::Checkpoint(_)
         | Response::Auth(_)
         | Response::Permitted
+        | Response::Root(_)
+        | Response::Shards(_)
         | Response::Figures(_)
         | Response::Lease(_)
         | Response::ReadMode(_) => None,

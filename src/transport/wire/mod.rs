@@ -161,6 +161,7 @@ pub fn encode(
                 WriteRequest::Lease(_)
                 | WriteRequest::Auth(_)
                 | WriteRequest::Downgrade(_)
+                | WriteRequest::CatchUp(_)
                 | WriteRequest::Membership(MembershipRequest::Replace { .. }),
             ..
         } => Err(EncodeError::Body),

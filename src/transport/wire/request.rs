@@ -232,6 +232,7 @@ impl From<&event::WriteRequest> for Request {
             Asked::Lease(_)
             | Asked::Auth(_)
             | Asked::Downgrade(_)
+            | Asked::CatchUp(_)
             | Asked::Membership(MembershipRequest::Replace { .. }) => {
                 unreachable!("version 1 does not forward it")
             }

@@ -224,6 +224,8 @@ impl From<&Result<event::Response, event::Refusal>> for Answer {
                 | Given::Auth(_)
                 | Given::Downgrade(_)
                 | Given::Permitted
+                | Given::Root(_)
+                | Given::Shards(_)
                 | Given::Figures(_),
             ) => {
                 unreachable!("version 1 does not forward that")
@@ -278,6 +280,7 @@ impl From<event::Refusal> for Refusal {
             | Of::OldBuild
             | Of::DowngradeTarget
             | Of::Downgraded
+            | Of::SpansShards(..)
             | Of::Auth(_)
             | Of::Keyspace(Keyspace::LeaseExists) => Refusal::TimedOut,
             Of::TooManyRequests => Refusal::TooManyRequests,

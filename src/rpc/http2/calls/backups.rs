@@ -34,6 +34,7 @@ impl Calls {
 
     /// Takes the shard's answer: the checkpoint is there.
     pub(super) fn take_checkpoint(&mut self, slot: u32, answer: Answer) {
+        let shard = self.calls[slot as usize].shard;
         let State::Backup(call) = &mut self.calls[slot as usize].state else {
             return;
         };
@@ -46,7 +47,7 @@ impl Calls {
             return;
         };
         let (backups, identity) = (&self.edge.config.backups, self.edge.identity);
-        match backups.start(running, call.backup, index, identity, answer.header) {
+        match backups.start(running, shard, call.backup, index, identity, answer.header) {
             Ok(messages) => {
                 call.messages = Some(messages);
                 self.await_message(slot);

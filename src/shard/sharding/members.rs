@@ -1,0 +1,183 @@
+//! Members of the groups of all shards, and the places of their leaders.
+//!
+//! A member joins the root shard first and leaves it last, because its process ends with that. Each prefix shard takes a new
+//! member as a learner, and gives it a vote once it is in sync.
+//!
+//! ```text
+//! MemberRemove -> root: marked as leaving -> each prefix shard: removed -> root: removed -> response
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::root::RootGroup;
+use crate::base::{Instant, MemberId, ShardId};
+use crate::shard::Shard;
+use crate::shard::event::{EndReason, MembershipRefusal, MembershipRequest, Refusal};
+use crate::shard::state::cluster::ClusterChange;
+
+/// Election timeouts for which a member must keep up before it gets the leadership.
+const BALANCE_TIMEOUTS: u32 = 10;
+/// Times that this wait doubles. A member with a bad disk hands the leadership back again and again.
+const BALANCE_DOUBLINGS_MAX: u32 = 6;
+
+#[derive(Default)]
+pub(super) struct Members {
+    /// Members that each prefix shard has reported as removed.
+    pub(super) removed: BTreeMap<ShardId, BTreeSet<MemberId>>,
+    /// Member that should lead this shard, and the time since which it keeps up.
+    successor: Option<(MemberId, Instant)>,
+    /// Last member that was given the leadership, and how often in a row.
+    handed_to: (MemberId, u32),
+}
+
+impl Shard {
+    /// Returns whether this prefix shard has removed this member, which runs on until the root shard has done so too.
+    pub(in crate::shard) fn has_left_before_root(&self) -> bool {
+        !self.is_root() && self.end == Some(EndReason::Removed)
+    }
+
+    /// Returns whether no other shard has to remove a member before this shard does.
+    pub(in crate::shard) fn has_left_prefix_shards(&self, id: MemberId) -> bool {
+        let has_left = |shard| {
+            self.sharding
+                .members
+                .removed
+                .get(&shard)
+                .is_some_and(|removed| removed.contains(&id))
+        };
+        !self.is_root() || self.settings.prefixes.shards().skip(1).all(has_left)
+    }
+
+    /// Has the prefix shards remove a member, if the root shard could remove it now.
+    pub(in crate::shard) fn begin_leaving(&mut self, id: MemberId) -> Result<(), Refusal> {
+        if self.state.cluster.leaving_at_head().contains(&id) {
+            return Ok(());
+        }
+        self.check_change(&MembershipRequest::Remove(id))?;
+        if !self.staying_voters().any(|voter| voter != id) {
+            return Err(MembershipRefusal::NotEnoughStarted.into());
+        }
+        self.append_cluster_change(ClusterChange::MemberLeaves(id))
+            .map(drop)
+    }
+
+    /// Returns the voters that respond and are not leaving.
+    fn staying_voters(&self) -> impl Iterator<Item = MemberId> {
+        let stays = |id: &MemberId| {
+            !self.state.cluster.leaving_at_head().contains(id) && self.raft.is_recently_active(*id)
+        };
+        self.raft.membership().voters.iter().copied().filter(stays)
+    }
+
+    /// Hands over if this leader is leaving: its own replicas of the prefix shards may never learn that they were removed.
+    pub(super) fn hand_over_before_leaving(&mut self, now: Instant) {
+        if self.state.cluster.leaving().contains(&self.raft.id())
+            && !self.requests.members.has_removals()
+        {
+            let to = self.staying_voters().next();
+            // Refused unless this member leads.
+            let _handing_over = to.map(|to| self.raft.transfer_leader(Some(to), now));
+        }
+    }
+
+    /// Returns the changes that other shards demand of this group, the most urgent first.
+    pub(in crate::shard) fn due_changes_among_shards(&mut self) -> Vec<MembershipRequest> {
+        let is_new = std::mem::take(&mut self.sharding.following.has_new_group);
+        match &self.sharding.following.group {
+            Some(root) if is_new => self.changes_towards(root),
+            _ => self
+                .state
+                .cluster
+                .leaving_at_head()
+                .iter()
+                .copied()
+                .map(MembershipRequest::Remove)
+                .collect(),
+        }
+    }
+
+    fn changes_towards(&self, root: &RootGroup) -> Vec<MembershipRequest> {
+        let cluster = &self.state.cluster;
+        let mut changes = Vec::new();
+        let mut awaits_voter = false;
+        for wanted in root
+            .members
+            .iter()
+            .filter(|member| !cluster.is_removed_at_head(member.id))
+        {
+            let (id, peer_urls) = (wanted.id, wanted.peer_urls.clone());
+            match cluster.members_at_head().find(|member| member.id == id) {
+                None => changes.push(MembershipRequest::Add {
+                    id,
+                    peer_urls,
+                    is_learner: true,
+                }),
+                Some(member) if member.peer_urls != peer_urls => {
+                    changes.push(MembershipRequest::Update { id, peer_urls })
+                }
+                Some(member)
+                    if member.is_learner && !wanted.is_learner && !root.leaving.contains(&id) =>
+                {
+                    awaits_voter |= self.raft.is_recently_active(id);
+                    changes.extend(
+                        self.has_caught_up(id)
+                            .then_some(MembershipRequest::Promote(id)),
+                    );
+                }
+                Some(_) => {}
+            }
+        }
+        // A voter that works stays until its successor has the data.
+        let may_leave = |id: &MemberId| !(awaits_voter && self.raft.is_recently_active(*id));
+        changes.extend(
+            root.leaving
+                .iter()
+                .copied()
+                .filter(may_leave)
+                .map(MembershipRequest::Remove),
+        );
+        if root.read_mode != self.raft.membership().read_mode {
+            changes.push(MembershipRequest::ReadMode(root.read_mode));
+        }
+        changes
+    }
+
+    /// Moves the leadership of shard n to the nth voter behind the leader of the root shard.
+    pub(super) fn balance_leaders(&mut self, now: Instant) {
+        let wanted = self
+            .wanted_leader()
+            .filter(|id| *id != self.raft.id() && self.has_caught_up(*id));
+        let Members {
+            successor,
+            handed_to,
+            ..
+        } = &mut self.sharding.members;
+        successor.take_if(|(id, _)| Some(*id) != wanted);
+        let Some(to) = wanted else {
+            return;
+        };
+        let (_, since) = *successor.get_or_insert((to, now));
+        let doublings = if handed_to.0 == to {
+            handed_to.1.min(BALANCE_DOUBLINGS_MAX)
+        } else {
+            0
+        };
+        if now.since(since) >= self.settings.election_timeout * (BALANCE_TIMEOUTS << doublings)
+            && self.raft.transfer_leader(Some(to), now).is_ok()
+        {
+            *successor = None;
+            *handed_to = (to, doublings + 1);
+        }
+    }
+
+    fn wanted_leader(&self) -> Option<MemberId> {
+        let root = self.sharding.following.group.as_ref()?;
+        let voters = &self.raft.membership().voters;
+        let first = voters.iter().position(|id| Some(*id) == root.leader)?;
+        voters
+            .iter()
+            .copied()
+            .cycle()
+            .nth(first + self.id().place())
+    }
+}

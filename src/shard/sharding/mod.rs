@@ -1,0 +1,97 @@
+//! Cooperation of the shards of a member. Without prefixes nothing here has any work.
+//!
+//! The root shard decides about members, leases, users and compactions, and each prefix shard follows it. Every member has a
+//! replica of every shard, so shards ask each other inside the process only, with ordinary requests.
+//!
+//! ```text
+//! link     prefix shard, each replica   asks the root shard; keeps a copy of users and roles
+//! root     root shard, each replica     responds with a view of its committed state
+//! follow   prefix shard, leader         turns the views into entries
+//! spread   root shard, each replica     holds a client's response until all shards have followed
+//! members  leaders                      keep the same members in all groups, and the leaders on different members
+//! ```
+
+pub(super) mod prefixes;
+
+mod link;
+pub(super) mod root;
+
+mod follow;
+mod members;
+mod spread;
+
+use super::Shard;
+use super::event::{Answer, Caller, Effects, Question, Request, ShardStatus};
+use crate::base::{Instant, ShardId};
+
+#[derive(Default)]
+pub(super) struct Sharding {
+    outbox: Outbox,
+    link: link::Link,
+    pub(super) following: follow::Following,
+    spreads: spread::Spreads,
+    members: members::Members,
+}
+
+/// Questions and responses that leave at the end of this event.
+#[derive(Default)]
+struct Outbox {
+    last_number: u32,
+    questions: Vec<Question>,
+    answers: Vec<Answer>,
+}
+
+impl Outbox {
+    /// Returns the number of the question.
+    fn ask(&mut self, to: ShardId, deadline: Instant, caller: Caller, request: Request) -> u32 {
+        self.last_number = self.last_number.wrapping_add(1);
+        self.questions.push(Question {
+            to,
+            number: self.last_number,
+            deadline,
+            caller,
+            request,
+        });
+        self.last_number
+    }
+}
+
+impl Sharding {
+    pub(super) fn deliver(&mut self, effects: &mut Effects) {
+        effects.questions.append(&mut self.outbox.questions);
+        effects.answers.append(&mut self.outbox.answers);
+    }
+}
+
+impl Shard {
+    fn is_root(&self) -> bool {
+        self.settings.shard == ShardId::ROOT
+    }
+
+    pub(super) fn shard_answered(&mut self, answer: Answer) {
+        if self.is_root() {
+            self.gather(answer);
+        } else {
+            self.take_root_view(answer);
+        }
+    }
+
+    pub(super) fn tick_sharding(&mut self, now: Instant) {
+        if self.is_root() {
+            self.sharding.tick_spreads(now);
+            self.hand_over_before_leaving(now);
+        } else {
+            self.tick_link(now);
+            self.balance_leaders(now);
+        }
+    }
+
+    pub(super) fn shard_status(&self) -> ShardStatus {
+        ShardStatus {
+            id: self.id(),
+            prefix: self.settings.prefixes.text(self.id()).to_owned(),
+            revision: self.state.keyspace.committed_revision(),
+            status: self.status(),
+        }
+    }
+}
