@@ -8,7 +8,10 @@ use super::clock::Moment;
 use super::cluster::{Cluster, Next, Phase};
 use super::hung::CALM_HANG_BEGINS;
 use super::operator::OPERATOR_CORE;
+use super::siblings::{SIBLING_CORE, lease_of};
 use super::trace::What;
+use super::workload::LEASES_USED;
+use crate::base::{LeaseId, ShardId};
 use crate::shard::event::{
     Answer, Caller, ClientRequest, Event, Refusal, Request, Response, Ticket,
 };
@@ -23,6 +26,8 @@ pub(super) struct Asked {
     pub(super) must_succeed: bool,
     /// Time of the request.
     pub(super) at: Moment,
+    /// Lease that the request uses or revokes.
+    lease: Option<LeaseId>,
 }
 
 impl Cluster {
@@ -48,7 +53,12 @@ impl Cluster {
         for _ in 0..self.dice.between(1, self.conditions.burst_max) {
             let member = members[self.dice.place(members.len())];
             let must_succeed = must_succeed && !self.is_excused(member);
-            let (request, kind) = self.workload.next(&self.history, &self.leases);
+            let leases = self
+                .siblings
+                .root_leases
+                .clone()
+                .unwrap_or_else(|| self.leases.newest(LEASES_USED));
+            let (request, kind) = self.workload.next(&self.history, &leases);
             self.ask(member, request, kind, must_succeed)?;
         }
         Ok(())
@@ -83,6 +93,7 @@ impl Cluster {
             member: number,
             must_succeed,
             at: self.now,
+            lease: lease_of(&request),
         };
         self.asked.insert(operation, asked);
         let deadline = self.members[number].clock.read(self.now) + self.conditions.patience;
@@ -109,6 +120,10 @@ impl Cluster {
 
     pub(super) fn answered(&mut self, number: usize, answer: &Answer) -> Verdict {
         let operation = answer.ticket.request;
+        if answer.ticket.core == SIBLING_CORE {
+            self.siblings.answer(number, answer.clone());
+            return Ok(());
+        }
         if answer.ticket.core == OPERATOR_CORE {
             return self.obeyed(number, answer);
         }
@@ -119,6 +134,7 @@ impl Cluster {
             ));
         };
         let revision = answer.header.revision;
+        self.siblings.note_lease(asked.lease, &answer.result);
         let kind = kind_of(&answer.result);
         self.line(
             number,
@@ -135,7 +151,10 @@ impl Cluster {
             Outcome::Done => self.statistics.done += 1,
             Outcome::Declined => self.statistics.declined += 1,
             outcome @ (Outcome::Refused | Outcome::Unknown) => {
-                if asked.must_succeed {
+                // Prefix shards move their leaders in the calm, too.
+                let is_moved = self.conditions.shard != ShardId::ROOT
+                    && matches!(answer.result, Err(Refusal::LeaderChanged));
+                if asked.must_succeed && !is_moved {
                     return Err(broken(
                         Promise::Liveness,
                         format_args!(

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Options;
-use super::checker::Verdict;
 use super::checker::history::History;
 use super::checker::leases::Leases;
 use super::checker::members::Members;
 use super::checker::pledges::Pledges;
 use super::checker::replicas::Replicas;
+use super::checker::{Verdict, Violation};
 use super::clients::Asked;
 use super::clock::Moment;
 use super::conditions::{Conditions, FaultKind};
@@ -27,15 +27,18 @@ use super::operator::Operator;
 use super::post::Delivery;
 use super::report::Statistics;
 use super::schedule::Schedule;
+use super::siblings::Siblings;
 use super::trace::{Line, Trace, What};
 use super::watchers::Watchers;
 use super::workload::Workload;
 use crate::base::limits::SIM_MEMBERS_MAX;
-use crate::base::{Incarnation, MemberId};
+use crate::base::{Incarnation, MemberId, ShardId};
 use crate::checkpoint::CheckpointId;
 use crate::keyspace::events::EventFilter;
 use crate::keyspace::request::KeyRange;
-use crate::shard::event::{CheckpointRead, ClientRequest, Effects, Event, KnownMembers, LogRead};
+use crate::shard::event::{
+    Answer, CheckpointRead, ClientRequest, Effects, Event, KnownMembers, LogRead,
+};
 use crate::wal::SegmentSequence;
 
 /// Planned event. A number names a member. Events of a life that has ended are dropped.
@@ -55,6 +58,8 @@ pub(super) enum Next {
     Known(usize, u32, Box<KnownMembers>),
     /// Request that lay in a paused member's sockets.
     Request(usize, u32, Box<ClientRequest>),
+    /// Response of another shard of the member.
+    Answered(usize, u32, Box<Answer>),
     LogRead(usize, u32, Box<LogRead>),
     CheckpointBlock(usize, u32),
     CheckpointDurable(usize, u32, CheckpointId),
@@ -95,7 +100,7 @@ pub(super) enum Next {
     Over,
 }
 
-/// State of one run.
+/// State of one shard's group in a run.
 pub(super) struct Cluster {
     pub(super) now: Moment,
     pub(super) options: Options,
@@ -113,6 +118,7 @@ pub(super) struct Cluster {
     pub(super) replicas: Replicas,
     pub(super) history: History,
     pub(super) leases: Leases,
+    pub(super) siblings: Siblings,
     /// Members of the cluster, as committed.
     pub(super) group: Members,
     pub(super) operator: Operator,
@@ -141,9 +147,12 @@ pub(super) enum Phase {
 }
 
 impl Cluster {
-    pub(super) fn new(options: Options) -> Cluster {
-        let seed = options.seed;
-        let conditions = Conditions::of(options.members, &mut Dice::new(seed, 1));
+    pub(super) fn new(options: Options, shard: ShardId) -> Cluster {
+        let mut conditions = Conditions::of(options.members, &mut Dice::new(options.seed, 1));
+        if options.shards > 1 {
+            conditions.divide(shard, options.shards);
+        }
+        let seed = options.seed ^ u64::from(shard.0) << 56;
         let mut dice = Dice::new(seed, 2);
         let members = (0..options.members)
             .map(|number| Member::new(number, options.members, &conditions, &mut dice, Moment(0)))
@@ -152,7 +161,10 @@ impl Cluster {
             key: bytes::Bytes::from_static(b"\0"),
             range_end: bytes::Bytes::from_static(b"\0"),
         };
-        let history = History::default();
+        let mut history = History::default();
+        if shard != ShardId::ROOT {
+            history.allow_compactions();
+        }
         Cluster {
             now: Moment(0),
             workload: Workload::new(Dice::new(seed, 3), &conditions),
@@ -171,6 +183,7 @@ impl Cluster {
             filter: EventFilter::new(&everything, false),
             history,
             leases: Leases::default(),
+            siblings: Siblings::default(),
             group: Members::default(),
             operator: Operator::default(),
             agreed: BTreeMap::new(),
@@ -184,8 +197,8 @@ impl Cluster {
         }
     }
 
-    /// Runs until the end or the first violation.
-    pub(super) fn run(&mut self) -> Verdict {
+    /// Plans the first events and the phases.
+    pub(super) fn begin(&mut self) {
         for member in 0..self.members.len() {
             self.schedule.plan(Moment(0), Next::Start(member));
         }
@@ -201,18 +214,18 @@ impl Cluster {
         self.schedule.plan(Moment(0), Next::Watchers);
         self.plan_in(self.conditions.burst_interval, Next::Burst);
         self.plan_in(self.conditions.fault_interval, Next::Fault);
-        while let Some((at, next)) = self.schedule.next() {
-            if at > self.now {
-                self.turns_of_moment = 0;
-            }
-            self.now = at;
-            self.statistics.events += 1;
-            if matches!(next, Next::Over) {
-                break;
-            }
-            self.happen(next)?;
+    }
+
+    /// Lets the next event happen. Returns false at the end of the run.
+    pub(super) fn step(&mut self) -> Result<bool, Violation> {
+        let (at, next) = self.schedule.next().expect("the end is planned");
+        if at > self.now {
+            self.turns_of_moment = 0;
         }
-        self.finish()
+        self.now = at;
+        self.statistics.events += 1;
+        let goes_on = !matches!(next, Next::Over);
+        self.happen(next).map(|()| goes_on)
     }
 
     /// Returns the counts so far.
@@ -296,6 +309,12 @@ impl Cluster {
                     return Ok(());
                 }
                 self.hand_in(member, Event::Requests(&mut vec![*request]))
+            }
+            Next::Answered(member, life, answer) => {
+                if self.process(member, life).is_none() {
+                    return Ok(());
+                }
+                self.hand_in(member, Event::Answered(*answer))
             }
             Next::CheckpointBlock(member, life) => {
                 if self.process(member, life).is_none() {
@@ -417,6 +436,7 @@ impl Cluster {
             | Next::Disconnected(member, _)
             | Next::Broken(member, _)
             | Next::Request(member, ..)
+            | Next::Answered(member, ..)
             | Next::Watches(member, _)
             | Next::CheckpointBlock(member, _)
             | Next::CheckpointDurable(member, ..)

@@ -184,6 +184,18 @@ pub struct Conditions {
 }
 
 impl Conditions {
+    /// Makes these the conditions of one of several shards.
+    pub(super) fn divide(&mut self, shard: ShardId, count: usize) {
+        self.shard = shard;
+        self.prefixes = Prefixes::new((1..count).map(|number| format!("{number:02}/")).collect())
+            .expect("a valid number of shards");
+        // These would make requests to other shards fail in the calm.
+        (self.hangs_in_calm, self.slow_in_calm) = (false, false);
+        self.membership.strict = true;
+        self.faults
+            .retain(|(_, kind)| shard == ShardId::ROOT || *kind != FaultKind::Membership);
+    }
+
     /// Draws the conditions of one seed.
     #[must_use]
     pub fn of(members: usize, dice: &mut Dice) -> Conditions {

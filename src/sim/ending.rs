@@ -60,10 +60,7 @@ impl Cluster {
         for number in self.present() {
             self.gone_if_removed(number)?;
         }
-        self.watches_are_complete()?;
-        let leases = &self.leases;
-        self.history
-            .finish(|lease, revision| leases.ended(lease, revision))
+        self.watches_are_complete()
     }
 
     /// Checks that a removed member has learned of its removal, if it knows a member that could tell.

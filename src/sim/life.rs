@@ -148,6 +148,7 @@ impl Cluster {
                 .extract_if(.., |_, asked| asked.member == number)
                 .count() as u64;
             self.operator_forgets(number);
+            self.siblings.refuse_open(number);
             let after = self.dice.around(self.conditions.down_max);
             self.plan_in(after, Next::Start(number));
             // The kernel of a running machine closes the connections of its dead processes.
@@ -234,7 +235,7 @@ mod tests {
     /// Goal: a member that starts on a slow disk counts as disturbed until that ends, because its last writes have no seal yet.
     #[test]
     fn a_start_ends_no_disturbance() {
-        let mut cluster = Cluster::new(Options::of_seed(1));
+        let mut cluster = Cluster::new(Options::of_seed(1), crate::base::ShardId::ROOT);
         let slow_until = cluster.now.after(Duration::from_secs(4));
         cluster.members[0].faults.slow_until = slow_until;
         cluster.start(0).expect("an empty disk");

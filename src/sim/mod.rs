@@ -32,6 +32,8 @@ mod post;
 mod recovery;
 pub mod report;
 mod schedule;
+mod shards;
+mod siblings;
 pub mod trace;
 mod watchers;
 mod workload;
@@ -42,8 +44,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use self::checker::{Promise, Violation};
-use self::cluster::Cluster;
 use self::report::Report;
+use self::shards::Shards;
 use self::trace::Keep;
 use crate::base::planted::Planted;
 
@@ -54,6 +56,8 @@ pub struct Options {
     pub seed: u64,
     /// Number of members.
     pub members: usize,
+    /// Number of shards.
+    pub shards: usize,
     /// Duration of the faults, in simulated time.
     pub faults_for: Duration,
     /// Duration of the calm after them.
@@ -71,6 +75,7 @@ impl Options {
         Options {
             seed,
             members: 1,
+            shards: 1,
             faults_for: Duration::from_mins(10),
             calm_for: Duration::from_secs(30),
             planted: Planted::NOTHING,
@@ -82,8 +87,8 @@ impl Options {
 /// Runs one seed to its end, or to the first violation.
 #[must_use]
 pub fn run(options: Options) -> Report {
-    let mut cluster = Cluster::new(options);
-    let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
+    let mut shards = Shards::new(options);
+    let ended = catch_unwind(AssertUnwindSafe(|| shards.run()));
     let violation = match ended {
         Ok(verdict) => verdict.err(),
         Err(panic) => Some(Violation {
@@ -94,9 +99,9 @@ pub fn run(options: Options) -> Report {
     Report {
         seed: options.seed,
         violation,
-        statistics: cluster.statistics(),
-        trace_hash: cluster.trace.hash(),
-        trace: cluster.trace.lines(),
+        statistics: shards.statistics(),
+        trace_hash: shards.trace().hash(),
+        trace: shards.trace().lines(),
     }
 }
 

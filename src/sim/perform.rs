@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::checker::Verdict;
 use super::cluster::{Cluster, Next};
 use super::member::{Watched, member_number};
+use super::siblings::News;
 use super::trace::What;
 use super::watchers::WATCH_CORE;
 use crate::base::limits::{SEAL_IDLE_MICROS, TICK_MILLIS};
@@ -162,6 +163,9 @@ impl Cluster {
             let life = self.members[number].life;
             let after = self.sync_time(number);
             self.plan_in(after, Next::Known(number, life, Box::new(known)));
+        }
+        for question in effects.questions.drain(..).filter(|_| alive) {
+            self.siblings.news.push(News::Question(number, question));
         }
         for answer in effects.answers.drain(..) {
             alive = alive && self.survives(number);

@@ -34,6 +34,10 @@ impl<T> Schedule<T> {
             .push(Reverse((at, self.planned, self.events.insert(what))));
     }
 
+    pub(super) fn next_time(&self) -> Option<Moment> {
+        self.heap.peek().map(|Reverse((at, ..))| *at)
+    }
+
     /// Returns the next event and its time.
     pub(super) fn next(&mut self) -> Option<(Moment, T)> {
         let Reverse((at, _, place)) = self.heap.pop()?;

@@ -7,10 +7,10 @@
 use bytes::Bytes;
 
 use super::checker::history::{History, value_of};
-use super::checker::leases::Leases;
+
 use super::conditions::Conditions;
 use super::dice::Dice;
-use crate::base::LeaseId;
+use crate::base::{LeaseId, ShardId};
 use crate::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest,
     RequestOp, TxnRequest,
@@ -20,7 +20,7 @@ use crate::shard::event::{LeaseRequest, LocalRequest, Request, WriteRequest};
 /// Most puts in one transaction.
 const TXN_PUTS_MAX: u64 = 3;
 /// Newest leases that clients use.
-const LEASES_USED: usize = 4;
+pub(super) const LEASES_USED: usize = 4;
 /// Fewest revisions that a compaction keeps.
 const COMPACTION_KEEPS: i64 = 5;
 
@@ -60,6 +60,7 @@ const KINDS: &[(u32, Kind)] = &[
 /// Clients of one run.
 #[derive(Debug)]
 pub(super) struct Workload {
+    is_root: bool,
     dice: Dice,
     keys: u64,
     value_long_max: usize,
@@ -68,6 +69,7 @@ pub(super) struct Workload {
 impl Workload {
     pub(super) fn new(dice: Dice, conditions: &Conditions) -> Workload {
         Workload {
+            is_root: conditions.shard == ShardId::ROOT,
             dice,
             keys: conditions.keys,
             value_long_max: conditions.value_long_max,
@@ -75,9 +77,18 @@ impl Workload {
     }
 
     /// Returns the next request, with its kind for the trace.
-    pub(super) fn next(&mut self, history: &History, leases: &Leases) -> (Request, &'static str) {
+    pub(super) fn next(
+        &mut self,
+        history: &History,
+        leases: &[LeaseId],
+    ) -> (Request, &'static str) {
         let number = history.next_operation();
-        let kind = self.dice.weighted(KINDS).expect("weights above zero");
+        let kind = match self.dice.weighted(KINDS).expect("weights above zero") {
+            Kind::Grant | Kind::KeepAlive | Kind::Revoke | Kind::Compact if !self.is_root => {
+                Kind::PutLeased
+            }
+            kind => kind,
+        };
         match kind {
             Kind::Put => {
                 let key = self.key();
@@ -149,10 +160,9 @@ impl Workload {
     }
 
     /// Returns one of the newest leases, or one that nobody has.
-    fn lease(&mut self, leases: &Leases) -> LeaseId {
-        let newest = leases.newest(LEASES_USED);
+    fn lease(&mut self, leases: &[LeaseId]) -> LeaseId {
         let place = self.dice.place(LEASES_USED);
-        newest.get(place).copied().unwrap_or(LeaseId(-1))
+        leases.get(place).copied().unwrap_or(LeaseId(-1))
     }
 
     /// Returns a read of the whole store.

@@ -139,3 +139,23 @@ fn same_seed_same_trace() {
     assert_eq!(tail.trace_hash, first.trace_hash);
     assert!(first.trace.ends_with(&tail.trace));
 }
+
+/// Goal: three shards keep their own promises, and share leases, compactions and members.
+#[test]
+fn three_shards() {
+    let mut all = Statistics::default();
+    for seed in 1..9 {
+        let report = run(Options {
+            members: 3,
+            shards: 3,
+            faults_for: Duration::from_mins(1),
+            ..Options::of_seed(seed)
+        });
+        passes(&report);
+        all += &report.statistics;
+    }
+    assert!(
+        all.crashes > 100 && all.compactions > 100 && all.membership_changes > 5,
+        "{all:?}"
+    );
+}

@@ -113,6 +113,11 @@ impl History {
         self.answered
     }
 
+    /// Accepts compactions that no client of this shard has asked for.
+    pub fn allow_compactions(&mut self) {
+        self.floor_asked = i64::MAX;
+    }
+
     /// Notes a client's request.
     pub fn asked(&mut self, request: &Request) {
         if let Request::Write(WriteRequest::Compact { revision, .. }) = request {

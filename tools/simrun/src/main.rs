@@ -40,6 +40,9 @@ struct Arguments {
     /// Members of each cluster; one, or, with a planted defect, as many as that takes to be seen.
     #[arg(long)]
     members: Option<usize>,
+    /// Shards of each cluster.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=8))]
+    shards: u8,
     /// Seeds that run at the same time, each on its own thread.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
@@ -139,6 +142,7 @@ impl Arguments {
     fn options(&self, seed: u64, keep: Keep) -> Options {
         Options {
             members: self.members.unwrap_or(1),
+            shards: self.shards.into(),
             faults_for: Duration::from_mins(self.minutes),
             keep,
             ..Options::of_seed(seed)
@@ -344,8 +348,9 @@ impl Findings {
                 }
             }
             println!(
-                "again: cargo run --profile sim -p simrun -- --members {} --minutes {} --trace {}",
+                "again: cargo run --profile sim -p simrun -- --members {} --shards {} --minutes {} --trace {}",
                 arguments.members.unwrap_or(1),
+                arguments.shards,
                 arguments.minutes,
                 report.seed
             );
