@@ -39,6 +39,8 @@ pub enum Feature {
     Downgrade,
     /// Entries by which prefix shards follow the root shard, and generations of leases.
     Shards,
+    /// The timeout that a leader has measured.
+    AdaptiveTimeouts,
 }
 
 impl Feature {
@@ -51,7 +53,7 @@ impl Feature {
             Feature::Leases => FeatureLevel(3),
             Feature::Auth => FeatureLevel(4),
             Feature::Downgrade => FeatureLevel(5),
-            Feature::Shards => FeatureLevel(6),
+            Feature::Shards | Feature::AdaptiveTimeouts => FeatureLevel(6),
         }
     }
 }

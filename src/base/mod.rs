@@ -2,6 +2,7 @@
 //!
 //! Owns no state. Must never do I/O, read a clock or call a global generator: time and randomness come in as arguments.
 
+pub mod advice;
 pub mod checksum;
 pub mod etcd_ids;
 mod hard_state;

@@ -482,6 +482,7 @@ pub const FLAGS: &[Flag] = &[
 
     works("cores", Text, "all", Kontiki, "CPUs to use: all (within a container's quota), a number of them, or a list such as 0,2-3 (2-2 for CPU 2 alone)."),
     works("discovery-dns-server", Text, "", Kontiki, "Name server for the records of --discovery-srv, as IP:port; empty: those of /etc/resolv.conf."),
+    works("adaptive-timeouts", Bool, "false", Kontiki, "Shorten heartbeats and the wait for a silent leader by measured round trips; --heartbeat-interval and --election-timeout are the upper bounds."),
     works("shard-prefixes", Text, "", Kontiki, "Key prefixes that each get a shard with its own log, revisions and core, comma-separated. Counts at the first start of a cluster, and must be the same on all first members."),
     works("shards", Uint32, "1", Kontiki, "Number of shards, as a check: one more than there are --shard-prefixes. 1 checks nothing."),
     works("wal-write", Text, "written", Kontiki, "How the log is written: written (synchronous writes) or mapped (memory map and fdatasync, on a thread beside the core)."),

@@ -215,6 +215,8 @@ pub struct RaftSettings {
     pub heartbeat_interval: Duration,
     /// Whether a member asks for pre-votes before it starts an election.
     pub pre_vote: bool,
+    /// Whether the leader shortens both times by what it measures.
+    pub adapts_timeouts: bool,
 }
 
 /// Checks of changes of the membership.

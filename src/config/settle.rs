@@ -282,6 +282,7 @@ impl Checker<'_> {
         RaftSettings {
             election_timeout: Duration::from_millis(election_ms),
             heartbeat_interval: Duration::from_millis(heartbeat_ms),
+            adapts_timeouts: self.settings.bool("adaptive-timeouts"),
             pre_vote: self.settings.bool("pre-vote"),
         }
     }

@@ -97,6 +97,8 @@ pub struct Raft {
     id: MemberId,
     incarnation: Incarnation,
     election_timeout: Duration,
+    /// Shorter time for which a follower waits for a silent leader.
+    silence: Option<Duration>,
     heartbeat_interval: Duration,
     windows: Windows,
     pre_vote: bool,
@@ -171,6 +173,7 @@ impl Raft {
             id: config.id,
             incarnation: config.incarnation,
             election_timeout: config.election_timeout,
+            silence: None,
             heartbeat_interval: config.heartbeat_interval,
             windows: config.windows,
             pre_vote: config.pre_vote,

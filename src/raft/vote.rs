@@ -60,6 +60,10 @@ impl Raft {
             Some(deadline) if deadline <= self.now && self.is_storing_own_vote() => {
                 self.reset_election_timeout()
             }
+            // The deadline may be from before a switch to leases.
+            Some(deadline) if deadline <= self.now && self.has_active_leader() => {
+                self.reset_election_timeout()
+            }
             Some(deadline) if deadline <= self.now => self.start_election(outputs),
             Some(_) => {}
         }
@@ -75,13 +79,30 @@ impl Raft {
         Some(heard + self.election_timeout)
     }
 
-    /// Sets the election timeout to a random time between one and two of the configured ones.
+    /// Shortens the time for which followers wait for a silent leader, or restores it.
+    pub fn adapt(&mut self, silence: Option<Duration>, heartbeat_interval: Duration) {
+        (self.silence, self.heartbeat_interval) = (silence, heartbeat_interval);
+    }
+
+    /// Returns the shortest time that a follower waits for a silent leader. Leases rest on the configured time.
+    pub fn silence_max(&self) -> Duration {
+        self.silence
+            .filter(|_| self.membership().read_mode != ReadMode::Lease)
+            .unwrap_or(self.election_timeout)
+    }
+
+    /// Sets the election timeout to a random time between one and two of the shortest ones.
     pub(super) fn reset_election_timeout(&mut self) {
-        let spread = u64::try_from(self.election_timeout.as_nanos())
+        let shortest = if self.leader.is_some() {
+            self.silence_max()
+        } else {
+            self.election_timeout
+        };
+        let spread = u64::try_from(shortest.as_nanos())
             .unwrap_or(u64::MAX)
             .max(1);
-        let jitter = Duration::from_nanos(self.prng.below(spread));
-        self.election.deadline = Some(self.now + self.election_timeout + jitter);
+        self.election.deadline =
+            Some(self.now + shortest + Duration::from_nanos(self.prng.below(spread)));
     }
 
     /// Notes that the connection to the leader is closed: the lost leader no longer keeps this member from voting.
@@ -161,7 +182,7 @@ impl Raft {
         let heard = self
             .election
             .heard
-            .is_some_and(|at| self.now.since(at) < self.election_timeout);
+            .is_some_and(|at| self.now.since(at) < self.silence_max());
         let lease = self.membership().read_mode == ReadMode::Lease;
         heard && (lease || self.leader.is_some())
     }

@@ -195,6 +195,7 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (GAUGE, "etcd_mvcc_db_open_read_transactions", "Reads that take several turns.", figures.long_reads),
         (GAUGE, "etcd_server_snapshot_apply_in_progress_total", "1 while a checkpoint is received.", figures.is_receiving.into()),
         (GAUGE, "kontiki_leases", "Leases.", figures.leases),
+        (GAUGE, "kontiki_election_timeout_milliseconds", "Shortest wait for a silent leader.", figures.election_timeout_ms),
         (GAUGE, "kontiki_term", "Current term.", status.raft_term),
         (GAUGE, "kontiki_feature_level", "Feature level of the cluster.", figures.level.0.into()),
         (GAUGE, "kontiki_pending_requests", "Requests without a response.", figures.pending_requests),

@@ -82,6 +82,7 @@ pub(super) fn shard_settings(
         memory_budget_bytes: config.memory_budget_bytes.unwrap_or(u64::MAX),
         election_timeout: config.raft.election_timeout,
         heartbeat_interval: config.raft.heartbeat_interval,
+        adapts_timeouts: config.raft.adapts_timeouts,
         pre_vote: config.raft.pre_vote,
         windows: Windows::default(),
         recent_bytes_max: RECENT_ENTRIES_BYTES_MAX,

@@ -33,6 +33,7 @@ pub struct Figures {
     pub keys: u64,
     pub leases: u64,
     pub level: FeatureLevel,
+    pub election_timeout_ms: u64,
     pub memory_used_bytes: u64,
     pub memory_budget_bytes: u64,
     /// All members. A leader knows the number of entries that each follower lacks.
@@ -64,6 +65,7 @@ impl Shard {
             keys: keyspace.key_count() as u64,
             leases: keyspace.lease_count() as u64,
             level: cluster.feature_level(),
+            election_timeout_ms: self.raft.silence_max().as_millis() as u64,
             memory_used_bytes: self.memory_used_bytes,
             memory_budget_bytes: self.settings.memory_budget_bytes,
             members: cluster

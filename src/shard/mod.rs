@@ -33,6 +33,7 @@ use self::event::{
 };
 use self::group::Group;
 use self::group::consensus::has_others;
+use self::group::timeouts::Delays;
 pub use self::requests::deadlines::request_time_max;
 use self::requests::members::MembershipRules;
 use self::requests::origin::{Origin, Outgoing};
@@ -100,6 +101,8 @@ pub struct Settings {
     pub election_timeout: Duration,
     /// `--heartbeat-interval`.
     pub heartbeat_interval: Duration,
+    /// `--adaptive-timeouts`.
+    pub adapts_timeouts: bool,
     /// `--pre-vote`.
     pub pre_vote: bool,
     /// Limits on messages in flight to one follower.
@@ -131,6 +134,7 @@ pub struct Shard {
     compactor: AutoCompactor,
     group: Group,
     sharding: Sharding,
+    delays: Delays,
     /// Reports for the operator, of this event.
     notices: Vec<Notice>,
     /// Reason why this member must not go on.
@@ -231,6 +235,7 @@ impl Shard {
             leases: LeaseTimers::default(),
             compactor: AutoCompactor::default(),
             sharding: Sharding::default(),
+            delays: Delays::default(),
             group: Group::new(has_peers, &settings.known, known, settings.recent_bytes_max),
             settings,
             notices: Vec::new(),
@@ -294,6 +299,7 @@ impl Shard {
                 message,
             } => {
                 self.note_level(from, incarnation, level);
+                self.note_round_trip(&message, now);
                 self.take_peer_message(from, incarnation, message, now);
             }
             Event::PeerDisconnected(peer) => {
@@ -317,6 +323,7 @@ impl Shard {
                 self.watch_sync(now);
                 self.watch_disk_space(now);
                 self.tick_membership();
+                self.adapt_timeouts(now);
                 self.state.cluster.tokens.tick(now, self.settings.token_ttl);
                 if let Some(kept) = self.settings.auto_compaction {
                     let revision = self.state.keyspace.committed_revision();

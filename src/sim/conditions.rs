@@ -179,6 +179,7 @@ pub struct Conditions {
     pub read_modes: bool,
     /// Whether candidates ask for pre-votes.
     pub pre_vote: bool,
+    pub adapts_timeouts: bool,
     /// Network conditions during a storm.
     pub storm: Weather,
 }
@@ -286,6 +287,7 @@ impl Conditions {
                 delay_max: dice.time(millis(1), millis(100)),
                 held_max: dice.time(millis(10), millis(3_000)),
             },
+            adapts_timeouts: dice.below(4) == 0,
         }
     }
 }

@@ -363,6 +363,7 @@ impl Member {
             contacts: Vec::new(),
             membership: conditions.membership,
             heartbeat_interval: conditions.election_timeout / 10,
+            adapts_timeouts: conditions.adapts_timeouts,
             pre_vote: conditions.pre_vote,
             windows: conditions.windows,
             recent_bytes_max: conditions.recent_bytes_max,

@@ -2,7 +2,6 @@
 //!
 //! Only reads from that cluster. The experiment of `--prove` has members of its own.
 
-mod advice;
 mod histogram;
 mod prove;
 mod scrape;
@@ -15,8 +14,8 @@ use kontiki::config::{Url, UrlFault};
 use kontiki::runtime::tls::ClientFiles;
 
 use crate::command::say;
-use advice::{Advice, Latencies, TAIL, USUAL};
 use histogram::Histogram;
+use kontiki::base::advice::{Advice, Latencies, TAIL, USUAL};
 
 const ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use super::Error;
-use super::advice::{Advice, ELECTION_MS_MAX};
 use crate::command::say;
+use kontiki::base::advice::{Advice, ELECTION_MS_MAX};
 
 const LOAD_TOOL: &str = "kontiki-load";
 const ELECTION_MS_DEFAULT: u64 = 1_000;

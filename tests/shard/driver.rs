@@ -121,6 +121,7 @@ pub(crate) fn settings() -> Settings {
     Settings {
         shard: ShardId(0),
         prefixes: Prefixes::default(),
+        adapts_timeouts: false,
         identity: Identity {
             cluster: CLUSTER,
             member: MEMBER,

@@ -5,6 +5,7 @@ pub(crate) mod install;
 pub(crate) mod level;
 pub(crate) mod peers;
 pub(crate) mod recent;
+pub(crate) mod timeouts;
 pub(crate) mod transfer;
 
 use std::collections::BTreeSet;

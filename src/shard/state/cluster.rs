@@ -72,6 +72,8 @@ pub enum ClusterChange {
     Auth(auth::Change),
     /// A downgrade is enabled or cancelled.
     Downgraded(bool),
+    /// Followers wait this many milliseconds for a silent leader. Zero: as long as they are configured to.
+    Silence(u64),
     /// The root shard asks the prefix shards to remove a member, before it does so itself.
     MemberLeaves(MemberId),
     /// A prefix shard needs the users and roles that the root shard has at this index, or later.
@@ -93,6 +95,7 @@ struct Copy {
     is_downgraded: bool,
     leaving: BTreeSet<MemberId>,
     root_auth: Index,
+    silence_ms: u64,
     revisions: RevisionPairs,
     /// Shared, because copies are made for questions about the membership.
     auth: Arc<AuthTable>,
@@ -155,6 +158,7 @@ impl Copy {
             ClusterChange::MemberLeaves(id) => {
                 self.leaving.insert(*id);
             }
+            ClusterChange::Silence(ms) => self.silence_ms = *ms,
             ClusterChange::RootAuth(index) => self.root_auth = self.root_auth.max(*index),
             ClusterChange::Revisions { pair, floor } => self.revisions.push(*pair, *floor),
             ClusterChange::Downgraded(is_enabled) => self.is_downgraded = *is_enabled,
@@ -222,6 +226,7 @@ impl ClusterChange {
             | ClusterChange::Downgraded(_)
             | ClusterChange::MemberLeaves(_)
             | ClusterChange::RootAuth(_)
+            | ClusterChange::Silence(_)
             | ClusterChange::Revisions { .. }
             | ClusterChange::Auth(_)
             | ClusterChange::MemberReplaces { .. } => return None,
@@ -328,6 +333,7 @@ impl ClusterState {
             is_downgraded,
             leaving,
             root_auth,
+            silence_ms,
             revisions,
             membership_index: _,
             auth: _,
@@ -369,6 +375,7 @@ impl ClusterState {
                 .iter()
                 .map(|&pair| ClusterChange::Revisions { pair, floor: 0 }),
         );
+        changes.extend((*silence_ms > 0).then_some(ClusterChange::Silence(*silence_ms)));
         changes.extend(is_downgraded.then_some(ClusterChange::Downgraded(true)));
         changes.extend(alarms.iter().copied().map(ClusterChange::AlarmRaised));
         changes
@@ -383,6 +390,10 @@ impl ClusterState {
     /// Returns the committed users and roles for another shard, with the index from which on they are the same.
     pub(crate) fn shared_auth(&self) -> (Index, Arc<AuthTable>) {
         (self.auth_changed_at, Arc::clone(&self.committed.auth))
+    }
+
+    pub(crate) fn silence_ms_at_head(&self) -> u64 {
+        self.head.silence_ms
     }
 
     pub(crate) fn root_auth_at_head(&self) -> Index {

@@ -150,6 +150,9 @@ pub(crate) enum ClusterEffect {
         own: i64,
         floor: i64,
     },
+    Silence {
+        ms: u64,
+    },
 }
 
 // Archives of earlier builds are read with these types.
@@ -209,6 +212,7 @@ impl From<&ClusterChange> for ClusterEffect {
             },
             &ClusterChange::Downgraded(is_enabled) => ClusterEffect::Downgraded { is_enabled },
             ClusterChange::MemberLeaves(id) => ClusterEffect::MemberLeaves { id: id.0 },
+            &ClusterChange::Silence(ms) => ClusterEffect::Silence { ms },
             ClusterChange::RootAuth(index) => ClusterEffect::RootAuth { index: index.0 },
             &ClusterChange::Revisions {
                 pair: RevisionPair { root, own },
@@ -323,6 +327,7 @@ impl TryFrom<&ArchivedClusterEffect> for ClusterChange {
             ArchivedClusterEffect::MemberLeaves { id } => {
                 ClusterChange::MemberLeaves(MemberId(id.to_native()))
             }
+            ArchivedClusterEffect::Silence { ms } => ClusterChange::Silence(ms.to_native()),
             ArchivedClusterEffect::RootAuth { index } => {
                 ClusterChange::RootAuth(Index(index.to_native()))
             }

@@ -6,14 +6,14 @@
 use std::fmt;
 
 /// Share of the round trips that end within a heartbeat interval.
-pub(super) const USUAL: f64 = 0.99;
+pub const USUAL: f64 = 0.99;
 /// Share of the delays that the election timeout must cover.
-pub(super) const TAIL: f64 = 0.9999;
+pub const TAIL: f64 = 0.9999;
 /// Limit of the flag.
-pub(super) const ELECTION_MS_MAX: u64 = 50_000;
+pub const ELECTION_MS_MAX: u64 = 50_000;
 /// Round trips and timeouts are rounded up to a multiple of this.
 const STEP_MS: u64 = 10;
-const HEARTBEATS_PER_TIMEOUT: u64 = 10;
+pub const HEARTBEATS_PER_TIMEOUT: u64 = 10;
 /// Linux resends a lost TCP segment after the round trip plus this time. Later heartbeats may wait behind it.
 const RETRANSMISSION_MS: f64 = 200.0;
 /// Allowance for the heartbeat interval before that loss, and for the way of the copy.
@@ -23,22 +23,22 @@ const TAILS_PER_TIMEOUT: f64 = 4.0;
 
 /// Quantiles of the slowest link and the slowest disk.
 #[derive(Clone, Copy)]
-pub(super) struct Latencies {
-    pub(super) round_trip_ms_usual: f64,
-    pub(super) round_trip_ms_tail: f64,
-    pub(super) sync_ms_tail: f64,
+pub struct Latencies {
+    pub round_trip_ms_usual: f64,
+    pub round_trip_ms_tail: f64,
+    pub sync_ms_tail: f64,
 }
 
-pub(super) struct Advice {
-    pub(super) heartbeat_ms: u64,
-    pub(super) election_ms: u64,
+pub struct Advice {
+    pub heartbeat_ms: u64,
+    pub election_ms: u64,
     /// The delay that decides the election timeout.
     reason: &'static str,
 }
 
 impl Advice {
     /// Returns `None` if no valid timeout is long enough.
-    pub(super) fn new(latencies: Latencies) -> Option<Advice> {
+    pub fn new(latencies: Latencies) -> Option<Advice> {
         let usual_ms = round_up(latencies.round_trip_ms_usual)? as f64;
         let needs = [
             (
