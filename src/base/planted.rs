@@ -81,8 +81,10 @@ pub enum Defect {
     LossTakenForTheCut,
     /// A new leader ends the leases of its predecessor at once.
     LeasesEndWithTheLeader,
-    /// A renewal is answered at once, from a head that may vanish and without asking whether this member still leads.
-    RenewalAnsweredAtOnce,
+    /// A renewal is answered without asking whether this member still leads.
+    RenewalUnconfirmed,
+    /// A deposed leader keeps its timers, and has the next leader end the leases that are over by them.
+    ExpiredByFormerLeader,
 }
 
 impl Defect {
@@ -131,7 +133,8 @@ impl Defect {
         Defect::CorruptVotes,
         Defect::LossTakenForTheCut,
         Defect::LeasesEndWithTheLeader,
-        Defect::RenewalAnsweredAtOnce,
+        Defect::RenewalUnconfirmed,
+        Defect::ExpiredByFormerLeader,
     ];
 }
 

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::base::limits::SHARD_REFUSED_PEERS_MAX;
+use crate::base::planted::Defect;
 use crate::base::{Index, MemberId, ShardId};
 use crate::frame::Record;
 use crate::raft::{Change, Output, StateDigest};
@@ -302,7 +303,9 @@ impl Shard {
     /// This member leads no longer. What it had evaluated without an entry cannot be confirmed any more; what has
     /// an entry may still be committed.
     fn step_down(&mut self) {
-        self.leases.step_down();
+        if !self.settings.planted.has(Defect::ExpiredByFormerLeader) {
+            self.leases.step_down();
+        }
         self.abandon_evaluation();
         self.give_back_changes();
         self.give_back_awaiting_root();

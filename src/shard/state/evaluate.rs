@@ -429,15 +429,16 @@ impl Shard {
         let revision = self.state.keyspace.head_revision();
         let is_renewal = matches!(result, Ok(Response::Lease(LeaseResponse::KeptAlive(_))));
         let waiter = waiter(recipient, self.raft.last_index(), revision, result);
-        if is_renewal && self.settings.planted.has(Defect::RenewalAnsweredAtOnce)
-            || self
-                .settings
-                .planted
-                .has(Defect::FailedCompareAnsweredAtOnce)
+        if self
+            .settings
+            .planted
+            .has(Defect::FailedCompareAnsweredAtOnce)
         {
             return self.requests.physical.push((i64::MIN, waiter));
         }
-        if self.settings.planted.has(Defect::FailedCompareUnconfirmed) {
+        if self.settings.planted.has(Defect::FailedCompareUnconfirmed)
+            || is_renewal && self.settings.planted.has(Defect::RenewalUnconfirmed)
+        {
             return self.requests.waiters.push(waiter);
         }
         let round = self.raft.read();

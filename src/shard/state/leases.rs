@@ -17,7 +17,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::leases::LeaseTimer;
 use crate::keyspace::steps::Steps;
 use crate::shard::Shard;
-use crate::shard::event::{LeaseRequest, LeaseResponse, Response, WriteRequest};
+use crate::shard::event::{LeaseRequest, LeaseResponse, PeerMessage, Response, WriteRequest};
 
 /// Steps to look up a lease and to set its timer.
 const LEASE_STEPS: usize = 2;
@@ -250,6 +250,25 @@ impl Shard {
     /// table.
     pub(in crate::shard) fn run_lease_timers(&mut self, steps: &mut Steps) {
         self.leases.run(&mut self.state.keyspace, steps);
+        if self.settings.planted.has(Defect::ExpiredByFormerLeader)
+            && let Some(leader) = self
+                .raft
+                .leader()
+                .filter(|leader| *leader != self.raft.id())
+            && let Some(id) = self.leases.next_over(&self.state.keyspace)
+        {
+            let body = WriteRequest::Lease(LeaseRequest::Revoke(id));
+            self.group.messages.push((
+                leader,
+                PeerMessage::Forward {
+                    request: 0,
+                    patience: LEASE_GAP_MAX,
+                    term: None,
+                    user: None,
+                    body,
+                },
+            ));
+        }
     }
 
     /// Ends a lease whose time is over, by an entry of its own as etcd does. Returns false if there is none.

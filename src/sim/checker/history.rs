@@ -13,7 +13,7 @@ use super::{Promise, Verdict, Violation, broken};
 use crate::base::LeaseId;
 use crate::keyspace::events::Event;
 use crate::keyspace::request::{KeyspaceError, RequestOp, ResponseOp, TxnResponse};
-use crate::shard::event::{ReadRequest, Refusal, Request, Response, WriteRequest};
+use crate::shard::event::{LeaseResponse, ReadRequest, Refusal, Request, Response, WriteRequest};
 
 /// Outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -277,6 +277,17 @@ impl History {
         {
             self.floor_acknowledged = self.floor_acknowledged.max(*revision);
             return Ok(());
+        }
+        if matches!(response, Response::Lease(LeaseResponse::KeptAlive(_)))
+            && revision < operation.seen
+        {
+            return Err(broken(
+                Promise::LeaseTime,
+                format_args!(
+                    "request {number} is renewed by a leader at revision {revision}; {} was shown before",
+                    operation.seen
+                ),
+            ));
         }
         let Some(wrote) = wrote(response) else {
             return Ok(());
