@@ -29,20 +29,27 @@ const (
 	writersPerServer = 2
 	// changesPerWatch are read from a short watch. The next one goes on from there.
 	changesPerWatch = 50
+	// resources begins the keys of all objects.
+	resources = "/registry/wardle.example.com/wardle.example.com/"
 )
 
 // TestMembersAreKilled: objects are written, listed and watched through API servers, while each member of their store is killed
 // and started again. Watches show every write once and in order. Each list is the state at its own revision.
 func TestMembersAreKilled(t *testing.T) { restartEach(t, (*member.Member).Kill, 0) }
 
+// TestShardsAreKilled: the same with each resource in a shard of its own, and the key of the compactor in the root shard.
+func TestShardsAreKilled(t *testing.T) {
+	restartEach(t, (*member.Member).Kill, 0, "--shard-prefixes="+resources+"flunders/,"+resources+"fischers/")
+}
+
 // restartEach ends and starts each member. With a span, it does so once a minute for that long, beside slower writers.
-func restartEach(t *testing.T, end func(*member.Member, testing.TB), span time.Duration) {
+func restartEach(t *testing.T, end func(*member.Member, testing.TB), span time.Duration, more ...string) {
 	ctx, cancel := context.WithTimeout(t.Context(), span+testTimeout)
 	defer cancel()
 	ca := member.NewAuthority(t)
 	own, client := ca.Issue("member", "127.0.0.1"), ca.Issue("kube-apiserver-etcd-client", "localhost")
 	// The flags of both sides are those that kubeadm writes.
-	flags := slices.Concat(ca.Flags("", own), ca.Flags("peer-", own),
+	flags := slices.Concat(ca.Flags("", own), ca.Flags("peer-", own), more,
 		[]string{"--feature-gates=InitialCorruptCheck=true", "--watch-progress-notify-interval=5s", "--snapshot-count=10000"})
 	access := []string{"--etcd-cafile", ca.CertFile, "--etcd-certfile", client.CertFile, "--etcd-keyfile", client.KeyFile}
 	members := member.ClusterOf(t, member.Subject(t), 3, member.Options{AdvertiseOwnURL: true, Secure: true, SecurePeers: true, Flags: flags})
@@ -139,7 +146,7 @@ func checkStore(t *testing.T, m *member.Member, want map[string]object) {
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
-	response, err := client.Get(ctx, "/registry/", clientv3.WithPrefix())
+	response, err := client.Get(ctx, resources+"flunders/", clientv3.WithPrefix())
 	if err != nil {
 		t.Fatal(err)
 	}

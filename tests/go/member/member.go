@@ -145,6 +145,8 @@ type Options struct {
 	SecurePeers bool
 	// Discover returns the flags by which a cluster with these peer URLs is found, in place of --initial-cluster.
 	Discover func(peerURLs []string) []string
+	// Relay returns the URL by which the other members reach a peer URL.
+	Relay func(peerURL string) string
 	// Flags are added to the command line.
 	Flags []string
 	// MayFail lets starts return before the member serves.
@@ -200,7 +202,10 @@ func ClusterOf(t testing.TB, kind Kind, count int, options Options) []*Member {
 		}
 		urls = append(urls, url)
 		places[i] = place{name: fmt.Sprintf("m%d", i), listenURL: url, advertisedURL: url}
-		all = append(all, places[i].name+"="+url)
+		if options.Relay != nil {
+			places[i].advertisedURL = options.Relay(url)
+		}
+		all = append(all, places[i].name+"="+places[i].advertisedURL)
 	}
 	if options.Discover != nil {
 		options.Flags, all = append(options.Discover(urls), options.Flags...), nil

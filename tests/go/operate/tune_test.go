@@ -32,3 +32,11 @@ func TestTune(t *testing.T) {
 		t.Errorf("%v:\n%s", err, out)
 	}
 }
+
+// TestAdaptiveTimeouts: the followers use the timeout that the leader has measured.
+func TestAdaptiveTimeouts(t *testing.T) {
+	t.Parallel()
+	for _, m := range member.ClusterOf(t, member.Subject(t), 3, member.Options{Flags: []string{"--adaptive-timeouts", "--election-timeout=4000"}}) {
+		awaitSeries(t, m, "kontiki_election_timeout_milliseconds", 250, 3999)
+	}
+}
