@@ -186,3 +186,23 @@ fn no_request_is_judged_by_old_users() {
         denied
     );
 }
+
+/// Goal: a prefix shard serves again after an operator has accepted that the root shard lost its newest users.
+#[test]
+fn the_root_shard_loses_entries() {
+    let mut pair = Pair::new();
+    let before = pair.0[ROOT].disk.clone();
+    for number in 0..10 {
+        pair.call(
+            ROOT,
+            Change::AddRole {
+                role: number.to_string(),
+            },
+        )
+        .expect("a new role");
+    }
+    pair.call(PREFIX, put("p", "v"))
+        .expect("authentication is off");
+    pair.0[ROOT].disk = before;
+    assert_eq!(Pair(pair.0.map(Driver::crash)).keys(), ["p"]);
+}

@@ -122,7 +122,7 @@ impl Shard {
         if self.settings.shard == ShardId::ROOT {
             self.leases.lead(self.settings.planted);
         } else {
-            self.sharding.following.lead();
+            self.sharding.following.lead(self.requests.pending.now);
         }
         let appended = self.append(&EntryBody::Noop, None);
         let (index, _) = appended.expect("the log has room for an election's entries");

@@ -40,7 +40,7 @@ impl Shard {
         for (index, key, caller) in std::mem::take(&mut self.requests.backups) {
             if self.stopping {
                 self.finish(key, Err(Refusal::Stopped));
-            } else if index <= last {
+            } else if index <= last && self.has_auth() {
                 // The checkpoint may be much newer than the state that has permitted the request.
                 let permitted = self.authorize(self.auth(), &caller, |check| {
                     needs::of_local(LocalRequest::Checkpoint, check)

@@ -30,6 +30,11 @@ use crate::shard::state::revision_pairs::RevisionPair;
 /// Time between two pairs of revisions, while this shard is written to.
 const PAIR_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Election timeouts after which a leader checks that its replica of the root shard keeps up.
+const CHECK_TIMEOUTS: u32 = 2;
+/// Election timeouts without a successful check after which it hands over.
+const STUCK_TIMEOUTS: u32 = 5;
+
 /// State of a leader, for a single term.
 #[derive(Default)]
 pub(in crate::shard) struct Following {
@@ -49,6 +54,8 @@ pub(in crate::shard) struct Following {
     /// Work that views have caused, in their order. The leader asks nothing before it is done.
     due: VecDeque<Due>,
     next_pair: Instant,
+    /// Time of the last linearizable view, or of the election.
+    checked: Instant,
 }
 
 #[derive(Default)]
@@ -58,6 +65,8 @@ struct Asked {
     used: BTreeSet<LeaseId>,
     /// Own revision before the question, for a pair.
     revision: Option<i64>,
+    /// Index of the root shard that the log named before the question.
+    root_auth: Index,
 }
 
 enum Due {
@@ -70,7 +79,8 @@ enum Due {
 }
 
 impl Following {
-    pub(in crate::shard) fn lead(&mut self) {
+    pub(in crate::shard) fn lead(&mut self, now: Instant) {
+        self.checked = now;
         self.leads = true;
     }
 
@@ -154,8 +164,34 @@ impl Shard {
                     following.seen.is_none()
                         || !following.waiting.is_empty()
                         || self.revision_to_pair().is_some()
+                        || self.is_unchecked_for(CHECK_TIMEOUTS)
                 }
             }
+    }
+
+    fn is_unchecked_for(&self, timeouts: u32) -> bool {
+        self.requests
+            .pending
+            .now
+            .since(self.sharding.following.checked)
+            >= timeouts * self.settings.election_timeout
+    }
+
+    /// Hands over if this member's replica of the root shard lags, so that the whole shard does not wait for it.
+    pub(super) fn hand_over_if_stuck(&mut self, now: Instant) {
+        if self.sharding.following.leads
+            && self.is_unchecked_for(STUCK_TIMEOUTS)
+            && self.raft.transfer_leader(None, now).is_ok()
+        {
+            self.sharding.following.checked = now;
+        }
+    }
+
+    /// Returns whether a linearizable view lacks entries that this log names. Then an operator has accepted their loss.
+    pub(super) fn has_root_lost_entries(&self, view: &RootView) -> bool {
+        self.sharding.following.asked[Lane::Check as usize]
+            .as_ref()
+            .is_some_and(|asked| view.index < asked.root_auth)
     }
 
     fn revision_to_pair(&self) -> Option<i64> {
@@ -177,6 +213,7 @@ impl Shard {
         }
         let mut asked = Asked {
             revision: self.revision_to_pair().filter(|_| lane == Lane::Check),
+            root_auth: self.state.cluster.root_auth_at_head(),
             ..Asked::default()
         };
         let following = &mut self.sharding.following;
@@ -218,6 +255,9 @@ impl Shard {
             return;
         };
         following.seen = Some(view.index);
+        if lane == Lane::Check {
+            following.checked = self.requests.pending.now;
+        }
         following.group = Some(view.group);
         following.has_new_group = true;
         if !view.has_all_ended {

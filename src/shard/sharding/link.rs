@@ -17,6 +17,7 @@ use crate::keyspace::auth::{AuthTable, TokenDigest};
 use crate::shard::event::{Answer, Caller, ReadRequest, Refusal, Request, Response};
 use crate::shard::requests::origin::Origin;
 use crate::shard::requests::pending::{Awaits, RequestKey};
+use crate::shard::state::cluster::ClusterChange;
 use crate::shard::{Shard, request_time_max};
 
 /// Shortest time between two polls, and after a failed question. Below a tick, so that an early tick is not skipped.
@@ -35,6 +36,7 @@ pub(super) struct Link {
     paused_until: [Instant; 2],
     next_poll: Instant,
     is_poll_due: bool,
+    has_root_leader: bool,
     /// Users and roles, with the index of their view.
     auth: Option<(Index, Arc<AuthTable>)>,
     /// Index that the log demanded of them at the last poll.
@@ -120,6 +122,10 @@ impl Shard {
     }
 
     pub(super) fn tick_link(&mut self, now: Instant) {
+        // Without a leader in the root shard, no other member would do better.
+        if self.sharding.link.has_root_leader {
+            self.hand_over_if_stuck(now);
+        }
         self.sharding.link.is_poll_due |= now >= self.sharding.link.next_poll;
         for lane in [Lane::Poll, Lane::Check] {
             if self.sharding.link.asked[lane as usize]
@@ -142,7 +148,7 @@ impl Shard {
                 && link.paused_until[lane as usize] <= self.requests.pending.now;
             let is_due = match lane {
                 Lane::Poll => {
-                    link.is_poll_due || link.polled_for < self.state.cluster.root_auth_at_head()
+                    link.is_poll_due || link.polled_for != self.state.cluster.root_auth_at_head()
                 }
                 Lane::Check => !link.unidentified.is_empty(),
             };
@@ -203,6 +209,13 @@ impl Shard {
             return self.question_failed(lane);
         };
         self.copy_auth(&view);
+        self.sharding.link.has_root_leader = view.group.leader.is_some();
+        if lane == Lane::Check && self.has_root_lost_entries(&view) {
+            // If this is refused, the next check tries again.
+            let _appended =
+                self.append_cluster_change(ClusterChange::RootAuth(view.auth_changed_at));
+            return self.question_failed(lane);
+        }
         if lane == Lane::Check {
             self.take_identified(&view.callers);
         }

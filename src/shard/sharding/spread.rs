@@ -125,6 +125,14 @@ impl Shard {
             (Err(refusal @ Refusal::Auth(_)), _) => {
                 return self.sharding.fail_spread(ticket, refusal);
             }
+            // Operators need the status most when a shard has stopped.
+            (
+                Err(_),
+                Stage::Prefixes(Answer {
+                    result: Ok(Response::Status(_)),
+                    ..
+                }),
+            ) => {}
             // All questions may be repeated.
             (Err(_), _) => spread.unasked.push(shard),
         }

@@ -159,7 +159,7 @@ impl Copy {
                 self.leaving.insert(*id);
             }
             ClusterChange::Silence(ms) => self.silence_ms = *ms,
-            ClusterChange::RootAuth(index) => self.root_auth = self.root_auth.max(*index),
+            ClusterChange::RootAuth(index) => self.root_auth = *index,
             ClusterChange::Revisions { pair, floor } => self.revisions.push(*pair, *floor),
             ClusterChange::Downgraded(is_enabled) => self.is_downgraded = *is_enabled,
             ClusterChange::Auth(auth::Change::Login { .. }) => {}
