@@ -241,6 +241,17 @@ impl Keyspace {
         self.leases.share(self.committed.index);
     }
 
+    /// Adds the leases that only `other` has, to a state that no log has continued yet.
+    pub fn restore_leases_of(&mut self, other: &Keyspace) {
+        for (id, grant) in other.committed_grants(&other.committed_leases()) {
+            if let Some(grant) = grant
+                && self.lease(id).is_none()
+            {
+                self.leases.restore(self.committed.index, id, grant);
+            }
+        }
+    }
+
     pub fn shares_leases(&self) -> bool {
         self.leases.is_shared()
     }

@@ -197,7 +197,12 @@ pub(super) struct NewMember<'a> {
 
 impl NewMember<'_> {
     /// Makes the directories.
-    pub(super) fn make(self, states: Vec<FirstState>) -> Result<Identity, RestoreError> {
+    pub(super) fn make(self, mut states: Vec<FirstState>) -> Result<Identity, RestoreError> {
+        // The states are of different moments. Without its lease, a key would be deleted before its client could renew that.
+        let (root, others) = states.split_first_mut().expect("there is a root shard");
+        for other in others {
+            root.keyspace.restore_leases_of(&other.keyspace);
+        }
         let directory = DataDirectory::open(self.data_dir)?;
         let apart = self.wal_dir.map(DataDirectory::open).transpose()?;
         for (shard, state) in self.prefixes.shards().zip(states) {

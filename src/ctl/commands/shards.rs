@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-use kontiki::api::pb::etcdserverpb::MemberListRequest;
 use kontiki::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki::base::{Instant, ShardId};
 use kontiki::server::{Manifest, SavedShard};
@@ -44,6 +43,12 @@ pub(super) fn back_up(flags: &Flags, directory: &Path) -> Outcome {
         )));
     }
     let part = directory.with_added_extension("part");
+    if part.exists() {
+        return Err(Failure::error(format!(
+            "{} exists: remove it, unless another backup is running",
+            part.display()
+        )));
+    }
     fs::create_dir(&part).map_err(file_error(&part))?;
     let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
     // Ignore errors of the removal: the first error matters.
@@ -52,25 +57,16 @@ pub(super) fn back_up(flags: &Flags, directory: &Path) -> Outcome {
     print_line(format!("Backup saved at {}", directory.display()))
 }
 
-/// Saves the root shard last, so that it has the leases of all saved keys.
 fn save_shards(mut client: Client, directory: &Path, due: Instant) -> Outcome {
     let mut shards = Vec::new();
-    for Shard { id, prefix, .. } in client.call(&ShardsRequest {})?.shards.into_iter().rev() {
-        if id == 0
-            && !shards.is_empty()
-            && let Err(failure) = client.call(&MemberListRequest { linearizable: true })
-        {
-            eprintln!(
-                "Warning: the member may lag behind, and a restore deletes keys with leases that it lacks: {failure}"
-            );
-        }
+    for Shard { id, prefix, .. } in client.call(&ShardsRequest {})?.shards {
         let (_, sha256) = download(
             &mut client,
             ShardId(id),
             &Manifest::snapshot_path(directory, ShardId(id)),
             due,
         )?;
-        shards.insert(0, SavedShard { prefix, sha256 });
+        shards.push(SavedShard { prefix, sha256 });
     }
     Manifest { shards }.store(directory).map_err(Failure::error)
 }
