@@ -213,7 +213,12 @@ impl Edge {
                 transaction_operations_max: config.transaction_operations_max,
                 member: identity.member,
             },
-            watches: Watches::new(&router, Arc::clone(&config.demand), seed),
+            watches: Watches::new(
+                &router,
+                Arc::clone(&config.demand),
+                config.prefixes.shard_count(),
+                seed,
+            ),
             recipes: Recipes::default(),
             checked_tokens: CheckedTokens::default(),
             rejections: RareLog::new(EDGE_SLOW_LOG_INTERVAL),

@@ -104,7 +104,15 @@ struct Hub {
     index: Index,
     /// Last number of a stream or a watch.
     last_number: u32,
-    sources: [Source; SHARDS_MAX],
+    /// By shard, so that a shard that does not respond holds up no other.
+    sources: Vec<Source>,
+    /// Questions that the shard has refused.
+    refused: Vec<u32>,
+}
+
+/// State of the changes from a shard.
+#[derive(Default)]
+struct Source {
     /// Watches that have asked the shard for older changes. They stay here until its answer, even if they end before.
     reading: BTreeSet<u32>,
     /// Watches that wait until fewer are reading.
@@ -113,13 +121,7 @@ struct Hub {
     beginning: BTreeSet<u32>,
     /// New watches that wait until fewer have asked.
     to_begin: VecDeque<u32>,
-    /// Questions that the shard has refused.
-    refused: Vec<u32>,
-}
 
-/// State of the changes from a shard.
-#[derive(Clone, Copy, Default)]
-struct Source {
     /// Live watches have all events below this revision.
     position: i64,
     /// Header of the newest response of the shard.
@@ -143,10 +145,16 @@ struct Watch {
 }
 
 impl Watches {
-    pub(super) fn new(router: &Rc<Router>, demand: Arc<Demand>, seed: u64) -> Watches {
+    pub(super) fn new(
+        router: &Rc<Router>,
+        demand: Arc<Demand>,
+        shard_count: usize,
+        seed: u64,
+    ) -> Watches {
         Watches {
             hub: RefCell::new(Hub {
                 index: Index::new(seed),
+                sources: (0..shard_count).map(|_| Source::default()).collect(),
                 ..Hub::default()
             }),
             demand,
@@ -342,7 +350,7 @@ impl Watches {
         };
         hub.watches.insert(number, watch);
         if found.deferred.is_empty() && found.admit(shard) {
-            hub.to_begin.push_back(number);
+            hub.sources[shard.place()].to_begin.push_back(number);
         } else {
             found.deferred.push_back((shard, number));
         }
@@ -351,20 +359,13 @@ impl Watches {
 
     /// Lets waiting watches ask the shard, as many as may do so at a time.
     fn go_on_asking(&self, edge: &Edge, hub: &mut Hub) {
-        while hub.beginning.len() < WATCHES_BEGINNING_MAX
-            && let Some(number) = hub.to_begin.pop_front()
-        {
-            if hub.watches.contains_key(&number) {
-                hub.beginning.insert(number);
-                self.ask(edge, hub, number);
-            }
-        }
-        while hub.reading.len() < WATCHES_READING_MAX
-            && let Some(number) = hub.waiting.pop_front()
-        {
-            if hub.watches.contains_key(&number) {
-                hub.reading.insert(number);
-                self.ask(edge, hub, number);
+        for place in 0..hub.sources.len() {
+            while let Some(number) = hub.sources[place].next_to_ask() {
+                if hub.watches.contains_key(&number) {
+                    self.ask(edge, hub, number);
+                } else {
+                    hub.end_question(number);
+                }
             }
         }
     }
@@ -408,7 +409,7 @@ impl Watches {
     fn read(&self, edge: &Edge, hub: &mut Hub, number: u32) {
         if let Some(watch) = hub.watches.get_mut(&number) {
             watch.cursor.read_on();
-            hub.waiting.push_back(number);
+            hub.sources[watch.shard.place()].waiting.push_back(number);
             self.go_on_asking(edge, hub);
         }
     }
@@ -435,8 +436,7 @@ impl Watches {
         if let Some(watch) = hub.watches.get(&question) {
             hub.note_header(watch.shard, answer.header);
         }
-        let is_new = hub.beginning.remove(&question);
-        hub.reading.remove(&question);
+        let is_new = hub.end_question(question);
         if is_new {
             self.begin(edge, hub, question, answer.header.revision, changes.floor);
         } else if let Some(watch) = hub.watches.get_mut(&question) {
@@ -644,8 +644,7 @@ impl Watches {
             if hub.watches.contains_key(&question) {
                 self.ask(edge, hub, question);
             } else {
-                hub.beginning.remove(&question);
-                hub.reading.remove(&question);
+                hub.end_question(question);
             }
         }
         self.go_on_asking(edge, hub);
@@ -680,7 +679,32 @@ impl Watch {
     }
 }
 
+impl Source {
+    /// Returns a waiting watch that may ask now, and counts its question.
+    fn next_to_ask(&mut self) -> Option<u32> {
+        let (waiting, asking) =
+            if self.beginning.len() < WATCHES_BEGINNING_MAX && !self.to_begin.is_empty() {
+                (&mut self.to_begin, &mut self.beginning)
+            } else if self.reading.len() < WATCHES_READING_MAX {
+                (&mut self.waiting, &mut self.reading)
+            } else {
+                return None;
+            };
+        let number = waiting.pop_front()?;
+        asking.insert(number);
+        Some(number)
+    }
+}
+
 impl Hub {
+    /// Frees the place of a watch's question. Returns whether the watch is new.
+    fn end_question(&mut self, number: u32) -> bool {
+        self.sources.iter_mut().any(|source| {
+            source.reading.remove(&number);
+            source.beginning.remove(&number)
+        })
+    }
+
     /// Lets further watches of a stream begin, after a watch has begun.
     fn admit_deferred(&mut self, stream: u32) {
         let Some(stream) = self.streams.get_mut(&stream) else {
@@ -691,7 +715,7 @@ impl Hub {
             && stream.admit(shard)
         {
             stream.deferred.pop_front();
-            self.to_begin.push_back(number);
+            self.sources[shard.place()].to_begin.push_back(number);
         }
     }
 
@@ -736,9 +760,14 @@ impl Hub {
         );
         counters.watch_streams.set(self.streams.len() as u64);
         counters.watches.set(self.watches.len() as u64);
-        counters
-            .slow_watches
-            .set((behind + self.reading.len() + self.waiting.len()) as u64);
+        counters.slow_watches.set(
+            (behind
+                + self
+                    .sources
+                    .iter()
+                    .map(|source| source.reading.len() + source.waiting.len())
+                    .sum::<usize>()) as u64,
+        );
     }
 
     fn note_header(&mut self, shard: ShardId, header: Header) {
