@@ -33,6 +33,7 @@ pub(super) struct Settings {
     /// Token of the command line or of the last login. Empty if the cluster needs none.
     pub(super) token: Option<String>,
     pub(super) logs_calls: bool,
+    pub(super) shard: Option<u32>,
 }
 
 pub(super) struct Client {
@@ -263,8 +264,13 @@ impl Client {
             .token
             .clone()
             .filter(|token| !token.is_empty());
+        let shard = self.settings.shard.map(|shard| shard.to_string());
         let metadata = [
             metadata,
+            shard
+                .as_deref()
+                .map(|shard| ("kontiki-shard", shard))
+                .as_slice(),
             token.as_deref().map(|token| ("token", token)).as_slice(),
         ]
         .concat();

@@ -90,6 +90,9 @@ pub(super) struct Flags {
     discovery_srv_name: Option<String>,
     #[arg(long, global = true, default_value = "true", hide = true)]
     insecure_discovery: bool,
+    /// Shard for compactions, hashes and snapshots; the root shard by default
+    #[arg(long, global = true)]
+    shard: Option<u32>,
     /// Print each call and its endpoint to standard error
     #[arg(long, global = true)]
     debug: bool,
@@ -140,6 +143,7 @@ impl Flags {
             response_bytes_max: size_or(self.max_recv_bytes, RESPONSE_BYTES_DEFAULT),
             token: self.auth_jwt_token.clone(),
             logs_calls: self.debug,
+            shard: self.shard,
         };
         match self.discovery_srv.as_deref() {
             None | Some("") => Client::new(settings, &self.endpoints),

@@ -23,6 +23,15 @@ impl Metrics {
         })
     }
 
+    /// Returns the values of two metrics in the shard in which their ratio is highest.
+    pub(super) fn highest_ratio(&self, part: &str, whole: &str) -> Option<(f64, f64)> {
+        let pairs = self
+            .series(part)
+            .zip(self.series(whole))
+            .map(|(part, whole)| (part.1, whole.1));
+        pairs.max_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)))
+    }
+
     /// Returns the sum of all series of a metric, or `None` if there is none.
     pub(super) fn sum(&self, name: &str) -> Option<f64> {
         self.series(name)

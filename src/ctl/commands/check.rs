@@ -286,6 +286,7 @@ impl Load<'_> {
     fn clean_up(&self, client: &mut Client) -> Outcome {
         let revision = self.delete_keys(client)?;
         if self.options.auto_compact {
+            client.settings.shard = super::shards::shard_of(client, self.prefix.as_bytes());
             print_line(format!("Compacting with revision {revision}"))?;
             client.call(&pb::CompactionRequest {
                 revision,

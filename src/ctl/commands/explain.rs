@@ -210,7 +210,7 @@ impl Facts {
             );
             found.push(finding(fact, advice));
         }
-        let pair = |first, second| self.metrics.sum(first).zip(self.metrics.sum(second));
+        let pair = |first, second| self.metrics.highest_ratio(first, second);
         for (flag, sizes) in [
             (
                 "--quota-backend-bytes",
@@ -257,10 +257,11 @@ impl Facts {
     }
 
     fn lacks_leader(&self) -> bool {
-        match &self.status {
-            Ok(status) => status.leader == 0,
-            Err(_) => self.metrics.sum("etcd_server_has_leader") == Some(0.0),
-        }
+        self.status.as_ref().is_ok_and(|status| status.leader == 0)
+            || self
+                .metrics
+                .series("etcd_server_has_leader")
+                .any(|(_, value)| value == 0.0)
     }
 
     fn no_leader(&self) -> Finding {

@@ -60,13 +60,28 @@ pub(super) fn back_up(flags: &Flags, directory: &Path) -> Outcome {
 fn save_shards(mut client: Client, directory: &Path, due: Instant) -> Outcome {
     let mut shards = Vec::new();
     for Shard { id, prefix, .. } in client.call(&ShardsRequest {})?.shards {
+        client.settings.shard = Some(id);
         let (_, sha256) = download(
             &mut client,
-            ShardId(id),
             &Manifest::snapshot_path(directory, ShardId(id)),
             due,
         )?;
         shards.push(SavedShard { prefix, sha256 });
     }
     Manifest { shards }.store(directory).map_err(Failure::error)
+}
+
+/// Returns the prefix shard with the keys that begin with `prefix`, if the cluster has such a shard.
+pub(super) fn shard_of(client: &mut Client, prefix: &[u8]) -> Option<u32> {
+    let mut shards = client
+        .call(&ShardsRequest {})
+        .ok()?
+        .shards
+        .into_iter()
+        .skip(1);
+    Some(
+        shards
+            .find(|shard| prefix.starts_with(shard.prefix.as_bytes()))?
+            .id,
+    )
 }

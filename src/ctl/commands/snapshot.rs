@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use kontiki::api::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use kontiki::api::pb::kontiki::ShardsRequest;
 use kontiki::base::Instant;
-use kontiki::base::ShardId;
+
 use kontiki::config::{RestoreInvocation, parse_restore};
 use kontiki::server;
 use sha2::{Digest as _, Sha256};
@@ -125,7 +125,7 @@ pub(super) fn require_single_endpoint(client: &mut Client) -> Outcome {
 fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
     require_single_endpoint(&mut client)?;
     let part = path.with_added_extension("part");
-    let saved = download(&mut client, ShardId::ROOT, &part, due).and_then(|(version, _)| {
+    let saved = download(&mut client, &part, due).and_then(|(version, _)| {
         publish(&part, path).map_err(file_error(path))?;
         Ok(version)
     });
@@ -137,7 +137,7 @@ fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
         .is_ok_and(|response| response.shards.len() > 1)
     {
         eprintln!(
-            "Warning: the snapshot lacks the keys of the prefix shards; `kontiki backup` saves all shards"
+            "Warning: the snapshot lacks the keys of the other shards; `kontiki backup` saves all shards"
         );
     }
     if !version.is_empty() {
@@ -150,7 +150,7 @@ fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
 /// the digest.
 pub(super) fn download(
     client: &mut Client,
-    shard: ShardId,
+
     path: &Path,
     due: Instant,
 ) -> Outcome<(String, String)> {
@@ -161,10 +161,7 @@ pub(super) fn download(
         .mode(0o600)
         .open(path)
         .map_err(file_error(path))?;
-    client.stream(
-        SnapshotRequest::PATH,
-        &[("kontiki-shard", &shard.to_string())],
-    )?;
+    client.stream(SnapshotRequest::PATH, &[])?;
     client.send(&SnapshotRequest {}, true)?;
     let (mut digest, mut last) = (Sha256::new(), SnapshotResponse::default());
     while let Some(message) = client.receive::<SnapshotResponse>(due)? {

@@ -73,6 +73,9 @@ func TestShardsOfRequests(t *testing.T) {
 		return nil
 	})
 	awaitSeries(t, m, `etcd_debugging_mvcc_compact_revision{shard="2"}`, 3, 3)
+	member.Must(client.Put(ctx, "b/k", "x"))
+	prints(t, "compacted revision 4", m.Kind.Binary, "ctl", "compaction", "4", "--shard=2", "--endpoints", m.Address)
+	failsWith(t, "compacted", errorOf(client.Get(ctx, "b/k", clientv3.WithRev(3))))
 
 	member.Must(pb.NewMaintenanceClient(client.ActiveConnection()).Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 1, Alarm: pb.AlarmType_NOSPACE}))
 	failsWith(t, "space exceeded", errorOf(client.Put(ctx, "b/k", "")))
