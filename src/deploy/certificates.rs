@@ -154,6 +154,10 @@ fn end_of(pem: &str) -> Option<Duration> {
 }
 
 fn store(path: &Path, pem: &str) -> Result<(), Error> {
+    // The file is readable until its mode is set, and the operator may have made the directory.
+    let directory = path.with_file_name(".");
+    fs::set_permissions(&directory, Permissions::from_mode(0o700))
+        .map_err(Error::file(&directory))?;
     replace_file(path, pem.as_bytes())?;
     fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(Error::file(path))
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 use kontiki::api::method::Method;
 use kontiki::api::pb::Message;
 use kontiki::api::pb::etcdserverpb::{self as pb, Member};
+use kontiki::api::status::Code;
 use kontiki::config::{ClientAccess, Url};
-use kontiki::rpc::client::{ClientError, Remote};
+use kontiki::rpc::client::{ClientError, Remote, page};
 use kontiki::runtime::clock::Clock;
 use kontiki::runtime::tls::ClientFiles;
 
@@ -74,8 +75,24 @@ impl<'a> Cluster<'a> {
     pub(super) fn await_member(&self, host: &Host) -> Result<(), Error> {
         self.retry(host, |members| match member_at(&members, host) {
             Some(member) if member.is_learner => Ok(()),
-            _ => self.probe(host),
+            _ => self.probe_all_shards(host),
         })
+    }
+
+    /// Succeeds if the member votes and has caught up in each shard.
+    fn probe_all_shards(&self, host: &Host) -> Result<(), ClientError> {
+        match page(
+            &url_of(host),
+            &self.access,
+            "/readyz?exclude=data_corruption",
+        )? {
+            // With --listen-client-http-urls this port has no pages.
+            (status, _) if status.is_success() || status.is_client_error() => self.probe(host),
+            (_, message) => Err(ClientError::Refused {
+                code: Code::Unavailable as u32,
+                message,
+            }),
+        }
     }
 
     /// Adds a learner, and returns all members.
@@ -151,7 +168,10 @@ impl<'a> Cluster<'a> {
         method: Method,
         request: &impl Message,
     ) -> Result<R, ClientError> {
-        let url = Url::parse(&host.client_url()).expect("the check of the inventory has parsed it");
-        Remote::open(&url, &self.access)?.call(method, request)
+        Remote::open(&url_of(host), &self.access)?.call(method, request)
     }
+}
+
+fn url_of(host: &Host) -> Url {
+    Url::parse(&host.client_url()).expect("the check of the inventory has parsed it")
 }

@@ -147,8 +147,9 @@ impl<'a> Plan<'a> {
             let needed = Change::needed(host, facts, member_at(members, host), arguments)?;
             changes.extend(needed.iter().map(|&change| (change, host, facts)));
         }
+        // A running member that has failed a probe may still be needed for the majority, so stopped members come first.
         // With the leader last, leadership moves only once.
-        changes.sort_by_key(|&(change, _, facts)| (change, facts.leads));
+        changes.sort_by_key(|&(change, _, facts)| (change, facts.is_running, facts.leads));
         for (change, host, facts) in changes {
             match change {
                 Change::Repair => self.push(host, &[Install, Start, AwaitMember]),
