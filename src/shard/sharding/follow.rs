@@ -249,7 +249,7 @@ impl Shard {
     pub(super) fn plan_following(&mut self, lane: Lane, view: RootView) {
         let following = &mut self.sharding.following;
         if following.seen > Some(view.index) {
-            return following.question_failed(lane);
+            return self.question_failed(lane);
         }
         let Some(asked) = following.asked[lane as usize].take() else {
             return;

@@ -255,7 +255,7 @@ impl Shard {
         }
     }
 
-    fn question_failed(&mut self, lane: Lane) {
+    pub(super) fn question_failed(&mut self, lane: Lane) {
         let link = &mut self.sharding.link;
         link.paused_until[lane as usize] = self.requests.pending.now + PAUSE;
         if lane == Lane::Check {
