@@ -5,7 +5,11 @@
 //
 // The server runs on the first CPU, the client on the others. The operations:
 //
-//	put, get     200 callers over 20 connections, 100,000 keys
+//	put, get     200 callers over 20 connections, -keys keys that all exist
+//	txn-mixed    the same callers; half of the transactions put a key and half read one
+//	range        1,000 keys with their values; one caller for each connection
+//	watch        a put until its event has reached 10 streams of 100 watches; the CPU time is that for one event
+//	keep-alive   200 callers renew a lease each, with a stream for each renewal, as in etcd's benchmark
 //	first page   500 keys and the total of -listed keys, as Kubernetes lists them; 4 callers
 //	next page    the same behind the first page and at its revision, while 1,000 keys a second are written
 package main
@@ -33,7 +37,6 @@ import (
 )
 
 const (
-	keys       = 100_000
 	valueBytes = 256
 	pageKeys   = 500
 	fillKeys   = 100
@@ -47,6 +50,7 @@ var (
 	duration    = flag.Duration("duration", 3*time.Second, "time of each measurement")
 	connections = flag.Int("connections", 20, "clients")
 	callers     = flag.Int("callers", 200, "calls in flight")
+	keys        = flag.Int("keys", 100_000, "keys for puts, gets and ranges; at least 1,000")
 	secure      = flag.Bool("tls", false, "connect with TLS")
 	listed      = flag.Int("listed", 1_000_000, "keys for the lists; 0: no lists")
 )
@@ -65,6 +69,9 @@ type operation struct {
 func main() {
 	flag.Parse()
 	log.SetFlags(0)
+	if *keys < rangeKeys {
+		log.Fatalf("-keys must be at least %d", rangeKeys)
+	}
 	found := map[string][2][]cost{}
 	var names []string
 	for pair := range *pairs {
@@ -131,7 +138,7 @@ func run(program string, report func(string, cost)) {
 	}
 	value := strings.Repeat("v", valueBytes)
 	put := func(ctx context.Context, client *clientv3.Client) error {
-		_, err := client.Put(ctx, fmt.Sprintf("key/%08d", rand.IntN(keys)), value)
+		_, err := client.Put(ctx, key(rand.IntN(*keys)), value)
 		return err
 	}
 	for {
@@ -142,32 +149,41 @@ func run(program string, report func(string, cost)) {
 			break
 		}
 	}
+	fill(clients, *keys, key, value)
 	pid := server.Process.Pid
 	report("put", measure(pid, clients, operation{"put", *callers, put}))
 	report("get", measure(pid, clients, operation{"get", *callers, func(ctx context.Context, client *clientv3.Client) error {
-		_, err := client.Get(ctx, fmt.Sprintf("key/%08d", rand.IntN(keys)))
+		_, err := client.Get(ctx, key(rand.IntN(*keys)))
 		return err
 	}}))
+	report("txn-mixed", mixedTransactions(pid, clients, value))
+	report("range", ranges(pid, clients))
+	report("watch", watches(pid, clients, value))
+	report("keep-alive", keepAlives(pid, clients))
 	if *listed > 0 {
 		lists(pid, clients, report)
 	}
 }
 
-func lists(pid int, clients []*clientv3.Client, report func(string, cost)) {
+func key(number int) string {
+	return fmt.Sprintf("key/%08d", number)
+}
+
+// fill puts a value to the keys with numbers below a count.
+func fill(clients []*clientv3.Client, count int, name func(int) string, value string) {
 	ctx := context.Background()
 	var next atomic.Int64
 	var wait sync.WaitGroup
-	value := strings.Repeat("v", 32)
 	for caller := range 2 * len(clients) {
 		wait.Go(func() {
 			for {
 				first := int(next.Add(fillKeys)) - fillKeys
-				if first >= *listed {
+				if first >= count {
 					return
 				}
 				var puts []clientv3.Op
-				for key := first; key < first+fillKeys; key++ {
-					puts = append(puts, clientv3.OpPut(fmt.Sprintf("list/%08d", key), value))
+				for number := first; number < min(first+fillKeys, count); number++ {
+					puts = append(puts, clientv3.OpPut(name(number), value))
 				}
 				_, err := clients[caller%len(clients)].Txn(ctx).Then(puts...).Commit()
 				check(err)
@@ -175,6 +191,12 @@ func lists(pid int, clients []*clientv3.Client, report func(string, cost)) {
 		})
 	}
 	wait.Wait()
+}
+
+func lists(pid int, clients []*clientv3.Client, report func(string, cost)) {
+	ctx := context.Background()
+	value := strings.Repeat("v", 32)
+	fill(clients, *listed, func(number int) string { return fmt.Sprintf("list/%08d", number) }, value)
 	end := clientv3.GetPrefixRangeEnd("list/")
 	page := func(from string, revision int64) func(context.Context, *clientv3.Client) error {
 		return func(ctx context.Context, client *clientv3.Client) error {
@@ -195,6 +217,7 @@ func lists(pid int, clients []*clientv3.Client, report func(string, cost)) {
 	check(err)
 	behind := string(response.Kvs[len(response.Kvs)-1].Key) + "\x00"
 	writing, stop := context.WithCancel(ctx)
+	var wait sync.WaitGroup
 	wait.Go(func() {
 		ticks := time.NewTicker(time.Millisecond)
 		defer ticks.Stop()
