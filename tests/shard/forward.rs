@@ -432,3 +432,30 @@ fn a_hand_over_in_the_middle_of_a_plan() {
         assert_eq!(group.contents(leader), [pair("k", "long")]);
     }
 }
+
+/// Goal: the forwards of one turn reach each follower in one append, and all are answered.
+#[test]
+fn forwards_share_an_append() {
+    let (mut group, leader, from) = healthy();
+    let follower = group.member(from);
+    let numbers = follower.ask(vec![put("a", "1"), put("b", "2"), put("c", "3")]);
+    let (incarnation, level) = (follower.settings.incarnation, follower.settings.level);
+    let messages = std::mem::take(&mut follower.messages);
+    let driver = group.member(leader);
+    for (_, message) in messages {
+        let event = Event::Peer {
+            from,
+            incarnation,
+            level,
+            message,
+        };
+        assert!(driver.shard.queue_forward(event, driver.now).is_none());
+    }
+    let other = driver.shard.queue_forward(Event::Continue, driver.now);
+    driver.hand_in(other.expect("no forward"));
+    assert_eq!(driver.messages.len(), 2);
+    group.settle();
+    for number in numbers {
+        assert!(matches!(group.member(from).take(number), Some((_, Ok(_)))));
+    }
+}

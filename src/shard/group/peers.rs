@@ -16,7 +16,7 @@ use crate::base::{Incarnation, Index, Instant, MemberId, Term};
 use crate::frame::Record;
 use crate::raft::{Append, Body, Message};
 use crate::shard::Shard;
-use crate::shard::event::{LogRead, Notice, PeerMessage, Refusal};
+use crate::shard::event::{Event, LogRead, Notice, PeerMessage, Refusal};
 use crate::shard::requests::origin::Origin;
 use crate::shard::state::replay::Entry;
 use crate::wal;
@@ -199,6 +199,24 @@ impl Shard {
         self.damage_found();
         self.group.sending.forget(to);
         self.raft.log_unreadable(to, &mut self.outputs);
+    }
+
+    /// Takes a forward or its response without the upkeep of [`Shard::handle`], and returns any other event. The driver must
+    /// hand in another event in the same turn. The forwards of a turn then share one append and one commit of the log.
+    pub fn queue_forward<'e>(&mut self, event: Event<'e>, now: Instant) -> Option<Event<'e>> {
+        let Event::Peer {
+            from,
+            incarnation,
+            level,
+            message: message @ (PeerMessage::Forward { .. } | PeerMessage::Forwarded { .. }),
+        } = event
+        else {
+            return Some(event);
+        };
+        self.requests.pending.now = now;
+        self.note_level(from, incarnation, level);
+        self.take_peer_message(from, incarnation, message, now);
+        None
     }
 
     /// Another member said something.
