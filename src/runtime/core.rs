@@ -349,7 +349,12 @@ impl Turns {
         }
         // Also before it: entries from the leader share the next commit.
         while let Some(event) = self.group.next_event() {
-            self.hand_in(event, now, steps);
+            let is_last = self.group.event_count() == 0;
+            if is_last || self.fence.is_some() {
+                self.hand_in(event, now, steps);
+            } else if let Some(event) = self.core.shard.queue_forward(event, now) {
+                self.hand_in(event, now, steps);
+            }
         }
         while let Some(done) = self.gathered.done.pop_front() {
             match done {
