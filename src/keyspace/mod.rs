@@ -295,6 +295,9 @@ impl Keyspace {
     }
 
     fn advance(&mut self) {
+        if self.committed.index == self.commit_target {
+            return;
+        }
         let visible = self
             .marks
             .partition_point(|mark| mark.index <= self.commit_target);
