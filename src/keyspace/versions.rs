@@ -85,7 +85,11 @@ impl Versions {
         let older = self.older.get_or_insert_default();
         if older.len() == older.capacity() {
             // Doubling would cost a further version twice its handle.
-            older.reserve_exact((older.len() / 2).next_multiple_of(2).max(2));
+            let more = (older.len() / 2).next_multiple_of(2).max(2);
+            // A reallocation would look up the old size in the allocator's tables, which are seldom cached.
+            let mut grown = VecDeque::with_capacity(older.len() + more);
+            grown.append(older);
+            **older = grown;
         }
         older.push_back(std::mem::replace(&mut self.newest, record));
     }
