@@ -26,6 +26,8 @@ use super::versions::Versions;
 pub(super) struct KeyIndex {
     /// The root is never split.
     branches: Branch<Branch<Leaf>>,
+    /// Place of the last push, if its key was new. Only a hint: keys may have moved since.
+    inserted: Option<Place>,
 }
 
 /// Result of adding a version.
@@ -40,7 +42,7 @@ pub(super) struct Pushed {
 }
 
 /// Place of a key: its branch, its leaf in that, and its place in that.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 struct Place {
     branch: usize,
     leaf: usize,
@@ -66,7 +68,11 @@ impl KeyIndex {
         key: &[u8],
         make: impl FnOnce(Option<&Record>) -> Record,
     ) -> Pushed {
-        match self.locate(key) {
+        let found = self
+            .after_inserted(key)
+            .map_or_else(|| self.locate(key), Err);
+        self.inserted = found.err();
+        match found {
             Ok(place) => self.change(place, |key, versions| {
                 let newest = versions.newest();
                 let record = make(Some(newest));
@@ -198,6 +204,21 @@ impl KeyIndex {
         let place = |at| Place { branch, leaf, at };
         let found = leaves.parts()[leaf].position(key);
         found.map(place).map_err(place)
+    }
+
+    /// Returns the place of a new key that belongs right after the last new one. Keys in ascending order need no search.
+    fn after_inserted(&self, key: &[u8]) -> Option<Place> {
+        let place = self.inserted?;
+        let branches = self.branches.parts();
+        let leaves = branches.get(place.branch)?.parts();
+        let leaf = leaves.get(place.leaf)?;
+        let at = place.at + 1;
+        let is_below_next = if at < leaf.len() {
+            key < leaf.key(at).bytes()
+        } else {
+            at == leaf.len() && place.leaf + 1 == leaves.len() && place.branch + 1 == branches.len()
+        };
+        (is_below_next && leaf.key(place.at).bytes() < key).then_some(Place { at, ..place })
     }
 
     /// Changes the versions of the key at `place`.
