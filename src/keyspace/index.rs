@@ -52,9 +52,14 @@ struct Place {
 impl KeyIndex {
     /// The versions of one key.
     pub(super) fn find(&self, key: &[u8]) -> Option<&Versions> {
-        let leaf = self.branches.part(key).part(key);
+        let leaf = self.leaf(key);
         let at = leaf.position(key).ok()?;
         Some(leaf.versions(at))
+    }
+
+    /// Returns the leaf that may hold `key`.
+    pub(super) fn leaf(&self, key: &[u8]) -> &Leaf {
+        self.branches.part(key).part(key)
     }
 
     /// Counts the keys of `span`.

@@ -14,11 +14,13 @@
 
 use std::cmp::Ordering;
 
+use super::prefetch::CACHE_LINE_BYTES;
 use super::record::Key;
 
 /// Longer lists of heads are halved before they are counted through: counting has no branches to guess and
 /// waits for all its memory at once, but looks at everything.
 const HEADS_COUNTED_MAX: usize = 128;
+const HEADS_PER_CACHE_LINE: usize = CACHE_LINE_BYTES / size_of::<Head>();
 /// By how many elements the memory of a list grows, and half of what may lie idle. The allocator rounds the
 /// usual sizes to as much anyway.
 const GROWTH: usize = 16;
@@ -65,6 +67,18 @@ impl Keys {
             Ordering::Equal => at,
             Ordering::Greater => self.len(),
         })
+    }
+
+    /// Loads each cache line of the heads.
+    pub(super) fn prefetch(&self) {
+        for line in self.heads.chunks(HEADS_PER_CACHE_LINE) {
+            std::hint::black_box(line[0]);
+        }
+    }
+
+    /// Returns the likely index of `key`, by the heads alone.
+    pub(super) fn guess(&self, key: &[u8]) -> Option<usize> {
+        Some(below(&self.heads, Head::of(key.get(self.shared..)?)))
     }
 
     /// Puts a key where it belongs.
@@ -169,9 +183,9 @@ impl Head {
         let word = match behind.first_chunk() {
             Some(bytes) => u32::from_be_bytes(*bytes),
             None => {
-                let mut bytes = [0; 4];
-                bytes[..behind.len()].copy_from_slice(behind);
-                u32::from_be_bytes(bytes)
+                // A copy of unknown length would be a call, and the load behind it would wait for its stores.
+                let byte = |at| behind.get(at).copied().unwrap_or(0);
+                u32::from_be_bytes([byte(0), byte(1), byte(2), 0])
             }
         };
         Head((word ^ 1 << 31).cast_signed())

@@ -35,6 +35,17 @@ impl Leaf {
         self.keys.position(key)
     }
 
+    /// Loads the memory that [`Leaf::guess`] reads.
+    pub(super) fn prefetch(&self) {
+        self.keys.prefetch();
+    }
+
+    /// Returns the entry that is likely to be that of `key`, without reading it.
+    pub(super) fn guess(&self, key: &[u8]) -> Option<(&Key, &Versions)> {
+        let at = self.keys.guess(key)?;
+        self.keys.as_slice().get(at).zip(self.versions.get(at))
+    }
+
     /// The key at `at`.
     pub(super) fn key(&self, at: usize) -> &Key {
         &self.keys.as_slice()[at]

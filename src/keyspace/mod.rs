@@ -25,6 +25,8 @@ mod leaf;
 pub mod leases;
 mod versions;
 
+pub mod prefetch;
+
 pub mod txn;
 
 pub mod apply;

@@ -35,6 +35,11 @@ impl Versions {
         &self.newest
     }
 
+    /// Loads the memory that [`Versions::push`] reads beside the newest version.
+    pub(super) fn prefetch_older(&self) {
+        std::hint::black_box(self.older.as_ref().map(|older| older.len()));
+    }
+
     /// The value at main revision `main`, unless the key did not exist then.
     pub(super) fn live_at(&self, main: i64) -> Option<&Record> {
         self.last_until(main).filter(|record| record.is_live())
