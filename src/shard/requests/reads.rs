@@ -18,6 +18,7 @@ use crate::base::limits::{
 use crate::base::planted::Defect;
 use crate::base::{Index, Instant};
 use crate::keyspace::apply::ApplyJob;
+use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
 use crate::keyspace::range::RangeJob;
 use crate::keyspace::request::{RangeRequest, TxnRequest};
 use crate::keyspace::revision::View;
@@ -182,6 +183,7 @@ impl Shard {
     }
 
     fn start_reads(&mut self, steps: &mut Steps) {
+        let mut started = 0;
         while !steps.spent()
             && self.has_auth()
             && self.requests.reads.running.len() < SHARD_RANGE_JOBS_MAX
@@ -189,6 +191,15 @@ impl Shard {
             let Some(read) = self.requests.reads.waiting.pop_front() else {
                 break;
             };
+            if started % PREFETCH_KEYS_MAX == 0 {
+                let next = self.requests.reads.waiting.iter().take(PREFETCH_KEYS_MAX);
+                let keys = next.filter_map(|read| match &read.request {
+                    ReadRequest::Range(request) => Some(&request.range.key[..]),
+                    _ => None,
+                });
+                self.state.keyspace.prefetch_values(keys);
+            }
+            started += 1;
             self.start_read(read, steps);
         }
     }

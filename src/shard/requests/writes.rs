@@ -12,6 +12,8 @@ use crate::base::limits::{
     SHARD_MEMBERS_WRITES_BYTES_MAX, SHARD_OVERTAKEN_WRITES_MIN, SHARD_QUEUE_REQUESTS_MAX,
     URGENT_REQUESTS_MAX,
 };
+use crate::keyspace::Keyspace;
+use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
 use crate::shard::event::{Caller, WriteRequest};
 use crate::shard::state::entry::ForwardId;
 
@@ -35,6 +37,8 @@ pub(crate) struct Writes {
     /// Renewals that found a long queue. They alternate with its writes, so that neither kind starves.
     overtaking: VecDeque<QueuedWrite>,
     has_overtaken: bool,
+    /// Writes at the front of `waiting` whose keys were prefetched.
+    prefetched: usize,
     /// Bytes of the writes that other members forwarded.
     members_bytes: u64,
 }
@@ -97,6 +101,20 @@ impl Writes {
         self.members_bytes += write.member_bytes;
         let before = self.returned.insert(write.key, write);
         assert!(before.is_none(), "a write came back twice");
+    }
+
+    /// Prefetches the keys of the next writes in batches. Called before each evaluation.
+    pub(crate) fn prefetch(&mut self, keyspace: &Keyspace) {
+        if self.prefetched == 0 && self.waiting.len() > 1 {
+            self.prefetched = self.waiting.len().min(PREFETCH_KEYS_MAX);
+            let next = self.waiting.range(..self.prefetched);
+            keyspace.prefetch(next.filter_map(|write| match &write.request {
+                WriteRequest::Put(put) => Some(&put.key[..]),
+                WriteRequest::Txn(txn) => Some(&txn.compare.first()?.range.key[..]),
+                _ => None,
+            }));
+        }
+        self.prefetched = self.prefetched.saturating_sub(1);
     }
 
     /// Next write.

@@ -15,6 +15,7 @@ use crate::base::Index;
 use crate::base::limits::RAFT_APPEND_BYTES_MAX;
 use crate::keyspace::apply::{Applied, ApplyJob};
 use crate::keyspace::effects::ArchivedEffect;
+use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::{Plan, PlanJob};
 use crate::keyspace::{Keyspace, TruncateJob};
@@ -31,6 +32,8 @@ pub(crate) struct Applier {
     size_bytes: u64,
     job: Option<Job>,
     outcomes: Vec<OwnOutcome>,
+    /// Entries at the front of the queue whose keys were prefetched.
+    prefetched: usize,
 }
 
 /// Write that this member forwarded and whose entry is in the log.
@@ -151,6 +154,15 @@ impl Applier {
 
     /// Takes up the next entry. Returns whether it was applied in this slice.
     fn begin(&mut self, keyspace: &mut Keyspace, steps: &mut Steps) -> bool {
+        if self.prefetched == 0 {
+            self.prefetched = self.queue.len().min(PREFETCH_KEYS_MAX);
+            keyspace.prefetch(
+                self.queue
+                    .range(..self.prefetched)
+                    .filter_map(Unapplied::put_key),
+            );
+        }
+        self.prefetched -= 1;
         let mut entry = self.queue.pop_front().expect("the caller has looked");
         self.size_bytes -= entry.body.len() as u64;
         let Some(own) = entry.own.take() else {
@@ -230,6 +242,14 @@ fn apply_planned(keyspace: &mut Keyspace, entry: &Unapplied, plan: Option<Plan>)
 }
 
 impl Unapplied {
+    /// Returns the key of the first effect, if that is a put.
+    fn put_key(&self) -> Option<&[u8]> {
+        match self.effects().first()? {
+            ArchivedEffect::Put { key, .. } => Some(key),
+            _ => None,
+        }
+    }
+
     fn effects(&self) -> &[ArchivedEffect] {
         if self.body.is_empty() {
             &[]

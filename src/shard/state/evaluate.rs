@@ -149,6 +149,7 @@ impl Shard {
                 steps.take_many(WRITE_STEPS);
                 continue;
             }
+            self.requests.writes.prefetch(&self.state.keyspace);
             let Some((write, _)) = self.requests.next_write() else {
                 break;
             };
