@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::announce::{self, Announcer};
 use super::background::spawn_background;
 use super::clock::Clock;
+use super::commit_notices::CommitNotices;
 use super::core::Timer;
 use super::disk::known::{self, KnownError};
 use super::executor::sleep;
@@ -81,6 +82,9 @@ pub(super) struct Group {
     others: Vec<(MemberId, Vec<String>)>,
     /// Timer that fires at the shard's next deadline or earlier.
     deadline: Option<(Instant, Timer)>,
+    notices: CommitNotices,
+    /// Timer for the notices that are held.
+    notices_due: Option<Timer>,
     announcer: Announcer,
     /// Whether this member was removed.
     removed: bool,
@@ -102,6 +106,8 @@ impl Group {
             membership_changes: None,
             others: Vec::new(),
             deadline: None,
+            notices: CommitNotices::default(),
+            notices_due: None,
             announcer: Announcer::default(),
             removed: false,
         }
@@ -109,9 +115,13 @@ impl Group {
 
     /// Collects messages of peers and results of background threads. Returns whether there are any.
     pub(super) fn poll_gather(&mut self, cx: &mut Context<'_>) -> bool {
+        let now = std::cell::LazyCell::new(|| self.clock.now());
         while self.events.len() < PEER_EVENTS_PER_TURN_MAX
             && let Poll::Ready(event) = self.peers.poll_event(cx)
         {
+            if let PeerEvent::Received { from, message, .. } = &event {
+                self.notices.received(*from, message, *now);
+            }
             self.events.push_back(event);
         }
         while let Poll::Ready(Some(stored)) = self.stored.poll_receive(cx) {
@@ -120,7 +130,11 @@ impl Group {
         while let Poll::Ready(read) = self.log_reads.poll_done(cx) {
             self.reads.push_back(read);
         }
-        !(self.events.is_empty() && self.stored_events.is_empty() && self.reads.is_empty())
+        let due = self
+            .notices_due
+            .take_if(|timer| timer.as_mut().poll(cx).is_ready());
+        due.is_some()
+            || !(self.events.is_empty() && self.stored_events.is_empty() && self.reads.is_empty())
     }
 
     /// Returns whether the shard's deadline has passed.
@@ -171,8 +185,11 @@ impl Group {
             self.peers.set_admission(admission);
         }
         self.follow_membership(shard);
+        let now = std::cell::LazyCell::new(|| self.clock.now());
         for (to, message) in effects.messages.drain(..) {
-            self.peers.send(to, message);
+            if let Some(message) = self.notices.filter(to, message, *now) {
+                self.peers.send(to, message);
+            }
         }
         for read in effects.log_reads.drain(..) {
             self.log_reads.request(read);
@@ -196,6 +213,10 @@ impl Group {
 
     /// Ends a turn: sends the messages, arms the timer, and logs changes.
     pub(super) fn end_turn(&mut self, shard: &Shard, now: Instant) {
+        let due = self
+            .notices
+            .release(now, |to, notice| self.peers.send(to, notice));
+        self.notices_due = due.map(|due| Box::pin(sleep(due.since(self.clock.now()))) as Timer);
         self.peers.flush();
         self.arm(shard.next_deadline(), now);
         // A removed member knows no leader any more, and needs none.
@@ -210,6 +231,7 @@ impl Group {
             return;
         }
         self.membership_changes = Some(changes);
+        self.notices.reset(|to, notice| self.peers.send(to, notice));
         let own = shard.raft().id();
         let members = shard.members_at_head().into_iter();
         let others: Vec<(MemberId, Vec<String>)> = members

@@ -12,6 +12,7 @@ mod announce;
 pub mod background;
 mod checkpoint_reserve;
 pub mod clock;
+mod commit_notices;
 pub mod core;
 pub mod demand;
 pub mod disk;
