@@ -145,7 +145,7 @@ pub struct Turns {
     /// Segments to recycle that the disk thread has not accepted yet, oldest first.
     needless: VecDeque<PathBuf>,
     tick: Timer,
-    /// Set while a seal may become due, and never cancelled: re-armed at most once a millisecond.
+    /// Set while the log is idle and not sealed. The next commit cancels it, which saves a wake.
     seal: Option<Timer>,
     last_write: Instant,
     pause: Option<Timer>,
@@ -447,7 +447,9 @@ impl Turns {
             let handing_over = self.core.shard.is_handing_over();
             self.core.ending.handing_over.set(handing_over);
         }
-        if self.seal.is_none() && self.core.shard.needs_seal() {
+        if !self.core.shard.needs_seal() {
+            self.seal = None;
+        } else if self.seal.is_none() {
             self.seal = Some(Box::pin(sleep(Duration::from_micros(SEAL_IDLE_MICROS))));
         }
         if self.pause.is_none() && (self.core.shard.has_work() || self.feed.has_more) {
