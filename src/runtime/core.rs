@@ -297,7 +297,9 @@ impl Turns {
             ready = true;
         }
         if self.tick.as_mut().poll(cx).is_ready() {
-            self.tick = Box::pin(sleep(Duration::from_millis(TICK_MILLIS)));
+            self.tick = Box::pin(sleep(
+                core.clock.until_beat(Duration::from_millis(TICK_MILLIS)),
+            ));
             // A new timer is armed by its first poll.
             let _armed = self.tick.as_mut().poll(cx);
             gathered.tick = true;

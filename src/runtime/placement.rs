@@ -12,6 +12,7 @@ use std::time::Duration;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
 use rustix::thread::gettid;
 
+use super::clock::Clock;
 use super::executor::{self, IO_MEMORY_BYTES, Queue};
 use super::fatal::fatal;
 use super::stats::CoreStats;
@@ -321,7 +322,8 @@ async fn heartbeat(stats: Arc<CoreStats>) {
     loop {
         stats.heartbeat();
         let busy = stats.is_busy();
-        executor::sleep(if busy { HEARTBEAT_BUSY } else { HEARTBEAT_IDLE }).await;
+        let idle = Clock::new().until_beat(HEARTBEAT_IDLE).min(HEARTBEAT_IDLE);
+        executor::sleep(if busy { HEARTBEAT_BUSY } else { idle }).await;
     }
 }
 
