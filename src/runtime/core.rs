@@ -45,6 +45,8 @@ use crate::wal::{self, SegmentSequence};
 
 /// Shortest pause before the next turn of a shard with work left.
 const SLICE_PAUSE: Duration = Duration::from_micros(1);
+/// Age of a turn up to which it begins further slices. A slice in cached memory is much shorter than the pause after it.
+const SLICES_TIME: Duration = Duration::from_micros(150);
 
 /// Mail from one core to another.
 #[derive(Debug)]
@@ -437,6 +439,9 @@ impl Turns {
         }
         if std::mem::take(&mut self.gathered.more) {
             self.hand_in(Event::Continue, now, steps);
+            while self.core.shard.has_work() && self.core.clock.now().since(now) < SLICES_TIME {
+                self.hand_in(Event::Continue, now, &mut self.core.shard.turn_steps(0));
+            }
         }
         self.give_up_segments();
         self.mail_answers();
