@@ -1,7 +1,7 @@
 //! Files of checkpoints: writing, removal, and reads for followers on a background thread; loading at the start.
 //!
 //! A file gets the name of a checkpoint when all of it is durable: it is written under another name, synced and
-//! renamed, and the directory is synced. Every few megabytes are synced on their own and leave the page cache, so that
+//! renamed, and the directory is synced. Each megabyte is written past the page cache and synced on its own, so that
 //! syncs of the log never wait for a whole checkpoint. A failure loses nothing, because the log still has all entries.
 //! It is reported, and the shard tries again. The older checkpoint is kept until the new one was read back.
 
@@ -12,7 +12,6 @@ mod shared;
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
@@ -26,10 +25,12 @@ use self::load::{checkpoints_in, fill};
 use self::reserve::UNFINISHED;
 use self::shared::lock_to_reuse;
 pub use self::shared::open_shared;
+use super::bulk;
 use super::directory::{DirectoryError, is_out_of_space, sync_directory};
 use crate::base::Index;
 use crate::base::limits::{CHECKPOINT_BLOCKS_WAITING_MAX, CHECKPOINT_SYNC_BYTES};
 use crate::checkpoint::{Block, CheckpointId, Source};
+use crate::frame::PageBuffer;
 use crate::keyspace::Keyspace;
 use crate::runtime::background::spawn_background;
 use crate::runtime::mailbox;
@@ -40,7 +41,7 @@ const REQUESTS_MAX: usize = 2 * CHECKPOINT_BLOCKS_WAITING_MAX;
 /// Response of the thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckpointResponse {
-    /// The oldest unreported block is written.
+    /// The oldest unreported block is written, or gathered for the next write.
     Written,
     /// The checkpoint is complete and durable.
     Durable(CheckpointId),
@@ -199,7 +200,7 @@ pub fn store_received(
     let mut writing = Unfinished {
         file: reserve::open(&unfinished)?,
         size_bytes: 0,
-        unsynced_bytes: 0,
+        unwritten: PageBuffer::new(),
     };
     for block in blocks {
         writing.write(&block)?;
@@ -224,8 +225,10 @@ struct Worker {
 
 struct Unfinished {
     file: File,
+    /// Bytes of all blocks, written or not.
     size_bytes: u64,
-    unsynced_bytes: u64,
+    /// The last blocks, gathered for one write.
+    unwritten: PageBuffer,
 }
 
 impl Worker {
@@ -286,7 +289,7 @@ impl Worker {
                 self.writing = Some(Unfinished {
                     file,
                     size_bytes: 0,
-                    unsynced_bytes: 0,
+                    unwritten: PageBuffer::new(),
                 });
                 tracing::debug!(index = %id.index, "checkpoint begun");
                 None
@@ -398,10 +401,10 @@ impl Worker {
                 self.reading.insert((index, file))
             }
         };
-        let mut bytes = vec![0; read.size_bytes()];
-        let length = fill(file, read.offset(), &mut bytes)?;
-        bytes.truncate(length);
-        Ok(Bytes::from(bytes))
+        let mut bytes = PageBuffer::new();
+        bytes.resize(read.size_bytes(), 0);
+        let length = bulk::directly(file, || fill(file, read.offset(), &mut bytes))?;
+        Ok(Bytes::from_owner(bytes).slice(..length))
     }
 
     /// Removes the checkpoints below `index`. The newest of them becomes the reserve if there is none. A failure only
@@ -438,11 +441,10 @@ impl Worker {
 
 impl Unfinished {
     fn write(&mut self, block: &Block) -> io::Result<()> {
-        self.file.write_all_at(&block.bytes, block.offset())?;
-        let length = block.bytes.len() as u64;
-        self.size_bytes = self.size_bytes.max(block.offset() + length);
-        self.unsynced_bytes += length;
-        if self.unsynced_bytes >= CHECKPOINT_SYNC_BYTES {
+        assert_eq!(block.offset(), self.size_bytes, "blocks come in order");
+        self.unwritten.extend_from_slice(&block.bytes);
+        self.size_bytes += block.bytes.len() as u64;
+        if self.unwritten.len() as u64 >= CHECKPOINT_SYNC_BYTES {
             self.sync()?;
         }
         Ok(())
@@ -450,6 +452,7 @@ impl Unfinished {
 
     /// Cuts off the rest of the reserve, makes everything durable, and reads it back.
     fn finish(&mut self) -> io::Result<()> {
+        self.sync()?;
         self.file.set_len(self.size_bytes)?;
         self.file.sync_all()?;
         if check::is_sound(&self.file)? {
@@ -462,7 +465,9 @@ impl Unfinished {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.unsynced_bytes = 0;
+        let offset = self.size_bytes - self.unwritten.len() as u64;
+        bulk::write_direct(&self.file, &self.unwritten, offset)?;
+        self.unwritten.clear();
         self.file.sync_data()?;
         // The file is not read before the next start.
         Ok(fadvise(&self.file, 0, None, Advice::DontNeed)?)

@@ -15,6 +15,7 @@
 //! ```
 
 pub mod begun;
+mod bulk;
 mod checked;
 pub mod checkpoint;
 pub mod cut;

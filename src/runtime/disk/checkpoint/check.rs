@@ -12,26 +12,39 @@ use super::shared::open_shared;
 use crate::base::Index;
 use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
 use crate::checkpoint::Block;
+use crate::frame::PageBuffer;
+use crate::runtime::disk::bulk;
+
+const BLOCKS_PER_READ: usize = 16;
 
 /// Returns whether a file holds a whole checkpoint. Reads it from its beginning, past the page cache.
 pub(super) fn is_sound(file: &File) -> io::Result<bool> {
     // A cached page says nothing about the disk.
     fadvise(file, 0, None, Advice::DontNeed)?;
-    fadvise(file, 0, None, Advice::Sequential)?;
-    let mut buffer = vec![0; CHECKPOINT_BLOCK_BYTES];
-    let mut ordinal = 0;
-    let is_sound = loop {
-        let offset = u64::from(ordinal) * CHECKPOINT_BLOCK_BYTES as u64;
-        let length = fill(file, offset, &mut buffer)?;
-        let block = Block::parse(Bytes::copy_from_slice(&buffer[..length]));
-        match block.filter(|block| block.ordinal == ordinal) {
-            None => break false,
-            Some(block) if block.is_last => break true,
-            Some(_) => ordinal += 1,
-        }
-    };
+    let is_sound = has_all_blocks(file)?;
     fadvise(file, 0, None, Advice::DontNeed)?;
     Ok(is_sound)
+}
+
+fn has_all_blocks(file: &File) -> io::Result<bool> {
+    let mut buffer = PageBuffer::new();
+    buffer.resize(BLOCKS_PER_READ * CHECKPOINT_BLOCK_BYTES, 0);
+    let mut ordinal = 0;
+    loop {
+        let offset = u64::from(ordinal) * CHECKPOINT_BLOCK_BYTES as u64;
+        let length = bulk::directly(file, || fill(file, offset, &mut buffer))?;
+        for bytes in buffer[..length].chunks(CHECKPOINT_BLOCK_BYTES) {
+            let block = Block::parse(Bytes::copy_from_slice(bytes));
+            match block.filter(|block| block.ordinal == ordinal) {
+                None => return Ok(false),
+                Some(block) if block.is_last => return Ok(true),
+                Some(_) => ordinal += 1,
+            }
+        }
+        if length < buffer.len() {
+            return Ok(false);
+        }
+    }
 }
 
 /// Returns the index of the newest checkpoint in a directory if its file is damaged.
