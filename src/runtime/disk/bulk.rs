@@ -1,12 +1,18 @@
-//! Writes large files in small steps, so that a commit of the log waits for one step at most.
+//! Writes and removes large files in small steps, so that a commit of the log waits for one step at most.
 //!
 //! Everything here blocks: call it on background threads only.
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
 
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+
+use crate::base::limits::MIB;
+
+/// Bytes that are freed at a time.
+const FREED_BYTES_PER_STEP: u64 = 2 * MIB;
 
 /// Writes past the page cache, if the file system allows that for the alignment of `bytes` and `offset`.
 pub(super) fn write_direct(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -24,5 +30,55 @@ pub(super) fn directly<T>(file: &File, mut work: impl FnMut() -> io::Result<T>) 
     match result {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => work(),
         result => result,
+    }
+}
+
+/// Frees the end of a file, down to `size_bytes` at most. Returns whether more is left. A device that is told to discard
+/// many blocks at once serves no other request meanwhile.
+pub(super) fn shrink_step(file: &File, size_bytes: u64) -> io::Result<bool> {
+    let rest = file.metadata()?.len().saturating_sub(FREED_BYTES_PER_STEP);
+    file.set_len(rest.max(size_bytes))?;
+    Ok(rest > size_bytes)
+}
+
+/// Cuts a file to `size_bytes`, step by step.
+pub(super) fn shrink(file: &File, size_bytes: u64) -> io::Result<()> {
+    while shrink_step(file, size_bytes)? {}
+    Ok(())
+}
+
+/// Removes the name of a file durably. Returns the file, to free its space in steps, unless it has another name.
+pub(super) fn unlink(path: &Path) -> io::Result<Option<File>> {
+    let file = File::options().write(true).open(path).ok();
+    std::fs::remove_file(path)?;
+    File::open(path.parent().expect("a file is in a directory"))?.sync_all()?;
+    Ok(file.filter(|file| file.metadata().is_ok_and(|found| found.nlink() == 0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: bytes of any alignment are written, and a cut in steps ends at its size.
+    #[test]
+    fn written_and_cut() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        write_direct(file.as_file(), b"abc", 1).expect("written");
+        file.as_file()
+            .set_len(3 * FREED_BYTES_PER_STEP)
+            .expect("grown");
+        shrink(file.as_file(), 3).expect("cut");
+        assert_eq!(std::fs::read(file.path()).expect("read"), b"\0ab");
+    }
+
+    /// Goal: a hard link, of a backup for example, keeps its content.
+    #[test]
+    fn links_are_not_cut() {
+        let root = tempfile::tempdir().expect("a directory");
+        let (first, second) = (root.path().join("1"), root.path().join("2"));
+        std::fs::write(&first, "kept").expect("written");
+        std::fs::hard_link(&first, &second).expect("linked");
+        assert!(unlink(&first).expect("removed").is_none());
+        assert!(unlink(&second).expect("removed").is_some());
     }
 }

@@ -417,9 +417,11 @@ impl Worker {
                     continue;
                 }
                 let needs_reserve = self.writing.is_none() && !unfinished.exists();
-                let locked = needs_reserve.then(|| lock_to_reuse(&path)).flatten();
+                let locked = lock_to_reuse(&path);
                 let removed = match &locked {
-                    Some(_) => std::fs::rename(&path, &unfinished),
+                    Some(_) if needs_reserve => std::fs::rename(&path, &unfinished),
+                    Some(_) => bulk::unlink(&path)
+                        .and_then(|file| file.map_or(Ok(()), |file| bulk::shrink(&file, 0))),
                     None => std::fs::remove_file(&path),
                 };
                 if let Err(error) = removed {
@@ -453,7 +455,7 @@ impl Unfinished {
     /// Cuts off the rest of the reserve, makes everything durable, and reads it back.
     fn finish(&mut self) -> io::Result<()> {
         self.sync()?;
-        self.file.set_len(self.size_bytes)?;
+        bulk::shrink(&self.file, self.size_bytes)?;
         self.file.sync_all()?;
         if check::is_sound(&self.file)? {
             Ok(())

@@ -16,6 +16,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bound
 use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatvfs, ioctl_setflags};
 
 use super::begun;
+use super::bulk;
 use super::directory::{DirectoryError, is_out_of_space, sync_directory};
 use super::workers;
 use crate::base::limits::{DISK_REQUESTS_MAX, PAGE_SIZE_BYTES, SEGMENTS_RECYCLED_MAX};
@@ -29,6 +30,8 @@ const WORKERS_LOOK: Duration = Duration::from_secs(1);
 /// Bytes of a new segment that are written between two syncs. The device works in order, so a commit waits for at most
 /// these. A single sync of the whole segment would delay it by tens of milliseconds.
 const FILLED_BYTES_PER_SYNC: u64 = 1 << 20;
+/// Removed segments whose space is freed in steps. Further ones are freed at once.
+const REMOVED_OPEN_MAX: usize = 32;
 /// File name of a segment that is being filled.
 const UNFINISHED: &str = "unfinished.tmp";
 
@@ -142,6 +145,7 @@ impl DiskThread {
             settings,
             answers,
             recyclable: VecDeque::new(),
+            removed: Vec::new(),
             workers: workers::Reported::default(),
         };
         let thread = spawn_background("disk", move || worker.run(&received))?;
@@ -193,6 +197,8 @@ struct Worker {
     answers: mailbox::Sender<DiskResponse>,
     /// Segments for reuse, the oldest in front.
     recyclable: VecDeque<PathBuf>,
+    /// Segments without a name that still take space.
+    removed: Vec<File>,
     workers: workers::Reported,
 }
 
@@ -200,6 +206,7 @@ impl Worker {
     fn run(mut self, requests: &Receiver<Request>) {
         let _ = std::fs::remove_file(self.settings.directory.join(UNFINISHED));
         loop {
+            self.free_removed(requests);
             match requests.recv_timeout(WORKERS_LOOK) {
                 Ok(Request::Prepare { sequence, path }) => {
                     if !self.prepare(sequence, path, requests) {
@@ -222,6 +229,10 @@ impl Worker {
         loop {
             let error = match self.make(sequence, &path) {
                 Ok(segment) => return self.answer(DiskResponse::Ready(segment)),
+                Err(error) if error.is_out_of_space() && !self.removed.is_empty() => {
+                    self.removed.clear();
+                    continue;
+                }
                 Err(error) if error.is_out_of_space() => error,
                 Err(error) => {
                     return self.answer(DiskResponse::Failed { sequence, error });
@@ -331,13 +342,25 @@ impl Worker {
         Ok(sync_directory(&self.settings.directory)?)
     }
 
+    /// Frees the space of removed segments until a request comes.
+    fn free_removed(&mut self, requests: &Receiver<Request>) {
+        while requests.is_empty()
+            && let Some(file) = self.removed.last()
+        {
+            // After an error, closing the file frees the rest.
+            if !bulk::shrink_step(file, 0).unwrap_or(false) {
+                self.removed.pop();
+            }
+        }
+    }
+
     /// Keeps a segment for reuse. Removes the oldest above [`SEGMENTS_RECYCLED_MAX`].
     fn recycle(&mut self, path: PathBuf) {
         self.recyclable.push_back(path);
         while self.recyclable.len() > SEGMENTS_RECYCLED_MAX {
             let oldest = self.recyclable.pop_front().expect("more than the maximum");
-            let removed = std::fs::remove_file(&oldest)
-                .and_then(|()| File::open(&self.settings.directory)?.sync_all());
+            let removed = bulk::unlink(&oldest).map(|file| self.removed.extend(file));
+            self.removed.truncate(REMOVED_OPEN_MAX);
             if let Err(error) = removed {
                 // The file only costs space, and the next start recycles it.
                 tracing::warn!(

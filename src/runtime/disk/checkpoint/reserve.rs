@@ -12,6 +12,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
 use crate::base::limits::MIB;
+use crate::runtime::disk::bulk;
 use crate::runtime::disk::directory::is_out_of_space;
 
 /// Name of a checkpoint that is not complete, and of the room for it.
@@ -36,7 +37,7 @@ pub(super) fn allocate(path: &Path, wanted_bytes: u64) -> io::Result<u64> {
     let mut held = file.metadata()?.len();
     if held > wanted_bytes {
         // The state has shrunk.
-        file.set_len(wanted_bytes)?;
+        bulk::shrink(&file, wanted_bytes)?;
         return Ok(wanted_bytes);
     }
     let mut piece = wanted_bytes - held;
