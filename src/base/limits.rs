@@ -384,7 +384,7 @@ pub const BBOLT_DEPTH_MAX: usize = 32;
 /// Blocks sent to one follower that it has not taken; as many wait there for those before them.
 pub const TRANSFER_WINDOW_BLOCKS: u32 = 32;
 /// Blocks of one read of the file.
-pub const TRANSFER_READ_BLOCKS: u32 = 4;
+pub const TRANSFER_READ_BLOCKS: u32 = 16;
 /// Steps of reading a block into a state: as many versions as fit in one.
 pub const TRANSFER_BLOCK_STEPS: usize = 512;
 /// A slowed leader waits no longer for a follower that takes no block.

@@ -83,7 +83,10 @@ impl Sending {
         let end = self
             .block_count
             .min(self.taken.saturating_add(TRANSFER_WINDOW_BLOCKS));
-        (self.answered && self.sent < end).then(|| CheckpointRead {
+        // A read costs about the same for one block as for many.
+        let is_worth =
+            end == self.block_count || end.saturating_sub(self.sent) >= TRANSFER_READ_BLOCKS / 2;
+        (self.answered && self.sent < end && is_worth).then(|| CheckpointRead {
             to,
             attempt: self.attempt,
             id: self.id,
