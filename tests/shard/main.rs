@@ -9,6 +9,7 @@ mod forward;
 mod group;
 mod hostile;
 mod install;
+mod instructions;
 mod leases;
 mod level;
 mod members;
