@@ -97,6 +97,7 @@ impl CheckpointThread {
             writing: None,
             reading: None,
             size_bytes_min: 0,
+            requested_bytes: 0,
             failure_reported: false,
         };
         let thread = spawn_background("checkpoint", move || worker.run(&received))?;
@@ -219,6 +220,8 @@ struct Worker {
     reading: Option<(Index, File)>,
     /// Least size of the next reserve: more than the part of the last checkpoint that fitted on a full disk.
     size_bytes_min: u64,
+    /// Size of the last request for a reserve.
+    requested_bytes: u64,
     /// Whether a failure was logged since the last checkpoint that succeeded.
     failure_reported: bool,
 }
@@ -266,7 +269,14 @@ impl Worker {
         self.directory.join(UNFINISHED)
     }
 
-    fn reserve(&self, size_bytes: u64) -> CheckpointResponse {
+    fn reserve(&mut self, size_bytes: u64) -> CheckpointResponse {
+        let before = std::mem::replace(&mut self.requested_bytes, size_bytes);
+        if size_bytes < before {
+            // The checkpoint that did not fit was that of a larger state.
+            let scaled =
+                u128::from(self.size_bytes_min) * u128::from(size_bytes) / u128::from(before);
+            self.size_bytes_min = scaled as u64;
+        }
         if self.writing.is_some() {
             // The reserve is in use. The core requests it again afterwards.
             return CheckpointResponse::Reserved(size_bytes);
@@ -662,5 +672,22 @@ mod tests {
         let foreign = load_newest(path, ClusterId(4), SHARD).expect("listed");
         assert!(foreign.restored.is_none());
         assert_eq!(foreign.unusable.len(), 5);
+    }
+
+    /// Goal: after a checkpoint without room, the reserve follows a state that shrinks. An emptied member once refused puts for good.
+    #[test]
+    fn reserve_stayed_large_after_a_full_disk() {
+        let root = tempfile::tempdir().expect("a directory");
+        let mut worker = Worker {
+            directory: root.path().to_owned(),
+            answers: mailbox::mailbox(1).0,
+            writing: None,
+            reading: None,
+            size_bytes_min: 80_000,
+            requested_bytes: 0,
+            failure_reported: true,
+        };
+        assert_eq!(worker.reserve(40_000), CheckpointResponse::Reserved(80_000));
+        assert_eq!(worker.reserve(4_000), CheckpointResponse::Reserved(8_000));
     }
 }
