@@ -156,8 +156,8 @@ impl Reader {
                     bytes,
                 } => {
                     let leases = leases_of(bytes).ok_or(CheckpointError::ItemOrder)?;
-                    for (id, ttl_seconds) in leases {
-                        state.push_lease(id, ttl_seconds)?;
+                    for (id, grant) in leases {
+                        state.push_lease(id, grant)?;
                     }
                 }
                 Found::Row { table, bytes } => rows.push(Row {

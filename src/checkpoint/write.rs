@@ -204,8 +204,8 @@ impl Writer {
                 return false;
             }
             let lease = self.walk.next_lease(keyspace);
-            if let Some((id, ttl_seconds)) = lease {
-                put_lease(&mut self.leases, id, ttl_seconds);
+            if let Some((id, grant)) = lease {
+                put_lease(&mut self.leases, id, grant);
                 self.leases_count += 1;
             }
             let is_whole = self.leases_count == LEASES_PER_ROW || lease.is_none();
