@@ -308,9 +308,11 @@ impl Shard {
                 steps.take_many(ids.len() * LEASE_STEPS);
                 let ids = ids.into_iter();
                 let planted = self.settings.planted;
-                let mut renew = |id: LeaseId| match keyspace.lease(id) {
-                    Some(lease) if planted.has(Defect::LeaseNotRenewed) => lease.ttl_seconds,
-                    _ => self.leases.renew(keyspace, id),
+                let mut renew = |id: LeaseId| {
+                    if planted.has(Defect::LeaseNotRenewed) {
+                        return keyspace.lease(id).map_or(0, |lease| lease.ttl_seconds);
+                    }
+                    self.leases.renew(keyspace, id)
                 };
                 let renewed = ids.map(|id| (id, renew(id)));
                 let renewed: Vec<_> = renewed.collect();
