@@ -47,9 +47,10 @@ pub fn weigh(effects: &[ArchivedEffect]) -> u64 {
             }
             ArchivedEffect::DeleteRange { key, range_end } => sum(key) + sum(range_end),
             ArchivedEffect::Compact { revision } => revision.to_native().unsigned_abs() % 7,
-            ArchivedEffect::GrantLease { id, ttl_seconds } => {
-                id.to_native().unsigned_abs() % 7 + ttl_seconds.to_native().unsigned_abs() % 7
-            }
+            ArchivedEffect::GrantLease { id, ttl_seconds }
+            | ArchivedEffect::AdoptLease {
+                id, ttl_seconds, ..
+            } => id.to_native().unsigned_abs() % 7 + ttl_seconds.to_native().unsigned_abs() % 7,
             ArchivedEffect::EndLease { id } => id.to_native().unsigned_abs() % 7,
         })
         .sum()
