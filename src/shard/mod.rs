@@ -469,7 +469,7 @@ impl Shard {
                 SLICE_CHECKPOINT_STEPS
             },
         ));
-        let for_reads = steps.part(share(self.requests.reads.has_work(), SLICE_READS_STEPS));
+        let for_reads = steps.part(share(self.can_read(), SLICE_READS_STEPS));
         self.repair_log();
         self.evaluate_writes(steps);
         self.change_members();

@@ -28,11 +28,15 @@ impl Shard {
         self.has_awaited_work() || self.background_count() > 0
     }
 
+    pub(super) fn can_read(&self) -> bool {
+        self.requests.reads.has_work() && self.has_auth()
+    }
+
     fn has_awaited_work(&self) -> bool {
         self.has_job()
             || self.state.applier.has_work()
             || (!self.requests.writes.is_empty() && self.may_evaluate())
-            || self.requests.reads.has_work() && self.has_auth()
+            || self.can_read()
             || self.can_follow_root() && self.may_evaluate()
             || self.can_identify()
     }
