@@ -1,4 +1,4 @@
-//! Writes and removes large files in small steps, so that a commit of the log waits for one step at most.
+//! Reads, writes and removes large files in small steps, so that a commit of the log waits for one step at most.
 //!
 //! Everything here blocks: call it on background threads only.
 
@@ -9,6 +9,7 @@ use std::path::Path;
 
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
+use super::pace;
 use crate::base::limits::MIB;
 
 /// Bytes that are freed at a time.
@@ -19,8 +20,29 @@ pub(super) fn write_direct(file: &File, bytes: &[u8], offset: u64) -> io::Result
     directly(file, || file.write_all_at(bytes, offset))
 }
 
+/// Reads past the page cache in the same way, until the buffer is full or the file ends. Returns the length.
+pub(super) fn read_direct(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    pace::step(buffer.len(), || {
+        directly(file, || fill(file, offset, buffer))
+    })
+}
+
+/// Reads from `offset` until the buffer is full or the file ends. Returns the length.
+fn fill(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+    let mut length = 0;
+    while length < buffer.len() {
+        match file.read_at(&mut buffer[length..], offset + length as u64) {
+            Ok(0) => break,
+            Ok(count) => length += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(length)
+}
+
 /// Does `work` with direct I/O on the file. If the file system refuses that, does it through the page cache.
-pub(super) fn directly<T>(file: &File, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+fn directly<T>(file: &File, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let flags = fcntl_getfl(file)?;
     if fcntl_setfl(file, flags | OFlags::DIRECT).is_err() {
         return work();

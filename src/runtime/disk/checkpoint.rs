@@ -20,13 +20,13 @@ use crossbeam::channel::{Receiver, Sender, bounded};
 use rustix::fs::{Advice, fadvise};
 
 pub use self::check::damaged_checkpoint;
+use self::load::checkpoints_in;
 pub use self::load::{FileError, Loaded, Unusable, load_newest};
-use self::load::{checkpoints_in, fill};
 use self::reserve::UNFINISHED;
 use self::shared::lock_to_reuse;
 pub use self::shared::open_shared;
-use super::bulk;
 use super::directory::{DirectoryError, is_out_of_space, sync_directory};
+use super::{bulk, pace};
 use crate::base::Index;
 use crate::base::limits::{CHECKPOINT_BLOCKS_WAITING_MAX, CHECKPOINT_SYNC_BYTES};
 use crate::checkpoint::{Block, CheckpointId, Source};
@@ -413,7 +413,7 @@ impl Worker {
         };
         let mut bytes = PageBuffer::new();
         bytes.resize(read.size_bytes(), 0);
-        let length = bulk::directly(file, || fill(file, read.offset(), &mut bytes))?;
+        let length = bulk::read_direct(file, &mut bytes, read.offset())?;
         Ok(Bytes::from_owner(bytes).slice(..length))
     }
 
@@ -478,9 +478,11 @@ impl Unfinished {
 
     fn sync(&mut self) -> io::Result<()> {
         let offset = self.size_bytes - self.unwritten.len() as u64;
-        bulk::write_direct(&self.file, &self.unwritten, offset)?;
+        pace::step(self.unwritten.len(), || {
+            bulk::write_direct(&self.file, &self.unwritten, offset)?;
+            self.file.sync_data()
+        })?;
         self.unwritten.clear();
-        self.file.sync_data()?;
         // The file is not read before the next start.
         Ok(fadvise(&self.file, 0, None, Advice::DontNeed)?)
     }

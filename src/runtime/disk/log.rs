@@ -22,6 +22,7 @@ use glommio::io::{BufferedFile, OpenOptions};
 
 use super::directory::is_out_of_space;
 use super::mapped::MappedLog;
+use super::pace;
 use super::segments::{PreparedSegment, SPACE_RETRY};
 use crate::base::limits::LOG_JOBS_MAX;
 use crate::runtime::executor::{self, Queue};
@@ -238,6 +239,7 @@ impl<B: AsRef<[u8]> + Send + 'static> WriterTask<B> {
 
     /// Returns the bytes once they are durable.
     async fn commit(&mut self, offset: u64, also_at: Option<u64>, bytes: B) -> B {
+        pace::count_commit(bytes.as_ref().len());
         let in_use = match &mut self.target {
             Target::Mapped(log) => return log.commit(offset, also_at, bytes).await,
             Target::Written(in_use) => in_use,

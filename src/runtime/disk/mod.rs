@@ -26,6 +26,7 @@ pub mod identity;
 pub mod known;
 pub mod log;
 mod mapped;
+mod pace;
 pub mod read;
 pub mod removed;
 pub mod segments;

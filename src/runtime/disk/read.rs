@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use crossbeam::channel::bounded;
 use rustix::fs::{Advice, fadvise};
 
+use super::pace;
 use crate::base::limits::{MIB, PAGE_SIZE_BYTES};
 use crate::frame::PageBuffer;
 use crate::runtime::background::spawn_background;
@@ -64,7 +65,8 @@ fn read_all(file: &File, buffer: &mut Vec<u8>) -> io::Result<()> {
     piece.resize(READ_BYTES, 0);
     while buffer.len() < size {
         let length = READ_BYTES.min(size - buffer.len());
-        read_at_least(file, &mut piece, buffer.len() as u64, length)?;
+        let offset = buffer.len() as u64;
+        pace::step(length, || read_at_least(file, &mut piece, offset, length))?;
         buffer.extend_from_slice(&piece[..length]);
     }
     Ok(())

@@ -18,6 +18,7 @@ use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatvfs, ioctl_setflags};
 use super::begun;
 use super::bulk;
 use super::directory::{DirectoryError, is_out_of_space, sync_directory};
+use super::pace;
 use super::workers;
 use crate::base::limits::{DISK_REQUESTS_MAX, PAGE_SIZE_BYTES, SEGMENTS_RECYCLED_MAX};
 use crate::runtime::background::spawn_background;
@@ -324,7 +325,7 @@ impl Worker {
             for offset in (0..size).step_by(page.len()) {
                 file.write_all_at(&page, offset)?;
                 if (offset + PAGE_SIZE_BYTES).is_multiple_of(FILLED_BYTES_PER_SYNC) {
-                    file.sync_data()?;
+                    pace::step(FILLED_BYTES_PER_SYNC as usize, || file.sync_data())?;
                 }
             }
             file.sync_all()?;

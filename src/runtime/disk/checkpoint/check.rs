@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
 
-use super::load::{checkpoints_in, fill};
+use super::load::checkpoints_in;
 use super::shared::open_shared;
 use crate::base::Index;
 use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
@@ -32,7 +32,7 @@ fn has_all_blocks(file: &File) -> io::Result<bool> {
     let mut ordinal = 0;
     loop {
         let offset = u64::from(ordinal) * CHECKPOINT_BLOCK_BYTES as u64;
-        let length = bulk::directly(file, || fill(file, offset, &mut buffer))?;
+        let length = bulk::read_direct(file, &mut buffer, offset)?;
         for bytes in buffer[..length].chunks(CHECKPOINT_BLOCK_BYTES) {
             let block = Block::parse(Bytes::copy_from_slice(bytes));
             match block.filter(|block| block.ordinal == ordinal) {

@@ -1,8 +1,6 @@
 //! Loading the newest intact checkpoint of a directory.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
@@ -132,18 +130,4 @@ fn load(
         return Err(FileError::Renamed { found });
     }
     Ok(restored)
-}
-
-/// Reads from `offset` until the buffer is full or the file ends. Returns the length.
-pub(super) fn fill(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-    let mut length = 0;
-    while length < buffer.len() {
-        match file.read_at(&mut buffer[length..], offset + length as u64) {
-            Ok(0) => break,
-            Ok(count) => length += count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(length)
 }

@@ -12,10 +12,11 @@ use rustix::fs::{FlockOperation, flock};
 use super::load::checkpoints_in;
 use crate::backup::ReadAt;
 use crate::base::Index;
+use crate::runtime::disk::pace;
 
 impl ReadAt for File {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.read_exact_at(into, offset)
+        pace::step(into.len(), || self.read_exact_at(into, offset))
     }
 }
 

@@ -1,0 +1,131 @@
+//! Shares the disk between the log and bulk work: checkpoints, their checks and transfers, backups, new segments.
+//!
+//! A commit waits behind the bulk requests that the device has taken. A volume with a limit on its throughput is worse: once
+//! bulk work has used up the allowance, commits wait for the next one, often for 100 ms. So a thread rests after its steps
+//! while clients write. It does not rest when the log is idle, nor when the log grows so fast that the work would fall behind.
+//!
+//! The rests block: call [`step`] on background threads only.
+
+use std::cell::RefCell;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::base::Instant;
+use crate::runtime::clock::Clock;
+
+/// Length of a rest, as a multiple of the work before it.
+const REST_PER_WORK: u32 = 2;
+/// Work after which a rest is due. Reads from the page cache take too little time to rest after each.
+const WORK_MIN: Duration = Duration::from_micros(300);
+/// Longest rest, so that a disk that was frozen does not hold the work up again.
+const REST_MAX: Duration = Duration::from_millis(50);
+/// Time after its last growth for which the log counts as in use.
+const LOG_IDLE: Duration = Duration::from_millis(200);
+/// Bulk work rests only while it moves this many times the bytes of the log. A checkpoint is written and read back in the time
+/// in which the log grows by its size.
+const BULK_PER_LOG_MIN: u64 = 4;
+
+/// Bytes that all logs of this process have committed. Their shards share a disk.
+static LOGGED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    static PACE: RefCell<Pace> = RefCell::default();
+}
+
+/// Counts a commit of a log.
+pub(super) fn count_commit(size_bytes: usize) {
+    LOGGED_BYTES.fetch_add(size_bytes as u64, Ordering::Relaxed);
+}
+
+/// Does one step of bulk work, which reads or writes `size_bytes`, and rests if that is due.
+pub(super) fn step<T>(size_bytes: usize, work: impl FnOnce() -> T) -> T {
+    let clock = Clock::new();
+    let began = clock.now();
+    let result = work();
+    let step = Step {
+        began,
+        ended: clock.now(),
+        size_bytes: size_bytes as u64,
+    };
+    let rest = PACE.with_borrow_mut(|pace| pace.rest(&step, LOGGED_BYTES.load(Ordering::Relaxed)));
+    if !rest.is_zero() {
+        std::thread::park_timeout(rest);
+    }
+    result
+}
+
+struct Step {
+    began: Instant,
+    ended: Instant,
+    size_bytes: u64,
+}
+
+/// Work of one thread since its last decision.
+#[derive(Default)]
+struct Pace {
+    worked: Duration,
+    size_bytes: u64,
+    /// [`LOGGED_BYTES`] at that decision.
+    logged_bytes: u64,
+    /// End of the time in which the log counts as in use.
+    log_used_until: Instant,
+}
+
+impl Pace {
+    /// Returns the rest that is due after a step.
+    fn rest(&mut self, step: &Step, logged_bytes: u64) -> Duration {
+        self.worked += step.ended.since(step.began);
+        self.size_bytes += step.size_bytes;
+        if self.worked < WORK_MIN {
+            return Duration::ZERO;
+        }
+        let worked = std::mem::take(&mut self.worked);
+        let grown = logged_bytes - std::mem::replace(&mut self.logged_bytes, logged_bytes);
+        if grown > 0 {
+            self.log_used_until = step.ended + LOG_IDLE;
+        }
+        let keeps_up = std::mem::take(&mut self.size_bytes) / BULK_PER_LOG_MIN >= grown;
+        if keeps_up && step.ended < self.log_used_until {
+            REST_MAX.min(REST_PER_WORK * worked)
+        } else {
+            Duration::ZERO
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::limits::{KIB, MIB};
+
+    /// Takes steps of 1 MiB, each with its microseconds and the growth of the log. Compares the microseconds of the last rest.
+    #[track_caller]
+    fn check(steps: &[(u64, u64)], expected_us: u64) {
+        let (mut pace, mut now, mut logged) = (Pace::default(), Instant::default(), 0);
+        let mut rest = Duration::ZERO;
+        for &(took_us, grown) in steps {
+            let step = Step {
+                began: now,
+                ended: now + Duration::from_micros(took_us),
+                size_bytes: MIB,
+            };
+            logged += grown;
+            rest = pace.rest(&step, logged);
+            now = step.ended + rest;
+        }
+        assert_eq!(rest, Duration::from_micros(expected_us));
+    }
+
+    /// Goal: bulk work rests beside a log in light use, and runs at full speed beside an idle or a busy one.
+    #[test]
+    fn rests() {
+        check(&[(2_000, 0)], 0);
+        check(&[(2_000, 4 * KIB)], 4_000);
+        check(&[(2_000, 4 * KIB), (1_000, 0)], 2_000);
+        check(&[(2_000, 4 * KIB), (300_000, 0)], 0);
+        check(&[(2_000, MIB)], 0);
+        check(&[(200, 4 * KIB)], 0);
+        check(&[(200, 4 * KIB), (200, 0)], 800);
+        check(&[(35_000_000, 4 * KIB)], 50_000);
+    }
+}
