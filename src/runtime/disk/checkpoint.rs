@@ -28,7 +28,9 @@ pub use self::shared::open_shared;
 use super::directory::{DirectoryError, is_out_of_space, sync_directory};
 use super::{bulk, pace};
 use crate::base::Index;
-use crate::base::limits::{CHECKPOINT_BLOCKS_WAITING_MAX, CHECKPOINT_SYNC_BYTES};
+use crate::base::limits::{
+    CHECKPOINT_BLOCKS_WAITING_MAX, CHECKPOINT_RESERVE_HEADROOM_BYTES, CHECKPOINT_SYNC_BYTES,
+};
 use crate::checkpoint::{Block, CheckpointId, Source};
 use crate::frame::PageBuffer;
 use crate::keyspace::Keyspace;
@@ -97,7 +99,7 @@ impl CheckpointThread {
             writing: None,
             reading: None,
             size_bytes_min: 0,
-            requested_bytes: 0,
+            needed_bytes: 0,
             failure_reported: false,
         };
         let thread = spawn_background("checkpoint", move || worker.run(&received))?;
@@ -220,8 +222,8 @@ struct Worker {
     reading: Option<(Index, File)>,
     /// Least size of the next reserve: more than the part of the last checkpoint that fitted on a full disk.
     size_bytes_min: u64,
-    /// Size of the last request for a reserve.
-    requested_bytes: u64,
+    /// Size of the last request for a reserve, without its headroom.
+    needed_bytes: u64,
     /// Whether a failure was logged since the last checkpoint that succeeded.
     failure_reported: bool,
 }
@@ -270,11 +272,11 @@ impl Worker {
     }
 
     fn reserve(&mut self, size_bytes: u64) -> CheckpointResponse {
-        let before = std::mem::replace(&mut self.requested_bytes, size_bytes);
-        if size_bytes < before {
+        let needed = size_bytes.saturating_sub(2 * CHECKPOINT_RESERVE_HEADROOM_BYTES);
+        let before = std::mem::replace(&mut self.needed_bytes, needed);
+        if needed < before {
             // The checkpoint that did not fit was that of a larger state.
-            let scaled =
-                u128::from(self.size_bytes_min) * u128::from(size_bytes) / u128::from(before);
+            let scaled = u128::from(self.size_bytes_min) * u128::from(needed) / u128::from(before);
             self.size_bytes_min = scaled as u64;
         }
         if self.writing.is_some() {
@@ -686,10 +688,16 @@ mod tests {
             writing: None,
             reading: None,
             size_bytes_min: 80_000,
-            requested_bytes: 0,
+            needed_bytes: 0,
             failure_reported: true,
         };
-        assert_eq!(worker.reserve(40_000), CheckpointResponse::Reserved(80_000));
-        assert_eq!(worker.reserve(4_000), CheckpointResponse::Reserved(8_000));
+        for (needed, least) in [(40_000, 80_000), (4_000, 8_000)] {
+            let requested = needed + 2 * CHECKPOINT_RESERVE_HEADROOM_BYTES;
+            assert_eq!(
+                worker.reserve(requested),
+                CheckpointResponse::Reserved(requested)
+            );
+            assert_eq!(worker.size_bytes_min, least);
+        }
     }
 }
