@@ -43,11 +43,13 @@ pub fn open_shared(directory: &Path, index: Index) -> io::Result<Option<File>> {
     Ok(None)
 }
 
-/// Locks a checkpoint against [`open_shared`], for as long as the file is open. None if a backup reads it.
+/// Locks a checkpoint against [`open_shared`], for as long as the file is open. None if a backup reads it, or if it has
+/// another name.
 pub(super) fn lock_to_reuse(path: &Path) -> Option<File> {
     let file = File::open(path).ok()?;
     let locked = flock(&file, FlockOperation::NonBlockingLockExclusive);
-    locked.is_ok().then_some(file)
+    let has_one_name = file.metadata().ok()?.nlink() == 1;
+    (locked.is_ok() && has_one_name).then_some(file)
 }
 
 #[cfg(test)]
@@ -55,7 +57,7 @@ mod tests {
     use super::*;
     use crate::checkpoint::{CheckpointId, Source};
 
-    /// Goal: a backup gets the newest checkpoint, an old one is refused, and an open one is not reused.
+    /// Goal: a backup gets the newest checkpoint, an old one is refused, and an open or a linked one is not reused.
     #[test]
     fn open_checkpoints_are_kept() {
         let root = tempfile::tempdir().expect("a directory");
@@ -77,5 +79,7 @@ mod tests {
         let locked = lock_to_reuse(&path(5));
         assert!(locked.is_some());
         assert!(open(4).is_none());
+        std::fs::hard_link(path(3), root.path().join("copy")).expect("linked");
+        assert!(lock_to_reuse(&path(3)).is_none());
     }
 }
