@@ -502,8 +502,6 @@ pub enum CheckpointEffect {
 pub struct CheckpointRead {
     /// For which follower.
     pub to: MemberId,
-    /// For which attempt to send it.
-    pub attempt: u64,
     /// The checkpoint.
     pub id: CheckpointId,
     /// The first block, counted from zero.

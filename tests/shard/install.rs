@@ -8,7 +8,9 @@ use kontiki::base::limits::CHECKPOINT_RETRY_SECONDS;
 use kontiki::base::{Index, MemberId, Term};
 use kontiki::checkpoint::CheckpointId;
 use kontiki::shard::checkpoints::CheckpointLimits;
-use kontiki::shard::event::{Event, Notice, PeerMessage, Request, Response, WriteRequest};
+use kontiki::shard::event::{
+    CheckpointEffect, Event, Notice, PeerMessage, Request, Response, WriteRequest,
+};
 
 use crate::driver::{Driver, SEGMENT_SIZE_BYTES, put};
 use crate::group::Group;
@@ -624,4 +626,37 @@ fn slow_reads_do_not_pile_up() {
     );
     assert!(sent < 40, "{sent}");
     assert_eq!(has, wants);
+}
+
+/// Goal: a transfer ends although each read of the checkpoint outlasts an attempt.
+#[test]
+fn slow_reads_of_a_checkpoint_were_dropped() {
+    let (mut group, late) = far_behind();
+    let leader = group.leader();
+    let is_read = |effect: &mut CheckpointEffect| matches!(effect, CheckpointEffect::Read(_));
+    for _ in 0..10 {
+        let mut held = Vec::new();
+        for _ in 0..25 {
+            tick(&mut group);
+            for _ in 0..100 {
+                let mut mail = Vec::new();
+                for (&id, driver) in &mut group.members {
+                    held.extend(driver.effects.checkpoint.extract_if(.., is_read));
+                    if !(driver.perform_checkpoint() || driver.perform_one()) {
+                        driver.hand_in(Event::Continue);
+                    }
+                    let messages = driver.messages.drain(..);
+                    mail.extend(messages.map(|(to, message)| (id, to, message)));
+                }
+                for (from, to, message) in mail {
+                    group.deliver(from, to, message);
+                }
+            }
+        }
+        let leader = group.member(leader);
+        leader.effects.checkpoint.splice(..0, held);
+        leader.perform_checkpoint();
+    }
+    assert_eq!(installs(group.member(late)), 1);
+    assert_caught_up(&mut group, late);
 }

@@ -587,7 +587,6 @@ mod tests {
                 for (index, expected) in [(3, blocks(3)[0].bytes.clone()), (4, Bytes::new())] {
                     let read = CheckpointRead {
                         to: MemberId(2),
-                        attempt: 1,
                         id: id(index),
                         first_block: 0,
                         block_count: 4,

@@ -88,7 +88,6 @@ impl Sending {
             end == self.block_count || end.saturating_sub(self.sent) >= TRANSFER_READ_BLOCKS / 2;
         (self.answered && self.sent < end && is_worth).then(|| CheckpointRead {
             to,
-            attempt: self.attempt,
             id: self.id,
             first_block: self.sent,
             block_count: (end - self.sent).min(TRANSFER_READ_BLOCKS),
@@ -258,7 +257,8 @@ impl Shard {
         let Some(sending) = transfer.and_then(|transfer| transfer.sending.as_mut()) else {
             return;
         };
-        if (sending.attempt, sending.sent) != (read.attempt, read.first_block) {
+        // The read may be one of an earlier attempt: a slow disk would never finish one in time.
+        if !sending.answered || (sending.id, sending.sent) != (read.id, read.first_block) {
             return;
         }
         for at in 0..read.block_count as usize {
@@ -278,7 +278,7 @@ impl Shard {
             sending.sent += 1;
             let message = PeerMessage::CheckpointBlock {
                 term: self.raft.term(),
-                attempt: read.attempt,
+                attempt: sending.attempt,
                 id: read.id,
                 block,
             };
