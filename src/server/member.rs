@@ -26,7 +26,7 @@ use crate::runtime::systemd::Systemd;
 use crate::runtime::tls::{Tls, common_name};
 use crate::shard::event::{self, Identity};
 
-/// Time between two looks at the progress of a shutdown.
+/// Time between two looks at the progress of a start or a shutdown.
 const DRAIN_LOOK: Duration = Duration::from_millis(5);
 
 /// State that all cores share.
@@ -43,6 +43,8 @@ pub(super) struct Shared {
     /// Mailboxes of the cores, by id.
     pub(super) mail: Vec<Sender<Mail>>,
     pub(super) stop: Vec<Sender<Signal>>,
+    /// Counts the root shard alone.
+    pub(super) root_recovering: Countdown,
     pub(super) starting: Countdown,
     pub(super) handing_over: Countdown,
     pub(super) draining: Countdown,
@@ -59,12 +61,16 @@ impl Countdown {
     }
 
     /// Returns whether this core is the last.
-    fn complete(&self) -> bool {
+    pub(super) fn complete(&self) -> bool {
         self.0.fetch_sub(1, Ordering::AcqRel) == 1
     }
 
     async fn complete_and_wait(&self) {
         self.complete();
+        self.wait().await;
+    }
+
+    pub(super) async fn wait(&self) {
         while self.0.load(Ordering::Acquire) > 0 {
             sleep(DRAIN_LOOK).await;
         }

@@ -258,6 +258,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         requests,
         mail,
         stop: stop.clone(),
+        root_recovering: Countdown::new(1),
         starting: Countdown::new(cpus.len()),
         handing_over: Countdown::new(cpus.len()),
         draining: Countdown::new(cpus.len()),

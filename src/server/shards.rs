@@ -227,6 +227,12 @@ async fn recover_shard(
     } else {
         Arc::default()
     };
+    if settings.shard == ShardId::ROOT {
+        shared.root_recovering.complete();
+    } else {
+        // Otherwise this member could come to lead a prefix shard, and take no write for lack of users and leases.
+        shared.root_recovering.wait().await;
+    }
     let peers = peers::start(
         &settings,
         &shared.first_members,
