@@ -351,3 +351,28 @@ pub(super) fn lease_of(newest: Option<&Record>) -> LeaseId {
     // A tombstone has none.
     newest.map_or(LeaseId(0), Record::lease)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::Keyspace;
+
+    /// Goal: the states of a restore agree on each lease, also on one whose id was granted again between their snapshots.
+    #[test]
+    fn restored_states_agree() {
+        let state = |leases: &[(i64, i64)]| {
+            let mut keyspace = Keyspace::new();
+            for &(id, ttl) in leases {
+                let grant = Grant::without_generation(ttl);
+                keyspace.leases.restore(Index(0), LeaseId(id), grant);
+            }
+            keyspace
+        };
+        let (mut root, mut other) = (state(&[(1, 10)]), state(&[(1, 60), (2, 20)]));
+        root.restore_leases_of(&mut other);
+        for keyspace in [root, other] {
+            let ttl = |id| keyspace.lease(LeaseId(id)).map(|lease| lease.ttl_seconds);
+            assert_eq!([ttl(1), ttl(2)], [Some(10), Some(20)]);
+        }
+    }
+}

@@ -243,13 +243,14 @@ impl Keyspace {
         self.leases.share(self.committed.index);
     }
 
-    /// Adds the leases that only `other` has, to a state that no log has continued yet.
-    pub fn restore_leases_of(&mut self, other: &Keyspace) {
+    /// Adds the leases that only `other` has, and gives `other` the own grant of each lease that both have. For states that no log
+    /// has continued yet.
+    pub fn restore_leases_of(&mut self, other: &mut Keyspace) {
         for (id, grant) in other.committed_grants(&other.committed_leases()) {
-            if let Some(grant) = grant
-                && self.lease(id).is_none()
-            {
-                self.leases.restore(self.committed.index, id, grant);
+            match (self.lease(id).map(Lease::grant), grant) {
+                (Some(own), _) => other.leases.restore(other.committed.index, id, own),
+                (None, Some(grant)) => self.leases.restore(self.committed.index, id, grant),
+                (None, None) => {}
             }
         }
     }

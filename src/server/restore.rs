@@ -201,7 +201,7 @@ impl NewMember<'_> {
         // The states are of different moments. Without its lease, a key would be deleted before its client could renew that.
         let (root, others) = states.split_first_mut().expect("there is a root shard");
         for other in others {
-            root.keyspace.restore_leases_of(&other.keyspace);
+            root.keyspace.restore_leases_of(&mut other.keyspace);
         }
         let directory = DataDirectory::open(self.data_dir)?;
         let apart = self.wal_dir.map(DataDirectory::open).transpose()?;
