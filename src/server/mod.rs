@@ -212,6 +212,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     if removed::is_marked(&log_directory)? {
         removed::end(&log_directory);
     }
+    settings::warn_of_quotas(&config, &identity.prefixes);
     let (mut shards, requests) =
         shards::open(&config, &directory, apart.as_ref(), &identity, &contacts)?;
     mend::prepare(&directory, &identity, logs)?;

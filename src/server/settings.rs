@@ -186,3 +186,19 @@ pub(super) fn signed_tokens(settings: &JwtSettings) -> Result<SignedTokens, Serv
         ttl: settings.ttl,
     })
 }
+
+/// Warns if one shard can use up the memory of all shards before it reaches its quota.
+pub(super) fn warn_of_quotas(config: &Config, prefixes: &Prefixes) {
+    let quota_bytes = config.limits.quota_bytes.unwrap_or(u64::MAX);
+    let shards = prefixes.shard_count() as u64;
+    if let Some(budget_bytes) = config.memory_budget_bytes
+        && shards > 1
+        && quota_bytes.saturating_mul(shards) > budget_bytes
+    {
+        tracing::warn!(
+            shards,
+            budget_bytes,
+            "the quotas of all shards exceed the memory budget, so one shard can stop the writes of all: lower --quota-backend-bytes"
+        );
+    }
+}

@@ -249,3 +249,15 @@ func TestShardsAreBackedUp(t *testing.T) {
 		t.Error(out)
 	}
 }
+
+// TestShardsExceedTheBudget: the start warns if the memory holds one quota, but not those of all shards.
+func TestShardsExceedTheBudget(t *testing.T) {
+	t.Parallel()
+	for quota, want := range map[string]bool{"500000000": true, "300000000": false} {
+		flags := append([]string{"--memory-budget-bytes=1000000000", "--quota-backend-bytes=" + quota}, sharded.Flags...)
+		log := member.Start(t, member.Subject(t), member.Options{Flags: flags}).Log()
+		if strings.Contains(log, "the quotas of all shards exceed") != want {
+			t.Errorf("quota %s: want a warning: %v\n%s", quota, want, log)
+		}
+	}
+}
