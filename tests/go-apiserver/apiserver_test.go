@@ -16,7 +16,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
+	"k8s.io/sample-apiserver/pkg/apis/wardle/v1alpha1"
 	wardle "k8s.io/sample-apiserver/pkg/generated/clientset/versioned/typed/wardle/v1alpha1"
 
 	"kontiki/tests/member"
@@ -98,9 +101,12 @@ func restartEach(t *testing.T, end func(*member.Member, testing.TB), span time.D
 		}
 	}
 	uncertain.Store(0)
+	var fischers []string
 	for begun, count := time.Now(), 0; count < len(members) || time.Since(begun) < span; count++ {
 		m := members[count%len(members)]
 		end(m, t)
+		fischers = append(fischers, fmt.Sprintf("f%04d", count))
+		createFischer(ctx, t, direct, fischers[count])
 		awaitRounds()
 		m.Restart(t)
 		for awaitRounds(); time.Since(begun) < min(span, time.Duration(count+1)*time.Minute); {
@@ -125,6 +131,7 @@ func restartEach(t *testing.T, end func(*member.Member, testing.TB), span time.D
 			t.Fatal(err)
 		}
 		listings = append(listings, last)
+		checkFischers(t, server, fischers)
 	}
 	for _, listed := range listings {
 		if want := stateAt(long, listed.revision); !maps.Equal(listed.objects, want) {
@@ -133,6 +140,39 @@ func restartEach(t *testing.T, end func(*member.Member, testing.TB), span time.D
 	}
 	for _, m := range members {
 		checkStore(t, m, listings[len(listings)-1].objects)
+	}
+}
+
+// createFischer writes an object of the second resource.
+func createFischer(ctx context.Context, t *testing.T, server *apiServer, name string) {
+	t.Helper()
+	err := settle(ctx, func() error {
+		fischer := &v1alpha1.Fischer{ObjectMeta: metav1.ObjectMeta{Name: name}}
+		_, err := server.clients.WardleV1alpha1().Fischers().Create(ctx, fischer, metav1.CreateOptions{})
+		return err
+	})
+	// An earlier attempt may have got through.
+	if err != nil && !apierrors.IsAlreadyExists(err) {
+		t.Fatal(err)
+	}
+}
+
+func checkFischers(t *testing.T, server *apiServer, want []string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	var names []string
+	err := settle(ctx, func() error {
+		listed, err := server.clients.WardleV1alpha1().Fischers().List(ctx, metav1.ListOptions{})
+		if err == nil {
+			for _, item := range listed.Items {
+				names = append(names, item.Name)
+			}
+		}
+		return err
+	})
+	if err != nil || !slices.Equal(names, want) {
+		t.Errorf("fischers: got %v and error %v, want %v", names, err, want)
 	}
 }
 

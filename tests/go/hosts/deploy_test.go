@@ -133,6 +133,7 @@ func TestLifeOfACluster(t *testing.T) {
 	contains(t, member.Must(s.try()), "m2: prepare a new cluster", "No host was changed")
 	hosts[0].run("test ! -e /usr/bin/kontiki; test ! -e /etc/kontiki")
 	s.apply()
+	contains(t, hosts[0].run("kontiki preflight --seconds 0"), "io_uring")
 
 	keys := s.underWrites("upgrade", first, func() {
 		next := repack(t, s.deb, "true")
@@ -228,4 +229,23 @@ func TestScheduledBackup(t *testing.T) {
 		--initial-cluster m0=%[2]s --initial-advertise-peer-urls %[2]s`, list, "https://"+h.address+":2380"))
 	s.apply()
 	s.holds([]string{"kept"}, h)
+}
+
+// TestShardsAreDeployed: three hosts with shards serve through a rolling restart. Their timers keep the newest backups of all shards.
+func TestShardsAreDeployed(t *testing.T) {
+	s := newSite(t, bootHosts(t, 3))
+	h := s.hosts[0]
+	s.more = "settings: {shard-prefixes: 'a/,b/'}\n"
+	s.apply()
+	h.run(`mkdir /run/systemd/system/timer.d; printf '[Timer]\nAccuracySec=1ms\n' >/run/systemd/system/timer.d/exact.conf`)
+	keys := s.underWrites("b/", s.hosts, func() {
+		s.deb, s.more = repack(t, s.deb, "true"), s.more+"backup: {schedule: '*:*:0/3', keep: 2}"
+		s.apply()
+	})
+	if count := member.Must(s.connect(h).Get(t.Context(), "b/", clientv3.WithPrefix())).Count; count != int64(len(keys)) {
+		t.Errorf("%d keys of %d", count, len(keys))
+	}
+	const list = "ls /var/lib/kontiki-backups/snapshot-*/shard-2.db"
+	h.await(list)
+	h.await("test ! -e " + h.run(list+" | head -1"))
 }
