@@ -333,8 +333,6 @@ pub const CHECKPOINT_BLOCKS_WAITING_MAX: usize = 16;
 /// Messages from the thread that writes checkpoints: one for each block, one for the whole, one for a read, one for the
 /// reserve.
 pub const CHECKPOINT_RESPONSES_MAX: usize = CHECKPOINT_BLOCKS_WAITING_MAX + 4;
-/// Bytes of a checkpoint that are written between two syncs of its file.
-pub const CHECKPOINT_SYNC_BYTES: u64 = MIB;
 /// One row of a table without versions, in a checkpoint: what fits into an entry fits into a row.
 pub const CHECKPOINT_ROW_BYTES_MAX: usize = (ENTRY_SIZE_BYTES_MAX + KIB / 2) as usize;
 /// All such rows of one checkpoint.

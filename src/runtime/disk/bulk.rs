@@ -22,16 +22,16 @@ pub(super) fn write_direct(file: &File, bytes: &[u8], offset: u64) -> io::Result
 
 /// Reads past the page cache in the same way, until the buffer is full or the file ends. Returns the length.
 pub(super) fn read_direct(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-    pace::step(buffer.len(), || {
-        directly(file, || fill(file, offset, buffer))
-    })
+    directly(file, || fill(file, offset, buffer))
 }
 
-/// Reads from `offset` until the buffer is full or the file ends. Returns the length.
-fn fill(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+/// Reads from `offset` in steps, until the buffer is full or the file ends. Returns the length.
+pub(super) fn fill(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
     let mut length = 0;
     while length < buffer.len() {
-        match file.read_at(&mut buffer[length..], offset + length as u64) {
+        let size = pace::step_bytes().min(buffer.len() - length);
+        let piece = &mut buffer[length..][..size];
+        match pace::step(size, || file.read_at(piece, offset + length as u64)) {
             Ok(0) => break,
             Ok(count) => length += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

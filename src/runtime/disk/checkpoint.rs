@@ -1,7 +1,7 @@
 //! Files of checkpoints: writing, removal, and reads for followers on a background thread; loading at the start.
 //!
 //! A file gets the name of a checkpoint when all of it is durable: it is written under another name, synced and
-//! renamed, and the directory is synced. Each megabyte is written past the page cache and synced on its own, so that
+//! renamed, and the directory is synced. Each step of [`pace`] is written past the page cache and synced on its own, so that
 //! syncs of the log never wait for a whole checkpoint. A failure loses nothing, because the log still has all entries.
 //! It is reported, and the shard tries again. The older checkpoint is kept until the new one was read back.
 
@@ -28,9 +28,7 @@ pub use self::shared::open_shared;
 use super::directory::{DirectoryError, is_out_of_space, sync_directory};
 use super::{bulk, pace};
 use crate::base::Index;
-use crate::base::limits::{
-    CHECKPOINT_BLOCKS_WAITING_MAX, CHECKPOINT_RESERVE_HEADROOM_BYTES, CHECKPOINT_SYNC_BYTES,
-};
+use crate::base::limits::{CHECKPOINT_BLOCKS_WAITING_MAX, CHECKPOINT_RESERVE_HEADROOM_BYTES};
 use crate::checkpoint::{Block, CheckpointId, Source};
 use crate::frame::PageBuffer;
 use crate::keyspace::Keyspace;
@@ -458,7 +456,7 @@ impl Unfinished {
         assert_eq!(block.offset(), self.size_bytes, "blocks come in order");
         self.unwritten.extend_from_slice(&block.bytes);
         self.size_bytes += block.bytes.len() as u64;
-        if self.unwritten.len() as u64 >= CHECKPOINT_SYNC_BYTES {
+        if self.unwritten.len() >= pace::step_bytes() {
             self.sync()?;
         }
         Ok(())

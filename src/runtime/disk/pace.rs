@@ -1,8 +1,9 @@
 //! Shares the disk between the log and bulk work: checkpoints, their checks and transfers, backups, new segments.
 //!
 //! A commit waits behind the bulk requests that the device has taken. A volume with a limit on its throughput is worse: once
-//! bulk work has used up the allowance, commits wait for the next one, often for 100 ms. So a thread rests after its steps
-//! while clients write. It does not rest when the log is idle, nor when the log grows so fast that the work would fall behind.
+//! bulk work has used up the allowance, commits wait for the next one, often for 100 ms. So while clients write, a thread takes
+//! small steps, and rests after each for as long as it took. It does neither when the log is idle, nor when the log grows so fast
+//! that the work would fall behind.
 //!
 //! The rests block: call [`step`] on background threads only.
 
@@ -11,12 +12,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::base::Instant;
+use crate::base::limits::{KIB, MIB};
 use crate::runtime::clock::Clock;
 
-/// Length of a rest, as a multiple of the work before it.
-const REST_PER_WORK: u32 = 2;
+/// Size of a step at full speed.
+const STEP_BYTES_MAX: usize = MIB as usize;
+/// Size of a step between rests. A commit waits for one at most.
+const STEP_BYTES_MIN: usize = 256 * KIB as usize;
 /// Work after which a rest is due. Reads from the page cache take too little time to rest after each.
-const WORK_MIN: Duration = Duration::from_micros(300);
+const WORK_MIN: Duration = Duration::from_micros(200);
 /// Longest rest, so that a disk that was frozen does not hold the work up again.
 const REST_MAX: Duration = Duration::from_millis(50);
 /// Time after its last growth for which the log counts as in use.
@@ -35,6 +39,15 @@ thread_local! {
 /// Counts a commit of a log.
 pub(super) fn count_commit(size_bytes: usize) {
     LOGGED_BYTES.fetch_add(size_bytes as u64, Ordering::Relaxed);
+}
+
+/// Returns the size of this thread's next step: whole pages.
+pub(super) fn step_bytes() -> usize {
+    if PACE.with_borrow(|pace| pace.is_resting) {
+        STEP_BYTES_MIN
+    } else {
+        STEP_BYTES_MAX
+    }
 }
 
 /// Does one step of bulk work, which reads or writes `size_bytes`, and rests if that is due.
@@ -69,6 +82,8 @@ struct Pace {
     logged_bytes: u64,
     /// End of the time in which the log counts as in use.
     log_used_until: Instant,
+    /// Whether that decision was a rest.
+    is_resting: bool,
 }
 
 impl Pace {
@@ -85,8 +100,9 @@ impl Pace {
             self.log_used_until = step.ended + LOG_IDLE;
         }
         let keeps_up = std::mem::take(&mut self.size_bytes) / BULK_PER_LOG_MIN >= grown;
-        if keeps_up && step.ended < self.log_used_until {
-            REST_MAX.min(REST_PER_WORK * worked)
+        self.is_resting = keeps_up && step.ended < self.log_used_until;
+        if self.is_resting {
+            REST_MAX.min(worked)
         } else {
             Duration::ZERO
         }
@@ -96,7 +112,6 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::limits::{KIB, MIB};
 
     /// Takes steps of 1 MiB, each with its microseconds and the growth of the log. Compares the microseconds of the last rest.
     #[track_caller]
@@ -120,12 +135,12 @@ mod tests {
     #[test]
     fn rests() {
         check(&[(2_000, 0)], 0);
-        check(&[(2_000, 4 * KIB)], 4_000);
-        check(&[(2_000, 4 * KIB), (1_000, 0)], 2_000);
+        check(&[(2_000, 4 * KIB)], 2_000);
+        check(&[(2_000, 4 * KIB), (1_000, 0)], 1_000);
         check(&[(2_000, 4 * KIB), (300_000, 0)], 0);
         check(&[(2_000, MIB)], 0);
-        check(&[(200, 4 * KIB)], 0);
-        check(&[(200, 4 * KIB), (200, 0)], 800);
+        check(&[(150, 4 * KIB)], 0);
+        check(&[(150, 4 * KIB), (150, 0)], 300);
         check(&[(35_000_000, 4 * KIB)], 50_000);
     }
 }

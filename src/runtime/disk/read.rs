@@ -64,9 +64,10 @@ fn read_all(file: &File, buffer: &mut Vec<u8>) -> io::Result<()> {
     let mut piece = PageBuffer::new();
     piece.resize(READ_BYTES, 0);
     while buffer.len() < size {
-        let length = READ_BYTES.min(size - buffer.len());
+        let piece = &mut piece[..READ_BYTES.min(pace::step_bytes())];
+        let length = piece.len().min(size - buffer.len());
         let offset = buffer.len() as u64;
-        pace::step(length, || read_at_least(file, &mut piece, offset, length))?;
+        pace::step(length, || read_at_least(file, piece, offset, length))?;
         buffer.extend_from_slice(&piece[..length]);
     }
     Ok(())

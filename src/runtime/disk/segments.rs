@@ -28,9 +28,6 @@ use crate::runtime::mailbox;
 pub(super) const SPACE_RETRY: Duration = Duration::from_secs(1);
 /// Pause between two looks for new I/O workers of the kernel.
 const WORKERS_LOOK: Duration = Duration::from_secs(1);
-/// Bytes of a new segment that are written between two syncs. The device works in order, so a commit waits for at most
-/// these. A single sync of the whole segment would delay it by tens of milliseconds.
-const FILLED_BYTES_PER_SYNC: u64 = 1 << 20;
 /// Removed segments whose space is freed in steps. Further ones are freed at once.
 const REMOVED_OPEN_MAX: usize = 32;
 /// File name of a segment that is being filled.
@@ -322,10 +319,13 @@ impl Worker {
                 Err(errno) => return Err(errno.into()),
             }
             let page = [0u8; PAGE_SIZE_BYTES as usize];
+            let mut unsynced = 0;
             for offset in (0..size).step_by(page.len()) {
                 file.write_all_at(&page, offset)?;
-                if (offset + PAGE_SIZE_BYTES).is_multiple_of(FILLED_BYTES_PER_SYNC) {
-                    pace::step(FILLED_BYTES_PER_SYNC as usize, || file.sync_data())?;
+                unsynced += page.len();
+                // A single sync of the whole segment would delay a commit by tens of milliseconds.
+                if unsynced >= pace::step_bytes() {
+                    pace::step(std::mem::take(&mut unsynced), || file.sync_data())?;
                 }
             }
             file.sync_all()?;

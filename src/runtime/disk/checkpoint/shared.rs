@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use rustix::fs::{FlockOperation, flock};
@@ -12,11 +12,14 @@ use rustix::fs::{FlockOperation, flock};
 use super::load::checkpoints_in;
 use crate::backup::ReadAt;
 use crate::base::Index;
-use crate::runtime::disk::pace;
+use crate::runtime::disk::bulk;
 
 impl ReadAt for File {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        pace::step(into.len(), || self.read_exact_at(into, offset))
+        if bulk::fill(self, offset, into)? < into.len() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(())
     }
 }
 
