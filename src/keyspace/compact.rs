@@ -199,6 +199,7 @@ impl Keyspace {
             return false;
         }
         while self.reclaim.take(steps) {
+            self.prefetch_changes(self.reclaim.place);
             let change = self.history.change(self.reclaim.place);
             let Some((revision, key)) = change.filter(|(revision, _)| revision.main <= target)
             else {
@@ -213,9 +214,10 @@ impl Keyspace {
                 sub: if below { revision.sub } else { 0 },
                 ..revision
             };
-            while self.drop_oldest(key.bytes(), |oldest, _| oldest < first_kept) {}
+            let is_needless =
+                |oldest, live: bool| oldest < first_kept || below && oldest == revision && !live;
+            while self.drop_oldest(key.bytes(), is_needless) {}
             if below {
-                self.drop_oldest(key.bytes(), |oldest, live| oldest == revision && !live);
                 self.history.drop_oldest();
                 self.reclaim.place = self.history.front();
                 // The floor may move on for ever before its changes are reached. Whoever waits for an earlier one

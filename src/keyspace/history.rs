@@ -134,6 +134,12 @@ impl History {
         Some((chunk.revision(at), &chunk.keys[at]))
     }
 
+    /// Returns the key of [`History::change`] alone.
+    pub(super) fn key(&self, place: u64) -> Option<&Key> {
+        let (chunk, at) = self.find(place)?;
+        Some(&chunk.keys[at])
+    }
+
     fn find(&self, place: u64) -> Option<(&Chunk, usize)> {
         assert!(
             place >= self.front(),

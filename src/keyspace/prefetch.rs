@@ -43,6 +43,26 @@ impl Keyspace {
         }
     }
 
+    /// Prefetches the oldest versions of the next keys in the history. A walk calls this at each place; it acts once for a batch.
+    pub(super) fn prefetch_changes(&self, place: u64) {
+        const BATCH: u64 = PREFETCH_KEYS_MAX as u64;
+        if !place.is_multiple_of(BATCH) {
+            return;
+        }
+        let keys = (place..place + BATCH).map_while(|place| self.history.key(place));
+        let found = self.prefetched(keys.map(Key::bytes));
+        for (_, versions) in &found {
+            versions.prefetch_older();
+        }
+        let oldest: Batch<_> = found
+            .iter()
+            .map(|(_, versions)| versions.oldest())
+            .collect();
+        for record in oldest {
+            black_box(record.main());
+        }
+    }
+
     /// Returns the likely entries of the keys, with key and newest version loaded.
     fn prefetched<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Batch<(&Key, &Versions)> {
         let keys: Batch<_> = keys.take(PREFETCH_KEYS_MAX).collect();

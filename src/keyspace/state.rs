@@ -168,6 +168,7 @@ impl StateWalk {
             .change(*place)
             .filter(|(revision, _)| revision.main <= main)
         {
+            keyspace.prefetch_changes(*place);
             let record = keyspace
                 .keys
                 .find(key.bytes())
