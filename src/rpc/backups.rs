@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 
 use crate::api::maintenance::{self, Backup};
 use crate::api::status::{self, Code, Status};
+use crate::backup::ReadAt;
 use crate::backup::export::{Archive, ExportError};
 use crate::backup::hash::HashError;
 use crate::base::limits::{BACKUPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHOT_MESSAGES_WAITING_MAX};
@@ -91,6 +92,7 @@ impl Backups {
             let status = match work.run(&directory, backup, index) {
                 Ok(()) => status::OK,
                 Err(Failure::Gone) => return,
+                Err(_) if work.sender.is_closed() => return,
                 Err(Failure::Status(status)) => status,
                 Err(Failure::Other(error)) => {
                     let directory = directory.display();
@@ -136,6 +138,21 @@ impl From<io::Error> for Failure {
     }
 }
 
+/// Checkpoint that can be read until the client has gone. A pass over it may take minutes, and sends nothing.
+struct WhileWanted<'a> {
+    file: std::fs::File,
+    sender: &'a Sender<Output>,
+}
+
+impl ReadAt for WhileWanted<'_> {
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        if self.sender.is_closed() {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        self.file.read_at(offset, into)
+    }
+}
+
 /// Work of one thread.
 struct Work {
     identity: Identity,
@@ -149,6 +166,10 @@ impl Work {
         let missing = || Failure::Other("the checkpoint is gone: try again".to_owned());
         let file = file.ok_or_else(missing)?;
         let size_bytes = file.metadata()?.len();
+        let file = WhileWanted {
+            file,
+            sender: &self.sender,
+        };
         let archive = Archive::open(&file, size_bytes)?;
         let message = match backup {
             Backup::Snapshot => return self.snapshot(&archive),
@@ -165,7 +186,7 @@ impl Work {
         self.send(message)
     }
 
-    fn snapshot(&self, archive: &Archive<'_, std::fs::File>) -> Result<(), Failure> {
+    fn snapshot(&self, archive: &Archive<'_, WhileWanted<'_>>) -> Result<(), Failure> {
         let layout = archive.measure()?;
         let size_bytes = layout.size_bytes();
         tracing::info!(size_bytes, "sending database snapshot to client");
@@ -198,5 +219,24 @@ impl Work {
         } else {
             Err(Failure::Gone)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: no read goes on for a client that has gone.
+    #[test]
+    fn reads_end_with_the_client() {
+        let (sender, receiver) = mailbox(1);
+        let file = WhileWanted {
+            file: tempfile::tempfile().expect("a file"),
+            sender: &sender,
+        };
+        file.file.set_len(1).expect("grown");
+        assert!(file.read_at(0, &mut [0]).is_ok());
+        drop(receiver);
+        assert!(file.read_at(0, &mut [0]).is_err());
     }
 }

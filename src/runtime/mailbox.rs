@@ -88,10 +88,16 @@ impl<T> Sender<T> {
     /// # Errors
     /// The batch itself, when the queue is full or the receiver is gone.
     pub fn post(&self, batch: T) -> Result<(), SendError<T>> {
-        if self.shared.closed.load(Ordering::Acquire) {
+        if self.is_closed() {
             return Err(SendError::Closed(batch));
         }
         self.shared.queue.push(batch).map_err(SendError::Full)
+    }
+
+    /// Returns whether the receiver is gone.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.shared.closed.load(Ordering::Acquire)
     }
 
     /// Sends, and waits while the mailbox is full. For plain threads only, because a core must not wait. Returns false
