@@ -3,6 +3,7 @@
 package limits
 
 import (
+	"context"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -165,9 +166,20 @@ func TestLargeState(t *testing.T) {
 	l.putKeys(keys, valueBytes)
 	l.putKeys(keys/4, valueBytes)
 	checkpoint := func() {
-		// A snapshot needs a new checkpoint, and its first bytes follow that.
-		_ = member.Must(l.SnapshotWithVersion(l.ctx)).Snapshot.Close()
+		lines := func() []string { return regexp.MustCompile(`.*checkpoint durable.*`).FindAllString(m.Log(), -1) }
+		before := lines()
+		l.check(l.Put(l.ctx, "change", ""))
+		// A snapshot needs a new checkpoint. Its client leaves before that is converted.
+		ctx, cancel := context.WithTimeout(l.ctx, time.Second)
+		defer cancel()
+		_, _ = l.SnapshotWithVersion(ctx)
+		l.until(func() bool {
+			found := lines()
+			return len(found) > 0 && !slices.Contains(before, found[len(found)-1])
+		})
 	}
+	// The first may be one that began during the puts.
+	checkpoint()
 	checkpoint()
 	l.calm()
 	l.during("compaction", l.compact)
