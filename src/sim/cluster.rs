@@ -32,7 +32,7 @@ use super::trace::{Line, Trace, What};
 use super::watchers::Watchers;
 use super::workload::Workload;
 use crate::base::limits::SIM_MEMBERS_MAX;
-use crate::base::{Incarnation, MemberId, ShardId};
+use crate::base::{Incarnation, Index, MemberId, ShardId};
 use crate::checkpoint::CheckpointId;
 use crate::keyspace::events::EventFilter;
 use crate::keyspace::request::KeyRange;
@@ -134,6 +134,8 @@ pub(super) struct Cluster {
     pub(super) pledges: Pledges,
     /// Member that the last fault struck.
     pub(super) last_victim: Option<usize>,
+    /// Committed index at the last reads. Every member must reach it.
+    pub(super) last_read_index: Index,
     pub(super) effects: Effects,
     pub(super) turns_of_moment: u32,
 }
@@ -192,6 +194,7 @@ impl Cluster {
             asked: BTreeMap::new(),
             pledges: Pledges::default(),
             last_victim: None,
+            last_read_index: Index(0),
             effects: Effects::default(),
             turns_of_moment: 0,
         }

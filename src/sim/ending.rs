@@ -23,6 +23,7 @@ impl Cluster {
     pub(super) fn last_reads(&mut self) -> Verdict {
         self.all_answered()?;
         self.note_last_changes();
+        self.last_read_index = self.replicas.committed_index();
         for number in self.serving() {
             self.ask(number, Workload::everything(), "everything", true)?;
         }
@@ -47,10 +48,11 @@ impl Cluster {
         self.line(0, What::Over);
         self.all_answered()?;
         for number in self.serving() {
-            let committed = self.replicas.committed_index();
+            // A lease may end in the last moment of the run.
+            let committed = self.last_read_index;
             let process = self.members[number].process.as_ref();
             let reached = process.map(|process| process.shard.keyspace().committed_index());
-            if reached != Some(committed) {
+            if reached < Some(committed) {
                 return Err(broken(
                     Promise::Liveness,
                     format_args!("member {number} ends at {reached:?}, the cluster at {committed}"),

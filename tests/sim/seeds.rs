@@ -7,6 +7,11 @@ use kontiki::sim::report::{Report, Statistics};
 use kontiki::sim::trace::Keep;
 use kontiki::sim::{Options, run};
 
+/// Seeds of three shards that failed once.
+const KEPT_OF_SHARDS: &[u64] = &[
+    // A lease ended in the last moment of the run.
+    199,
+];
 /// Seeds that failed once, with the number of members and the simulated minutes of faults. None may fail again.
 const KEPT: &[(usize, u64, u64)] = &[
     // A repeated question never got a response.
@@ -144,7 +149,7 @@ fn same_seed_same_trace() {
 #[test]
 fn three_shards() {
     let mut all = Statistics::default();
-    for seed in 1..7 {
+    for seed in (1..7).chain(KEPT_OF_SHARDS.iter().copied()) {
         let report = run(Options {
             members: 3,
             shards: 3,
