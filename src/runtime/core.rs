@@ -45,6 +45,9 @@ use crate::wal::{self, SegmentSequence};
 
 /// Shortest pause before the next turn of a shard with work left.
 const SLICE_PAUSE: Duration = Duration::from_micros(1);
+/// Pause of background work during a commit. The kernel's threads that write the log share the core's CPU. The core does not sleep in
+/// a shorter pause, so each of them could wait for a tick of the scheduler.
+const COMMIT_PAUSE: Duration = Duration::from_micros(100);
 /// Age of a turn up to which it begins further slices. A slice in cached memory is much shorter than the pause after it.
 const SLICES_TIME: Duration = Duration::from_micros(150);
 
@@ -460,7 +463,9 @@ impl Turns {
             self.seal = Some(Box::pin(sleep(Duration::from_micros(SEAL_IDLE_MICROS))));
         }
         if self.pause.is_none() && (self.core.shard.has_work() || self.feed.has_more) {
-            self.pause = Some(Box::pin(sleep(SLICE_PAUSE)));
+            let may_sleep = self.core.shard.waits_for_commit_only() && !self.feed.has_more;
+            let pause = if may_sleep { COMMIT_PAUSE } else { SLICE_PAUSE };
+            self.pause = Some(Box::pin(sleep(pause)));
         }
         self.timing.end_turn(&self.core.shard, now);
         self.core.stats.set_busy(self.core.router.is_waiting());

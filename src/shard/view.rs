@@ -28,6 +28,12 @@ impl Shard {
         self.has_awaited_work() || self.background_count() > 0
     }
 
+    /// Whether a commit is in flight, and no client waits for other work.
+    #[must_use]
+    pub fn waits_for_commit_only(&self) -> bool {
+        self.storage.log.in_flight() && !self.has_awaited_work()
+    }
+
     pub(super) fn can_read(&self) -> bool {
         self.requests.reads.has_work() && self.has_auth()
     }
