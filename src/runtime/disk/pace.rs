@@ -33,7 +33,10 @@ const BULK_PER_LOG_MIN: u64 = 4;
 static LOGGED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    static PACE: RefCell<Pace> = RefCell::default();
+    static PACE: RefCell<Pace> = RefCell::new(Pace {
+        logged_bytes: LOGGED_BYTES.load(Ordering::Relaxed),
+        ..Pace::default()
+    });
 }
 
 /// Counts a commit of a log.
