@@ -1,7 +1,7 @@
 //! Files of checkpoints: writing, removal, and reads for followers on a background thread; loading at the start.
 //!
 //! A file gets the name of a checkpoint when all of it is durable: it is written under another name, synced and
-//! renamed, and the directory is synced. Each step of [`pace`] is written past the page cache and synced on its own, so that
+//! renamed, and the directory is synced. Each step is written past the page cache and synced on its own, so that
 //! syncs of the log never wait for a whole checkpoint. A failure loses nothing, because the log still has all entries.
 //! It is reported, and the shard tries again. The older checkpoint is kept until the new one was read back.
 
