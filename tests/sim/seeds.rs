@@ -11,6 +11,8 @@ use kontiki::sim::{Options, run};
 const KEPT_OF_SHARDS: &[u64] = &[
     // A lease ended in the last moment of the run.
     199,
+    // A voter left before its successor had a vote, and one of the remaining two lost its checkpoint.
+    2282, 3249, 3534,
 ];
 /// Seeds that failed once, with the number of members and the simulated minutes of faults. None may fail again.
 const KEPT: &[(usize, u64, u64)] = &[

@@ -128,7 +128,9 @@ impl Shard {
             }
         }
         // A voter that works stays until its successor has the data.
-        let may_leave = |id: &MemberId| !(awaits_voter && self.raft.is_recently_active(*id));
+        let may_leave = |id: &MemberId| {
+            !(awaits_voter && self.raft.is_recently_active(*id) || self.is_needed(*id, root))
+        };
         changes.extend(
             root.leaving
                 .iter()
@@ -140,6 +142,19 @@ impl Shard {
             changes.push(MembershipRequest::ReadMode(root.read_mode));
         }
         changes
+    }
+
+    /// Returns whether a voter must stay until a new voter of the root shard has its vote here, also if that one is down. Two voters
+    /// could not rebuild each other.
+    fn is_needed(&self, id: MemberId, root: &RootGroup) -> bool {
+        let voters = &self.raft.membership().voters;
+        let is_missing = |id| {
+            !(voters.contains(&id)
+                || root.leaving.contains(&id)
+                || self.state.cluster.is_removed_at_head(id))
+        };
+        let mut wanted = root.members.iter().filter(|member| !member.is_learner);
+        voters.contains(&id) && voters.len() <= 3 && wanted.any(|member| is_missing(member.id))
     }
 
     /// Moves the leadership of shard n to the nth voter behind the leader of the root shard.
