@@ -12,6 +12,7 @@ use super::clock::Moment;
 use super::cluster::{Cluster, Next};
 use super::member::{Member, introduction, member_id, member_number};
 use super::trace::What;
+use crate::base::MemberId;
 use crate::base::limits::SIM_MEMBERS_MAX;
 use crate::raft::{ReadMode, Role};
 use crate::shard::event::{
@@ -33,6 +34,8 @@ pub(super) struct Operator {
     next: u32,
     /// Time until which a requested change may still be under way.
     changes_until: Moment,
+    /// Member of each removal that was not refused. With several shards, a removal goes on after its request has ended.
+    removals: BTreeMap<u32, MemberId>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -114,6 +117,9 @@ impl Cluster {
                 let leader = self.leader().map(member_id);
                 let leader = leader.filter(|&id| self.group.contains(id));
                 let id = leader.filter(|_| at_leader).unwrap_or(any);
+                if self.options.shards > 1 {
+                    self.operator.removals.insert(self.operator.next, id);
+                }
                 ("remove", MembershipRequest::Remove(id), Kind::Remove)
             }
             Step::Update => {
@@ -162,6 +168,9 @@ impl Cluster {
         let learners = group.iter().filter(|member| member.is_learner).count();
         let leaving = |order: &&Order| matches!(order.kind, Kind::Remove);
         let leaving = self.operator.asked.values().filter(leaving).count();
+        let may_leave =
+            |member: &&Listed| self.operator.removals.values().any(|id| *id == member.id);
+        let leaving = leaving.max(group.iter().filter(may_leave).count());
         let voters = group.len() - learners;
         let smallest = GROUP_MIN.min(self.options.members);
         let room = group.len() < self.conditions.group_max && self.members.len() < SIM_MEMBERS_MAX;
@@ -301,6 +310,7 @@ impl Cluster {
                 self.operator.changes_until = self.now;
             }
             (Err(_), Kind::Change | Kind::Remove | Kind::ReadMode) => {
+                self.operator.removals.remove(&order);
                 self.operator.changes_until = self.now
             }
             (Ok(response), kind) => {

@@ -13,6 +13,8 @@ const KEPT_OF_SHARDS: &[u64] = &[
     199,
     // A voter left before its successor had a vote, and one of the remaining two lost its checkpoint.
     2282, 3249, 3534,
+    // The operator forgot a removal that had timed out, and left two voters.
+    1315, 1799,
 ];
 /// Seeds that failed once, with the number of members and the simulated minutes of faults. None may fail again.
 const KEPT: &[(usize, u64, u64)] = &[
