@@ -146,6 +146,9 @@ fn filled(count: usize) -> (Group, PathBuf, PathBuf) {
     group.start_missing();
     block_on(fill(&group, KEYS / 6..KEYS));
     assert!(block_on(is_whole(&group, last)));
+    // Background threads may still be writing them.
+    let has_all_files = || FILES.iter().all(|file| find(&directory, *file).is_some());
+    block_on(group.wait(|_| has_all_files().then_some(())));
     group.kill(last);
     copy(&directory, &whole);
     (group, old, whole)
