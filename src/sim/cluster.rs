@@ -33,7 +33,6 @@ use super::watchers::Watchers;
 use super::workload::Workload;
 use crate::base::limits::SIM_MEMBERS_MAX;
 use crate::base::{Incarnation, Index, MemberId, ShardId};
-use crate::checkpoint::CheckpointId;
 use crate::keyspace::events::EventFilter;
 use crate::keyspace::request::KeyRange;
 use crate::shard::event::{
@@ -61,11 +60,9 @@ pub(super) enum Next {
     /// Response of another shard of the member.
     Answered(usize, u32, Box<Answer>),
     LogRead(usize, u32, Box<LogRead>),
-    CheckpointBlock(usize, u32),
-    CheckpointDurable(usize, u32, CheckpointId),
+    /// The checkpoint thread has done its oldest write.
+    CheckpointWritten(usize, u32),
     CheckpointRead(usize, u32, Box<CheckpointRead>),
-    /// The directory of the checkpoints is synced.
-    NamesDurable(usize, u32),
     /// The watches of a process get what has arrived for them.
     Watches(usize, u32),
     /// Clients that watch leave and resume.
@@ -319,33 +316,13 @@ impl Cluster {
                 }
                 self.hand_in(member, Event::Answered(*answer))
             }
-            Next::CheckpointBlock(member, life) => {
-                if self.process(member, life).is_none() {
-                    return Ok(());
-                }
-                self.hand_in(member, Event::CheckpointBlock)
-            }
+            Next::CheckpointWritten(member, life) => self.checkpoint_written(member, life),
             Next::CheckpointRead(member, life, read) => {
                 if self.process(member, life).is_none() {
                     return Ok(());
                 }
                 let bytes = self.members[member].disk.read_checkpoint(&read);
                 self.hand_in(member, Event::CheckpointRead { read: *read, bytes })
-            }
-            Next::CheckpointDurable(member, life, id) => {
-                if self.process(member, life).is_none() {
-                    return Ok(());
-                }
-                self.members[member].disk.finish_checkpoint(id.index);
-                self.statistics.checkpoints += 1;
-                self.line(member, What::Checkpoint { index: id.index.0 });
-                self.hand_in(member, Event::CheckpointDurable(id))
-            }
-            Next::NamesDurable(member, life) => {
-                if self.process(member, life).is_some() {
-                    self.members[member].disk.sync_names();
-                }
-                Ok(())
             }
             Next::Watches(member, life) => self.serve_watches(member, life),
             Next::Watchers => {
@@ -441,9 +418,7 @@ impl Cluster {
             | Next::Request(member, ..)
             | Next::Answered(member, ..)
             | Next::Watches(member, _)
-            | Next::CheckpointBlock(member, _)
-            | Next::CheckpointDurable(member, ..)
-            | Next::NamesDurable(member, ..)
+            | Next::CheckpointWritten(member, _)
             | Next::CheckpointRead(member, ..)
             | Next::Known(member, ..)
             | Next::LogRead(member, ..) => *member,
@@ -458,9 +433,7 @@ impl Cluster {
         let hangs = match next {
             Next::Written(..)
             | Next::Prepared(..)
-            | Next::CheckpointBlock(..)
-            | Next::CheckpointDurable(..)
-            | Next::NamesDurable(..)
+            | Next::CheckpointWritten(..)
             | Next::Known(..) => true,
             Next::CheckpointRead(..) | Next::LogRead(..) => faults.hangs_reads,
             _ => false,

@@ -3,7 +3,7 @@
 //! A start does what the runtime does, on bytes in memory. The product's own recovery reads the files and its replay
 //! applies them. Repairs that recovery asks for are made, and everything is synced before anything counts as durable.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::clock::{Clock, Moment};
 use super::conditions::Conditions;
@@ -12,6 +12,7 @@ use super::disk::{Disk, Tear};
 use super::recovery::{Found, recover};
 use super::trace::StartFailure;
 use super::watchers::Hub;
+use super::writes::CheckpointWrite;
 use crate::base::limits::{PAGE_SIZE_BYTES, RECOVERY_CUTS_MAX};
 use crate::base::planted::{Defect, Planted};
 use crate::base::{ClusterId, FeatureLevel, Incarnation, Index, Instant, MemberId};
@@ -105,6 +106,8 @@ pub(super) struct Process {
     pub(super) waiting_for_room: Option<SegmentSequence>,
     /// Time at which the checkpoint thread will have done everything.
     pub(super) checkpoints_until: Moment,
+    /// Writes of that thread in progress. They end in this order, even if a hang and a pause reorder their events.
+    pub(super) checkpoint_writes: VecDeque<CheckpointWrite>,
     pub(super) last_write: Instant,
     /// Whether a seal, or another turn, is planned.
     pub(super) seal_planned: bool,
@@ -470,6 +473,7 @@ impl Member {
             job: None,
             waiting_for_room: None,
             checkpoints_until: Moment(0),
+            checkpoint_writes: VecDeque::new(),
             last_write: now,
             seal_planned: false,
             turn_planned: false,

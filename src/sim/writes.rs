@@ -8,6 +8,7 @@ use super::disk::Tear;
 use super::member::{Job, Member, Trap};
 use super::trace::What;
 use crate::base::planted::Defect;
+use crate::checkpoint::CheckpointId;
 use crate::shard::event::{CheckpointEffect, Event, LogEffect};
 use crate::wal::{PreparedSegment, SegmentSequence};
 
@@ -17,6 +18,15 @@ const ROOM_RETRY: Duration = Duration::from_millis(500);
 const PREPARE_TIME: Duration = Duration::from_millis(5);
 /// Time to write a block of a checkpoint.
 const BLOCK_TIME: Duration = Duration::from_millis(1);
+
+/// Write of the checkpoint thread.
+pub(super) enum CheckpointWrite {
+    Block,
+    /// Sync of a finished checkpoint and its name.
+    File(CheckpointId),
+    /// Sync of the directory.
+    Names,
+}
 
 impl Cluster {
     pub(super) fn log_effect(&mut self, number: usize, effect: LogEffect) {
@@ -69,17 +79,17 @@ impl Cluster {
             CheckpointEffect::Block(block) => {
                 disk.write_checkpoint(block.offset(), &block.bytes);
                 let after = self.dice.around(BLOCK_TIME);
-                self.plan_checkpoint(number, after, Next::CheckpointBlock(number, life));
+                self.plan_checkpoint_write(number, after, CheckpointWrite::Block);
             }
             CheckpointEffect::Finish(id, source) => {
                 disk.name_checkpoint(id.index, source);
                 let after = self.sync_time(number);
-                self.plan_checkpoint(number, after, Next::CheckpointDurable(number, life, id));
+                self.plan_checkpoint_write(number, after, CheckpointWrite::File(id));
             }
             CheckpointEffect::Settle(id) => {
                 disk.settle_checkpoint(id.index);
                 let after = self.sync_time(number);
-                self.plan_checkpoint(number, after, Next::NamesDurable(number, life));
+                self.plan_checkpoint_write(number, after, CheckpointWrite::Names);
             }
             CheckpointEffect::RemoveBefore(index) => disk.remove_checkpoints_before(index),
             CheckpointEffect::Read(read) => {
@@ -88,6 +98,35 @@ impl Cluster {
                 self.plan_checkpoint(number, after, read);
             }
             CheckpointEffect::Free(_) => {}
+        }
+    }
+
+    fn plan_checkpoint_write(&mut self, number: usize, after: Duration, write: CheckpointWrite) {
+        let member = &mut self.members[number];
+        let process = member.process.as_mut().expect("a living member writes");
+        process.checkpoint_writes.push_back(write);
+        let written = Next::CheckpointWritten(number, member.life);
+        self.plan_checkpoint(number, after, written);
+    }
+
+    /// Handles the end of the oldest write of the checkpoint thread.
+    pub(super) fn checkpoint_written(&mut self, number: usize, life: u32) -> Verdict {
+        let Some(process) = self.process(number, life) else {
+            return Ok(());
+        };
+        let write = process.checkpoint_writes.pop_front();
+        match write.expect("each event has its write") {
+            CheckpointWrite::Block => self.hand_in(number, Event::CheckpointBlock),
+            CheckpointWrite::File(id) => {
+                self.members[number].disk.finish_checkpoint(id.index);
+                self.statistics.checkpoints += 1;
+                self.line(number, What::Checkpoint { index: id.index.0 });
+                self.hand_in(number, Event::CheckpointDurable(id))
+            }
+            CheckpointWrite::Names => {
+                self.members[number].disk.sync_names();
+                Ok(())
+            }
         }
     }
 

@@ -15,6 +15,8 @@ const KEPT_OF_SHARDS: &[u64] = &[
     2282, 3249, 3534,
     // The operator forgot a removal that had timed out, and left two voters.
     1315, 1799,
+    // A pause during a hang of the disk let the sync of a checkpoint end before the write of its block.
+    9424,
 ];
 /// Seeds that failed once, with the number of members and the simulated minutes of faults. None may fail again.
 const KEPT: &[(usize, u64, u64)] = &[
