@@ -19,6 +19,8 @@ use crate::shard::state::cluster::ClusterChange;
 const BALANCE_TIMEOUTS: u32 = 10;
 /// Times that this wait doubles. A member with a bad disk hands the leadership back again and again.
 const BALANCE_DOUBLINGS_MAX: u32 = 6;
+/// Voters that a prefix shard keeps while a new voter is on its way. Two voters could not rebuild each other.
+const VOTERS_KEPT_MIN: usize = 3;
 
 #[derive(Default)]
 pub(super) struct Members {
@@ -99,7 +101,6 @@ impl Shard {
     fn changes_towards(&self, root: &RootGroup) -> Vec<MembershipRequest> {
         let cluster = &self.state.cluster;
         let mut changes = Vec::new();
-        let mut awaits_voter = false;
         for wanted in root
             .members
             .iter()
@@ -118,7 +119,6 @@ impl Shard {
                 Some(member)
                     if member.is_learner && !wanted.is_learner && !root.leaving.contains(&id) =>
                 {
-                    awaits_voter |= self.raft.is_recently_active(id);
                     changes.extend(
                         self.has_caught_up(id)
                             .then_some(MembershipRequest::Promote(id)),
@@ -127,10 +127,7 @@ impl Shard {
                 Some(_) => {}
             }
         }
-        // A voter that works stays until its successor has the data.
-        let may_leave = |id: &MemberId| {
-            !(awaits_voter && self.raft.is_recently_active(*id) || self.is_needed(*id, root))
-        };
+        let may_leave = |id: &MemberId| !self.awaits_successor(*id, root);
         changes.extend(
             root.leaving
                 .iter()
@@ -144,17 +141,24 @@ impl Shard {
         changes
     }
 
-    /// Returns whether a voter must stay until a new voter of the root shard has its vote here, also if that one is down. Two voters
-    /// could not rebuild each other.
-    fn is_needed(&self, id: MemberId, root: &RootGroup) -> bool {
-        let voters = &self.raft.membership().voters;
-        let is_missing = |id| {
-            !(voters.contains(&id)
-                || root.leaving.contains(&id)
-                || self.state.cluster.is_removed_at_head(id))
+    /// Returns whether a leaving member must stay until a new voter of the root shard has its vote here. A small group always waits.
+    /// A larger group waits only while both members respond.
+    fn awaits_successor(&self, leaving: MemberId, root: &RootGroup) -> bool {
+        let membership = self.raft.membership();
+        let is_small =
+            membership.voters.contains(&leaving) && membership.voters.len() <= VOTERS_KEPT_MIN;
+        let is_successor = |id: &MemberId| {
+            !(membership.voters.contains(id)
+                || root.leaving.contains(id)
+                || self.state.cluster.is_removed_at_head(*id))
         };
-        let mut wanted = root.members.iter().filter(|member| !member.is_learner);
-        voters.contains(&id) && voters.len() <= 3 && wanted.any(|member| is_missing(member.id))
+        let both_respond =
+            |id| self.raft.is_recently_active(id) && self.raft.is_recently_active(leaving);
+        let wanted = root.members.iter().filter(|member| !member.is_learner);
+        wanted
+            .map(|member| member.id)
+            .filter(is_successor)
+            .any(|id| is_small || both_respond(id))
     }
 
     /// Moves the leadership of shard n to the nth voter behind the leader of the root shard.
