@@ -13,7 +13,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
-use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatvfs, ioctl_setflags};
+use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, fstatvfs, ioctl_setflags};
+use rustix::process::geteuid;
 
 use super::begun;
 use super::bulk;
@@ -312,10 +313,11 @@ impl Worker {
             // Only btrfs knows it. Otherwise each commit there would need new space, and the log has its own checksums.
             let _ = ioctl_setflags(&file, IFlags::NOCOW);
             let size = self.settings.segment_size_bytes;
+            // An allocation that fails holds all free space for a moment, and a checkpoint would find none.
+            check_room(&file, size)?;
             match fallocate(&file, FallocateFlags::empty(), 0, size) {
-                Ok(()) => {}
-                // The writes below reserve space as well, but notice late that there is none.
-                Err(rustix::io::Errno::OPNOTSUPP) => check_room(&file, size)?,
+                // The writes below reserve space as well.
+                Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
                 Err(errno) => return Err(errno.into()),
             }
             let page = [0u8; PAGE_SIZE_BYTES as usize];
@@ -373,10 +375,18 @@ impl Worker {
     }
 }
 
-/// Fails if the file system has less than `size_bytes` free.
+/// Fails if the file system reports less than `size_bytes` of room for this process.
 fn check_room(file: &File, size_bytes: u64) -> io::Result<()> {
     let space = fstatvfs(file)?;
-    if space.f_bfree.saturating_mul(space.f_frsize) < size_bytes {
+    // On ext4, root may use the reserved blocks. On btrfs, the blocks beyond the available ones are for metadata.
+    let has_reserved = geteuid().is_root() && fstatfs(file)?.f_type == libc::EXT4_SUPER_MAGIC;
+    let blocks = if has_reserved {
+        space.f_bfree
+    } else {
+        space.f_bavail
+    };
+    let is_reported = space.f_blocks > 0;
+    if is_reported && blocks.saturating_mul(space.f_frsize) < size_bytes {
         return Err(io::ErrorKind::StorageFull.into());
     }
     Ok(())
