@@ -5,45 +5,41 @@
 //! whatever was dropped on the way. A client that does not read costs the buffer of its stream, and its watches fall
 //! behind; writers and other watches do not notice.
 
+mod hub;
 mod index;
 mod numbers;
+mod serve;
 mod stream;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::future::{Future, poll_fn};
-use std::pin::Pin;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::hub::{Hub, Source, Watch};
 use self::index::Index;
-use self::numbers::ByNumber;
+pub use self::serve::serve_watches;
 use self::stream::{Encoded, Stream, Unread};
-use super::counters::EdgeCounters;
 use super::edge::{Edge, Share};
 use crate::api::method::Method;
 use crate::api::pb::etcdserverpb as pb;
 use crate::api::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::api::status::{self, Status};
-use crate::api::watch::{self, Frames, Wanted, WatchRefusal};
+use crate::api::status::Status;
+use crate::api::watch::{self, WatchRefusal};
 use crate::base::limits::{
-    EDGE_PIECE_PAUSE, SHARDS_MAX, WATCH_BYTES, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE,
-    WATCH_SLICE_EVENTS_MAX, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX,
-    WATCHES_PER_STREAM_MAX, WATCHES_READING_MAX,
+    SHARDS_MAX, WATCH_BYTES, WATCH_STREAM_BYTES_MAX, WATCHES_PER_STREAM_MAX,
 };
 use crate::base::planted::Planted;
 use crate::base::{MemberId, ShardId};
-use crate::keyspace::auth::AuthError;
 use crate::keyspace::events::EventsCompacted;
 use crate::runtime::demand::Demand;
 use crate::runtime::router::{Router, Session};
 use crate::shard::event::{
-    Answer, Caller, Changes, ChangesRequest, Header, Identity, LocalRequest, Refusal, Request,
-    Response,
+    Answer, Caller, Changes, ChangesRequest, Header, LocalRequest, Refusal, Request, Response,
 };
 use crate::shard::feed::Batch;
 use crate::shard::watch::{State, WatchCursor};
@@ -94,54 +90,6 @@ pub(super) struct Watches {
     hub: RefCell<Hub>,
     demand: Arc<Demand>,
     session: Session,
-}
-
-#[derive(Default)]
-struct Hub {
-    streams: ByNumber<Stream>,
-    watches: ByNumber<Watch>,
-    /// Live watches by key.
-    index: Index,
-    /// Last number of a stream or a watch.
-    last_number: u32,
-    /// By shard, so that a shard that does not respond holds up no other.
-    sources: Vec<Source>,
-    /// Questions that the shard has refused.
-    refused: Vec<u32>,
-}
-
-/// State of the changes from a shard.
-#[derive(Default)]
-struct Source {
-    /// Watches that have asked the shard for older changes. They stay here until its answer, even if they end before.
-    reading: BTreeSet<u32>,
-    /// Watches that wait until fewer are reading.
-    waiting: VecDeque<u32>,
-    /// New watches that have asked for the current revision, as `reading`.
-    beginning: BTreeSet<u32>,
-    /// New watches that wait until fewer have asked.
-    to_begin: VecDeque<u32>,
-
-    /// Live watches have all events below this revision.
-    position: i64,
-    /// Header of the newest response of the shard.
-    header: Header,
-    /// Looks in a row that have found no leader.
-    leaderless_looks: u32,
-}
-
-struct Watch {
-    stream: u32,
-    shard: ShardId,
-    id: i64,
-    wanted: Wanted,
-    cursor: WatchCursor,
-    /// Set if it got events since the last notification.
-    has_events: bool,
-    /// Set if the client has cancelled it before it knew that the watch exists.
-    is_cancelled: bool,
-    /// Reason why there will be no watch, once the current revision is known.
-    refusal: Option<WatchRefusal>,
 }
 
 impl Watches {
@@ -664,293 +612,4 @@ impl Watches {
             }
         }
     }
-}
-
-impl Watch {
-    /// Returns a header with the revision up to which the client has everything. `None` while the watch has not caught up.
-    fn progress(&self, sources: &[Source]) -> Option<Header> {
-        let Source {
-            position, header, ..
-        } = sources[self.shard.place()];
-        Some(Header {
-            revision: self.cursor.progress(position)?,
-            ..header
-        })
-    }
-}
-
-impl Source {
-    /// Returns a waiting watch that may ask now, and counts its question.
-    fn next_to_ask(&mut self) -> Option<u32> {
-        let (waiting, asking) =
-            if self.beginning.len() < WATCHES_BEGINNING_MAX && !self.to_begin.is_empty() {
-                (&mut self.to_begin, &mut self.beginning)
-            } else if self.reading.len() < WATCHES_READING_MAX {
-                (&mut self.waiting, &mut self.reading)
-            } else {
-                return None;
-            };
-        let number = waiting.pop_front()?;
-        asking.insert(number);
-        Some(number)
-    }
-}
-
-impl Hub {
-    /// Frees the place of a watch's question. Returns whether the watch is new.
-    fn end_question(&mut self, number: u32) -> bool {
-        self.sources.iter_mut().any(|source| {
-            source.reading.remove(&number);
-            source.beginning.remove(&number)
-        })
-    }
-
-    /// Lets further watches of a stream begin, after a watch has begun.
-    fn admit_deferred(&mut self, stream: u32) {
-        let Some(stream) = self.streams.get_mut(&stream) else {
-            return;
-        };
-        stream.beginning.1 -= 1;
-        while let Some(&(shard, number)) = stream.deferred.front()
-            && stream.admit(shard)
-        {
-            stream.deferred.pop_front();
-            self.sources[shard.place()].to_begin.push_back(number);
-        }
-    }
-
-    /// Returns a number that no stream and no watch has.
-    fn next_number(&mut self) -> u32 {
-        loop {
-            self.last_number = (self.last_number + 1) % LEADER_QUESTION;
-            let number = self.last_number;
-            if !self.streams.contains_key(&number) && !self.watches.contains_key(&number) {
-                return number;
-            }
-        }
-    }
-
-    /// Marks a new watch as refused, and gives its id back.
-    fn deny(&mut self, number: u32, error: AuthError) {
-        let Some(watch) = self.watches.get_mut(&number) else {
-            return;
-        };
-        watch.refusal = Some(WatchRefusal::Auth(error));
-        let id = std::mem::replace(&mut watch.id, -1);
-        if let Some(stream) = self.streams.get_mut(&watch.stream) {
-            stream.watches.remove(&id);
-            if id >= 0 && id == stream.next_id - 1 {
-                stream.next_id = id;
-            }
-        }
-    }
-
-    /// Sets the numbers of streams and watches for the metrics.
-    fn publish(&self, counters: &EdgeCounters) {
-        let behind: usize = self
-            .streams
-            .values()
-            .map(|stream| stream.behind.len())
-            .sum();
-        counters.unread_watch_responses.set(
-            self.streams
-                .values()
-                .map(|stream| stream.unread.responses as u64)
-                .sum(),
-        );
-        counters.watch_streams.set(self.streams.len() as u64);
-        counters.watches.set(self.watches.len() as u64);
-        counters.slow_watches.set(
-            (behind
-                + self
-                    .sources
-                    .iter()
-                    .map(|source| source.reading.len() + source.waiting.len())
-                    .sum::<usize>()) as u64,
-        );
-    }
-
-    fn note_header(&mut self, shard: ShardId, header: Header) {
-        let newest = &mut self.sources[shard.place()].header;
-        if header.revision >= newest.revision {
-            *newest = header;
-        }
-    }
-
-    /// Ends streams that want a leader after a shard of their watches had none for a while.
-    fn note_leader(&mut self, shard: ShardId, has_leader: bool) {
-        let looks = &mut self.sources[shard.place()].leaderless_looks;
-        *looks = if has_leader { 0 } else { *looks + 1 };
-        if *looks < LEADERLESS_LOOKS_MAX {
-            return;
-        }
-        let is_there = |watch: &u32| {
-            self.watches
-                .get(watch)
-                .is_some_and(|watch| watch.shard == shard)
-        };
-        for stream in self
-            .streams
-            .values_mut()
-            .filter(|stream| stream.needs_leader)
-        {
-            if stream.watches.is_empty() || stream.watches.values().any(is_there) {
-                stream.end = Some(status::NO_LEADER);
-                stream.note();
-            }
-        }
-    }
-
-    /// Takes a watch out of the live ones. `position` is that of the last batch it got.
-    fn pause(&mut self, number: u32, position: i64) {
-        if let Some(watch) = self.watches.get_mut(&number) {
-            watch.cursor.leave(position);
-            self.index.remove(number, &watch.wanted.range);
-        }
-    }
-
-    /// Sends a frame on a stream.
-    fn send(&mut self, stream: u32, frame: Bytes) {
-        if let Some(stream) = self.streams.get_mut(&stream) {
-            let counted = stream.unread.bytes;
-            stream.unread.next(frame.len()).extend_from_slice(&frame);
-            stream.note_more(counted);
-        }
-    }
-
-    /// Responds on a stream. Ends the stream if its client asks without end and reads nothing.
-    fn respond(
-        &mut self,
-        identity: &Identity,
-        header: Header,
-        stream: u32,
-        response: pb::WatchResponse,
-    ) {
-        let frame = watch::response(identity, &header, response);
-        if let Some(stream) = self.streams.get_mut(&stream)
-            && stream.unread.responses >= WATCH_STREAM_FRAMES_MAX
-        {
-            stream.unread = Unread::default();
-            stream.end = Some(status::TOO_MANY_REQUESTS);
-            return stream.note();
-        }
-        self.send(stream, frame);
-    }
-
-    /// Responds that everything up to a revision was sent.
-    fn respond_progress(
-        &mut self,
-        identity: &Identity,
-        stream: u32,
-        watch_id: i64,
-        header: Header,
-    ) {
-        let response = pb::WatchResponse {
-            watch_id,
-            ..pb::WatchResponse::default()
-        };
-
-        self.send(stream, watch::response(identity, &header, response));
-    }
-
-    /// Responds to a request for progress, if all watches of the stream have caught up. Otherwise the client asks again.
-    fn report_progress(&mut self, edge: &Edge, number: u32) {
-        let Some(stream) = self.streams.get(&number) else {
-            return;
-        };
-        if stream.is_full(edge) {
-            return;
-        }
-        let progress = |watch: &u32| {
-            let watch = self.watches.get(watch)?;
-            Some((watch.shard, watch.id, watch.progress(&self.sources)?))
-        };
-        let progress: Vec<_> = stream
-            .watches
-            .values()
-            .map(progress)
-            .collect::<Option<_>>()
-            .unwrap_or_default();
-        let Some(&(shard, _, oldest)) = progress.iter().min_by_key(|(.., header)| header.revision)
-        else {
-            return;
-        };
-        if progress.iter().all(|(other, ..)| *other == shard) {
-            return self.respond_progress(&edge.identity, number, -1, oldest);
-        }
-        // No revision holds for the watches of several shards.
-        for (_, watch_id, header) in progress {
-            self.respond_progress(&edge.identity, number, watch_id, header);
-        }
-    }
-}
-
-/// Serves the watches of a core, as long as the core lives.
-pub async fn serve_watches(edge: Rc<Edge>) {
-    let watches = &edge.watches;
-    let mut answers: Vec<Answer> = Vec::new();
-    // Changes that were taken from the router, with the place where the next slice begins.
-    let mut batches: VecDeque<Arc<Batch>> = VecDeque::new();
-    let mut place = 0;
-    let mut room = WATCH_SLICE_EVENTS_MAX;
-    let mut pause: Option<Pin<Box<dyn Future<Output = ()>>>> = None;
-    let mut look = edge.clock.sleep(WATCH_LEADER_LOOK);
-    let mut notify = edge.clock.sleep(edge.config.watch_notify_interval);
-    poll_fn(|cx| {
-        loop {
-            let mut progressed = false;
-            // Answers first: a watch that has caught up is then live for the changes that follow.
-            if watches.session.poll_answers(cx, &mut answers).is_ready() {
-                for answer in answers.drain(..) {
-                    watches.take_answer(&edge, answer);
-                }
-                progressed = true;
-            }
-            if let Some(timer) = &mut pause
-                && timer.as_mut().poll(cx).is_ready()
-            {
-                pause = None;
-            }
-            if pause.is_none()
-                && batches.is_empty()
-                && let Poll::Ready(changes) = edge.router.poll_changes(cx)
-            {
-                batches.extend(changes);
-                progressed = true;
-            }
-            if pause.is_none()
-                && let Some(batch) = batches.front()
-            {
-                let rest = watches.distribute(&edge, batch, place, &mut room);
-                place = rest.unwrap_or(0);
-                if rest.is_none() {
-                    batches.pop_front();
-                }
-                let has_sent = room < WATCH_SLICE_EVENTS_MAX;
-                let span = match room {
-                    0 => Some(EDGE_PIECE_PAUSE),
-                    _ => (has_sent && batches.is_empty()).then_some(WATCH_ROUND_PAUSE),
-                };
-                if let Some(span) = span {
-                    room = WATCH_SLICE_EVENTS_MAX;
-                    pause = Some(edge.clock.sleep(span));
-                }
-                progressed = true;
-            }
-            if look.as_mut().poll(cx).is_ready() {
-                watches.look(&edge);
-                look = edge.clock.sleep(WATCH_LEADER_LOOK);
-                progressed = true;
-            }
-            if notify.as_mut().poll(cx).is_ready() {
-                watches.notify(&edge);
-                notify = edge.clock.sleep(edge.config.watch_notify_interval);
-                progressed = true;
-            }
-            if !progressed {
-                return Poll::<()>::Pending;
-            }
-        }
-    })
-    .await;
 }
