@@ -21,7 +21,7 @@ use super::revision::Revision;
 use super::span::Span;
 use super::steps::{DELETE_STEPS, PUT_STEPS, Steps};
 use super::txn::{Script, Step};
-use super::versions::Versions;
+use super::versions::VersionsMut;
 use super::{Busy, Keyspace, Mark, key_bytes, version_bytes};
 use crate::base::planted::Defect;
 use crate::base::{Index, LeaseId};
@@ -420,7 +420,7 @@ impl ApplyJob {
             response,
         } = deletion;
         let mut stopped: Option<Key> = None;
-        keys.scan_mut(rest, |key: &Key, versions: &mut Versions| {
+        keys.scan_mut(rest, |key: &Key, versions: &mut VersionsMut<'_>| {
             if !steps.take() {
                 stopped = Some(key.clone());
                 return ControlFlow::Break(());

@@ -19,7 +19,7 @@ use super::leaf::Leaf;
 use super::record::{Key, Record};
 use super::revision::Revision;
 use super::span::Span;
-use super::versions::Versions;
+use super::versions::{Versions, VersionsMut};
 
 /// Every key with its versions.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ struct Place {
 
 impl KeyIndex {
     /// The versions of one key.
-    pub(super) fn find(&self, key: &[u8]) -> Option<&Versions> {
+    pub(super) fn find(&self, key: &[u8]) -> Option<Versions<'_>> {
         let leaf = self.leaf(key);
         let at = leaf.position(key).ok()?;
         Some(leaf.versions(at))
@@ -93,7 +93,7 @@ impl KeyIndex {
                 let key = Key::new(key);
                 let record = make(None);
                 let kind = ChangeKind::of(false, record.is_live());
-                self.insert(place, key.clone(), Versions::of(record));
+                self.insert(place, key.clone(), record);
                 Pushed {
                     key,
                     is_new: true,
@@ -124,8 +124,8 @@ impl KeyIndex {
     ) -> Option<(Record, bool)> {
         let place = self.locate(key).ok()?;
         let popped = self.change_leaf(place, |leaf| {
-            let versions = leaf.versions_mut(place.at);
-            drop(versions.oldest()).then(|| versions.pop_oldest())
+            let mut versions = leaf.versions_mut(place.at);
+            drop(versions.held().oldest()).then(|| versions.pop_oldest())
         })?;
         Some(match popped {
             Some(record) => (record, false),
@@ -137,7 +137,7 @@ impl KeyIndex {
     pub(super) fn scan(
         &self,
         span: &Span,
-        mut visit: impl FnMut(&Key, &Versions) -> ControlFlow<()>,
+        mut visit: impl FnMut(&Key, Versions<'_>) -> ControlFlow<()>,
     ) {
         let branches = &self.branches.parts()[self.branches.first_in(span)..];
         for leaf in branches
@@ -161,7 +161,7 @@ impl KeyIndex {
     pub(super) fn scan_back(
         &self,
         span: &Span,
-        mut visit: impl FnMut(&Key, &Versions) -> ControlFlow<()>,
+        mut visit: impl FnMut(&Key, Versions<'_>) -> ControlFlow<()>,
     ) {
         let branches = &self.branches.parts()[..=self.branches.last_in(span)];
         for leaf in branches
@@ -186,7 +186,7 @@ impl KeyIndex {
     pub(super) fn scan_mut(
         &mut self,
         span: &Span,
-        mut visit: impl FnMut(&Key, &mut Versions) -> ControlFlow<()>,
+        mut visit: impl FnMut(&Key, &mut VersionsMut<'_>) -> ControlFlow<()>,
     ) {
         for branch in self.branches.first_in(span)..self.branches.len() {
             let flow = self.branches.change(branch, |branch| {
@@ -227,7 +227,11 @@ impl KeyIndex {
     }
 
     /// Changes the versions of the key at `place`.
-    fn change<T>(&mut self, place: Place, change: impl FnOnce(&Key, &mut Versions) -> T) -> T {
+    fn change<T>(
+        &mut self,
+        place: Place,
+        change: impl FnOnce(&Key, &mut VersionsMut<'_>) -> T,
+    ) -> T {
         self.change_leaf(place, |leaf| leaf.change(place.at, change))
     }
 
@@ -237,16 +241,16 @@ impl KeyIndex {
             .change(place.branch, |branch| branch.change(place.leaf, change))
     }
 
-    fn insert(&mut self, place: Place, key: Key, versions: Versions) {
+    fn insert(&mut self, place: Place, key: Key, first: Record) {
         if place.at == PARTS_MAX
             && let Some(behind) = self.behind(place)
         {
             // The full leaf is the wrong one to grow: keys that arrive in descending order would each get a new leaf.
             self.lower(behind, key.clone());
-            self.change_leaf(behind, |leaf| leaf.put(0, key, versions));
+            self.change_leaf(behind, |leaf| leaf.put(0, key, first));
             return;
         }
-        let split = self.change_leaf(place, |leaf| leaf.insert(place.at, key, versions));
+        let split = self.change_leaf(place, |leaf| leaf.insert(place.at, key, first));
         if let Some((bound, right)) = split {
             self.branches.change(place.branch, |branch| {
                 branch.adopt(place.leaf, bound, right)
@@ -364,7 +368,7 @@ mod tests {
     }
 
     impl<'m, I: Iterator<Item = (&'m Vec<u8>, &'m VecDeque<Revision>)>> Walk<I> {
-        fn visit(&mut self, key: &Key, versions: &Versions) -> ControlFlow<()> {
+        fn visit(&mut self, key: &Key, versions: Versions<'_>) -> ControlFlow<()> {
             let expected = self.expected.next().expect("there is nothing more");
             let found = versions.all().map(Record::revision);
             assert_eq!(key.bytes(), expected.0);
@@ -409,7 +413,7 @@ mod tests {
             expected: expected(),
             left,
         };
-        index.scan_mut(span, |key, versions| walk.visit(key, versions));
+        index.scan_mut(span, |key, versions| walk.visit(key, versions.held()));
         walk.end();
         let mut walk = Walk {
             expected: expected().rev(),

@@ -5,17 +5,17 @@
 use std::ops::{Bound, ControlFlow, Range};
 
 use super::branch::{KeyCount, PARTS_MAX, Part};
-use super::keys::{self, Keys};
+use super::keys::Keys;
 use super::record::{Key, Record};
 use super::span::Span;
-use super::versions::Versions;
+use super::versions::{VersionList, Versions, VersionsMut};
 
 /// Keys that follow each other, with their versions.
 #[derive(Debug, Default)]
 pub(super) struct Leaf {
     keys: Keys,
     /// Versions of each key.
-    versions: Vec<Versions>,
+    versions: VersionList,
     /// Bit n: the newest version of key n is a value.
     live: u128,
 }
@@ -41,9 +41,9 @@ impl Leaf {
     }
 
     /// Returns the entry that is likely to be that of `key`, without reading it.
-    pub(super) fn guess(&self, key: &[u8]) -> Option<(&Key, &Versions)> {
+    pub(super) fn guess(&self, key: &[u8]) -> Option<(&Key, Versions<'_>)> {
         let at = self.keys.guess(key)?;
-        self.keys.as_slice().get(at).zip(self.versions.get(at))
+        Some((self.keys.as_slice().get(at)?, self.versions.at(at)))
     }
 
     /// The key at `at`.
@@ -52,22 +52,22 @@ impl Leaf {
     }
 
     /// The versions of the key at `at`.
-    pub(super) fn versions(&self, at: usize) -> &Versions {
-        &self.versions[at]
+    pub(super) fn versions(&self, at: usize) -> Versions<'_> {
+        self.versions.at(at)
     }
 
     /// The versions of the key at `at`, to drop old ones. The newest must stay: see [`Leaf::change`].
-    pub(super) fn versions_mut(&mut self, at: usize) -> &mut Versions {
-        &mut self.versions[at]
+    pub(super) fn versions_mut(&mut self, at: usize) -> VersionsMut<'_> {
+        self.versions.at_mut(at)
     }
 
     /// Changes the versions of the key at `at`.
     pub(super) fn change<T>(
         &mut self,
         at: usize,
-        change: impl FnOnce(&Key, &mut Versions) -> T,
+        change: impl FnOnce(&Key, &mut VersionsMut<'_>) -> T,
     ) -> T {
-        let versions = &mut self.versions[at];
+        let versions = &mut self.versions.at_mut(at);
         let result = change(&self.keys.as_slice()[at], versions);
         let live = u128::from(versions.newest().is_live());
         self.live = self.live & !(1 << at) | live << at;
@@ -78,7 +78,7 @@ impl Leaf {
     pub(super) fn change_in(
         &mut self,
         span: &Span,
-        visit: &mut impl FnMut(&Key, &mut Versions) -> ControlFlow<()>,
+        visit: &mut impl FnMut(&Key, &mut VersionsMut<'_>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         let range = self.cut(span);
         let ends = range.end < self.len();
@@ -111,59 +111,47 @@ impl Leaf {
     pub(super) fn entries(
         &self,
         range: Range<usize>,
-    ) -> impl DoubleEndedIterator<Item = (&Key, &Versions)> {
-        let keys = self.keys.as_slice().get(range.clone());
-        let versions = self.versions.get(range);
-        keys.unwrap_or_default()
-            .iter()
-            .zip(versions.unwrap_or_default())
+    ) -> impl DoubleEndedIterator<Item = (&Key, Versions<'_>)> {
+        range.map(|at| (self.key(at), self.versions(at)))
     }
 
     /// Inserts a key; a full leaf is split and its right part returned with its bound.
-    pub(super) fn insert(
-        &mut self,
-        at: usize,
-        key: Key,
-        versions: Versions,
-    ) -> Option<(Key, Leaf)> {
+    pub(super) fn insert(&mut self, at: usize, key: Key, first: Record) -> Option<(Key, Leaf)> {
         let len = self.keys.len();
         if len < PARTS_MAX {
-            self.put(at, key, versions);
+            self.put(at, key, first);
             return None;
         }
         // Keys that arrive in order leave full leaves behind.
         let keep = if at == len { len } else { len / 2 };
         let mut right = Leaf {
             keys: self.keys.split_off(keep),
-            versions: keys::split_off(&mut self.versions, keep),
+            versions: self.versions.split_off(keep),
             live: self.live.checked_shr(keep as u32).unwrap_or_default(),
         };
         self.live &= before(keep);
         if at > keep || right.is_vacant() {
-            right.put(at - keep, key, versions);
+            right.put(at - keep, key, first);
         } else {
-            self.put(at, key, versions);
+            self.put(at, key, first);
         }
         Some((right.key(0).clone(), right))
     }
 
     /// Inserts a key into a leaf that is not full.
-    pub(super) fn put(&mut self, at: usize, key: Key, versions: Versions) {
-        let live = u128::from(versions.newest().is_live());
+    pub(super) fn put(&mut self, at: usize, key: Key, first: Record) {
+        let live = u128::from(first.is_live());
         let behind = self.live & !before(at);
         self.live = self.live & before(at) | live << at | behind << 1;
         self.keys.insert(at, key);
-        keys::grow(&mut self.versions);
-        self.versions.insert(at, versions);
+        self.versions.insert(at, first);
     }
 
     /// Removes a key that has one version left.
     pub(super) fn remove(&mut self, at: usize) -> Record {
         self.live = self.live & before(at) | self.live >> 1 & !before(at);
         self.keys.remove(at);
-        let versions = self.versions.remove(at);
-        keys::shrink(&mut self.versions);
-        versions.into_last()
+        self.versions.remove(at)
     }
 }
 
@@ -198,6 +186,6 @@ impl Part for Leaf {
     fn absorb(&mut self, _bound: Key, right: Leaf) {
         self.live |= right.live << self.keys.len();
         self.keys.append(right.keys);
-        keys::append(&mut self.versions, right.versions);
+        self.versions.append(right.versions);
     }
 }

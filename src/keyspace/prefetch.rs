@@ -24,9 +24,7 @@ type Batch<T> = SmallVec<[T; PREFETCH_KEYS_MAX]>;
 impl Keyspace {
     /// Prefetches the first [`PREFETCH_KEYS_MAX`] keys for writes.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        for (_, versions) in self.prefetched(keys) {
-            versions.prefetch_older();
-        }
+        prefetch_older(&self.prefetched(keys));
     }
 
     /// Prefetches the first [`PREFETCH_KEYS_MAX`] keys for reads of their values.
@@ -51,9 +49,7 @@ impl Keyspace {
         }
         let keys = (place..place + BATCH).map_while(|place| self.history.key(place));
         let found = self.prefetched(keys.map(Key::bytes));
-        for (_, versions) in &found {
-            versions.prefetch_older();
-        }
+        prefetch_older(&found);
         let oldest: Batch<_> = found
             .iter()
             .map(|(_, versions)| versions.oldest())
@@ -64,7 +60,7 @@ impl Keyspace {
     }
 
     /// Returns the likely entries of the keys, with key and newest version loaded.
-    fn prefetched<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Batch<(&Key, &Versions)> {
+    fn prefetched<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Batch<(&Key, Versions<'_>)> {
         let keys: Batch<_> = keys.take(PREFETCH_KEYS_MAX).collect();
         // Keys in ascending order usually share their leaves.
         if keys.len() < PREFETCH_KEYS_MIN || keys.is_sorted() {
@@ -83,6 +79,15 @@ impl Keyspace {
             black_box((key.bytes().last().copied(), versions.newest().main()));
         }
         found
+    }
+}
+
+fn prefetch_older(found: &[(&Key, Versions<'_>)]) {
+    for (_, versions) in found {
+        versions.prefetch_address();
+    }
+    for (_, versions) in found {
+        versions.prefetch_older();
     }
 }
 

@@ -227,7 +227,7 @@ impl Scan {
         let selects = matches!(self.phase, Phase::Select);
         // Before the key where the slice ended, or after the last one that can be in the response.
         let mut stopped: Option<Bound<Key>> = None;
-        let visit = |key: &Key, versions: &Versions| {
+        let visit = |key: &Key, versions: Versions<'_>| {
             if !steps.take() {
                 stopped = Some(Bound::Included(key.clone()));
                 return ControlFlow::Break(());
@@ -324,7 +324,7 @@ struct Collector {
 }
 
 impl Collector {
-    fn visit(&mut self, key: &Key, versions: &Versions, steps: &mut Steps) {
+    fn visit(&mut self, key: &Key, versions: Versions<'_>, steps: &mut Steps) {
         if let Some(record) = versions.live_at(self.at) {
             match self.admit(record) {
                 Admission::Direct => {
