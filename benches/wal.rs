@@ -94,6 +94,7 @@ impl Log {
         let settings = DiskSettings {
             directory: directory.to_owned(),
             segment_size_bytes: geometry.segment_size_bytes(),
+            mode,
             core_thread: (mode == WriteMode::Written).then(workers::current_thread),
         };
         let log = Log {
@@ -459,6 +460,7 @@ impl BlockingPage {
         let settings = DiskSettings {
             directory: directory.to_owned(),
             segment_size_bytes: scale.segment_size_bytes,
+            mode: WriteMode::Mapped,
             core_thread: None,
         };
         let disk = DiskThread::start(settings, sender).expect("a thread");

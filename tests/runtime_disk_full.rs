@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use kontiki::runtime::disk::log::WriteMode;
 use kontiki::runtime::disk::segments::{DiskResponse, DiskSettings, DiskThread};
 use kontiki::runtime::{executor, mailbox};
 
@@ -46,6 +47,7 @@ fn room_comes_later() {
             let settings = DiskSettings {
                 directory: path.clone(),
                 segment_size_bytes: SIZE,
+                mode: WriteMode::Written,
                 core_thread: None,
             };
             let disk = DiskThread::start(settings, sender).expect("a thread");

@@ -122,6 +122,7 @@ impl Log {
         let settings = DiskSettings {
             directory: directory.to_owned(),
             segment_size_bytes: SEGMENT_SIZE_BYTES,
+            mode,
             core_thread: Some(workers::current_thread()),
         };
         Log {

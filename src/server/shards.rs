@@ -199,6 +199,7 @@ async fn recover_shard(
         DiskSettings {
             directory: directory.clone(),
             segment_size_bytes: SEGMENT_SIZE_BYTES,
+            mode: shared.mode,
             core_thread: (shared.mode == WriteMode::Written).then(workers::current_thread),
         },
         answers,

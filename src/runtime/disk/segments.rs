@@ -19,9 +19,11 @@ use rustix::process::geteuid;
 use super::begun;
 use super::bulk;
 use super::directory::{DirectoryError, is_out_of_space, sync_directory};
+use super::log::WriteMode;
 use super::pace;
 use super::workers;
 use crate::base::limits::{DISK_REQUESTS_MAX, PAGE_SIZE_BYTES, SEGMENTS_RECYCLED_MAX};
+use crate::frame::PageBuffer;
 use crate::runtime::background::spawn_background;
 use crate::runtime::mailbox;
 
@@ -119,6 +121,8 @@ pub struct DiskSettings {
     pub directory: PathBuf,
     /// Size of every segment in bytes.
     pub segment_size_bytes: u64,
+    /// Method by which commits will be written to the segments.
+    pub mode: WriteMode,
     /// Core thread whose I/O workers get a better priority, from [`workers::current_thread`]. None if they write no log.
     pub core_thread: Option<i32>,
 }
@@ -304,8 +308,7 @@ impl Worker {
         Ok(true)
     }
 
-    /// Makes a segment, with a write for each page. Larger writes would make large units of page cache, and each small
-    /// commit would write a whole unit.
+    /// Makes a segment, and writes all of it: a commit then changes no metadata.
     fn create(&self, path: &Path) -> Result<(), SegmentError> {
         let unfinished = self.settings.directory.join(UNFINISHED);
         let fill = || -> io::Result<()> {
@@ -320,16 +323,7 @@ impl Worker {
                 Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
                 Err(errno) => return Err(errno.into()),
             }
-            let page = [0u8; PAGE_SIZE_BYTES as usize];
-            let mut unsynced = 0;
-            for offset in (0..size).step_by(page.len()) {
-                file.write_all_at(&page, offset)?;
-                unsynced += page.len();
-                // A single sync of the whole segment would delay a commit by tens of milliseconds.
-                if unsynced >= pace::step_bytes() {
-                    pace::step(std::mem::take(&mut unsynced), || file.sync_data())?;
-                }
-            }
+            write_zeros(&file, size, self.settings.mode)?;
             file.sync_all()?;
             std::fs::rename(&unfinished, path)
         };
@@ -375,6 +369,31 @@ impl Worker {
     }
 }
 
+/// Fills a file in synced steps. A single sync of a whole segment would delay a commit by tens of milliseconds.
+fn write_zeros(file: &File, size_bytes: u64, mode: WriteMode) -> io::Result<()> {
+    let mut zeros = PageBuffer::new();
+    let mut offset = 0;
+    while offset < size_bytes {
+        let end = size_bytes.min(offset + pace::step_bytes() as u64);
+        zeros.resize((end - offset) as usize, 0);
+        pace::step(zeros.len(), || {
+            match mode {
+                // Commits write whole pages, so they need no page of the cache.
+                WriteMode::Written => bulk::write_direct(file, &zeros, offset)?,
+                // A larger write would make a large unit of page cache, and each small commit would write all of it.
+                WriteMode::Mapped => {
+                    let page = &zeros[..PAGE_SIZE_BYTES as usize];
+                    let mut pages = (offset..end).step_by(page.len());
+                    pages.try_for_each(|at| file.write_all_at(page, at))?;
+                }
+            }
+            file.sync_data()
+        })?;
+        offset = end;
+    }
+    Ok(())
+}
+
 /// Fails if the file system reports less than `size_bytes` of room for this process.
 fn check_room(file: &File, size_bytes: u64) -> io::Result<()> {
     let space = fstatvfs(file)?;
@@ -404,6 +423,7 @@ mod tests {
         let settings = DiskSettings {
             directory: directory.to_owned(),
             segment_size_bytes: SIZE,
+            mode: WriteMode::Written,
             core_thread: Some(workers::current_thread()),
         };
         (
