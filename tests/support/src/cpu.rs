@@ -45,22 +45,32 @@ impl CpuTime {
     }
 }
 
-/// Returns the busy time of all CPUs since the start of the machine, without time stolen by the hypervisor.
-pub fn machine_busy() -> io::Result<Duration> {
-    let stat = fs::read_to_string("/proc/stat")?;
-    let ticks: Vec<u64> = stat
-        .lines()
-        .next()
-        .unwrap_or_default()
-        .split_whitespace()
-        .skip(1)
-        .filter_map(|field| field.parse().ok())
-        .collect();
-    // user nice system idle iowait irq softirq steal ...
-    let [user, nice, system, _idle, _iowait, irq, softirq, ..] = ticks[..] else {
-        return Err(io::Error::other("/proc/stat has an unknown form"));
-    };
-    Ok(ticks_to_time(user + nice + system + irq + softirq))
+/// Times of all CPUs together since the start of the machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MachineTime {
+    /// Time of processes and the kernel.
+    pub busy: Duration,
+    /// Time in which a virtual CPU had work, and the hypervisor did not run it.
+    pub stolen: Duration,
+}
+
+impl MachineTime {
+    /// Reads the times from the kernel.
+    pub fn read() -> io::Result<MachineTime> {
+        MachineTime::parse(&fs::read_to_string("/proc/stat")?)
+    }
+
+    fn parse(stat: &str) -> io::Result<MachineTime> {
+        let fields = stat.lines().next().unwrap_or_default().split_whitespace();
+        let ticks: Vec<u64> = fields.filter_map(|field| field.parse().ok()).collect();
+        let [user, nice, system, _idle, _iowait, irq, softirq, steal, ..] = ticks[..] else {
+            return Err(io::Error::other("/proc/stat has an unknown form"));
+        };
+        Ok(MachineTime {
+            busy: ticks_to_time(user + nice + system + irq + softirq),
+            stolen: ticks_to_time(steal),
+        })
+    }
 }
 
 /// Binds the calling thread, and the threads it starts later, to one CPU.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use kontiki_harness::cpu::{self, CpuTime};
+use kontiki_harness::cpu::{CpuTime, MachineTime};
 use thiserror::Error;
 
 use crate::cluster::{AGREE_TIME_MAX, Cluster, ClusterError, ClusterOptions, Placement, Program};
@@ -48,6 +48,8 @@ const HIGHEST_DETAIL: &str = "highest rate found by a closed loop, /s";
 const RATE_DETAIL: &str = "rate of the open loop, /s";
 /// Detail of each run: the CPU usage of other processes.
 const OTHERS_DETAIL: &str = "CPU of others, % of all CPUs";
+/// Detail of each run: the time that a virtual machine waited for its host.
+const STOLEN_DETAIL: &str = "stolen by the hypervisor, % of all CPUs";
 
 /// Plan of a comparison.
 #[derive(Clone, Debug)]
@@ -446,12 +448,19 @@ fn run_on_fresh_members(
     let led_before = cluster.status().leader();
     let before = Shares::read(&cluster)?;
     let mut result = run(&cluster, &pairing)?;
-    let others = before.others(&Shares::read(&cluster)?);
+    let after = Shares::read(&cluster)?;
     if run::verdict(&result) == run::Verdict::Clean {
         // The notes of a good run are of no interest in a comparison.
         result.notes.clear();
     }
-    describe(&mut result, spec, side, &cluster, others)?;
+    describe(&mut result, spec, side, &cluster)?;
+    for (name, share) in [
+        (OTHERS_DETAIL, before.others(&after)),
+        (STOLEN_DETAIL, before.stolen(&after)),
+    ] {
+        let percent = format!("{:.1}", share * 100.0);
+        result.target.details.insert(name.to_owned(), percent);
+    }
     let leader = judge::leader(led_before, cluster.status().leader(), &cluster.cpus());
     result.target.details.insert("leader".to_owned(), leader);
     result.pairing = Some(pairing);
@@ -489,13 +498,12 @@ fn run_spec(spec: &Spec, load: &Load, pairing: &Pairing, cluster: &Cluster) -> R
     }
 }
 
-/// Adds program, CPUs, flags and other processes to the details.
+/// Adds program, CPUs and flags to the details.
 fn describe(
     result: &mut RunResult,
     spec: &Spec,
     side: usize,
     cluster: &Cluster,
-    others: f64,
 ) -> Result<(), CompareError> {
     let program = cluster.program();
     result.target.program = program.kind.to_string();
@@ -517,7 +525,6 @@ fn describe(
         |name: &str, value: String| result.target.details.insert(name.to_owned(), value);
     detail("members on CPUs", cpus.join(", "));
     detail("flags", spec.flags[side].join(" "));
-    detail(OTHERS_DETAIL, format!("{:.1}", others * 100.0));
     detail(
         "CPU of living io_uring workers since the start, s",
         format!("{:.2}", workers.as_secs_f64()),
@@ -551,7 +558,7 @@ fn progress_line(result: &RunResult) -> String {
 /// CPU times of the machine and of known processes, at one moment.
 struct Shares {
     at: Instant,
-    machine: Duration,
+    machine: MachineTime,
     known: Duration,
 }
 
@@ -563,19 +570,29 @@ impl Shares {
         }
         Ok(Shares {
             at: Instant::now(),
-            machine: cpu::machine_busy()?,
+            machine: MachineTime::read()?,
             known,
         })
     }
 
     /// Returns the share of all CPUs that other processes used until `later`.
     fn others(&self, later: &Shares) -> f64 {
-        let machine = later.machine.saturating_sub(self.machine);
+        let machine = later.machine.busy.saturating_sub(self.machine.busy);
         let known = later.known.saturating_sub(self.known);
+        self.share(later, machine.saturating_sub(known))
+    }
+
+    /// Returns the share of all CPUs that the hypervisor withheld until `later`.
+    fn stolen(&self, later: &Shares) -> f64 {
+        let stolen = later.machine.stolen.saturating_sub(self.machine.stolen);
+        self.share(later, stolen)
+    }
+
+    fn share(&self, later: &Shares, time: Duration) -> f64 {
         let cpus = std::fs::read_to_string("/proc/stat").map_or(1, |stat| count_cpus(&stat));
         let whole = later.at.saturating_duration_since(self.at).as_secs_f64() * cpus as f64;
         if whole > 0.0 {
-            machine.saturating_sub(known).as_secs_f64() / whole
+            time.as_secs_f64() / whole
         } else {
             0.0
         }
@@ -702,15 +719,22 @@ mod tests {
         let start = Instant::now();
         let before = Shares {
             at: start,
-            machine: Duration::from_secs(5),
+            machine: MachineTime {
+                busy: Duration::from_secs(5),
+                stolen: Duration::from_secs(7),
+            },
             known: Duration::from_secs(1),
         };
         let later = Shares {
             at: start + Duration::from_secs(10),
-            machine: Duration::from_secs(9),
+            machine: MachineTime {
+                busy: Duration::from_secs(9),
+                stolen: Duration::from_secs(9),
+            },
             known: Duration::from_secs(4),
         };
         let cpus = count_cpus(&std::fs::read_to_string("/proc/stat").expect("Linux"));
         assert!((before.others(&later) - 0.1 / cpus as f64).abs() < 1e-9);
+        assert!((before.stolen(&later) - 0.2 / cpus as f64).abs() < 1e-9);
     }
 }
