@@ -1,7 +1,7 @@
-//! HTML and SVG as a tree of elements, so that everything is closed and escaped.
+//! HTML as a tree of elements, so that everything is closed and escaped.
 //!
 //! Names of elements and attributes are literals of this crate. Texts and values may come from outside, and are escaped
-//! only here. The output is both HTML and well-formed XML.
+//! here, or by plotters within charts. The output is both HTML and well-formed XML.
 
 use std::fmt::Write as _;
 
@@ -18,6 +18,8 @@ enum Node {
     Text(String),
     /// Text of this crate that needs no escaping: the style sheet.
     Literal(&'static str),
+    /// Markup from plotters.
+    Svg(String),
 }
 
 /// Elements without an end tag.
@@ -35,11 +37,6 @@ impl Element {
     pub(crate) fn attribute(mut self, name: &'static str, value: impl Into<String>) -> Element {
         self.attributes.push((name, value.into()));
         self
-    }
-
-    /// Sets a coordinate, rounded to a tenth of a pixel to keep files small.
-    pub(crate) fn at(self, name: &'static str, value: f64) -> Element {
-        self.attribute(name, coordinate(value))
     }
 
     pub(crate) fn child(mut self, child: Element) -> Element {
@@ -60,6 +57,13 @@ impl Element {
 
     pub(crate) fn literal(mut self, text: &'static str) -> Element {
         self.children.push(Node::Literal(text));
+        self
+    }
+
+    /// Adds a drawing. Plotters has escaped its texts, but lets control characters pass.
+    pub(crate) fn svg(mut self, svg: &str) -> Element {
+        self.children
+            .push(Node::Svg(svg.chars().map(permitted).collect()));
         self
     }
 
@@ -84,27 +88,14 @@ impl Element {
                 Node::Element(element) => element.write(to),
                 Node::Text(text) => escape(text, to),
                 Node::Literal(text) => to.push_str(text),
+                Node::Svg(svg) => to.push_str(svg),
             }
         }
         let written = write!(to, "</{}>", self.name);
         written.expect("a string takes everything");
-        if matches!(
-            self.name,
-            "p" | "tr" | "table" | "svg" | "section" | "g" | "div"
-        ) {
+        if matches!(self.name, "p" | "tr" | "table" | "section" | "div") {
             to.push('\n');
         }
-    }
-}
-
-/// Formats a coordinate. Must not be called with NaN, for which browsers draw nothing at all.
-pub(crate) fn coordinate(value: f64) -> String {
-    assert!(value.is_finite(), "a coordinate is a number, not {value}");
-    let text = format!("{value:.1}");
-    match text.strip_suffix(".0") {
-        Some("-0") => "0".to_owned(),
-        Some(whole) => whole.to_owned(),
-        None => text,
     }
 }
 
@@ -116,10 +107,16 @@ fn escape(text: &str, to: &mut String) {
             '>' => to.push_str("&gt;"),
             '"' => to.push_str("&quot;"),
             '\'' => to.push_str("&#39;"),
-            '\t' | '\n' => to.push(c),
-            // HTML and XML forbid control characters, even escaped.
-            c if c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}') => to.push('\u{fffd}'),
-            c => to.push(c),
+            c => to.push(permitted(c)),
         }
+    }
+}
+
+/// Replaces control characters, which HTML and XML forbid even when escaped.
+fn permitted(c: char) -> char {
+    match c {
+        '\t' | '\n' => c,
+        c if c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}') => '\u{fffd}',
+        c => c,
     }
 }

@@ -1,27 +1,24 @@
-//! Charts for reports, as SVG.
+//! Charts for reports, drawn by plotters as SVG.
 //!
-//! Owns size, scales, ticks and legends. Colours are classes, so that the page's style sheet sets them for light and
-//! dark. Any number can be drawn: a NaN leaves a gap, and an empty chart says that it is empty. No script; details are
-//! in `<title>`, which browsers show under the pointer.
+//! Owns the kinds of charts, their titles and their legends. Any number is accepted: a value that its axis cannot show
+//! leaves a gap, and an empty chart says that it is empty. The page's style sheet sets the colours for light and dark.
 
+mod axis;
 mod bars;
+mod canvas;
 mod heat;
 mod line;
 mod ratio;
-mod scale;
 mod strip;
 
+pub use axis::{Axis, Scale};
 pub use bars::{Bar, BarChart};
 pub use heat::{HeatCell, HeatMap};
 pub use line::{Line, LineChart, Stroke};
 pub use ratio::{Better, RatioChart, RatioRow};
-pub use scale::{Axis, Scale};
 pub use strip::{Strip, StripChart};
 
 use super::markup::Element;
-
-/// Width of every chart in its own units; the page scales it.
-const WIDTH: f64 = 760.0;
 
 /// Colours of series before they repeat.
 pub const SERIES_COLOURS: usize = 8;
@@ -53,18 +50,23 @@ impl Chart {
 
     /// Draws the chart with its title and legend.
     pub(super) fn to_element(&self) -> Element {
-        let (drawing, legend) = match self {
-            Chart::Line(chart) => chart.draw(),
-            Chart::Bars(chart) => chart.draw(),
-            Chart::Ratios(chart) => chart.draw(),
-            Chart::Strips(chart) => chart.draw(),
-            Chart::Heat(chart) => chart.draw(),
+        let (drawing, names) = match self {
+            Chart::Line(chart) => (chart.draw(), chart.legend()),
+            Chart::Bars(chart) => (chart.draw(), chart.parts.iter().zip(0..).collect()),
+            Chart::Ratios(chart) => (chart.draw(), Vec::new()),
+            Chart::Strips(chart) => (chart.draw(), Vec::new()),
+            Chart::Heat(chart) => (chart.draw(), Vec::new()),
         };
         let figure = Element::new("figure")
             .child(Element::new("figcaption").text(self.title()))
-            .children(legend);
+            .children(drawing.as_ref().and(legend(&names)));
         match drawing {
-            Some(svg) => figure.child(svg.attribute("aria-label", self.title())),
+            Some(svg) => figure.child(
+                Element::new("div")
+                    .attribute("role", "img")
+                    .attribute("aria-label", self.title())
+                    .svg(&svg),
+            ),
             None => figure.child(
                 Element::new("p")
                     .attribute("class", "note")
@@ -74,64 +76,24 @@ impl Chart {
     }
 }
 
-fn svg(height: f64) -> Element {
-    Element::new("svg")
-        .attribute("viewBox", format!("0 0 {WIDTH} {height:.0}"))
-        .attribute("role", "img")
-}
-
-/// Draws a text; `anchor` is SVG's start, middle or end.
-fn label(x: f64, y: f64, anchor: &'static str, text: impl Into<String>) -> Element {
-    Element::new("text")
-        .at("x", x)
-        .at("y", y)
-        .attribute("text-anchor", anchor)
-        .text(text)
-}
-
-/// Draws a straight line.
-fn rule(class: &'static str, from: (f64, f64), to: (f64, f64)) -> Element {
-    Element::new("line")
-        .attribute("class", class)
-        .at("x1", from.0)
-        .at("y1", from.1)
-        .at("x2", to.0)
-        .at("y2", to.1)
-}
-
-/// Returns the text that browsers show under the pointer.
-fn hint(text: impl Into<String>) -> Element {
-    Element::new("title").text(text)
-}
-
 /// Draws names beside their colours; `None` for a single name, which the title already gives.
-fn legend(entries: &[(String, usize)]) -> Option<Element> {
+fn legend(entries: &[(&String, usize)]) -> Option<Element> {
     if entries.len() < 2 {
         return None;
     }
-    let entry = |(name, colour): &(String, usize)| {
+    let entry = |(name, colour): &(&String, usize)| {
         let swatch =
             Element::new("span").attribute("class", format!("swatch b{}", colour % SERIES_COLOURS));
         Element::new("span")
             .attribute("class", "key")
             .child(swatch)
-            .text(name)
+            .text(*name)
     };
     Some(
         Element::new("div")
             .attribute("class", "legend")
             .children(entries.iter().map(entry)),
     )
-}
-
-/// Shortens a name to fit into a margin.
-fn shortened(name: &str, characters: usize) -> String {
-    if name.chars().count() <= characters {
-        return name.to_owned();
-    }
-    let mut short: String = name.chars().take(characters.saturating_sub(1)).collect();
-    short.push('…');
-    short
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Ratios of one side to the other, each with its median and spread, on a logarithmic axis around one.
 
-use super::scale::Placed;
-use super::{Axis, Scale, WIDTH, hint, label, rule, shortened, svg};
+use super::axis::{Ruler, bounds};
+use super::canvas::{BAD, Canvas, GOOD, INK, SOFT, plot};
+use super::{Axis, Scale};
 use crate::report::Unit;
-use crate::report::markup::Element;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct RatioChart {
@@ -47,91 +47,44 @@ impl Better {
     }
 }
 
-const LEFT: f64 = 230.0;
-const RIGHT: f64 = WIDTH - 70.0;
-const TOP: f64 = 6.0;
-const STEP: f64 = 26.0;
-const NAME_CHARACTERS: usize = 32;
-
 impl RatioChart {
-    pub(super) fn draw(&self) -> (Option<Element>, Option<Element>) {
-        let drawn = |ratio: &&f64| ratio.is_finite() && **ratio > 0.0;
-        let all = self.rows.iter().flat_map(|row| row.ratios.iter());
-        let mut values: Vec<f64> = all.filter(drawn).copied().collect();
-        if values.is_empty() {
-            return (None, None);
-        }
-        // The axis always contains one, with a margin.
-        values.extend([0.9, 1.0 / 0.9]);
+    pub(super) fn draw(&self) -> Option<String> {
+        let (low, high) = bounds(self.rows.iter().flat_map(RatioRow::drawable))?;
+        // The axis always contains one.
         let axis = Axis::new("", Unit::Ratio, Scale::Log);
-        let Some(x) = Placed::new(&axis, values, LEFT, RIGHT) else {
-            return (None, None);
-        };
-        let bottom = TOP + STEP * self.rows.len() as f64;
-        let mut drawing = svg(bottom + 24.0);
-        for (value, text) in &x.ticks {
-            let Some(at) = x.place(*value) else { continue };
-            drawing = drawing
-                .child(rule("grid", (at, TOP), (at, bottom)))
-                .child(label(at, bottom + 16.0, "middle", text));
-        }
-        if let Some(one) = x.place(1.0) {
-            drawing = drawing.child(rule("frame", (one, TOP), (one, bottom)));
-        }
-        for (index, row) in self.rows.iter().enumerate() {
-            let y = TOP + STEP * (index as f64 + 0.5);
-            let name = label(
-                LEFT - 8.0,
-                y + 4.0,
-                "end",
-                shortened(&row.name, NAME_CHARACTERS),
-            );
-            drawing = drawing.child(name.child(hint(&row.name)));
-            drawing = drawing.children(row.draw(&x, y));
-        }
-        (Some(drawing), None)
+        let x = Ruler::fit(&axis, [low, high, 1.0].into_iter())?;
+        let y = Ruler::rows("", self.rows.iter().map(|row| &row.name));
+        Some(plot(x, y, 52 * self.rows.len(), 200, |canvas| {
+            canvas.line(&[(1.0, f64::MIN), (1.0, f64::MAX)], SOFT, 2);
+            for (index, row) in self.rows.iter().enumerate() {
+                row.draw(canvas, index as f64);
+            }
+        }))
     }
 }
 
 impl RatioRow {
-    fn draw(&self, x: &Placed, y: f64) -> Vec<Element> {
-        let class = match self.better.verdict(&self.ratios) {
-            Some(true) => "good",
-            Some(false) => "bad",
-            None => "even",
+    fn drawable(&self) -> impl Iterator<Item = f64> {
+        let ratios = self.ratios.iter().copied();
+        ratios.filter(|ratio| Scale::Log.accepts(*ratio))
+    }
+
+    fn draw(&self, canvas: &Canvas<'_>, y: f64) {
+        let write = |text: &str| canvas.text(text, (f64::MAX, y), (18, 0), INK);
+        let spread = bounds(self.drawable()).filter(|_| Scale::Log.accepts(self.median));
+        let Some((low, high)) = spread else {
+            return write("not measured");
         };
-        let places: Vec<f64> = self.ratios.iter().filter_map(|r| x.place(*r)).collect();
-        let low = places.iter().copied().reduce(f64::min);
-        let high = places.iter().copied().reduce(f64::max);
-        let (Some(low), Some(high), Some(median)) = (low, high, x.place(self.median)) else {
-            return vec![label(LEFT, y + 4.0, "start", "not measured")];
+        let colour = match self.better.verdict(&self.ratios) {
+            Some(true) => GOOD,
+            Some(false) => BAD,
+            None => SOFT,
         };
-        let dot = |(pair, at): (usize, &f64)| {
-            let text = format!("{}, pair {}: {:.3}", self.name, pair + 1, self.ratios[pair]);
-            Element::new("circle")
-                .attribute("class", format!("dot {class} faint"))
-                .at("cx", *at)
-                .at("cy", y)
-                .at("r", 3.0)
-                .child(hint(text))
-        };
-        let spread = rule("spread", (low, y), (high, y));
-        let mark = Element::new("rect")
-            .attribute("class", class)
-            .at("x", median - 2.0)
-            .at("y", y - 8.0)
-            .at("width", 4.0)
-            .at("height", 16.0)
-            .child(hint(format!("{}: median {:.3}", self.name, self.median)));
-        let text = label(
-            high + 9.0,
-            y + 4.0,
-            "start",
-            Unit::Ratio.format(self.median),
-        );
-        std::iter::once(spread)
-            .chain(places.iter().enumerate().map(dot))
-            .chain([mark, text.attribute("class", "value")])
-            .collect()
+        canvas.line(&[(low, y), (high, y)], SOFT, 2);
+        for ratio in self.drawable() {
+            canvas.dot((ratio, y), colour);
+        }
+        canvas.line(&[(self.median, y - 0.3), (self.median, y + 0.3)], colour, 8);
+        write(&Unit::Ratio.format(self.median));
     }
 }

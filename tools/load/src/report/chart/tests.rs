@@ -1,60 +1,115 @@
-//! Tests of scales, of ticks, and of charts of NaN and infinity.
+//! Tests of what a reader sees in a chart: ticks, gaps, names and colours, also for odd numbers.
 
-use super::scale::{Placed, percent};
+use super::axis::Ruler;
 use super::strip::quantile;
 use super::*;
 use crate::report::Unit;
 
-// Goal: ticks are round, cover the values and are few, on each scale.
+const SCALES: [Scale; 3] = [Scale::Linear, Scale::Log, Scale::Nines];
+
+// Goal: ticks are round and carry the unit, on short and on long axes.
 #[test]
 fn ticks() {
-    let check = |scale: Scale, values: &[f64], expected: &[f64]| {
-        let axis = Axis::new("", Unit::Ratio, scale);
-        let placed = Placed::new(&axis, values.iter().copied(), 0.0, 100.0).expect("drawable");
-        let ticks: Vec<f64> = placed.ticks.iter().map(|(value, _)| *value).collect();
-        assert_eq!(
-            ticks.len(),
-            expected.len(),
-            "{scale:?} {values:?}: {ticks:?}"
-        );
-        for (tick, expected) in ticks.iter().zip(expected) {
-            assert!(
-                (tick - expected).abs() <= expected.abs() * 1e-9,
-                "{ticks:?}"
-            );
-        }
-        for value in values {
-            let at = placed.place(*value).expect("in the domain");
-            assert!((-0.001..=100.001).contains(&at), "{value} at {at}");
-        }
+    let check = |scale: Scale, values: &[f64], expected: &str| {
+        let axis = Axis::new("", Unit::Nanoseconds, scale);
+        let mut ticks = Ruler::fit(&axis, values.iter().copied())
+            .expect("drawable")
+            .ticks;
+        ticks.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let texts: Vec<String> = ticks.into_iter().map(|tick| tick.1).collect();
+        assert_eq!(texts.join(", "), expected, "{scale:?} {values:?}");
     };
-    check(Scale::Linear, &[3.0, 9.5], &[0.0, 2.0, 4.0, 6.0, 8.0, 10.0]);
-    check(Scale::Linear, &[0.0], &[0.0, 0.2, 0.4, 0.6, 0.8, 1.0]);
-    check(Scale::Log, &[15.0, 60.0], &[10.0, 20.0, 30.0, 50.0, 70.0]);
-    check(Scale::Log, &[10.0], &[10.0, 20.0]);
+    check(Scale::Linear, &[3e6, 9.5e6], "0, 2 ms, 4 ms, 6 ms, 8 ms");
+    check(Scale::Log, &[2e6, 6e6], "2 ms, 3 ms, 4 ms, 5 ms, 6 ms");
     check(
         Scale::Log,
-        &[15.0, 4_000.0],
-        &[10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1e3, 2e3, 5e3],
+        &[15e3, 6e5],
+        "20 us, 50 us, 100 us, 200 us, 500 us",
     );
+    check(Scale::Log, &[1e3, 1e7], "1 us, 10 us, 100 us, 1 ms, 10 ms");
+    check(Scale::Nines, &[0.0, 0.5], "0%, 50%, 90%, 99%");
     check(
-        Scale::Log,
-        &[1.0, 1e12],
-        &[1.0, 1e2, 1e4, 1e6, 1e8, 1e10, 1e12],
+        Scale::Nines,
+        &[0.999995],
+        "0%, 50%, 90%, 99%, 99.9%, 99.99%, 99.999%",
     );
-    check(Scale::Nines, &[0.0, 0.9995], &[0.0, 0.5, 0.9, 0.99, 0.999]);
 }
 
-// Goal: percentiles show as many digits as they have nines.
+// Goal: a value that the axis cannot show interrupts its line, and a point between two gaps is a dot.
 #[test]
-fn percents() {
-    let check = |share: f64, expected: &str| assert_eq!(percent(share), expected);
-    check(0.0, "0%");
-    check(0.5, "50%");
-    check(0.9, "90%");
-    check(0.99, "99%");
-    check(0.999, "99.9%");
-    check(0.99999, "99.999%");
+fn gaps() {
+    for gap in [f64::NAN, f64::INFINITY, 0.0, -1.0] {
+        let [line, ..] = charts("a", Scale::Log, &[1.0, 2.0, gap, 3.0, gap, 4.0, 5.0]);
+        let page = page(&line);
+        assert_eq!(page.matches("stroke=\"#000101\"").count(), 2, "{page}");
+        assert_eq!(page.matches("<circle").count(), 1, "{page}");
+    }
+}
+
+// Goal: every kind shows names as text, scales with the page, and has only colours that the style sheet replaces.
+#[test]
+fn names_sizes_and_colours() {
+    let style = include_str!("../style.css");
+    for chart in charts(
+        "<b>&\u{1}",
+        Scale::Log,
+        &[2.0, 3.0, 4.0, 5.0, 6.0, 7.0, 8.0, 9.0],
+    ) {
+        let page = page(&chart);
+        let document = roxmltree::Document::parse(&page).expect("well-formed");
+        let nodes = || document.descendants();
+        assert!(nodes().any(|node| node.has_attribute("viewBox")), "{page}");
+        assert!(
+            nodes().any(|node| node.text().map(str::trim) == Some("<b>&\u{fffd}")),
+            "{page}"
+        );
+        for attribute in nodes().flat_map(|node| node.attributes()) {
+            let selector = format!("[{}=\"{}\"]", attribute.name(), attribute.value());
+            assert!(
+                !attribute.value().starts_with('#') || style.contains(&selector),
+                "{selector}"
+            );
+        }
+    }
+}
+
+// Goal: a chart without a drawable value says so.
+#[test]
+fn empty_charts() {
+    for values in [&[][..], &[f64::NAN, f64::INFINITY]] {
+        for chart in charts("a", Scale::Log, values) {
+            assert!(page(&chart).contains("Nothing was measured"), "{chart:?}");
+        }
+    }
+}
+
+// Goal: no single value and no pair of values, equal or extreme, makes plotters panic or hang.
+#[test]
+fn odd_numbers() {
+    let sizes = [
+        0.0,
+        1e-300,
+        1e-12,
+        2e-12,
+        0.5,
+        1.0 - 1e-12,
+        1.0,
+        1.0 + f64::EPSILON,
+        1e18,
+        f64::MAX,
+        f64::INFINITY,
+    ];
+    let odd = sizes.into_iter().chain([-1e-300, -1.0, -1e18, f64::NAN]);
+    let pairs = odd
+        .clone()
+        .flat_map(|a| odd.clone().map(move |b| vec![a, b]));
+    for values in pairs.chain(odd.clone().map(|a| vec![a])) {
+        for chart in SCALES.iter().flat_map(|scale| charts("a", *scale, &values)) {
+            let page = page(&chart);
+            assert!(roxmltree::Document::parse(&page).is_ok(), "{chart:?}");
+            assert!(!page.contains("NaN") && page.len() < 20_000, "{chart:?}");
+        }
+    }
 }
 
 // Goal: a quantile is a value that occurred.
@@ -69,81 +124,6 @@ fn quantiles() {
     assert_eq!(quantile(&[], 0.5), None);
 }
 
-// Goal: every picture is drawn or says that it is empty, whatever numbers it gets.
-#[test]
-fn pictures_of_anything() {
-    let odd = [f64::NAN, f64::INFINITY, -1.0, 0.0, 1e-300, 1e300, 5.0, 5.0];
-    for used in 0..=odd.len() {
-        let values = &odd[..used];
-        for scale in [Scale::Linear, Scale::Log, Scale::Nines] {
-            let axis = || Axis::new("axis", Unit::Nanoseconds, scale);
-            let charts = [
-                Chart::Line(LineChart {
-                    title: "line".to_owned(),
-                    x: axis(),
-                    y: axis(),
-                    lines: vec![Line {
-                        name: "line".to_owned(),
-                        colour: 9,
-                        stroke: Stroke::Solid,
-                        points: values.iter().map(|value| (*value, *value)).collect(),
-                    }],
-                }),
-                Chart::Strips(StripChart {
-                    title: "strips".to_owned(),
-                    axis: axis(),
-                    strips: vec![Strip {
-                        name: "strip".to_owned(),
-                        values: values.to_vec(),
-                    }],
-                }),
-                Chart::Bars(BarChart {
-                    title: "bars".to_owned(),
-                    unit: Unit::Bytes,
-                    parts: vec!["only".to_owned()],
-                    bars: vec![Bar {
-                        name: "bar".to_owned(),
-                        values: values.to_vec(),
-                    }],
-                }),
-                Chart::Ratios(RatioChart {
-                    title: "ratios".to_owned(),
-                    rows: vec![RatioRow {
-                        name: "row".to_owned(),
-                        ratios: values.to_vec(),
-                        median: values.first().copied().unwrap_or(f64::NAN),
-                        better: Better::Lower,
-                    }],
-                }),
-                Chart::Heat(HeatMap {
-                    title: "heat".to_owned(),
-                    x: ("x".to_owned(), values.iter().map(f64::to_string).collect()),
-                    y: ("y".to_owned(), vec!["row".to_owned(), "empty".to_owned()]),
-                    unit: Unit::Nanoseconds,
-                    cells: vec![
-                        values
-                            .iter()
-                            .map(|value| {
-                                Some(HeatCell {
-                                    value: *value,
-                                    note: String::new(),
-                                })
-                            })
-                            .collect(),
-                    ],
-                }),
-            ];
-            for chart in charts {
-                let mut page = String::new();
-                chart.to_element().write(&mut page);
-                let sound = roxmltree::Document::parse(&page);
-                assert!(sound.is_ok(), "{scale:?} {values:?}: {page}");
-                assert!(!page.contains("NaN\"") && !page.contains("inf\""), "{page}");
-            }
-        }
-    }
-}
-
 // Goal: a ratio is good or bad only if all pairs agree.
 #[test]
 fn verdicts() {
@@ -156,4 +136,70 @@ fn verdicts() {
     check(Better::Higher, &[5.0, 4.0], Some(true));
     check(Better::Higher, &[1.0, 1.0], None);
     check(Better::Higher, &[], None);
+}
+
+fn page(chart: &Chart) -> String {
+    let mut page = String::new();
+    chart.to_element().write(&mut page);
+    page
+}
+
+/// Makes a chart of each kind from the same values.
+fn charts(name: &str, scale: Scale, values: &[f64]) -> [Chart; 5] {
+    let (title, name, unit) = (String::new, || name.to_owned(), Unit::Nanoseconds);
+    let axis = || Axis::new(name(), unit, scale);
+    let points = values.iter().map(|value| (*value, *value)).collect();
+    let median = values.first().copied().unwrap_or(f64::NAN);
+    let cell = |value: &f64| {
+        Some(HeatCell {
+            value: *value,
+            note: name(),
+        })
+    };
+    [
+        Chart::Line(LineChart {
+            title: title(),
+            x: axis(),
+            y: axis(),
+            lines: vec![Line {
+                name: name(),
+                colour: 9,
+                stroke: Stroke::Solid,
+                points,
+            }],
+        }),
+        Chart::Strips(StripChart {
+            title: title(),
+            axis: axis(),
+            strips: vec![Strip {
+                name: name(),
+                values: values.to_vec(),
+            }],
+        }),
+        Chart::Bars(BarChart {
+            title: title(),
+            unit,
+            parts: vec![name()],
+            bars: vec![Bar {
+                name: name(),
+                values: values.to_vec(),
+            }],
+        }),
+        Chart::Ratios(RatioChart {
+            title: title(),
+            rows: vec![RatioRow {
+                name: name(),
+                ratios: values.to_vec(),
+                median,
+                better: Better::Lower,
+            }],
+        }),
+        Chart::Heat(HeatMap {
+            title: title(),
+            x: (name(), vec![name(); values.len()]),
+            y: (name(), vec![name(); 2]),
+            unit,
+            cells: vec![values.iter().map(cell).collect()],
+        }),
+    ]
 }

@@ -1,0 +1,119 @@
+//! Frame, texts and colours that all charts share.
+//!
+//! Plotters writes only fixed colours. The colours here are therefore keys, which `style.css` replaces by the colours
+//! of the light or dark page. Sizes are in half pixels, because plotters rounds coordinates to whole numbers.
+
+use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
+
+use super::SERIES_COLOURS;
+use super::axis::Ruler;
+
+pub(super) const INK: RGBColor = RGBColor(0, 0, 0);
+pub(super) const SOFT: RGBColor = RGBColor(0, 0, 1);
+pub(super) const GOOD: RGBColor = RGBColor(0, 0, 2);
+pub(super) const BAD: RGBColor = RGBColor(0, 0, 3);
+/// Text on the strongest shades of a heat map.
+pub(super) const INVERSE: RGBColor = RGBColor(0, 0, 4);
+const GRID: RGBColor = RGBColor(0, 0, 5);
+
+pub(super) fn series(index: usize) -> RGBColor {
+    RGBColor(0, 1, (index % SERIES_COLOURS) as u8)
+}
+
+pub(super) fn heat(shade: u8) -> RGBColor {
+    RGBColor(0, 2, shade)
+}
+
+/// Width of every chart; the page scales it.
+const WIDTH: u32 = 1520;
+
+/// Estimated width of a character: the reader's browser chooses the font.
+const CHARACTER_WIDTH: u32 = 15;
+
+const INFALLIBLE: &str = "drawing into a string does not fail";
+
+/// Draws axes around an area of `height`, then `marks`, and returns the SVG. `right` is the room beside the area.
+pub(super) fn plot(
+    x: Ruler,
+    y: Ruler,
+    height: usize,
+    right: u32,
+    marks: impl FnOnce(&Canvas<'_>),
+) -> String {
+    let room = |ruler: &Ruler| if ruler.name.is_empty() { 0 } else { 40 };
+    let characters = y.ticks.iter().map(|tick| tick.1.chars().count() as u32);
+    let left = characters.fold(9, u32::max) * CHARACTER_WIDTH + 20 + room(&y);
+    let bottom = 44 + room(&x);
+    let mut svg = String::new();
+    let size = (WIDTH, height as u32 + bottom + 32);
+    let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
+    let mut chart = ChartBuilder::on(&root)
+        .margin(16)
+        .margin_right(right)
+        .x_label_area_size(bottom)
+        .y_label_area_size(left)
+        .build_cartesian_2d(x.clone(), y.clone())
+        .expect(INFALLIBLE);
+    let mut mesh = chart.configure_mesh();
+    if !x.grid {
+        mesh.disable_x_mesh();
+    }
+    if !y.grid {
+        mesh.disable_y_mesh();
+    }
+    mesh.x_desc(x.name)
+        .y_desc(y.name)
+        .x_labels(x.ticks.len())
+        .y_labels(y.ticks.len())
+        .max_light_lines(0)
+        .set_all_tick_mark_size(8)
+        .bold_line_style(GRID.stroke_width(2))
+        .axis_style(GRID.stroke_width(2))
+        .label_style(font(INK))
+        .axis_desc_style(font(SOFT))
+        .draw()
+        .expect(INFALLIBLE);
+    marks(&Canvas(chart.plotting_area().clone()));
+    // The backend closes the SVG when its last user is dropped.
+    drop((chart, root));
+    svg
+}
+
+/// Area within the axes, in the coordinates of the values. A point beyond an axis is drawn at its end.
+pub(super) struct Canvas<'a>(DrawingArea<SVGBackend<'a>, Cartesian2d<Ruler, Ruler>>);
+
+type Point = (f64, f64);
+
+impl Canvas<'_> {
+    pub(super) fn line(&self, points: &[Point], colour: RGBColor, width: u32) {
+        let line = PathElement::new(points, colour.stroke_width(width));
+        self.0.draw(&line).expect(INFALLIBLE);
+    }
+
+    pub(super) fn dot(&self, point: Point, colour: RGBColor) {
+        let dot = Circle::new(point, 6, colour.mix(0.6).filled());
+        self.0.draw(&dot).expect(INFALLIBLE);
+    }
+
+    pub(super) fn rectangle(&self, corners: [Point; 2], colour: RGBColor) {
+        let rectangle = Rectangle::new(corners, colour.filled());
+        self.0.draw(&rectangle).expect(INFALLIBLE);
+    }
+
+    /// Writes right of the point if `offset.0` is positive, left of it if negative, else centred.
+    pub(super) fn text(&self, text: &str, point: Point, offset: (i32, i32), colour: RGBColor) {
+        let anchor = match offset.0 {
+            ..0 => HPos::Right,
+            0 => HPos::Center,
+            1.. => HPos::Left,
+        };
+        let style = font(colour).pos(Pos::new(anchor, VPos::Center));
+        let text = EmptyElement::at(point) + Text::new(text.to_owned(), offset, style);
+        self.0.draw(&text).expect(INFALLIBLE);
+    }
+}
+
+fn font(colour: RGBColor) -> TextStyle<'static> {
+    ("sans-serif", 30).into_font().color(&colour)
+}
