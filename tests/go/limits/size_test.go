@@ -111,13 +111,18 @@ func (l load) copyToLearner(m *member.Member) {
 }
 
 // restart prints the time from a start until the member is healthy, with its files on the disk and not in the page cache.
+// The time in which the disk delivers these files stands beside it.
 func restart(t *testing.T, m *member.Member) {
 	t.Helper()
 	m.Kill(t)
-	run(t, "find", m.DataDir, "-type", "f", "-exec", "dd", "if={}", "iflag=nocache", "count=0", ";")
+	dd := []string{m.DataDir, "-type", "f", "!", "-name", "*.tmp", "-exec", "dd", "if={}"}
+	run(t, "find", slices.Concat(dd, []string{"iflag=nocache", "count=0", ";"})...)
 	begun := time.Now()
+	run(t, "find", slices.Concat(dd, []string{"iflag=direct", "bs=4M", "of=/dev/null", ";"})...)
+	read := time.Since(begun)
+	begun = time.Now()
 	m.Restart(t)
-	t.Logf("restart: %.2f s", time.Since(begun).Seconds())
+	t.Logf("restart: %.2f s; dd reads its files in %.2f s", time.Since(begun).Seconds(), read.Seconds())
 }
 
 // TestTwoMillionKeys: memory, the copy to a new member and a restart, with values of 256 bytes.
