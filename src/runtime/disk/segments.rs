@@ -33,6 +33,8 @@ pub(super) const SPACE_RETRY: Duration = Duration::from_secs(1);
 const WORKERS_LOOK: Duration = Duration::from_secs(1);
 /// Removed segments whose space is freed in steps. Further ones are freed at once.
 const REMOVED_OPEN_MAX: usize = 32;
+/// Free blocks that ext4 keeps for itself, even from root.
+const INTERNAL_BLOCKS_MAX: u64 = 4_096;
 /// File name of a segment that is being filled.
 const UNFINISHED: &str = "unfinished.tmp";
 
@@ -397,13 +399,11 @@ fn write_zeros(file: &File, size_bytes: u64, mode: WriteMode) -> io::Result<()> 
 /// Fails if the file system reports less than `size_bytes` of room for this process.
 fn check_room(file: &File, size_bytes: u64) -> io::Result<()> {
     let space = fstatvfs(file)?;
-    // On ext4, root may use the reserved blocks. On btrfs, the blocks beyond the available ones are for metadata.
-    let has_reserved = geteuid().is_root() && fstatfs(file)?.f_type == libc::EXT4_SUPER_MAGIC;
-    let blocks = if has_reserved {
-        space.f_bfree
-    } else {
-        space.f_bavail
-    };
+    let mut blocks = space.f_bavail;
+    // Root may use further blocks. On btrfs these are for metadata.
+    if geteuid().is_root() && fstatfs(file)?.f_type != libc::BTRFS_SUPER_MAGIC {
+        blocks = blocks.max(space.f_bfree.saturating_sub(INTERNAL_BLOCKS_MAX));
+    }
     let is_reported = space.f_blocks > 0;
     if is_reported && blocks.saturating_mul(space.f_frsize) < size_bytes {
         return Err(io::ErrorKind::StorageFull.into());
