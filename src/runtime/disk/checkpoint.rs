@@ -95,6 +95,7 @@ impl CheckpointThread {
             directory,
             answers,
             writing: None,
+            open_error: None,
             reading: None,
             size_bytes_min: 0,
             needed_bytes: 0,
@@ -198,11 +199,7 @@ pub fn store_received(
     blocks: impl Iterator<Item = Block>,
 ) -> io::Result<()> {
     let unfinished = directory.join(UNFINISHED);
-    let mut writing = Unfinished {
-        file: reserve::open(&unfinished)?,
-        size_bytes: 0,
-        unwritten: PageBuffer::new(),
-    };
+    let mut writing = Unfinished::new(reserve::open(&unfinished)?);
     for block in blocks {
         writing.write(&block)?;
     }
@@ -216,6 +213,9 @@ struct Worker {
     directory: PathBuf,
     answers: mailbox::Sender<CheckpointResponse>,
     writing: Option<Unfinished>,
+    /// Error of the last beginning. It is the response to the first block: the shard begins no other checkpoint while a block is
+    /// open, so it cannot take the error for that of a later checkpoint.
+    open_error: Option<io::Error>,
     /// File of the last read.
     reading: Option<(Index, File)>,
     /// Least size of the next reserve: more than the part of the last checkpoint that fitted on a full disk.
@@ -239,7 +239,10 @@ impl Worker {
         for request in requests {
             let answer = match request {
                 Request::Reserve(size_bytes) => Some(self.reserve(size_bytes)),
-                Request::Begin(id) => self.begin(id),
+                Request::Begin(id) => {
+                    self.begin(id);
+                    None
+                }
                 Request::Block(block) => self.write(&block),
                 Request::Finish(id, source) => self.finish(id, source),
                 Request::Settle(id) => {
@@ -293,22 +296,18 @@ impl Worker {
         CheckpointResponse::Reserved(if is_enough { held } else { 0 })
     }
 
-    fn begin(&mut self, id: CheckpointId) -> Option<CheckpointResponse> {
-        match reserve::open(&self.unfinished()) {
-            Ok(file) => {
-                self.writing = Some(Unfinished {
-                    file,
-                    size_bytes: 0,
-                    unwritten: PageBuffer::new(),
-                });
-                tracing::debug!(index = %id.index, "checkpoint begun");
-                None
-            }
-            Err(error) => Some(self.fail(&error)),
-        }
+    fn begin(&mut self, id: CheckpointId) {
+        tracing::debug!(index = %id.index, "checkpoint begun");
+        (self.writing, self.open_error) = match reserve::open(&self.unfinished()) {
+            Ok(file) => (Some(Unfinished::new(file)), None),
+            Err(error) => (None, Some(error)),
+        };
     }
 
     fn write(&mut self, block: &Block) -> Option<CheckpointResponse> {
+        if let Some(error) = self.open_error.take() {
+            return Some(self.fail(&error));
+        }
         // Blocks that were sent before the failure was known are dropped.
         let writing = self.writing.as_mut()?;
         match writing.write(block) {
@@ -452,6 +451,14 @@ impl Worker {
 }
 
 impl Unfinished {
+    fn new(file: File) -> Unfinished {
+        Unfinished {
+            file,
+            size_bytes: 0,
+            unwritten: PageBuffer::new(),
+        }
+    }
+
     fn write(&mut self, block: &Block) -> io::Result<()> {
         assert_eq!(block.offset(), self.size_bytes, "blocks come in order");
         self.unwritten.extend_from_slice(&block.bytes);
@@ -624,7 +631,8 @@ mod tests {
         .expect("the test passes");
     }
 
-    /// Goal: a failed checkpoint is reported once, the rest of it is dropped, and the next one succeeds.
+    /// Goal: a failed checkpoint is reported once, the rest of it is dropped, and the next one succeeds. A checkpoint that was given
+    /// up before its first block is not reported.
     #[test]
     fn failure_is_reported() {
         let root = tempfile::tempdir().expect("a directory");
@@ -632,6 +640,7 @@ mod tests {
         std::thread::spawn(move || {
             executor::run(async move {
                 let (thread, mut answers) = start(&path);
+                thread.begin(id(2)).expect("room");
                 take(&thread, 3, Source::Log);
                 assert_eq!(answers.receive().await, Some(CheckpointResponse::Failed));
                 std::fs::create_dir(&path).expect("made");
@@ -683,6 +692,7 @@ mod tests {
             directory: root.path().to_owned(),
             answers: mailbox::mailbox(1).0,
             writing: None,
+            open_error: None,
             reading: None,
             size_bytes_min: 80_000,
             needed_bytes: 0,
