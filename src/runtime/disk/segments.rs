@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
 use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, fstatvfs, ioctl_setflags};
+use rustix::param::page_size;
 use rustix::process::geteuid;
 
 use super::begun;
@@ -373,21 +374,21 @@ impl Worker {
 
 /// Fills a file in synced steps. A single sync of a whole segment would delay a commit by tens of milliseconds.
 fn write_zeros(file: &File, size_bytes: u64, mode: WriteMode) -> io::Result<()> {
+    // A write of whole pages of the kernel does not read them first, so they need not be in the cache.
+    let is_cached = mode == WriteMode::Mapped || page_size() as u64 > PAGE_SIZE_BYTES;
     let mut zeros = PageBuffer::new();
     let mut offset = 0;
     while offset < size_bytes {
         let end = size_bytes.min(offset + pace::step_bytes() as u64);
         zeros.resize((end - offset) as usize, 0);
         pace::step(zeros.len(), || {
-            match mode {
-                // Commits write whole pages, so they need no page of the cache.
-                WriteMode::Written => bulk::write_direct(file, &zeros, offset)?,
+            if is_cached {
                 // A larger write would make a large unit of page cache, and each small commit would write all of it.
-                WriteMode::Mapped => {
-                    let page = &zeros[..PAGE_SIZE_BYTES as usize];
-                    let mut pages = (offset..end).step_by(page.len());
-                    pages.try_for_each(|at| file.write_all_at(page, at))?;
-                }
+                let page = &zeros[..PAGE_SIZE_BYTES as usize];
+                let mut pages = (offset..end).step_by(page.len());
+                pages.try_for_each(|at| file.write_all_at(page, at))?;
+            } else {
+                bulk::write_direct(file, &zeros, offset)?;
             }
             file.sync_data()
         })?;
