@@ -120,9 +120,14 @@ func restart(t *testing.T, m *member.Member) {
 	begun := time.Now()
 	run(t, "find", slices.Concat(dd, []string{"iflag=direct", "bs=4M", "of=/dev/null", ";"})...)
 	read := time.Since(begun)
+	// A volume with a limit on its throughput gets its allowance back.
+	time.Sleep(10 * time.Second)
 	begun = time.Now()
 	m.Restart(t)
 	t.Logf("restart: %.2f s; dd reads its files in %.2f s", time.Since(begun).Seconds(), read.Seconds())
+	if found := regexp.MustCompile(`"log recovered",(.*),"revision"`).FindAllStringSubmatch(m.Log(), -1); found != nil {
+		t.Log("recovered:", found[len(found)-1][1])
+	}
 }
 
 // TestTwoMillionKeys: memory, the copy to a new member and a restart, with values of 256 bytes.
