@@ -24,7 +24,6 @@ use super::request::{
 use super::revision::View;
 use super::span::Span;
 use super::steps::Steps;
-use super::versions::Versions;
 use super::{Busy, Keyspace};
 use crate::base::LeaseId;
 
@@ -575,28 +574,24 @@ impl Probe {
         }
         let mut stopped: Option<Key> = None;
         let mut decided = None;
-        keyspace
-            .keys
-            .scan(rest, |key: &Key, versions: Versions<'_>| {
-                if !steps.take() {
-                    stopped = Some(key.clone());
-                    return ControlFlow::Break(());
-                }
-                if let Some(record) = versions.live_at(main) {
-                    *found = true;
-                    decided = match question {
-                        Question::Compare(compare) => {
-                            (!holds(compare, Some(record))).then_some(false)
-                        }
-                        Question::Deletion(_) => Some(true),
-                    };
-                }
-                if decided.is_some() {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            });
+        keyspace.keys.scan(rest, |key, versions| {
+            if !steps.take() {
+                stopped = Some(key.clone());
+                return ControlFlow::Break(());
+            }
+            if let Some(record) = versions.live_at(main) {
+                *found = true;
+                decided = match question {
+                    Question::Compare(compare) => (!holds(compare, Some(record))).then_some(false),
+                    Question::Deletion(_) => Some(true),
+                };
+            }
+            if decided.is_some() {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
         if let Some(key) = stopped {
             rest.resume_at(key.bytes());
             return None;
