@@ -5,6 +5,7 @@
 use std::ops::{Bound, ControlFlow, Range};
 
 use super::branch::{KeyCount, PARTS_MAX, Part};
+use super::key_bits::KeyBits;
 use super::keys::Keys;
 use super::record::{Key, Record};
 use super::span::Span;
@@ -16,17 +17,8 @@ pub(super) struct Leaf {
     keys: Keys,
     /// Versions of each key.
     versions: VersionList,
-    /// Bit n: the newest version of key n is a value.
-    live: u128,
-}
-
-const _: () = assert!(PARTS_MAX == u128::BITS as usize);
-
-/// Bits of the keys before the one at `at`.
-fn before(at: usize) -> u128 {
-    u128::MAX
-        .checked_shr((PARTS_MAX - at) as u32)
-        .unwrap_or_default()
+    /// Keys whose newest version is a value.
+    live: KeyBits,
 }
 
 impl Leaf {
@@ -69,8 +61,7 @@ impl Leaf {
     ) -> T {
         let versions = &mut self.versions.at_mut(at);
         let result = change(&self.keys.as_slice()[at], versions);
-        let live = u128::from(versions.newest().is_live());
-        self.live = self.live & !(1 << at) | live << at;
+        self.live.set(at, versions.newest().is_live());
         result
     }
 
@@ -127,9 +118,8 @@ impl Leaf {
         let mut right = Leaf {
             keys: self.keys.split_off(keep),
             versions: self.versions.split_off(keep),
-            live: self.live.checked_shr(keep as u32).unwrap_or_default(),
+            live: self.live.split_off(keep),
         };
-        self.live &= before(keep);
         if at > keep || right.is_vacant() {
             right.put(at - keep, key, first);
         } else {
@@ -140,16 +130,14 @@ impl Leaf {
 
     /// Inserts a key into a leaf that is not full.
     pub(super) fn put(&mut self, at: usize, key: Key, first: Record) {
-        let live = u128::from(first.is_live());
-        let behind = self.live & !before(at);
-        self.live = self.live & before(at) | live << at | behind << 1;
+        self.live.insert(at, first.is_live());
         self.keys.insert(at, key);
         self.versions.insert(at, first);
     }
 
     /// Removes a key that has one version left.
     pub(super) fn remove(&mut self, at: usize) -> Record {
-        self.live = self.live & before(at) | self.live >> 1 & !before(at);
+        self.live.remove(at);
         self.keys.remove(at);
         self.versions.remove(at)
     }
@@ -167,7 +155,7 @@ impl Part for Leaf {
     fn count(&self) -> KeyCount {
         KeyCount {
             held: self.keys.len(),
-            live: self.live.count_ones() as usize,
+            live: self.live.count_before(PARTS_MAX),
         }
     }
 
@@ -176,15 +164,14 @@ impl Part for Leaf {
         if range.is_empty() {
             return KeyCount::default();
         }
-        let live = self.live & before(range.end) & !before(range.start);
         KeyCount {
             held: range.len(),
-            live: live.count_ones() as usize,
+            live: self.live.count_before(range.end) - self.live.count_before(range.start),
         }
     }
 
     fn absorb(&mut self, _bound: Key, right: Leaf) {
-        self.live |= right.live << self.keys.len();
+        self.live.append(self.keys.len(), right.live);
         self.keys.append(right.keys);
         self.versions.append(right.versions);
     }

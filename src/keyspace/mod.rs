@@ -20,6 +20,7 @@ mod span;
 mod branch;
 mod history;
 mod index;
+mod key_bits;
 mod keys;
 mod leaf;
 pub mod leases;

@@ -84,9 +84,6 @@ impl Keyspace {
 
 fn prefetch_older(found: &[(&Key, Versions<'_>)]) {
     for (_, versions) in found {
-        versions.prefetch_address();
-    }
-    for (_, versions) in found {
         versions.prefetch_older();
     }
 }

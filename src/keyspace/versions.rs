@@ -5,22 +5,26 @@
 
 use std::collections::VecDeque;
 
+use super::key_bits::KeyBits;
 use super::keys;
 use super::record::Record;
 use super::revision::Revision;
 
 /// Earlier versions of a key, oldest first; a queue, because the oldest are dropped first. Not empty.
-type Older = Box<VecDeque<Record>>;
+type Older = VecDeque<Record>;
+
+/// Least number of keys by which the list of earlier versions grows.
+const OLDER_GROWTH_MIN: usize = 4;
 
 /// Versions of keys that follow each other.
 #[derive(Debug, Default)]
 pub(super) struct VersionList {
     /// Newest version of each key. Nearly every read and each next version looks at this one only.
     newest: Vec<Record>,
-    /// Earlier versions of each key. Without memory while no key has any, as after a compaction.
-    older: Vec<Option<Older>>,
-    /// Number of keys with earlier versions.
-    older_count: usize,
+    /// Keys with earlier versions.
+    has_older: KeyBits,
+    /// Earlier versions of those keys only, in their order.
+    older: Vec<Older>,
 }
 
 impl VersionList {
@@ -28,7 +32,8 @@ impl VersionList {
     pub(super) fn at(&self, at: usize) -> Versions<'_> {
         Versions {
             newest: &self.newest[at],
-            older: self.older.get(at).unwrap_or(&None),
+            list: self,
+            at,
         }
     }
 
@@ -41,19 +46,16 @@ impl VersionList {
     pub(super) fn insert(&mut self, at: usize, first: Record) {
         keys::grow(&mut self.newest);
         self.newest.insert(at, first);
-        if self.older_count > 0 {
-            keys::grow(&mut self.older);
-            self.older.insert(at, None);
-        }
+        self.has_older.insert(at, false);
     }
 
     /// Removes a key that has one version left.
     pub(super) fn remove(&mut self, at: usize) -> Record {
-        if self.older_count > 0 {
-            let older = self.older.remove(at);
-            assert!(older.is_none(), "a key with several versions is removed");
-            keys::shrink(&mut self.older);
-        }
+        assert!(
+            !self.has_older.contains(at),
+            "a key with several versions is removed"
+        );
+        self.has_older.remove(at);
         let last = self.newest.remove(at);
         keys::shrink(&mut self.newest);
         last
@@ -61,40 +63,50 @@ impl VersionList {
 
     /// Takes all keys from a place on away.
     pub(super) fn split_off(&mut self, at: usize) -> VersionList {
-        let mut right = VersionList {
+        let older = self
+            .older
+            .drain(self.has_older.count_before(at)..)
+            .collect();
+        self.shrink_older();
+        VersionList {
             newest: keys::split_off(&mut self.newest, at),
-            ..VersionList::default()
-        };
-        if self.older_count > 0 {
-            right.older = keys::split_off(&mut self.older, at);
-            right.set_older_count(right.older.iter().flatten().count());
-            self.set_older_count(self.older_count - right.older_count);
+            has_older: self.has_older.split_off(at),
+            older,
         }
-        right
     }
 
     /// Adds keys that follow those here.
     pub(super) fn append(&mut self, mut right: VersionList) {
-        self.older_count += right.older_count;
-        if self.older_count > 0 {
-            self.allocate_older();
-            right.allocate_older();
-            keys::append(&mut self.older, right.older);
-        }
+        self.has_older.append(self.newest.len(), right.has_older);
+        self.older.reserve_exact(right.older.len());
+        self.older.append(&mut right.older);
         keys::append(&mut self.newest, right.newest);
     }
 
-    fn allocate_older(&mut self) {
-        if self.older.is_empty() {
-            self.older.reserve_exact(self.newest.capacity());
-            self.older.resize(self.newest.len(), None);
-        }
+    /// Returns the index in `older` of a key with earlier versions.
+    fn older_index(&self, at: usize) -> Option<usize> {
+        let has_older = self.has_older.contains(at);
+        has_older.then(|| self.has_older.count_before(at))
     }
 
-    fn set_older_count(&mut self, count: usize) {
-        self.older_count = count;
-        if count == 0 {
-            self.older = Vec::new();
+    /// Returns the earlier versions of a key, which the caller must not leave empty.
+    fn older_or_new(&mut self, at: usize) -> &mut Older {
+        let index = self.has_older.count_before(at);
+        if !self.has_older.contains(at) {
+            self.has_older.set(at, true);
+            if self.older.len() == self.older.capacity() {
+                let more = (self.older.len() / 4).next_multiple_of(OLDER_GROWTH_MIN);
+                self.older.reserve_exact(more.max(OLDER_GROWTH_MIN));
+            }
+            self.older.insert(index, Older::new());
+        }
+        &mut self.older[index]
+    }
+
+    fn shrink_older(&mut self) {
+        if self.older.is_empty() || self.older.capacity() > 2 * self.older.len() + OLDER_GROWTH_MIN
+        {
+            self.older.shrink_to_fit();
         }
     }
 }
@@ -103,8 +115,8 @@ impl VersionList {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Versions<'a> {
     newest: &'a Record,
-    /// Not read before it is needed, because it is in another cache line.
-    older: &'a Option<Older>,
+    list: &'a VersionList,
+    at: usize,
 }
 
 impl<'a> Versions<'a> {
@@ -113,14 +125,13 @@ impl<'a> Versions<'a> {
         self.newest
     }
 
-    /// Loads the address of the earlier versions.
-    pub(super) fn prefetch_address(self) {
-        std::hint::black_box(self.older.is_some());
-    }
-
     /// Loads the memory that [`VersionsMut::push`] reads beside the newest version.
     pub(super) fn prefetch_older(self) {
-        std::hint::black_box(self.older.as_ref().map(|older| older.len()));
+        std::hint::black_box(self.older().map(Older::len));
+    }
+
+    fn older(self) -> Option<&'a Older> {
+        Some(&self.list.older[self.list.older_index(self.at)?])
     }
 
     /// Returns the value at main revision `main`, unless the key did not exist then.
@@ -133,7 +144,7 @@ impl<'a> Versions<'a> {
         if self.newest.revision() == revision {
             return Some(self.newest);
         }
-        let older = self.older.as_ref()?;
+        let older = self.older()?;
         let at = older
             .binary_search_by_key(&revision, Record::revision)
             .ok()?;
@@ -146,14 +157,14 @@ impl<'a> Versions<'a> {
         if self.newest.main() <= main {
             return Some(self.newest);
         }
-        let older = self.older.as_ref()?;
+        let older = self.older()?;
         let after = older.partition_point(|record| record.main() <= main);
         older.get(after.checked_sub(1)?)
     }
 
     /// Returns all versions, oldest first.
     pub(super) fn all(self) -> impl Iterator<Item = &'a Record> {
-        let older = self.older.iter().flat_map(|older| older.iter());
+        let older = self.older().into_iter().flatten();
         older.chain([self.newest])
     }
 
@@ -188,19 +199,17 @@ impl VersionsMut<'_> {
             record.revision(),
             self.newest().revision()
         );
-        let list = &mut *self.list;
-        list.allocate_older();
-        list.older_count += usize::from(list.older[self.at].is_none());
-        let older = list.older[self.at].get_or_insert_default();
+        let before = std::mem::replace(&mut self.list.newest[self.at], record);
+        let older = self.list.older_or_new(self.at);
         if older.len() == older.capacity() {
             // Doubling would cost a further version twice its handle.
             let more = (older.len() / 2).next_multiple_of(2).max(2);
             // A reallocation would look up the old size in the allocator's tables, which are seldom cached.
             let mut grown = VecDeque::with_capacity(older.len() + more);
             grown.append(older);
-            **older = grown;
+            *older = grown;
         }
-        older.push_back(std::mem::replace(&mut list.newest[self.at], record));
+        older.push_back(before);
     }
 
     /// Takes the newest version off; `None` when it is the only one.
@@ -217,11 +226,13 @@ impl VersionsMut<'_> {
     /// Takes an earlier version off, and gives memory back.
     fn pop_older(&mut self, pop: fn(&mut VecDeque<Record>) -> Option<Record>) -> Option<Record> {
         let list = &mut *self.list;
-        let older = list.older.get_mut(self.at)?.as_mut()?;
+        let index = list.older_index(self.at)?;
+        let older = &mut list.older[index];
         let record = pop(older);
         if older.is_empty() {
-            list.older[self.at] = None;
-            list.set_older_count(list.older_count - 1);
+            list.older.remove(index);
+            list.has_older.set(self.at, false);
+            list.shrink_older();
         } else if older.capacity() > 16 && older.len() < older.capacity() / 2 {
             older.shrink_to(older.len() * 3 / 2);
         }
@@ -266,5 +277,10 @@ mod tests {
         check(&right, &[]);
         left.at_mut(1).pop_oldest();
         check(&left, &[&[1], &[3]]);
+        left.at_mut(1).push(record(5));
+        left.at_mut(0).push(record(6));
+        check(&left, &[&[1, 6], &[3, 5]]);
+        left.at_mut(0).pop_newest();
+        check(&left, &[&[1], &[3, 5]]);
     }
 }
