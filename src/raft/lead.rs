@@ -104,6 +104,21 @@ impl Raft {
         }
     }
 
+    /// Returns whether this member leads, and a majority keeps up without the `absent` voters: each of them has the commit
+    /// index durable. False during a hand-over, whose successor may be any voter.
+    #[must_use]
+    pub fn commits_without(&self, absent: impl Fn(MemberId) -> bool) -> bool {
+        if self.next_position().is_none() {
+            return false;
+        }
+        let commit = self.hard_state.commit;
+        let keeps_up = self.each_voter(self.durable >= commit, |progress| {
+            progress.state == ProgressState::Replicate && progress.counted_match() >= commit
+        });
+        let voters = self.membership().voters.iter().zip(keeps_up);
+        majority_value(voters.map(|(&voter, keeps_up)| keeps_up && !absent(voter)))
+    }
+
     /// Starts over with a follower whose connection is new: what was in flight may be lost.
     pub(super) fn on_follower_disconnected(&mut self, peer: MemberId) {
         if let Some(progress) = self.leading.progress.get_mut(&peer)

@@ -384,6 +384,31 @@ fn says(raft: &mut Raft, id: u64, durable: u64, verified: u64, now: Instant) {
     say(raft, MemberId(id), Body::AppendResponse(accepted), now);
 }
 
+/// Goal: a member counts as keeping up only with the commit index durable, the leader too. A hand-over needs every voter.
+#[test]
+fn spare_voters() {
+    let now = Instant(0) + Duration::from_secs(5);
+    let mut raft = leader_of_five(now);
+    let spare = |raft: &Raft| {
+        let is_spare = |id: &u64| raft.commits_without(|voter| voter.0 == *id);
+        (8..=11).filter(is_spare).collect::<Vec<_>>()
+    };
+    says(&mut raft, 8, 2, 2, now);
+    says(&mut raft, 9, 2, 2, now);
+    assert_eq!(spare(&raft), [10, 11]);
+    raft.append(10);
+    for from in [8, 10, 11] {
+        says(&mut raft, from, 3, 3, now);
+    }
+    assert_eq!((raft.commit(), spare(&raft)), (Index(3), vec![9]));
+    raft.log_durable(Index(3), &mut Vec::new());
+    assert_eq!(spare(&raft), [8, 9, 10, 11]);
+    assert!(!raft.commits_without(|voter| voter.0 >= 10));
+    raft.transfer_leader(None, now)
+        .expect("a follower is active");
+    assert_eq!(spare(&raft), [0; 0]);
+}
+
 /// Goal: a lease counts no member whose log may end with another membership than the leader's. It must hold an entry of
 /// the leader's own term, not only the one that turned leases on.
 #[test]

@@ -72,6 +72,12 @@ impl CommitNotices {
         }
     }
 
+    /// Returns whether clients of this follower may wait for commits.
+    pub(super) fn has_waiting_clients(&self, follower: MemberId, now: Instant) -> bool {
+        let follower = self.followers.get(&follower);
+        follower.is_some_and(|follower| now < follower.clients_wait_until)
+    }
+
     /// Sends the notices that must not wait any longer. Returns the deadline of the others.
     pub(super) fn release(
         &mut self,
@@ -104,7 +110,7 @@ impl Follower {
     }
 }
 
-fn append_of(message: &PeerMessage) -> Option<&Append> {
+pub(super) fn append_of(message: &PeerMessage) -> Option<&Append> {
     if let PeerMessage::Raft { message, .. } = message
         && let Body::Append(append) = &message.body
     {

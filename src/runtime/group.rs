@@ -19,8 +19,10 @@ use super::executor::sleep;
 use super::fatal::fatal;
 use super::log_reads::LogReads;
 use super::mailbox::{Receiver, Sender, mailbox};
+use super::spare_followers::SpareFollowers;
 use crate::base::limits::PEER_EVENTS_PER_TURN_MAX;
 use crate::base::{FeatureLevel, Incarnation, Instant, MemberId};
+use crate::raft::Raft;
 use crate::shard::Shard;
 use crate::shard::event::{
     Admission, Effects, EndReason, Event, KnownMembers, LogRead, PeerMessage,
@@ -83,8 +85,9 @@ pub(super) struct Group {
     /// Timer that fires at the shard's next deadline or earlier.
     deadline: Option<(Instant, Timer)>,
     notices: CommitNotices,
-    /// Timer for the notices that are held.
-    notices_due: Option<Timer>,
+    spares: SpareFollowers,
+    /// Timer for the notices and batches that are held.
+    held_due: Option<Timer>,
     announcer: Announcer,
     /// Whether this member was removed.
     removed: bool,
@@ -107,7 +110,8 @@ impl Group {
             others: Vec::new(),
             deadline: None,
             notices: CommitNotices::default(),
-            notices_due: None,
+            spares: SpareFollowers::default(),
+            held_due: None,
             announcer: Announcer::default(),
             removed: false,
         }
@@ -131,7 +135,7 @@ impl Group {
             self.reads.push_back(read);
         }
         let due = self
-            .notices_due
+            .held_due
             .take_if(|timer| timer.as_mut().poll(cx).is_ready());
         due.is_some()
             || !(self.events.is_empty() && self.stored_events.is_empty() && self.reads.is_empty())
@@ -185,10 +189,11 @@ impl Group {
             self.peers.set_admission(admission);
         }
         self.follow_membership(shard);
-        let now = std::cell::LazyCell::new(|| self.clock.now());
+        let clock = self.clock;
+        let now = std::cell::LazyCell::new(|| clock.now());
         for (to, message) in effects.messages.drain(..) {
             if let Some(message) = self.notices.filter(to, message, *now) {
-                self.peers.send(to, message);
+                self.send(to, message, shard.raft(), *now);
             }
         }
         for read in effects.log_reads.drain(..) {
@@ -213,10 +218,8 @@ impl Group {
 
     /// Ends a turn: sends the messages, arms the timer, and logs changes.
     pub(super) fn end_turn(&mut self, shard: &Shard, now: Instant) {
-        let due = self
-            .notices
-            .release(now, |to, notice| self.peers.send(to, notice));
-        self.notices_due = due.map(|due| Box::pin(sleep(due.since(self.clock.now()))) as Timer);
+        let due = self.release_held(shard.raft(), now);
+        self.held_due = due.map(|due| Box::pin(sleep(due.since(self.clock.now()))) as Timer);
         self.peers.flush();
         self.arm(shard.next_deadline(), now);
         // A removed member knows no leader any more, and needs none.
@@ -225,12 +228,41 @@ impl Group {
         }
     }
 
+    /// Queues a message, or adds it to the batch of a spare follower.
+    fn send(&mut self, to: MemberId, message: PeerMessage, raft: &Raft, now: Instant) {
+        let is_spare = |spares: &SpareFollowers| {
+            !self.notices.has_waiting_clients(to, now)
+                && raft.commits_without(|voter| voter == to || spares.holds(voter))
+        };
+        let send = |to, message| self.peers.send(to, message);
+        self.spares.pass(to, message, now, is_spare, send);
+    }
+
+    /// Queues the notices and batches that must not wait any longer. Returns the deadline of the others.
+    fn release_held(&mut self, raft: &Raft, now: Instant) -> Option<Instant> {
+        let mut notices = Vec::new();
+        let notices_due = self
+            .notices
+            .release(now, |to, notice| notices.push((to, notice)));
+        for (to, notice) in notices {
+            self.send(to, notice, raft, now);
+        }
+        let is_needed = |to| {
+            self.notices.has_waiting_clients(to, now) || !raft.commits_without(|voter| voter == to)
+        };
+        let send = |to, message| self.peers.send(to, message);
+        let batches_due = self.spares.release(raft.commit(), now, is_needed, send);
+        notices_due.into_iter().chain(batches_due).min()
+    }
+
     fn follow_membership(&mut self, shard: &Shard) {
         let changes = shard.membership_changes();
         if self.membership_changes == Some(changes) {
             return;
         }
         self.membership_changes = Some(changes);
+        self.spares
+            .reset(|to, message| self.peers.send(to, message));
         self.notices.reset(|to, notice| self.peers.send(to, notice));
         let own = shard.raft().id();
         let members = shard.members_at_head().into_iter();

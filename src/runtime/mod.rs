@@ -39,6 +39,7 @@ pub mod recovery;
 pub mod router;
 pub mod scrub;
 pub mod signals;
+mod spare_followers;
 pub mod stats;
 pub mod survey;
 pub mod systemd;
