@@ -97,7 +97,7 @@ pub const ACCEPTS_PER_TURN_MAX: usize = 64;
 pub const TURN_MAX: Duration = Duration::from_millis(1);
 /// A task that never has to wait works for so long before the others of its core run.
 pub const TASK_BUDGET_MAX: Duration = TURN_MAX;
-/// Between two heartbeats of a core that had nothing to do at the first: what a lost wake-up costs at most.
+/// Between two heartbeats of a core that had nothing to do at the first, within a tenth: what a lost wake-up costs at most.
 pub const HEARTBEAT_IDLE: Duration = Duration::from_millis(TICK_MILLIS);
 /// Between two heartbeats of a core that had requests in flight at the first.
 pub const HEARTBEAT_BUSY: Duration = Duration::from_millis(2);

@@ -37,14 +37,6 @@ impl Clock {
         let since_origin = since_boot().saturating_sub(self.origin);
         Instant::default() + Duration::from_secs(1) + since_origin
     }
-
-    /// Returns the time until a multiple of `interval`: at least a tenth of it. Timers that use this share their wakes.
-    #[must_use]
-    pub fn until_beat(&self, interval: Duration) -> Duration {
-        let earliest = self.now() + interval / 10;
-        let beat = Instant(earliest.0.next_multiple_of(interval.as_nanos() as u64));
-        beat.since(earliest) + interval / 10
-    }
 }
 
 impl Default for Clock {

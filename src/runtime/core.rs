@@ -27,15 +27,14 @@ use super::executor::{TaskBudget, sleep};
 use super::fatal::fatal;
 use super::fence::Fence;
 use super::group::{Group, Peers};
+use super::heartbeat::{self, Tick};
 use super::mailbox::{Receiver, SendError, Sender};
 use super::router::{Doorbell, Outbound, Router, Session};
 use super::scrub::Scrubbed;
 use super::signals::Signal;
 use super::stats::CoreStats;
 use super::timing::Timing;
-use crate::base::limits::{
-    FEED_STEPS, MEMORY_MEASURE_IDLE, SEAL_IDLE_MICROS, STOP_SECONDS_MAX, TICK_MILLIS,
-};
+use crate::base::limits::{FEED_STEPS, MEMORY_MEASURE_IDLE, SEAL_IDLE_MICROS, STOP_SECONDS_MAX};
 use crate::base::{CoreId, Instant, ShardId};
 use crate::keyspace::steps::Steps;
 use crate::shard::Shard;
@@ -132,7 +131,6 @@ struct Gathered {
     done: VecDeque<LogDone<LogBytes>>,
     prepared: VecDeque<DiskResponse>,
     checkpoint: VecDeque<CheckpointResponse>,
-    tick: bool,
     /// Set when the shard's deadline has passed between two ticks.
     deadline: bool,
     sealing: bool,
@@ -151,7 +149,7 @@ pub struct Turns {
     spare: Option<PreparedSegment>,
     /// Segments to recycle that the disk thread has not accepted yet, oldest first.
     needless: VecDeque<PathBuf>,
-    tick: Timer,
+    tick: Tick,
     /// Set while the log is idle and not sealed. The next commit cancels it, which saves a wake.
     seal: Option<Timer>,
     last_write: Instant,
@@ -181,15 +179,12 @@ impl Turns {
         let group = Group::new(peers, core.clock, core.log_directory.clone());
         let outgoing = core.cores.iter().map(|_| Vec::new()).collect();
         Turns {
-            gathered: Gathered {
-                tick: true,
-                ..Gathered::default()
-            },
+            gathered: Gathered::default(),
             effects: Effects::default(),
             spare: None,
             session: core.router.open(),
             needless: VecDeque::new(),
-            tick: Box::pin(sleep(Duration::from_millis(TICK_MILLIS))),
+            tick: Tick::new(),
             seal: None,
             last_write: Instant::default(),
             pause: None,
@@ -305,15 +300,7 @@ impl Turns {
             gathered.checkpoint.push_back(answer);
             ready = true;
         }
-        if self.tick.as_mut().poll(cx).is_ready() {
-            self.tick = Box::pin(sleep(
-                core.clock.until_beat(Duration::from_millis(TICK_MILLIS)),
-            ));
-            // A new timer is armed by its first poll.
-            let _armed = self.tick.as_mut().poll(cx);
-            gathered.tick = true;
-            ready = true;
-        }
+        ready |= self.tick.poll_overdue(cx);
         ready |= self.group.poll_gather(cx);
         if self.group.poll_deadline(cx) {
             gathered.deadline = true;
@@ -336,6 +323,8 @@ impl Turns {
 
     fn turn(&mut self) {
         let now = self.core.clock.now();
+        heartbeat::share_wake(now);
+        let tick = self.tick.take(now);
         if self.fence.is_some() {
             return self.fenced_turn(now);
         }
@@ -411,7 +400,6 @@ impl Turns {
             };
             self.hand_in(event, now, steps);
         }
-        let tick = std::mem::take(&mut self.gathered.tick);
         if std::mem::take(&mut self.gathered.deadline) || tick {
             if tick {
                 self.measure_memory(now);

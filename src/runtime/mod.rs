@@ -21,6 +21,7 @@ pub mod executor;
 pub mod fatal;
 mod fence;
 pub mod group;
+mod heartbeat;
 mod log_reads;
 pub mod mailbox;
 pub mod meters;

@@ -10,15 +10,13 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
-use rustix::thread::gettid;
 
-use super::clock::Clock;
 use super::executor::{self, IO_MEMORY_BYTES, Queue};
 use super::fatal::fatal;
+use super::heartbeat;
 use super::stats::CoreStats;
 use super::watchdog::Watchdog;
 use crate::base::CoreId;
-use crate::base::limits::{HEARTBEAT_BUSY, HEARTBEAT_IDLE};
 
 /// CPUs that the operator requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -259,7 +257,7 @@ where
             .spin_before_park(spin.unwrap_or_default())
             .spawn(move || async move {
                 let stats = Arc::clone(&core.stats);
-                executor::spawn_local(Queue::Shard, heartbeat(Arc::clone(&stats))).detach();
+                executor::spawn_local(Queue::Shard, heartbeat::beat(Arc::clone(&stats))).detach();
                 executor::spawn_local(Queue::Shard, work(core, input, Ready(report))).await;
                 stats.end();
             })
@@ -316,20 +314,10 @@ impl Cores {
     }
 }
 
-/// Wakes the executor at intervals, because it may have lost a wake-up.
-async fn heartbeat(stats: Arc<CoreStats>) {
-    stats.set_thread(gettid());
-    loop {
-        stats.heartbeat();
-        let busy = stats.is_busy();
-        let idle = Clock::new().until_beat(HEARTBEAT_IDLE).min(HEARTBEAT_IDLE);
-        executor::sleep(if busy { HEARTBEAT_BUSY } else { idle }).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::limits::HEARTBEAT_IDLE;
 
     /// Goal: every request selects its CPUs, or is refused with the allowed ones.
     #[test]
