@@ -142,14 +142,16 @@ fn run_recover(words: &[String]) -> ExitCode {
         }
     }
     let is_path = |path: &str| !path.is_empty() && !path.starts_with('-');
-    if is_confirmed == target.is_some() || !target.is_none_or(is_path) {
+    let invocation = read_configuration(&flags);
+    let prints = matches!(invocation, Ok(Invocation::Print(_)));
+    if !prints && (is_confirmed == target.is_some() || !target.is_none_or(is_path)) {
         eprintln!(
             "kontiki: recover needs one of two flags. {SALVAGE} DIRECTORY copies all that holds into a new directory. \
              {ACCEPT_CUT} deletes the damaged end of a log, with all writes in it, for ever"
         );
         return ExitCode::from(EXIT_SETTINGS);
     }
-    match read_configuration(&flags) {
+    match invocation {
         Ok(Invocation::Run(config, _)) => match target {
             Some(target) => server::salvage(&config, Path::new(target))
                 .map_or_else(|error| fail(&error), |lines| print(&lines)),

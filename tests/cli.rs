@@ -29,8 +29,8 @@ fn check_refused(arguments: &[&str], code: i32, message: &str) {
 /// Goal: help and version go to standard output and succeed.
 #[test]
 fn help_and_version() {
-    for flag in ["--help", "-h"] {
-        let output = kontiki(&[flag]);
+    for words in [&["--help"][..], &["-h"], &["recover", "--help"]] {
+        let output = kontiki(words);
         assert!(output.status.success());
         assert!(String::from_utf8_lossy(&output.stdout).contains("--listen-client-urls"));
     }
