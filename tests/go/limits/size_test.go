@@ -159,12 +159,18 @@ func TestWrittenBytes(t *testing.T) {
 	const rounds, puts = 6, 100_000
 	bothKinds(t, func(t *testing.T, m *member.Member, l load) {
 		value := strings.Repeat("v", 1024)
-		for range rounds {
-			spread(64, puts, func(int) { member.Must(l.Put(l.ctx, fmt.Sprint("k/", rand.IntN(100_000)), value)) })
-			l.compact()
+		before := 0.0
+		// A new member fills each new segment with zeros first. Later it uses its segments again.
+		for _, phase := range []string{"new member", "later"} {
+			for range rounds {
+				spread(64, puts, func(int) { member.Must(l.Put(l.ctx, fmt.Sprint("k/", rand.IntN(100_000)), value)) })
+				l.compact()
+			}
+			found := regexp.MustCompile(`\nwrite_bytes: (\d+)`).FindSubmatch(member.Must(os.ReadFile(fmt.Sprintf("/proc/%d/io", m.Pid()))))[1]
+			written := member.Must(strconv.ParseFloat(string(found), 64))
+			t.Logf("%s: %.2f bytes written per byte put", phase, (written-before)/(rounds*puts*1024))
+			before = written
 		}
-		written := regexp.MustCompile(`\nwrite_bytes: (\d+)`).FindSubmatch(member.Must(os.ReadFile(fmt.Sprintf("/proc/%d/io", m.Pid()))))[1]
-		t.Logf("%.2f bytes written per byte put", member.Must(strconv.ParseFloat(string(written), 64))/(rounds*puts*1024))
 	})
 }
 
