@@ -1,4 +1,5 @@
 //! Reads, writes and removes large files in small steps, so that a commit of the log waits for one step at most.
+//! Marks them to be overwritten in place on btrfs.
 //!
 //! Everything here blocks: call it on background threads only.
 
@@ -7,7 +8,9 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
-use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+use rustix::fs::{
+    IFlags, OFlags, fcntl_getfl, fcntl_setfl, fstatfs, ioctl_getflags, ioctl_setflags,
+};
 
 use super::pace;
 use crate::base::limits::MIB;
@@ -75,6 +78,20 @@ pub(super) fn unlink(path: &Path) -> io::Result<Option<File>> {
     std::fs::remove_file(path)?;
     File::open(path.parent().expect("a file is in a directory"))?.sync_all()?;
     Ok(file.filter(|file| file.metadata().is_ok_and(|found| found.nlink() == 0)))
+}
+
+/// Turns off copy-on-write for a file. Ignores errors: only btrfs supports the flag, and only for empty files.
+pub(super) fn disable_copy_on_write(file: &File) {
+    let _ = ioctl_setflags(file, IFlags::NOCOW);
+}
+
+/// Returns whether [`disable_copy_on_write`] took effect on a file.
+pub(super) fn is_copy_on_write_disabled(file: &File) -> bool {
+    ioctl_getflags(file).is_ok_and(|flags| flags.contains(IFlags::NOCOW))
+}
+
+pub(super) fn is_on_btrfs(file: &File) -> io::Result<bool> {
+    Ok(fstatfs(file)?.f_type == libc::BTRFS_SUPER_MAGIC)
 }
 
 #[cfg(test)]

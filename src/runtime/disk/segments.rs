@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
-use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, fstatvfs, ioctl_setflags};
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::param::page_size;
 use rustix::process::geteuid;
 
@@ -322,8 +322,8 @@ impl Worker {
             // It may be a recycled file, which keeps its blocks.
             let mut options = File::options();
             let file = options.write(true).create(true).open(&unfinished)?;
-            // Only btrfs knows it. Otherwise each commit there would need new space, and the log has its own checksums.
-            let _ = ioctl_setflags(&file, IFlags::NOCOW);
+            // Otherwise each commit on btrfs would need new space, and the log has its own checksums.
+            bulk::disable_copy_on_write(&file);
             let size = self.settings.segment_size_bytes;
             allocate(&file, size)?;
             write_zeros(&file, size, self.settings.mode)?;
@@ -388,7 +388,7 @@ fn check_room(file: &File, size_bytes: u64) -> io::Result<()> {
     let space = fstatvfs(file)?;
     let mut blocks = space.f_bavail;
     // Root may use further blocks. On btrfs these are for metadata.
-    if geteuid().is_root() && fstatfs(file)?.f_type != libc::BTRFS_SUPER_MAGIC {
+    if geteuid().is_root() && !bulk::is_on_btrfs(file)? {
         blocks = blocks.max(space.f_bfree.saturating_sub(INTERNAL_BLOCKS_MAX));
     }
     let is_reported = space.f_blocks > 0;

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
 use crate::base::limits::MIB;
@@ -27,16 +27,15 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
         .truncate(false)
         .open(path)?;
     if file.metadata()?.len() == 0 {
-        // Only btrfs knows it, and only for empty files. Otherwise a checkpoint there would need room beside its reserve.
-        let _ = ioctl_setflags(&file, IFlags::NOCOW);
+        // Otherwise a checkpoint on btrfs would need room beside its reserve.
+        bulk::disable_copy_on_write(&file);
     }
     Ok(file)
 }
 
 /// Returns whether the file of an old checkpoint can be a reserve. On btrfs, the files of older versions cannot.
 pub(super) fn is_usable(file: &File) -> bool {
-    let is_btrfs = fstatfs(file).is_ok_and(|found| found.f_type == libc::BTRFS_SUPER_MAGIC);
-    !is_btrfs || ioctl_getflags(file).is_ok_and(|flags| flags.contains(IFlags::NOCOW))
+    !bulk::is_on_btrfs(file).unwrap_or(false) || bulk::is_copy_on_write_disabled(file)
 }
 
 /// Grows or shrinks the reserve to `wanted_bytes`, or to the available space. Returns its size.
