@@ -94,7 +94,7 @@ pub(super) struct Member {
 impl Member {
     /// Opens the directories of `config`, for each shard.
     pub(super) fn open(config: &Config) -> Result<Vec<Member>, OfflineError> {
-        let shards = Member::open_without_logs(config)?;
+        let shards = Member::open_allowing_missing_logs(config)?;
         match shards.iter().find(|shard| !shard.has_log) {
             Some(shard) => Err(IdentityError::LogMissing {
                 path: shard.log.clone(),
@@ -104,8 +104,8 @@ impl Member {
         }
     }
 
-    /// Opens them also if the log of a shard is gone.
-    pub(super) fn open_without_logs(config: &Config) -> Result<Vec<Member>, OfflineError> {
+    /// Opens the directories like [`Self::open`], even if the log of a shard is gone.
+    pub(super) fn open_allowing_missing_logs(config: &Config) -> Result<Vec<Member>, OfflineError> {
         let nobody = || OfflineError::NoMember {
             directory: config.data_dir.clone(),
         };

@@ -63,7 +63,7 @@ pub enum SalvageError {
 /// [`SalvageError`].
 pub fn salvage(config: &Config, target: &Path) -> Result<String, SalvageError> {
     refuse_content(target)?;
-    let shards = Member::open_without_logs(config)?;
+    let shards = Member::open_allowing_missing_logs(config)?;
     let (mut lines, mut states) = (String::new(), Vec::<FirstState>::new());
     for shard in &shards {
         let salvaged = shard.salvage_best()?;
