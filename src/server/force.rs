@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 
 use super::offline::{Member, OfflineError};
 use super::restore::{FirstState, NewMember, RestoreError};
-use crate::base::ClusterId;
 use crate::base::limits::SHARDS_MAX;
 use crate::checkpoint::CheckpointId;
 use crate::config::{Config, Founding};
@@ -95,7 +94,7 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
         tracing::info!("--force-new-cluster has nothing to do: this member is the only one");
         return Ok(());
     }
-    let cluster = ClusterId(identity::random_u64().map_err(ForceError::Random)? | 1);
+    let cluster = identity::random_cluster_id().map_err(ForceError::Random)?;
     let path = config.data_dir.join(DECIDED).with_extension("tmp");
     remove_directory(&path)?;
     let states = replayed.into_iter().map(|mut shard| {

@@ -15,7 +15,7 @@ use super::restore::{FIRST, FirstState, NewMember, RestoreError, refuse_content}
 use crate::base::limits::{
     CHECKPOINT_BLOCK_BYTES, PAGE_SIZE_BYTES, SALVAGE_GAPS_SHOWN_MAX, SALVAGE_LEASE_SECONDS,
 };
-use crate::base::{ClusterId, Index, Term};
+use crate::base::{Index, Term};
 use crate::checkpoint::salvage::{Losses, Salvager};
 use crate::checkpoint::scan::Found;
 use crate::checkpoint::{CheckpointError, Source, check_origin};
@@ -88,7 +88,7 @@ pub fn salvage(config: &Config, target: &Path) -> Result<String, SalvageError> {
         "off"
     };
     let old = &shards[0].identity;
-    let cluster = ClusterId(identity::random_u64().map_err(SalvageError::Random)? | 1);
+    let cluster = identity::random_cluster_id().map_err(SalvageError::Random)?;
     NewMember {
         data_dir: target,
         wal_dir: None,

@@ -342,6 +342,14 @@ pub fn random_u64() -> io::Result<u64> {
     Ok(u64::from_ne_bytes(bytes))
 }
 
+/// Returns a random id for a new cluster. It is never zero.
+///
+/// # Errors
+/// Those of [`random_u64`].
+pub fn random_cluster_id() -> io::Result<ClusterId> {
+    Ok(ClusterId(random_u64()? | 1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
