@@ -15,7 +15,7 @@ pub mod revision;
 pub mod steps;
 
 mod record;
-mod span;
+pub(crate) mod span;
 
 mod branch;
 mod history;

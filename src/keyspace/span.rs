@@ -8,14 +8,14 @@ use super::request::KeyRange;
 
 /// A possibly empty interval of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(crate) struct Span {
     pub(super) start: Bound<Bytes>,
     pub(super) end: Bound<Bytes>,
 }
 
 impl Span {
     /// The keys that etcd means by `key` and `range_end`.
-    pub(super) fn new(key: Bytes, range_end: Bytes) -> Span {
+    pub(crate) fn new(key: Bytes, range_end: Bytes) -> Span {
         let end = match range_end.as_ref() {
             [] => Bound::Included(key.clone()),
             [0] => Bound::Unbounded,
@@ -54,7 +54,7 @@ impl Span {
     }
 
     /// Whether `key` lies inside.
-    pub(super) fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.starts_by(key) && !self.ends_before(key)
     }
 

@@ -22,6 +22,7 @@ use crate::keyspace::digest::Digest;
 use crate::keyspace::effects::ArchivedEffect;
 use crate::keyspace::leases::Grant;
 use crate::keyspace::revision::{FIRST_MAIN, Revision};
+use crate::keyspace::span::Span;
 use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
 
 /// Key of the deletion that makes the new revision.
@@ -316,16 +317,15 @@ impl Salvage {
     }
 
     fn keys_in(&self, first: &[u8], range_end: &[u8]) -> Vec<Bytes> {
+        let span = Span::new(
+            Bytes::copy_from_slice(first),
+            Bytes::copy_from_slice(range_end),
+        );
         let from = self
             .keys
             .range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
-        let is_within = |key: &&Bytes| match range_end {
-            [] => key[..] == *first,
-            [0] => true,
-            end => key[..] < *end,
-        };
         from.map(|(key, _)| key)
-            .take_while(is_within)
+            .take_while(|key| span.contains(key))
             .cloned()
             .collect()
     }
