@@ -17,6 +17,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::auth::AuthTable;
 use crate::keyspace::digest::Digest;
 use crate::keyspace::leases::Grant;
+use crate::keyspace::live::LiveVersion;
 use crate::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
 
@@ -164,21 +165,12 @@ pub(super) fn damaged(bucket: &'static str, key: &[u8]) -> ImportError {
     ImportError::Record { bucket, key }
 }
 
-/// Newest version of a key before the history.
-struct Base {
-    revision: Revision,
-    create: i64,
-    version: i64,
-    lease: LeaseId,
-    value: Vec<u8>,
-}
-
 /// State being built: first what was live before the floor, in the order of the keys, then the history.
 struct Builder {
     mark: StateMark,
     state: StateBuilder,
     /// None once the history has begun.
-    base: Option<BTreeMap<Vec<u8>, Base>>,
+    base: Option<BTreeMap<Vec<u8>, LiveVersion>>,
     /// Changes of the floor's revision that the state has.
     at_floor: u32,
 }
@@ -205,12 +197,12 @@ impl Builder {
             if is_tombstone {
                 base.remove(record.key);
             } else {
-                let version = Base {
+                let version = LiveVersion {
                     revision,
                     create: record.create,
                     version: record.version,
                     lease: record.lease,
-                    value: record.value.to_vec(),
+                    value: record.value.into(),
                 };
                 base.insert(record.key.to_vec(), version);
             }
@@ -224,7 +216,7 @@ impl Builder {
             self.fill_floor(1)?;
         }
         let version = if is_tombstone {
-            tombstone(revision, record.key)
+            StateVersion::tombstone(record.key, revision)
         } else {
             StateVersion {
                 key: record.key,
@@ -239,21 +231,10 @@ impl Builder {
     }
 
     fn begin_history(&mut self) -> Result<(), StateError> {
-        let Some(mut base) = self.base.take() else {
-            return Ok(());
-        };
-        // Each is freed as soon as the state has it.
-        while let Some((key, base)) = base.pop_first() {
-            self.state.push(&StateVersion {
-                key: &key,
-                revision: base.revision,
-                create: base.create,
-                version: base.version,
-                lease: base.lease,
-                value: &base.value,
-            })?;
+        match self.base.take() {
+            Some(base) => self.state.push_live_versions(base),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Replaces lost deletions at the floor, so that it has at least `count` changes.
@@ -267,7 +248,8 @@ impl Builder {
                 main: floor,
                 sub: self.at_floor,
             };
-            self.state.push(&tombstone(revision, NO_KEY))?;
+            self.state
+                .push(&StateVersion::tombstone(NO_KEY, revision))?;
             self.at_floor += 1;
         }
         Ok(())
@@ -277,16 +259,5 @@ impl Builder {
         self.begin_history()?;
         self.fill_floor(1)?;
         self.state.finish()
-    }
-}
-
-fn tombstone(revision: Revision, key: &[u8]) -> StateVersion<'_> {
-    StateVersion {
-        key,
-        revision,
-        create: 0,
-        version: 0,
-        lease: LeaseId(0),
-        value: &[],
     }
 }

@@ -40,6 +40,7 @@ mod answer;
 pub mod compact;
 pub mod digest;
 pub mod events;
+pub(crate) mod live;
 pub mod state;
 
 use std::collections::VecDeque;

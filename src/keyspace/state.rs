@@ -76,6 +76,18 @@ pub struct StateVersion<'a> {
 }
 
 impl<'a> StateVersion<'a> {
+    /// Returns the deletion of `key` at `revision`.
+    pub(crate) fn tombstone(key: &'a [u8], revision: Revision) -> StateVersion<'a> {
+        StateVersion {
+            key,
+            revision,
+            create: 0,
+            version: 0,
+            lease: LeaseId(0),
+            value: &[],
+        }
+    }
+
     fn of(key: &'a [u8], record: &'a Record) -> StateVersion<'a> {
         StateVersion {
             key,

@@ -21,6 +21,7 @@ use crate::keyspace::auth::{AuthTable, Change};
 use crate::keyspace::digest::Digest;
 use crate::keyspace::effects::ArchivedEffect;
 use crate::keyspace::leases::Grant;
+use crate::keyspace::live::LiveVersion;
 use crate::keyspace::revision::{FIRST_MAIN, Revision};
 use crate::keyspace::span::Span;
 use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
@@ -28,18 +29,9 @@ use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
 /// Key of the deletion that makes the new revision.
 const NO_KEY: &[u8] = b"\0deleted when the state was salvaged";
 
-/// Newest known version of a live key.
-struct Live {
-    revision: Revision,
-    create: i64,
-    version: i64,
-    lease: LeaseId,
-    value: Box<[u8]>,
-}
-
 /// A state being salvaged: first the items of a checkpoint, then the commits of the log, then [`Self::end_log`].
 pub struct Salvage {
-    keys: BTreeMap<Bytes, Live>,
+    keys: BTreeMap<Bytes, LiveVersion>,
     /// Time to live of each lease, in seconds.
     leases: BTreeMap<LeaseId, i64>,
     /// Keys of each lease.
@@ -98,7 +90,7 @@ impl Salvage {
                 self.revision = self.revision.max(version.revision.main);
                 self.remove(version.key);
                 if version.create != 0 {
-                    let live = Live {
+                    let live = LiveVersion {
                         revision: version.revision,
                         create: version.create,
                         version: version.version,
@@ -208,25 +200,8 @@ impl Salvage {
         for (id, ttl_seconds) in self.leases {
             builder.push_lease(id, Grant::without_generation(ttl_seconds))?;
         }
-        // Each is freed as soon as the keyspace has it.
-        while let Some((key, live)) = self.keys.pop_first() {
-            builder.push(&StateVersion {
-                key: &key,
-                revision: live.revision,
-                create: live.create,
-                version: live.version,
-                lease: live.lease,
-                value: &live.value,
-            })?;
-        }
-        builder.push(&StateVersion {
-            key: NO_KEY,
-            revision: Revision { main, sub: 0 },
-            create: 0,
-            version: 0,
-            lease: LeaseId(0),
-            value: &[],
-        })?;
+        builder.push_live_versions(self.keys)?;
+        builder.push(&StateVersion::tombstone(NO_KEY, Revision { main, sub: 0 }))?;
         Ok((builder.finish()?, self.auth))
     }
 
@@ -280,7 +255,7 @@ impl Salvage {
             match effect {
                 ArchivedEffect::Put { key, value, lease } => {
                     let before = self.remove(key);
-                    let live = Live {
+                    let live = LiveVersion {
                         revision: Revision { main, sub },
                         create: before.as_ref().map_or(main, |before| before.create),
                         version: before.map_or(1, |before| before.version + 1),
@@ -330,7 +305,7 @@ impl Salvage {
             .collect()
     }
 
-    fn insert(&mut self, key: &[u8], live: Live) {
+    fn insert(&mut self, key: &[u8], live: LiveVersion) {
         let key = Bytes::copy_from_slice(key);
         if live.lease != LeaseId(0) {
             self.attached.insert((live.lease, key.clone()));
@@ -338,7 +313,7 @@ impl Salvage {
         self.keys.insert(key, live);
     }
 
-    fn remove(&mut self, key: &[u8]) -> Option<Live> {
+    fn remove(&mut self, key: &[u8]) -> Option<LiveVersion> {
         let (key, live) = self.keys.remove_entry(key)?;
         self.attached.remove(&(live.lease, key));
         Some(live)
