@@ -3,6 +3,8 @@
 //! For data of which no other member and no backup has a copy. Changes no log and no checkpoint of the damaged directory. The new
 //! member is the only one of a new cluster, so old members cannot interfere.
 
+mod report;
+
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io;
@@ -12,9 +14,7 @@ use std::path::{Path, PathBuf};
 
 use super::offline::{Member, OfflineError};
 use super::restore::{FIRST, FirstState, NewMember, RestoreError, refuse_content};
-use crate::base::limits::{
-    CHECKPOINT_BLOCK_BYTES, PAGE_SIZE_BYTES, SALVAGE_GAPS_SHOWN_MAX, SALVAGE_LEASE_SECONDS,
-};
+use crate::base::limits::{CHECKPOINT_BLOCK_BYTES, PAGE_SIZE_BYTES};
 use crate::base::{Index, Term};
 use crate::checkpoint::salvage::{Losses, Salvager};
 use crate::checkpoint::scan::Found;
@@ -134,61 +134,10 @@ impl Salvaged {
         checkpoint.is_none_or(|(_, losses)| losses.is_whole)
     }
 
-    fn is_whole(&self) -> bool {
-        self.has_whole_checkpoint() && self.gaps.is_empty() && self.log_damage.is_none()
-    }
-
     /// Returns whether nothing up to `index` is lost.
     fn has_all_through(&self, index: Index) -> bool {
         let has_no_gap = self.gaps.first().is_none_or(|gap| *gap.start() > index);
         self.has_whole_checkpoint() && has_no_gap && self.state.index() >= index
-    }
-
-    fn describe(&self, lines: &mut String) {
-        if let Some((path, losses)) = &self.checkpoint {
-            let (path, mended, lost) = (path.display(), losses.mended_blocks, losses.lost_blocks);
-            if mended > 0 {
-                let _ = writeln!(
-                    lines,
-                    "mended      {path}: blocks with one flipped bit: {mended}"
-                );
-            }
-            if lost > 0 {
-                let _ = writeln!(lines, "LOST        {path}: blocks of 64 KiB: {lost}");
-            } else if !losses.is_whole {
-                let _ = writeln!(
-                    lines,
-                    "LOST        {path}: it is cut off, or has parts of another checkpoint"
-                );
-            }
-        }
-        if let Some(damage) = &self.log_damage {
-            let _ = writeln!(lines, "LOST        a part of the log: {damage}");
-        }
-        for gap in self.gaps.iter().take(SALVAGE_GAPS_SHOWN_MAX) {
-            let _ = writeln!(
-                lines,
-                "LOST        entries {} to {} of the log",
-                gap.start(),
-                gap.end()
-            );
-        }
-        if let further @ 1.. = self.gaps.len().saturating_sub(SALVAGE_GAPS_SHOWN_MAX) {
-            let _ = writeln!(lines, "LOST        further parts of the log: {further}");
-        }
-        if let count @ 1.. = self.state.lost_leases().len() {
-            let _ = writeln!(
-                lines,
-                "LOST        grants of leases: {count}. Their keys are deleted {SALVAGE_LEASE_SECONDS} s after the start, unless \
-                 clients renew them"
-            );
-        }
-        let outcome = if self.is_whole() {
-            "none is known to be lost"
-        } else {
-            "keys, leases and permissions may be missing, out of date, or back after their deletion"
-        };
-        let _ = writeln!(lines, "keys        {}; {outcome}", self.state.key_count());
     }
 }
 
