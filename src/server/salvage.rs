@@ -67,8 +67,9 @@ pub fn salvage(config: &Config, target: &Path) -> Result<String, SalvageError> {
     let (mut lines, mut states) = (String::new(), Vec::<FirstState>::new());
     for shard in &shards {
         let salvaged = shard.salvage_best()?;
+        let log_damage = shard.log_damage(salvaged.log_start);
         lines += &shard.heading();
-        salvaged.describe(&mut lines);
+        salvaged.describe(log_damage.as_deref(), &mut lines);
         let (keyspace, own) = salvaged.state.finish(FIRST.index)?;
         // The other shards only have copies of the root shard's users and roles.
         let auth = match states.first() {
@@ -124,8 +125,8 @@ struct Salvaged {
     state: Salvage,
     checkpoint: Option<(PathBuf, Losses)>,
     gaps: Vec<RangeInclusive<Index>>,
-    /// First damage of the log. No gap shows a lost end, or a lost cut.
-    log_damage: Option<String>,
+    /// Index and checkpoint behind which a start would read the log.
+    log_start: (Index, Option<wal::Checkpoint>),
 }
 
 impl Salvaged {
@@ -145,20 +146,26 @@ impl Member {
     /// Uses the newest checkpoint. If that is damaged, prefers an older one or none, provided that the log leads from there to it.
     fn salvage_best(&self) -> Result<Salvaged, SalvageError> {
         let found = checkpoints_in(&self.checkpoints).map_err(OfflineError::from)?;
-        let newest = self.salvage_from(found.first())?;
+        let newest = self.begin_with(found.first())?;
         let Some((index, ..)) = found.first().filter(|_| !newest.has_whole_checkpoint()) else {
-            return Ok(newest);
+            return self.apply_log(newest);
         };
+        // Two states may not fit in memory, so the last resort reads this checkpoint again.
+        drop(newest);
         for older in found[1..].iter().map(Some).chain([None]) {
-            let older = self.salvage_from(older)?;
-            if older.has_all_through(*index) {
-                return Ok(older);
+            let older = self.begin_with(older)?;
+            if older.has_whole_checkpoint() {
+                let older = self.apply_log(older)?;
+                if older.has_all_through(*index) {
+                    return Ok(older);
+                }
             }
         }
-        Ok(newest)
+        self.apply_log(self.begin_with(found.first())?)
     }
 
-    fn salvage_from(
+    /// Returns the state of a checkpoint, or the empty state. Does not read the log.
+    fn begin_with(
         &self,
         file: Option<&(Index, Source, PathBuf)>,
     ) -> Result<Salvaged, SalvageError> {
@@ -171,37 +178,42 @@ impl Member {
             None => None,
         };
         let is_own = file.is_some_and(|(_, source, _)| *source == Source::Log);
-        let log_damage = self.log_damage(&state, is_own);
-        if self.has_log {
-            self.salvage_log(&mut state)?;
-        }
-        // An earlier start may have cut the log.
-        let committed = self.known.rebuild.as_ref().map(|rebuild| rebuild.through);
+        let (index, term) = (state.index(), state.term());
+        let led_to = if is_own { index } else { Index(0) };
+        let base = (term > Term(0)).then_some(wal::Checkpoint { term, led_to });
         Ok(Salvaged {
-            gaps: state.end_log(committed.unwrap_or_default()),
-            log_damage,
-            checkpoint,
             state,
+            checkpoint,
+            gaps: Vec::new(),
+            log_start: (index, base),
         })
     }
 
-    /// Judges the log behind the checkpoint of `state`, as a start would. `is_own` says that the log once led there.
-    fn log_damage(&self, state: &Salvage, is_own: bool) -> Option<String> {
+    /// Applies the log to the result of [`Self::begin_with`], and notes the gaps.
+    fn apply_log(&self, mut salvaged: Salvaged) -> Result<Salvaged, SalvageError> {
+        if self.has_log {
+            self.salvage_log(&mut salvaged.state)?;
+        }
+        // An earlier start may have cut the log.
+        let committed = self.known.rebuild.as_ref().map(|rebuild| rebuild.through);
+        salvaged.gaps = salvaged.state.end_log(committed.unwrap_or_default());
+        Ok(salvaged)
+    }
+
+    /// Returns the first damage of the log behind `start`, as a start would judge it. No gap shows a lost end, or a lost cut.
+    fn log_damage(&self, start: (Index, Option<wal::Checkpoint>)) -> Option<String> {
         if !self.has_log {
             return Some(format!(
                 "{} is gone, or is another member's. If --wal-dir is missing or its disk is not mounted, mend that and salvage again",
                 self.log.display()
             ));
         }
-        let (index, term) = (state.index(), state.term());
-        let led_to = if is_own { index } else { Index(0) };
-        let checkpoint = (term > Term(0)).then_some(wal::Checkpoint { term, led_to });
         let (identity, was_cut) = (self.log_identity(), self.known.just_cut);
         let found = read_log(
             &self.log,
             self.geometry,
             identity,
-            (index, checkpoint),
+            start,
             was_cut,
             &mut drop,
         );

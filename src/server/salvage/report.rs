@@ -7,7 +7,7 @@ use crate::base::limits::{SALVAGE_GAPS_SHOWN_MAX, SALVAGE_LEASE_SECONDS};
 
 impl Salvaged {
     /// Appends the report to `lines`.
-    pub(super) fn describe(&self, lines: &mut String) {
+    pub(super) fn describe(&self, log_damage: Option<&str>, lines: &mut String) {
         if let Some((path, losses)) = &self.checkpoint {
             let (path, mended, lost) = (path.display(), losses.mended_blocks, losses.lost_blocks);
             if mended > 0 {
@@ -25,7 +25,7 @@ impl Salvaged {
                 );
             }
         }
-        if let Some(damage) = &self.log_damage {
+        if let Some(damage) = log_damage {
             let _ = writeln!(lines, "LOST        a part of the log: {damage}");
         }
         for gap in self.gaps.iter().take(SALVAGE_GAPS_SHOWN_MAX) {
@@ -46,15 +46,12 @@ impl Salvaged {
                  clients renew them"
             );
         }
-        let outcome = if self.is_whole() {
+        let is_whole = self.has_whole_checkpoint() && self.gaps.is_empty() && log_damage.is_none();
+        let outcome = if is_whole {
             "none is known to be lost"
         } else {
             "keys, leases and permissions may be missing, out of date, or back after their deletion"
         };
         let _ = writeln!(lines, "keys        {}; {outcome}", self.state.key_count());
-    }
-
-    fn is_whole(&self) -> bool {
-        self.has_whole_checkpoint() && self.gaps.is_empty() && self.log_damage.is_none()
     }
 }
