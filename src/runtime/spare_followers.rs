@@ -1,8 +1,8 @@
 //! Sends entries in batches to the followers that a commit does not need, while writes follow each other closely.
 //!
-//! A follower is *spare* if the other voters are a majority and keep up. It then gets the appends of up to [`LAG_MAX`] together,
-//! and wakes and syncs once for all of them. If an entry is not committed within [`PATIENCE`], the batch leaves at once. The
-//! follower that acknowledges later becomes the spare one. To consensus this is a message that is late.
+//! A follower is *spare* if the last commit did not need it, and the other voters still keep up. It then gets the appends of up to
+//! [`LAG_MAX`] together, and wakes and syncs once for all of them. If an entry is not committed within [`PATIENCE`], the batch leaves
+//! at once. To consensus a held append is a message that is late.
 //!
 //! ```text
 //! writes      1   2   3   4   5   6
@@ -20,11 +20,11 @@ use crate::shard::event::PeerMessage;
 
 /// Longest delay of an append, and so of the watches and serializable reads of a spare follower.
 const LAG_MAX: Duration = Duration::from_millis(5);
-/// Longest delay of an entry that is not committed. A needed member that stalls costs a write that much.
+/// Longest delay of an entry that is not committed. Where commits take longer, batches cover this time only.
 const PATIENCE: Duration = Duration::from_millis(1);
 /// Longest time between two writes that follow each other closely. A batch of fewer writes would save nothing.
 const GAP_MAX: Duration = Duration::from_millis(1);
-/// Bytes of the entries of a batch. A larger commit costs more than its wakes.
+/// Bytes of the entries of a batch. Beside the cost of more bytes, the saved wakes do not matter.
 const BATCH_BYTES_MAX: u64 = 64 * KIB;
 /// Appends of a batch.
 const BATCH_APPENDS_MAX: usize = 32;
@@ -33,6 +33,8 @@ const BATCH_APPENDS_MAX: usize = 32;
 #[derive(Default)]
 pub(super) struct SpareFollowers {
     followers: BTreeMap<MemberId, Follower>,
+    /// Commit index at the end of the last turn.
+    commit: Index,
 }
 
 #[derive(Default)]
@@ -42,6 +44,8 @@ struct Follower {
     batch_bytes: u64,
     /// Time of the last append with entries, whether it was held or not.
     last_entries: Instant,
+    /// Whether the last commit did not need this follower. After a pause, the fastest and the slowest both have all entries.
+    was_spare: bool,
 }
 
 struct Held {
@@ -105,7 +109,11 @@ impl SpareFollowers {
         is_needed: impl Fn(MemberId) -> bool,
         mut send: impl FnMut(MemberId, PeerMessage),
     ) -> Option<Instant> {
+        let has_committed = std::mem::replace(&mut self.commit, commit) != commit;
         let deadlines = self.followers.iter_mut().filter_map(|(&to, follower)| {
+            if has_committed {
+                follower.was_spare = !is_needed(to);
+            }
             let due = follower.due(commit)?;
             if now < due && !is_needed(to) {
                 return Some(due);
@@ -130,6 +138,7 @@ impl Follower {
         let follows_closely =
             has_entries && now < std::mem::replace(&mut self.last_entries, now) + GAP_MAX;
         (follows_closely || !self.batch.is_empty())
+            && self.was_spare
             && self.batch.len() < BATCH_APPENDS_MAX
             && self.batch_bytes + size_bytes <= BATCH_BYTES_MAX
     }
@@ -151,6 +160,7 @@ mod tests {
     use super::*;
     use crate::base::{Incarnation, Term};
     use crate::raft::{Append, Entries, Message, Position, TermRun};
+    use crate::runtime::commit_notices::append_of;
 
     const TO: MemberId = MemberId(2);
     const NOW: Instant = Instant(1_000_000_000);
@@ -184,7 +194,7 @@ mod tests {
 
     /// Returns the last index of an append, and zero for any other message.
     fn index_of(message: &PeerMessage) -> u64 {
-        super::super::commit_notices::append_of(message).map_or(0, |append| append.last().0)
+        append_of(message).map_or(0, |append| append.last().0)
     }
 
     /// Returns what leaves, by [`index_of`].
@@ -210,9 +220,21 @@ mod tests {
     /// Holds the entries 2 and 3.
     fn holding() -> SpareFollowers {
         let mut spares = SpareFollowers::default();
-        let sent = [1, 2, 3].map(|index| pass(&mut spares, entry(index, 1), NOW));
-        assert_eq!(sent, [vec![1], vec![], vec![]]);
+        assert_eq!(pass(&mut spares, entry(1, 1), NOW), [1]);
+        release(&mut spares, 1, NOW);
+        let sent = [2, 3].map(|index| pass(&mut spares, entry(index, 1), NOW));
+        assert_eq!(sent, [[0; 0]; 2]);
         spares
+    }
+
+    /// Goal: the follower that made the last commit's majority stays prompt after a slower one has caught up.
+    #[test]
+    fn faster_follower_is_not_spare() {
+        let mut spares = SpareFollowers::default();
+        pass(&mut spares, entry(1, 1), NOW);
+        spares.release(Index(1), NOW, |_| true, |_, _| {});
+        release(&mut spares, 1, NOW);
+        assert_eq!(pass(&mut spares, entry(2, 1), NOW), [2]);
     }
 
     /// Goal: committed entries leave together after the lag, and a lone write after them leaves at once.
