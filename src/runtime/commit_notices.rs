@@ -97,10 +97,11 @@ impl CommitNotices {
             .min()
     }
 
-    /// Sends all notices, and forgets the followers.
-    pub(super) fn reset(&mut self, send: impl FnMut(MemberId, PeerMessage)) {
+    /// Sends all notices, and forgets the followers without recent clients.
+    pub(super) fn reset(&mut self, now: Instant, send: impl FnMut(MemberId, PeerMessage)) {
         self.release(Instant(u64::MAX), send);
-        self.followers.clear();
+        self.followers
+            .retain(|_, follower| now < follower.clients_wait_until);
     }
 }
 
@@ -205,5 +206,7 @@ mod tests {
         assert_eq!(release(&mut notices, NOW), (1, None));
         assert!(leaves(&mut notices, 1, NOW));
         assert!(leaves(&mut notices, 0, NOW));
+        notices.reset(NOW, |_, _| {});
+        assert!(notices.has_waiting_clients(TO, NOW));
     }
 }

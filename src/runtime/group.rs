@@ -263,7 +263,8 @@ impl Group {
         self.membership_changes = Some(changes);
         self.spares
             .reset(|to, message| self.peers.send(to, message));
-        self.notices.reset(|to, notice| self.peers.send(to, notice));
+        self.notices
+            .reset(self.clock.now(), |to, notice| self.peers.send(to, notice));
         let own = shard.raft().id();
         let members = shard.members_at_head().into_iter();
         let others: Vec<(MemberId, Vec<String>)> = members
