@@ -97,12 +97,12 @@ pub const ACCEPTS_PER_TURN_MAX: usize = 64;
 pub const TURN_MAX: Duration = Duration::from_millis(1);
 /// A task that never has to wait works for so long before the others of its core run.
 pub const TASK_BUDGET_MAX: Duration = TURN_MAX;
-/// Between two heartbeats of a core that had nothing to do at the first, within a tenth: what a lost wake-up costs at most.
-pub const HEARTBEAT_IDLE: Duration = Duration::from_millis(TICK_MILLIS);
+/// Longest time between two heartbeats of an idle core: what a lost wake-up costs at most. Longer than a late tick.
+pub const HEARTBEAT_IDLE: Duration = Duration::from_millis(TICK_MILLIS + 10);
 /// Between two heartbeats of a core that had requests in flight at the first.
 pub const HEARTBEAT_BUSY: Duration = Duration::from_millis(2);
 /// A core without a heartbeat for this long is counted and logged.
-pub const CORE_FROZEN: Duration = Duration::from_millis(300);
+pub const CORE_FROZEN: Duration = Duration::from_millis(330);
 // One look without a beat is normal: a beat may come just before one and the next just after another.
 const _: () = assert!(CORE_FROZEN.as_millis() >= 3 * HEARTBEAT_IDLE.as_millis());
 /// A core without a heartbeat for this long ends the process: it holds leadership and connections hostage.

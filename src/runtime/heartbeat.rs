@@ -1,7 +1,7 @@
 //! Heartbeat of a core: wakes the executor at intervals, because it may have lost a wake-up.
 //!
-//! Wakes are the main cost of a member with little load. So periodic work has no wake of its own if it can: this heartbeat and a
-//! shard's [`Tick`] come a little early when a turn runs anyway, as for a heartbeat of consensus.
+//! Wakes are the main cost of a member with little load. So periodic work has no wake of its own if it can: the heartbeat and a
+//! shard's [`Tick`] come a little early when a turn runs anyway, such as for a message of the leader.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -22,6 +22,7 @@ use crate::base::limits::{HEARTBEAT_BUSY, HEARTBEAT_IDLE, TICK_MILLIS};
 /// Time by which periodic work may come early or late. Timers are late by it, so that a wake at the exact interval comes first.
 const SLACK: Duration = Duration::from_millis(5);
 const TICK: Duration = Duration::from_millis(TICK_MILLIS);
+const _: () = assert!(HEARTBEAT_IDLE.as_millis() > TICK.as_millis() + SLACK.as_millis());
 
 thread_local! {
     /// Waker of this core's heartbeat, while it sleeps.
@@ -38,8 +39,7 @@ pub(super) async fn beat(stats: Arc<CoreStats>) {
         let (earliest, latest) = if stats.is_busy() {
             (HEARTBEAT_BUSY / 2, HEARTBEAT_BUSY)
         } else {
-            // Later than the timer of a tick.
-            (HEARTBEAT_IDLE - SLACK, HEARTBEAT_IDLE + 2 * SLACK)
+            (TICK - SLACK, HEARTBEAT_IDLE)
         };
         EARLIEST.set(Clock::new().now() + earliest);
         let mut timer = pin!(sleep(latest));
