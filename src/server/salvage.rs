@@ -200,7 +200,7 @@ impl Member {
         Ok(salvaged)
     }
 
-    /// Returns the first damage of the log behind `start`, as a start would judge it. No gap shows a lost end, or a lost cut.
+    /// Returns the first damage of the log behind `start`, as a start would judge it. Gaps do not reveal a lost end or cut.
     fn log_damage(&self, start: (Index, Option<wal::Checkpoint>)) -> Option<String> {
         if !self.has_log {
             return Some(format!(
