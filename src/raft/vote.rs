@@ -335,6 +335,20 @@ impl Raft {
             }
         }
         self.send_vote_response(from, &request, granted, outputs);
+        if self.campaigns_instead(&request) {
+            self.pre_campaign(outputs);
+        }
+    }
+
+    /// Returns whether this member misses its leader too, and rejects a pre-vote only because its own log is more complete.
+    /// Waiting for its own timeout would prolong the time without a leader. Holds once for each leader that is lost.
+    fn campaigns_instead(&self, request: &VoteRequest) -> bool {
+        let misses_leader = self.leader.is_some() && !self.has_active_leader();
+        misses_leader
+            && request.term > self.hard_state.term
+            && !self.is_up_to_date(request)
+            && self.pre_vote
+            && self.may_campaign()
     }
 
     fn on_vote(&mut self, from: MemberId, request: VoteRequest, outputs: &mut Vec<Output>) {

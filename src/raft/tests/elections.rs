@@ -54,3 +54,42 @@ fn candidates_without_a_chance() {
     assert_eq!(asks(5, longer, at(3_980)), (Term(5), Role::Follower));
     assert_eq!(asks(5, longer, at(4_970)), (Term(5), Role::Follower));
 }
+
+/// Goal: if the first follower to miss the leader lacks entries, a follower that has them campaigns without further wait.
+#[test]
+fn complete_log_campaigns_instead() {
+    let (leader, behind) = (MemberId(8), MemberId(9));
+    let at = |ms| Instant(0) + Duration::from_millis(ms);
+    let role_after_request = |last: u64, now| {
+        let mut terms = LogTerms::default();
+        terms.append(Term(2), 10);
+        terms.append(Term(2), 10);
+        let recovered = HardState {
+            term: Term(2),
+            vote: None,
+            commit: Index(0),
+        };
+        let mut raft = Raft::new(config(&[ME, leader, behind]), recovered, terms, Index(2));
+        let heartbeat = Heartbeat {
+            commit: Index(0),
+            sent: at(0),
+            context: None,
+            digest: None,
+        };
+        say(&mut raft, leader, Body::Heartbeat(heartbeat), at(0));
+        let request = VoteRequest {
+            pre: true,
+            term: Term(3),
+            last: Position {
+                term: Term(2),
+                index: Index(last),
+            },
+            transfer: false,
+        };
+        say(&mut raft, behind, Body::VoteRequest(request), now);
+        raft.role()
+    };
+    assert_eq!(role_after_request(1, at(999)), Role::Follower);
+    assert_eq!(role_after_request(1, at(1_000)), Role::PreCandidate);
+    assert_eq!(role_after_request(2, at(1_000)), Role::Follower);
+}
