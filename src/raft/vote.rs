@@ -98,11 +98,12 @@ impl Raft {
         } else {
             self.election_timeout
         };
-        let spread = u64::try_from(shortest.as_nanos())
-            .unwrap_or(u64::MAX)
-            .max(1);
-        self.election.deadline =
-            Some(self.now + shortest + Duration::from_nanos(self.prng.below(spread)));
+        self.election.deadline = Some(self.now + shortest + self.random_span(shortest));
+    }
+
+    fn random_span(&mut self, below: Duration) -> Duration {
+        let below = u64::try_from(below.as_nanos()).unwrap_or(u64::MAX).max(1);
+        Duration::from_nanos(self.prng.below(below))
     }
 
     /// Notes that the connection to the leader is closed: the lost leader no longer keeps this member from voting.
@@ -335,20 +336,17 @@ impl Raft {
             }
         }
         self.send_vote_response(from, &request, granted, outputs);
-        if self.campaigns_instead(&request) {
-            self.pre_campaign(outputs);
+        let misses_leader = self.leader.is_some() && !self.has_active_leader();
+        if misses_leader && request.term > self.hard_state.term && !self.is_up_to_date(&request) {
+            self.campaign_soon();
         }
     }
 
-    /// Returns whether this member misses its leader too, and rejects a pre-vote only because its own log is more complete.
-    /// Waiting for its own timeout would prolong the time without a leader. Holds once for each leader that is lost.
-    fn campaigns_instead(&self, request: &VoteRequest) -> bool {
-        let misses_leader = self.leader.is_some() && !self.has_active_leader();
-        misses_leader
-            && request.term > self.hard_state.term
-            && !self.is_up_to_date(request)
-            && self.pre_vote
-            && self.may_campaign()
+    /// Shortens the election timeout, because the first follower to miss the leader lacks entries and may not win. The time is
+    /// random: several followers with complete logs would split the vote.
+    fn campaign_soon(&mut self) {
+        let soon = self.now + self.random_span(self.heartbeat_interval);
+        self.election.deadline = self.election.deadline.map(|deadline| deadline.min(soon));
     }
 
     fn on_vote(&mut self, from: MemberId, request: VoteRequest, outputs: &mut Vec<Output>) {

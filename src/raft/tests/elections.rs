@@ -55,7 +55,7 @@ fn candidates_without_a_chance() {
     assert_eq!(asks(5, longer, at(4_970)), (Term(5), Role::Follower));
 }
 
-/// Goal: if the first follower to miss the leader lacks entries, a follower that has them campaigns without further wait.
+/// Goal: if the first follower to miss the leader lacks entries, a follower that has them campaigns within a heartbeat interval.
 #[test]
 fn complete_log_campaigns_instead() {
     let (leader, behind) = (MemberId(8), MemberId(9));
@@ -87,6 +87,7 @@ fn complete_log_campaigns_instead() {
             transfer: false,
         };
         say(&mut raft, behind, Body::VoteRequest(request), now);
+        raft.tick(now + raft.heartbeat_interval, &mut Vec::new());
         raft.role()
     };
     assert_eq!(role_after_request(1, at(999)), Role::Follower);
