@@ -17,7 +17,7 @@ pub(super) struct Leaf {
     keys: Keys,
     /// Versions of each key.
     versions: VersionList,
-    /// Keys whose newest version is a value.
+    /// Set for each key with a value as its newest version.
     live: KeyBits,
 }
 

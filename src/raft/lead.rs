@@ -105,7 +105,7 @@ impl Raft {
     }
 
     /// Returns whether this member leads, and a majority keeps up without the `absent` voters: each of them has the commit
-    /// index durable. False during a hand-over, whose successor may be any voter.
+    /// index durable. False during a hand-over, because its successor needs all entries.
     #[must_use]
     pub fn commits_without(&self, absent: impl Fn(MemberId) -> bool) -> bool {
         if self.next_position().is_none() {
