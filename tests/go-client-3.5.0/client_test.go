@@ -58,7 +58,9 @@ func TestThreeEndpoints(t *testing.T) {
 		short, cancel := context.WithTimeout(ctx, shortDeadline)
 		defer cancel()
 		_, err := client.Put(short, "k", "without majority")
-		if !errors.Is(err, context.DeadlineExceeded) && status.Code(err) != codes.DeadlineExceeded {
+		// The server has the same deadline, and its error may arrive first.
+		timedOut := err != nil && err.Error() == "etcdserver: request timed out"
+		if !timedOut && !errors.Is(err, context.DeadlineExceeded) && status.Code(err) != codes.DeadlineExceeded {
 			t.Errorf("put without a majority: got %v, want the deadline's error", err)
 		}
 	})
