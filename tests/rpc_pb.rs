@@ -59,9 +59,9 @@ fn generated_code_is_current() {
 }
 
 fn check(root: &Path, name: &str, generated: &[u8]) {
-    let path = root.join("src/api/pb").join(name);
+    let path = root.join("src/etcd/api/pb").join(name);
     if std::env::var_os("REWRITE").is_some() {
-        std::fs::write(&path, generated).expect("src/api/pb is writable");
+        std::fs::write(&path, generated).expect("src/etcd/api/pb is writable");
     }
     let present = std::fs::read(&path).expect("generated files are checked in");
     assert!(

@@ -15,9 +15,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki::base::{HardState, Incarnation, Index, Instant, MemberId, Term};
-use kontiki::raft::{Body, Config, LogTerms, Membership, Message, Output, Raft, Role, Windows};
-use kontiki::runtime::clock::Clock;
+use kontiki_engine::base::{HardState, Incarnation, Index, Instant, MemberId, Term};
+use kontiki_engine::raft::{
+    Body, Config, LogTerms, Membership, Message, Output, Raft, Role, Windows,
+};
+use kontiki_node::runtime::clock::Clock;
 use raft::eraftpb;
 use raft::storage::MemStorage;
 use raft::{RawNode, StateRole};

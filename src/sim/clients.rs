@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use kontiki_engine::base::{LeaseId, ShardId};
+use kontiki_engine::shard::event::{
+    Answer, Caller, ClientRequest, Event, Refusal, Request, Response, Ticket,
+};
+
 use super::checker::history::Outcome;
 use super::checker::{Promise, Verdict, broken};
 use super::clock::Moment;
@@ -11,10 +16,6 @@ use super::operator::OPERATOR_CORE;
 use super::siblings::{SIBLING_CORE, lease_of};
 use super::trace::What;
 use super::workload::LEASES_USED;
-use crate::base::{LeaseId, ShardId};
-use crate::shard::event::{
-    Answer, Caller, ClientRequest, Event, Refusal, Request, Response, Ticket,
-};
 
 /// Grace period after the faults end; from then on every request must succeed.
 const CALM_GRACE: Duration = Duration::from_secs(10);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::Instant;
+use kontiki_engine::base::Instant;
 
 /// Point of simulated time, in nanoseconds since the run began. No member knows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -7,6 +7,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kontiki_engine::base::limits::SIM_MEMBERS_MAX;
+use kontiki_engine::base::{Incarnation, Index, MemberId, ShardId};
+use kontiki_engine::keyspace::events::EventFilter;
+use kontiki_engine::keyspace::request::KeyRange;
+use kontiki_engine::shard::event::{
+    Answer, CheckpointRead, ClientRequest, Effects, Event, KnownMembers, LogRead,
+};
+use kontiki_engine::wal::SegmentSequence;
+
 use super::Options;
 use super::checker::history::History;
 use super::checker::leases::Leases;
@@ -31,14 +40,6 @@ use super::siblings::Siblings;
 use super::trace::{Line, Trace, What};
 use super::watchers::Watchers;
 use super::workload::Workload;
-use crate::base::limits::SIM_MEMBERS_MAX;
-use crate::base::{Incarnation, Index, MemberId, ShardId};
-use crate::keyspace::events::EventFilter;
-use crate::keyspace::request::KeyRange;
-use crate::shard::event::{
-    Answer, CheckpointRead, ClientRequest, Effects, Event, KnownMembers, LogRead,
-};
-use crate::wal::SegmentSequence;
 
 /// Planned event. A number names a member. Events of a life that has ended are dropped.
 #[derive(Debug)]

@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
+use kontiki_engine::base::ShardId;
+use kontiki_engine::raft::Windows;
+use kontiki_engine::shard::Prefixes;
+use kontiki_engine::shard::checkpoints::CheckpointLimits;
+use kontiki_engine::shard::members::MembershipRules;
+use kontiki_engine::wal::Geometry;
+
 use super::dice::Dice;
 use super::network::Weather;
-use crate::base::ShardId;
-use crate::raft::Windows;
-use crate::shard::Prefixes;
-use crate::shard::checkpoints::CheckpointLimits;
-use crate::shard::members::MembershipRules;
-use crate::wal::Geometry;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

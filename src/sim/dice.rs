@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::base::prng::Prng;
+use kontiki_engine::base::prng::Prng;
 
 /// Parts per million: the unit of probabilities here.
 pub const MILLION: u64 = 1_000_000;

@@ -9,13 +9,14 @@ mod loss;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
+use kontiki_engine::base::{Index, Instant};
+use kontiki_engine::wal::{Cut, Geometry, SegmentFile, SegmentSequence};
+
 pub use self::checkpoints::CheckpointName;
 use self::loss::LostFiles;
 pub use self::loss::{Damage, Loss};
 use super::dice::Dice;
-use crate::base::limits::PAGE_SIZE_BYTES;
-use crate::base::{Index, Instant};
-use crate::wal::{Cut, Geometry, SegmentFile, SegmentSequence};
 
 /// Unit that a disk writes atomically.
 pub const SECTOR_SIZE_BYTES: usize = 512;

@@ -11,11 +11,12 @@
 
 use std::time::Duration;
 
+use kontiki_engine::raft::Role;
+
 use super::cluster::{Cluster, Next, Phase};
 use super::conditions::FaultKind;
 use super::member::Member;
 use super::trace::What;
-use crate::raft::Role;
 
 /// Attempts per run, while some members have not met.
 const TRIES: u64 = 12;

@@ -5,6 +5,9 @@
 
 use std::time::Duration;
 
+use kontiki_engine::base::{Instant, Term};
+use kontiki_engine::raft::{Role, majority_size};
+
 use super::clock::Moment;
 use super::cluster::{Cluster, Next, Phase};
 use super::conditions::FaultKind;
@@ -12,8 +15,6 @@ use super::disk::{Damage, Loss, Tear};
 use super::member::{Directory, DiskFaults, Member, Trap, drift_ppm, member_id};
 use super::network::Weather;
 use super::trace::What;
-use crate::base::{Instant, Term};
-use crate::raft::{Role, majority_size};
 
 /// Most effects until a trap springs.
 const TRAP_EFFECTS_MAX: u64 = 60;

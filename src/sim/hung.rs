@@ -6,12 +6,13 @@
 
 use std::time::Duration;
 
+use kontiki_engine::raft::Role;
+
 use super::checker::{Promise, Verdict, broken};
 use super::clock::Moment;
 use super::cluster::{Cluster, Next, Phase};
 use super::member::{member_id, member_number};
 use super::trace::What;
-use crate::raft::Role;
 
 /// Time from the start of the calm until a disk hangs in it.
 pub(super) const CALM_HANG_BEGINS: Duration = Duration::from_secs(4);

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use kontiki_engine::shard::event::EndReason;
+
 use super::checker::{Promise, Verdict, broken};
 use super::cluster::{Cluster, Next};
 use super::disk::Tear;
 use super::member::{Started, member_id};
 use super::trace::{StartFailure, What};
-use crate::shard::event::EndReason;
 
 /// Time to notice a closed connection, or to make one.
 const CONNECT_TIME: Duration = Duration::from_millis(1);
@@ -235,7 +236,7 @@ mod tests {
     /// Goal: a member that starts on a slow disk counts as disturbed until that ends, because its last writes have no seal yet.
     #[test]
     fn a_start_ends_no_disturbance() {
-        let mut cluster = Cluster::new(Options::of_seed(1), crate::base::ShardId::ROOT);
+        let mut cluster = Cluster::new(Options::of_seed(1), kontiki_engine::base::ShardId::ROOT);
         let slow_until = cluster.now.after(Duration::from_secs(4));
         cluster.members[0].faults.slow_until = slow_until;
         cluster.start(0).expect("an empty disk");

@@ -5,6 +5,19 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use kontiki_engine::base::limits::{PAGE_SIZE_BYTES, RECOVERY_CUTS_MAX};
+use kontiki_engine::base::planted::{Defect, Planted};
+use kontiki_engine::base::{ClusterId, FeatureLevel, Incarnation, Index, Instant, MemberId};
+use kontiki_engine::checkpoint::Source;
+use kontiki_engine::shard::event::{
+    Admission, Identity, KnownMembers, LogRead, Member as ShardMember,
+};
+use kontiki_engine::shard::{Settings, Shard};
+use kontiki_engine::wal::{
+    self, Appender, Commit, Geometry, LogIdentity, Outcome, Recovered, SegmentOpening,
+    SegmentSequence,
+};
+
 use super::clock::{Clock, Moment};
 use super::conditions::Conditions;
 use super::dice::Dice;
@@ -13,16 +26,6 @@ use super::recovery::{Found, recover};
 use super::trace::StartFailure;
 use super::watchers::Hub;
 use super::writes::CheckpointWrite;
-use crate::base::limits::{PAGE_SIZE_BYTES, RECOVERY_CUTS_MAX};
-use crate::base::planted::{Defect, Planted};
-use crate::base::{ClusterId, FeatureLevel, Incarnation, Index, Instant, MemberId};
-use crate::checkpoint::Source;
-use crate::shard::event::{Admission, Identity, KnownMembers, LogRead, Member as ShardMember};
-use crate::shard::{Settings, Shard};
-use crate::wal::{
-    self, Appender, Commit, Geometry, LogIdentity, Outcome, Recovered, SegmentOpening,
-    SegmentSequence,
-};
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 

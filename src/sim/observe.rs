@@ -1,15 +1,16 @@
 //! Observation of a member after each event: its term as leader, its log, its committed state.
 
+use kontiki_engine::base::Index;
+use kontiki_engine::keyspace::events::EventCursor;
+use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::raft::Role;
+use kontiki_engine::shard::event::Member;
+
 use super::checker::replicas::{Held, Life};
 use super::checker::{Promise, Verdict, broken};
 use super::cluster::Cluster;
 use super::member::{Process, Watched};
 use super::trace::What;
-use crate::base::Index;
-use crate::keyspace::events::EventCursor;
-use crate::keyspace::steps::Steps;
-use crate::raft::Role;
-use crate::shard::event::Member;
 
 /// Steps for the checkers' reading of the history: unlimited.
 const CHECKER_STEPS: usize = 1 << 30;
@@ -153,7 +154,7 @@ fn voters(members: &[Member]) -> usize {
     members.iter().filter(|member| !member.is_learner).count()
 }
 
-fn held(shard: &crate::shard::Shard, index: Index) -> Option<Held> {
+fn held(shard: &kontiki_engine::shard::Shard, index: Index) -> Option<Held> {
     Some(Held {
         index,
         term: shard.raft().log().term_at(index)?,

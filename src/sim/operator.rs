@@ -6,19 +6,20 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_engine::base::MemberId;
+use kontiki_engine::base::limits::SIM_MEMBERS_MAX;
+use kontiki_engine::raft::{ReadMode, Role};
+use kontiki_engine::shard::event::{
+    Answer, Caller, ClientRequest, LocalRequest, Member as Listed, MembershipRequest, Refusal,
+    Request, Response, Ticket,
+};
+
 use super::checker::{Promise, Verdict, broken};
 use super::clients::kind_of;
 use super::clock::Moment;
 use super::cluster::{Cluster, Next};
 use super::member::{Member, introduction, member_id, member_number};
 use super::trace::What;
-use crate::base::MemberId;
-use crate::base::limits::SIM_MEMBERS_MAX;
-use crate::raft::{ReadMode, Role};
-use crate::shard::event::{
-    Answer, Caller, ClientRequest, LocalRequest, Member as Listed, MembershipRequest, Refusal,
-    Request, Response, Ticket,
-};
 
 /// Core of the operator's requests.
 pub(super) const OPERATOR_CORE: u32 = 1;

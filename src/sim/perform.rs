@@ -4,15 +4,16 @@
 
 use std::time::Duration;
 
+use kontiki_engine::base::limits::{SEAL_IDLE_MICROS, TICK_MILLIS};
+use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::shard::event::{Event, Notice};
+
 use super::checker::Verdict;
 use super::cluster::{Cluster, Next};
 use super::member::{Watched, member_number};
 use super::siblings::News;
 use super::trace::What;
 use super::watchers::WATCH_CORE;
-use crate::base::limits::{SEAL_IDLE_MICROS, TICK_MILLIS};
-use crate::keyspace::steps::Steps;
-use crate::shard::event::{Event, Notice};
 
 /// Delay of timers: clocks are not exact, and a late member is not called again within one moment.
 const TICK_LATE: Duration = Duration::from_micros(50);

@@ -1,12 +1,13 @@
 //! Binding statements of a member, for the checker of pledges: votes and acknowledgements as they leave, changes of its
 //! log, and its memory at each start.
 
+use kontiki_engine::raft::{AppendResult, Body, Message, Standing};
+use kontiki_engine::shard::event::PeerMessage;
+
 use super::checker::Verdict;
 use super::checker::pledges::{Directory, Remembered};
 use super::cluster::Cluster;
 use super::member::member_id;
-use crate::raft::{AppendResult, Body, Message, Standing};
-use crate::shard::event::PeerMessage;
 
 impl Cluster {
     /// Checks a message that leaves a member.

@@ -3,15 +3,16 @@
 //! The product's own check of greetings, asked for both sides, decides whether a connection could exist. A member that
 //! is refused for its directory learns so at each attempt, as when it connects.
 
+use kontiki_engine::base::planted::Defect;
+use kontiki_engine::base::{FeatureLevel, Incarnation, Term};
+use kontiki_engine::raft::{Body, Message, PeerIncarnations};
+use kontiki_engine::shard::event::{Event, PeerMessage};
+
 use super::checker::Verdict;
 use super::cluster::{Cluster, Next};
 use super::member::member_id;
 use super::network::Fate;
 use super::trace::What;
-use crate::base::planted::Defect;
-use crate::base::{FeatureLevel, Incarnation, Term};
-use crate::raft::{Body, Message, PeerIncarnations};
-use crate::shard::event::{Event, PeerMessage};
 
 /// Message in flight.
 #[derive(Clone, Debug)]

@@ -4,18 +4,19 @@
 //! enough if the log reaches back that far; otherwise durable data is gone. This module changes nothing: the member
 //! decides what to do about a loss.
 
+use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
+use kontiki_engine::base::planted::Planted;
+use kontiki_engine::base::{Index, Term};
+use kontiki_engine::checkpoint::{CheckpointError, Reader, Restored, Source};
+use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::raft::Position;
+use kontiki_engine::shard::event::KnownMembers;
+use kontiki_engine::shard::replay::{Piece, Replayed, Replayer};
+use kontiki_engine::wal::damage::RefusalReason;
+use kontiki_engine::wal::{Checkpoint, Cut, LogIdentity, Outcome, Recovered, Recovery, Refusal};
+
 use super::disk::{CheckpointName, Disk};
 use super::trace::StartFailure;
-use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
-use crate::base::planted::Planted;
-use crate::base::{Index, Term};
-use crate::checkpoint::{CheckpointError, Reader, Restored, Source};
-use crate::keyspace::steps::Steps;
-use crate::raft::Position;
-use crate::shard::event::KnownMembers;
-use crate::shard::replay::{Piece, Replayed, Replayer};
-use crate::wal::damage::RefusalReason;
-use crate::wal::{Checkpoint, Cut, LogIdentity, Outcome, Recovered, Recovery, Refusal};
 
 /// Steps in one slice of a replay.
 const REPLAY_STEPS: usize = 1 << 20;
@@ -181,7 +182,7 @@ fn walk(
     recovery.plant(planted);
     while let Some(segment) = recovery.next_file() {
         let mut pieces = Vec::new();
-        let mut visit = |replayed: crate::wal::Replayed<'_>| {
+        let mut visit = |replayed: kontiki_engine::wal::Replayed<'_>| {
             pieces.extend(Piece::new(replayed)?);
             Ok(())
         };

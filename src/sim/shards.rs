@@ -6,6 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kontiki_engine::base::{Index, LeaseId, ShardId};
+use kontiki_engine::keyspace::Keyspace;
+use kontiki_engine::shard::event::Ticket;
+
 use super::Options;
 use super::checker::{Promise, Verdict, broken};
 use super::clock::Moment;
@@ -15,9 +19,6 @@ use super::report::Statistics;
 use super::siblings::{MAIL_TIME, News, SIBLING_CORE};
 use super::trace::Trace;
 use super::workload::LEASES_USED;
-use crate::base::{Index, LeaseId, ShardId};
-use crate::keyspace::Keyspace;
-use crate::shard::event::Ticket;
 
 /// Time within which prefix shards follow the end of a lease, without faults.
 const FOLLOW_TIME: Duration = Duration::from_secs(1);

@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::clock::Moment;
-use super::cluster::{Cluster, Next};
-use crate::base::LeaseId;
-use crate::keyspace::request::KeyspaceError;
-use crate::shard::event::{
+use kontiki_engine::base::LeaseId;
+use kontiki_engine::keyspace::request::KeyspaceError;
+use kontiki_engine::shard::event::{
     Answer, ClientRequest, LeaseRequest, LeaseResponse, Question, Refusal, Request, Response,
     Ticket, WriteRequest,
 };
+
+use super::clock::Moment;
+use super::cluster::{Cluster, Next};
 
 /// Core in the tickets of shards. Their connection is the shard, and their generation is the life of its replica.
 pub(super) const SIBLING_CORE: u32 = 3;

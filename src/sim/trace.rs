@@ -8,11 +8,11 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
+use kontiki_engine::base::limits::SIM_TRACE_LINES_KEPT;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::clock::Moment;
 use super::disk::{Damage, Loss, Tear};
-use crate::base::limits::SIM_TRACE_LINES_KEPT;
 
 /// One event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

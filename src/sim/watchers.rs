@@ -8,6 +8,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_engine::keyspace::events::{Event, EventsCompacted};
+use kontiki_engine::keyspace::request::KeyRange;
+use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::shard::Shard;
+use kontiki_engine::shard::event::{
+    Answer, Caller, ChangesRequest, ClientRequest, Event as ShardEvent, Response, Ticket,
+};
+use kontiki_engine::shard::feed::{Batch, Feed};
+use kontiki_engine::shard::watch::{State, WatchCursor};
 
 use super::checker::Verdict;
 use super::checker::model::Model;
@@ -19,15 +28,6 @@ use super::dice::Dice;
 use super::member::Process;
 use super::trace::What;
 use super::workload;
-use crate::keyspace::events::{Event, EventsCompacted};
-use crate::keyspace::request::KeyRange;
-use crate::keyspace::steps::Steps;
-use crate::shard::Shard;
-use crate::shard::event::{
-    Answer, Caller, ChangesRequest, ClientRequest, Event as ShardEvent, Response, Ticket,
-};
-use crate::shard::feed::{Batch, Feed};
-use crate::shard::watch::{State, WatchCursor};
 
 /// Core of the tickets of watches.
 pub(super) const WATCH_CORE: u32 = 2;

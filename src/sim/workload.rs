@@ -5,17 +5,16 @@
 //! unknown.
 
 use bytes::Bytes;
-
-use super::checker::history::{History, value_of};
-
-use super::conditions::Conditions;
-use super::dice::Dice;
-use crate::base::{LeaseId, ShardId};
-use crate::keyspace::request::{
+use kontiki_engine::base::{LeaseId, ShardId};
+use kontiki_engine::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest,
     RequestOp, TxnRequest,
 };
-use crate::shard::event::{LeaseRequest, LocalRequest, Request, WriteRequest};
+use kontiki_engine::shard::event::{LeaseRequest, LocalRequest, Request, WriteRequest};
+
+use super::checker::history::{History, value_of};
+use super::conditions::Conditions;
+use super::dice::Dice;
 
 /// Most puts in one transaction.
 const TXN_PUTS_MAX: u64 = 3;

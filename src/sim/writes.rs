@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use kontiki_engine::base::planted::Defect;
+use kontiki_engine::checkpoint::CheckpointId;
+use kontiki_engine::shard::event::{CheckpointEffect, Event, LogEffect};
+use kontiki_engine::wal::{PreparedSegment, SegmentSequence};
+
 use super::checker::Verdict;
 use super::cluster::{Cluster, Next};
 use super::disk::Tear;
 use super::member::{Job, Member, Trap};
 use super::trace::What;
-use crate::base::planted::Defect;
-use crate::checkpoint::CheckpointId;
-use crate::shard::event::{CheckpointEffect, Event, LogEffect};
-use crate::wal::{PreparedSegment, SegmentSequence};
 
 /// Interval between attempts to make a segment on a full disk.
 const ROOM_RETRY: Duration = Duration::from_millis(500);

@@ -7,13 +7,15 @@
 //! are the order.
 
 use bytes::Bytes;
+use kontiki_engine::base::LeaseId;
+use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::request::{KeyspaceError, RequestOp, ResponseOp, TxnResponse};
+use kontiki_engine::shard::event::{
+    LeaseResponse, ReadRequest, Refusal, Request, Response, WriteRequest,
+};
 
 use super::model::{Answered, Change, Evaluated, Model};
 use super::{Promise, Verdict, Violation, broken};
-use crate::base::LeaseId;
-use crate::keyspace::events::Event;
-use crate::keyspace::request::{KeyspaceError, RequestOp, ResponseOp, TxnResponse};
-use crate::shard::event::{LeaseResponse, ReadRequest, Refusal, Request, Response, WriteRequest};
 
 /// Outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

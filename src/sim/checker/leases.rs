@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kontiki_engine::base::LeaseId;
+use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::shard::event::{LeaseRequest, LeaseResponse, Request, Response, WriteRequest};
+
 use super::{Promise, Verdict, broken};
-use crate::base::LeaseId;
-use crate::keyspace::events::Event;
-use crate::shard::event::{LeaseRequest, LeaseResponse, Request, Response, WriteRequest};
-use crate::sim::clock::Moment;
+use crate::clock::Moment;
 
 /// Part of a lease's time that must pass by the simulated time, in per cent: a member's clock may be fast by a tenth.
 const TIME_PERCENT: u32 = 85;

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kontiki_engine::base::{Index, MemberId};
+use kontiki_engine::shard::event::Member;
+
 use super::{Promise, Verdict, broken};
-use crate::base::{Index, MemberId};
-use crate::shard::event::Member;
 
 /// Committed members, by the index of the last change to the cluster's state.
 #[derive(Clone, Debug, Default)]

@@ -6,14 +6,13 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-
-use crate::base::LeaseId;
-use crate::keyspace::request::{
+use kontiki_engine::base::LeaseId;
+use kontiki_engine::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, KeyRange,
     KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp,
     TxnRequest, TxnResponse,
 };
-use crate::shard::event::{ReadRequest, Request, WriteRequest};
+use kontiki_engine::shard::event::{ReadRequest, Request, WriteRequest};
 
 /// Revision of an empty store.
 pub const FIRST_REVISION: i64 = 1;

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_engine::base::{Incarnation, Index, MemberId, Term};
+use kontiki_engine::raft::Position;
+
 use super::{Promise, Verdict, broken};
-use crate::base::{Incarnation, Index, MemberId, Term};
-use crate::raft::Position;
 
 /// Data directory of one member.
 pub type Directory = (MemberId, Incarnation);

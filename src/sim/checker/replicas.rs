@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_engine::base::{Index, Term};
+
 use super::{Promise, Verdict, broken};
-use crate::base::{Index, Term};
 
 /// One life of one member: a restart begins another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

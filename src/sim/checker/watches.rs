@@ -4,10 +4,11 @@
 //! changes between the last response and that revision, on whatever stream they come. One comparison shows changes that
 //! are missing, repeated, out of order or parts of a revision.
 
+use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::request::{KeyRange, KeyValue};
+
 use super::model::{Change, Model};
 use super::{Promise, Verdict, broken};
-use crate::keyspace::events::Event;
-use crate::keyspace::request::{KeyRange, KeyValue};
 
 /// Watch as its client sees it, across all streams.
 #[derive(Clone, Debug)]

@@ -4,12 +4,12 @@
 //! for nothing before it has a name. This module never touches the log and never decides which checkpoint is loaded.
 
 use bytes::Bytes;
+use kontiki_engine::base::Index;
+use kontiki_engine::checkpoint::Source;
+use kontiki_engine::shard::event::CheckpointRead;
 
 use super::{Damage, Disk, PAGE, SECTOR_SIZE_BYTES};
-use crate::base::Index;
-use crate::checkpoint::Source;
-use crate::shard::event::CheckpointRead;
-use crate::sim::dice::Dice;
+use crate::dice::Dice;
 
 /// Index and origin, as the name of a checkpoint's file says them.
 pub type CheckpointName = (Index, Source);
@@ -199,10 +199,11 @@ impl Disk {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_engine::base::Instant;
+
     use super::*;
-    use crate::base::Instant;
-    use crate::sim::disk::Tear;
-    use crate::sim::disk::tests::disk;
+    use crate::disk::Tear;
+    use crate::disk::tests::disk;
 
     /// Goal: a received checkpoint that was renamed has either name after a power cut, until the directory is synced; of two at
     /// one index the one that promises less comes first, and a third replaces both.

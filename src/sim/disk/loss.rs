@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_engine::base::{Index, Instant};
+use kontiki_engine::wal::SegmentSequence;
+use kontiki_engine::wal::segment::SegmentHeader;
+
 use super::{Disk, PAGE, Placed, SECTOR_SIZE_BYTES, Write};
-use crate::base::{Index, Instant};
-use crate::sim::dice::Dice;
-use crate::wal::SegmentSequence;
-use crate::wal::segment::SegmentHeader;
+use crate::dice::Dice;
 
 /// Vanished files and their content.
 #[derive(Clone, Debug)]
@@ -196,13 +197,14 @@ impl Disk {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
+    use kontiki_engine::checkpoint::Source;
+    use kontiki_engine::wal::append::header_page;
+    use kontiki_engine::wal::{CommitSequence, Cut, Geometry, LogIdentity};
+
     use super::*;
-    use crate::base::{ClusterId, Incarnation, MemberId, ShardId};
-    use crate::checkpoint::Source;
-    use crate::sim::disk::CheckpointName;
-    use crate::sim::disk::tests::{SEGMENT, disk};
-    use crate::wal::append::header_page;
-    use crate::wal::{CommitSequence, Cut, Geometry, LogIdentity};
+    use crate::disk::CheckpointName;
+    use crate::disk::tests::{SEGMENT, disk};
 
     /// Goal: damage changes one old page, once, and can be undone.
     #[test]

@@ -4,7 +4,7 @@
 //! client speaks with a real etcd, and the official clients speak with the server.
 
 #[allow(missing_docs, reason = "generated; proto/ documents the fields")]
-#[path = "../../../src/api/pb/mod.rs"]
+#[path = "../../../src/etcd/api/pb/mod.rs"]
 pub mod pb;
 
 pub use pb::etcdserverpb::*;

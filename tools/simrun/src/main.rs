@@ -21,10 +21,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use kontiki::base::planted::{Defect, Planted};
-use kontiki::sim::report::{Report, Statistics};
-use kontiki::sim::trace::Keep;
-use kontiki::sim::{Options, run};
+use kontiki_engine::base::planted::{Defect, Planted};
+use kontiki_sim::report::{Report, Statistics};
+use kontiki_sim::trace::Keep;
+use kontiki_sim::{Options, run};
 
 use self::survey::{Survey, keep};
 

@@ -11,9 +11,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use kontiki::base::planted::Defect;
-use kontiki::sim::checker::Promise;
-use kontiki::sim::{Options, run};
+use kontiki_engine::base::planted::Defect;
+use kontiki_sim::checker::Promise;
+use kontiki_sim::{Options, run};
 
 /// Settings of a survey.
 pub(crate) struct Survey<'a> {

@@ -6,8 +6,8 @@
 use std::panic;
 use std::time::Duration;
 
-use kontiki::base::planted::{Defect, Planted};
-use kontiki::sim::{Options, run};
+use kontiki_engine::base::planted::{Defect, Planted};
+use kontiki_sim::{Options, run};
 
 /// The columns: defect, members, seed, simulated milliseconds until it was found, promise that was broken. The
 /// soonest seed of a defect stands first.

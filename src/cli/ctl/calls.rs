@@ -1,0 +1,100 @@
+//! Table of requests: the path of each, its response, and whether it may be sent twice.
+
+use kontiki_etcd::api::json::DESCRIPTORS;
+use kontiki_etcd::api::pb::kontiki::{ShardsRequest, ShardsResponse};
+use kontiki_etcd::api::pb::{Message, etcdserverpb as pb};
+use prost_reflect::DynamicMessage;
+
+pub(super) trait Request: Message {
+    type Response: Response;
+    const PATH: &str;
+    /// Whether a retry does no harm if the first attempt has taken effect.
+    const IS_REPEATABLE: bool;
+}
+
+pub(super) trait Response: Message + Default {
+    /// Returns the message with the names of its fields.
+    fn reflect(&self) -> DynamicMessage;
+}
+
+macro_rules! calls {
+    ($($service:ident $method:ident $request:ident $response:ident $is_repeatable:literal;)+) => {$(
+        impl Request for pb::$request {
+            type Response = pb::$response;
+            const PATH: &str = concat!("/etcdserverpb.", stringify!($service), "/", stringify!($method));
+            const IS_REPEATABLE: bool = $is_repeatable;
+        }
+
+        impl Response for pb::$response {
+            fn reflect(&self) -> DynamicMessage {
+                reflect(stringify!($response), &self.encode_to_vec())
+            }
+        }
+    )+};
+}
+
+calls! {
+    KV Range RangeRequest RangeResponse true;
+    KV Put PutRequest PutResponse false;
+    KV DeleteRange DeleteRangeRequest DeleteRangeResponse false;
+    KV Txn TxnRequest TxnResponse false;
+    KV Compact CompactionRequest CompactionResponse false;
+    Watch Watch WatchRequest WatchResponse true;
+    Lease LeaseGrant LeaseGrantRequest LeaseGrantResponse true;
+    Lease LeaseRevoke LeaseRevokeRequest LeaseRevokeResponse false;
+    Lease LeaseKeepAlive LeaseKeepAliveRequest LeaseKeepAliveResponse true;
+    Lease LeaseTimeToLive LeaseTimeToLiveRequest LeaseTimeToLiveResponse true;
+    Lease LeaseLeases LeaseLeasesRequest LeaseLeasesResponse true;
+    Cluster MemberAdd MemberAddRequest MemberAddResponse false;
+    Cluster MemberRemove MemberRemoveRequest MemberRemoveResponse false;
+    Cluster MemberUpdate MemberUpdateRequest MemberUpdateResponse false;
+    Cluster MemberPromote MemberPromoteRequest MemberPromoteResponse false;
+    Cluster MemberList MemberListRequest MemberListResponse true;
+    Maintenance Alarm AlarmRequest AlarmResponse true;
+    Maintenance Status StatusRequest StatusResponse true;
+    Maintenance Defragment DefragmentRequest DefragmentResponse false;
+    Maintenance HashKV HashKvRequest HashKvResponse true;
+    Maintenance Snapshot SnapshotRequest SnapshotResponse false;
+    Maintenance MoveLeader MoveLeaderRequest MoveLeaderResponse false;
+    Maintenance Downgrade DowngradeRequest DowngradeResponse false;
+    Auth Authenticate AuthenticateRequest AuthenticateResponse true;
+    Auth AuthEnable AuthEnableRequest AuthEnableResponse false;
+    Auth AuthDisable AuthDisableRequest AuthDisableResponse false;
+    Auth AuthStatus AuthStatusRequest AuthStatusResponse true;
+    Auth UserAdd AuthUserAddRequest AuthUserAddResponse false;
+    Auth UserGet AuthUserGetRequest AuthUserGetResponse true;
+    Auth UserList AuthUserListRequest AuthUserListResponse true;
+    Auth UserDelete AuthUserDeleteRequest AuthUserDeleteResponse false;
+    Auth UserChangePassword AuthUserChangePasswordRequest AuthUserChangePasswordResponse false;
+    Auth UserGrantRole AuthUserGrantRoleRequest AuthUserGrantRoleResponse false;
+    Auth UserRevokeRole AuthUserRevokeRoleRequest AuthUserRevokeRoleResponse false;
+    Auth RoleAdd AuthRoleAddRequest AuthRoleAddResponse false;
+    Auth RoleGet AuthRoleGetRequest AuthRoleGetResponse true;
+    Auth RoleList AuthRoleListRequest AuthRoleListResponse true;
+    Auth RoleDelete AuthRoleDeleteRequest AuthRoleDeleteResponse false;
+    Auth RoleGrantPermission AuthRoleGrantPermissionRequest AuthRoleGrantPermissionResponse false;
+    Auth RoleRevokePermission AuthRoleRevokePermissionRequest AuthRoleRevokePermissionResponse false;
+}
+
+impl Request for ShardsRequest {
+    type Response = ShardsResponse;
+    const PATH: &str = "/kontiki.Admin/Shards";
+    const IS_REPEATABLE: bool = true;
+}
+
+impl Response for ShardsResponse {
+    fn reflect(&self) -> DynamicMessage {
+        reflect("ShardsResponse", &self.encode_to_vec())
+    }
+}
+
+fn reflect(name: &str, encoded: &[u8]) -> DynamicMessage {
+    let descriptor = DESCRIPTORS
+        .all_messages()
+        .find(|message| message.name().eq_ignore_ascii_case(name));
+    DynamicMessage::decode(
+        descriptor.expect("the types are generated from these descriptors"),
+        encoded,
+    )
+    .expect("this program has encoded the message")
+}

@@ -1,0 +1,157 @@
+//! List of the commands. Each family has a file with its flags, its calls and its simple output.
+
+mod kv;
+mod txn;
+mod watch;
+
+mod lease;
+mod lock;
+mod mirror;
+
+mod endpoint;
+mod maintenance;
+mod member;
+mod snapshot;
+mod snapshot_file;
+
+mod role;
+mod user;
+
+mod check;
+mod explain;
+mod shards;
+mod top;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use kontiki_node::config::{ETCD_VERSION, KONTIKI_VERSION};
+
+use super::failure::{Failure, Outcome};
+use super::flags::Flags;
+use super::terminal::print;
+
+#[derive(Subcommand)]
+pub(super) enum Command {
+    #[command(flatten)]
+    Kv(kv::Operation),
+    /// Run a transaction from standard input: comparisons, requests for success, requests for failure
+    Txn(txn::Txn),
+    /// Discard the history before a revision
+    Compaction(kv::Compaction),
+    /// Print the changes of keys as they happen
+    Watch(watch::Watch),
+    /// Grant, renew, show and revoke leases
+    #[command(subcommand)]
+    Lease(lease::Lease),
+    /// Hold a lock while a command runs, or until a signal
+    Lock(lock::Lock),
+    /// Take part in an election, or print its leaders
+    Elect(lock::Elect),
+    /// Copy keys to another cluster, and keep them current
+    MakeMirror(mirror::Mirror),
+    /// Show and change the members
+    #[command(subcommand)]
+    Member(member::Member),
+    /// Ask each endpoint for its health, status or hash
+    Endpoint(endpoint::Endpoint),
+    /// Show and clear alarms
+    #[command(subcommand)]
+    Alarm(maintenance::Alarm),
+    /// Defragment each endpoint; a member of Kontiki has nothing to do
+    Defrag(maintenance::Defrag),
+    /// Hand the leadership to a member
+    MoveLeader(member::MoveLeader),
+    /// Prepare the cluster for an older version
+    #[command(subcommand)]
+    Downgrade(maintenance::Downgrade),
+    /// Save, inspect and restore snapshots
+    #[command(subcommand)]
+    Snapshot(snapshot::Snapshot),
+    /// Print the hash of the history in a snapshot
+    Hashkv(snapshot_file::HashKv),
+    /// Turn authentication on and off
+    #[command(subcommand)]
+    Auth(user::Auth),
+    /// Show and change users
+    #[command(subcommand)]
+    User(user::User),
+    /// Show and change roles
+    #[command(subcommand)]
+    Role(role::Role),
+    /// Put a load on the cluster, and judge the result
+    #[command(subcommand)]
+    Check(check::Check),
+    /// Show the shards, as a member sees them
+    Shards,
+    /// Save a snapshot of each shard in a new directory, for `kontiki restore`
+    Backup { directory: PathBuf },
+    /// Show what the members do now
+    Top(top::Top),
+    /// Say why a member is not ready, and what to do
+    Explain(explain::Explain),
+    /// Print the versions of this program
+    Version,
+    #[command(hide = true)]
+    Options,
+    #[command(hide = true)]
+    Migrate(Ignored),
+    #[command(hide = true)]
+    Completion(Ignored),
+}
+
+#[derive(Args)]
+pub(super) struct Ignored {
+    #[arg(allow_hyphen_values = true)]
+    words: Vec<String>,
+}
+
+impl Command {
+    pub(super) fn run(self, flags: &Flags) -> Outcome {
+        if flags.timeout.is_some() {
+            eprintln!("Warning: --timeout has no effect: snapshots are read without a lock");
+        }
+        let out = flags.printer();
+        match self {
+            Command::Kv(command) => command.run(flags.client()?, out),
+            Command::Txn(command) => command.run(flags.client()?, out),
+            Command::Compaction(command) => command.run(flags.client()?),
+            Command::Watch(command) => command.run(flags.client()?, out),
+            Command::Lease(command) => command.run(flags.client()?, out),
+            Command::Lock(command) => command.run(flags.client()?, out),
+            Command::Elect(command) => command.run(flags.client()?, out),
+            Command::MakeMirror(command) => command.run(flags),
+            Command::Member(command) => command.run(flags.client()?, out),
+            Command::Endpoint(command) => command.run(flags.client()?, out),
+            Command::Alarm(command) => command.run(flags.client()?, out),
+            Command::Defrag(command) => command.run(flags.client()?),
+            Command::MoveLeader(command) => command.run(flags.client()?, out),
+            Command::Downgrade(command) => command.run(flags.client()?, out),
+            Command::Snapshot(command) => command.run(flags),
+            Command::Hashkv(command) => command.run(out),
+            Command::Auth(command) => command.run(flags.client()?, out),
+            Command::User(command) => command.run(flags.client()?, out),
+            Command::Role(command) => command.run(flags.client()?, out),
+            Command::Check(command) => command.run(flags.client()?),
+            Command::Shards => shards::show(flags.client()?, out),
+            Command::Backup { directory } => shards::back_up(flags, &directory),
+            Command::Top(command) => command.run(flags.client()?, out),
+            Command::Explain(command) => command.run(flags.client()?, out),
+            Command::Version => {
+                let (api, _patch) = ETCD_VERSION
+                    .rsplit_once('.')
+                    .expect("a version has three parts");
+                print(format!(
+                    "etcdctl version: {ETCD_VERSION}\nAPI version: {api}\nKontiki release: {KONTIKI_VERSION}\n"
+                ))
+            }
+            Command::Options => super::parse_and_run(["--help".into()].into_iter()),
+            Command::Migrate(_) => Err(Failure::unsupported(
+                "migrate changes a data directory of etcd, which Kontiki does not use; `snapshot restore` imports its data",
+            )),
+            Command::Completion(_) => Err(Failure::unsupported(
+                "completion: shells complete whole programs, and `kontiki completion` prints the script for this one",
+            )),
+        }
+    }
+}

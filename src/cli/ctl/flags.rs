@@ -1,0 +1,260 @@
+//! Global flags, and the rules that make a command line read as etcdctl's does.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::BoolishValueParser;
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, Args, Command, Parser};
+use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError};
+use kontiki_node::rpc::client::KeepAlive;
+use kontiki_node::runtime::dns::Resolver;
+use kontiki_node::runtime::tls::ClientFiles;
+
+use super::client::{Client, Settings};
+use super::failure::{Failure, Outcome};
+use super::output::{Format, Printer};
+use super::terminal;
+
+const COMMAND_TIME_DEFAULT: Duration = Duration::from_secs(5);
+const REQUEST_BYTES_DEFAULT: u64 = 2 << 20;
+const RESPONSE_BYTES_DEFAULT: u64 = i32::MAX as u64;
+/// Least time between pings, as in gRPC for Go. Members close connections that ping too often.
+const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
+
+#[derive(Args, Clone)]
+#[command(next_help_heading = "Global flags, also as variables such as ETCDCTL_ENDPOINTS")]
+pub(super) struct Flags {
+    /// Members to call: host:port, or URLs with http, https, unix or unixs
+    #[arg(
+        long,
+        global = true,
+        value_delimiter = ',',
+        default_value = "127.0.0.1:2379"
+    )]
+    pub(super) endpoints: Vec<String>,
+    /// Form of the output
+    #[arg(long, short, global = true, default_value = "simple")]
+    write_out: Format,
+    /// Print keys, values and ids in hexadecimal
+    #[arg(long, global = true)]
+    hex: bool,
+    /// Time to connect to one member
+    #[arg(long, global = true, value_parser = duration, default_value = "2s")]
+    dial_timeout: Duration,
+    /// Time for one request; 5s by default, and unlimited for a snapshot
+    #[arg(long, global = true, value_parser = duration)]
+    pub(super) command_timeout: Option<Duration>,
+    /// Silence before a ping, at least 10s; 0 for no pings
+    #[arg(long, global = true, value_parser = duration, default_value = "10s")]
+    keepalive_time: Duration,
+    /// Time for the response to a ping
+    #[arg(long, global = true, value_parser = duration, default_value = "6s")]
+    keepalive_timeout: Duration,
+    /// Largest request; 0 for 2 MiB
+    #[arg(long, global = true, default_value_t)]
+    max_request_bytes: u64,
+    /// Largest response; 0 for 2 GiB
+    #[arg(long, global = true, default_value_t)]
+    max_recv_bytes: u64,
+    /// File with the CAs of the members, instead of those of the system
+    #[arg(long, global = true)]
+    pub(super) cacert: Option<PathBuf>,
+    /// File with the certificate of this client
+    #[arg(long, global = true)]
+    pub(super) cert: Option<PathBuf>,
+    /// File with the key of that certificate
+    #[arg(long = "key", global = true)]
+    pub(super) key_file: Option<PathBuf>,
+    /// If false, endpoints without a scheme use TLS even without these files
+    #[arg(long, global = true, default_value = "true")]
+    pub(super) insecure_transport: bool,
+    /// Accept every certificate of a member
+    #[arg(long, global = true)]
+    pub(super) insecure_skip_tls_verify: bool,
+    /// User, or user:password; a missing password is asked for
+    #[arg(long = "user", global = true)]
+    pub(super) login: Option<String>,
+    /// Password of the user
+    #[arg(long, global = true)]
+    pub(super) password: Option<String>,
+    /// Token to send instead of logging in
+    #[arg(long, global = true)]
+    pub(super) auth_jwt_token: Option<String>,
+    /// Domain whose SRV records name the endpoints
+    #[arg(long, short, global = true)]
+    pub(super) discovery_srv: Option<String>,
+    /// Suffix of the service in those records
+    #[arg(long, global = true)]
+    discovery_srv_name: Option<String>,
+    #[arg(long, global = true, default_value = "true", hide = true)]
+    insecure_discovery: bool,
+    /// Shard for compactions, hashes and snapshots; the root shard by default
+    #[arg(long, global = true)]
+    shard: Option<u32>,
+    /// Print each call and its endpoint to standard error
+    #[arg(long, global = true)]
+    debug: bool,
+    #[arg(long, global = true, hide = true)]
+    pub(super) timeout: Option<String>,
+}
+
+impl Flags {
+    pub(super) fn printer(&self) -> Printer {
+        Printer {
+            format: self.write_out,
+            is_hex: self.hex,
+        }
+    }
+
+    /// Returns a client, which connects at its first call.
+    pub(super) fn client(&self) -> Outcome<Client> {
+        if self.cert.is_some() != self.key_file.is_some() {
+            return Err(Failure::arguments(
+                "a certificate and its key must be given together",
+            ));
+        }
+        let files = ClientFiles {
+            ca_file: self.cacert.clone(),
+            crl_file: None,
+            own: self.cert.clone().zip(self.key_file.clone()),
+            trusts_all: self.insecure_skip_tls_verify,
+        };
+        let call_time = self.command_timeout.unwrap_or(COMMAND_TIME_DEFAULT);
+        let size_or = |given, default| if given == 0 { default } else { given };
+        let settings = Settings {
+            prefers_tls: !self.insecure_transport || files != ClientFiles::default(),
+            access: ClientAccess {
+                files,
+                login: self.login()?,
+                connect_time: if self.dial_timeout.is_zero() {
+                    call_time
+                } else {
+                    self.dial_timeout
+                },
+                call_time,
+            },
+            keep_alive: (!self.keepalive_time.is_zero()).then_some(KeepAlive {
+                interval: self.keepalive_time.max(PING_INTERVAL_MIN),
+                timeout: self.keepalive_timeout,
+            }),
+            request_bytes_max: size_or(self.max_request_bytes, REQUEST_BYTES_DEFAULT),
+            response_bytes_max: size_or(self.max_recv_bytes, RESPONSE_BYTES_DEFAULT),
+            token: self.auth_jwt_token.clone(),
+            logs_calls: self.debug,
+            shard: self.shard,
+        };
+        match self.discovery_srv.as_deref() {
+            None | Some("") => Client::new(settings, &self.endpoints),
+            Some(domain) => Client::new(settings, &self.discover(domain)?),
+        }
+    }
+
+    fn login(&self) -> Outcome<Option<Login>> {
+        let user = self.login.as_deref().unwrap_or_default();
+        if user.is_empty() || self.auth_jwt_token.is_some() {
+            return Ok(None);
+        }
+        let mut password = self.password.clone().unwrap_or_default();
+        if password.is_empty() && !user.contains(':') {
+            password = terminal::ask_password("Password: ")?;
+        }
+        Ok(Login::of(user, &password).filter(|login| !login.password.is_empty()))
+    }
+
+    fn discover(&self, domain: &str) -> Outcome<Vec<String>> {
+        if !self.insecure_discovery {
+            return Err(Failure::unsupported(
+                "--insecure-discovery=false: certificates are checked for their host, not for the domain; use --endpoints",
+            ));
+        }
+        let suffix = self
+            .discovery_srv_name
+            .as_ref()
+            .map(|name| format!("-{name}"))
+            .unwrap_or_default();
+        let resolver = Resolver::new(None).map_err(Failure::error)?;
+        let mut endpoints = Vec::new();
+        for (service, scheme) in [("etcd-client-ssl", "https"), ("etcd-client", "http")] {
+            let targets = resolver
+                .srv(&format!("_{service}{suffix}._tcp.{domain}"))
+                .map_err(Failure::error)?;
+            endpoints.extend(
+                targets
+                    .iter()
+                    .map(|(host, port)| format!("{scheme}://{host}:{port}")),
+            );
+        }
+        if endpoints.is_empty() {
+            return Err(Failure::error(format!(
+                "{domain} has no SRV records of etcd-client{suffix}"
+            )));
+        }
+        Ok(endpoints)
+    }
+}
+
+/// Parses a command line, or the words of a line of input.
+pub(super) fn parse<P: Parser>(
+    words: impl IntoIterator<Item = OsString>,
+) -> Result<P, clap::Error> {
+    let command = P::command()
+        .no_binary_name(true)
+        .infer_subcommands(true)
+        .args_override_self(true);
+    P::from_arg_matches(&with_go_rules(command).try_get_matches_from(words)?)
+}
+
+pub(super) fn is_help(error: &clap::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+    )
+}
+
+/// Parses a span of time as Go writes it.
+pub(super) fn duration(text: &str) -> Result<Duration, ValueError> {
+    match Value::parse(Kind::Duration, text)? {
+        Value::Duration(nanos @ 0..) => Ok(Duration::from_nanos(nanos.unsigned_abs())),
+        _ => Err(ValueError::OutOfRange),
+    }
+}
+
+/// Returns a variable of the environment. An empty variable counts as missing.
+pub(super) fn variable(name: &str) -> Option<OsString> {
+    std::env::var_os(name).filter(|value| !value.is_empty())
+}
+
+fn with_go_rules(command: Command) -> Command {
+    command
+        .mut_args(|flag| with_variable(with_go_values(flag)))
+        .mut_subcommands(with_go_rules)
+}
+
+/// Lets a switch take `=true` and `=false`, and other flags a value that begins with a dash.
+fn with_go_values(flag: Arg) -> Arg {
+    if flag.is_positional() {
+        return flag;
+    }
+    if !matches!(flag.get_action(), ArgAction::SetTrue) {
+        return flag.allow_hyphen_values(true);
+    }
+    flag.num_args(0..=1)
+        .require_equals(true)
+        .value_name("BOOL")
+        .value_parser(BoolishValueParser::new())
+        .hide_possible_values(true)
+        .hide_default_value(true)
+}
+
+fn with_variable(flag: Arg) -> Arg {
+    let name = format!("ETCDCTL_{}", flag.get_long().unwrap_or_default())
+        .replace('-', "_")
+        .to_uppercase();
+    if flag.is_global_set() && variable(&name).is_some() {
+        // The help would show the value, which may be a password.
+        return flag.env(&*name.leak()).hide_env(true);
+    }
+    flag
+}

@@ -1,0 +1,107 @@
+//! Forms of the output. A command writes its simple form and its table. The other forms follow from its response.
+
+pub(super) mod fields;
+pub(super) mod json;
+mod table;
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use kontiki_etcd::api::pb::mvccpb::KeyValue;
+
+pub(super) use self::table::Table;
+use super::calls::Response;
+use super::failure::{Failure, Outcome};
+use super::terminal::{print, print_line};
+
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+pub(super) enum Format {
+    Simple,
+    Table,
+    Fields,
+    Json,
+    Protobuf,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Printer {
+    pub(super) format: Format,
+    pub(super) is_hex: bool,
+}
+
+impl Printer {
+    /// Prints a response. `simple` is its text in the simple format.
+    pub(super) fn show(self, response: &impl Response, simple: impl AsRef<[u8]>) -> Outcome {
+        match self.format {
+            Format::Simple => print(simple),
+            Format::Json => print_line(json::response(&response.reflect(), self.is_hex)),
+            Format::Protobuf => print(response.encode_to_vec()),
+            Format::Fields => print(
+                fields::response(&response.reflect(), self.is_hex, "")
+                    .ok_or_else(|| self.unsupported())?,
+            ),
+            Format::Table => Err(self.unsupported()),
+        }
+    }
+
+    /// Prints a result that is no single response.
+    pub(super) fn show_report(self, table: &Table, fields: &str, json: &str) -> Outcome {
+        match self.format {
+            Format::Simple => print(table.with_commas()),
+            Format::Table => print(table.with_frame()),
+            Format::Fields => print(fields),
+            Format::Json => print_line(json),
+            Format::Protobuf => Err(self.unsupported()),
+        }
+    }
+
+    pub(super) fn unsupported(self) -> Failure {
+        Failure::unsupported(
+            format!("{:?} not supported as output format", self.format).to_lowercase(),
+        )
+    }
+
+    /// Returns keys and values in turn, each on a line.
+    pub(super) fn pairs<'a>(self, pairs: impl IntoIterator<Item = &'a KeyValue>) -> Vec<u8> {
+        self.lines(
+            pairs
+                .into_iter()
+                .flat_map(|pair| [&pair.key[..], &pair.value[..]]),
+        )
+    }
+
+    pub(super) fn lines<'a>(self, lines: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+        let mut text = Vec::new();
+        for line in lines {
+            if self.is_hex {
+                text.extend(
+                    line.iter()
+                        .flat_map(|byte| format!("\\x{byte:02x}").into_bytes()),
+                );
+            } else {
+                text.extend_from_slice(line);
+            }
+            text.push(b'\n');
+        }
+        text
+    }
+}
+
+/// Returns a size with a decimal unit: `25 kB`, `2.1 GB`.
+pub(super) fn size(bytes: i64) -> String {
+    if bytes < 1_000 {
+        return format!("{bytes} B");
+    }
+    let power = bytes.ilog(1_000);
+    let number = (bytes as f64 / 1_000_i64.pow(power) as f64 * 10.0).round() / 10.0;
+    let decimals = usize::from(number < 10.0);
+    format!(
+        "{number:.decimals$} {}B",
+        char::from(b" kMGTPE"[power as usize])
+    )
+}
+
+/// Returns a span of time that Go can parse: `1.25ms`.
+pub(super) fn span(span: Duration) -> String {
+    format!("{span:?}")
+}

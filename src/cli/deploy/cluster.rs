@@ -1,0 +1,177 @@
+//! Calls to the deployed cluster. Each change first reads the members, so a retry after a lost response does no harm.
+
+use std::time::Duration;
+
+use kontiki_etcd::api::method::Method;
+use kontiki_etcd::api::pb::Message;
+use kontiki_etcd::api::pb::etcdserverpb::{self as pb, Member};
+use kontiki_etcd::api::status::Code;
+use kontiki_node::config::{ClientAccess, Url};
+use kontiki_node::rpc::client::{ClientError, Remote, page};
+use kontiki_node::runtime::clock::Clock;
+use kontiki_node::runtime::tls::ClientFiles;
+
+use super::error::Error;
+use super::inventory::{Host, Inventory};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+pub(super) struct Cluster<'a> {
+    inventory: &'a Inventory,
+    access: ClientAccess,
+    /// Time after which retries end.
+    patience: Duration,
+}
+
+pub(super) fn member_at<'a>(members: &'a [Member], host: &Host) -> Option<&'a Member> {
+    members
+        .iter()
+        .find(|member| member.peer_ur_ls.contains(&host.peer_url()))
+}
+
+impl<'a> Cluster<'a> {
+    pub(super) fn new(
+        inventory: &'a Inventory,
+        files: ClientFiles,
+        patience: Duration,
+    ) -> Cluster<'a> {
+        let access = ClientAccess {
+            files,
+            ..ClientAccess::default()
+        };
+        Cluster {
+            inventory,
+            access,
+            patience,
+        }
+    }
+
+    /// Makes a linearizable read. It succeeds if the member votes, reaches a majority, and has caught up.
+    pub(super) fn probe(&self, host: &Host) -> Result<(), ClientError> {
+        let request = pb::RangeRequest {
+            key: "health".into(),
+            count_only: true,
+            ..Default::default()
+        };
+        self.call(host, Method::Range, &request)
+    }
+
+    pub(super) fn is_leader(&self, host: &Host) -> bool {
+        self.call(host, Method::Status, &pb::StatusRequest {})
+            .is_ok_and(|status: pb::StatusResponse| {
+                status
+                    .header
+                    .is_some_and(|header| header.member_id == status.leader)
+            })
+    }
+
+    pub(super) fn members(&self) -> Result<Vec<Member>, ClientError> {
+        let request = pb::MemberListRequest { linearizable: true };
+        let response: pb::MemberListResponse = self.call_any(Method::MemberList, &request)?;
+        Ok(response.members)
+    }
+
+    /// Waits until a member serves. For a learner, waits only until the cluster does.
+    pub(super) fn await_member(&self, host: &Host) -> Result<(), Error> {
+        self.retry(host, |members| match member_at(&members, host) {
+            Some(member) if member.is_learner => Ok(()),
+            _ => self.probe_all_shards(host),
+        })
+    }
+
+    /// Succeeds if the member votes and has caught up in each shard.
+    fn probe_all_shards(&self, host: &Host) -> Result<(), ClientError> {
+        match page(
+            &url_of(host),
+            &self.access,
+            "/readyz?exclude=data_corruption",
+        )? {
+            // With --listen-client-http-urls this port has no pages.
+            (status, _) if status.is_success() || status.is_client_error() => self.probe(host),
+            (_, message) => Err(ClientError::Refused {
+                code: Code::Unavailable as u32,
+                message,
+            }),
+        }
+    }
+
+    /// Adds a learner, and returns all members.
+    pub(super) fn add(&self, host: &Host) -> Result<Vec<Member>, Error> {
+        let request = pb::MemberAddRequest {
+            peer_ur_ls: vec![host.peer_url()],
+            is_learner: true,
+        };
+        self.retry(host, |members| match member_at(&members, host) {
+            Some(_) => Ok(members),
+            None => self
+                .call_any(Method::MemberAdd, &request)
+                .map(|added: pb::MemberAddResponse| added.members),
+        })
+    }
+
+    pub(super) fn promote(&self, host: &Host) -> Result<(), Error> {
+        self.retry(host, |members| match member_at(&members, host) {
+            Some(member) if member.is_learner => self.call_any(
+                Method::MemberPromote,
+                &pb::MemberPromoteRequest { id: member.id },
+            ),
+            _ => Ok(()),
+        })
+    }
+
+    pub(super) fn remove(&self, host: &Host) -> Result<(), Error> {
+        self.retry(host, |members| match member_at(&members, host) {
+            Some(member) => self.call_any(
+                Method::MemberRemove,
+                &pb::MemberRemoveRequest { id: member.id },
+            ),
+            None => Ok(()),
+        })
+    }
+
+    /// Repeats an attempt with the current members until it succeeds.
+    fn retry<T>(
+        &self,
+        host: &Host,
+        attempt: impl Fn(Vec<Member>) -> Result<T, ClientError>,
+    ) -> Result<T, Error> {
+        let clock = Clock::new();
+        let deadline = clock.now() + self.patience;
+        loop {
+            match self.members().and_then(&attempt) {
+                Err(_) if clock.now() < deadline => std::thread::park_timeout(RETRY_PAUSE),
+                result => return result.map_err(|error| Error::Late(host.name.clone(), error)),
+            }
+        }
+    }
+
+    /// Calls the first member that serves. Retired hosts come last, because they may be dead.
+    fn call_any<R: Message + Default>(
+        &self,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<R, ClientError> {
+        let retired = self.inventory.hosts.iter().filter(|host| host.retired);
+        let mut first_error = None;
+        for host in self.inventory.members().chain(retired) {
+            match self.probe(host) {
+                Ok(()) => return self.call(host, method, request),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        Err(first_error.expect("an inventory has a member"))
+    }
+
+    fn call<R: Message + Default>(
+        &self,
+        host: &Host,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<R, ClientError> {
+        Remote::open(&url_of(host), &self.access)?.call(method, request)
+    }
+}
+
+fn url_of(host: &Host) -> Url {
+    Url::parse(&host.client_url()).expect("the check of the inventory has parsed it")
+}

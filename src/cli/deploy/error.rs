@@ -1,0 +1,68 @@
+//! Reasons why a deployment stops, each with the next step for the operator.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+
+use kontiki_node::rpc::client::ClientError;
+use kontiki_node::runtime::disk::directory::DirectoryError;
+
+use super::inventory::Fault;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{0}: {1}")]
+    File(PathBuf, io::Error),
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    #[error("{0}: {1}")]
+    Inventory(PathBuf, Fault),
+    #[error("another kontiki deploy uses {0}; wait for its end")]
+    Locked(PathBuf),
+    #[error("{0} is no Debian package; tools/deploy/make-deb makes one")]
+    NoPackage(PathBuf),
+    #[error("--rejoin: the inventory has no member {0}")]
+    UnknownName(String),
+    #[error("cannot make a certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
+    #[error("cannot run ssh: {0}")]
+    Ssh(io::Error),
+    #[error("{0} cannot be reached: {1}\nIf this host is lost for good, mark it `retired: true`")]
+    Unreachable(String, String),
+    #[error("{0} failed ({1}):\n{2}\nMend the cause, and run the command again")]
+    Script(String, ExitStatus, String),
+    #[error(
+        "{0} has a member that was not deployed with {1}; check the address, or bring the cluster's certificates back"
+    )]
+    Foreign(String, PathBuf),
+    #[error(
+        "ssh to {0} reaches the member at {1}; check `ssh` and `address`. To change an address, retire the host first"
+    )]
+    OtherMember(String, String),
+    #[error(
+        "the cluster has a member at {0}, and the inventory has not; list its host, with `retired: true` to remove it"
+    )]
+    Unlisted(String),
+    #[error("{0} is a member and has no data; mount its disk, or add it anew with --rejoin {0}")]
+    DataLost(String),
+    #[error("{0} has data and is no member; --rejoin {0} sets that data aside")]
+    DataStale(String),
+    #[error(
+        "no member has data, but the cluster is not new; mount the disks or restore a backup. To begin empty, use --remove --delete-data and list no retired host"
+    )]
+    AllDataLost,
+    #[error(
+        "no majority responds: {0}\nCheck that this machine reaches the client ports. Members that you stop are updated and started"
+    )]
+    NoMajority(ClientError),
+    #[error("the cluster lost its majority again; see `journalctl -u kontiki` on its hosts")]
+    Unstable,
+    #[error("gave up on {0}: {1}\nSee `journalctl -u kontiki` there, and run the command again")]
+    Late(String, ClientError),
+}
+
+impl Error {
+    pub(super) fn file(path: &Path) -> impl FnOnce(io::Error) -> Error {
+        |error| Error::File(path.into(), error)
+    }
+}

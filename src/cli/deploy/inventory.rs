@@ -1,0 +1,216 @@
+//! The inventory file, and its checks. The settings of each host must pass the parser of a member.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU16;
+use std::path::{Path, PathBuf};
+
+use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
+use kontiki_node::config::{self, ConfigErrors};
+use serde::Deserialize;
+
+const CLIENT_PORT: u16 = 2379;
+const PEER_PORT: u16 = 2380;
+const NAME_CHARS_MAX: usize = 63;
+/// Prefixes of the flags that would hide a member's data or its cluster from the plan, or that start no member.
+const RESERVED: [&str; 8] = [
+    "config-file",
+    "data-dir",
+    "discovery",
+    "force-new-cluster",
+    "help",
+    "initial-cluster",
+    "version",
+    "wal-dir",
+];
+
+/// Flags of a member, by their names without dashes in front.
+type Settings = BTreeMap<String, String>;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub(super) struct Inventory {
+    pub(super) cluster: String,
+    pub(super) package: PathBuf,
+    pub(super) hosts: Vec<Host>,
+    #[serde(default)]
+    pub(super) ssh_options: Vec<String>,
+    #[serde(default)]
+    settings: Settings,
+    pub(super) backup: Option<Backup>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Host {
+    pub(super) name: String,
+    pub(super) address: IpAddr,
+    /// Destination for ssh, if it is not the address.
+    ssh: Option<String>,
+    #[serde(default)]
+    pub(super) retired: bool,
+    #[serde(default)]
+    settings: Settings,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Backup {
+    /// Calendar expression of systemd.
+    pub(super) schedule: String,
+    pub(super) keep: NonZeroU16,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Fault {
+    #[error(transparent)]
+    Unreadable(#[from] io::Error),
+    #[error("it is larger than {CONFIG_FILE_SIZE_BYTES_MAX} bytes")]
+    Large,
+    #[error(transparent)]
+    Form(#[from] Box<serde_saphyr::Error>),
+    #[error(
+        "{0:?} is no name: use up to {NAME_CHARS_MAX} letters, digits, dots and dashes, and begin with a letter or digit"
+    )]
+    Name(String),
+    #[error("{0:?} has a control character")]
+    Control(String),
+    #[error("hosts {0} and {1} have the same name, address or ssh destination")]
+    Twice(String, String),
+    #[error("{0} is not the address of one host")]
+    Address(IpAddr),
+    #[error("it needs a host that is not retired; --remove ends a cluster")]
+    Empty,
+    #[error("the setting {0} is reserved for kontiki deploy")]
+    Reserved(String),
+    #[error("settings of {0}: {1}")]
+    Settings(String, ConfigErrors),
+}
+
+impl Inventory {
+    /// Reads and checks the file. The path of the package is relative to `path`.
+    pub(super) fn read(file: impl Read, path: &Path) -> Result<Inventory, Fault> {
+        let text = io::read_to_string(file.take(CONFIG_FILE_SIZE_BYTES_MAX + 1))?;
+        if text.len() as u64 > CONFIG_FILE_SIZE_BYTES_MAX {
+            return Err(Fault::Large);
+        }
+        let mut inventory: Inventory = serde_saphyr::from_str(&text).map_err(Box::new)?;
+        inventory.package = path.with_file_name(&inventory.package);
+        inventory.check()?;
+        Ok(inventory)
+    }
+
+    /// Returns the hosts that are not retired.
+    pub(super) fn members(&self) -> impl Iterator<Item = &Host> {
+        self.hosts.iter().filter(|host| !host.retired)
+    }
+
+    /// Returns the command line of a member. It names no other host, so a change of the members restarts none.
+    pub(super) fn flags(&self, host: &Host) -> Vec<String> {
+        let mut settings = self.settings.clone();
+        settings.extend(host.settings.clone());
+        settings.extend(host.fixed_settings());
+        settings
+            .iter()
+            .map(|(name, value)| format!("--{name}={value}"))
+            .collect()
+    }
+
+    fn check(&self) -> Result<(), Fault> {
+        check_name(&self.cluster)?;
+        self.members().next().ok_or(Fault::Empty)?;
+        if let Some(backup) = &self.backup {
+            check_line(&backup.schedule)?;
+        }
+        for (index, host) in self.hosts.iter().enumerate() {
+            check_name(&host.name)?;
+            if host.address.is_unspecified() || host.address.is_multicast() {
+                return Err(Fault::Address(host.address));
+            }
+            if let Some(twin) = self.hosts[..index]
+                .iter()
+                .find(|other| host.collides_with(other))
+            {
+                return Err(Fault::Twice(twin.name.clone(), host.name.clone()));
+            }
+            self.check_settings(host)?;
+        }
+        Ok(())
+    }
+
+    fn check_settings(&self, host: &Host) -> Result<(), Fault> {
+        let fixed = host.fixed_settings();
+        for (name, value) in self.settings.iter().chain(&host.settings) {
+            check_name(name)?;
+            check_line(value)?;
+            if fixed.contains_key(name) || RESERVED.iter().any(|prefix| name.starts_with(prefix)) {
+                return Err(Fault::Reserved(name.clone()));
+            }
+        }
+        let parsed = config::parse(&self.flags(host), &[], None);
+        parsed
+            .map(drop)
+            .map_err(|errors| Fault::Settings(host.name.clone(), errors))
+    }
+}
+
+impl Host {
+    pub(super) fn client_url(&self) -> String {
+        format!("https://{}", SocketAddr::new(self.address, CLIENT_PORT))
+    }
+
+    pub(super) fn peer_url(&self) -> String {
+        format!("https://{}", SocketAddr::new(self.address, PEER_PORT))
+    }
+
+    pub(super) fn destination(&self) -> String {
+        self.ssh.clone().unwrap_or_else(|| self.address.to_string())
+    }
+
+    fn collides_with(&self, other: &Host) -> bool {
+        self.name == other.name
+            || self.address == other.address
+            || self.destination() == other.destination()
+    }
+
+    fn fixed_settings(&self) -> Settings {
+        [
+            ("name", self.name.as_str()),
+            ("listen-client-urls", &self.client_url()),
+            ("advertise-client-urls", &self.client_url()),
+            ("listen-peer-urls", &self.peer_url()),
+            ("initial-advertise-peer-urls", &self.peer_url()),
+            ("client-cert-auth", "true"),
+            ("trusted-ca-file", "/etc/kontiki/ca.crt"),
+            ("cert-file", "/etc/kontiki/server.pem"),
+            ("key-file", "/etc/kontiki/server.pem"),
+            ("peer-trusted-ca-file", "/etc/kontiki/peer-ca.crt"),
+            ("peer-cert-file", "/etc/kontiki/peer.pem"),
+            ("peer-key-file", "/etc/kontiki/peer.pem"),
+        ]
+        .map(|(name, value)| (name.into(), value.into()))
+        .into()
+    }
+}
+
+fn check_name(name: &str) -> Result<(), Fault> {
+    let is_name = name.len() <= NAME_CHARS_MAX
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || ".-".contains(letter));
+    if is_name {
+        Ok(())
+    } else {
+        Err(Fault::Name(name.into()))
+    }
+}
+
+/// Checks a text that becomes a part of one line in a unit.
+fn check_line(text: &str) -> Result<(), Fault> {
+    match text.contains(char::is_control) {
+        true => Err(Fault::Control(text.into())),
+        false => Ok(()),
+    }
+}

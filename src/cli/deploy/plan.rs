@@ -1,0 +1,234 @@
+//! The steps from the state of the hosts to that of the inventory. No I/O.
+//!
+//! The order keeps the majority as large as possible: repair members, remove dead members, add new members, remove
+//! retired members that still serve, and then restart one member at a time.
+
+use Step::{
+    Add, AwaitAll, AwaitMember, Bootstrap, DeleteData, Install, Preflight, Promote, Remove,
+    SetAside, Start, Uninstall,
+};
+use kontiki_etcd::api::pb::etcdserverpb::Member;
+use kontiki_node::rpc::client::ClientError;
+
+use super::Arguments;
+use super::cluster::member_at;
+use super::error::Error;
+use super::inventory::Host;
+
+/// State of a host. For a retired host that cannot be reached, all is false.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Facts {
+    pub(super) is_installed: bool,
+    /// Whether the member was last started with the package and the files of the inventory.
+    pub(super) is_current: bool,
+    /// Whether the host knows its cluster and waits for its first start.
+    pub(super) is_prepared: bool,
+    /// Whether a member has run here, even if its data is gone.
+    pub(super) has_started: bool,
+    pub(super) has_data: bool,
+    pub(super) is_running: bool,
+    /// Whether the member completes a linearizable read.
+    pub(super) serves: bool,
+    pub(super) leads: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Step {
+    Install,
+    Preflight,
+    Bootstrap,
+    Add,
+    Start,
+    Promote,
+    AwaitMember,
+    AwaitAll,
+    Remove,
+    SetAside,
+    Uninstall,
+    DeleteData,
+}
+
+impl Step {
+    pub(super) fn description(self) -> &'static str {
+        match self {
+            Install => "install package, certificates and settings",
+            Preflight => "check the host",
+            Bootstrap => "prepare a new cluster",
+            Add => "add to the cluster as a learner",
+            Start => "start or restart",
+            Promote => "promote once in sync",
+            AwaitMember => "wait until it serves",
+            AwaitAll => "check that all members serve",
+            Remove => "remove from the cluster",
+            SetAside => "stop, and set the data aside",
+            Uninstall => "stop and uninstall",
+            DeleteData => "DELETE THE DATA",
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Plan<'a> {
+    pub(super) steps: Vec<(&'a Host, Step)>,
+    /// Whether these steps only bring a majority back, so that a second plan must follow.
+    pub(super) is_partial: bool,
+}
+
+type Survey<'a> = [(&'a Host, Facts)];
+
+impl<'a> Plan<'a> {
+    /// Calls `members` only if a cluster exists and is to stay.
+    pub(super) fn new(
+        hosts: &Survey<'a>,
+        members: impl FnOnce() -> Result<Vec<Member>, ClientError>,
+        arguments: &Arguments,
+    ) -> Result<Plan<'a>, Error> {
+        let mut plan = Plan::default();
+        if arguments.remove {
+            for &(host, facts) in hosts {
+                plan.clear(host, facts, arguments);
+            }
+        } else if hosts.iter().all(|(_, facts)| !facts.has_data) {
+            plan.bootstrap(hosts)?;
+        } else {
+            match members() {
+                Ok(members) => plan.change(hosts, &members, arguments)?,
+                Err(error) => plan.revive(hosts, error, arguments)?,
+            }
+        }
+        Ok(plan)
+    }
+
+    fn bootstrap(&mut self, hosts: &Survey<'a>) -> Result<(), Error> {
+        if hosts
+            .iter()
+            .any(|(host, facts)| host.retired || facts.has_started)
+        {
+            return Err(Error::AllDataLost);
+        }
+        self.together(hosts, &[Install, Preflight, Bootstrap, Start, AwaitMember]);
+        Ok(())
+    }
+
+    /// Starts the stopped members. Running members stay untouched: perhaps only this machine cannot reach them.
+    fn revive(
+        &mut self,
+        hosts: &Survey<'a>,
+        error: ClientError,
+        arguments: &Arguments,
+    ) -> Result<(), Error> {
+        let mut stopped = hosts.to_vec();
+        stopped.retain(|(host, _)| !host.retired && !is_named(host, arguments));
+        stopped.retain(|(_, facts)| !facts.is_running && (facts.has_data || facts.is_prepared));
+        if stopped.is_empty() {
+            return Err(Error::NoMajority(error));
+        }
+        self.together(&stopped, &[Install, Start, AwaitMember]);
+        self.is_partial = true;
+        Ok(())
+    }
+
+    fn change(
+        &mut self,
+        hosts: &Survey<'a>,
+        members: &[Member],
+        arguments: &Arguments,
+    ) -> Result<(), Error> {
+        let is_listed = |member: &&Member| {
+            hosts
+                .iter()
+                .any(|(host, _)| member.peer_ur_ls.contains(&host.peer_url()))
+        };
+        if let Some(member) = members.iter().find(|member| !is_listed(member)) {
+            return Err(Error::Unlisted(member.peer_ur_ls.join(",")));
+        }
+        let mut changes = Vec::new();
+        for &(host, facts) in hosts {
+            let needed = Change::needed(host, facts, member_at(members, host), arguments)?;
+            changes.extend(needed.iter().map(|&change| (change, host, facts)));
+        }
+        // A running member that has failed a probe may still be needed for the majority, so stopped members come first.
+        // With the leader last, leadership moves only once.
+        changes.sort_by_key(|&(change, _, facts)| (change, facts.is_running, facts.leads));
+        for (change, host, facts) in changes {
+            match change {
+                Change::Repair => self.push(host, &[Install, Start, AwaitMember]),
+                Change::RemoveDead => self.push(host, &[Remove]),
+                Change::Empty => self.push(host, &[SetAside]),
+                Change::ResumeJoin | Change::Join => self.push(
+                    host,
+                    &[Install, Preflight, Add, Start, Promote, AwaitMember],
+                ),
+                Change::Retire => self.push(host, &[AwaitAll, Remove]),
+                Change::Clear => self.clear(host, facts, arguments),
+                Change::Update => self.push(host, &[AwaitAll, Install, Start, AwaitMember]),
+            }
+        }
+        Ok(())
+    }
+
+    fn clear(&mut self, host: &'a Host, facts: Facts, arguments: &Arguments) {
+        if facts.is_installed {
+            self.push(host, &[Uninstall]);
+        }
+        if arguments.delete_data && (facts.is_installed || facts.has_data || facts.has_started) {
+            self.push(host, &[DeleteData]);
+        }
+    }
+
+    fn push(&mut self, host: &'a Host, steps: &[Step]) {
+        self.steps.extend(steps.iter().map(|&step| (host, step)));
+    }
+
+    /// Adds each step for all hosts before the next step.
+    fn together(&mut self, hosts: &Survey<'a>, steps: &[Step]) {
+        for &step in steps {
+            self.steps
+                .extend(hosts.iter().map(|&(host, _)| (host, step)));
+        }
+    }
+}
+
+/// Changes of a cluster that serves, in the order of a plan.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Change {
+    Repair,
+    RemoveDead,
+    Empty,
+    /// Before other joins, because a cluster has one learner at a time.
+    ResumeJoin,
+    Join,
+    Retire,
+    Clear,
+    Update,
+}
+
+impl Change {
+    fn needed(
+        host: &Host,
+        facts: Facts,
+        member: Option<&Member>,
+        arguments: &Arguments,
+    ) -> Result<&'static [Change], Error> {
+        let rejoins = is_named(host, arguments);
+        Ok(match member {
+            None if host.retired => &[Change::Clear],
+            None if rejoins => &[Change::Empty, Change::Join],
+            None if facts.has_data => return Err(Error::DataStale(host.name.clone())),
+            None => &[Change::Join],
+            Some(_) if host.retired && facts.serves => &[Change::Retire, Change::Clear],
+            Some(_) if host.retired => &[Change::RemoveDead, Change::Clear],
+            Some(_) if facts.serves && facts.is_current => &[],
+            Some(_) if facts.serves => &[Change::Update],
+            Some(_) if rejoins => &[Change::RemoveDead, Change::Empty, Change::Join],
+            Some(member) if member.is_learner => &[Change::ResumeJoin],
+            Some(_) if facts.has_data || facts.is_prepared => &[Change::Repair],
+            Some(_) => return Err(Error::DataLost(host.name.clone())),
+        })
+    }
+}
+
+/// Returns whether `--rejoin` names this host.
+fn is_named(host: &Host, arguments: &Arguments) -> bool {
+    arguments.rejoin.as_ref() == Some(&host.name)
+}

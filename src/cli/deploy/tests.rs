@@ -1,0 +1,183 @@
+//! Inventories and plans. `tests/go/hosts` performs plans on real hosts.
+
+use std::path::Path;
+
+use clap::Parser as _;
+use kontiki_etcd::api::pb::etcdserverpb::Member;
+use kontiki_node::rpc::client::ClientError;
+
+use super::plan::Facts;
+use super::*;
+
+const WELL: &str = "voter data serves current";
+const JOIN: &str = "Install Preflight Add Start Promote AwaitMember";
+const UPDATE: &str = "AwaitAll Install Start AwaitMember";
+
+fn read(hosts: &str) -> Result<Inventory, inventory::Fault> {
+    let text = format!("cluster: test\npackage: k.deb\nhosts:\n{hosts}");
+    Inventory::read(text.as_bytes(), Path::new("site/inventory.yaml"))
+}
+
+/// Returns the plan or its error for the hosts a, b and so on. Each host is a list of its properties.
+fn plan(states: &[&str], flags: &str) -> String {
+    let line = |(name, state): (char, &&str)| {
+        format!(
+            "- {{name: {name}, address: 127.0.0.{}, retired: {}}}\n",
+            name as u8,
+            state.contains("retired")
+        )
+    };
+    let inventory = read(&('a'..).zip(states).map(line).collect::<String>()).unwrap();
+    let (mut hosts, mut members) = (Vec::new(), Vec::new());
+    for (host, state) in inventory.hosts.iter().zip(states) {
+        let has = |word| state.contains(word);
+        if has("voter") || has("learner") {
+            members.push(Member {
+                peer_ur_ls: vec![host.peer_url()],
+                is_learner: has("learner"),
+                ..Member::default()
+            });
+        }
+        let facts = Facts {
+            is_installed: has("data"),
+            is_current: has("current"),
+            is_prepared: has("prepared"),
+            has_started: has("started"),
+            has_data: has("data"),
+            is_running: has("running") || has("serves"),
+            serves: has("serves"),
+            leads: has("leads"),
+        };
+        hosts.extend((!has("unlisted")).then_some((host, facts)));
+    }
+    let members = || {
+        (!members.is_empty())
+            .then_some(members)
+            .ok_or(ClientError::Late)
+    };
+    let arguments = Arguments::parse_from(format!("deploy file {flags}").split_whitespace());
+    let plan = match Plan::new(&hosts, members, &arguments) {
+        Ok(plan) => plan,
+        Err(error) => return format!("{error:?}").replace('"', ""),
+    };
+    let mut words = Vec::new();
+    for steps in plan.steps.chunk_by(|a, b| a.0.name == b.0.name) {
+        words.push(format!("{}:", steps[0].0.name));
+        words.extend(steps.iter().map(|(_, step)| format!("{step:?}")));
+    }
+    words.join(" ")
+}
+
+#[track_caller]
+fn check(states: &[&str], flags: &str, expected: &str) {
+    assert_eq!(plan(states, flags), expected);
+}
+
+/// Goal: repairs come before restarts and the leader last. A dead member leaves before a join, a live member after it.
+#[test]
+fn order_keeps_the_majority() {
+    check(
+        &["voter data serves leads", "voter data serves", "voter data"],
+        "",
+        &format!("c: Install Start AwaitMember b: {UPDATE} a: {UPDATE}"),
+    );
+    check(
+        &[WELL, "", "voter retired"],
+        "",
+        &format!("c: Remove b: {JOIN}"),
+    );
+    check(
+        &["voter data serves retired", ""],
+        "",
+        &format!("b: {JOIN} a: AwaitAll Remove Uninstall"),
+    );
+}
+
+/// Goal: a second run continues an interrupted bootstrap, join or retirement, and repeats nothing.
+#[test]
+fn interrupted_runs_continue() {
+    check(
+        &["prepared"],
+        "",
+        "a: Install Preflight Bootstrap Start AwaitMember",
+    );
+    check(
+        &["data running", "prepared", ""],
+        "",
+        "b: Install Start AwaitMember",
+    );
+    check(
+        &[WELL, "", "learner data"],
+        "",
+        &format!("c: {JOIN} b: {JOIN}"),
+    );
+    check(&[WELL, "data retired"], "", "b: Uninstall");
+    check(&[WELL, "retired"], "--rejoin a --delete-data", "");
+}
+
+/// Goal: without a flag, no plan drops a member or data, or puts an empty cluster in the place of a lost cluster.
+#[test]
+fn losses_need_a_flag() {
+    check(&["started", ""], "", "AllDataLost");
+    check(&["retired", ""], "", "AllDataLost");
+    check(
+        &["data running", "data retired"],
+        "--delete-data",
+        "NoMajority(Late)",
+    );
+    check(
+        &[WELL, "voter unlisted"],
+        "",
+        "Unlisted(https://127.0.0.98:2380)",
+    );
+    check(&[WELL, "data"], "--delete-data", "DataStale(b)");
+    check(&[WELL, "voter"], "", "DataLost(b)");
+    check(
+        &[WELL, "voter"],
+        "--rejoin b",
+        &format!("b: Remove SetAside {JOIN}"),
+    );
+    check(&[WELL], "--remove", "a: Uninstall");
+    check(&[WELL], "--remove --delete-data", "a: Uninstall DeleteData");
+}
+
+/// Goal: settings of a host win, and the package lies beside the inventory.
+#[test]
+fn inventory_is_read() {
+    let inventory = read(
+        "- {name: a, address: '::1', settings: {cores: 2}}\nsettings: {cores: 1, pre-vote: true}",
+    )
+    .unwrap();
+    assert_eq!(inventory.package, Path::new("site/k.deb"));
+    let flags = inventory.flags(&inventory.hosts[0]);
+    for flag in [
+        "--cores=2",
+        "--pre-vote=true",
+        "--listen-peer-urls=https://[::1]:2380",
+    ] {
+        assert!(flags.contains(&flag.into()), "{flags:?}");
+    }
+}
+
+/// Goal: each mistake in an inventory is named.
+#[test]
+fn mistakes_are_named() {
+    for (more, expected) in [
+        ("- {name: b, address: 127.0.0.1}", "a and b have the same"),
+        ("- {name: ../b, address: 127.0.0.2}", "is no name"),
+        ("- {name: b, address: 0.0.0.0}", "not the address"),
+        ("- {name: b, address: b}", "IP address"),
+        ("setings: {}", "unknown field"),
+        ("settings: {name: b}", "reserved"),
+        ("settings: {force-new-cluster: true}", "reserved"),
+        ("settings: {election-timeout: 20}", "--heartbeat-interval"),
+        ("settings: {cors: \"a\\nb\"}", "control character"),
+        ("backup: {schedule: daily, keep: 0}", "nonzero"),
+    ] {
+        let fault = read(&format!("- {{name: a, address: 127.0.0.1}}\n{more}"))
+            .err()
+            .expect(more);
+        assert!(fault.to_string().contains(expected), "{fault}");
+    }
+    assert!(matches!(read(" []"), Err(inventory::Fault::Empty)));
+}

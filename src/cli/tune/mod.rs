@@ -1,0 +1,128 @@
+//! `kontiki tune`: advises a heartbeat interval and an election timeout from the metrics of a running cluster.
+//!
+//! Only reads from that cluster. The experiment of `--prove` has members of its own.
+
+mod histogram;
+mod prove;
+mod scrape;
+
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitStatus;
+
+use histogram::Histogram;
+use kontiki_engine::base::advice::{Advice, Latencies, TAIL, USUAL};
+use kontiki_node::config::{Url, UrlFault};
+use kontiki_node::runtime::tls::ClientFiles;
+
+use crate::command::say;
+
+const ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
+const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
+/// With fewer samples, the advice comes with a warning.
+const SAMPLES_ADVISED: u64 = 10_000;
+
+/// Advises --heartbeat-interval and --election-timeout from the round trips and syncs of a running cluster.
+#[derive(clap::Parser)]
+pub(crate) struct Arguments {
+    /// Client or metrics URLs of all members, comma-separated.
+    #[arg(
+        long,
+        env = "ETCDCTL_ENDPOINTS",
+        value_delimiter = ',',
+        default_value = "127.0.0.1:2379"
+    )]
+    endpoints: Vec<String>,
+    /// CAs of the members.
+    #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// Certificate of this client.
+    #[arg(long, env = "ETCDCTL_CERT", value_name = "FILE", requires = "key")]
+    cert: Option<PathBuf>,
+    /// Key of that certificate.
+    #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+    #[command(flatten)]
+    experiment: prove::Experiment,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("--endpoints {0:?}: {1}")]
+    Endpoint(String, UrlFault),
+    #[error("cannot read the metrics of {0}: {1}")]
+    Scrape(String, io::Error),
+    #[error("{0} reports no sync of a log; is it a member?")]
+    NoSyncs(String),
+    #[error(
+        "no round trips were measured: only leaders do that, so name all members in --endpoints. A lone member needs no tuning"
+    )]
+    NoRoundTrips,
+    #[error(
+        "the latencies are too long for any election timeout; mend the slowest disk or link of the table"
+    )]
+    TooSlow,
+    #[error(
+        "cannot run kontiki-load: {0}; build it with `cargo build --release -p kontiki-load`, and name it with --load"
+    )]
+    NoLoadTool(io::Error),
+    #[error("the experiment has failed ({0})")]
+    Experiment(ExitStatus),
+}
+
+pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
+    let files = ClientFiles {
+        ca_file: arguments.cacert,
+        own: arguments.cert.zip(arguments.key),
+        ..ClientFiles::default()
+    };
+    let (mut links, mut disks) = (Vec::new(), Vec::new());
+    for endpoint in &arguments.endpoints {
+        let url = Url::parse_endpoint(endpoint, files != ClientFiles::default())
+            .map_err(|fault| Error::Endpoint(endpoint.clone(), fault))?;
+        let page = scrape::metrics(&url, &files)
+            .map_err(|error| Error::Scrape(endpoint.clone(), error))?;
+        let syncs = Histogram::parse(&page, SYNCS)
+            .remove("")
+            .ok_or_else(|| Error::NoSyncs(endpoint.clone()))?;
+        disks.push((format!("sync at {endpoint}"), syncs));
+        for (peer, round_trips) in Histogram::parse(&page, ROUND_TRIPS) {
+            links.push((format!("round trip from {endpoint} to {peer}"), round_trips));
+        }
+    }
+    if links.is_empty() {
+        return Err(Error::NoRoundTrips);
+    }
+    let rows = || links.iter().chain(&disks);
+    print_table(rows());
+    let latencies = Latencies {
+        round_trip_ms_usual: slowest(&links, USUAL),
+        round_trip_ms_tail: slowest(&links, TAIL),
+        sync_ms_tail: slowest(&disks, TAIL),
+    };
+    let advice = Advice::new(latencies).ok_or(Error::TooSlow)?;
+    say!("\n{advice}");
+    if rows().any(|(_, histogram)| histogram.count() < SAMPLES_ADVISED) {
+        say!(
+            "Rows with fewer than {SAMPLES_ADVISED} samples may miss rare stalls. Ask again after the cluster has had its usual load."
+        );
+    }
+    arguments.experiment.run(&advice)
+}
+
+fn slowest(rows: &[(String, Histogram)], share: f64) -> f64 {
+    rows.iter()
+        .map(|(_, histogram)| histogram.quantile_ms(share))
+        .fold(0.0, f64::max)
+}
+
+fn print_table<'a>(rows: impl Iterator<Item = &'a (String, Histogram)>) {
+    say!("   samples     p50     p99  p99.99  (upper bounds in ms)");
+    for (name, histogram) in rows {
+        let [median, usual, tail] = [0.5, USUAL, TAIL].map(|share| histogram.quantile_ms(share));
+        say!(
+            "{:10}{median:8.1}{usual:8.1}{tail:8.1}  {name}",
+            histogram.count()
+        );
+    }
+}

@@ -1,0 +1,79 @@
+//! The failover sweep of `kontiki-load`, around the advised timeout.
+//!
+//! Its leaders are frozen. A killed leader closes its connections and is replaced at once, whatever the timeout is.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::Command;
+
+use kontiki_engine::base::advice::{Advice, ELECTION_MS_MAX};
+
+use super::Error;
+use crate::command::say;
+
+const LOAD_TOOL: &str = "kontiki-load";
+const ELECTION_MS_DEFAULT: u64 = 1_000;
+
+#[derive(clap::Args)]
+#[command(next_help_heading = "Experiment")]
+pub(super) struct Experiment {
+    /// Measure failovers around the advice, with three temporary members on this machine.
+    #[arg(long)]
+    prove: bool,
+    /// Directory for their data and for the report, on a disk.
+    #[arg(
+        long,
+        requires = "prove",
+        value_name = "DIRECTORY",
+        default_value = "kontiki-tune"
+    )]
+    out: PathBuf,
+    /// Failovers for each timeout.
+    #[arg(long, requires = "prove", default_value_t = 20)]
+    trials: u32,
+    /// Time to count needless elections for each timeout, once idle and once under load.
+    #[arg(long, requires = "prove", default_value_t = 30)]
+    seconds: u32,
+    /// Path of kontiki-load, unless it is beside this program or in PATH.
+    #[arg(long, requires = "prove", value_name = "PROGRAM")]
+    load: Option<PathBuf>,
+}
+
+impl Experiment {
+    /// Runs the sweep, if `--prove` asks for it.
+    pub(super) fn run(self, advice: &Advice) -> Result<(), Error> {
+        if !self.prove {
+            return Ok(());
+        }
+        let server = std::env::current_exe().map_err(Error::NoLoadTool)?;
+        let beside = Some(server.with_file_name(LOAD_TOOL)).filter(|path| path.exists());
+        say!(
+            "\nThe experiment uses the CPUs, disk and loopback of this machine, and not the cluster's network."
+        );
+        let status = Command::new(self.load.or(beside).unwrap_or(LOAD_TOOL.into()))
+            .args(["failover", "--sweep", "--fault=stop"])
+            .arg(format!("--heartbeats={}ms", advice.heartbeat_ms))
+            .args(timeouts_ms(advice).map(|ms| format!("--elections={ms}ms")))
+            .arg(format!("--trials={}", self.trials))
+            .arg(format!("--quiet-phase={}s", self.seconds))
+            .arg(format!("--loaded-phase={}s", self.seconds))
+            .args(["--kontiki".into(), server])
+            .args(["--data-dir".into(), self.out.join("data")])
+            .args(["--out".into(), self.out.clone()])
+            .status()
+            .map_err(Error::NoLoadTool)?;
+        if !status.success() {
+            return Err(Error::Experiment(status));
+        }
+        say!("Charts: {}", self.out.join("report.html").display());
+        Ok(())
+    }
+}
+
+/// Returns the advised timeout, its half, its double and the default, as far as they are valid.
+fn timeouts_ms(advice: &Advice) -> impl Iterator<Item = u64> {
+    let advised = advice.election_ms;
+    BTreeSet::from([advised / 2, advised, advised * 2, ELECTION_MS_DEFAULT])
+        .into_iter()
+        .filter(move |ms| (advised / 2..=ELECTION_MS_MAX).contains(ms))
+}

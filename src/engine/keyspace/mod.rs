@@ -1,0 +1,389 @@
+//! The keyspace: every version the log holds, and what a revision means.
+//!
+//! A function of the log: entries are applied in order at the head, and `committed` is a watermark that
+//! only moves forward. Owned by one shard on one core; nothing in it is shared but immutable values. Does
+//! no I/O and knows no term. Everything that may take long is a job that runs in slices.
+//!
+//! ```text
+//! request --plan--> effects + script --archive--> entry --apply--> versions, answer
+//!                                                 entry --apply--> versions          (follower, replay)
+//! ```
+
+pub mod effects;
+pub mod request;
+pub mod revision;
+pub mod steps;
+
+mod record;
+pub(crate) mod span;
+
+mod branch;
+mod history;
+mod index;
+mod key_bits;
+mod keys;
+mod leaf;
+pub mod leases;
+mod versions;
+
+pub mod prefetch;
+
+pub mod txn;
+
+pub mod apply;
+pub mod auth;
+mod count;
+pub mod range;
+
+mod answer;
+
+pub mod compact;
+pub mod digest;
+pub mod events;
+pub mod live;
+pub mod state;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use compact::{Pins, Reclaim};
+use digest::Digest;
+use history::History;
+use index::KeyIndex;
+use leases::{Grant, Lease, LeaseTimer, Leases, lease_of};
+use record::Record;
+use revision::{FIRST_MAIN, FLOOR_NONE};
+use steps::{Steps, TRUNCATE_STEPS};
+use versions::Versions;
+
+use crate::base::limits::KEYSPACE_DIGESTS_KEPT_MAX;
+use crate::base::planted::Planted;
+use crate::base::{Index, LeaseId};
+
+/// Memory of a key beside its bytes: its place in the index, its header, the allocator's rounding.
+pub const KEY_OVERHEAD_BYTES: u64 = 48;
+/// Memory of a version beside its value: its header, its place in the history, rounding.
+pub const VERSION_OVERHEAD_BYTES: u64 = 56;
+
+/// The keyspace right after an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Mark {
+    index: Index,
+    /// Main revision.
+    main: i64,
+    /// Compaction floor, in force once the index is committed.
+    floor: i64,
+    digest: Digest,
+}
+
+/// Work that keeps the head from being planned against or applied at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Busy {
+    Free,
+    Applying,
+    Truncating,
+}
+
+/// Numbers of the effects that a keyspace has applied, for metrics.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tally {
+    pub puts: u64,
+    pub put_bytes: u64,
+    pub deletions: u64,
+    pub leases_granted: u64,
+    pub leases_ended: u64,
+    /// Versions that compactions have freed.
+    pub reclaimed: u64,
+}
+
+/// One shard's keys.
+#[derive(Debug)]
+pub struct Keyspace {
+    keys: KeyIndex,
+    history: History,
+    leases: Leases,
+    /// One per applied index, oldest first: all uncommitted ones, the last committed one, and recent ones
+    /// before it. The last is the head; never empty.
+    marks: VecDeque<Mark>,
+    committed: Mark,
+    /// Highest committed index of the log; the watermark follows when it is applied.
+    commit_target: Index,
+    busy: Busy,
+    pins: Pins,
+    reclaim: Reclaim,
+    tally: Tally,
+    size_bytes: u64,
+    planted: Planted,
+}
+
+impl Default for Keyspace {
+    fn default() -> Keyspace {
+        Keyspace::new()
+    }
+}
+
+impl Keyspace {
+    /// An empty keyspace, before the first index.
+    #[must_use]
+    pub fn new() -> Keyspace {
+        let mark = Mark {
+            index: Index(0),
+            main: FIRST_MAIN,
+            floor: FLOOR_NONE,
+            digest: Digest::default(),
+        };
+        Keyspace {
+            keys: KeyIndex::default(),
+            history: History::default(),
+            leases: Leases::default(),
+            marks: VecDeque::from([mark]),
+            committed: mark,
+            commit_target: mark.index,
+            busy: Busy::Free,
+            tally: Tally::default(),
+            pins: Pins::default(),
+            reclaim: Reclaim::default(),
+            size_bytes: 0,
+            planted: Planted::NOTHING,
+        }
+    }
+
+    /// Makes it wrong on purpose.
+    pub fn plant(&mut self, planted: Planted) {
+        self.planted = planted;
+    }
+
+    /// Main revision of everything applied completely.
+    #[must_use]
+    pub fn head_revision(&self) -> i64 {
+        self.head().main
+    }
+
+    /// Main revision that readers see.
+    #[must_use]
+    pub fn committed_revision(&self) -> i64 {
+        self.committed.main
+    }
+
+    /// The committed floor: the oldest readable main revision, -1 when nothing was compacted.
+    #[must_use]
+    pub fn compacted_revision(&self) -> i64 {
+        self.committed.floor
+    }
+
+    /// The last index that is both applied and committed.
+    #[must_use]
+    pub fn committed_index(&self) -> Index {
+        self.committed.index
+    }
+
+    /// The last index that is applied completely.
+    #[must_use]
+    pub fn applied_index(&self) -> Index {
+        self.head().index
+    }
+
+    /// Accounted memory of every version held, in bytes: keys, values and what each of them costs beside. And of the leases.
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        self.size_bytes + self.leases.size_bytes()
+    }
+
+    /// Returns a lease, if it exists at the head.
+    #[must_use]
+    pub fn lease(&self, id: LeaseId) -> Option<&Lease> {
+        self.leases.get(id)
+    }
+
+    /// Returns the number of leases at the head.
+    #[must_use]
+    pub fn lease_count(&self) -> usize {
+        self.leases.count()
+    }
+
+    /// Returns the time to live of a lease that exists at the head, in seconds, and the leader's timer.
+    pub fn lease_timer_mut(&mut self, id: LeaseId) -> Option<(i64, &mut LeaseTimer)> {
+        self.leases.timer_mut(id)
+    }
+
+    /// Returns up to `count` leases at the head with higher ids than `last`.
+    #[must_use]
+    pub fn leases_behind(&self, last: Option<LeaseId>, count: usize) -> Vec<LeaseId> {
+        self.leases.behind(last, count)
+    }
+
+    /// Returns the keys that are attached to a lease at the head, in their order.
+    #[must_use]
+    pub fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
+        let keys = self.leases.keys(id);
+        keys.map(|key| Bytes::copy_from_slice(key.bytes()))
+            .collect()
+    }
+
+    /// Returns the numbers of applied effects.
+    #[must_use]
+    pub fn tally(&self) -> Tally {
+        self.tally
+    }
+
+    /// Returns the number of live keys at the head.
+    #[must_use]
+    pub fn key_count(&self) -> usize {
+        let lowest = Bytes::from_static(&[0]);
+        self.keys
+            .count(&span::Span::new(lowest.clone(), lowest))
+            .live
+    }
+
+    /// Returns the first key of a lease at the head that is not below `from`.
+    fn lease_key_from(&self, id: LeaseId, from: &[u8]) -> Option<&[u8]> {
+        Some(self.leases.key_from(id, from)?.bytes())
+    }
+
+    /// Prepares for other shards that use the leases: checkpoints have their generations, and their ends are remembered.
+    pub fn share_leases(&mut self) {
+        self.leases.share(self.committed.index);
+    }
+
+    /// Adds the leases that only `other` has, and gives `other` the own grant of each lease that both have. For states that no log
+    /// has continued yet.
+    pub fn restore_leases_of(&mut self, other: &mut Keyspace) {
+        for (id, grant) in other.committed_grants(&other.committed_leases()) {
+            match (self.lease(id).map(Lease::grant), grant) {
+                (Some(own), _) => other.leases.restore(other.committed.index, id, own),
+                (None, Some(grant)) => self.leases.restore(self.committed.index, id, grant),
+                (None, None) => {}
+            }
+        }
+    }
+
+    pub fn shares_leases(&self) -> bool {
+        self.leases.is_shared()
+    }
+
+    /// Returns the leases with a committed end behind `index`, or `None` if some are forgotten.
+    pub fn leases_ended_since(&self, index: Index) -> Option<Vec<LeaseId>> {
+        self.leases.ended_since(index)
+    }
+
+    /// Looks leases up in the committed state.
+    pub fn committed_grants(&self, ids: &[LeaseId]) -> Vec<(LeaseId, Option<Grant>)> {
+        self.leases.committed_grants(self.committed.index, ids)
+    }
+
+    /// Returns the committed leases, in the order of their ids.
+    #[must_use]
+    pub fn committed_leases(&self) -> Vec<LeaseId> {
+        self.leases.committed(self.committed.index)
+    }
+
+    /// The digest after `index`, if that is among the recent ones.
+    #[must_use]
+    pub fn digest(&self, index: Index) -> Option<Digest> {
+        let at = self
+            .marks
+            .binary_search_by_key(&index, |mark| mark.index)
+            .ok()?;
+        Some(self.marks[at].digest)
+    }
+
+    /// Makes everything up to `index` visible, and the floors set up to there take effect. An index
+    /// that is still being applied becomes visible when its apply is complete.
+    pub fn commit(&mut self, index: Index) {
+        assert!(
+            index >= self.commit_target,
+            "commit {index} after {}",
+            self.commit_target
+        );
+        self.commit_target = index;
+        self.advance();
+    }
+
+    fn advance(&mut self) {
+        if self.committed.index == self.commit_target {
+            return;
+        }
+        let visible = self
+            .marks
+            .partition_point(|mark| mark.index <= self.commit_target);
+        self.committed = self.marks[visible.checked_sub(1).expect("the committed mark is kept")];
+        self.leases.commit(self.committed.index);
+        for _ in 0..(visible - 1).saturating_sub(KEYSPACE_DIGESTS_KEPT_MAX) {
+            self.marks.pop_front();
+        }
+    }
+
+    fn head(&self) -> &Mark {
+        self.marks.back().expect("the committed mark is kept")
+    }
+
+    /// Accounts for a version that is no longer held.
+    fn forget(&mut self, key: &[u8], record: &Record, key_gone: bool) {
+        self.size_bytes -= version_bytes(record.value());
+        if key_gone {
+            self.size_bytes -= key_bytes(key);
+        }
+    }
+}
+
+fn key_bytes(key: &[u8]) -> u64 {
+    key.len() as u64 + KEY_OVERHEAD_BYTES
+}
+
+fn version_bytes(value: &[u8]) -> u64 {
+    value.len() as u64 + VERSION_OVERHEAD_BYTES
+}
+
+/// Takes the keyspace back to an index, because the log's tail was cut there.
+#[derive(Debug)]
+pub struct TruncateJob {
+    /// Versions above this main revision go.
+    main: i64,
+}
+
+impl TruncateJob {
+    /// Takes the head back to the last applied index not above `after`. An apply that is under way is given
+    /// up: drop its job. Until this job is complete nothing may be planned at the head or applied.
+    #[must_use]
+    pub fn new(keyspace: &mut Keyspace, after: Index) -> TruncateJob {
+        assert!(
+            after >= keyspace.commit_target,
+            "truncation after {after} cuts committed index {}",
+            keyspace.commit_target
+        );
+        while keyspace.head().index > after {
+            keyspace.marks.pop_back();
+        }
+        keyspace.leases.truncate(after);
+        keyspace.busy = Busy::Truncating;
+        TruncateJob {
+            main: keyspace.head_revision(),
+        }
+    }
+
+    /// Pops versions for what is left of the slice; whether it is complete.
+    #[must_use]
+    pub fn run(&mut self, keyspace: &mut Keyspace, steps: &mut Steps) -> bool {
+        while keyspace
+            .history
+            .newest()
+            .is_some_and(|(revision, _)| revision.main > self.main)
+        {
+            if !steps.take_many(TRUNCATE_STEPS) {
+                return false;
+            }
+            let (revision, _) = keyspace.history.newest().expect("just seen");
+            let key = keyspace.history.pop_newest().expect("just seen");
+            let (record, key_gone) = keyspace
+                .keys
+                .pop_newest(key.bytes(), revision)
+                .expect("the history names the newest version of its last key");
+            let left = keyspace.keys.find(key.bytes()).map(Versions::newest);
+            let lease = lease_of(left);
+            keyspace.leases.moved(&key, record.lease(), lease);
+            keyspace.forget(key.bytes(), &record, key_gone);
+        }
+        keyspace.busy = Busy::Free;
+        true
+    }
+}

@@ -1,0 +1,202 @@
+//! Messages as JSON, by the rules of etcd's gateway: bytes in base64, 64-bit numbers in quotes, zero values left out.
+
+use std::fmt::Write;
+use std::sync::LazyLock;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use kontiki_engine::base::limits::GATEWAY_VALUES_MAX;
+use prost::encoding::{decode_key, decode_varint};
+use prost_reflect::{
+    DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor,
+};
+use serde_json::{Deserializer, Value};
+
+use super::convert;
+use super::method::{Method, Shape};
+use super::status::{self, Code, Status};
+
+/// Services and messages of `proto/`.
+pub static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(&include_bytes!("pb/descriptors.bin")[..])
+        .expect("a test compares the file with proto/")
+});
+
+/// Returns the part of a path that names a method, if the path is one of the gateway.
+#[must_use]
+pub fn method_path(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/")
+        .or_else(|| path.strip_prefix("/v3beta/"))
+}
+
+/// Turns the body of a request into gRPC messages. Only a stream takes more than the first object.
+pub fn requests(method: Method, body: &[u8]) -> Result<Bytes, Status> {
+    // A value takes two bytes here and some hundred in memory.
+    if body
+        .iter()
+        .filter(|byte| matches!(byte, b'{' | b','))
+        .count()
+        > GATEWAY_VALUES_MAX
+    {
+        return Err(status::REQUEST_TOO_LARGE);
+    }
+    let (input, is_stream) = (
+        descriptor(method).input(),
+        method.shape() == Shape::BothStreams,
+    );
+    let options = DeserializeOptions::new().deny_unknown_fields(false);
+    let is_empty = matches!(body.trim_ascii(), b"" | b"null");
+    let mut text = Deserializer::from_slice(if is_empty && !is_stream { b"{}" } else { body });
+    let mut frames = Vec::new();
+    // Not `end`: its error counts the lines before each further object.
+    let mut objects = Deserializer::from_slice(body).into_iter::<serde::de::IgnoredAny>();
+    while if is_stream {
+        objects.next().is_some()
+    } else {
+        frames.is_empty()
+    } {
+        let message = DynamicMessage::deserialize_with_options(input.clone(), &mut text, &options);
+        let message = message.map_err(|error| {
+            Status::new(
+                Code::InvalidArgument,
+                format!("proto: {:.256}", error.to_string()),
+            )
+        })?;
+        frames.extend_from_slice(&convert::frame(&message)?);
+    }
+    Ok(frames.into())
+}
+
+/// Turns a message of a response into JSON. That of a stream is a line.
+pub fn response(method: Method, message: Bytes) -> Result<Bytes, Status> {
+    let (before, after) = if method.shape() == Shape::Unary {
+        ("", "")
+    } else {
+        (r#"{"result":"#, "}\n")
+    };
+    let mut text = String::from(before);
+    write_message(&descriptor(method).output(), &message, &mut text).ok_or(status::WRONG_ANSWER)?;
+    Ok((text + after).into())
+}
+
+/// Converts field by field, because the library's parsed form takes a kilobyte for each key. Relies on this server's encoding:
+/// no zero values, and the elements of a list in a row.
+fn write_message(
+    descriptor: &MessageDescriptor,
+    mut bytes: &[u8],
+    text: &mut String,
+) -> Option<()> {
+    text.push('{');
+    let (mut last, mut closing) = (None, "");
+    while !bytes.is_empty() {
+        let (number, _) = decode_key(&mut bytes).ok()?;
+        let field = descriptor.get_field(number)?;
+        if last == Some(number) {
+            text.push(',');
+        } else {
+            let (open, close) = if field.is_list() {
+                ("[", "]")
+            } else {
+                ("", "")
+            };
+            text.extend([
+                closing,
+                last.map_or("\"", |_| ",\""),
+                field.name(),
+                "\":",
+                open,
+            ]);
+            (last, closing) = (Some(number), close);
+        }
+        write_value(&field.kind(), &mut bytes, text)?;
+    }
+    text.extend([closing, "}"]);
+    Some(())
+}
+
+fn write_value(kind: &Kind, bytes: &mut &[u8], text: &mut String) -> Option<()> {
+    let number = decode_varint(bytes).ok()?;
+    let mut content = || bytes.split_off(..usize::try_from(number).ok()?);
+    let value: Value = match kind {
+        Kind::Message(inner) => return write_message(inner, content()?, text),
+        Kind::Bytes => BASE64_STANDARD.encode(content()?).into(),
+        Kind::String => str::from_utf8(content()?).ok()?.into(),
+        Kind::Int64 => number.cast_signed().to_string().into(),
+        Kind::Uint64 => number.to_string().into(),
+        Kind::Uint32 => number.into(),
+        Kind::Bool => (number != 0).into(),
+        Kind::Enum(names) => names.get_value(number.try_into().ok()?)?.name().into(),
+        _ => return None,
+    };
+    write!(text, "{value}").ok()
+}
+
+/// Returns an error as JSON.
+#[must_use]
+pub fn error(status: &Status, shape: Shape) -> String {
+    let error = serde_json::json!({ "code": status.code as u8, "message": status.message });
+    if shape == Shape::Unary {
+        error.to_string()
+    } else {
+        format!("{{\"error\":{error}}}\n")
+    }
+}
+
+#[must_use]
+pub fn http_status(code: Code) -> u16 {
+    match code {
+        Code::Ok => 200,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
+        Code::Unauthenticated => 401,
+        Code::PermissionDenied => 403,
+        Code::NotFound => 404,
+        Code::ResourceExhausted => 429,
+        Code::Canceled => 499,
+        Code::Unknown | Code::Internal | Code::DataLoss => 500,
+        Code::Unimplemented => 501,
+        Code::Unavailable => 503,
+        Code::DeadlineExceeded => 504,
+    }
+}
+
+fn descriptor(method: Method) -> MethodDescriptor {
+    let (service, name) = method.names();
+    let found = DESCRIPTORS
+        .get_service_by_name(service)
+        .and_then(|service| service.methods().find(|method| method.name() == name));
+    found.expect("proto/ has every method")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: the table of methods agrees with `proto/`.
+    #[test]
+    fn every_method_has_its_shape() {
+        for &method in Method::ALL {
+            let found = descriptor(method);
+            assert_eq!(
+                found.is_client_streaming(),
+                method.shape() == Shape::BothStreams
+            );
+            assert_eq!(found.is_server_streaming(), method.shape() != Shape::Unary);
+        }
+    }
+
+    /// Goal: bodies that would take much memory or stack are refused.
+    #[test]
+    fn bodies_are_bounded() {
+        let wide = format!(
+            r#"{{"success":[{}{{}}]}}"#,
+            "{},".repeat(GATEWAY_VALUES_MAX)
+        );
+        let deep = r#"{"success":[{"request_txn":"#.repeat(10_000);
+        for body in [wide, deep] {
+            assert_eq!(
+                requests(Method::Txn, body.as_bytes()).unwrap_err().code,
+                Code::InvalidArgument
+            );
+        }
+    }
+}

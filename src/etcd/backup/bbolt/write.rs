@@ -1,0 +1,289 @@
+//! From sorted buckets to a file, in one go and with one page of each level in memory.
+//!
+//! The first pages name the root, which is written last. So the same content is added twice: to a writer that measures,
+//! and then to one that writes.
+
+use kontiki_engine::frame::fields::put;
+
+use super::{
+    BRANCH_KEY_BYTES_OFFSET, BRANCH_PAGE_OFFSET, BRANCH_POSITION_OFFSET, BUCKET_BYTES,
+    ELEMENT_BYTES, FLAG_BUCKET, KIND_BRANCH, KIND_FREELIST, KIND_LEAF, KIND_META,
+    LEAF_FLAGS_OFFSET, LEAF_KEY_BYTES_OFFSET, LEAF_POSITION_OFFSET, LEAF_VALUE_BYTES_OFFSET, MAGIC,
+    META_BYTES, META_CHECKSUM_OFFSET, META_FREELIST_OFFSET, META_MAGIC_OFFSET,
+    META_PAGE_BYTES_OFFSET, META_PAGE_COUNT_OFFSET, META_ROOT_OFFSET, META_TRANSACTION_OFFSET,
+    META_VERSION_OFFSET, PAGE_BYTES, PAGE_COUNT_OFFSET, PAGE_HEADER_BYTES, PAGE_KIND_OFFSET,
+    PAGE_NUMBER_OFFSET, PAGE_OVERFLOW_OFFSET, VERSION, checksum,
+};
+
+const FREELIST_PAGE: u64 = 2;
+const FIRST_PAGE: u64 = 3;
+
+/// Root and size of a file, known once its content was measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Layout {
+    root: u64,
+    page_count: u64,
+}
+
+impl Layout {
+    /// Returns the size of the file.
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        self.page_count * PAGE_BYTES as u64
+    }
+}
+
+/// File being measured or written: [`Writer::bucket`] for each bucket in the order of the names, followed by
+/// [`Writer::add`] for its keys in their order, then [`Writer::finish`].
+pub struct Writer {
+    is_measuring: bool,
+    output: Vec<u8>,
+    next_page: u64,
+    /// The bucket to which keys are added.
+    name: Option<Vec<u8>>,
+    /// Its pages that may take more, from the leaf up.
+    levels: Vec<Page>,
+    /// Page with all buckets.
+    root: Page,
+}
+
+/// Page that may take more elements.
+#[derive(Default)]
+struct Page {
+    first_key: Vec<u8>,
+    elements: Vec<Element>,
+    /// Keys and values; empty while measuring.
+    data: Vec<u8>,
+    data_bytes: usize,
+}
+
+struct Element {
+    /// Offset of the key in the data.
+    begin: usize,
+    key_bytes: usize,
+    content: Content,
+}
+
+enum Content {
+    Value { bytes: usize },
+    Bucket,
+    Child(u64),
+}
+
+impl Page {
+    fn size_bytes(&self) -> usize {
+        PAGE_HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data_bytes
+    }
+
+    /// Adds an element. Its value, if it has one, is appended to the data by the caller.
+    fn push(&mut self, key: &[u8], content: Content, is_measuring: bool) {
+        if self.elements.is_empty() {
+            self.first_key = key.to_vec();
+        }
+        let begin = self.data_bytes;
+        self.data_bytes += key.len();
+        self.data_bytes += match content {
+            Content::Value { bytes } => bytes,
+            Content::Bucket => BUCKET_BYTES,
+            Content::Child(_) => 0,
+        };
+        if !is_measuring {
+            self.data.extend_from_slice(key);
+        }
+        self.elements.push(Element {
+            begin,
+            key_bytes: key.len(),
+            content,
+        });
+    }
+}
+
+impl Writer {
+    /// Measures a file.
+    #[must_use]
+    pub fn measure() -> Writer {
+        Writer {
+            is_measuring: true,
+            output: Vec::new(),
+            next_page: FIRST_PAGE,
+            name: None,
+            levels: Vec::new(),
+            root: Page::default(),
+        }
+    }
+
+    /// Writes the file that was measured.
+    #[must_use]
+    pub fn write(layout: Layout) -> Writer {
+        let mut writer = Writer {
+            is_measuring: false,
+            ..Writer::measure()
+        };
+        for transaction in 0..2 {
+            let mut meta = [0; META_BYTES];
+            put(&mut meta, META_MAGIC_OFFSET, &MAGIC.to_le_bytes());
+            put(&mut meta, META_VERSION_OFFSET, &VERSION.to_le_bytes());
+            let page_bytes = (PAGE_BYTES as u32).to_le_bytes();
+            put(&mut meta, META_PAGE_BYTES_OFFSET, &page_bytes);
+            put(&mut meta, META_ROOT_OFFSET, &layout.root.to_le_bytes());
+            put(
+                &mut meta,
+                META_FREELIST_OFFSET,
+                &FREELIST_PAGE.to_le_bytes(),
+            );
+            let page_count = layout.page_count.to_le_bytes();
+            put(&mut meta, META_PAGE_COUNT_OFFSET, &page_count);
+            put(
+                &mut meta,
+                META_TRANSACTION_OFFSET,
+                &u64::to_le_bytes(transaction),
+            );
+            let checksum = checksum(&meta[..META_CHECKSUM_OFFSET]);
+            put(&mut meta, META_CHECKSUM_OFFSET, &checksum.to_le_bytes());
+            writer.put_page(transaction, KIND_META, &Page::default(), &meta);
+        }
+        writer.put_page(FREELIST_PAGE, KIND_FREELIST, &Page::default(), &[]);
+        writer
+    }
+
+    /// Returns the bytes that are ready. The caller takes them away; there is never more than one page of each level.
+    pub fn output(&mut self) -> &mut Vec<u8> {
+        &mut self.output
+    }
+
+    /// Begins the next bucket.
+    pub fn bucket(&mut self, name: &str) {
+        self.end_bucket();
+        self.name = Some(name.as_bytes().to_vec());
+        self.levels = vec![Page::default()];
+    }
+
+    /// Adds a key to the bucket. `value` appends `value_bytes`, and is not called while measuring.
+    ///
+    /// # Panics
+    /// If it appends another number of bytes, or before the first bucket.
+    pub fn add(&mut self, key: &[u8], value_bytes: usize, value: impl FnOnce(&mut Vec<u8>)) {
+        self.make_room(0, key.len() + value_bytes);
+        let leaf = &mut self.levels[0];
+        leaf.push(
+            key,
+            Content::Value { bytes: value_bytes },
+            self.is_measuring,
+        );
+        if !self.is_measuring {
+            value(&mut leaf.data);
+            assert_eq!(leaf.data.len(), leaf.data_bytes, "a value of another size");
+        }
+    }
+
+    /// Ends the file. A writer returns the layout that was measured if it got the same content.
+    pub fn finish(&mut self) -> Layout {
+        self.end_bucket();
+        let root = std::mem::take(&mut self.root);
+        let root = self.write_page(KIND_LEAF, &root);
+        Layout {
+            root,
+            page_count: self.next_page,
+        }
+    }
+
+    /// Writes the page of a level if it cannot take an element with this much data.
+    fn make_room(&mut self, level: usize, data_bytes: usize) {
+        if self.levels.len() == level {
+            self.levels.push(Page::default());
+        }
+        let page = &self.levels[level];
+        let size = page.size_bytes() + ELEMENT_BYTES + data_bytes;
+        // A branch takes two keys of any length, or the levels would never get narrower.
+        if size > PAGE_BYTES && page.elements.len() > usize::from(level > 0) {
+            self.close(level);
+        }
+    }
+
+    /// Writes the page of a level, and adds it to the branch above.
+    fn close(&mut self, level: usize) {
+        let page = std::mem::take(&mut self.levels[level]);
+        let number = self.write_page(kind_of(level), &page);
+        self.make_room(level + 1, page.first_key.len());
+        let child = Content::Child(number);
+        self.levels[level + 1].push(&page.first_key, child, self.is_measuring);
+    }
+
+    fn end_bucket(&mut self) {
+        let Some(name) = self.name.take() else {
+            return;
+        };
+        let mut level = 0;
+        while level + 1 < self.levels.len() {
+            self.close(level);
+            level += 1;
+        }
+        let top = std::mem::take(&mut self.levels[level]);
+        let root = self.write_page(kind_of(level), &top);
+        self.root.push(&name, Content::Bucket, self.is_measuring);
+        if !self.is_measuring {
+            self.root.data.extend_from_slice(&root.to_le_bytes());
+            self.root.data.extend_from_slice(&[0; 8]);
+        }
+    }
+
+    /// Gives a page its number, and writes it.
+    fn write_page(&mut self, kind: u16, page: &Page) -> u64 {
+        let number = self.next_page;
+        self.next_page += page.size_bytes().div_ceil(PAGE_BYTES) as u64;
+        if !self.is_measuring {
+            self.put_page(number, kind, page, &page.data);
+        }
+        number
+    }
+
+    fn put_page(&mut self, number: u64, kind: u16, page: &Page, data: &[u8]) {
+        let begin = self.output.len();
+        let size = PAGE_HEADER_BYTES + page.elements.len() * ELEMENT_BYTES + data.len();
+        let pages = size.div_ceil(PAGE_BYTES);
+        let count = u16::try_from(page.elements.len()).expect("few elements fit into a page");
+        let overflow = u32::try_from(pages - 1).expect("values are far smaller than 16 TiB");
+        let mut header = [0; PAGE_HEADER_BYTES];
+        put(&mut header, PAGE_NUMBER_OFFSET, &number.to_le_bytes());
+        put(&mut header, PAGE_KIND_OFFSET, &kind.to_le_bytes());
+        put(&mut header, PAGE_COUNT_OFFSET, &count.to_le_bytes());
+        put(&mut header, PAGE_OVERFLOW_OFFSET, &overflow.to_le_bytes());
+        self.output.extend_from_slice(&header);
+        for (element, after) in page.elements.iter().zip((1..=page.elements.len()).rev()) {
+            let position = after * ELEMENT_BYTES + element.begin;
+            let element = element.to_bytes(position);
+            self.output.extend_from_slice(&element);
+        }
+        self.output.extend_from_slice(data);
+        self.output.resize(begin + pages * PAGE_BYTES, 0);
+    }
+}
+
+impl Element {
+    fn to_bytes(&self, position: usize) -> [u8; ELEMENT_BYTES] {
+        let size = |size: usize| {
+            let size = u32::try_from(size).expect("keys and values are far smaller than 4 GiB");
+            size.to_le_bytes()
+        };
+        let mut bytes = [0; ELEMENT_BYTES];
+        let (flags, value_bytes) = match self.content {
+            Content::Child(page) => {
+                put(&mut bytes, BRANCH_POSITION_OFFSET, &size(position));
+                put(&mut bytes, BRANCH_KEY_BYTES_OFFSET, &size(self.key_bytes));
+                put(&mut bytes, BRANCH_PAGE_OFFSET, &page.to_le_bytes());
+                return bytes;
+            }
+            Content::Value { bytes } => (0, bytes),
+            Content::Bucket => (FLAG_BUCKET, BUCKET_BYTES),
+        };
+        put(&mut bytes, LEAF_FLAGS_OFFSET, &flags.to_le_bytes());
+        put(&mut bytes, LEAF_POSITION_OFFSET, &size(position));
+        put(&mut bytes, LEAF_KEY_BYTES_OFFSET, &size(self.key_bytes));
+        put(&mut bytes, LEAF_VALUE_BYTES_OFFSET, &size(value_bytes));
+        bytes
+    }
+}
+
+fn kind_of(level: usize) -> u16 {
+    if level == 0 { KIND_LEAF } else { KIND_BRANCH }
+}

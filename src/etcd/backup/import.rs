@@ -1,0 +1,263 @@
+//! A state made of the buckets of etcd.
+//!
+//! The file is read twice: first everything in it is checked, then the state is built. What a compaction would remove is
+//! left out. etcd may have removed the deletions at the compacted revision itself, which the keyspace must have. So each
+//! of them is replaced by the deletion of a key that never was.
+
+use std::collections::BTreeMap;
+
+use kontiki_engine::base::limits::RESTORED_DELETIONS_MAX;
+use kontiki_engine::base::{Index, LeaseId};
+use kontiki_engine::keyspace::Keyspace;
+use kontiki_engine::keyspace::auth::AuthTable;
+use kontiki_engine::keyspace::digest::Digest;
+use kontiki_engine::keyspace::leases::Grant;
+use kontiki_engine::keyspace::live::LiveVersion;
+use kontiki_engine::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
+use kontiki_engine::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::ReadAt;
+use super::bbolt::{File, FileError};
+use super::records::{Record, RecordKey, parse_lease};
+
+/// Key of the deletions that replace lost ones.
+const NO_KEY: &[u8] = b"\0deleted before the snapshot was restored";
+
+/// A state cannot be made of a file.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    /// The file is damaged.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// A bucket is missing.
+    #[error("the file has no bucket \"{0}\", so it is no snapshot of etcd 3")]
+    NoBucket(&'static str),
+    /// A record is damaged.
+    #[error("a record in the bucket \"{bucket}\" is damaged: {}", key.escape_ascii())]
+    Record {
+        /// The bucket.
+        bucket: &'static str,
+        /// Key of the record.
+        key: Vec<u8>,
+    },
+    /// The versions are not those of a store.
+    #[error("the history in the file is not whole: {0}")]
+    State(#[from] StateError),
+    /// Users and roles exceed their limits.
+    #[error(
+        "the snapshot has more users, roles or permissions than kontiki holds: see docs/security.md"
+    )]
+    TooManyUsers,
+}
+
+/// State of a snapshot.
+pub struct Imported {
+    /// The keyspace, committed at the wanted index.
+    pub keyspace: Keyspace,
+    /// Current revision.
+    pub revision: i64,
+    /// Users and roles.
+    pub auth: AuthTable,
+}
+
+/// Makes a state of the file, committed at `index`. With a `bump` the revision grows by that much, and everything before
+/// it is compacted.
+///
+/// # Errors
+/// [`ImportError`].
+pub fn import<R: ReadAt + ?Sized>(
+    file: &File<'_, R>,
+    index: Index,
+    bump: i64,
+) -> Result<Imported, ImportError> {
+    let auth = super::auth::import(file)?;
+    let leases = leases(file)?;
+    let mut digest = leases.iter().fold(0, |digest, (id, ttl_seconds)| {
+        let digest = xxh3_64_with_seed(&id.0.to_le_bytes(), digest);
+        xxh3_64_with_seed(&ttl_seconds.to_le_bytes(), digest)
+    });
+    let compacted = compacted(file)?;
+    let mut last = FIRST_MAIN;
+    versions(file, compacted, &mut |key, record| {
+        last = key.revision.main;
+        digest = xxh3_64_with_seed(&key.to_bytes(), digest);
+        digest = xxh3_64_with_seed(record.key, digest);
+        digest = xxh3_64_with_seed(record.value, digest);
+        Ok(())
+    })?;
+    let mut mark = StateMark {
+        index,
+        revision: last.max(compacted),
+        floor: compacted,
+        digest: Digest(digest),
+    };
+    if bump > 0 {
+        mark.revision = mark.revision.saturating_add(bump);
+        mark.floor = mark.revision;
+    }
+    let mut builder = Builder::new(mark)?;
+    for (id, ttl_seconds) in leases {
+        builder
+            .state
+            .push_lease(id, Grant::without_generation(ttl_seconds))?;
+    }
+    versions(file, compacted, &mut |key, record| {
+        builder.push(key, record)
+    })?;
+    Ok(Imported {
+        keyspace: builder.finish()?,
+        revision: mark.revision,
+        auth,
+    })
+}
+
+/// Returns the leases in the order of their ids.
+fn leases<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<Vec<(LeaseId, i64)>, ImportError> {
+    let mut leases = Vec::new();
+    file.bucket("lease", &mut |key, message| {
+        let lease = parse_lease(message).filter(|(id, _)| *id != LeaseId(0));
+        leases.push(lease.ok_or_else(|| damaged("lease", key))?);
+        Ok::<_, ImportError>(())
+    })?;
+    leases.sort_unstable();
+    Ok(leases)
+}
+
+/// Returns the revision of the last compaction, whether or not it was finished.
+fn compacted<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<i64, ImportError> {
+    let mut compacted = FLOOR_NONE;
+    let found = file.bucket("meta", &mut |key, value| {
+        if matches!(key, b"finishedCompactRev" | b"scheduledCompactRev") {
+            let at = RecordKey::parse(value).ok_or_else(|| damaged("meta", key))?;
+            compacted = compacted.max(at.revision.main);
+        }
+        Ok::<_, ImportError>(())
+    })?;
+    found
+        .then_some(compacted)
+        .ok_or(ImportError::NoBucket("meta"))
+}
+
+/// Shows the versions in their order.
+fn versions<R: ReadAt + ?Sized>(
+    file: &File<'_, R>,
+    compacted: i64,
+    each: &mut dyn FnMut(RecordKey, &Record<'_>) -> Result<(), ImportError>,
+) -> Result<(), ImportError> {
+    let found = file.bucket("key", &mut |bytes, message| {
+        let parsed = RecordKey::parse(bytes).zip(Record::parse(message));
+        let (key, record) = parsed.ok_or_else(|| damaged("key", bytes))?;
+        // etcdutl marks a revision that it has raised by a record without a key.
+        if record.key.is_empty() && key.revision.main <= compacted {
+            return Ok(());
+        }
+        if !key.is_tombstone && record.modified != key.revision.main {
+            return Err(damaged("key", bytes));
+        }
+        each(key, &record)
+    })?;
+    found.then_some(()).ok_or(ImportError::NoBucket("key"))
+}
+
+pub(super) fn damaged(bucket: &'static str, key: &[u8]) -> ImportError {
+    let key = key.to_vec();
+    ImportError::Record { bucket, key }
+}
+
+/// State being built: first what was live before the floor, in the order of the keys, then the history.
+struct Builder {
+    mark: StateMark,
+    state: StateBuilder,
+    /// None once the history has begun.
+    base: Option<BTreeMap<Vec<u8>, LiveVersion>>,
+    /// Changes of the floor's revision that the state has.
+    at_floor: u32,
+}
+
+impl Builder {
+    fn new(mark: StateMark) -> Result<Builder, StateError> {
+        Ok(Builder {
+            mark,
+            state: StateBuilder::new(mark)?,
+            base: Some(BTreeMap::new()),
+            at_floor: 0,
+        })
+    }
+
+    fn push(&mut self, key: RecordKey, record: &Record<'_>) -> Result<(), ImportError> {
+        let RecordKey {
+            revision,
+            is_tombstone,
+        } = key;
+        let begins = self.mark.floor.max(FIRST_MAIN + 1);
+        if let Some(base) = &mut self.base
+            && revision.main < begins
+        {
+            if is_tombstone {
+                base.remove(record.key);
+            } else {
+                let version = LiveVersion {
+                    revision,
+                    create: record.create,
+                    version: record.version,
+                    lease: record.lease,
+                    value: record.value.into(),
+                };
+                base.insert(record.key.to_vec(), version);
+            }
+            return Ok(());
+        }
+        self.begin_history()?;
+        if revision.main == self.mark.floor {
+            self.fill_floor(revision.sub)?;
+            self.at_floor = revision.sub.saturating_add(1);
+        } else {
+            self.fill_floor(1)?;
+        }
+        let version = if is_tombstone {
+            StateVersion::tombstone(record.key, revision)
+        } else {
+            StateVersion {
+                key: record.key,
+                revision,
+                create: record.create,
+                version: record.version,
+                lease: record.lease,
+                value: record.value,
+            }
+        };
+        Ok(self.state.push(&version)?)
+    }
+
+    fn begin_history(&mut self) -> Result<(), StateError> {
+        match self.base.take() {
+            Some(base) => self.state.push_live_versions(base),
+            None => Ok(()),
+        }
+    }
+
+    /// Replaces lost deletions at the floor, so that it has at least `count` changes.
+    fn fill_floor(&mut self, count: u32) -> Result<(), StateError> {
+        let floor = self.mark.floor;
+        if floor <= FIRST_MAIN || count > RESTORED_DELETIONS_MAX {
+            return Ok(());
+        }
+        while self.at_floor < count {
+            let revision = Revision {
+                main: floor,
+                sub: self.at_floor,
+            };
+            self.state
+                .push(&StateVersion::tombstone(NO_KEY, revision))?;
+            self.at_floor += 1;
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> Result<Keyspace, StateError> {
+        self.begin_history()?;
+        self.fill_floor(1)?;
+        self.state.finish()
+    }
+}

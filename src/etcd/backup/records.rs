@@ -1,0 +1,334 @@
+//! Records of etcd's buckets: a version of a key under its revision, and a lease under its id.
+//!
+//! The values are protobuf messages. Written as etcd writes them, byte for byte, because its hashes cover them.
+
+use kontiki_engine::base::LeaseId;
+use kontiki_engine::keyspace::revision::Revision;
+use kontiki_engine::keyspace::state::StateVersion;
+use smallvec::SmallVec;
+
+/// Bytes of a revision: the main revision, an underscore and the sub revision. Numbers are big-endian.
+const REVISION_BYTES: usize = 17;
+/// Follows the revision of a deletion.
+const TOMBSTONE: u8 = b't';
+
+/// Key of a record in the bucket `key`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordKey {
+    /// Revision of the change.
+    pub revision: Revision,
+    /// Whether the change is a deletion.
+    pub is_tombstone: bool,
+}
+
+impl RecordKey {
+    /// Returns the key of a version.
+    #[must_use]
+    pub fn of(version: &StateVersion<'_>) -> RecordKey {
+        RecordKey {
+            revision: version.revision,
+            is_tombstone: version.create == 0,
+        }
+    }
+
+    /// Returns the bytes of the key.
+    #[must_use]
+    pub fn to_bytes(self) -> SmallVec<[u8; REVISION_BYTES + 1]> {
+        let Revision { main, sub } = self.revision;
+        let mut bytes = SmallVec::new();
+        bytes.extend_from_slice(&main.to_be_bytes());
+        bytes.push(b'_');
+        bytes.extend_from_slice(&u64::from(sub).to_be_bytes());
+        if self.is_tombstone {
+            bytes.push(TOMBSTONE);
+        }
+        bytes
+    }
+
+    /// Parses a key. None if etcd would not write it.
+    #[must_use]
+    pub fn parse(bytes: &[u8]) -> Option<RecordKey> {
+        let (main, rest) = bytes.split_first_chunk()?;
+        let (b'_', rest) = rest.split_first()? else {
+            return None;
+        };
+        let (sub, mark) = rest.split_first_chunk()?;
+        let revision = Revision {
+            main: i64::from_be_bytes(*main),
+            sub: u32::try_from(u64::from_be_bytes(*sub)).ok()?,
+        };
+        let is_tombstone = mark == [TOMBSTONE];
+        (revision.main >= 0 && (is_tombstone || mark.is_empty())).then_some(RecordKey {
+            revision,
+            is_tombstone,
+        })
+    }
+}
+
+/// Record of the bucket `key`: etcd's `KeyValue`. That of a deletion has only the key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Record<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// Main revision of the creation.
+    pub create: i64,
+    /// Main revision of the change.
+    pub modified: i64,
+    /// Puts since the creation.
+    pub version: i64,
+    /// The value.
+    pub value: &'a [u8],
+    /// The lease, zero for none.
+    pub lease: LeaseId,
+}
+
+impl<'a> Record<'a> {
+    /// Returns the record of a version.
+    #[must_use]
+    pub fn of(version: &StateVersion<'a>) -> Record<'a> {
+        let is_tombstone = version.create == 0;
+        Record {
+            key: version.key,
+            create: version.create,
+            modified: if is_tombstone {
+                0
+            } else {
+                version.revision.main
+            },
+            version: version.version,
+            value: version.value,
+            lease: version.lease,
+        }
+    }
+
+    /// Returns the number of bytes that [`Record::write`] adds.
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        let numbers = [self.create, self.modified, self.version, self.lease.0];
+        let numbers: usize = numbers.into_iter().map(number_bytes).sum();
+        text_bytes(self.key) + numbers + text_bytes(self.value)
+    }
+
+    /// Appends the message.
+    pub fn write(&self, into: &mut Vec<u8>) {
+        put_text(1, self.key, into);
+        put_number(2, self.create, into);
+        put_number(3, self.modified, into);
+        put_number(4, self.version, into);
+        put_text(5, self.value, into);
+        put_number(6, self.lease.0, into);
+    }
+
+    /// Parses a message. None if it is damaged. Ignores unknown fields.
+    #[must_use]
+    pub fn parse(message: &'a [u8]) -> Option<Record<'a>> {
+        let mut record = Record::default();
+        let mut rest = message;
+        while !rest.is_empty() {
+            match next_field(&mut rest)? {
+                (1, Field::Text(key)) => record.key = key,
+                (2, Field::Number(create)) => record.create = create,
+                (3, Field::Number(modified)) => record.modified = modified,
+                (4, Field::Number(version)) => record.version = version,
+                (5, Field::Text(value)) => record.value = value,
+                (6, Field::Number(lease)) => record.lease = LeaseId(lease),
+                (1..=6, _) => return None,
+                _ => {}
+            }
+        }
+        Some(record)
+    }
+}
+
+/// Returns the key of a lease in the bucket `lease`.
+#[must_use]
+pub fn lease_key(id: LeaseId) -> [u8; 8] {
+    id.0.to_be_bytes()
+}
+
+/// Returns the record of a lease.
+#[must_use]
+pub fn lease_record(id: LeaseId, ttl_seconds: i64) -> Vec<u8> {
+    let mut record = Vec::new();
+    put_number(1, id.0, &mut record);
+    put_number(2, ttl_seconds, &mut record);
+    record
+}
+
+/// Parses the record of a lease: its id and its granted time to live in seconds. None if it is damaged.
+#[must_use]
+pub fn parse_lease(message: &[u8]) -> Option<(LeaseId, i64)> {
+    let (mut id, mut ttl_seconds) = (LeaseId(0), 0);
+    let mut rest = message;
+    while !rest.is_empty() {
+        match next_field(&mut rest)? {
+            (1, Field::Number(number)) => id = LeaseId(number),
+            (2, Field::Number(seconds)) => ttl_seconds = seconds,
+            (1 | 2, _) => return None,
+            _ => {}
+        }
+    }
+    Some((id, ttl_seconds))
+}
+
+// Protobuf, as far as these messages need it. Fields that are zero or empty are left out.
+
+const WIRE_NUMBER: u64 = 0;
+const WIRE_EIGHT_BYTES: u64 = 1;
+const WIRE_TEXT: u64 = 2;
+const WIRE_FOUR_BYTES: u64 = 5;
+
+pub(super) enum Field<'a> {
+    Number(i64),
+    Text(&'a [u8]),
+    /// A number of fixed length, which none of these messages has.
+    Fixed,
+}
+
+fn varint_bytes(number: u64) -> usize {
+    (u64::BITS - (number | 1).leading_zeros()).div_ceil(7) as usize
+}
+
+fn put_varint(mut number: u64, into: &mut Vec<u8>) {
+    while number >= 0x80 {
+        into.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    into.push(number as u8);
+}
+
+fn take_varint(rest: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let (&byte, after) = rest.split_first()?;
+        *rest = after;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+fn number_bytes(number: i64) -> usize {
+    match number {
+        0 => 0,
+        _ => 1 + varint_bytes(number.cast_unsigned()),
+    }
+}
+
+fn text_bytes(text: &[u8]) -> usize {
+    match text.len() {
+        0 => 0,
+        length => 1 + varint_bytes(length as u64) + length,
+    }
+}
+
+pub(super) fn put_number(field: u64, number: i64, into: &mut Vec<u8>) {
+    if number != 0 {
+        put_varint(field << 3 | WIRE_NUMBER, into);
+        put_varint(number.cast_unsigned(), into);
+    }
+}
+
+pub(super) fn put_text(field: u64, text: &[u8], into: &mut Vec<u8>) {
+    if !text.is_empty() {
+        put_varint(field << 3 | WIRE_TEXT, into);
+        put_varint(text.len() as u64, into);
+        into.extend_from_slice(text);
+    }
+}
+
+pub(super) fn next_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {
+    let tag = take_varint(rest)?;
+    let mut take = |length: usize| {
+        let (text, after) = rest.split_at_checked(length)?;
+        *rest = after;
+        Some(text)
+    };
+    let field = match tag & 7 {
+        WIRE_NUMBER => Field::Number(take_varint(rest)?.cast_signed()),
+        WIRE_EIGHT_BYTES => take(8).map(|_| Field::Fixed)?,
+        WIRE_FOUR_BYTES => take(4).map(|_| Field::Fixed)?,
+        WIRE_TEXT => {
+            let length = usize::try_from(take_varint(rest)?).ok()?;
+            let (text, after) = rest.split_at_checked(length)?;
+            *rest = after;
+            Field::Text(text)
+        }
+        _ => return None,
+    };
+    Some((tag >> 3, field))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put() -> StateVersion<'static> {
+        StateVersion {
+            key: b"foo",
+            revision: Revision { main: 300, sub: 1 },
+            create: 2,
+            version: 7,
+            lease: LeaseId(-1),
+            value: b"bar",
+        }
+    }
+
+    /// Goal: keys and records are etcd's bytes, and are read back.
+    #[test]
+    fn golden_bytes() {
+        let version = put();
+        let key = RecordKey::of(&version);
+        let bytes = key.to_bytes();
+        assert_eq!(&bytes[..], b"\0\0\0\0\0\0\x01\x2c_\0\0\0\0\0\0\0\x01");
+        assert_eq!(RecordKey::parse(&bytes), Some(key));
+        let record = Record::of(&version);
+        let mut message = Vec::new();
+        record.write(&mut message);
+        let expected = b"\x0a\x03foo\x10\x02\x18\xac\x02\x20\x07\x2a\x03bar\x30\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
+        assert_eq!(message, expected);
+        assert_eq!(record.size_bytes(), message.len());
+        assert_eq!(Record::parse(&message), Some(record));
+
+        let deletion = StateVersion {
+            create: 0,
+            version: 0,
+            lease: LeaseId(0),
+            value: b"",
+            ..version
+        };
+        assert_eq!(RecordKey::of(&deletion).to_bytes().last(), Some(&b't'));
+        message.clear();
+        Record::of(&deletion).write(&mut message);
+        assert_eq!(message, b"\x0a\x03foo");
+
+        let lease = lease_record(LeaseId(5), 60);
+        assert_eq!(lease, b"\x08\x05\x10\x3c");
+        assert_eq!(parse_lease(&lease), Some((LeaseId(5), 60)));
+    }
+
+    /// Goal: damaged keys and messages are refused, unknown fields are ignored.
+    #[test]
+    fn damaged() {
+        for key in [
+            &b""[..],
+            b"\0\0\0\0\0\0\0\x02-\0\0\0\0\0\0\0\0",
+            b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0x",
+            b"\xff\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0",
+            b"\0\0\0\0\0\0\0\x02_\0\0\0\x01\0\0\0\0",
+        ] {
+            assert_eq!(RecordKey::parse(key), None, "{key:?}");
+        }
+        let mut message = Vec::new();
+        Record::of(&put()).write(&mut message);
+        for cut in [1, 3, 6, message.len() - 1] {
+            assert_eq!(Record::parse(&message[..cut]), None, "cut at {cut}");
+        }
+        message.extend_from_slice(b"\x3a\x01x\x40\x01\x4d1234\x5112345678");
+        assert_eq!(Record::parse(&message), Some(Record::of(&put())));
+        assert_eq!(Record::parse(b"\x08\x01"), None);
+        assert_eq!(Record::parse(&[0xff; 12]), None);
+    }
+}

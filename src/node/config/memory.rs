@@ -1,0 +1,193 @@
+//! Default of `--memory-budget-bytes`, and a warning when the memory limit leaves a member too little.
+//!
+//! Pure: the texts of the kernel's files are arguments.
+//!
+//! ```text
+//! limit of the container or machine
+//! | staging | recent entries | buffers of connections |  budget  | slack |
+//! '----------- fixed: needed with any data ----------'    3/4      1/4
+//! ```
+
+use std::fmt;
+
+use kontiki_engine::base::limits::{
+    EDGE_CORE_IDLE_BYTES, KIB, MEMORY_BUDGET_BYTES_FALLBACK, MEMORY_BUDGET_BYTES_MIN,
+    MEMORY_BUDGET_SHARE_DIVISOR, MIB, RECENT_ENTRIES_BYTES_MAX, SHARD_STAGED_BYTES_MAX,
+};
+
+/// Returns the memory that `meminfo` (the text of `/proc/meminfo`) and the limits of this process's control groups (texts
+/// of `memory.max` files, from its own group up to the root) allow. Returns `None` if neither text has a limit.
+#[must_use]
+pub fn memory_limit<'a>(
+    meminfo: Option<&str>,
+    cgroup_limits: impl IntoIterator<Item = &'a str>,
+) -> Option<u64> {
+    let total = meminfo.and_then(|text| {
+        let line = text
+            .lines()
+            .find_map(|line| line.strip_prefix("MemTotal:"))?;
+        let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+        kib.checked_mul(KIB)
+    });
+    // "max" means no limit and is no number.
+    let limits = cgroup_limits
+        .into_iter()
+        .filter_map(|text| text.trim().parse::<u64>().ok());
+    total.into_iter().chain(limits).min()
+}
+
+/// Memory that a member needs whatever data it holds: staged and recent entries, and the buffers of connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FixedMemory(u64);
+
+impl FixedMemory {
+    /// Fixed part for a number of cores.
+    #[must_use]
+    pub fn new(core_count: u64) -> FixedMemory {
+        let buffers_bytes = SHARD_STAGED_BYTES_MAX
+            + RECENT_ENTRIES_BYTES_MAX as u64
+            + core_count * EDGE_CORE_IDLE_BYTES;
+        FixedMemory(buffers_bytes)
+    }
+
+    /// Adds the buffers of prefix shards.
+    #[must_use]
+    pub fn with_prefixes(self, count: usize) -> FixedMemory {
+        FixedMemory(self.0 + count as u64 * FixedMemory::new(0).0)
+    }
+
+    /// Smallest limit that leaves the least budget a member can work with.
+    fn limit_min(self) -> u64 {
+        self.limit_for(MEMORY_BUDGET_BYTES_MIN)
+    }
+
+    /// Limit of which `budget` is the share.
+    fn limit_for(self, budget: u64) -> u64 {
+        let slack = budget / (MEMORY_BUDGET_SHARE_DIVISOR - 1);
+        self.0.saturating_add(budget).saturating_add(slack)
+    }
+}
+
+/// The memory budget of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryPlan {
+    /// Bytes above which puts are refused.
+    pub budget_bytes: u64,
+    /// Set when the limit is too low.
+    pub shortage: Option<MemoryShortage>,
+}
+
+impl MemoryPlan {
+    /// Budget under `limit_bytes`: `asked_bytes` from the operator, or a safe share of what the fixed part leaves. A quarter
+    /// stays free for the allocator's slack and the kernel's page cache.
+    #[must_use]
+    pub fn new(
+        limit_bytes: Option<u64>,
+        fixed: FixedMemory,
+        asked_bytes: Option<u64>,
+    ) -> MemoryPlan {
+        let Some(limit_bytes) = limit_bytes else {
+            return MemoryPlan {
+                budget_bytes: asked_bytes.unwrap_or(MEMORY_BUDGET_BYTES_FALLBACK),
+                shortage: None,
+            };
+        };
+        let rest = limit_bytes.saturating_sub(fixed.0);
+        let share = rest - rest / MEMORY_BUDGET_SHARE_DIVISOR;
+        let budget_bytes = asked_bytes.unwrap_or(share.max(MEMORY_BUDGET_BYTES_MIN));
+        // The operator may use the slack, but not more.
+        let needed_bytes = match asked_bytes {
+            Some(asked) => fixed.0.saturating_add(asked),
+            None => fixed.limit_min(),
+        };
+        let shortage = MemoryShortage {
+            limit_bytes,
+            needed_bytes: needed_bytes.max(fixed.limit_min()),
+            is_asked: asked_bytes.is_some_and(|asked| asked > share),
+        };
+        MemoryPlan {
+            budget_bytes,
+            shortage: (limit_bytes < shortage.needed_bytes).then_some(shortage),
+        }
+    }
+}
+
+/// A limit below what a member needs: the kernel may kill it while it works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryShortage {
+    limit_bytes: u64,
+    needed_bytes: u64,
+    /// Whether `--memory-budget-bytes` asks for too much.
+    is_asked: bool,
+}
+
+impl fmt::Display for MemoryShortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mib = |bytes: u64| bytes.div_ceil(MIB);
+        write!(
+            f,
+            "this member may use {} MiB of memory and needs {} MiB: the kernel may kill it. Raise the memory limit of its \
+             container or service",
+            self.limit_bytes / MIB,
+            mib(self.needed_bytes)
+        )?;
+        if self.is_asked {
+            f.write_str(", or lower --memory-budget-bytes")?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: the tightest limit counts, and a text that makes no sense counts for nothing.
+    #[test]
+    fn limits() {
+        let machine = Some("MemTotal:        4096000 kB\nMemFree: 1 kB\n");
+        let check = |meminfo, limits: &[&str], expected| {
+            let found = memory_limit(meminfo, limits.iter().copied());
+            assert_eq!(found, expected, "{meminfo:?} {limits:?}");
+        };
+        check(machine, &[], Some(4_096_000 * KIB));
+        check(machine, &["max\n", "max\n"], Some(4_096_000 * KIB));
+        check(machine, &["max\n", "1073741824\n"], Some(1_024 * MIB));
+        check(None, &["1073741824\n"], Some(1_024 * MIB));
+        check(Some("MemTotal: many kB"), &["x"], None);
+    }
+
+    /// Goal: in a container of 512 MiB, what a member needs beside its data and the data together stay below the limit. The
+    /// budget once was three quarters of the limit, and the kernel killed the member before it refused a put.
+    #[test]
+    fn killed_before_it_refuses() {
+        let limit = 512 * MIB;
+        let fixed = FixedMemory::new(2);
+        let plan = MemoryPlan::new(Some(limit), fixed, None);
+        assert_eq!(plan.shortage, None);
+        let free = limit - fixed.0 - plan.budget_bytes;
+        assert!(free >= plan.budget_bytes / 4, "{plan:?}");
+        assert!(plan.budget_bytes >= 2 * MEMORY_BUDGET_BYTES_MIN, "{plan:?}");
+    }
+
+    /// Goal: a limit below what works is reported with a number that works, and so is a budget that does not fit.
+    #[test]
+    fn shortages() {
+        let fixed = FixedMemory::new(2);
+        let plan = MemoryPlan::new(Some(128 * MIB), fixed, None);
+        assert_eq!(plan.budget_bytes, MEMORY_BUDGET_BYTES_MIN);
+        let shortage = plan.shortage.expect("too little");
+        let text = shortage.to_string();
+        assert!(text.contains("may use 128 MiB"), "{text}");
+        assert!(!text.contains("--memory-budget-bytes"), "{text}");
+        let enough = MemoryPlan::new(Some(shortage.needed_bytes), fixed, None);
+        assert_eq!(enough.shortage, None);
+
+        let plan = MemoryPlan::new(Some(1_024 * MIB), fixed, Some(1_000 * MIB));
+        assert_eq!(plan.budget_bytes, 1_000 * MIB);
+        let text = plan.shortage.expect("too much").to_string();
+        assert!(text.contains("lower --memory-budget-bytes"), "{text}");
+        let unknown = MemoryPlan::new(None, fixed, None);
+        assert_eq!(unknown.budget_bytes, MEMORY_BUDGET_BYTES_FALLBACK);
+    }
+}

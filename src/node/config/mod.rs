@@ -1,0 +1,435 @@
+//! Flags, environment and configuration file, turned into one checked [`Config`].
+//!
+//! Owns the table of flags. A pure function of the command line, the environment and the file's bytes: it never
+//! reads a file, never calls the system and never logs. Remarks are returned as [`Notice`]s. Runs once, before the
+//! cores start.
+
+mod args;
+mod cores;
+mod document;
+mod error;
+mod file;
+pub mod flags;
+mod founding;
+mod gates;
+mod given;
+mod help;
+mod local_cluster;
+mod memory;
+mod read_mode;
+mod report;
+mod restore;
+mod settle;
+mod sources;
+mod value;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use args::CommandLine;
+pub use cores::{CPU_NUMBER_MAX, Cores};
+pub use error::{ConfigError, ConfigErrors, EXIT_SETTINGS, EXIT_USAGE};
+pub use founding::discovered;
+pub use given::{FileLine, Given, Place, Sources};
+pub use help::{ETCD_VERSION, KONTIKI_VERSION, completion, manual, markdown, usage, version};
+pub use kontiki_engine::base::etcd_ids::{cluster_id, member_id};
+pub use kontiki_engine::base::url::{ListenUrl, Url, UrlFault};
+use kontiki_engine::base::{ClusterId, MemberId};
+use kontiki_engine::shard::{AutoCompaction, Prefixes};
+pub use local_cluster::{
+    LOCAL_CLUSTER, LOCAL_MEMBERS_MAX, LocalCluster, LocalClusterInvocation, LocalMember,
+    LocalShape, parse_local_cluster,
+};
+pub use memory::{FixedMemory, MemoryPlan, MemoryShortage, memory_limit};
+pub use read_mode::{READ_MODE, ReadModeCommand, ReadModeInvocation, parse_read_mode};
+use report::Report;
+pub use restore::{RESTORE, RestoreCommand, RestoreInvocation, parse_restore};
+use sources::Settings;
+pub use value::{Kind, Value, ValueError};
+
+pub use crate::runtime::access::{ClientAccess, Login};
+pub use crate::runtime::tls::{TlsSettings, TlsVersion};
+
+/// Settings of a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// Name of the member, for operators.
+    pub name: String,
+    /// Directory of its data.
+    pub data_dir: PathBuf,
+    /// Directory of its log; `None`: inside `data_dir`.
+    pub wal_dir: Option<PathBuf>,
+    /// Addresses to listen on and to advertise.
+    pub urls: Urls,
+    /// Start of the cluster.
+    pub initial: InitialCluster,
+    /// Timing of elections.
+    pub raft: RaftSettings,
+    /// Checks of changes of the membership.
+    pub membership: MembershipSettings,
+    /// Limits of requests.
+    pub limits: Limits,
+    /// Pings on client connections.
+    pub keepalive: Keepalive,
+    /// Whether other processes may listen on the same ports.
+    pub reuse_port: bool,
+    /// TLS for clients. `None` if no listen URL wants it.
+    pub client_tls: Option<TlsSettings>,
+    /// TLS between members. `None` if no peer URL wants it.
+    pub peer_tls: Option<TlsSettings>,
+    /// Tokens and passwords.
+    pub auth: AuthSettings,
+    /// Whether this member goes on as the only one of a new cluster.
+    pub force_new_cluster: bool,
+    /// Whether all memory is locked.
+    pub memory_mlock: bool,
+    /// Origins of allowed browser calls.
+    pub cors: AllowList,
+    /// Host names that plain HTTP requests may have.
+    pub host_whitelist: AllowList,
+    /// Level, format and outputs of log lines.
+    pub log: LogSettings,
+    /// Whether the durations of calls are measured.
+    pub has_extensive_metrics: bool,
+    /// Whether the calls are offered as JSON.
+    pub has_gateway: bool,
+    /// Duration above which a unary request is logged; `None`: never.
+    pub slow_request: Option<Duration>,
+    /// Time after which a watch that wants it gets an empty response.
+    pub watch_notify_interval: Duration,
+    /// History that automatic compaction keeps; `None`: all of it.
+    pub auto_compaction: Option<AutoCompaction>,
+    /// Cores, shards, log and checkpoints.
+    pub placement: Placement,
+    /// Bytes of memory above which writes get NOSPACE; `None`: see [`MemoryPlan`].
+    pub memory_budget_bytes: Option<u64>,
+}
+
+/// Tokens and passwords.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuthSettings {
+    /// `None` for simple tokens.
+    pub jwt: Option<JwtSettings>,
+    /// Time after its last use at which a simple token ends.
+    pub token_ttl: Duration,
+    /// 4 to 31.
+    pub bcrypt_cost: u32,
+    /// Whether the common name in a client's certificate counts as its user.
+    pub certificates_name_users: bool,
+}
+
+/// Options of `--auth-token=jwt`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JwtSettings {
+    pub method: String,
+    pub private_key: Option<PathBuf>,
+    pub public_key: Option<PathBuf>,
+    pub ttl: Duration,
+}
+
+/// Addresses of a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Urls {
+    /// Addresses that accept clients.
+    pub listen_client: Vec<ListenUrl>,
+    /// Further addresses for health pages.
+    pub listen_metrics: Vec<ListenUrl>,
+    /// Addresses for pages and JSON. Empty if `listen_client` serves them.
+    pub listen_http: Vec<ListenUrl>,
+    /// Addresses that accept other members.
+    pub listen_peer: Vec<ListenUrl>,
+    /// Client URLs to advertise, sorted.
+    pub advertise_client: Vec<Url>,
+    /// Peer URLs to advertise, sorted.
+    pub advertise_peer: Vec<Url>,
+}
+
+/// Start of the cluster. Ignored by a member that has its data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InitialCluster {
+    /// Whether this member is one of the first or joins.
+    pub state: ClusterState,
+    /// Part of all ids, to tell clusters with equal URLs apart.
+    pub token: String,
+    /// New cluster of these settings. The error counts only for an empty data directory, as in etcd.
+    pub founding: Result<Founding, ConfigError>,
+    /// Way to find the first members. `founding` is an error until they are found.
+    pub discovery: Option<Discovery>,
+}
+
+/// Way to find the first members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Discovery {
+    /// SRV records of a domain, from the system's name servers or from `server`.
+    Srv {
+        domain: String,
+        suffix: String,
+        server: Option<SocketAddr>,
+    },
+    /// Keys in another cluster.
+    Service {
+        token: String,
+        endpoints: Vec<Url>,
+        access: Box<ClientAccess>,
+    },
+}
+
+/// New cluster, as computed by each of its first members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Founding {
+    /// Id of the cluster.
+    pub cluster_id: ClusterId,
+    /// Id of this member.
+    pub member_id: MemberId,
+    /// All first members, sorted by id.
+    pub members: Vec<FirstMember>,
+}
+
+/// First member of a new cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FirstMember {
+    /// Id, computed from the peer URLs and the token.
+    pub id: MemberId,
+    /// Name in `--initial-cluster`.
+    pub name: String,
+    /// Peer URLs, sorted; never empty.
+    pub peer_urls: Vec<Url>,
+}
+
+/// `--initial-cluster-state`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterState {
+    /// The member is one of the first of its cluster.
+    New,
+    /// The member joins a running cluster.
+    Existing,
+}
+
+/// Timing of elections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RaftSettings {
+    /// Time without a heartbeat until an election; five heartbeats to 50 seconds.
+    pub election_timeout: Duration,
+    /// Time between two heartbeats of a leader; more than zero.
+    pub heartbeat_interval: Duration,
+    /// Whether a member asks for pre-votes before it starts an election.
+    pub pre_vote: bool,
+    /// Whether the leader shortens both times by what it measures.
+    pub adapts_timeouts: bool,
+}
+
+/// Checks of changes of the membership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MembershipSettings {
+    /// Refuse a change that would leave no majority of members that run.
+    pub is_strict: bool,
+    /// Learners that the cluster may have at a time.
+    pub learners_max: usize,
+    /// Give learners a vote once they are in sync.
+    pub auto_promote: bool,
+}
+
+/// Limits of requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Bytes of the keyspace above which writes get NOSPACE; `None`: no quota.
+    pub quota_bytes: Option<u64>,
+    /// Operations in one transaction.
+    pub txn_operations_max: u64,
+    /// Bytes of one request; below [`kontiki_engine::base::limits::ENTRY_SIZE_BYTES_MAX`].
+    pub request_size_bytes_max: u64,
+    /// Open streams of one connection, more than zero; the edge has a tighter bound of its own.
+    pub concurrent_streams_max: u32,
+}
+
+/// Pings on client connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Keepalive {
+    /// Least time between two pings of a client; zero: no limit.
+    pub min_time: Duration,
+    /// Idle time after which the server pings; `None`: never.
+    pub interval: Option<Duration>,
+    /// Time to answer the ping; `None`: no limit.
+    pub timeout: Option<Duration>,
+}
+
+/// List of allowed values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AllowList {
+    /// Allows every value.
+    Any,
+    /// Allows these values; never empty.
+    Only(Vec<String>),
+}
+
+/// Level, format and outputs of log lines.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogSettings {
+    /// Least severe level that is written.
+    pub level: LogLevel,
+    /// Format of a line.
+    pub format: LogFormat,
+    /// Outputs that each get every line; distinct, never empty.
+    pub outputs: Vec<LogOutput>,
+    /// Rules for the outputs that are files. Without any, they grow.
+    pub rotation: Option<LogRotation>,
+}
+
+/// Rules for setting a log file aside, and for keeping the old ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogRotation {
+    /// Size of one file.
+    pub size_bytes_max: u64,
+    /// Time for which an old file is kept.
+    pub age_max: Option<Duration>,
+    /// Number of old files that are kept.
+    pub files_max: Option<usize>,
+    /// Whether old files are compressed with gzip.
+    pub compresses: bool,
+}
+
+/// The severity of a log line. etcd's `panic` and `fatal` are `Error` here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LogLevel {
+    /// Details for developers.
+    Debug,
+    /// Events of normal operation.
+    Info,
+    /// Conditions that an operator should check.
+    Warn,
+    /// Failures.
+    Error,
+}
+
+/// Format of a log line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// One JSON object per line, with etcd's keys.
+    Json,
+    /// Columns, for reading.
+    Console,
+}
+
+/// Output of log lines.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LogOutput {
+    /// Standard error.
+    Stderr,
+    /// Standard output.
+    Stdout,
+    /// File that lines are appended to.
+    File(PathBuf),
+}
+
+/// Cores, shards, log and checkpoints.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Placement {
+    /// CPUs that run an executor.
+    pub cores: Cores,
+    /// Prefixes of the shards of a new cluster.
+    pub prefixes: Prefixes,
+    /// Method of log writes.
+    pub wal_write: WalWrite,
+    /// Size of log entries after which a checkpoint is taken.
+    pub checkpoint_payload_bytes: u64,
+    /// Size of log files at which a checkpoint is taken.
+    pub checkpoint_log_bytes: u64,
+}
+
+/// Method of log writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WalWrite {
+    /// One synchronous write per commit.
+    Written,
+    /// Copies into a memory map, then fdatasync.
+    Mapped,
+}
+
+/// Log line for the start of the member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Notice {
+    /// [`LogLevel::Info`] or [`LogLevel::Warn`].
+    pub level: LogLevel,
+    /// Message of the line.
+    pub message: &'static str,
+    /// Fields of the line.
+    pub fields: Vec<(&'static str, String)>,
+}
+
+/// Configuration file in memory.
+#[derive(Clone, Copy, Debug)]
+pub struct ConfigFile<'a> {
+    /// Path, for messages.
+    pub path: &'a str,
+    /// Content of the file.
+    pub bytes: &'a [u8],
+}
+
+/// Request of a command line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Invocation {
+    /// Print this text on standard output and exit with zero.
+    Print(String),
+    /// Run a member; log the notices first.
+    Run(Box<Config>, Vec<Notice>),
+}
+
+/// Returns the path of the configuration file that [`parse`] needs.
+///
+/// `words` is the command line without the program's name. [`parse`] reports its mistakes.
+#[must_use]
+pub fn config_file(words: &[String], environment: &[(String, String)]) -> Option<String> {
+    let line = CommandLine::split(words);
+    sources::config_file(&line, environment).map(ToOwned::to_owned)
+}
+
+/// Parses a command line without the program's name, the environment, and the file that [`config_file`] names.
+///
+/// # Errors
+/// All errors of the configuration.
+pub fn parse(
+    words: &[String],
+    environment: &[(String, String)],
+    file: Option<&ConfigFile<'_>>,
+) -> Result<Invocation, ConfigErrors> {
+    let line = CommandLine::split(words);
+    let is_asked = |name| {
+        line.last(name).map(|text| Value::parse(Kind::Bool, text)) == Some(Ok(Value::Bool(true)))
+    };
+    if line.errors.is_empty() && is_asked("help") {
+        return Ok(Invocation::Print(usage()));
+    }
+    if line.errors.is_empty() && is_asked("version") {
+        return Ok(Invocation::Print(version()));
+    }
+    let mut report = Report::default();
+    let settings = Settings::gather(line, environment, file, &mut report);
+    let config = settle::settle(&settings, &mut report);
+    match ConfigErrors::of(report.errors) {
+        Some(errors) => Err(errors),
+        None => Ok(Invocation::Run(Box::new(config), report.notices)),
+    }
+}
+
+impl Notice {
+    fn new(level: LogLevel, message: &'static str, fields: &[(&'static str, &str)]) -> Notice {
+        let fields = fields
+            .iter()
+            .map(|(name, value)| (*name, (*value).to_owned()))
+            .collect();
+        Notice {
+            level,
+            message,
+            fields,
+        }
+    }
+
+    fn info(message: &'static str, fields: &[(&'static str, &str)]) -> Notice {
+        Notice::new(LogLevel::Info, message, fields)
+    }
+
+    fn warning(message: &'static str, fields: &[(&'static str, &str)]) -> Notice {
+        Notice::new(LogLevel::Warn, message, fields)
+    }
+}

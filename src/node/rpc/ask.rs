@@ -1,0 +1,71 @@
+//! Questions of a future to the shard, one after the other.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+
+use kontiki_engine::base::ShardId;
+use kontiki_engine::shard::event::{Answer, Caller, Header, Refusal, Request, Response};
+
+use super::edge::Edge;
+use crate::runtime::router::Session;
+
+/// Way to the shard for one question after the other.
+pub(super) struct ShardClient {
+    edge: Rc<Edge>,
+    session: Session,
+    pub(super) caller: Caller,
+    /// Number of the last question.
+    last: Cell<u32>,
+}
+
+impl ShardClient {
+    pub(super) fn new(edge: Rc<Edge>, caller: Caller) -> ShardClient {
+        ShardClient {
+            session: edge.router.open(),
+            edge,
+            caller,
+            last: Cell::new(0),
+        }
+    }
+
+    /// Asks the shard that has the keys of the request.
+    pub(super) async fn ask(&self, request: Request) -> Result<(Header, Response), Refusal> {
+        self.ask_shard(self.edge.config.prefixes.shard_of(&request)?, request)
+            .await
+    }
+
+    /// Asks a shard and waits for the response. Drops responses to earlier questions, which were given up.
+    pub(super) async fn ask_shard(
+        &self,
+        shard: ShardId,
+        request: Request,
+    ) -> Result<(Header, Response), Refusal> {
+        let number = self.last.get().wrapping_add(1);
+        self.last.set(number);
+        let ticket = self.session.ticket(number);
+        let deadline = self.edge.clock.now() + self.edge.config.request_timeout;
+        if !self.edge.submit(
+            &self.session,
+            shard,
+            number,
+            deadline,
+            self.caller.clone(),
+            request,
+        ) {
+            return Err(Refusal::TooManyRequests);
+        }
+        let mut answers: Vec<Answer> = Vec::new();
+        let answer = poll_fn(|cx| {
+            while self.session.poll_answers(cx, &mut answers).is_ready() {
+                if let Some(answer) = answers.drain(..).find(|answer| answer.ticket == ticket) {
+                    return Poll::Ready(answer);
+                }
+            }
+            Poll::Pending
+        })
+        .await;
+        answer.result.map(|response| (answer.header, response))
+    }
+}

@@ -1,0 +1,245 @@
+//! Snapshots and hashes of a member: a thread reads a checkpoint and makes the messages of the response.
+//!
+//! While a client does not read, its thread waits. So a slow client costs the messages that wait for it, and a thread.
+
+use std::io;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use kontiki_engine::base::limits::{
+    BACKUPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHOT_MESSAGES_WAITING_MAX,
+};
+use kontiki_engine::base::{Index, ShardId};
+use kontiki_engine::shard::event::{Header, Identity};
+use kontiki_etcd::api::maintenance::{self, Backup};
+use kontiki_etcd::api::status::{self, Code, Status};
+use kontiki_etcd::backup::ReadAt;
+use kontiki_etcd::backup::export::{Archive, ExportError};
+use kontiki_etcd::backup::hash::HashError;
+use sha2::{Digest, Sha256};
+
+use crate::runtime::background::spawn_background;
+use crate::runtime::disk::checkpoint::{PacedFile, open_shared};
+use crate::runtime::mailbox::{Receiver, Sender, mailbox};
+
+/// Memory for the messages of one call.
+pub(super) const BACKUP_HELD_BYTES: u64 =
+    (SNAPSHOT_BLOB_BYTES * (SNAPSHOT_MESSAGES_WAITING_MAX + 2)) as u64;
+
+/// Checkpoints of the member, and the number of threads that read them. Shared by all cores.
+#[derive(Clone, Debug, Default)]
+pub struct Backups {
+    directories: Vec<PathBuf>,
+    running: Arc<AtomicUsize>,
+}
+
+/// Part of a response.
+pub(super) enum Output {
+    Message(Bytes),
+    End(Status),
+}
+
+/// Counts a call among those of all cores.
+pub(super) struct Running(Arc<AtomicUsize>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Backups {
+    /// Backups of the checkpoints in `directories`, by shard.
+    #[must_use]
+    pub fn new(directories: Vec<PathBuf>) -> Backups {
+        Backups {
+            directories,
+            running: Arc::default(),
+        }
+    }
+
+    /// Counts a call, unless there are too many.
+    pub(super) fn begin(&self) -> Option<Running> {
+        let running = Running(Arc::clone(&self.running));
+        let before = self.running.fetch_add(1, Ordering::Relaxed);
+        (before < BACKUPS_MAX).then_some(running)
+    }
+
+    /// Starts the thread of a call. Its checkpoint has at least everything up to `index`.
+    pub(super) fn start(
+        &self,
+        running: Running,
+        shard: ShardId,
+        backup: Backup,
+        index: Index,
+        identity: Identity,
+        header: Header,
+    ) -> io::Result<Receiver<Output>> {
+        let (sender, receiver) = mailbox(SNAPSHOT_MESSAGES_WAITING_MAX);
+        let directory = self
+            .directories
+            .get(shard.place())
+            .ok_or(io::ErrorKind::NotFound)?
+            .clone();
+        spawn_background("backup", move || {
+            let _running = running;
+            let work = Work {
+                identity,
+                header,
+                sender,
+            };
+            let status = match work.run(&directory, backup, index) {
+                Ok(()) => status::OK,
+                Err(Failure::Gone) => return,
+                Err(_) if work.sender.is_closed() => return,
+                Err(Failure::Status(status)) => status,
+                Err(Failure::Other(error)) => {
+                    let directory = directory.display();
+                    tracing::warn!("{directory}: cannot make a backup for a client: {error}");
+                    Status::new(Code::Unknown, error)
+                }
+            };
+            work.sender.send_waiting(Output::End(status));
+        })?;
+        Ok(receiver)
+    }
+}
+
+enum Failure {
+    /// The client has gone.
+    Gone,
+    Status(Status),
+    Other(String),
+}
+
+impl From<ExportError> for Failure {
+    fn from(error: ExportError) -> Failure {
+        match error {
+            ExportError::Stopped => Failure::Gone,
+            error => Failure::Other(error.to_string()),
+        }
+    }
+}
+
+impl From<HashError> for Failure {
+    fn from(error: HashError) -> Failure {
+        match error {
+            HashError::Compacted => Failure::Status(status::COMPACTED),
+            HashError::FutureRevision => Failure::Status(status::FUTURE_REVISION),
+            HashError::Export(error) => error.into(),
+        }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        Failure::Other(error.to_string())
+    }
+}
+
+/// Checkpoint that can be read until the client has gone. A pass over it may take minutes, and sends nothing.
+struct WhileWanted<'a> {
+    file: PacedFile,
+    sender: &'a Sender<Output>,
+}
+
+impl ReadAt for WhileWanted<'_> {
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        if self.sender.is_closed() {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        self.file.read_at(offset, into)
+    }
+}
+
+/// Work of one thread.
+struct Work {
+    identity: Identity,
+    header: Header,
+    sender: Sender<Output>,
+}
+
+impl Work {
+    fn run(&self, directory: &Path, backup: Backup, index: Index) -> Result<(), Failure> {
+        let file = open_shared(directory, index)?;
+        let missing = || Failure::Other("the checkpoint is gone: try again".to_owned());
+        let file = file.ok_or_else(missing)?;
+        let size_bytes = file.metadata()?.len();
+        let file = PacedFile(file);
+        let file = WhileWanted {
+            file,
+            sender: &self.sender,
+        };
+        let archive = Archive::open(&file, size_bytes)?;
+        let message = match backup {
+            Backup::Snapshot => return self.snapshot(&archive),
+            Backup::HashKv { revision } => {
+                let hash = archive.hash_history(revision)?;
+                let revisions = (hash.compacted, hash.revision);
+                maintenance::hash_kv_response(&self.identity, &self.header, hash.hash, revisions)
+            }
+            Backup::Hash => {
+                let hash = archive.hash_buckets()?;
+                maintenance::hash_response(&self.identity, &self.header, hash)
+            }
+        };
+        self.send(message)
+    }
+
+    fn snapshot(&self, archive: &Archive<'_, WhileWanted<'_>>) -> Result<(), Failure> {
+        let layout = archive.measure()?;
+        let size_bytes = layout.size_bytes();
+        tracing::info!(size_bytes, "sending database snapshot to client");
+        let mut remaining_bytes = size_bytes;
+        let mut digest = Sha256::new();
+        archive.write(layout, &mut |ready| {
+            let is_last = ready.len() as u64 == remaining_bytes;
+            let rest = ready.len() % SNAPSHOT_BLOB_BYTES;
+            let whole = ready.len() - if is_last { 0 } else { rest };
+            for blob in ready[..whole].chunks(SNAPSHOT_BLOB_BYTES) {
+                remaining_bytes -= blob.len() as u64;
+                digest.update(blob);
+                let message = maintenance::snapshot_response(blob, remaining_bytes);
+                if self.send(message).is_err() {
+                    return ControlFlow::Break(());
+                }
+            }
+            ready.drain(..whole);
+            ControlFlow::Continue(())
+        })?;
+        self.send(maintenance::snapshot_response(&digest.finalize(), 0))?;
+        tracing::info!(size_bytes, "successfully sent database snapshot to client");
+        Ok(())
+    }
+
+    fn send(&self, message: Result<Bytes, Status>) -> Result<(), Failure> {
+        let message = message.map_err(Failure::Status)?;
+        if self.sender.send_waiting(Output::Message(message)) {
+            Ok(())
+        } else {
+            Err(Failure::Gone)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: no read goes on for a client that has gone.
+    #[test]
+    fn reads_end_with_the_client() {
+        let (sender, receiver) = mailbox(1);
+        let file = WhileWanted {
+            file: PacedFile(tempfile::tempfile().expect("a file")),
+            sender: &sender,
+        };
+        file.file.0.set_len(1).expect("grown");
+        assert!(file.read_at(0, &mut [0]).is_ok());
+        drop(receiver);
+        assert!(file.read_at(0, &mut [0]).is_err());
+    }
+}

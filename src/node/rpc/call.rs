@@ -1,0 +1,235 @@
+//! One call on an HTTP/2 connection, and what it waits for.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use bytes::{Buf, Bytes};
+use kontiki_engine::base::{Instant, LeaseId, ShardId};
+use kontiki_engine::keyspace::request::RangeRequest;
+use kontiki_engine::shard::event::{Caller, Request};
+use kontiki_etcd::api::large::Large;
+use kontiki_etcd::api::maintenance::Backup;
+use kontiki_etcd::api::method::{Method, Recipe};
+use kontiki_etcd::api::range_stream::Pager;
+
+use super::backups::{Output, Running};
+use super::edge::Share;
+use super::gateway::{Pieces, RequestBody};
+use super::grpc::{Assembler, PageFields};
+use super::pages::{Pages, Reply};
+use super::recipes::Handle;
+use crate::runtime::mailbox::Receiver;
+
+/// Call from the head of its request to the end of its response.
+pub(super) struct Call {
+    /// Tells successive calls in one slot apart.
+    pub(super) generation: u16,
+    /// Stream of the connection.
+    pub(super) stream: u32,
+    /// None for a page.
+    pub(super) method: Option<Method>,
+    pub(super) caller: Caller,
+    pub(super) state: State,
+    /// Shard that the client names for a snapshot, a hash or a compaction.
+    pub(super) shard: ShardId,
+    /// Set if the call is to fail while there is no leader.
+    pub(super) needs_leader: bool,
+    /// Content type of the response, if it is not the plain one.
+    pub(super) content_type: Option<Box<[u8]>>,
+    /// Set once the response has begun.
+    pub(super) has_begun: bool,
+    /// Deadline of the client, if it has sent one.
+    pub(super) deadline: Option<Instant>,
+    pub(super) began: Instant,
+    /// Time of the last progress.
+    pub(super) touched: Instant,
+    /// Bytes counted for it, and their share.
+    pub(super) held: (Share, u64),
+    /// Set while the call waits in a queue for its share of a turn.
+    pub(super) in_line: bool,
+}
+
+impl Call {
+    /// Returns a call without a method, deadline or other wishes of its client.
+    pub(super) fn new(stream: u32, state: State, now: Instant) -> Call {
+        Call {
+            generation: 0,
+            stream,
+            method: None,
+            shard: ShardId::ROOT,
+            caller: Caller::Anonymous,
+            state,
+            needs_leader: false,
+            content_type: None,
+            has_begun: false,
+            deadline: None,
+            began: now,
+            touched: now,
+            held: (Share::Calls, 0),
+            in_line: false,
+        }
+    }
+}
+
+/// Condition that a call waits for.
+pub(super) enum State {
+    /// The shard's answers that a page needs.
+    Page(Pin<Box<dyn Future<Output = Reply>>>),
+    /// The rest of the body of a request to the JSON gateway.
+    PageBody(Box<(Pages, PageFields, RequestBody)>),
+    /// The next piece of a response of the JSON gateway, or windows for the present one.
+    Pieces(Box<(Pieces, Body)>),
+    /// The rest of its message.
+    Receiving(Assembler),
+    /// The shard's word that there is a leader, before the question itself.
+    Confirming(Box<Question>),
+    /// The shard's response to a unary call.
+    Waiting,
+    /// Turns, to add up the size of its large response.
+    Measuring(Box<Large>),
+    /// Windows for the rest of its only message.
+    Sending(Body),
+    /// A streamed read: a page, or windows for one.
+    Paging(Box<Paging>),
+    /// The end of the server, or of the client's interest.
+    Watching(Body),
+    /// Messages in both directions.
+    Stream(Box<Stream>),
+    /// Renewals of leases, in both directions.
+    KeepAlives(Box<KeepAlives>),
+    /// The end of a recipe. It may send messages before.
+    Recipe(Box<RecipeCall>),
+    /// A checkpoint, and then the messages that a thread makes of it.
+    Backup(Box<BackupCall>),
+    /// The shard's response, after the client has cancelled the call.
+    Cancelled,
+}
+
+/// Request for a shard.
+pub(super) enum Question {
+    /// With one response.
+    Unary(Request),
+    /// For a streamed read.
+    Pages(RangeRequest),
+    /// For a lock or an election.
+    Recipe(Recipe),
+    /// For a snapshot or a hash.
+    Backup(Backup),
+}
+
+/// Stream of watches.
+pub(super) struct Stream {
+    /// Number among the watch streams of the core.
+    pub(super) number: u32,
+    /// Further messages of the client.
+    pub(super) assembler: Assembler,
+    pub(super) body: Body,
+}
+
+/// Stream of renewals.
+pub(super) struct KeepAlives {
+    pub(super) assembler: Assembler,
+    /// Leases to renew, in the order of their messages.
+    pub(super) waiting: Vec<LeaseId>,
+    /// Set while the shard was asked.
+    pub(super) is_asking: bool,
+    /// Responses that the client has not got.
+    pub(super) body: Body,
+    /// Set once the client sends no further message.
+    pub(super) has_ended: bool,
+}
+
+/// Call for a lock or an election.
+pub(super) struct RecipeCall {
+    pub(super) recipe: Handle,
+    pub(super) body: Body,
+    /// Bytes counted for the recipe itself, and their share.
+    pub(super) recipe_held: (Share, u64),
+    /// Set once the client has cancelled the call, while the recipe cleans up.
+    pub(super) is_cancelled: bool,
+}
+
+/// Snapshot or hash.
+pub(super) struct BackupCall {
+    pub(super) backup: Backup,
+    /// Its place among the backups of the member, until the thread has it.
+    pub(super) running: Option<Running>,
+    /// Messages of the thread. None while the shard was asked for a checkpoint.
+    pub(super) messages: Option<Receiver<Output>>,
+    /// Message that the client has not got.
+    pub(super) body: Body,
+}
+
+/// Streamed read.
+pub(super) struct Paging {
+    pub(super) pager: Pager,
+    pub(super) body: Body,
+    /// Set while the shard was asked for a page.
+    pub(super) asking: bool,
+    /// Next question after the present piece has left. None for the last piece.
+    pub(super) next: Option<RangeRequest>,
+}
+
+/// Rest of a response's message.
+#[derive(Default)]
+pub(super) struct Body {
+    pub(super) frame: Bytes,
+    /// Keys that follow `frame` and are not encoded.
+    pub(super) rest: Option<Box<Large>>,
+}
+
+/// Progress of a body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sent {
+    /// All of it was sent.
+    Done,
+    /// The client's windows are full. HTTP/2 reports when they open.
+    Blocked,
+    /// This turn's share is used up.
+    NoRoom,
+    /// The next piece of a large response is for another turn.
+    NoPiece,
+}
+
+impl Body {
+    /// Returns the memory that is freed once the body has left.
+    pub(super) fn held_bytes(&self) -> u64 {
+        let rest = self.rest.as_ref().map_or(0, |rest| rest.held_bytes());
+        (self.frame.len() + rest) as u64
+    }
+
+    /// Sends through `send`, which returns the number of bytes that the windows allowed. Encodes at most `pieces` pieces
+    /// of a large response. `room` and `pieces` shrink by what was used.
+    pub(super) fn send(
+        &mut self,
+        room: &mut usize,
+        pieces: &mut u32,
+        mut send: impl FnMut(&[u8]) -> usize,
+    ) -> Sent {
+        loop {
+            while !self.frame.is_empty() {
+                let part = self.frame.len().min(*room);
+                if part == 0 {
+                    return Sent::NoRoom;
+                }
+                let sent = send(&self.frame[..part]);
+                self.frame.advance(sent);
+                *room -= sent;
+                if sent < part {
+                    return Sent::Blocked;
+                }
+            }
+            let Some(rest) = &mut self.rest else {
+                return Sent::Done;
+            };
+            if *pieces == 0 {
+                return Sent::NoPiece;
+            }
+            *pieces -= 1;
+            self.frame = rest.next_piece();
+            if rest.left_bytes() == 0 {
+                self.rest = None;
+            }
+        }
+    }
+}

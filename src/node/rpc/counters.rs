@@ -1,0 +1,169 @@
+//! Counters of one core's clients. That core writes them, and the core that serves `/metrics` reads them.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use kontiki_etcd::api::method::Method;
+use kontiki_etcd::api::status::Code;
+
+/// Number with a single writer, and so without locked instructions.
+#[derive(Debug, Default)]
+pub struct Counter(AtomicU64);
+
+impl Counter {
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set(&self, value: u64) {
+        self.0.store(value, Ordering::Relaxed);
+    }
+
+    pub(super) fn add(&self, more: usize) {
+        self.set(self.get() + more as u64);
+    }
+}
+
+/// Histogram of durations with a single writer.
+#[derive(Debug, Default)]
+pub(super) struct Durations {
+    /// Each bucket ends at twice the duration of the one before. The last one has no end.
+    pub(super) buckets: [Counter; Durations::BOUNDS + 1],
+    pub(super) sum_micros: Counter,
+}
+
+impl Durations {
+    pub(super) const FIRST_BOUND_MICROS: u64 = 100;
+    pub(super) const BOUNDS: usize = 20;
+
+    pub(super) fn observe(&self, took: Duration) {
+        let micros = took.as_micros() as u64;
+        let bucket = micros
+            .div_ceil(Self::FIRST_BOUND_MICROS)
+            .next_power_of_two()
+            .ilog2();
+        count(&self.buckets[Self::BOUNDS.min(bucket as usize)]);
+        self.sum_micros.add(micros as usize);
+    }
+}
+
+/// Times of a unary call, until its response is back from the shard.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stages {
+    /// From its head to the end of its message.
+    pub(super) receiving: Duration,
+    /// In the mail to the shard, and behind other writes or without a leader.
+    pub(super) queued: Duration,
+    /// For a write: evaluation, replication and sync. For a read: confirmation of the leader, and reading.
+    pub(super) executing: Duration,
+}
+
+impl Stages {
+    pub(super) const NAMES: [&str; 3] = ["receiving", "queued", "executing"];
+
+    pub(super) fn all(&self) -> [Duration; 3] {
+        [self.receiving, self.queued, self.executing]
+    }
+}
+
+/// Counters of the calls of one method.
+#[derive(Debug, Default)]
+pub(super) struct CallCounters {
+    pub(super) started: Counter,
+    pub(super) messages_received: Counter,
+    pub(super) messages_sent: Counter,
+    /// Whole calls that have failed, and those that have succeeded.
+    pub(super) durations: [Durations; 2],
+    /// Times in [`Stages::executing`], of failed calls and of successful calls.
+    pub(super) executions: [Durations; 2],
+    /// Ended calls, by the number of their code.
+    pub(super) handled: [Counter; Code::Unauthenticated as usize + 1],
+}
+
+#[derive(Debug)]
+struct ByMethod([CallCounters; Method::ALL.len()]);
+
+impl Default for ByMethod {
+    fn default() -> ByMethod {
+        ByMethod(std::array::from_fn(|_| CallCounters::default()))
+    }
+}
+
+/// Counters of connections since the start, for metrics.
+#[derive(Debug, Default)]
+pub struct EdgeCounters {
+    /// Connections taken.
+    pub accepted: Counter,
+    /// Connections closed at once because the core had too many, or for their handshake.
+    pub refused: Counter,
+    /// Connections closed for breaking a limit or the protocol, or for not reading.
+    pub expelled: Counter,
+    /// Calls begun.
+    pub calls: Counter,
+    /// Calls refused because a budget or a queue was full.
+    pub overloaded: Counter,
+    /// Unary calls answered later than `--warning-unary-request-duration`.
+    pub slow: Counter,
+    /// Bytes on connections with HTTP/2.
+    pub(super) received_bytes: Counter,
+    pub(super) sent_bytes: Counter,
+    pub(super) watch_events: Counter,
+    pub(super) stages: [Durations; Stages::NAMES.len()],
+    /// Unary calls and streams, by the minor version of their client; zero if it is unknown.
+    pub(super) by_client: [[Counter; 10]; 2],
+    /// Writes and reads whose execution was slow by etcd's limits.
+    pub(super) slow_writes: Counter,
+    pub(super) slow_reads: Counter,
+    pub(super) failed_logins: Counter,
+    /// Responses of `/health`.
+    pub(super) healthy: Counter,
+    pub(super) unhealthy: Counter,
+    /// Present numbers, from here on.
+    pub(super) connections: Counter,
+    pub(super) watch_streams: Counter,
+    pub(super) watches: Counter,
+    pub(super) slow_watches: Counter,
+    pub(super) unread_watch_responses: Counter,
+    by_method: ByMethod,
+}
+
+/// A reading of [`EdgeCounters`], field by field.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EdgeReading {
+    /// [`EdgeCounters::accepted`].
+    pub accepted: u64,
+    /// [`EdgeCounters::refused`].
+    pub refused: u64,
+    /// [`EdgeCounters::expelled`].
+    pub expelled: u64,
+    /// [`EdgeCounters::calls`].
+    pub calls: u64,
+    /// [`EdgeCounters::overloaded`].
+    pub overloaded: u64,
+    /// [`EdgeCounters::slow`].
+    pub slow: u64,
+}
+
+impl EdgeCounters {
+    pub(super) fn of(&self, method: Method) -> &CallCounters {
+        &self.by_method.0[method as usize]
+    }
+
+    /// The counters now, as a value that may leave the core.
+    #[must_use]
+    pub fn read(&self) -> EdgeReading {
+        EdgeReading {
+            accepted: self.accepted.get(),
+            refused: self.refused.get(),
+            expelled: self.expelled.get(),
+            calls: self.calls.get(),
+            overloaded: self.overloaded.get(),
+            slow: self.slow.get(),
+        }
+    }
+}
+
+/// Adds one to a counter.
+pub(super) fn count(counter: &Counter) {
+    counter.add(1);
+}

@@ -1,0 +1,661 @@
+//! State that the client connections of one core share: identity, limits, the way to the shards, budgets.
+//!
+//! Built once per core and never crosses threads. Holds no connection: each owns itself and is only
+//! counted here. Must never block, and never let one client's use exceed the budgets of all.
+
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
+use std::time::Duration;
+
+use kontiki_engine::base::limits::{
+    EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_IDLE_BUFFERS_MAX,
+    EDGE_OUTPUT_BYTES_MAX, EDGE_OVERLOAD_LOG_INTERVAL, EDGE_READ_BUFFER_BYTES,
+    EDGE_SLOW_LOG_INTERVAL, EDGE_STREAMS_DEFAULT, EDGE_URGENT_BYTES, GRPC_OVERHEAD_BYTES,
+    REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT,
+};
+use kontiki_engine::base::prng::Prng;
+use kontiki_engine::base::{Instant, ShardId};
+use kontiki_engine::shard::Prefixes;
+use kontiki_engine::shard::event::{Caller, ClientRequest, Identity, Refusal, Request};
+use kontiki_etcd::api::form::FormLimits;
+use kontiki_etcd::api::method::Method;
+use kontiki_etcd::api::status::{Code, Status};
+use slab::Slab;
+
+use super::backups::Backups;
+use super::callers::{CheckedTokens, SignedTokens};
+use super::counters::{EdgeCounters, Stages, count};
+use super::metrics::Metrics;
+use super::recipes::Recipes;
+use super::watches::Watches;
+use crate::runtime::demand::Demand;
+use crate::runtime::{
+    self,
+    router::{Router, Session},
+};
+
+/// Executions above which etcd's metrics call a write or a read slow.
+const SLOW_WRITE: Duration = Duration::from_millis(100);
+const SLOW_READ: Duration = Duration::from_millis(500);
+
+/// Time, as the driver of this core has it.
+pub trait Clock {
+    /// The member's monotonic clock.
+    fn now(&self) -> Instant;
+
+    /// Wall time since the Unix epoch. Makes ids unpredictable; never decides an order.
+    fn wall(&self) -> Duration;
+
+    /// Completes once `span` has passed. Dropping it cancels the timer.
+    fn sleep(&self, span: Duration) -> Pin<Box<dyn Future<Output = ()>>>;
+}
+
+/// The clock of the core this runs on.
+pub struct CoreClock(pub runtime::clock::Clock);
+
+impl Clock for CoreClock {
+    fn now(&self) -> Instant {
+        self.0.now()
+    }
+
+    fn wall(&self) -> Duration {
+        runtime::clock::wall()
+    }
+
+    fn sleep(&self, span: Duration) -> Pin<Box<dyn Future<Output = ()>>> {
+        Box::pin(runtime::executor::sleep(span))
+    }
+}
+
+/// Names that HTTP/1.1 requests may carry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Allowed {
+    /// All.
+    #[default]
+    Any,
+    /// These, compared exactly.
+    These(Vec<String>),
+}
+
+impl Allowed {
+    /// Whether `name` is among them.
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        match self {
+            Allowed::Any => true,
+            Allowed::These(these) => these.iter().any(|this| this == name),
+        }
+    }
+}
+
+/// Settings of the operator.
+#[derive(Clone, Debug)]
+pub struct EdgeConfig {
+    /// `--max-request-bytes`.
+    pub request_size_bytes_max: u64,
+    /// `--max-txn-ops`.
+    pub transaction_operations_max: usize,
+    /// The server's own limit for a request: 5 s and two election timeouts.
+    pub request_timeout: Duration,
+    /// `--max-concurrent-streams`, at most `EDGE_STREAMS_MAX`.
+    pub streams_per_connection_max: u32,
+    /// Client connections of this core.
+    pub connections_max: usize,
+    /// Bytes of requests and answers that this core's connections hold.
+    pub held_bytes_max: u64,
+    /// `--grpc-keepalive-min-time`: clients that ping more often than this are sent away.
+    pub keepalive_min_time: Duration,
+    /// `--grpc-keepalive-interval`: a silent client is pinged after this.
+    pub keepalive_interval: Duration,
+    /// `--grpc-keepalive-timeout`: and closed when it does not answer within this.
+    pub keepalive_timeout: Duration,
+    /// `--warning-unary-request-duration`: a unary call that is answered later than this is logged.
+    pub slow_request: Duration,
+    /// `--cors`: web pages of these origins may read answers over HTTP/1.1.
+    pub origins: Allowed,
+    /// `--host-whitelist`: host names that HTTP/1.1 requests may be meant for.
+    pub hosts: Allowed,
+    /// Whether this member is a learner now. Set by the shard's core.
+    pub is_learner: Arc<AtomicBool>,
+    /// Open watches of all cores. The shard's core reads changes only while there are some.
+    pub demand: Arc<Demand>,
+    /// `--watch-progress-notify-interval`: time after which a watch that wants it gets an empty response.
+    pub watch_notify_interval: Duration,
+    /// Division of the keys among the shards.
+    pub prefixes: Prefixes,
+    /// Snapshots and hashes.
+    pub backups: Backups,
+    /// `--auth-token=jwt`. `None` for simple tokens.
+    pub signed_tokens: Option<Arc<SignedTokens>>,
+    /// `--bcrypt-cost`, 4 to 31.
+    pub bcrypt_cost: u32,
+    /// `--enable-grpc-gateway`.
+    pub has_gateway: bool,
+    /// Counters of all cores.
+    pub metrics: Arc<Metrics>,
+}
+
+impl Default for EdgeConfig {
+    /// etcd's defaults where it has them.
+    fn default() -> EdgeConfig {
+        EdgeConfig {
+            request_size_bytes_max: REQUEST_SIZE_BYTES_DEFAULT,
+            transaction_operations_max: usize::try_from(TXN_OPERATIONS_DEFAULT)
+                .expect("a small number"),
+            request_timeout: Duration::from_secs(7),
+            streams_per_connection_max: EDGE_STREAMS_DEFAULT,
+            connections_max: EDGE_CONNECTIONS_DEFAULT,
+            held_bytes_max: EDGE_CORE_HELD_BYTES_DEFAULT,
+            keepalive_min_time: Duration::from_secs(5),
+            keepalive_interval: Duration::from_secs(2 * 60 * 60),
+            keepalive_timeout: Duration::from_secs(20),
+            slow_request: Duration::from_millis(300),
+            origins: Allowed::Any,
+            hosts: Allowed::Any,
+            is_learner: Arc::default(),
+            demand: Arc::default(),
+            watch_notify_interval: Duration::from_secs(10 * 60),
+            backups: Backups::default(),
+            prefixes: Prefixes::default(),
+            signed_tokens: None,
+            bcrypt_cost: 10,
+            has_gateway: true,
+            metrics: Arc::default(),
+        }
+    }
+}
+
+/// The shared part of one core's client connections.
+pub struct Edge {
+    pub(super) identity: Identity,
+    pub(super) config: EdgeConfig,
+    pub(super) form: FormLimits,
+    pub(super) router: Rc<Router>,
+    pub(super) clock: Rc<dyn Clock>,
+    pub(super) buffers: Buffers,
+    /// Bytes held by all connections, by [`Share`].
+    held_bytes: [Cell<u64>; Share::COUNT],
+    pub(super) watches: Watches,
+    pub(super) recipes: Recipes,
+    pub(super) checked_tokens: CheckedTokens,
+    counters: Arc<EdgeCounters>,
+    slow: RareLog,
+    failed_logins: RareLog,
+    rejections: RareLog,
+    overloads: RareLog,
+    /// Source of ids that clients leave to the server.
+    random: RefCell<Prng>,
+    stopping: Cell<bool>,
+    /// Wakers of the connections, for the stop of the core.
+    connections: RefCell<Slab<Option<Waker>>>,
+}
+
+impl Edge {
+    /// Builds the shared part for one core.
+    #[must_use]
+    pub fn new(
+        identity: Identity,
+        config: EdgeConfig,
+        router: Rc<Router>,
+        clock: Rc<dyn Clock>,
+    ) -> Rc<Edge> {
+        let seed = clock.wall().as_nanos() as u64;
+        Rc::new(Edge {
+            identity,
+            form: FormLimits {
+                request_size_bytes_max: config.request_size_bytes_max,
+                transaction_operations_max: config.transaction_operations_max,
+                member: identity.member,
+            },
+            watches: Watches::new(
+                &router,
+                Arc::clone(&config.demand),
+                config.prefixes.shard_count(),
+                seed,
+            ),
+            recipes: Recipes::default(),
+            checked_tokens: CheckedTokens::default(),
+            rejections: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
+            failed_logins: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
+            config,
+            router,
+            clock,
+            buffers: Buffers::default(),
+            held_bytes: Default::default(),
+            counters: Arc::default(),
+            slow: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
+            overloads: RareLog::new(EDGE_OVERLOAD_LOG_INTERVAL),
+            random: RefCell::new(Prng::from_seed(seed ^ identity.member.0)),
+            stopping: Cell::new(false),
+            connections: RefCell::default(),
+        })
+    }
+
+    /// Submits a request to the shard, with the number that its answer brings back. Returns false if the queue is full.
+    pub(super) fn submit(
+        &self,
+        session: &Session,
+        shard: ShardId,
+        number: u32,
+        deadline: Instant,
+        caller: Caller,
+        request: Request,
+    ) -> bool {
+        let request = ClientRequest {
+            ticket: session.ticket(number),
+            deadline,
+            caller,
+            request,
+        };
+        if self.watches.delays(&request.request) && !self.is_stopping() {
+            return session.submit_delayed(shard, request).is_ok();
+        }
+        session.submit(shard, request).is_ok()
+    }
+
+    /// Returns the status of a refusal, with the prefixes of the shards that it names.
+    pub(super) fn explain(&self, refusal: Refusal) -> Status {
+        let Refusal::SpansShards(one, other) = refusal else {
+            return refusal.into();
+        };
+        let name = |shard| match self.config.prefixes.text(shard) {
+            "" => "shard 0 (no prefix)".to_owned(),
+            prefix => format!("shard {shard} ({prefix})"),
+        };
+        Status::new(
+            Code::FailedPrecondition,
+            format!(
+                "kontiki: the keys of a request must lie in a single shard, and these lie in {} and {}",
+                name(one),
+                name(other)
+            ),
+        )
+    }
+
+    /// Begins the shutdown: every connection finishes its calls, for a limited time, takes no new
+    /// streams and closes. New connections are closed at once.
+    pub fn stop(&self) {
+        self.stopping.set(true);
+        self.router.release_delayed();
+        for waker in self.connections.borrow_mut().iter_mut() {
+            if let Some(waker) = waker.1.take() {
+                waker.wake();
+            }
+        }
+    }
+
+    /// Whether [`Edge::stop`] has been called.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.stopping.get()
+    }
+
+    /// Returns a number that no other call gets, with all likelihood.
+    pub(super) fn random(&self) -> u64 {
+        self.random.borrow_mut().next_u64()
+    }
+
+    pub(super) fn is_learner(&self) -> bool {
+        self.config.is_learner.load(Ordering::Relaxed)
+    }
+
+    /// Connections that are open.
+    #[must_use]
+    pub fn connection_count(&self) -> usize {
+        self.counters.connections.get() as usize
+    }
+
+    /// Bytes of requests and answers that the connections hold now.
+    #[must_use]
+    pub fn held_bytes(&self) -> u64 {
+        self.held_bytes.iter().map(Cell::get).sum()
+    }
+
+    /// Returns whether all calls together may hold `more` bytes in this share.
+    pub(super) fn has_room(&self, share: Share, more: u64) -> bool {
+        self.held_bytes[share as usize].get() + more <= self.bytes_max(share)
+    }
+
+    /// Returns whether a renewal or a probe may hold `more` bytes.
+    pub(super) fn has_reserve(&self, more: u64) -> bool {
+        self.held_bytes[Share::Calls as usize].get() + more
+            <= self.bytes_max(Share::Calls) + EDGE_URGENT_BYTES
+    }
+
+    fn bytes_max(&self, share: Share) -> u64 {
+        match share {
+            Share::Calls | Share::Watches => self.config.held_bytes_max / 4,
+            Share::Metrics => self.config.held_bytes_max / 32,
+            Share::Listings => self.config.held_bytes_max / 2,
+        }
+    }
+
+    /// Counts bytes that a call holds instead of others.
+    pub(super) fn account(&self, share: Share, before: u64, now: u64) {
+        let held = &self.held_bytes[share as usize];
+        held.set(held.get() - before + now);
+    }
+
+    /// Counts a call that was refused for want of room, and logs the reason now and then.
+    #[cold]
+    pub(super) fn note_overload(&self, reason: &'static str, now: Instant) {
+        count(&self.counters.overloaded);
+        if let Some(unlogged) = self.overloads.may_log(now) {
+            tracing::warn!(
+                reason,
+                unlogged,
+                held_bytes = self.held_bytes(),
+                held_bytes_max = self.config.held_bytes_max,
+                "refused a request of a client: too many requests"
+            );
+        }
+    }
+
+    /// Returns the number of further connections that this core takes.
+    #[must_use]
+    pub fn connections_free(&self) -> usize {
+        self.config
+            .connections_max
+            .saturating_sub(self.connection_count())
+    }
+
+    /// Counts a connection that ended before its first request, and logs the reason at a limited rate.
+    pub fn note_rejected(&self, address: Option<SocketAddr>, error: &str) {
+        count(&self.counters.refused);
+        if let Some(unlogged) = self.rejections.may_log(self.clock.now()) {
+            let remote_addr = address.map(tracing::field::display);
+            tracing::warn!(
+                remote_addr,
+                error,
+                unlogged,
+                "rejected connection on client endpoint"
+            );
+        }
+    }
+
+    /// Logs a login with a wrong user or password, at a limited rate.
+    pub(super) fn note_failed_login(&self, user: &str) {
+        count(&self.counters.failed_logins);
+        if let Some(unlogged) = self.failed_logins.may_log(self.clock.now()) {
+            tracing::warn!(
+                user = format!("{user:.64}"),
+                unlogged,
+                "invalid authentication was requested"
+            );
+        }
+    }
+
+    /// Returns the counters.
+    #[must_use]
+    pub fn counters(&self) -> &Arc<EdgeCounters> {
+        &self.counters
+    }
+
+    /// Counts the times of a unary call. Logs slow calls at a limited rate, and all at the level debug.
+    pub(super) fn note_stages(
+        &self,
+        method: Method,
+        is_ok: bool,
+        stages: Stages,
+        remote: Option<SocketAddr>,
+    ) {
+        let Stages {
+            receiving,
+            queued,
+            executing,
+        } = stages;
+        let counters = &self.counters;
+        for (durations, took) in counters.stages.iter().zip(stages.all()) {
+            durations.observe(took);
+        }
+        counters.of(method).executions[usize::from(is_ok)].observe(executing);
+        if method.may_write() && executing > SLOW_WRITE {
+            count(&counters.slow_writes);
+        } else if method == Method::Range && executing > SLOW_READ {
+            count(&counters.slow_reads);
+        }
+        let (method, remote) = (method.path(), remote.map(tracing::field::display));
+        let (took, expected_duration) = (queued + executing, self.config.slow_request);
+        if took > expected_duration {
+            count(&counters.slow);
+            if let Some(unlogged) = self.slow.may_log(self.clock.now()) {
+                return tracing::warn!(
+                    method,
+                    remote,
+                    is_ok,
+                    ?took,
+                    ?receiving,
+                    ?queued,
+                    ?executing,
+                    ?expected_duration,
+                    unlogged,
+                    "request stats: unary request took too long"
+                );
+            }
+        }
+        tracing::debug!(
+            method,
+            remote,
+            is_ok,
+            ?took,
+            ?receiving,
+            ?queued,
+            ?executing,
+            "request stats"
+        );
+    }
+
+    /// The largest gRPC message taken from a client, in bytes.
+    pub(super) fn message_size_bytes_max(&self) -> u64 {
+        self.config
+            .request_size_bytes_max
+            .saturating_add(GRPC_OVERHEAD_BYTES)
+    }
+
+    /// Counts a new connection, unless there are too many or the core stops.
+    pub(super) fn admit(self: &Rc<Self>) -> Option<Admission> {
+        if self.is_stopping() || self.connections_free() == 0 {
+            count(&self.counters.refused);
+            return None;
+        }
+        count(&self.counters.accepted);
+        count(&self.counters.connections);
+        let mut admission = self.admit_in_memory();
+        admission.has_socket = true;
+        Some(admission)
+    }
+
+    /// Takes a connection of the gateway. It has no descriptor, and its memory is counted.
+    pub(super) fn admit_in_memory(self: &Rc<Self>) -> Admission {
+        Admission {
+            edge: Rc::clone(self),
+            slot: self.connections.borrow_mut().insert(None),
+            has_socket: false,
+        }
+    }
+}
+
+/// Share of the memory that calls may hold. Watches and large responses have their own, so that clients that read them
+/// slowly leave room for all other calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Share {
+    /// Requests and small responses.
+    Calls,
+    /// Watches and their unread events, and calls that wait for locks and elections.
+    Watches,
+    /// Pages of metrics, which every client of a port for probes may ask for.
+    Metrics,
+    /// Large responses.
+    Listings,
+}
+
+impl Share {
+    pub(super) const COUNT: usize = Share::Listings as usize + 1;
+}
+
+/// Bytes that count towards a share until this is dropped.
+pub(super) struct Held {
+    edge: Rc<Edge>,
+    share: Share,
+    bytes: u64,
+}
+
+impl Held {
+    pub(super) fn new(edge: &Rc<Edge>, share: Share) -> Held {
+        Held {
+            edge: Rc::clone(edge),
+            share,
+            bytes: 0,
+        }
+    }
+
+    /// Counts `bytes` from now on. Returns false, and changes nothing, if the share has no room for them.
+    pub(super) fn set(&mut self, bytes: usize) -> bool {
+        let bytes = bytes as u64;
+        if bytes > self.bytes && !self.edge.has_room(self.share, bytes - self.bytes) {
+            self.edge.note_overload(
+                "HTTP requests and responses take too much memory",
+                self.edge.clock.now(),
+            );
+            return false;
+        }
+        self.edge
+            .account(self.share, std::mem::replace(&mut self.bytes, bytes), bytes);
+        true
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// Log lines about one kind of event, at a limited rate.
+struct RareLog {
+    interval: Duration,
+    /// Time of the last line.
+    last: Cell<Option<Instant>>,
+    /// Events since then, which have no line.
+    unlogged: Cell<u64>,
+}
+
+impl RareLog {
+    fn new(interval: Duration) -> RareLog {
+        RareLog {
+            interval,
+            last: Cell::new(None),
+            unlogged: Cell::new(0),
+        }
+    }
+
+    /// Returns the number of events without a line if this one gets a line.
+    fn may_log(&self, now: Instant) -> Option<u64> {
+        if self
+            .last
+            .get()
+            .is_some_and(|last| now.since(last) < self.interval)
+        {
+            self.unlogged.set(self.unlogged.get() + 1);
+            return None;
+        }
+        self.last.set(Some(now));
+        Some(self.unlogged.take())
+    }
+}
+
+/// The place of one connection among those of its core; given back on drop.
+pub(super) struct Admission {
+    edge: Rc<Edge>,
+    slot: usize,
+    has_socket: bool,
+}
+
+impl Admission {
+    /// Whether the core is stopping; if not, `waker` is woken when it does.
+    pub(super) fn is_stopping(&self, waker: &Waker) -> bool {
+        if self.edge.is_stopping() {
+            return true;
+        }
+        let mut connections = self.edge.connections.borrow_mut();
+        match &mut connections[self.slot] {
+            Some(present) if present.will_wake(waker) => {}
+            entry => *entry = Some(waker.clone()),
+        }
+        false
+    }
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        self.edge.connections.borrow_mut().remove(self.slot);
+        let open = &self.edge.counters.connections;
+        open.set(open.get() - u64::from(self.has_socket));
+    }
+}
+
+/// Buffers that idle connections have given back.
+#[derive(Default)]
+pub(super) struct Buffers {
+    /// All of `EDGE_READ_BUFFER_BYTES`, with leftovers in them.
+    inputs: RefCell<Vec<Box<[u8]>>>,
+    /// Empty, with the capacity of their last use.
+    outputs: RefCell<Vec<Vec<u8>>>,
+}
+
+impl Buffers {
+    /// A buffer to read into.
+    pub(super) fn take_input(&self) -> Box<[u8]> {
+        let idle = self.inputs.borrow_mut().pop();
+        idle.unwrap_or_else(|| vec![0; EDGE_READ_BUFFER_BYTES].into_boxed_slice())
+    }
+
+    /// Gives it back; freed when enough are kept.
+    pub(super) fn give_input(&self, buffer: Box<[u8]>) {
+        let mut idle = self.inputs.borrow_mut();
+        if idle.len() < EDGE_IDLE_BUFFERS_MAX && buffer.len() == EDGE_READ_BUFFER_BYTES {
+            idle.push(buffer);
+        }
+    }
+
+    /// An empty buffer to append to.
+    pub(super) fn take_output(&self) -> Vec<u8> {
+        self.outputs.borrow_mut().pop().unwrap_or_default()
+    }
+
+    /// Gives it back; freed when enough are kept, or when it has grown unusually large.
+    pub(super) fn give_output(&self, mut buffer: Vec<u8>) {
+        buffer.clear();
+        let mut idle = self.outputs.borrow_mut();
+        if idle.len() < EDGE_IDLE_BUFFERS_MAX && buffer.capacity() <= 2 * EDGE_OUTPUT_BYTES_MAX {
+            idle.push(buffer);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: one line in an interval, with the number of events that had none.
+    #[test]
+    fn rare_lines() {
+        let interval = Duration::from_secs(60);
+        let log = RareLog::new(interval);
+        let start = Instant(7);
+        assert_eq!(log.may_log(start), Some(0));
+        assert_eq!(log.may_log(start), None);
+        assert_eq!(
+            log.may_log(start + (interval - Duration::from_nanos(1))),
+            None
+        );
+        assert_eq!(log.may_log(start + interval), Some(2));
+        assert_eq!(log.may_log(start + 2 * interval), Some(0));
+    }
+}

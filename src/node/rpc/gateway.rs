@@ -1,0 +1,162 @@
+//! The JSON gateway: converts a request, makes it as a gRPC call within this core, and converts the responses.
+//!
+//! So its calls have the checks, permissions and limits of all others, and no method has code of its own here. A client's
+//! certificate names no user here, as in etcd: a browser would send it along with the request of any page.
+
+mod exchange;
+
+use std::pin::Pin;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures_lite::{Stream, stream};
+use kontiki_engine::base::limits::{GATEWAY_INLINE_BYTES_MAX, GATEWAY_PIECE_BYTES};
+use kontiki_etcd::api::json;
+use kontiki_etcd::api::method::{Method, Shape};
+use kontiki_etcd::api::status::{self, Code, Status};
+
+use self::exchange::Exchange;
+use super::edge::{Edge, Held, Share};
+use super::http::Page;
+use super::pages::{PageRequest, Reply};
+use crate::runtime::pool::Pool;
+
+static CONVERTING: Pool = Pool::new("json");
+
+/// Body of a response that is made as fast as its client reads. Dropping it cancels the call.
+pub(super) struct Pieces {
+    pub(super) stream: Pin<Box<dyn Stream<Item = Bytes>>>,
+    /// `None` for a stream of messages.
+    pub(super) size_bytes: Option<u64>,
+}
+
+/// Body of a request, within the budget of its core.
+pub(super) struct RequestBody {
+    bytes: Result<Vec<u8>, Status>,
+    size_bytes_max: u64,
+    held: Held,
+}
+
+impl RequestBody {
+    pub(super) fn new(edge: &Rc<Edge>) -> RequestBody {
+        // base64 and the names of fields make a message larger.
+        RequestBody {
+            bytes: Ok(Vec::new()),
+            size_bytes_max: 2 * edge.message_size_bytes_max(),
+            held: Held::new(edge, Share::Calls),
+        }
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        self.bytes.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Adds received bytes. Returns false once the request is refused, and the rest is of no use.
+    pub(super) fn push(&mut self, more: &[u8]) -> bool {
+        if let Ok(bytes) = &mut self.bytes {
+            let size = bytes.len() + more.len();
+            if size as u64 > self.size_bytes_max {
+                self.bytes = Err(Status::message_too_large(size as u64, self.size_bytes_max));
+            } else if self.held.set(size) {
+                bytes.extend_from_slice(more);
+            } else {
+                self.bytes = Err(status::TOO_MANY_REQUESTS);
+            }
+        }
+        self.bytes.is_ok()
+    }
+}
+
+pub(super) fn method_of(path: &str) -> Option<Method> {
+    json::method_path(path).and_then(Method::find_json)
+}
+
+/// Responds to a request for a path of the gateway.
+pub(super) async fn call(edge: &Rc<Edge>, request: &PageRequest<'_>, body: RequestBody) -> Reply {
+    let refuse = |status: Status, shape| {
+        Page::json(json::http_status(status.code), json::error(&status, shape)).into()
+    };
+    let mut exchange = match open(edge, request, body).await {
+        Ok(exchange) => exchange,
+        Err(status) => return refuse(status, Shape::Unary),
+    };
+    let shape = exchange.method.shape();
+    let first = match next_text(&mut exchange).await {
+        Ok(first) => first.unwrap_or_default(),
+        Err(status) => return refuse(status, shape),
+    };
+    let pieces = Pieces {
+        size_bytes: (shape == Shape::Unary).then_some(first.len() as u64),
+        stream: Box::pin(stream::unfold((first, Some(exchange)), next_piece)),
+    };
+    Reply {
+        page: Page {
+            is_from_call: true,
+            ..Page::json(200, String::new())
+        },
+        pieces: Some(pieces),
+    }
+}
+
+async fn open(
+    edge: &Rc<Edge>,
+    request: &PageRequest<'_>,
+    body: RequestBody,
+) -> Result<Box<Exchange>, Status> {
+    let method =
+        method_of(request.path).ok_or_else(|| Status::new(Code::NotFound, "Not Found".into()))?;
+    if request.verb != "POST" {
+        return Err(Status::new(
+            Code::Unimplemented,
+            "Method Not Allowed".into(),
+        ));
+    }
+    let text = body.bytes?;
+    let frames = convert(text.len(), move || json::requests(method, &text)).await?;
+    Exchange::open(edge, method, request, frames)
+        .map(Box::new)
+        .ok_or(status::TOO_MANY_REQUESTS)
+}
+
+/// Text that the client has not got, and the call unless it has failed.
+type Rest = (Bytes, Option<Box<Exchange>>);
+
+async fn next_piece((mut text, mut exchange): Rest) -> Option<(Bytes, Rest)> {
+    if text.is_empty() {
+        let call = exchange
+            .as_mut()
+            .filter(|call| call.method.shape() != Shape::Unary)?;
+        text = match next_text(call).await {
+            Ok(text) => text?,
+            Err(status) => {
+                exchange = None;
+                json::error(&status, Shape::ServerStream).into()
+            }
+        };
+    }
+    let piece = text.split_to(text.len().min(GATEWAY_PIECE_BYTES));
+    Some((piece, (text, exchange)))
+}
+
+async fn next_text(exchange: &mut Exchange) -> Result<Option<Bytes>, Status> {
+    let Some(message) = exchange.next_message().await? else {
+        return Ok(None);
+    };
+    let method = exchange.method;
+    let text = convert(message.len(), move || json::response(method, message)).await?;
+    exchange.hold(text.len())?;
+    Ok(Some(text))
+}
+
+async fn convert(
+    size_bytes: usize,
+    work: impl FnOnce() -> Result<Bytes, Status> + Send + 'static,
+) -> Result<Bytes, Status> {
+    if size_bytes <= GATEWAY_INLINE_BYTES_MAX {
+        return work();
+    }
+    CONVERTING
+        .run(work)
+        .await
+        .unwrap_or(Err(status::TOO_MANY_REQUESTS))
+}

@@ -1,0 +1,283 @@
+//! One HTTP/2 connection: reads all that has come, passes requests on as one batch, sends responses with one write.
+//!
+//! Runs on the core that accepted the connection, as one task; no call has a task of its own. Must never wait for one call
+//! while others could go on, and never hold more than its budgets: a client that floods, stalls or breaks the protocol
+//! loses its connection or its call, and other clients do not notice.
+
+mod calls;
+
+use std::future::Future;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_lite::{AsyncRead, AsyncWrite};
+use kontiki_engine::base::Instant;
+use kontiki_engine::base::limits::{
+    EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_OUTPUT_BYTES_MAX, EDGE_PIECE_PAUSE,
+    EDGE_STALL_MS_MAX, EDGE_TICK_MS, EDGE_TURN_PASSES_MAX, EDGE_TURN_PIECES,
+};
+use kontiki_http2::FRAME_BYTES_MAX;
+
+use self::calls::Calls;
+use super::Client;
+use super::counters::count;
+use super::edge::{Admission, Edge};
+use super::wire::Wire;
+
+/// Connection that speaks HTTP/2. Completes when it is over.
+pub(super) struct Http2<IO> {
+    edge: Rc<Edge>,
+    admission: Admission,
+    wire: Wire<IO>,
+    calls: Calls,
+    /// Set once all is said: the last bytes leave.
+    closing: bool,
+    /// Time of the next deadline, and its timer.
+    timer: Option<(Instant, Sleep)>,
+    /// Begin of the next turn for pieces of large responses.
+    pause: Option<Sleep>,
+    now: Instant,
+    began: Instant,
+    /// Time at which the client was last heard, and the bytes that it had sent then.
+    heard: (Instant, u64),
+    /// Time of a ping without a response.
+    pinged: Option<Instant>,
+    /// Time at which the socket last took bytes, and their number then.
+    drained: (Instant, u64),
+    /// Received and sent bytes that the counters of the core have.
+    counted: (u64, u64),
+    /// End of the shutdown, once it has begun.
+    drain_until: Option<Instant>,
+}
+
+type Sleep = Pin<Box<dyn Future<Output = ()>>>;
+
+/// The client has broken a rule, or used up the server's patience.
+struct Expelled;
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
+    /// Takes over a wire on which the preface lies unread.
+    pub(super) fn new(
+        wire: Wire<IO>,
+        edge: Rc<Edge>,
+        admission: Admission,
+        client: Client,
+    ) -> Http2<IO> {
+        let now = edge.clock.now();
+        Http2 {
+            calls: Calls::new(Rc::clone(&edge), client, now),
+            edge,
+            admission,
+            wire,
+            closing: false,
+            timer: None,
+            pause: None,
+            now,
+            began: now,
+            heard: (now, 0),
+            pinged: None,
+            drained: (now, 0),
+            drain_until: None,
+            counted: (0, 0),
+        }
+    }
+
+    /// Returns the number of written bytes that the socket has not taken.
+    fn unsent_bytes(&mut self) -> usize {
+        self.wire.unsent_bytes() + self.calls.connection.output().len()
+    }
+
+    fn begin_turn(&mut self, cx: &mut Context<'_>) {
+        self.now = self.edge.clock.now();
+        self.calls.begin_turn(self.now, EDGE_TURN_PIECES);
+        self.wire.begin_turn();
+        if let Some(pause) = &mut self.pause
+            && pause.as_mut().poll(cx).is_ready()
+        {
+            self.pause = None;
+            self.calls.end_pause();
+        }
+        if self.admission.is_stopping(cx.waker()) && self.drain_until.is_none() {
+            self.drain_until = Some(self.now + Duration::from_millis(EDGE_DRAIN_MS_MAX));
+            self.calls.finish();
+        }
+    }
+
+    fn count_bytes(&mut self) {
+        let totals = (self.wire.read_total, self.wire.sent_total);
+        let before = std::mem::replace(&mut self.counted, totals);
+        let counters = self.edge.counters();
+        counters.received_bytes.add((totals.0 - before.0) as usize);
+        counters.sent_bytes.add((totals.1 - before.1) as usize);
+    }
+
+    /// Ready when the connection is over.
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Expelled>> {
+        for _ in 0..EDGE_TURN_PASSES_MAX {
+            if self.closing {
+                // The client may have closed first; either way the connection is over.
+                let _ = ready!(self.wire.poll_finish(cx));
+                self.wire.discard_input(cx);
+                return Poll::Ready(Ok(()));
+            }
+            let mut progressed = false;
+            if self.calls.is_held_back() {
+                // Back-pressure: further requests wait in the socket.
+            } else if self.wire.unread().len() >= FRAME_BYTES_MAX {
+                // Whole frames, read before the protocol was known.
+                progressed = true;
+            } else if self.unsent_bytes() < EDGE_OUTPUT_BYTES_MAX {
+                // A client that does not read is not read either.
+                match self.wire.poll_more(cx) {
+                    Poll::Ready(Ok(true)) => progressed = true,
+                    Poll::Ready(Ok(false) | Err(_)) => return Poll::Ready(Ok(())),
+                    Poll::Pending => {}
+                }
+            }
+            if self.wire.read_total != self.heard.1 || self.calls.is_held_back() {
+                self.heard = (self.now, self.wire.read_total);
+                self.pinged = None;
+            }
+            let calls = &mut self.calls;
+            if self.wire.read_with(|input| calls.receive(input)).is_err() {
+                // The last frame tells the reason. The connection ends whether or not the socket takes it.
+                self.wire.append(self.calls.connection.output());
+                let _ = self.wire.poll_finish(cx);
+                self.wire.discard_input(cx);
+                return Poll::Ready(Err(Expelled));
+            }
+            progressed |= self.calls.take_answers(cx);
+            if self.calls.is_sated() {
+                break;
+            }
+            let room = EDGE_OUTPUT_BYTES_MAX.saturating_sub(self.unsent_bytes());
+            self.calls.send_waiting(room);
+            if progressed && self.unsent_bytes() < EDGE_OUTPUT_BYTES_MAX {
+                continue;
+            }
+            self.wire.append(self.calls.connection.output());
+            match self.wire.poll_send(cx) {
+                Poll::Ready(Err(_)) => return Poll::Ready(Ok(())),
+                Poll::Ready(Ok(())) if self.calls.connection.is_finished() => self.closing = true,
+                Poll::Ready(Ok(())) if progressed || self.calls.has_more() => {}
+                Poll::Ready(Ok(())) | Poll::Pending => return Poll::Pending,
+            }
+        }
+        // Others first. What is written leaves now, the rest in the next turn.
+        cx.waker().wake_by_ref();
+        self.wire.append(self.calls.connection.output());
+        match self.wire.poll_send(cx) {
+            Poll::Ready(Err(_)) => Poll::Ready(Ok(())),
+            Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
+        }
+    }
+
+    /// Looks at the clock when it is time to.
+    fn poll_timer(&mut self, cx: &mut Context<'_>) -> Result<(), Expelled> {
+        loop {
+            let at = self.next_look();
+            let (_, sleep) = match &mut self.timer {
+                Some(timer) if timer.0 <= at => timer,
+                timer => {
+                    let span = at.since(self.now);
+                    timer.insert((at, self.edge.clock.sleep(span)))
+                }
+            };
+            if sleep.as_mut().poll(cx).is_pending() {
+                return Ok(());
+            }
+            self.timer = None;
+            self.now = self.edge.clock.now();
+            self.look()?;
+        }
+    }
+
+    /// Returns the time of the next deadline.
+    fn next_look(&mut self) -> Instant {
+        if !self.calls.connection.is_ready() {
+            return self.began + Duration::from_millis(EDGE_FIRST_BYTES_MS_MAX);
+        }
+        let busy = !self.calls.is_empty() || self.unsent_bytes() > 0 || self.drain_until.is_some();
+        if busy {
+            return self.now + Duration::from_millis(EDGE_TICK_MS);
+        }
+        match self.pinged {
+            Some(pinged) => pinged + self.edge.config.keepalive_timeout,
+            None => self.heard.0 + self.edge.config.keepalive_interval,
+        }
+    }
+
+    /// Ends what has run out of time.
+    fn look(&mut self) -> Result<(), Expelled> {
+        if !self.calls.connection.is_ready() {
+            return Err(Expelled);
+        }
+        if self.unsent_bytes() == 0 || self.wire.sent_total != self.drained.1 {
+            self.drained = (self.now, self.wire.sent_total);
+        }
+        if self.now.since(self.drained.0) >= Duration::from_millis(EDGE_STALL_MS_MAX)
+            || self.drain_until.is_some_and(|until| until <= self.now)
+        {
+            return Err(Expelled);
+        }
+        let config = &self.edge.config;
+        match self.pinged {
+            Some(pinged) if self.now.since(pinged) >= config.keepalive_timeout => {
+                return Err(Expelled);
+            }
+            None if self.now.since(self.heard.0) >= config.keepalive_interval => {
+                self.calls.connection.ping();
+                self.pinged = Some(self.now);
+            }
+            Some(_) | None => {}
+        }
+        self.calls.end_late(self.now);
+        Ok(())
+    }
+
+    /// Has a timer begin the next turn for what is left of large responses. Never a wake at once: a task that is always
+    /// ready keeps the core from looking at its sockets.
+    fn pause_for_pieces(&mut self, cx: &mut Context<'_>) {
+        if !self.calls.waits_for_piece() || self.pause.is_some() {
+            return;
+        }
+        let mut pause = self.edge.clock.sleep(EDGE_PIECE_PAUSE);
+        if pause.as_mut().poll(cx).is_pending() {
+            self.pause = Some(pause);
+            return;
+        }
+        // Over before it began.
+        self.calls.end_pause();
+        cx.waker().wake_by_ref();
+    }
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let this = &mut *self;
+        this.begin_turn(cx);
+        let mut result = this.poll_turn(cx);
+        if result.is_pending() {
+            let unsent = this.calls.connection.output().len();
+            match this.poll_timer(cx) {
+                // Deadlines that have passed have written something, which leaves now.
+                Ok(()) if this.calls.connection.output().len() > unsent => {
+                    result = this.poll_turn(cx);
+                }
+                Ok(()) => {}
+                Err(expelled) => result = Poll::Ready(Err(expelled)),
+            }
+        }
+        this.pause_for_pieces(cx);
+        this.count_bytes();
+        let result = ready!(result);
+        if result.is_err() {
+            count(&this.edge.counters().expelled);
+        }
+        Poll::Ready(())
+    }
+}

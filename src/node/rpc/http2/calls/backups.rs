@@ -1,0 +1,106 @@
+//! Snapshots and hashes among the calls of a connection: a checkpoint of the shard, then the messages of a thread.
+
+use std::task::{Context, Poll};
+
+use kontiki_engine::base::limits::BACKUP_CHECKPOINT_TIME_MAX;
+use kontiki_engine::shard::event::{Answer, LocalRequest, Response};
+use kontiki_etcd::api::maintenance::Backup;
+use kontiki_etcd::api::status::{self, Code, Status};
+
+use super::Calls;
+use crate::rpc::backups::{BACKUP_HELD_BYTES, Output};
+use crate::rpc::call::{BackupCall, Body, State};
+use crate::rpc::edge::Share;
+
+/// Reason to refuse a call.
+const BACKUPS_FULL: &str = "too many snapshots and hashes at a time";
+
+impl Calls {
+    /// Begins a backup: asks the shard for a checkpoint.
+    pub(super) fn begin_backup(&mut self, slot: u32, backup: Backup) {
+        let running = self.edge.config.backups.begin();
+        if running.is_none() || !self.has_room(Share::Listings, BACKUP_HELD_BYTES) {
+            return self.refuse(slot, BACKUPS_FULL);
+        }
+        self.hold(slot, Share::Listings, BACKUP_HELD_BYTES);
+        self.calls[slot as usize].state = State::Backup(Box::new(BackupCall {
+            backup,
+            running,
+            messages: None,
+            body: Body::default(),
+        }));
+        let request = LocalRequest::Checkpoint.into();
+        self.ask_shard_within(slot, BACKUP_CHECKPOINT_TIME_MAX, request);
+    }
+
+    /// Takes the shard's answer: the checkpoint is there.
+    pub(super) fn take_checkpoint(&mut self, slot: u32, answer: Answer) {
+        let shard = self.calls[slot as usize].shard;
+        let State::Backup(call) = &mut self.calls[slot as usize].state else {
+            return;
+        };
+        let index = match answer.result {
+            Ok(Response::Checkpoint(index)) => index,
+            Ok(_) => return self.end(slot, &status::WRONG_ANSWER),
+            Err(refusal) => return self.end(slot, &refusal.into()),
+        };
+        let Some(running) = call.running.take() else {
+            return;
+        };
+        let (backups, identity) = (&self.edge.config.backups, self.edge.identity);
+        match backups.start(running, shard, call.backup, index, identity, answer.header) {
+            Ok(messages) => {
+                call.messages = Some(messages);
+                self.await_message(slot);
+            }
+            Err(error) => {
+                let status = Status::new(Code::Unknown, format!("cannot start a thread: {error}"));
+                self.end(slot, &status);
+            }
+        }
+    }
+
+    /// Has the next turn look for the next message of a backup.
+    pub(super) fn await_message(&mut self, slot: u32) {
+        self.has_new_backup = true;
+        if !self.backups.contains(&slot) {
+            self.backups.push(slot);
+        }
+    }
+
+    /// Sends the messages of backups that are ready. Returns whether there were any.
+    pub(super) fn take_backups(&mut self, cx: &mut Context<'_>) -> bool {
+        self.has_new_backup = false;
+        let mut were_ready = false;
+        for slot in std::mem::take(&mut self.backups) {
+            // The call may have ended, and its slot may have another one.
+            let Some(call) = self.calls.get_mut(slot as usize) else {
+                continue;
+            };
+            let State::Backup(backup) = &mut call.state else {
+                continue;
+            };
+            let Some(messages) = &mut backup.messages else {
+                continue;
+            };
+            if !backup.body.frame.is_empty() {
+                continue;
+            }
+            let Poll::Ready(output) = messages.poll_receive(cx) else {
+                self.backups.push(slot);
+                continue;
+            };
+            were_ready = true;
+            match output {
+                Some(Output::Message(frame)) => {
+                    backup.body = Body { frame, rest: None };
+                    call.touched = self.now;
+                    self.advance(slot);
+                }
+                Some(Output::End(status)) => self.end(slot, &status),
+                None => self.end(slot, &status::BACKUP_FAILED),
+            }
+        }
+        were_ready
+    }
+}

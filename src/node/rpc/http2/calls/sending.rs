@@ -1,0 +1,262 @@
+//! Responses on their way out: measured, encoded and sent as the windows of the client and the room of a turn allow.
+
+use bytes::Bytes;
+use kontiki_engine::base::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
+use kontiki_etcd::api::convert;
+use kontiki_etcd::api::large::Large;
+use kontiki_etcd::api::method::Shape;
+use kontiki_etcd::api::range_stream::Step;
+use kontiki_etcd::api::status::{self, Status};
+use kontiki_http2::Connection;
+
+use super::{Calls, LISTINGS_FULL};
+use crate::rpc::call::{Body, Sent, State};
+use crate::rpc::counters::count;
+use crate::rpc::edge::Share;
+use crate::rpc::grpc::{self, RequestFields};
+use crate::rpc::watches::Output;
+
+impl Calls {
+    pub(super) fn begin_measuring(&mut self, slot: u32, large: Large) {
+        // The limit is soft: one response may be larger than all of it.
+        if !self.has_room(Share::Listings, 0) {
+            return self.refuse(slot, LISTINGS_FULL);
+        }
+        self.hold(slot, Share::Listings, large.held_bytes() as u64);
+        self.calls[slot as usize].state = State::Measuring(Box::new(large));
+        self.advance(slot);
+    }
+
+    /// Adds up more of a large response's size, and begins the response once it is known.
+    fn measure(&mut self, slot: u32) {
+        if self.pieces == 0 {
+            return self.wait_for_piece(slot);
+        }
+        self.pieces -= 1;
+        let call = &mut self.calls[slot as usize];
+        let State::Measuring(large) = &mut call.state else {
+            return;
+        };
+        match large.measure() {
+            Ok(true) => {}
+            Ok(false) => return self.wait_for_piece(slot),
+            Err(status) => return self.end(slot, &status),
+        }
+        let State::Measuring(large) = std::mem::replace(&mut call.state, State::Waiting) else {
+            unreachable!("the state was just looked at");
+        };
+        call.state = State::Sending(Body {
+            frame: Bytes::new(),
+            rest: Some(large),
+        });
+        self.advance(slot);
+    }
+
+    /// Puts a call into the line for the next turn's pieces.
+    fn wait_for_piece(&mut self, slot: u32) {
+        if !std::mem::replace(&mut self.calls[slot as usize].in_line, true) {
+            self.waiting_for_piece.push_back(slot);
+        }
+    }
+
+    /// Sends the only message of a call, now if the client's windows allow it.
+    pub(super) fn respond(&mut self, slot: u32, frame: Bytes) {
+        let call = &mut self.calls[slot as usize];
+        let size = frame.len();
+        let mut body = Body { frame, rest: None };
+        let output_bytes = self.connection.output().len();
+        let is_small = size <= EDGE_STREAM_TURN_BYTES;
+        if is_small && output_bytes < EDGE_OUTPUT_BYTES_MAX {
+            // Small responses do not wait behind large ones.
+            call.has_begun = true;
+            let stream = call.stream;
+            begin_response(&mut self.connection, stream, call.content_type.as_deref());
+            let send = |data: &[u8]| self.connection.send_data(stream, data, false);
+            if body.send(&mut size.max(1), &mut 0, send) == Sent::Done {
+                return self.end(slot, &status::OK);
+            }
+        }
+        let held = body.held_bytes();
+        let share = if is_small {
+            Share::Calls
+        } else {
+            Share::Listings
+        };
+        if !is_small && !self.has_room(share, held) {
+            return self.refuse(slot, LISTINGS_FULL);
+        }
+        let call = &mut self.calls[slot as usize];
+        let waits_for_window = call.has_begun;
+        call.state = State::Sending(body);
+        self.hold(slot, share, held);
+        if !waits_for_window {
+            self.advance(slot);
+        }
+    }
+
+    /// Goes on with a streamed read after a page.
+    pub(super) fn take_page(&mut self, slot: u32, step: Result<Step, Status>) {
+        let piece = match step {
+            Ok(Step::Ask(ask)) => return self.ask_shard(slot, ask.into()),
+            Ok(Step::Piece(piece, next)) => convert::frame(&piece).map(|frame| (frame, Some(next))),
+            Ok(Step::Last(piece)) => convert::frame(&piece).map(|frame| (frame, None)),
+            Err(status) => Err(status),
+        };
+        let (frame, next) = match piece {
+            Ok(piece) => piece,
+            Err(status) => return self.end(slot, &status),
+        };
+        let size = frame.len() as u64;
+        let State::Paging(paging) = &mut self.calls[slot as usize].state else {
+            return;
+        };
+        paging.asking = false;
+        paging.next = next;
+        paging.body = Body { frame, rest: None };
+        self.hold(slot, Share::Calls, size);
+        self.advance(slot);
+    }
+
+    /// Sends what waits for windows or room.
+    pub(in crate::rpc::http2) fn send_waiting(&mut self, room: usize) {
+        self.room = room;
+        while self.room > 0
+            && let Some((_, token)) = self.connection.next_writable()
+        {
+            if self.calls.contains(token as usize) {
+                self.advance(token as u32);
+            }
+        }
+        while self.room > 0
+            && let Some(slot) = self.waiting_for_room.pop_front()
+        {
+            // The call may have ended, and its slot may have another one.
+            if let Some(call) = self.calls.get_mut(slot as usize)
+                && std::mem::take(&mut call.in_line)
+            {
+                self.advance(slot);
+            }
+        }
+    }
+
+    /// Does for a call what can be done now.
+    pub(super) fn advance(&mut self, slot: u32) {
+        if let State::Measuring(_) = self.calls[slot as usize].state {
+            return self.measure(slot);
+        }
+        while self.send_message(slot) {}
+    }
+
+    /// Sends what a call has to send. Returns true if the call is a stream that may have a further message.
+    fn send_message(&mut self, slot: u32) -> bool {
+        if let State::Recipe(_) = self.calls[slot as usize].state
+            && !self.take_recipe_message(slot)
+        {
+            return false;
+        }
+        let call = &mut self.calls[slot as usize];
+        let body = match &mut call.state {
+            State::Sending(body) | State::Watching(body) => body,
+            State::Paging(paging) if !paging.asking => &mut paging.body,
+            State::KeepAlives(stream) if !stream.body.frame.is_empty() => &mut stream.body,
+            State::Pieces(rest) if !rest.1.frame.is_empty() => &mut rest.1,
+            State::Backup(backup) if !backup.body.frame.is_empty() => &mut backup.body,
+            State::Stream(stream) => {
+                if stream.body.frame.is_empty() {
+                    match self.edge.watches.take(&self.edge, stream.number) {
+                        Output::Frame(frame) => stream.body.frame = frame,
+                        Output::End(status) => {
+                            self.end(slot, &status);
+                            return false;
+                        }
+                        Output::Nothing => {
+                            self.hold_stream(slot);
+                            return false;
+                        }
+                    }
+                }
+                &mut stream.body
+            }
+            State::Recipe(call) => &mut call.body,
+            _ => return false,
+        };
+        if !std::mem::replace(&mut call.has_begun, true) {
+            begin_response(
+                &mut self.connection,
+                call.stream,
+                call.content_type.as_deref(),
+            );
+        }
+        let share = self.room.min(EDGE_STREAM_TURN_BYTES);
+        let mut room = share;
+        let stream = call.stream;
+        let sent = body.send(&mut room, &mut self.pieces, |data| {
+            self.connection.send_data(stream, data, false)
+        });
+        if room < share {
+            call.touched = self.now;
+            self.room -= share - room;
+        }
+        if sent == Sent::Done
+            && room < share
+            && let Some(method) = call.method
+            && method.shape() == Shape::ServerStream
+        {
+            count(&self.edge.counters().of(method).messages_sent);
+        }
+        let held = body.held_bytes();
+        match sent {
+            Sent::NoRoom if !std::mem::replace(&mut call.in_line, true) => {
+                self.waiting_for_room.push_back(slot);
+            }
+            Sent::NoRoom | Sent::Blocked => {}
+            Sent::NoPiece => self.wait_for_piece(slot),
+            Sent::Done if matches!(call.state, State::Stream(_) | State::Recipe(_)) => return true,
+            Sent::Done => {
+                self.finish_message(slot);
+                return false;
+            }
+        }
+        match self.calls[slot as usize].state {
+            State::Stream(_) => self.hold_stream(slot),
+            State::Recipe(_) => self.hold_recipe(slot),
+            // Counted from the beginning.
+            State::Backup(_) => {}
+            _ => {
+                let share = self.calls[slot as usize].held.0;
+                self.hold(slot, share, held);
+            }
+        }
+        false
+    }
+
+    /// Goes on after a message was sent.
+    fn finish_message(&mut self, slot: u32) {
+        match &mut self.calls[slot as usize].state {
+            State::Watching(_) => return,
+            State::KeepAlives(_) => return self.renew(slot),
+            State::Pieces(_) => return self.await_page(slot),
+            State::Backup(_) => return self.await_message(slot),
+            State::Paging(paging) => {
+                if let Some(page) = paging.next.take() {
+                    paging.asking = true;
+                    self.hold(slot, Share::Calls, 0);
+                    return self.ask_shard(slot, page.into());
+                }
+            }
+            _ => {}
+        }
+        self.end(slot, &status::OK);
+    }
+}
+
+/// Sends the begin of a response with messages.
+fn begin_response(
+    connection: &mut Connection<RequestFields>,
+    stream: u32,
+    content_type: Option<&[u8]>,
+) {
+    grpc::with_begin(content_type, |head| {
+        connection.send_head(stream, head, false)
+    });
+}

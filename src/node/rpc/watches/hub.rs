@@ -1,0 +1,343 @@
+//! State of the watches of one core: their streams, their questions to the shards, and the responses that need no shard.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::{
+    WATCH_BYTES, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX,
+    WATCHES_READING_MAX,
+};
+use kontiki_engine::keyspace::auth::AuthError;
+use kontiki_engine::shard::event::{Header, Identity};
+use kontiki_engine::shard::watch::{State, WatchCursor};
+use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_etcd::api::status;
+use kontiki_etcd::api::watch::{self, Frames, Wanted, WatchRefusal};
+
+use super::index::Index;
+use super::numbers::ByNumber;
+use super::stream::{Stream, Unread};
+use super::{LEADER_QUESTION, LEADERLESS_LOOKS_MAX};
+use crate::rpc::counters::EdgeCounters;
+use crate::rpc::edge::Edge;
+
+#[derive(Default)]
+pub(super) struct Hub {
+    pub(super) streams: ByNumber<Stream>,
+    /// Watches by number. They are boxed, because up to half of the table is empty.
+    pub(super) watches: ByNumber<Box<Watch>>,
+    /// Reasons why new watches will be refused, once the current revision is known.
+    pub(super) refusals: ByNumber<WatchRefusal>,
+    /// Live watches by key.
+    pub(super) index: Index,
+    /// Watches by key that have fallen behind, and wait in [`Source::waiting`] for the core.
+    pub(super) queued: Index,
+    /// Last number of a stream or a watch.
+    pub(super) last_number: u32,
+    /// By shard, so that a shard that does not respond holds up no other.
+    pub(super) sources: Vec<Source>,
+    /// Questions that the shard has refused.
+    pub(super) refused: Vec<u32>,
+}
+
+/// State of the changes from a shard.
+#[derive(Default)]
+pub(super) struct Source {
+    /// Watches that have asked the shard for older changes. They stay here until its answer, even if they end before.
+    pub(super) reading: BTreeSet<u32>,
+    /// Watches that wait until fewer are reading.
+    pub(super) waiting: VecDeque<u32>,
+    /// New watches that have asked for the current revision, as `reading`.
+    pub(super) beginning: BTreeSet<u32>,
+    /// New watches that wait until fewer have asked.
+    pub(super) to_begin: VecDeque<u32>,
+
+    /// Live watches have all events below this revision.
+    pub(super) position: i64,
+    /// Header of the newest response of the shard.
+    pub(super) header: Header,
+    /// Looks in a row that have found no leader.
+    pub(super) leaderless_looks: u32,
+}
+
+pub(super) struct Watch {
+    pub(super) stream: u32,
+    pub(super) shard: ShardId,
+    pub(super) id: i64,
+    pub(super) wanted: Wanted,
+    pub(super) cursor: WatchCursor,
+    /// Set if it got events since the last notification.
+    pub(super) has_events: bool,
+    /// Set once it has fallen behind. A watch that only begins in the past delays no writer.
+    pub(super) was_live: bool,
+    /// Set if the client has cancelled it before it knew that the watch exists.
+    pub(super) is_cancelled: bool,
+}
+
+impl Watch {
+    /// Returns the memory that the watch takes.
+    pub(super) fn size_bytes(&self) -> u64 {
+        let range = &self.wanted.range;
+        WATCH_BYTES + (range.key.len() + range.range_end.len()) as u64
+    }
+
+    /// Returns a header with the revision up to which the client has everything. `None` while the watch has not caught up.
+    pub(super) fn progress(&self, sources: &[Source]) -> Option<Header> {
+        let Source {
+            position, header, ..
+        } = sources[self.shard.place()];
+        Some(Header {
+            revision: self.cursor.progress(position)?,
+            ..header
+        })
+    }
+}
+
+impl Source {
+    /// Returns a waiting watch that may ask now, and counts its question.
+    pub(super) fn next_to_ask(&mut self) -> Option<u32> {
+        let (waiting, asking) =
+            if self.beginning.len() < WATCHES_BEGINNING_MAX && !self.to_begin.is_empty() {
+                (&mut self.to_begin, &mut self.beginning)
+            } else if self.reading.len() < WATCHES_READING_MAX {
+                (&mut self.waiting, &mut self.reading)
+            } else {
+                return None;
+            };
+        let number = waiting.pop_front()?;
+        asking.insert(number);
+        Some(number)
+    }
+}
+
+impl Hub {
+    /// Frees the place of a watch's question. Returns whether the watch is new.
+    pub(super) fn end_question(&mut self, number: u32) -> bool {
+        self.sources.iter_mut().any(|source| {
+            source.reading.remove(&number);
+            source.beginning.remove(&number)
+        })
+    }
+
+    /// Lets further watches of a stream begin, after a watch has begun.
+    pub(super) fn admit_deferred(&mut self, stream: u32) {
+        let Some(stream) = self.streams.get_mut(&stream) else {
+            return;
+        };
+        stream.beginning.1 -= 1;
+        while let Some(&(shard, number)) = stream.deferred.front()
+            && stream.admit(shard)
+        {
+            stream.deferred.pop_front();
+            self.sources[shard.place()].to_begin.push_back(number);
+        }
+    }
+
+    /// Returns a number that no stream and no watch has.
+    pub(super) fn next_number(&mut self) -> u32 {
+        loop {
+            self.last_number = (self.last_number + 1) % LEADER_QUESTION;
+            let number = self.last_number;
+            if !self.streams.contains_key(&number) && !self.watches.contains_key(&number) {
+                return number;
+            }
+        }
+    }
+
+    /// Marks a new watch as refused, and gives its id back.
+    pub(super) fn deny(&mut self, number: u32, error: AuthError) {
+        let Some(watch) = self.watches.get_mut(&number) else {
+            return;
+        };
+        self.refusals.insert(number, WatchRefusal::Auth(error));
+        let id = std::mem::replace(&mut watch.id, -1);
+        if let Some(stream) = self.streams.get_mut(&watch.stream) {
+            stream.watches.remove(&id);
+            if id >= 0 && id == stream.next_id - 1 {
+                stream.next_id = id;
+            }
+        }
+    }
+
+    /// Sets the numbers of streams and watches for the metrics.
+    pub(super) fn publish(&self, counters: &EdgeCounters) {
+        let behind: usize = self
+            .streams
+            .values()
+            .map(|stream| stream.behind.len())
+            .sum();
+        counters.unread_watch_responses.set(
+            self.streams
+                .values()
+                .map(|stream| stream.unread.responses as u64)
+                .sum(),
+        );
+        counters.watch_streams.set(self.streams.len() as u64);
+        counters.watches.set(self.watches.len() as u64);
+        counters.slow_watches.set(
+            (behind
+                + self
+                    .sources
+                    .iter()
+                    .map(|source| source.reading.len() + source.waiting.len())
+                    .sum::<usize>()) as u64,
+        );
+    }
+
+    pub(super) fn note_header(&mut self, shard: ShardId, header: Header) {
+        let newest = &mut self.sources[shard.place()].header;
+        if header.revision >= newest.revision {
+            *newest = header;
+        }
+    }
+
+    /// Ends streams that want a leader after a shard of their watches had none for a while.
+    pub(super) fn note_leader(&mut self, shard: ShardId, has_leader: bool) {
+        let looks = &mut self.sources[shard.place()].leaderless_looks;
+        *looks = if has_leader { 0 } else { *looks + 1 };
+        if *looks < LEADERLESS_LOOKS_MAX {
+            return;
+        }
+        let is_there = |watch: &u32| {
+            self.watches
+                .get(watch)
+                .is_some_and(|watch| watch.shard == shard)
+        };
+        for stream in self
+            .streams
+            .values_mut()
+            .filter(|stream| stream.needs_leader)
+        {
+            if stream.watches.is_empty() || stream.watches.values().any(is_there) {
+                stream.end = Some(status::NO_LEADER);
+                stream.note();
+            }
+        }
+    }
+
+    /// Takes a watch out of the live ones. `position` is that of the last batch it got.
+    pub(super) fn pause(&mut self, number: u32, position: i64) {
+        if let Some(watch) = self.watches.get_mut(&number) {
+            watch.cursor.leave(position);
+            self.index.remove(number, &watch.wanted.range);
+            watch.was_live = true;
+        }
+    }
+
+    /// Puts a watch into the queue for older changes. Returns false if it has ended.
+    pub(super) fn enqueue(&mut self, number: u32) -> bool {
+        let Some(watch) = self.watches.get_mut(&number) else {
+            return false;
+        };
+        watch.cursor.read_on();
+        self.sources[watch.shard.place()].waiting.push_back(number);
+        if watch.was_live {
+            self.queued.insert(number, &watch.wanted.range);
+        }
+        true
+    }
+
+    /// Returns whether a watch that has left its queue may ask. If its stream is full by now, it waits for its client instead.
+    pub(super) fn dequeue(&mut self, edge: &Edge, number: u32) -> bool {
+        let Some(watch) = self.watches.get_mut(&number) else {
+            return false;
+        };
+        self.queued.remove(number, &watch.wanted.range);
+        let stream = self.streams.get_mut(&watch.stream);
+        let is_reading = watch.cursor.state() == State::Reading;
+        let Some(stream) = stream.filter(|stream| is_reading && stream.is_full(edge)) else {
+            return true;
+        };
+        watch.cursor.wait();
+        stream.behind.push_back(number);
+        false
+    }
+
+    /// Queues up to `count` watches that have waited for the client of a stream, if the stream has room.
+    pub(super) fn resume(&mut self, edge: &Edge, stream: u32, mut count: usize) {
+        while count > 0
+            && let Some(found) = self.streams.get_mut(&stream)
+            && found.unread.bytes < WATCH_STREAM_BYTES_MAX / 2
+            && !found.is_full(edge)
+            && let Some(number) = found.behind.pop_front()
+        {
+            count -= usize::from(self.enqueue(number));
+        }
+    }
+
+    /// Sends a frame on a stream.
+    pub(super) fn send(&mut self, stream: u32, frame: Bytes) {
+        if let Some(stream) = self.streams.get_mut(&stream) {
+            let counted = stream.unread.bytes;
+            stream.unread.next(frame.len()).extend_from_slice(&frame);
+            stream.note_more(counted);
+        }
+    }
+
+    /// Responds on a stream. Ends the stream if its client asks without end and reads nothing.
+    pub(super) fn respond(
+        &mut self,
+        identity: &Identity,
+        header: Header,
+        stream: u32,
+        response: pb::WatchResponse,
+    ) {
+        let frame = watch::response(identity, &header, response);
+        if let Some(stream) = self.streams.get_mut(&stream)
+            && stream.unread.responses >= WATCH_STREAM_FRAMES_MAX
+        {
+            stream.unread = Unread::default();
+            stream.end = Some(status::TOO_MANY_REQUESTS);
+            return stream.note();
+        }
+        self.send(stream, frame);
+    }
+
+    /// Responds that everything up to a revision was sent.
+    pub(super) fn respond_progress(
+        &mut self,
+        identity: &Identity,
+        stream: u32,
+        watch_id: i64,
+        header: Header,
+    ) {
+        let response = pb::WatchResponse {
+            watch_id,
+            ..pb::WatchResponse::default()
+        };
+
+        self.send(stream, watch::response(identity, &header, response));
+    }
+
+    /// Responds to a request for progress, if all watches of the stream have caught up. Otherwise the client asks again.
+    pub(super) fn report_progress(&mut self, edge: &Edge, number: u32) {
+        let Some(stream) = self.streams.get(&number) else {
+            return;
+        };
+        if stream.is_full(edge) {
+            return;
+        }
+        let progress = |watch: &u32| {
+            let watch = self.watches.get(watch)?;
+            Some((watch.shard, watch.id, watch.progress(&self.sources)?))
+        };
+        let progress: Vec<_> = stream
+            .watches
+            .values()
+            .map(progress)
+            .collect::<Option<_>>()
+            .unwrap_or_default();
+        let Some(&(shard, _, oldest)) = progress.iter().min_by_key(|(.., header)| header.revision)
+        else {
+            return;
+        };
+        if progress.iter().all(|(other, ..)| *other == shard) {
+            return self.respond_progress(&edge.identity, number, -1, oldest);
+        }
+        // No revision holds for the watches of several shards.
+        for (_, watch_id, header) in progress {
+            self.respond_progress(&edge.identity, number, watch_id, header);
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Socket of one client behind buffers: large reads, and one write per turn.
+//!
+//! Buffers are borrowed from the core while there is something in them, so an idle connection holds none. A connection
+//! whose client does not read stops its own reading above [`EDGE_OUTPUT_BYTES_MAX`].
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use futures_lite::{AsyncRead, AsyncWrite};
+use kontiki_engine::base::limits::{
+    EDGE_OUTPUT_BYTES_MAX, EDGE_READ_BUFFER_BYTES, EDGE_TURN_READ_BYTES_MAX,
+};
+use kontiki_http2::FRAME_BYTES_MAX;
+
+use super::edge::Edge;
+
+const _: () = assert!(EDGE_READ_BUFFER_BYTES > 2 * FRAME_BYTES_MAX);
+
+/// The buffered socket of one connection.
+pub(super) struct Wire<IO> {
+    io: IO,
+    edge: Rc<Edge>,
+    /// Read and not yet consumed: `input[consumed..filled]`.
+    input: Box<[u8]>,
+    consumed: usize,
+    filled: usize,
+    /// Set once the client has closed its side.
+    ended: bool,
+    /// Bytes read in this turn.
+    turn_read: usize,
+    /// Bytes read since the connection began.
+    pub(super) read_total: u64,
+    /// Written and not yet sent: `output[sent..]`.
+    output: Vec<u8>,
+    sent: usize,
+    /// Bytes sent since the connection began.
+    pub(super) sent_total: u64,
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
+    pub(super) fn new(io: IO, edge: Rc<Edge>) -> Wire<IO> {
+        Wire {
+            io,
+            edge,
+            input: Box::default(),
+            consumed: 0,
+            filled: 0,
+            ended: false,
+            turn_read: 0,
+            read_total: 0,
+            output: Vec::new(),
+            sent: 0,
+            sent_total: 0,
+        }
+    }
+
+    /// Begins a turn: the socket may be read again, up to the limit of a turn.
+    pub(super) fn begin_turn(&mut self) {
+        self.turn_read = 0;
+    }
+
+    /// Returns the bytes that were read and not consumed.
+    pub(super) fn unread(&self) -> &[u8] {
+        &self.input[self.consumed..self.filled]
+    }
+
+    /// Reads more behind what is unread. Ready with false at the end of the stream.
+    pub(super) fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
+        if self.ended {
+            return Poll::Ready(Ok(false));
+        }
+        if self.turn_read >= EDGE_TURN_READ_BYTES_MAX {
+            // Others first; this connection comes again at once.
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        if self.input.is_empty() {
+            self.input = self.edge.buffers.take_input();
+        }
+        if self.consumed > 0 && self.input.len() - self.filled < FRAME_BYTES_MAX {
+            // Part of a frame: makes room for the rest.
+            self.input.copy_within(self.consumed..self.filled, 0);
+            self.filled -= self.consumed;
+            self.consumed = 0;
+        }
+        if self.filled == self.input.len() {
+            let limit = "more unread bytes than the read buffer holds";
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, limit)));
+        }
+        let read = match Pin::new(&mut self.io).poll_read(cx, &mut self.input[self.filled..]) {
+            Poll::Ready(Ok(read)) => read,
+            Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+            Poll::Pending => {
+                self.release_input();
+                return Poll::Pending;
+            }
+        };
+        self.filled += read;
+        self.turn_read += read;
+        self.read_total += read as u64;
+        self.ended = read == 0;
+        Poll::Ready(Ok(read != 0))
+    }
+
+    /// Reads when nothing is unread. Ready with nothing unread only at the end of the stream.
+    pub(super) fn poll_unread(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.unread().is_empty() {
+            ready!(self.poll_more(cx))?;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    pub(super) fn consume(&mut self, count: usize) {
+        self.consumed += count;
+        if self.consumed == self.filled {
+            self.consumed = 0;
+            self.filled = 0;
+        }
+    }
+
+    /// Calls `read` with the unread bytes, and consumes those that it removes.
+    pub(super) fn read_with<T>(&mut self, read: impl FnOnce(&mut &[u8]) -> T) -> T {
+        let mut unread = &self.input[self.consumed..self.filled];
+        let before = unread.len();
+        let result = read(&mut unread);
+        let consumed = before - unread.len();
+        self.consume(consumed);
+        result
+    }
+
+    /// Gives the read buffer back while there is nothing in it.
+    fn release_input(&mut self) {
+        if self.filled == 0 && !self.input.is_empty() {
+            self.edge
+                .buffers
+                .give_input(std::mem::take(&mut self.input));
+        }
+    }
+
+    /// Returns the number of bytes written and not sent.
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.output.len() - self.sent
+    }
+
+    /// Moves written bytes behind the unsent ones, and leaves an empty buffer.
+    pub(super) fn append(&mut self, written: &mut Vec<u8>) {
+        if self.output.is_empty() {
+            std::mem::swap(&mut self.output, written);
+        } else {
+            self.output.append(written);
+        }
+    }
+
+    pub(super) fn poll_append(
+        &mut self,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if self.unsent_bytes() >= EDGE_OUTPUT_BYTES_MAX {
+            ready!(self.poll_send(cx))?;
+        }
+        if self.output.capacity() == 0 {
+            self.output = self.edge.buffers.take_output();
+        }
+        for slice in slices {
+            self.output.extend_from_slice(slice);
+        }
+        Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()))
+    }
+
+    /// Sends what was written: one system call if the socket takes it all.
+    pub(super) fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.sent < self.output.len() {
+            let sent = match Pin::new(&mut self.io).poll_write(cx, &self.output[self.sent..]) {
+                Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                Poll::Ready(Ok(sent)) => sent,
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Pending => {
+                    // Sent bytes leave the front now, or the buffer would grow past its bound.
+                    self.output.drain(..self.sent);
+                    self.sent = 0;
+                    return Poll::Pending;
+                }
+            };
+            self.sent += sent;
+            self.sent_total += sent as u64;
+        }
+        self.sent = 0;
+        if self.output.capacity() > 0 {
+            self.edge
+                .buffers
+                .give_output(std::mem::take(&mut self.output));
+        }
+        // TLS takes bytes that its socket has no room for, and sends them only when it is asked again.
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    /// Sends what is left and closes the socket's sending side.
+    pub(super) fn poll_finish(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_send(cx))?;
+        Pin::new(&mut self.io).poll_close(cx)
+    }
+
+    /// Reads and drops what has arrived. The socket is closed next, and with unread bytes that would be a reset: the
+    /// client might lose the last response.
+    pub(super) fn discard_input(&mut self, cx: &mut Context<'_>) {
+        self.begin_turn();
+        loop {
+            self.consume(self.filled - self.consumed);
+            if !matches!(self.poll_more(cx), Poll::Ready(Ok(true))) {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,411 @@
+//! Choice of the CPUs, and one pinned executor on each.
+//!
+//! Owns the start of the cores, their heartbeat and the watchdog. Without the heartbeat, a wake-up that the executor
+//! loses would be lost for good. CPUs are chosen from the affinity mask (containers, taskset), which the library
+//! ignores.
+
+use std::error::Error;
+use std::fmt::Write;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
+use kontiki_engine::base::CoreId;
+
+use super::executor::{self, IO_MEMORY_BYTES, Queue};
+use super::fatal::fatal;
+use super::heartbeat;
+use super::stats::CoreStats;
+use super::watchdog::Watchdog;
+
+/// CPUs that the operator requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CoreRequest {
+    /// One hardware thread of every physical core that this process may use.
+    All,
+    /// Number of CPUs: physical cores first, then their second threads.
+    Count(usize),
+    /// CPUs by the kernel's numbers.
+    List(Vec<usize>),
+}
+
+/// Error in the requested CPUs.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PlacementError {
+    /// The CPU is not in the affinity mask of this process, or not in this machine.
+    #[error(
+        "CPU {cpu} cannot be used: this process is allowed CPUs {}",
+        list(allowed)
+    )]
+    NotAllowed {
+        /// The requested CPU.
+        cpu: usize,
+        /// Allowed CPUs.
+        allowed: Vec<usize>,
+    },
+    /// The CPU is named twice.
+    #[error("CPU {cpu} is named twice")]
+    Twice {
+        /// The CPU.
+        cpu: usize,
+    },
+    /// The request is larger than the number of allowed CPUs.
+    #[error(
+        "{asked} cores are requested, but this process is allowed CPUs {}",
+        list(allowed)
+    )]
+    TooMany {
+        /// Requested number.
+        asked: usize,
+        /// Allowed CPUs.
+        allowed: Vec<usize>,
+    },
+    /// The request is zero or an empty list.
+    #[error("at least one core is needed")]
+    NoCore,
+    /// The affinity mask cannot be read.
+    #[error("cannot read this process's CPU affinity mask")]
+    Unreadable,
+}
+
+fn list(cpus: &[usize]) -> String {
+    let mut text = String::new();
+    for (position, cpu) in cpus.iter().enumerate() {
+        let comma = if position == 0 { "" } else { "," };
+        write!(text, "{comma}{cpu}").expect("a string takes all text");
+    }
+    text
+}
+
+/// Chooses CPUs that this process may use.
+///
+/// # Errors
+/// [`PlacementError`] with the allowed CPUs.
+pub fn choose(request: &CoreRequest) -> Result<Vec<usize>, PlacementError> {
+    let mut allowed: Vec<usize> = core_affinity::get_core_ids()
+        .ok_or(PlacementError::Unreadable)?
+        .iter()
+        .map(|core| core.id)
+        .collect();
+    allowed.sort_unstable();
+    let physical = allowed
+        .iter()
+        .filter(|&&cpu| is_first_allowed_thread(cpu, &allowed))
+        .copied()
+        .collect();
+    pick(request, allowed, physical)
+}
+
+/// Returns whether no lower allowed CPU shares `cpu`'s physical core. Without information from the kernel, no CPUs
+/// share a core.
+fn is_first_allowed_thread(cpu: usize, allowed: &[usize]) -> bool {
+    let path = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
+    let siblings = std::fs::read_to_string(path).unwrap_or_default();
+    let first = parse_cpu_list(siblings.trim())
+        .into_iter()
+        .find(|sibling| allowed.contains(sibling));
+    first.is_none_or(|first| first == cpu)
+}
+
+/// Parses the kernel's notation, such as `0-3,8,10-11`. Skips parts that are invalid.
+fn parse_cpu_list(text: &str) -> Vec<usize> {
+    let mut cpus: Vec<usize> = text
+        .split(',')
+        .filter_map(|part| {
+            let (first, last) = part.split_once('-').unwrap_or((part, part));
+            Some(first.parse().ok()?..=last.parse().ok()?)
+        })
+        .flatten()
+        .collect();
+    cpus.sort_unstable();
+    cpus
+}
+
+fn pick(
+    request: &CoreRequest,
+    allowed: Vec<usize>,
+    physical: Vec<usize>,
+) -> Result<Vec<usize>, PlacementError> {
+    match request {
+        CoreRequest::All => Ok(physical),
+        CoreRequest::Count(0) => Err(PlacementError::NoCore),
+        &CoreRequest::Count(asked) if asked > allowed.len() => {
+            Err(PlacementError::TooMany { asked, allowed })
+        }
+        &CoreRequest::Count(count) => {
+            let second = allowed.iter().filter(|cpu| !physical.contains(cpu));
+            let mut chosen: Vec<usize> =
+                physical.iter().chain(second).copied().take(count).collect();
+            chosen.sort_unstable();
+            Ok(chosen)
+        }
+        CoreRequest::List(cpus) => {
+            for (position, &cpu) in cpus.iter().enumerate() {
+                if !allowed.contains(&cpu) {
+                    return Err(PlacementError::NotAllowed { cpu, allowed });
+                }
+                if cpus[..position].contains(&cpu) {
+                    return Err(PlacementError::Twice { cpu });
+                }
+            }
+            if cpus.is_empty() {
+                return Err(PlacementError::NoCore);
+            }
+            Ok(cpus.clone())
+        }
+    }
+}
+
+/// Argument of a core's work.
+#[derive(Clone, Debug)]
+pub struct Core {
+    /// Id, counted from zero in the order of the chosen CPUs.
+    pub id: CoreId,
+    /// Kernel's number of the CPU.
+    pub cpu: usize,
+    /// Counters of the core.
+    pub stats: Arc<CoreStats>,
+}
+
+/// Reports once whether a core has started. Dropping it unused is a failure.
+#[derive(Debug)]
+pub struct Ready(mpsc::SyncSender<Result<(), Failure>>);
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+impl Ready {
+    /// Reports that the core has started.
+    pub fn succeed(self) {
+        // The starter may have given up because of another core.
+        let _ = self.0.send(Ok(()));
+    }
+
+    /// Reports that the core cannot start. Its work should end then.
+    pub fn fail(self, cause: impl Into<Failure>) {
+        let _ = self.0.send(Err(cause.into()));
+    }
+}
+
+/// A core did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The executor could not be built; see [`super::preflight`] for the usual causes.
+    #[error("core {core} (CPU {cpu}): cannot start an io_uring executor: {cause}")]
+    Executor {
+        /// The core.
+        core: CoreId,
+        /// CPU of the core.
+        cpu: usize,
+        /// The library's error.
+        cause: String,
+    },
+    /// The work of the core reported a failure.
+    #[error("{source}")]
+    Work {
+        /// The core.
+        core: CoreId,
+        /// The reported failure.
+        source: Failure,
+    },
+    /// The work of the core ended without a report.
+    #[error("core {core} ended before it was ready")]
+    Ended {
+        /// The core.
+        core: CoreId,
+    },
+    /// A thread could not be started.
+    #[error("cannot start a thread: {0}")]
+    Thread(#[from] std::io::Error),
+}
+
+/// Running cores.
+#[derive(Debug)]
+pub struct Cores {
+    handles: Vec<(CoreId, ExecutorJoinHandle<()>)>,
+    stats: Vec<Arc<CoreStats>>,
+    watchdog: Watchdog,
+}
+
+/// Starts one pinned executor for each CPU in `places`, with the input of its work, and waits until every core has
+/// reported. `spin` makes an idle core poll that long before it sleeps, for CPUs that no other process uses.
+///
+/// # Errors
+/// The first failure. Cores that have started keep running, so the caller must end the process.
+pub fn start<I, W, F>(
+    places: Vec<(usize, I)>,
+    spin: Option<Duration>,
+    work: W,
+) -> Result<Cores, StartError>
+where
+    I: Send + 'static,
+    W: Fn(Core, I, Ready) -> F + Clone + Send + 'static,
+    F: Future<Output = ()> + 'static,
+{
+    let mut starting = Vec::with_capacity(places.len());
+    for (id, (cpu, input)) in (0..).map(CoreId).zip(places) {
+        let stats = Arc::new(CoreStats::default());
+        let core = Core {
+            id,
+            cpu,
+            stats: Arc::clone(&stats),
+        };
+        let (report, reported) = mpsc::sync_channel(1);
+        let work = work.clone();
+        let handle = LocalExecutorBuilder::new(Placement::Fixed(cpu))
+            .name("core")
+            .io_memory(IO_MEMORY_BYTES)
+            .spin_before_park(spin.unwrap_or_default())
+            .spawn(move || async move {
+                let stats = Arc::clone(&core.stats);
+                executor::spawn_local(Queue::Shard, heartbeat::beat(Arc::clone(&stats))).detach();
+                executor::spawn_local(Queue::Shard, work(core, input, Ready(report))).await;
+                stats.end();
+            })
+            .map_err(|error| StartError::Executor {
+                core: id,
+                cpu,
+                cause: error.to_string(),
+            })?;
+        starting.push((id, cpu, stats, handle, reported));
+    }
+    let mut handles = Vec::with_capacity(starting.len());
+    let mut all_stats = Vec::with_capacity(starting.len());
+    for (core, cpu, stats, handle, reported) in starting {
+        match reported.recv() {
+            Ok(Ok(())) => {}
+            Ok(Err(source)) => return Err(StartError::Work { core, source }),
+            Err(mpsc::RecvError) => {
+                return Err(match handle.join() {
+                    Ok(()) => StartError::Ended { core },
+                    Err(error) => StartError::Executor {
+                        core,
+                        cpu,
+                        cause: error.to_string(),
+                    },
+                });
+            }
+        }
+        handles.push((core, handle));
+        all_stats.push(stats);
+    }
+    let watchdog = Watchdog::start(all_stats.clone())?;
+    Ok(Cores {
+        handles,
+        stats: all_stats,
+        watchdog,
+    })
+}
+
+impl Cores {
+    /// Returns the counters of all cores, by [`CoreId`].
+    #[must_use]
+    pub fn stats(&self) -> &[Arc<CoreStats>] {
+        &self.stats
+    }
+
+    /// Waits until the work of every core has ended.
+    pub fn join(self) {
+        for (core, handle) in self.handles {
+            if let Err(error) = handle.join() {
+                fatal(format_args!("core {core} failed: {error}"));
+            }
+        }
+        self.watchdog.stop();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_engine::base::limits::HEARTBEAT_IDLE;
+
+    use super::*;
+
+    /// Goal: every request selects its CPUs, or is refused with the allowed ones.
+    #[test]
+    fn picks() {
+        let check = |request: CoreRequest, expected: Result<&[usize], &str>| {
+            // CPUs 2 and 6 share a core, as do 3 and 7; 4 is alone.
+            let picked = pick(&request, vec![2, 3, 4, 6, 7], vec![2, 3, 4]);
+            match (picked, expected) {
+                (Ok(cpus), Ok(expected)) => assert_eq!(cpus, expected, "{request:?}"),
+                (Err(error), Err(text)) => assert!(error.to_string().contains(text), "{error}"),
+                (picked, expected) => panic!("{request:?}: {picked:?}, expected {expected:?}"),
+            }
+        };
+        check(CoreRequest::All, Ok(&[2, 3, 4]));
+        check(CoreRequest::Count(1), Ok(&[2]));
+        check(CoreRequest::Count(4), Ok(&[2, 3, 4, 6]));
+        check(
+            CoreRequest::Count(6),
+            Err("6 cores are requested, but this process is allowed CPUs 2,3,4,6,7"),
+        );
+        check(CoreRequest::Count(0), Err("at least one"));
+        check(CoreRequest::List(vec![7, 2]), Ok(&[7, 2]));
+        check(CoreRequest::List(vec![0]), Err("CPU 0 cannot be used"));
+        check(CoreRequest::List(vec![2, 2]), Err("CPU 2 is named twice"));
+        check(CoreRequest::List(vec![]), Err("at least one"));
+    }
+
+    /// Goal: the kernel's lists of CPUs are parsed, and invalid parts are skipped.
+    #[test]
+    fn cpu_lists() {
+        assert_eq!(parse_cpu_list("0-2,8,10-11"), [0, 1, 2, 8, 10, 11]);
+        assert_eq!(parse_cpu_list("5"), [5]);
+        assert!(parse_cpu_list("").is_empty());
+        assert!(parse_cpu_list("x-3").is_empty());
+    }
+
+    /// Goal: each core runs its work with its input, has a heartbeat and ends. A failure is reported unchanged.
+    #[test]
+    fn cores_start_and_report() {
+        let cpu = choose(&CoreRequest::Count(1)).expect("one core")[0];
+        let cores = start(
+            vec![(cpu, 5), (cpu, 6)],
+            None,
+            |core, input, ready| async move {
+                assert_eq!(core.id.0 + 5, input);
+                ready.succeed();
+                executor::sleep(HEARTBEAT_IDLE * 4).await;
+                assert!(core.stats.heartbeats() > 2, "the heartbeat beats");
+            },
+        )
+        .expect("both come up");
+        assert_eq!(cores.stats().len(), 2);
+        cores.join();
+
+        let failed = start(vec![(cpu, ())], None, |_, (), ready| async move {
+            ready.fail("the disk is on fire");
+        });
+        assert_eq!(
+            failed.expect_err("it failed").to_string(),
+            "the disk is on fire"
+        );
+        let silent = start(
+            vec![(cpu, ())],
+            None,
+            |_, (), ready| async move { drop(ready) },
+        );
+        assert!(matches!(silent, Err(StartError::Ended { .. })));
+    }
+
+    /// Goal: a core that blocks is counted as frozen and recovers.
+    #[test]
+    fn frozen_core_is_counted() {
+        let cpu = choose(&CoreRequest::Count(1)).expect("one core")[0];
+        let (go, wait) = mpsc::channel::<()>();
+        let cores = start(vec![(cpu, wait)], None, |_, wait, ready| async move {
+            ready.succeed();
+            // Blocks the executor until the test has seen the freeze.
+            wait.recv().expect("released");
+            executor::sleep(HEARTBEAT_IDLE).await;
+        })
+        .expect("it comes up");
+        let stats = Arc::clone(&cores.stats()[0]);
+        while stats.read().freezes == 0 {
+            std::thread::yield_now();
+        }
+        go.send(()).expect("it waits");
+        cores.join();
+        assert!(stats.read().freezes >= 1);
+    }
+}

@@ -1,0 +1,107 @@
+//! `kontiki recover --accept-cut`: the operator accepts the loss of the damaged part of a log.
+//!
+//! For a single member, and for a group without a majority. Such a member refuses to start, or waits for ever to be
+//! rebuilt. The command holds the lock of the data directory, so it runs while the member is stopped. It reports every
+//! loss and records it beside the log.
+
+use std::fmt::Write as _;
+
+use kontiki_engine::base::Term;
+use kontiki_engine::base::limits::RECOVERY_CUTS_MAX;
+use kontiki_engine::raft::Position;
+
+use super::offline::{Loss, Member, OfflineError};
+use crate::config::Config;
+use crate::runtime::disk::cut::{CutError, cut_log, record_cut, remove_checkpoints};
+use crate::runtime::disk::known::{self, KnownError};
+
+/// Error of the command.
+#[derive(Debug, thiserror::Error)]
+pub enum AcceptCutError {
+    /// The data cannot be read.
+    #[error(transparent)]
+    Offline(#[from] OfflineError),
+    /// A cut failed.
+    #[error(transparent)]
+    Cut(#[from] CutError),
+    /// The loss could not be recorded.
+    #[error(transparent)]
+    Store(#[from] KnownError),
+    /// The log is still damaged after several cuts.
+    #[error("{0}: cutting does not help")]
+    Endless(String),
+}
+
+/// Accepts the loss in the directories of `config`. Returns lines about it.
+///
+/// # Errors
+/// [`AcceptCutError`].
+pub fn accept_cut(config: &Config) -> Result<String, AcceptCutError> {
+    Member::open(config)?
+        .iter_mut()
+        .map(Member::accept)
+        .collect()
+}
+
+impl Member {
+    fn accept(&mut self) -> Result<String, AcceptCutError> {
+        let mut lines = self.heading();
+        for _ in 0..=RECOVERY_CUTS_MAX {
+            let found = self.look()?;
+            let base = found.base;
+            match found.loss {
+                Some(loss) => {
+                    let said = self.give_up(base, loss)?;
+                    let _ = writeln!(lines, "{said}");
+                }
+                None => return self.conclude(lines),
+            }
+        }
+        Err(AcceptCutError::Endless(lines))
+    }
+
+    /// A crash in between leaves a member that waits to be rebuilt. The command can then run again.
+    fn give_up(&mut self, base: Position, loss: Loss) -> Result<String, AcceptCutError> {
+        self.known.note_loss(&loss.found, base);
+        known::store(&self.log, &self.known)?;
+        remove_checkpoints(&self.checkpoints, &loss.unusable)?;
+        let bytes = match loss.cut {
+            Some(cut) => cut_log(&self.log, self.geometry, cut)?,
+            None => 0,
+        };
+        let (first, last) = (loss.first_lost, loss.last_known);
+        let range = if last < first {
+            format!(
+                "nothing that is known to have been committed, perhaps entries from index {first} on"
+            )
+        } else {
+            format!("everything from index {first} on, at least up to index {last}")
+        };
+        let said = format!(
+            "{}: cut by an operator. Lost: {range}; {bytes} bytes of the log's files",
+            loss.what
+        );
+        record_cut(&self.log, &said)?;
+        Ok(said)
+    }
+
+    fn conclude(&mut self, mut lines: String) -> Result<String, AcceptCutError> {
+        let Some(rebuild) = self.known.rebuild.take() else {
+            let _ = writeln!(lines, "nothing is damaged, and nothing was cut");
+            return Ok(lines);
+        };
+        let said = format!(
+            "the operator accepts the loss: this member is not rebuilt (at least index {} had been committed)",
+            rebuild.through
+        );
+        record_cut(&self.log, &said)?;
+        known::store(&self.log, &self.known)?;
+        let Term(floor) = self.known.vote_floor;
+        let _ = writeln!(
+            lines,
+            "the member may start again; it votes in terms after {floor} only. Members that have more than it has \
+             must not be started beside it before they are emptied"
+        );
+        Ok(lines)
+    }
+}

@@ -1,0 +1,260 @@
+//! Discovery of the first members, at the first start of a member: by SRV records, or at etcd's discovery service.
+//!
+//! All first members must arrive at the same list, because the cluster's id follows from it. So a lookup that fails in part
+//! fails as a whole.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::Duration;
+
+use kontiki_engine::base::limits::RAFT_MEMBERS_MAX;
+use kontiki_etcd::api::method::Method;
+use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kontiki_etcd::api::pb::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use kontiki_etcd::api::status::Code;
+
+use super::birth::texts;
+use crate::config::{self, ClientAccess, Config, ConfigError, Discovery, Founding, Url};
+use crate::rpc::client::{ClientError, Remote};
+use crate::runtime::dns::Resolver;
+
+/// Pause between two looks at the registered members.
+const LOOK_PAUSE: Duration = Duration::from_millis(250);
+/// Pause after a call that failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Calls to the discovery service that may fail before the start does.
+const FAILURES_MAX: usize = 60;
+
+/// The first members were not found.
+#[derive(Debug, thiserror::Error)]
+pub enum DiscoveryError {
+    #[error("cannot look up the SRV records {name}: {source}")]
+    Lookup { name: String, source: io::Error },
+    #[error(
+        "the SRV records {names} name [{found}], and none of these is {own} of --initial-advertise-peer-urls"
+    )]
+    NotListed {
+        names: String,
+        found: String,
+        own: String,
+    },
+    #[error("the discovery service at {endpoint}: {source}")]
+    Service { endpoint: Url, source: ClientError },
+    #[error(
+        "the discovery service has no size of 1 to {RAFT_MEMBERS_MAX} members: run there `etcdctl put {key} 3`"
+    )]
+    NoSize { key: String },
+    #[error(
+        "{prefix} at the discovery service has its {size} members already: use another --discovery-token, or `etcdctl member add`"
+    )]
+    Full { prefix: String, size: usize },
+    #[error(transparent)]
+    Members(#[from] ConfigError),
+}
+
+pub(super) fn discover(discovery: &Discovery, config: &Config) -> Result<Founding, DiscoveryError> {
+    match discovery {
+        Discovery::Srv {
+            domain,
+            suffix,
+            server,
+        } => {
+            let dash = if suffix.is_empty() { "" } else { "-" };
+            let names = ["etcd-server-ssl", "etcd-server"]
+                .map(|service| format!("_{service}{dash}{suffix}._tcp.{domain}"));
+            by_srv(&names, *server, config)
+        }
+        Discovery::Service {
+            token,
+            endpoints,
+            access,
+        } => {
+            let listed = by_service(token, endpoints, access, config)?;
+            Ok(config::discovered(
+                "discovery-endpoints",
+                listed,
+                &config.name,
+                &config.urls.advertise_peer,
+                token,
+            )?)
+        }
+    }
+}
+
+/// `names` are the services with and without TLS.
+fn by_srv(
+    names: &[String; 2],
+    server: Option<SocketAddr>,
+    config: &Config,
+) -> Result<Founding, DiscoveryError> {
+    let mut urls = Vec::new();
+    for (name, is_secure) in names.iter().zip([true, false]) {
+        let failed = |source| DiscoveryError::Lookup {
+            name: name.clone(),
+            source,
+        };
+        for (host, port) in Resolver::new(server)
+            .and_then(|resolver| resolver.srv(name))
+            .map_err(failed)?
+        {
+            let url = Url::parse_endpoint(&format!("{host}:{port}"), is_secure);
+            urls.push(url.map_err(|fault| failed(io::Error::other(format!("{host:?}: {fault}"))))?);
+        }
+    }
+    let advertised = &config.urls.advertise_peer;
+    let own = urls.iter().find(|url| advertised.contains(url));
+    let own = own.or_else(|| {
+        urls.iter()
+            .find(|url| advertised.iter().any(|own| is_same_socket(own, url)))
+    });
+    let own = own.ok_or_else(|| DiscoveryError::NotListed {
+        names: names.join(" and "),
+        found: texts(&urls).join(", "),
+        own: texts(advertised).join(" or "),
+    })?;
+    tracing::info!(members = ?texts(&urls), "got bootstrap from DNS for etcd-server");
+    // Records have no names. Each member tells its own when it starts.
+    let listed: Vec<String> = urls.iter().map(|url| format!("{url}={url}")).collect();
+    Ok(config::discovered(
+        "discovery-srv",
+        listed.join(","),
+        own.as_str(),
+        std::slice::from_ref(own),
+        &config.initial.token,
+    )?)
+}
+
+fn is_same_socket(one: &Url, other: &Url) -> bool {
+    let addresses = |url: &Url| {
+        (url.host(), url.port())
+            .to_socket_addrs()
+            .unwrap_or_default()
+    };
+    (one.is_secure(), one.port()) == (other.is_secure(), other.port())
+        && addresses(one).any(|one| addresses(other).any(|other| one == other))
+}
+
+/// Returns the members in the form of `--initial-cluster`. Tries the endpoints in turn while they fail.
+fn by_service(
+    token: &str,
+    endpoints: &[Url],
+    access: &ClientAccess,
+    config: &Config,
+) -> Result<String, DiscoveryError> {
+    let mut failures = 0;
+    loop {
+        let outcome = register(
+            token,
+            &endpoints[failures % endpoints.len()],
+            access,
+            config,
+        );
+        match &outcome {
+            Err(error @ DiscoveryError::Service { source, .. })
+                if may_pass(source) && failures < FAILURES_MAX =>
+            {
+                tracing::warn!("{error}; trying again")
+            }
+            _ => return outcome,
+        }
+        failures += 1;
+        std::thread::park_timeout(RETRY_PAUSE);
+    }
+}
+
+fn may_pass(error: &ClientError) -> bool {
+    match error {
+        ClientError::Refused { code, .. } => {
+            ![Code::InvalidArgument as u32, Code::PermissionDenied as u32].contains(code)
+        }
+        ClientError::Tls(_) => false,
+        _ => true,
+    }
+}
+
+/// Registers this member, and waits until the cluster has its size. Doing so twice does no harm.
+fn register(
+    token: &str,
+    endpoint: &Url,
+    access: &ClientAccess,
+    config: &Config,
+) -> Result<String, DiscoveryError> {
+    let failed = |source| DiscoveryError::Service {
+        endpoint: endpoint.clone(),
+        source,
+    };
+    let service = Remote::open(endpoint, access).map_err(failed)?;
+    let get = |request: &RangeRequest| {
+        service
+            .call::<RangeResponse>(Method::Range, request)
+            .map_err(failed)
+    };
+    let key = format!("/_etcd/registry/{token}/_config/size");
+    let size = get(&RangeRequest {
+        key: key.clone().into(),
+        ..RangeRequest::default()
+    })?
+    .kvs
+    .pop();
+    let size = size.and_then(|size| str::from_utf8(&size.value).ok()?.trim().parse().ok());
+    let size = size
+        .filter(|size| (1..=RAFT_MEMBERS_MAX).contains(size))
+        .ok_or(DiscoveryError::NoSize { key })?;
+
+    let prefix = format!("/_etcd/registry/{token}/members");
+    let urls = &config.urls.advertise_peer;
+    let entries: Vec<String> = urls
+        .iter()
+        .map(|url| format!("{}={url}", config.name))
+        .collect();
+    let own = PutRequest {
+        key: format!(
+            "{prefix}/{}",
+            config::member_id(urls.iter().map(Url::as_str), token)
+        )
+        .into(),
+        value: entries.join(",").into(),
+        ..PutRequest::default()
+    };
+    let earliest = RangeRequest {
+        key: format!("{prefix}/").into(),
+        range_end: format!("{prefix}0").into(),
+        limit: size as i64,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..RangeRequest::default()
+    };
+    let mut logged = 0;
+    loop {
+        let members = get(&earliest)?.kvs;
+        match (
+            members.iter().any(|member| member.key == own.key),
+            members.len() >= size,
+        ) {
+            (true, true) => {
+                let listed: Vec<_> = members
+                    .iter()
+                    .map(|member| String::from_utf8_lossy(&member.value))
+                    .collect();
+                return Ok(listed.join(","));
+            }
+            (false, true) => return Err(DiscoveryError::Full { prefix, size }),
+            (false, false) => {
+                service
+                    .call::<PutResponse>(Method::Put, &own)
+                    .map_err(failed)?;
+            }
+            (true, false) if logged == members.len() => {}
+            (true, false) => {
+                logged = members.len();
+                tracing::info!(
+                    prefix,
+                    found = logged,
+                    size,
+                    "waiting for peers from discovery service"
+                );
+            }
+        }
+        std::thread::park_timeout(LOOK_PAUSE);
+    }
+}

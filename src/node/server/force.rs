@@ -1,0 +1,184 @@
+//! `--force-new-cluster`: a member whose cluster has lost its majority goes on alone, as the only member of a new cluster.
+//!
+//! The new cluster has an id of its own, so that the old members cannot interfere if they come back. All steps stay inside the
+//! data directory, which may be a mount point:
+//!
+//! ```text
+//! new-cluster.tmp/new/ is written -> renamed to new-cluster/ -> old and new parts change places -> renamed to before-ID/
+//!                                    from here on every start completes the rest
+//! ```
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use kontiki_engine::base::limits::SHARDS_MAX;
+use kontiki_engine::checkpoint::CheckpointId;
+
+use super::offline::{Member, OfflineError};
+use super::restore::{FirstState, NewMember, RestoreError};
+use crate::config::{Config, Founding};
+use crate::runtime::disk::directory::{
+    DataDirectory, DirectoryError, replace_file, sync_directory,
+};
+use crate::runtime::disk::identity::{self, IdentityError};
+
+/// Directory of a new cluster that is decided and not in place yet.
+pub(super) const DECIDED: &str = "new-cluster";
+/// Directory of the new parts inside it.
+const NEW: &str = "new";
+/// File that exists from a start with the flag until a start without it.
+const MARK: &str = "forced";
+
+/// The new cluster was not made.  No data is lost.
+#[derive(Debug, thiserror::Error)]
+pub enum ForceError {
+    /// The old data cannot be used.
+    #[error(transparent)]
+    Offline(#[from] OfflineError),
+    /// The new data cannot be written.
+    #[error(transparent)]
+    Write(#[from] RestoreError),
+    /// The new identity cannot be read.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// A directory cannot be synced.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// The log is on another file system.
+    #[error(
+        "--force-new-cluster does not work with --wal-dir: move the log into the data directory, or save a snapshot and use \
+         `kontiki restore`"
+    )]
+    LogApart,
+    /// A file cannot be moved or removed.
+    #[error("--force-new-cluster: {}: {source}", path.display())]
+    Exchange {
+        /// The file.
+        path: PathBuf,
+        /// The kernel's error.
+        source: io::Error,
+    },
+    /// There is no random number.
+    #[error("cannot read random bytes: {0}")]
+    Random(io::Error),
+}
+
+/// Decides that the member of `config` becomes the only one of a new cluster, unless it is alone already or has no data.
+pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
+    let has = |name| config.data_dir.join(name).exists();
+    if has(MARK) {
+        // The cluster may have grown since, and its other members would go on without this one.
+        tracing::warn!(
+            "--force-new-cluster is ignored, because the last start had it too: take it off. To force again, start once without it"
+        );
+        return Ok(());
+    }
+    if has(DECIDED) || !identity::exists(&config.data_dir) {
+        return Ok(());
+    }
+    if config.wal_dir.is_some() {
+        return Err(ForceError::LogApart);
+    }
+    let shards = Member::open(config)?;
+    let (id, prefixes) = (
+        shards[0].identity.member,
+        shards[0].identity.prefixes.clone(),
+    );
+    let replayed = shards
+        .iter()
+        .map(Member::replay)
+        .collect::<Result<Vec<_>, _>>()?;
+    let mut memberships = replayed.iter().map(|shard| shard.membership());
+    if memberships.all(|group| group.voters == BTreeSet::from([id]) && group.learners.is_empty()) {
+        tracing::info!("--force-new-cluster has nothing to do: this member is the only one");
+        return Ok(());
+    }
+    let cluster = identity::random_cluster_id().map_err(ForceError::Random)?;
+    let path = config.data_dir.join(DECIDED).with_extension("tmp");
+    remove_directory(&path)?;
+    let states = replayed.into_iter().map(|mut shard| {
+        let last = shard.position();
+        FirstState {
+            auth: shard.auth().clone(),
+            position: CheckpointId {
+                index: last.index,
+                term: last.term,
+            },
+            keyspace: std::mem::take(shard.keyspace_mut()),
+        }
+    });
+    NewMember {
+        data_dir: &path.join(NEW),
+        wal_dir: None,
+        name: &config.name,
+        prefixes,
+        founding: Founding::alone(cluster, id, config),
+    }
+    .make(states.collect())?;
+    rename(&path, &config.data_dir.join(DECIDED))
+}
+
+/// Puts a decided cluster in place, and notes whether this start has the flag. Every start calls it.
+pub(super) fn complete(directory: &DataDirectory, has_flag: bool) -> Result<(), ForceError> {
+    let (home, mark) = (directory.path(), directory.path().join(MARK));
+    match (has_flag, mark.exists()) {
+        (true, false) => replace_file(&mark, b"")?,
+        (false, true) => fs::remove_file(&mark).map_err(failed(&mark))?,
+        _ => {}
+    }
+    let decided = home.join(DECIDED);
+    if !decided.exists() {
+        // An attempt may have ended before its decision.
+        return remove_directory(&decided.with_extension("tmp"));
+    }
+    for part in (0..SHARDS_MAX)
+        .map(|shard| format!("shard-{shard}"))
+        .chain(["identity".to_owned()])
+    {
+        let (new, old) = (decided.join(NEW).join(&part), decided.join(&part));
+        if !new.exists() {
+            continue;
+        }
+        if !old.exists() {
+            rename(&home.join(&part), &old)?;
+        }
+        rename(&new, &home.join(&part))?;
+    }
+    remove_directory(&decided.join(NEW))?;
+    let cluster = identity::load(directory)?
+        .ok_or_else(|| OfflineError::NoMember {
+            directory: home.to_owned(),
+        })?
+        .cluster;
+    let kept = home.join(format!("before-{cluster}"));
+    rename(&decided, &kept)?;
+    tracing::warn!(cluster_id = %cluster,
+"this member goes on alone in a new cluster, with everything that it had. Add new members with empty directories; those of the \
+         old cluster cannot join. Its old data is kept in {}", kept.display());
+    Ok(())
+}
+
+/// Renames durably.
+fn rename(from: &Path, to: &Path) -> Result<(), ForceError> {
+    fs::rename(from, to).map_err(failed(from))?;
+    Ok([to, from]
+        .into_iter()
+        .filter_map(Path::parent)
+        .try_for_each(sync_directory)?)
+}
+
+fn remove_directory(path: &Path) -> Result<(), ForceError> {
+    if path.exists() {
+        fs::remove_dir_all(path).map_err(failed(path))?;
+    }
+    Ok(())
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> ForceError {
+    |source| ForceError::Exchange {
+        path: path.to_owned(),
+        source,
+    }
+}

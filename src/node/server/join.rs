@@ -1,0 +1,254 @@
+//! Joining a running cluster with an empty data directory.
+//!
+//! Runs before anything else of the member exists. Asks the members of `--initial-cluster` in turn until one of them
+//! lists this member's peer URLs, for a limited time, and logs the reason of the wait.
+
+use std::collections::BTreeSet;
+
+use kontiki_engine::base::etcd_ids::member_id;
+use kontiki_engine::base::limits::{JOIN_PAUSE, JOIN_TIME_MAX};
+use kontiki_engine::base::{ClusterId, MemberId};
+use kontiki_engine::shard::PrefixError;
+
+use super::birth::texts;
+use crate::config::{Config, Founding};
+use crate::runtime::clock::Clock;
+use crate::runtime::executor::{self, ExecutorError, sleep};
+use crate::runtime::tls::Tls;
+use crate::transport::join::{ClusterView, ask};
+
+/// Default of `--initial-cluster-token`. `etcdctl member add` does not print the token, so a new member of any cluster
+/// may have the default.
+const TOKEN_DEFAULT: &str = "etcd-cluster";
+
+/// Place of a new member in its cluster.
+#[derive(Debug)]
+pub(super) struct Place {
+    pub(super) cluster: ClusterId,
+    pub(super) member: MemberId,
+    /// Member list of the peer that answered.
+    pub(super) view: ClusterView,
+}
+
+/// Error that keeps a member from joining.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinFailure {
+    /// No other member is listed, so there is no cluster to join.
+    #[error(
+        "--initial-cluster-state=existing joins a running cluster, and --initial-cluster lists no member of it: list \
+         the members that `etcdctl member add` prints"
+    )]
+    NobodyListed,
+    /// No listed member answers.
+    #[error(
+        "no member of --initial-cluster answers ({reasons}); check that they run and that the URLs are right"
+    )]
+    Unreachable {
+        /// Each URL with its reason.
+        reasons: String,
+    },
+    /// The listed members belong to several clusters.
+    #[error(
+        "the members of --initial-cluster belong to several clusters ({clusters}); list those that \
+         `etcdctl member add` prints"
+    )]
+    SeveralClusters {
+        /// Their ids.
+        clusters: String,
+    },
+    /// The token is not that of the cluster.
+    #[error(
+        "--initial-cluster-token={token} is not the token of the cluster {cluster} that the members of \
+         --initial-cluster belong to; check that these are the right members, then leave the token out"
+    )]
+    OtherToken {
+        /// The cluster.
+        cluster: ClusterId,
+        /// `--initial-cluster-token`.
+        token: String,
+    },
+    /// The cluster does not know this member.
+    #[error(
+        "the cluster {cluster} has no member with the peer URLs {urls}; add it first: \
+         etcdctl member add {name} --peer-urls={urls}"
+    )]
+    NotAdded {
+        /// The cluster.
+        cluster: ClusterId,
+        /// `--name`.
+        name: String,
+        /// `--initial-advertise-peer-urls`.
+        urls: String,
+    },
+    /// The member has run before, on another data directory.
+    #[error(
+        "member {member} at {urls} has run before, on another data directory than this empty one; start it on that \
+         one, or replace it: etcdctl member remove {member}, then etcdctl member add {name} --peer-urls={urls}"
+    )]
+    HasRun {
+        /// Id of the member.
+        member: MemberId,
+        /// `--name`.
+        name: String,
+        /// `--initial-advertise-peer-urls`.
+        urls: String,
+    },
+    /// The prefixes of the cluster are not valid in this version.
+    #[error(transparent)]
+    Prefixes(#[from] PrefixError),
+    /// This machine cannot open the connections.
+    #[error(transparent)]
+    Executor(#[from] ExecutorError),
+}
+
+/// Flags of the new member.
+struct Newcomer {
+    name: String,
+    peer_urls: Vec<String>,
+    token: String,
+}
+
+/// Asks the listed members until one knows this one, for at most [`JOIN_TIME_MAX`].
+pub(super) fn find_place(
+    config: &Config,
+    founding: &Founding,
+    tls: Option<&Tls>,
+) -> Result<Place, JoinFailure> {
+    let others = listed_others(founding);
+    if others.is_empty() {
+        return Err(JoinFailure::NobodyListed);
+    }
+    let newcomer = Newcomer {
+        name: config.name.clone(),
+        peer_urls: texts(&config.urls.advertise_peer),
+        token: config.initial.token.clone(),
+    };
+    executor::run(wait_for_place(&newcomer, &others, tls))?
+}
+
+/// Returns the cluster of the other members of `--initial-cluster`, if each of them responds and they all belong to one.
+///
+/// # Errors
+/// This machine cannot ask.
+pub(super) fn cluster_of_others(
+    founding: &Founding,
+    tls: Option<&Tls>,
+) -> Result<Option<ClusterId>, ExecutorError> {
+    let others = listed_others(founding);
+    executor::run(async move {
+        let mut found = None;
+        for url in &others {
+            let cluster = ask(url, tls).await.ok()?.cluster();
+            if *found.get_or_insert(cluster) != cluster {
+                return None;
+            }
+        }
+        found
+    })
+}
+
+/// Peer URLs of the members of `--initial-cluster` but this one.
+fn listed_others(founding: &Founding) -> Vec<String> {
+    let others = founding.members.iter();
+    let others = others.filter(|member| member.id != founding.member_id);
+    others.flat_map(|member| texts(&member.peer_urls)).collect()
+}
+
+async fn wait_for_place(
+    newcomer: &Newcomer,
+    others: &[String],
+    tls: Option<&Tls>,
+) -> Result<Place, JoinFailure> {
+    let clock = Clock::new();
+    let start = clock.now();
+    let mut said = String::new();
+    loop {
+        let failure = match newest_view(others, tls).await {
+            Ok(view) => match newcomer.place_in(view) {
+                Ok(place) => return Ok(place),
+                Err(failure) => failure,
+            },
+            Err(failure) => failure,
+        };
+        // Waiting does not mend wrong flags.
+        let is_final = matches!(
+            failure,
+            JoinFailure::OtherToken { .. } | JoinFailure::SeveralClusters { .. }
+        );
+        if is_final || clock.now().since(start) >= JOIN_TIME_MAX {
+            return Err(failure);
+        }
+        let reason = failure.to_string();
+        if reason != said {
+            tracing::warn!(
+                patience_seconds = JOIN_TIME_MAX.as_secs(),
+                "waiting to join the cluster: {reason}"
+            );
+            said = reason;
+        }
+        sleep(JOIN_PAUSE).await;
+    }
+}
+
+/// Asks every listed member once. A lagging member may list a removed one, so the newest list counts.
+async fn newest_view(peer_urls: &[String], tls: Option<&Tls>) -> Result<ClusterView, JoinFailure> {
+    let mut views: Vec<ClusterView> = Vec::new();
+    let mut reasons = Vec::new();
+    for url in peer_urls {
+        match ask(url, tls).await {
+            Ok(view) => views.push(view),
+            Err(error) => reasons.push(format!("{url}: {error}")),
+        }
+    }
+    let clusters: BTreeSet<ClusterId> = views.iter().map(ClusterView::cluster).collect();
+    if clusters.len() > 1 {
+        let clusters: Vec<String> = clusters.iter().map(ClusterId::to_string).collect();
+        return Err(JoinFailure::SeveralClusters {
+            clusters: clusters.join(", "),
+        });
+    }
+    let newest = views.into_iter().max_by_key(|view| view.index);
+    newest.ok_or_else(|| JoinFailure::Unreachable {
+        reasons: reasons.join("; "),
+    })
+}
+
+impl Newcomer {
+    fn place_in(&self, view: ClusterView) -> Result<Place, JoinFailure> {
+        let cluster = view.cluster();
+        if !self.has_token_of(&view) {
+            return Err(JoinFailure::OtherToken {
+                cluster,
+                token: self.token.clone(),
+            });
+        }
+        let (name, urls) = (self.name.clone(), self.peer_urls.join(","));
+        match view.member_at(&self.peer_urls) {
+            None => Err(JoinFailure::NotAdded {
+                cluster,
+                name,
+                urls,
+            }),
+            Some(member) if member.has_started => Err(JoinFailure::HasRun {
+                member: member.id(),
+                name,
+                urls,
+            }),
+            Some(member) => Ok(Place {
+                cluster,
+                member: member.id(),
+                view,
+            }),
+        }
+    }
+
+    /// Returns whether this member's token, if one was given, leads to the ids of the first members.
+    fn has_token_of(&self, view: &ClusterView) -> bool {
+        let mut first = view.first_members.iter();
+        self.token == TOKEN_DEFAULT
+            || first.any(|first| {
+                let urls = first.peer_urls.iter().map(String::as_str);
+                member_id(urls, &self.token) == first.id()
+            })
+    }
+}

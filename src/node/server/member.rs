@@ -1,0 +1,312 @@
+//! The life of a core, with its client connections and the shards that it owns, if any.
+
+use std::rc::Rc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use kontiki_engine::base::limits::{CONNECTION_DRAIN_SECONDS_MAX, HAND_OVER_SECONDS_MAX};
+use kontiki_engine::shard::event::{self, Identity};
+
+use super::ClientListener;
+use super::shards::{self, Line, OpenShard, Requests};
+use super::tls::Handshakes;
+use crate::rpc::{self, Client, CoreClock, Edge, EdgeConfig, EdgeReading};
+use crate::runtime::clock::Clock;
+use crate::runtime::core::Mail;
+use crate::runtime::disk::identity::FirstMember;
+use crate::runtime::disk::log::WriteMode;
+use crate::runtime::executor::{Queue, sleep, spawn_local, timeout};
+use crate::runtime::mailbox::{Receiver, Sender};
+use crate::runtime::placement::{Core, Ready};
+use crate::runtime::router::Router;
+use crate::runtime::signals::Signal;
+use crate::runtime::stats::CoreStats;
+use crate::runtime::systemd::Systemd;
+use crate::runtime::tls::{Tls, common_name};
+
+/// Time between two looks at the progress of a start or a shutdown.
+const DRAIN_LOOK: Duration = Duration::from_millis(5);
+
+/// State that all cores share.
+pub(super) struct Shared {
+    pub(super) clock: Clock,
+    pub(super) identity: Identity,
+    /// The members that the cluster began with.
+    pub(super) first_members: Vec<FirstMember>,
+    pub(super) peer_tls: Option<Arc<Tls>>,
+    pub(super) edge: EdgeConfig,
+    pub(super) mode: WriteMode,
+    /// Mailboxes of the shards, by id.
+    pub(super) requests: Vec<Requests>,
+    /// Mailboxes of the cores, by id.
+    pub(super) mail: Vec<Sender<Mail>>,
+    pub(super) stop: Vec<Sender<Signal>>,
+    /// Counts the root shard alone.
+    pub(super) root_recovering: Countdown,
+    pub(super) starting: Countdown,
+    pub(super) handing_over: Countdown,
+    pub(super) draining: Countdown,
+    pub(super) sealing: Countdown,
+    pub(super) systemd: Systemd,
+}
+
+/// Number of cores that have not completed a step of the start or the shutdown.
+pub(super) struct Countdown(AtomicUsize);
+
+impl Countdown {
+    pub(super) fn new(core_count: usize) -> Countdown {
+        Countdown(AtomicUsize::new(core_count))
+    }
+
+    /// Returns whether this core is the last.
+    pub(super) fn complete(&self) -> bool {
+        self.0.fetch_sub(1, Ordering::AcqRel) == 1
+    }
+
+    async fn complete_and_wait(&self) {
+        self.complete();
+        self.wait().await;
+    }
+
+    pub(super) async fn wait(&self) {
+        while self.0.load(Ordering::Acquire) > 0 {
+            sleep(DRAIN_LOOK).await;
+        }
+    }
+}
+
+/// Input of a core.
+pub(super) struct Part {
+    pub(super) shared: Arc<Shared>,
+    pub(super) listeners: Vec<ClientListener>,
+    pub(super) mail: Receiver<Mail>,
+    pub(super) stopped: Receiver<Signal>,
+    /// Counters of the core's client connections, once they have ended.
+    pub(super) clients: Arc<OnceLock<EdgeReading>>,
+    pub(super) shards: Vec<OpenShard>,
+}
+
+pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// The signal to stop came before the member served.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("told to stop")]
+pub(super) struct StoppedEarly;
+
+/// A core's whole life.
+pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
+    let Part {
+        shared,
+        listeners,
+        mail,
+        mut stopped,
+        clients,
+        shards,
+    } = part;
+    shared.systemd.core_started(&core.stats);
+    let lines: Vec<Line> = shared.requests.iter().map(|_| Line::default()).collect();
+    let router = Router::new(
+        core.id,
+        lines.iter().map(|line| Rc::clone(&line.outbound)).collect(),
+    );
+    let edge = Edge::new(
+        shared.identity,
+        shared.edge.clone(),
+        Rc::clone(&router),
+        Rc::new(CoreClock(shared.clock)),
+    );
+    shared
+        .edge
+        .metrics
+        .add_core(core.id, edge.counters(), &core.stats);
+    spawn_local(Queue::Connections, rpc::serve_watches(Rc::clone(&edge))).detach();
+    spawn_local(Queue::Connections, rpc::serve_recipes(Rc::clone(&edge))).detach();
+    let answers = Answers {
+        router: Rc::clone(&router),
+        stats: Arc::clone(&core.stats),
+    };
+    let mut own = Vec::new();
+    for (place, line) in lines.into_iter().enumerate() {
+        if shards
+            .iter()
+            .any(|shard| shard.settings.shard.place() == place)
+        {
+            own.push(line);
+        } else {
+            spawn_local(
+                Queue::Shard,
+                forward(line, shared.requests[place].clone(), answers.clone()),
+            )
+            .detach();
+        }
+    }
+    spawn_local(
+        Queue::Shard,
+        receive_mail(mail, answers, listeners, Rc::clone(&edge)),
+    )
+    .detach();
+
+    let starts = shards.into_iter().zip(&own).map(|(shard, line)| {
+        shards::start(&core, &shared, shard, line.clone(), Rc::clone(&router))
+    });
+    // A signal counts from the first moment on: recovery may take long, and a full disk for ever.
+    let told = async {
+        stopped.receive().await;
+        Err(StoppedEarly.into())
+    };
+    let tasks = match futures_lite::future::or(try_join_all(starts), told).await {
+        Ok(tasks) => tasks,
+        Err(error) => return ready.fail(error),
+    };
+    if shared.starting.complete() {
+        for core in &shared.mail {
+            // Without clients the mailboxes are nearly empty.
+            let _sent = core.send(Mail::Serve);
+        }
+    }
+    ready.succeed();
+
+    stopped.receive().await;
+    if core.id.0 == 0 {
+        shared.systemd.stopping();
+    }
+    // First, so that clients find a leader when they are sent elsewhere.
+    join_all(own.iter().map(hand_over)).await;
+    shared.handing_over.complete_and_wait().await;
+    drain_edge(&edge).await;
+    shared.draining.complete_and_wait().await;
+    for line in &own {
+        line.ending.stopping.set(true);
+        line.doorbell.ring();
+    }
+    join_all(tasks).await;
+    // This core may relay the TLS of shards on other cores.
+    shared.sealing.complete_and_wait().await;
+    clients.get_or_init(|| edge.counters().read());
+}
+
+/// Has a shard hand over its leadership, and waits for the next leader for a limited time.
+async fn hand_over(line: &Line) {
+    line.ending.handing_over.set(true);
+    line.ending.leaving.set(true);
+    line.doorbell.ring();
+    let handed_over = async {
+        while line.ending.handing_over.get() {
+            sleep(DRAIN_LOOK).await;
+        }
+    };
+    if timeout(Duration::from_secs(HAND_OVER_SECONDS_MAX), handed_over)
+        .await
+        .is_err()
+    {
+        tracing::warn!(
+            "no member has taken over in time; the remaining members will elect a leader"
+        );
+    }
+}
+
+/// Accepts clients on every socket of this core, for as long as the process lives.
+fn accept(listeners: Vec<ClientListener>, edge: &Rc<Edge>) {
+    let handshakes = Rc::new(Handshakes::default());
+    for ClientListener {
+        socket,
+        tls,
+        offer,
+        names_users,
+    } in listeners
+    {
+        let edge = Rc::clone(edge);
+        let handshakes = Rc::clone(&handshakes);
+        let serve = socket.serve(move |accepted| {
+            let edge = Rc::clone(&edge);
+            let handshakes = Rc::clone(&handshakes);
+            let tls = tls.clone();
+            let connection = async move {
+                let mut client = Client {
+                    offer,
+                    address: Some(accepted.peer_addr()),
+                    ..Client::default()
+                };
+                let Some(tls) = tls else {
+                    return rpc::serve_connection(accepted.into_stream(), edge, client).await;
+                };
+                if let Some(stream) = handshakes.accept(&tls, accepted, &edge).await {
+                    client.common_name = common_name(stream.get_ref().1).filter(|_| names_users);
+                    rpc::serve_connection(stream, edge, client).await;
+                }
+            };
+            spawn_local(Queue::Connections, connection).detach();
+        });
+        spawn_local(Queue::Connections, serve).detach();
+    }
+}
+
+/// Takes no new calls, and waits for the end of those of this core's connections, a limited time.
+async fn drain_edge(edge: &Rc<Edge>) {
+    edge.stop();
+    let looks = CONNECTION_DRAIN_SECONDS_MAX * 1_000 / DRAIN_LOOK.as_millis() as u64;
+    for _ in 0..looks {
+        if edge.connection_count() == 0 {
+            break;
+        }
+        sleep(DRAIN_LOOK).await;
+    }
+}
+
+/// Responses of shards on other cores.
+#[derive(Clone)]
+struct Answers {
+    router: Rc<Router>,
+    stats: Arc<CoreStats>,
+}
+
+impl Answers {
+    fn deliver(&self, answers: impl IntoIterator<Item = event::Answer>) {
+        self.router.deliver(answers);
+        self.tell_busy();
+    }
+
+    /// A wake-up that comes from another core is one that may be lost.
+    fn tell_busy(&self) {
+        self.stats.set_busy(self.router.is_waiting());
+    }
+}
+
+/// Mails this core's requests to the shard's core, a batch per turn.
+async fn forward(line: Line, requests: Requests, answers: Answers) {
+    loop {
+        line.doorbell.wait().await;
+        let mut batch = Vec::new();
+        line.outbound.take_into(&mut batch);
+        answers.tell_busy();
+        if batch.is_empty() {
+            continue;
+        }
+        if let Err(refused) = requests.send(batch) {
+            let refused = refused.into_batch();
+            answers.deliver(refused.into_iter().map(|request| {
+                event::Answer::refused(request.ticket, event::Refusal::TooManyRequests)
+            }));
+        }
+    }
+}
+
+/// Takes the mail of other cores.
+async fn receive_mail(
+    mut mail: Receiver<Mail>,
+    own: Answers,
+    listeners: Vec<ClientListener>,
+    edge: Rc<Edge>,
+) {
+    let mut listeners = Some(listeners);
+    while let Some(received) = mail.receive().await {
+        own.stats.count_mail();
+        match received {
+            Mail::Answers(answers) => own.deliver(answers),
+            Mail::Changes(changes) => own.router.deliver_changes(changes),
+            Mail::Serve => accept(listeners.take().unwrap_or_default(), &edge),
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Repairs before a start: of the identity file, and of a log directory that is gone as a whole.
+//!
+//! A member must never have two logs. It would forget its votes when it went back to the older one. So a new log is begun only
+//! if the old one was in the data directory itself, and not on a disk that may be mounted again.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use kontiki_engine::base::ShardId;
+
+use super::ServerError;
+use super::birth::is_alone;
+use crate::runtime::disk::begun;
+use crate::runtime::disk::directory::{DataDirectory, replace_file};
+use crate::runtime::disk::identity::{self, Identity};
+
+/// File in the data directory that says where the log was at the last start.
+const LOG_PLACE: &str = "log-place";
+const INSIDE: &[u8] = b"inside\n";
+/// File in a log directory that has taken the place of a lost one.
+const REPLACEMENT: &str = "replacement";
+
+/// Returns the directory of the log, in which recovery will notice a loss.
+pub(super) fn log_directory(
+    directory: &DataDirectory,
+    apart: Option<&DataDirectory>,
+    shard: ShardId,
+) -> Result<PathBuf, ServerError> {
+    let inside = directory.log_path(shard);
+    if let Some(apart) = apart
+        && inside.join(REPLACEMENT).exists()
+    {
+        return Err(ServerError::TwoLogs {
+            inside,
+            apart: apart.path().to_owned(),
+        });
+    }
+    let is_lost = apart.is_none() && !inside.exists() && was_inside(directory);
+    let log = apart.unwrap_or(directory).log_directory(shard)?;
+    identity::restore_from_copy(directory, &log)?;
+    if is_lost
+        && let Some(identity) = identity::load(directory)?
+        && !is_alone(&identity)
+    {
+        tracing::error!(
+            "{}: the log is gone, and is rebuilt from the other members",
+            log.display()
+        );
+        begun::mark(&log)?;
+        replace_file(&log.join(REPLACEMENT), b"")?;
+        // Last: without it the member does not start.
+        identity::store_owner(&log, identity.incarnation)?;
+    }
+    Ok(log)
+}
+
+/// Stores what later repairs need. A full disk must not stop a start, so errors only warn where that is safe.
+pub(super) fn prepare(
+    directory: &DataDirectory,
+    identity: &Identity,
+    logs: &DataDirectory,
+) -> Result<(), ServerError> {
+    let own = directory.path().canonicalize().ok();
+    let is_inside = identity.prefixes.shards().all(|shard| {
+        let log = logs.log_path(shard);
+        own.as_ref()
+            .zip(log.canonicalize().ok())
+            .is_some_and(|(own, real)| real.starts_with(own))
+            && log == directory.log_path(shard)
+            && device(&log) == device(directory.path())
+    });
+    let path = directory.path().join(LOG_PLACE);
+    let mut stored = identity::keep_copy(directory, identity);
+    match (was_inside(directory), is_inside) {
+        (true, false) => replace_file(&path, b"apart\n")?,
+        (false, true) => stored = stored.and(replace_file(&path, INSIDE)),
+        _ => {}
+    }
+    if let Err(error) = stored {
+        tracing::warn!("{error}");
+    }
+    Ok(())
+}
+
+fn was_inside(directory: &DataDirectory) -> bool {
+    std::fs::read(directory.path().join(LOG_PLACE)).is_ok_and(|found| found == INSIDE)
+}
+
+fn device(path: &Path) -> Option<u64> {
+    Some(path.metadata().ok()?.dev())
+}

@@ -1,0 +1,434 @@
+//! Start and stop of a member: checks the machine, opens the directory and the sockets, and starts the cores in order.
+//! Stops them in order.
+//!
+//! ```text
+//! start   pre-flight -> directory, identity -> ports -> cores -> log recovered -> serving -> accept
+//! stop    signal -> leadership handed over -> no new calls -> calls end -> log sealed -> exit
+//! ```
+
+mod accept_cut;
+mod birth;
+mod discovery;
+mod force;
+mod inspect;
+mod join;
+mod manifest;
+mod member;
+mod mend;
+mod offline;
+mod peers;
+mod restore;
+mod salvage;
+mod settings;
+mod shards;
+mod tls;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use kontiki_engine::base::limits::MAILBOX_BATCHES_MAX;
+use kontiki_engine::base::{ClusterId, MemberId, ShardId};
+use kontiki_engine::shard::Prefixes;
+use kontiki_etcd::api::jwt::KeyError;
+
+use self::member::{Countdown, Part, Shared, StoppedEarly, core_main};
+use crate::config::{Config, ConfigError, Cores as CoresFlag, ListenUrl, WalWrite};
+use crate::rpc::{EdgeReading, Offer};
+use crate::runtime::clock::Clock;
+use crate::runtime::core::Mail;
+use crate::runtime::disk::device::DeviceReport;
+use crate::runtime::disk::directory::{DataDirectory, DirectoryError};
+use crate::runtime::disk::identity::{self, IdentityError};
+use crate::runtime::disk::known::KnownError;
+use crate::runtime::disk::log::WriteMode;
+use crate::runtime::disk::removed;
+use crate::runtime::mailbox::mailbox;
+use crate::runtime::net::{self, ListenError, Listener, Sharing};
+use crate::runtime::placement::{self, CoreRequest, PlacementError, StartError};
+use crate::runtime::preflight::{self, PreflightError};
+use crate::runtime::signals::{self, Signal};
+use crate::runtime::systemd::Systemd;
+use crate::runtime::tls::{Tls, TlsError};
+use crate::runtime::{background, fatal, mmap};
+
+/// Version of the API that the members agree on.
+const CLUSTER_VERSION: (u32, u32) = (3, 7);
+
+/// Error that keeps a member from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    /// The machine does not meet the requirements.
+    #[error(transparent)]
+    Preflight(#[from] PreflightError),
+    /// The requested cores are not available.
+    #[error(transparent)]
+    Placement(#[from] PlacementError),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// The identity of the directory cannot be read.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The flags describe no cluster.
+    #[error(transparent)]
+    Founding(#[from] ConfigError),
+    /// The file about the other members cannot be read.
+    #[error(transparent)]
+    Known(#[from] KnownError),
+    /// The running cluster does not answer, or does not know this member.
+    #[error("cannot join the cluster: {0}")]
+    Join(#[from] JoinFailure),
+    /// The directory belongs to a member of another cluster than the one to join.
+    #[error(
+        "{}: the data directory belongs to member {member} of cluster {cluster}, but the members of --initial-cluster \
+         belong to cluster {other}; to join that one, use an empty --data-dir",
+        directory.display()
+    )]
+    OtherCluster {
+        /// The data directory.
+        directory: PathBuf,
+        /// Member that it belongs to.
+        member: MemberId,
+        /// Cluster of that member.
+        cluster: ClusterId,
+        /// Cluster that was to be joined.
+        other: ClusterId,
+    },
+    /// `--shard-prefixes` are not those of the cluster.
+    #[error(
+        "this cluster was founded with --shard-prefixes={0:?}, and that cannot change: leave the flag out, or copy the keys to a new cluster"
+    )]
+    OtherPrefixes(String),
+    /// The first members were not found.
+    #[error("discovery failed: {0}")]
+    Discovery(#[from] Box<DiscoveryError>),
+    /// A log without its identity file.
+    #[error(
+        "{}: there is a log but no identity file beside it; put a copy of that one file back (it never \
+         changes), and no other file, or use another --data-dir",
+        directory.display()
+    )]
+    IdentityLost {
+        /// The data directory.
+        directory: PathBuf,
+    },
+    /// `--wal-dir` may name a log that was given up for lost.
+    #[error("{}: this log has replaced a lost one, so the log in {} may be out of date. Start without --wal-dir, or move this log there", inside.display(), apart.display())]
+    TwoLogs { inside: PathBuf, apart: PathBuf },
+    /// `--force-new-cluster` has failed.
+    #[error(transparent)]
+    Force(#[from] Box<ForceError>),
+    /// The files for TLS cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// A key for tokens cannot be read.
+    #[error("--auth-token: {}: {source}", path.display())]
+    TokenFile { path: PathBuf, source: io::Error },
+    /// A key for tokens cannot be used.
+    #[error("--auth-token: {0}")]
+    TokenKey(#[from] KeyError),
+    /// A port cannot be opened.
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    /// A core did not start.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// A system call failed that works for every process.
+    #[error("cannot {action}: {source}")]
+    System {
+        /// Purpose of the call.
+        action: &'static str,
+        /// Error of the kernel.
+        source: io::Error,
+    },
+}
+
+pub use accept_cut::{AcceptCutError, accept_cut};
+pub use discovery::DiscoveryError;
+pub use force::ForceError;
+pub use inspect::{Report, inspect};
+pub use join::JoinFailure;
+pub use manifest::{Manifest, SavedShard};
+pub use offline::OfflineError;
+pub use restore::{RestoreError, restore};
+pub use salvage::{SalvageError, salvage};
+
+/// Returns the prefixes that a member will have, as far as they are known before it starts.
+pub fn prefixes_of(config: &Config) -> Prefixes {
+    identity::peek_prefixes(&config.data_dir).unwrap_or_else(|| config.placement.prefixes.clone())
+}
+
+/// Runs a member until it is told to stop.
+///
+/// # Errors
+/// The member did not start. Nothing that existed before was changed.
+pub fn run(config: Config) -> Result<(), ServerError> {
+    fatal::install_panic_hook();
+    let process = preflight::check()?;
+    if config.memory_mlock
+        && let Err(refused) = preflight::lock_memory(&process)
+    {
+        tracing::warn!("--memory-mlock has no effect: {refused}");
+    }
+    background::remember_cpus();
+    let mut cpus = placement::choose(&match &config.placement.cores {
+        CoresFlag::All => CoreRequest::All,
+        CoresFlag::Count(count) => CoreRequest::Count(*count),
+        CoresFlag::List(list) => CoreRequest::List(list.clone()),
+    })?;
+    if config.placement.cores == CoresFlag::All
+        && let Ok(quota) = std::thread::available_parallelism()
+    {
+        // More busy cores than a container's quota allows are all paused together, the shard's too.
+        cpus.truncate(quota.get());
+    }
+    let systemd = Systemd::start(cpus.len()).map_err(|source| ServerError::System {
+        action: "start a thread",
+        source,
+    })?;
+    let signed_tokens = config
+        .auth
+        .jwt
+        .as_ref()
+        .map(settings::signed_tokens)
+        .transpose()?;
+
+    if config.force_new_cluster {
+        force::force_new_cluster(&config).map_err(Box::new)?;
+    }
+    let directory = DataDirectory::open(&config.data_dir)?;
+    force::complete(&directory, config.force_new_cluster).map_err(Box::new)?;
+    let peer_tls = config.peer_tls.clone().map(Tls::start).transpose()?;
+    let apart = config
+        .wal_dir
+        .as_deref()
+        .map(DataDirectory::open)
+        .transpose()?;
+    let log_directory = mend::log_directory(&directory, apart.as_ref(), ShardId::ROOT)?;
+    let logs = apart.as_ref().unwrap_or(&directory);
+    let (identity, contacts) =
+        birth::load_or_create_identity(&config, &directory, logs, peer_tls.as_deref())?;
+    if removed::is_marked(&log_directory)? {
+        removed::end(&log_directory);
+    }
+    settings::warn_of_quotas(&config, &identity.prefixes);
+    let (mut shards, requests) =
+        shards::open(&config, &directory, apart.as_ref(), &identity, &contacts)?;
+    mend::prepare(&directory, &identity, logs)?;
+    mmap::install_sigbus_handler(logs.path()).map_err(|source| ServerError::System {
+        action: "handle SIGBUS",
+        source,
+    })?;
+    let client_tls = config.client_tls.clone().map(Tls::start).transpose()?;
+    let mut sockets = Sockets::open(&config, cpus.len(), client_tls)?;
+    let addresses = sockets.addresses.join(", ");
+    let peer_listeners = &mut shards[0].port.listeners;
+    for url in &config.urls.listen_peer {
+        peer_listeners.append(&mut open_sockets(url, 1, config.reuse_port)?);
+    }
+    let peer_addresses: Vec<_> = peer_listeners.iter().map(Listener::local_addr).collect();
+    report_device(&log_directory)?;
+
+    let (mail, received): (Vec<_>, Vec<_>) = cpus
+        .iter()
+        .map(|_| mailbox::<Mail>(MAILBOX_BATCHES_MAX * shards.len()))
+        .unzip();
+    let (stop, stopped): (Vec<_>, Vec<_>) = cpus.iter().map(|_| mailbox::<Signal>(1)).unzip();
+    let checkpoints = shards
+        .iter()
+        .map(|shard| shard.paths.checkpoints.clone())
+        .collect();
+    let shared = Arc::new(Shared {
+        clock: Clock::new(),
+        identity: shards[0].settings.identity,
+        first_members: identity.first_members.clone(),
+        peer_tls,
+        edge: settings::edge_config(
+            &config,
+            process.descriptors,
+            cpus.len(),
+            &identity.prefixes,
+            checkpoints,
+            signed_tokens,
+        ),
+        mode: match config.placement.wal_write {
+            WalWrite::Mapped => WriteMode::Mapped,
+            WalWrite::Written => WriteMode::Written,
+        },
+        requests,
+        mail,
+        stop: stop.clone(),
+        root_recovering: Countdown::new(1),
+        starting: Countdown::new(cpus.len()),
+        handing_over: Countdown::new(cpus.len()),
+        draining: Countdown::new(cpus.len()),
+        sealing: Countdown::new(cpus.len()),
+        systemd: systemd.clone(),
+    });
+    let mut places = Vec::new();
+    let mut fared: Vec<Arc<OnceLock<EdgeReading>>> = Vec::new();
+    for (core, (mail, stopped)) in received.into_iter().zip(stopped).enumerate() {
+        let part = Part {
+            shared: Arc::clone(&shared),
+            listeners: sockets.for_core(),
+            mail,
+            stopped,
+            clients: Arc::default(),
+            shards: shards
+                .extract_if(.., |shard| {
+                    shard.settings.shard.place() % cpus.len() == core
+                })
+                .collect(),
+        };
+        fared.push(Arc::clone(&part.clients));
+        places.push((cpus[core], part));
+    }
+    signals::watch(stop).map_err(|source| ServerError::System {
+        action: "watch signals",
+        source,
+    })?;
+    let cores = match placement::start(places, None, core_main) {
+        Err(StartError::Work { source, .. }) if source.is::<StoppedEarly>() => {
+            tracing::info!("stopped before it served");
+            return Ok(());
+        }
+        started => started?,
+    };
+    let stats = cores.stats().to_vec();
+    for address in &sockets.addresses {
+        tracing::info!(address, "serving client traffic");
+    }
+    tracing::info!(
+        cluster_id = %identity.cluster,
+        member_id = %identity.member,
+        client_addresses = %format_args!("[{addresses}]"),
+        peer_addresses = ?peer_addresses,
+        cpus = ?cpus,
+        "ready to serve client requests"
+    );
+    systemd.serving(format!(
+        "Serving clients at {addresses}; member {} of cluster {}",
+        identity.member, identity.cluster
+    ));
+    cores.join();
+    for (core, (stats, clients)) in stats.iter().zip(fared).enumerate() {
+        let reading = stats.read();
+        let clients = clients.get().copied().unwrap_or_default();
+        tracing::info!(
+            core,
+            turns = reading.turns,
+            stalls = reading.stalls,
+            longest_turn_us = u64::try_from(reading.longest_turn.as_micros()).unwrap_or(u64::MAX),
+            freezes = reading.freezes,
+            connections_accepted = clients.accepted,
+            connections_refused = clients.refused,
+            connections_expelled = clients.expelled,
+            calls = clients.calls,
+            calls_overloaded = clients.overloaded,
+            calls_slow = clients.slow,
+            "core ended"
+        );
+    }
+    drop((apart, directory));
+    systemd.finish();
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// Logs the device of the log. Runs on a thread of its own, because the probe waits for the disk.
+fn report_device(log_directory: &Path) -> Result<(), ServerError> {
+    let directory = log_directory.to_path_buf();
+    std::thread::Builder::new()
+        .name("device".into())
+        .spawn(move || DeviceReport::of(&directory).log())
+        .map(drop)
+        .map_err(|source| ServerError::System {
+            action: "start a thread",
+            source,
+        })
+}
+
+/// Socket for clients of one core.
+struct ClientListener {
+    socket: Listener,
+    /// None for plain text.
+    tls: Option<Arc<Tls>>,
+    offer: Offer,
+    /// Whether the common name in a client's certificate counts as its user.
+    names_users: bool,
+}
+
+/// Listening sockets of all cores.
+struct Sockets {
+    /// Addresses and files at which calls are served.
+    addresses: Vec<String>,
+    /// For each address, one listener for each core.
+    listeners: Vec<Vec<ClientListener>>,
+}
+
+impl Sockets {
+    fn open(
+        config: &Config,
+        core_count: usize,
+        tls: Option<Arc<Tls>>,
+    ) -> Result<Sockets, ListenError> {
+        let mut sockets = Sockets {
+            addresses: Vec::new(),
+            listeners: Vec::new(),
+        };
+        let urls = &config.urls;
+        let for_clients = if urls.listen_http.is_empty() {
+            Offer::Everything
+        } else {
+            Offer::Calls
+        };
+        let lists = [
+            (&urls.listen_client, for_clients),
+            (&urls.listen_http, Offer::Http),
+            (&urls.listen_metrics, Offer::Probes),
+        ];
+        for (url, offer) in lists
+            .iter()
+            .flat_map(|(urls, offer)| urls.iter().map(|url| (url, *offer)))
+        {
+            let listeners = open_sockets(url, core_count, config.reuse_port)?;
+            if offer == for_clients {
+                let file = url.socket_file().map(str::to_owned);
+                sockets
+                    .addresses
+                    .push(file.unwrap_or_else(|| listeners[0].local_addr().to_string()));
+            }
+            let tls = tls.as_ref().filter(|_| url.is_secure());
+            let listeners = listeners.into_iter().map(|socket| ClientListener {
+                socket,
+                tls: tls.cloned(),
+                offer,
+                names_users: config.auth.certificates_name_users,
+            });
+            sockets.listeners.push(listeners.collect());
+        }
+        Ok(sockets)
+    }
+
+    fn for_core(&mut self) -> Vec<ClientListener> {
+        self.listeners.iter_mut().filter_map(Vec::pop).collect()
+    }
+}
+
+/// Opens a listener for each of `count` cores.
+fn open_sockets(
+    url: &ListenUrl,
+    count: usize,
+    reuse_port: bool,
+) -> Result<Vec<Listener>, ListenError> {
+    if let Some(path) = url.socket_file() {
+        return net::open_file(path, count);
+    }
+    let sharing = if reuse_port {
+        Sharing::Shared
+    } else {
+        Sharing::Exclusive
+    };
+    net::open(url.socket_address(), count, sharing)
+}

@@ -1,0 +1,158 @@
+//! Connections to the other members, behind the trait that the shard's core defines, because the runtime must not name
+//! the transport.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use kontiki_engine::base::{Instant, MemberId};
+use kontiki_engine::shard::Settings;
+use kontiki_engine::shard::event::{Admission, PeerMessage};
+
+use crate::runtime::clock::Clock;
+use crate::runtime::disk::identity::FirstMember;
+use crate::runtime::group::{PeerEvent, Peers};
+use crate::runtime::mailbox::{Receiver, Sender};
+use crate::runtime::net::Listener;
+use crate::runtime::tls::Tls;
+use crate::transport::{Arrival, Transport, TransportConfig, TransportEvent, TransportStats};
+
+/// A shard's part of the peer port. Only the root shard has listeners.
+pub(super) struct PeerPort {
+    pub(super) listeners: Vec<Listener>,
+    pub(super) shards: Vec<Sender<Arrival>>,
+    pub(super) arrivals: Receiver<Arrival>,
+}
+
+/// Begins to listen for other members, on the shard's core.
+pub(super) fn start(
+    settings: &Settings,
+    first_members: &[FirstMember],
+    port: PeerPort,
+    tls: Option<Arc<Tls>>,
+    is_learner: Arc<AtomicBool>,
+) -> Box<dyn Peers> {
+    let mut config = TransportConfig::new(
+        settings.identity.cluster,
+        settings.identity.member,
+        settings.incarnation,
+        settings.shard,
+    );
+    config.tls = tls;
+    config.prefixes = settings.prefixes.clone();
+    let first_members = first_members.iter();
+    config.first_members = first_members
+        .map(|member| (member.id, member.peer_urls.clone()))
+        .collect();
+    let mut transport = Transport::start(config, port.listeners);
+    transport.share_port(port.shards, port.arrivals);
+    Box::new(Connections {
+        own: settings.identity.member,
+        is_learner,
+        transport,
+        clock: Clock::new(),
+        peers: Vec::new(),
+        leaving: Vec::new(),
+    })
+}
+
+/// Time for which a removed member stays connected, so that it learns of its removal. The removal is committed soon
+/// after its entry was appended.
+const REMOVAL_NOTICE_TIME: Duration = Duration::from_secs(1);
+
+/// A member with its peer URLs.
+type Peer = (MemberId, Vec<String>);
+
+struct Connections {
+    own: MemberId,
+    /// Read by the cores that serve clients.
+    is_learner: Arc<AtomicBool>,
+    transport: Transport,
+    clock: Clock,
+    peers: Vec<Peer>,
+    /// Members that were removed lately, with the time until which they stay connected.
+    leaving: Vec<(Peer, Instant)>,
+}
+
+impl Connections {
+    /// Connects to the present members, and to those that were removed lately.
+    fn connect(&mut self) {
+        let leaving = self.leaving.iter().map(|(peer, _)| peer);
+        let peers: Vec<Peer> = self.peers.iter().chain(leaving).cloned().collect();
+        self.transport.set_peers(&peers);
+    }
+}
+
+impl Drop for Connections {
+    fn drop(&mut self) {
+        let TransportStats {
+            sent_messages,
+            dropped_messages,
+            refused_connections,
+            damaged_connections,
+        } = self.transport.stats();
+        tracing::info!(
+            sent_messages,
+            dropped_messages,
+            refused_connections,
+            damaged_connections,
+            "connections to peers ended"
+        );
+    }
+}
+
+impl Peers for Connections {
+    fn set_peers(&mut self, peers: &[Peer]) {
+        let is_listed = |member: MemberId| peers.iter().any(|(peer, _)| *peer == member);
+        let before = std::mem::replace(&mut self.peers, peers.to_vec());
+        let until = self.clock.now() + REMOVAL_NOTICE_TIME;
+        let left = before.into_iter().map(|peer| (peer, until));
+        self.leaving.extend(left);
+        self.leaving.retain(|((member, _), _)| !is_listed(*member));
+        self.connect();
+    }
+
+    fn set_admission(&mut self, admission: Admission) {
+        let mut own = admission
+            .members
+            .iter()
+            .filter(|member| member.id == self.own);
+        let is_learner = own.any(|own| own.is_learner);
+        self.is_learner.store(is_learner, Ordering::Relaxed);
+        self.transport.set_admission(admission);
+    }
+
+    fn send(&mut self, to: MemberId, message: PeerMessage) {
+        self.transport.send(to, message);
+    }
+
+    fn flush(&mut self) {
+        if !self.leaving.is_empty() {
+            let now = self.clock.now();
+            let count = self.leaving.len();
+            self.leaving.retain(|(_, until)| now < *until);
+            if self.leaving.len() < count {
+                self.connect();
+            }
+        }
+        self.transport.flush();
+    }
+
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<PeerEvent> {
+        self.transport.poll_event(cx).map(|event| match event {
+            TransportEvent::Received {
+                from,
+                incarnation,
+                level,
+                message,
+            } => PeerEvent::Received {
+                from,
+                incarnation,
+                level,
+                message,
+            },
+            TransportEvent::Disconnected(peer) => PeerEvent::Disconnected(peer),
+        })
+    }
+}

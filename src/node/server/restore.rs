@@ -1,0 +1,319 @@
+//! `kontiki restore`: the data directory of a new member, from a snapshot.
+//!
+//! The directory begins with a checkpoint that no log leads to, as if another member had sent it. All members of a new
+//! cluster make the same checkpoint of the same file. The identity is stored last, so a directory that is not complete
+//! is never started.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use kontiki_engine::base::limits::{MIB, SLICE_STEPS_MAX};
+use kontiki_engine::base::{Index, ShardId, Term};
+use kontiki_engine::checkpoint::{CheckpointId, Origin, Writer};
+use kontiki_engine::keyspace::Keyspace;
+use kontiki_engine::keyspace::auth::AuthTable;
+use kontiki_engine::keyspace::state::StateWalk;
+use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::shard::Prefixes;
+use kontiki_engine::shard::event::Member;
+use kontiki_engine::shard::first_rows;
+use kontiki_etcd::backup::ReadAt;
+use kontiki_etcd::backup::bbolt::{self, FileError};
+use kontiki_etcd::backup::import::{ImportError, import};
+use sha2::{Digest, Sha256};
+
+use super::ServerError;
+use super::birth::{self, texts};
+use super::manifest::{self, Manifest};
+use crate::config::{Founding, RestoreCommand};
+use crate::runtime::disk::checkpoint::PacedFile;
+use crate::runtime::disk::checkpoint::store_received;
+use crate::runtime::disk::directory::{DataDirectory, DirectoryError};
+use crate::runtime::disk::identity::Identity;
+
+/// Position of the state. A new member without a snapshot has an entry at index 1 of term 1, which is another state.
+pub(super) const FIRST: CheckpointId = CheckpointId {
+    index: Index(2),
+    term: Term(1),
+};
+/// Bytes of the digest behind the pages.
+const DIGEST_BYTES: u64 = 32;
+/// Pages are multiples of this. So the remainder of the size says whether there is a digest.
+const SECTOR_BYTES: u64 = 512;
+
+/// A snapshot was not restored.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The snapshot cannot be read.
+    #[error("{}: cannot read the snapshot: {source}", path.display())]
+    Read {
+        /// The snapshot.
+        path: PathBuf,
+        /// The kernel's error.
+        source: io::Error,
+    },
+    /// The file has no digest.
+    #[error(
+        "{}: the file does not end with a digest, so it was not saved by `etcdctl snapshot save`, or it is cut off. If it \
+         is a copy of member/snap/db, add --skip-hash-check",
+        path.display()
+    )]
+    NoDigest {
+        /// The snapshot.
+        path: PathBuf,
+    },
+    /// The digest is another one.
+    #[error("{}: the snapshot is damaged: its content does not have the digest at its end", path.display())]
+    WrongDigest {
+        /// The snapshot.
+        path: PathBuf,
+    },
+    /// The manifest of a backup lists another digest.
+    #[error("{}: this is not the snapshot that the manifest beside it lists", path.display())]
+    NotListed { path: PathBuf },
+    /// The content cannot be used.
+    #[error("{}: {source}", path.display())]
+    Content {
+        /// The snapshot.
+        path: PathBuf,
+        /// The fault.
+        source: ImportError,
+    },
+    /// There is something in the directory.
+    #[error("{}: the directory is not empty: name a new one", path.display())]
+    NotEmpty {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The checkpoint cannot be written.
+    #[error("{}: cannot write the state: {source}", path.display())]
+    Write {
+        /// Directory of the checkpoint.
+        path: PathBuf,
+        /// The kernel's error.
+        source: io::Error,
+    },
+    /// The directory cannot be used.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// The identity cannot be stored.
+    #[error(transparent)]
+    Identity(#[from] ServerError),
+}
+
+/// Makes the data directory of a member. Returns a line about it.
+///
+/// # Errors
+/// [`RestoreError`]. What was written until then is not started by any member.
+pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
+    let directories = [Some(&command.data_dir), command.wal_dir.as_ref()];
+    for path in directories.into_iter().flatten() {
+        refuse_content(path)?;
+    }
+    let (files, prefixes) = if command.file.is_dir() {
+        let (manifest, prefixes) =
+            Manifest::load(&command.file).map_err(|source| RestoreError::Read {
+                path: command.file.join(manifest::FILE),
+                source,
+            })?;
+        let files = prefixes
+            .shards()
+            .zip(manifest.shards)
+            .map(|(shard, saved)| {
+                (
+                    Manifest::snapshot_path(&command.file, shard),
+                    Some(saved.sha256),
+                )
+            });
+        (files.collect(), prefixes)
+    } else {
+        (vec![(command.file.clone(), None)], Prefixes::default())
+    };
+    let states = files
+        .iter()
+        .map(|(path, listed)| read_snapshot(path, listed.as_deref(), command))
+        .collect::<Result<Vec<_>, _>>()?;
+    let revision = states[0].keyspace.committed_revision();
+    let identity = NewMember {
+        data_dir: &command.data_dir,
+        wal_dir: command.wal_dir.as_deref(),
+        name: &command.name,
+        founding: command.founding.clone(),
+        prefixes,
+    }
+    .make(states)?;
+    Ok(format!(
+        "restored revision {revision} into {}, for member {} of cluster {}\n",
+        command.data_dir.display(),
+        identity.member,
+        identity.cluster
+    ))
+}
+
+/// `listed` is the digest that a manifest has for the file.
+fn read_snapshot(
+    path: &PathBuf,
+    listed: Option<&str>,
+    command: &RestoreCommand,
+) -> Result<FirstState, RestoreError> {
+    let unreadable = |source| RestoreError::Read {
+        path: path.clone(),
+        source,
+    };
+    let file = File::open(path).map_err(unreadable)?;
+    let size_bytes = file.metadata().map_err(unreadable)?.len();
+    let file = PacedFile(file);
+    let size_bytes = check_digest(&file, size_bytes, path.clone(), listed, command)?;
+    let content = |source| RestoreError::Content {
+        path: path.clone(),
+        source,
+    };
+    let database = bbolt::File::open(&file, size_bytes);
+    let database = database.map_err(|error: FileError| content(error.into()))?;
+    let imported = import(&database, FIRST.index, command.bump_revision).map_err(content)?;
+    Ok(FirstState {
+        keyspace: imported.keyspace,
+        auth: imported.auth,
+        position: FIRST,
+    })
+}
+
+/// State that a shard of a new cluster begins with.
+pub(super) struct FirstState {
+    pub(super) keyspace: Keyspace,
+    pub(super) auth: AuthTable,
+    pub(super) position: CheckpointId,
+}
+
+/// First member of a new cluster that begins with a state.
+pub(super) struct NewMember<'a> {
+    /// Directory of the data. There is nothing in it.
+    pub(super) data_dir: &'a Path,
+    /// Directory of the log, if it is another one.
+    pub(super) wal_dir: Option<&'a Path>,
+    pub(super) name: &'a str,
+    pub(super) founding: Founding,
+    pub(super) prefixes: Prefixes,
+}
+
+impl NewMember<'_> {
+    /// Makes the directories.
+    pub(super) fn make(self, mut states: Vec<FirstState>) -> Result<Identity, RestoreError> {
+        // The states are of different moments. Without its lease, a key would be deleted before its client could renew that.
+        let (root, others) = states.split_first_mut().expect("there is a root shard");
+        for other in others {
+            root.keyspace.restore_leases_of(&mut other.keyspace);
+        }
+        let directory = DataDirectory::open(self.data_dir)?;
+        let apart = self.wal_dir.map(DataDirectory::open).transpose()?;
+        for (shard, state) in self.prefixes.shards().zip(states) {
+            self.store(&directory, shard, state)?;
+        }
+        Ok(birth::restored(
+            self.founding,
+            self.prefixes,
+            self.name,
+            &directory,
+            apart.as_ref().unwrap_or(&directory),
+        )?)
+    }
+
+    fn store(
+        &self,
+        directory: &DataDirectory,
+        shard: ShardId,
+        mut state: FirstState,
+    ) -> Result<(), RestoreError> {
+        let keyspace = &mut state.keyspace;
+        if !self.prefixes.is_empty() {
+            keyspace.share_leases();
+        }
+        let checkpoints = directory.checkpoint_directory(shard)?;
+        let walk = StateWalk::new(keyspace);
+        let origin = Origin {
+            cluster: self.prefixes.cluster_id(self.founding.cluster_id),
+            shard,
+            term: state.position.term,
+            mark: walk.mark(),
+        };
+        let members = self.founding.members.iter().map(|member| Member {
+            id: member.id,
+            peer_urls: texts(&member.peer_urls),
+            ..Member::default()
+        });
+        let rows = first_rows(&origin, members, &state.auth);
+        let mut writer = Writer::new(origin, walk, &rows);
+        let blocks = std::iter::from_fn(|| {
+            while !writer.is_done() {
+                let block = writer.next_block(keyspace, &mut Steps::new(SLICE_STEPS_MAX));
+                if block.is_some() {
+                    return block;
+                }
+            }
+            None
+        });
+        store_received(&checkpoints, state.position.index, blocks).map_err(|source| {
+            RestoreError::Write {
+                path: checkpoints.clone(),
+                source,
+            }
+        })
+    }
+}
+
+pub(super) fn refuse_content(path: &Path) -> Result<(), RestoreError> {
+    // One that cannot be listed is reported when it is opened.
+    let is_empty = path
+        .read_dir()
+        .map_or(true, |mut entries| entries.next().is_none());
+    if is_empty {
+        return Ok(());
+    }
+    let path = path.to_path_buf();
+    Err(RestoreError::NotEmpty { path })
+}
+
+/// Checks the digest at the end of the file. Returns the size without it.
+fn check_digest(
+    file: &PacedFile,
+    size_bytes: u64,
+    path: PathBuf,
+    listed: Option<&str>,
+    command: &RestoreCommand,
+) -> Result<u64, RestoreError> {
+    let has_digest = size_bytes % SECTOR_BYTES == DIGEST_BYTES;
+    let content_bytes = size_bytes - if has_digest { DIGEST_BYTES } else { 0 };
+    if !command.checks_digest {
+        return Ok(content_bytes);
+    }
+    if !has_digest {
+        return Err(RestoreError::NoDigest { path });
+    }
+    let mut digest = Sha256::new();
+    let mut buffer = vec![0; MIB as usize];
+    let mut offset = 0;
+    let read = |offset: u64, into: &mut [u8]| {
+        let read = ReadAt::read_at(file, offset, into);
+        read.map_err(|source| RestoreError::Read {
+            path: path.clone(),
+            source,
+        })
+    };
+    while offset < content_bytes {
+        let length = (content_bytes - offset).min(MIB) as usize;
+        read(offset, &mut buffer[..length])?;
+        digest.update(&buffer[..length]);
+        offset += length as u64;
+    }
+    let mut expected = [0; DIGEST_BYTES as usize];
+    read(offset, &mut expected)?;
+    let digest = digest.finalize();
+    if digest.as_slice() != expected {
+        return Err(RestoreError::WrongDigest { path });
+    }
+    if listed.is_some_and(|listed| listed != format!("{digest:x}")) {
+        return Err(RestoreError::NotListed { path });
+    }
+    Ok(content_bytes)
+}

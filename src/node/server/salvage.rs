@@ -1,0 +1,306 @@
+//! `kontiki recover --salvage`: a new data directory with all that holds of a damaged one.
+//!
+//! For data of which no other member and no backup has a copy. Changes no log and no checkpoint of the damaged directory. The new
+//! member is the only one of a new cluster, so old members cannot interfere.
+
+mod report;
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io;
+use std::ops::RangeInclusive;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use kontiki_engine::base::limits::{CHECKPOINT_BLOCK_BYTES, PAGE_SIZE_BYTES};
+use kontiki_engine::base::{Index, Term};
+use kontiki_engine::checkpoint::salvage::{Losses, Salvager};
+use kontiki_engine::checkpoint::scan::Found;
+use kontiki_engine::checkpoint::{CheckpointError, Source, check_origin};
+use kontiki_engine::keyspace::auth::{AuthTable, Change};
+use kontiki_engine::keyspace::state::StateError;
+use kontiki_engine::shard::salvage::Salvage;
+use kontiki_engine::wal::{self, Outcome};
+
+use super::offline::{Member, OfflineError};
+use super::restore::{FIRST, FirstState, NewMember, RestoreError, refuse_content};
+use crate::config::{Config, Founding};
+use crate::runtime::disk::checkpoint::checkpoints_in;
+use crate::runtime::disk::identity;
+use crate::runtime::survey::{read_log, segment_files};
+
+/// Nothing was salvaged. The log and the checkpoints are as they were.
+#[derive(Debug, thiserror::Error)]
+pub enum SalvageError {
+    /// The old directory cannot be used.
+    #[error(transparent)]
+    Offline(#[from] OfflineError),
+    /// The new directory cannot be written.
+    #[error(transparent)]
+    Write(#[from] RestoreError),
+    /// A file cannot be opened.
+    #[error("{}: cannot open the file: {source}", path.display())]
+    Open { path: PathBuf, source: io::Error },
+    /// A checkpoint is of another cluster or format.
+    #[error("{}: {source}", path.display())]
+    Checkpoint {
+        path: PathBuf,
+        source: CheckpointError,
+    },
+    /// An entry is of another version.
+    #[error("{}: this version cannot read an intact entry: use the version of the program that wrote it", path.display())]
+    Entry { path: PathBuf },
+    /// The salvaged state is not that of a store.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// There is no random number.
+    #[error("cannot read random bytes: {0}")]
+    Random(io::Error),
+}
+
+/// Makes the data directory `target` of the directories of `config`. Returns lines about the losses.
+///
+/// # Errors
+/// [`SalvageError`].
+pub fn salvage(config: &Config, target: &Path) -> Result<String, SalvageError> {
+    refuse_content(target)?;
+    let shards = Member::open_allowing_missing_logs(config)?;
+    let (mut lines, mut states) = (String::new(), Vec::<FirstState>::new());
+    for shard in &shards {
+        let salvaged = shard.salvage_best()?;
+        let log_damage = shard.log_damage(salvaged.log_start);
+        lines += &shard.heading();
+        salvaged.describe(log_damage.as_deref(), &mut lines);
+        let (keyspace, own) = salvaged.state.finish(FIRST.index)?;
+        // The other shards only have copies of the root shard's users and roles.
+        let auth = match states.first() {
+            Some(root) => root.auth.clone(),
+            None => usable_auth(own, &mut lines),
+        };
+        states.push(FirstState {
+            keyspace,
+            auth,
+            position: FIRST,
+        });
+    }
+    let revision = states[0].keyspace.committed_revision();
+    let auth = if states[0].auth.is_enabled() {
+        "on"
+    } else {
+        "off"
+    };
+    let old = &shards[0].identity;
+    let cluster = identity::random_cluster_id().map_err(SalvageError::Random)?;
+    NewMember {
+        data_dir: target,
+        wal_dir: None,
+        name: &config.name,
+        founding: Founding::alone(cluster, old.member, config),
+        prefixes: old.prefixes.clone(),
+    }
+    .make(states)?;
+    let _ = writeln!(
+        lines,
+        "salvaged into {}: revision {revision}, without history; authentication is {auth}. Start the member with that \
+         directory as --data-dir, and without --wal-dir. It is the only one of a new cluster",
+        target.display()
+    );
+    Ok(lines)
+}
+
+/// Returns users and roles with which the operator can log in. Reports their loss.
+fn usable_auth(found: Option<AuthTable>, lines: &mut String) -> AuthTable {
+    let Some(mut auth) = found else {
+        *lines += "LOST        all users and roles, if there were any: set them up again before clients can connect\n";
+        return AuthTable::default();
+    };
+    if auth.is_enabled() && auth.check(&Change::Enable).is_err() {
+        *lines += "LOST        the user root or its role: add it and enable authentication before clients can connect\n";
+        auth.apply(&Change::Disable);
+    }
+    auth
+}
+
+/// State that a checkpoint and the log give, with their losses.
+struct Salvaged {
+    state: Salvage,
+    checkpoint: Option<(PathBuf, Losses)>,
+    gaps: Vec<RangeInclusive<Index>>,
+    /// Index and checkpoint behind which a start would read the log.
+    log_start: (Index, Option<wal::Checkpoint>),
+}
+
+impl Salvaged {
+    fn has_whole_checkpoint(&self) -> bool {
+        let checkpoint = self.checkpoint.as_ref();
+        checkpoint.is_none_or(|(_, losses)| losses.is_whole)
+    }
+
+    /// Returns whether nothing up to `index` is lost.
+    fn has_all_through(&self, index: Index) -> bool {
+        let has_no_gap = self.gaps.first().is_none_or(|gap| *gap.start() > index);
+        self.has_whole_checkpoint() && has_no_gap && self.state.index() >= index
+    }
+}
+
+impl Member {
+    /// Uses the newest checkpoint. If that is damaged, prefers an older one or none, provided that the log leads from there to it.
+    fn salvage_best(&self) -> Result<Salvaged, SalvageError> {
+        let found = checkpoints_in(&self.checkpoints).map_err(OfflineError::from)?;
+        let newest = self.begin_with(found.first())?;
+        let Some((index, ..)) = found.first().filter(|_| !newest.has_whole_checkpoint()) else {
+            return self.apply_log(newest);
+        };
+        // Two states may not fit in memory, so the last resort reads this checkpoint again.
+        drop(newest);
+        for older in found[1..].iter().map(Some).chain([None]) {
+            let older = self.begin_with(older)?;
+            if older.has_whole_checkpoint() {
+                let older = self.apply_log(older)?;
+                if older.has_all_through(*index) {
+                    return Ok(older);
+                }
+            }
+        }
+        self.apply_log(self.begin_with(found.first())?)
+    }
+
+    /// Returns the state of a checkpoint, or the empty state. Does not read the log.
+    fn begin_with(
+        &self,
+        file: Option<&(Index, Source, PathBuf)>,
+    ) -> Result<Salvaged, SalvageError> {
+        let mut state = Salvage::new(file.map_or(Index(0), |(index, ..)| *index));
+        let checkpoint = match file {
+            Some((.., path)) => Some((
+                path.clone(),
+                self.salvage_checkpoint(path.clone(), &mut state)?,
+            )),
+            None => None,
+        };
+        let is_own = file.is_some_and(|(_, source, _)| *source == Source::Log);
+        let (index, term) = (state.index(), state.term());
+        let led_to = if is_own { index } else { Index(0) };
+        let base = (term > Term(0)).then_some(wal::Checkpoint { term, led_to });
+        Ok(Salvaged {
+            state,
+            checkpoint,
+            gaps: Vec::new(),
+            log_start: (index, base),
+        })
+    }
+
+    /// Applies the log to the result of [`Self::begin_with`], and notes the gaps.
+    fn apply_log(&self, mut salvaged: Salvaged) -> Result<Salvaged, SalvageError> {
+        if self.has_log {
+            self.salvage_log(&mut salvaged.state)?;
+        }
+        // An earlier start may have cut the log.
+        let committed = self.known.rebuild.as_ref().map(|rebuild| rebuild.through);
+        salvaged.gaps = salvaged.state.end_log(committed.unwrap_or_default());
+        Ok(salvaged)
+    }
+
+    /// Returns the first damage of the log behind `start`, as a start would judge it. Gaps do not reveal a lost end or cut.
+    fn log_damage(&self, start: (Index, Option<wal::Checkpoint>)) -> Option<String> {
+        if !self.has_log {
+            return Some(format!(
+                "{} is gone, or is another member's. If --wal-dir is missing or its disk is not mounted, mend that and salvage again",
+                self.log.display()
+            ));
+        }
+        let (identity, was_cut) = (self.log_identity(), self.known.just_cut);
+        let found = read_log(
+            &self.log,
+            self.geometry,
+            identity,
+            start,
+            was_cut,
+            &mut drop,
+        );
+        match found.map(|found| found.outcome) {
+            Ok(Outcome::Clean | Outcome::TornTail { .. }) => {
+                let was_damaged = self.known.rebuild.is_some();
+                was_damaged.then(|| {
+                    "this member waited to be rebuilt, so an earlier start may have cut it"
+                        .to_owned()
+                })
+            }
+            Ok(Outcome::Corrupt(damage)) => Some(damage.to_string()),
+            Err(error) => Some(error.to_string()),
+        }
+    }
+
+    fn salvage_log(&self, state: &mut Salvage) -> Result<(), SalvageError> {
+        let mut bytes = Vec::new();
+        for file in segment_files(&self.log).map_err(OfflineError::from)? {
+            let path = self.log.join(file.sequence.file_name());
+            bytes.resize(
+                file.size_bytes.min(self.geometry.segment_size_bytes()) as usize,
+                0,
+            );
+            read_or_zero(&open(&path)?.0, 0, &mut bytes);
+            wal::salvage::commits(&bytes, file.sequence, self.geometry, self.log_identity())
+                .try_for_each(|(committed, records)| state.take_commit(committed, records))
+                .map_err(|_| SalvageError::Entry { path })?;
+        }
+        Ok(())
+    }
+
+    fn salvage_checkpoint(
+        &self,
+        path: PathBuf,
+        state: &mut Salvage,
+    ) -> Result<Losses, SalvageError> {
+        let (file, size_bytes) = open(&path)?;
+        let (mut salvager, mut block) = (Salvager::new(state.index()), Vec::new());
+        for offset in (0..size_bytes).step_by(CHECKPOINT_BLOCK_BYTES) {
+            block.resize(
+                (size_bytes - offset).min(CHECKPOINT_BLOCK_BYTES as u64) as usize,
+                0,
+            );
+            read_or_zero(&file, offset, &mut block);
+            let mut is_own = Ok(());
+            let pushed = salvager.push(&mut block, &mut |item| {
+                if let Found::Origin(origin) = &item {
+                    is_own = check_origin(origin, self.identity.cluster, self.shard);
+                }
+                state.take_item(item);
+            });
+            if let Err(source) = pushed.and(is_own) {
+                return Err(SalvageError::Checkpoint { path, source });
+            }
+        }
+        let losses = salvager.finish(&mut |item| state.take_item(item));
+        if losses.has_lost_rows {
+            state.forget_auth();
+        }
+        Ok(losses)
+    }
+}
+
+/// Returns a file and its size.
+fn open(path: &Path) -> Result<(File, u64), SalvageError> {
+    let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
+    let (size_bytes, file) = opened.map_err(|source| SalvageError::Open {
+        path: path.to_owned(),
+        source,
+    })?;
+    Ok((file, size_bytes))
+}
+
+/// Fills `into`. Pages that the disk cannot read become zeros, which no checksum accepts.
+fn read_or_zero(file: &File, offset: u64, into: &mut [u8]) {
+    if file.read_exact_at(into, offset).is_ok() {
+        return;
+    }
+    let page_bytes = PAGE_SIZE_BYTES as usize;
+    for (page, offset) in into
+        .chunks_mut(page_bytes)
+        .zip((offset..).step_by(page_bytes))
+    {
+        if file.read_exact_at(page, offset).is_err() {
+            page.fill(0);
+        }
+    }
+}

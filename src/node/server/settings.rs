@@ -1,0 +1,205 @@
+//! From flags to what the parts of a member are started with.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_engine::base::FeatureLevel;
+use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::{
+    DESCRIPTORS_RESERVED, EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT,
+    EDGE_STREAMS_DEFAULT, RECENT_ENTRIES_BYTES_MAX,
+};
+use kontiki_engine::base::planted::Planted;
+use kontiki_engine::raft::Windows;
+use kontiki_engine::shard::Prefixes;
+use kontiki_engine::shard::checkpoints::CheckpointLimits;
+use kontiki_engine::shard::event::{self, KnownMembers, Member};
+use kontiki_engine::shard::members::MembershipRules;
+use kontiki_engine::shard::{Settings, request_time_max};
+use kontiki_etcd::api::jwt::Jwt;
+
+use super::birth::texts;
+use super::{CLUSTER_VERSION, ServerError};
+use crate::config::{AllowList, Config, JwtSettings};
+use crate::rpc::{Allowed, Backups, EdgeConfig, Metrics, SignedTokens};
+use crate::runtime::clock;
+use crate::runtime::disk::identity::Identity;
+
+/// The shard's settings; `seed` decides its random choices, `known` is what is stored beside its log, and `contacts`
+/// are the members that an empty log gets its first entries from.
+pub(super) fn shard_settings(
+    config: &Config,
+    identity: &Identity,
+    shard: ShardId,
+    contacts: Vec<Member>,
+    known: KnownMembers,
+    seed: u64,
+) -> Settings {
+    let first_members = identity.first_members.iter().map(|first| Member {
+        id: first.id,
+        peer_urls: first.peer_urls.clone(),
+        ..Member::default()
+    });
+    let own = identity
+        .first_members
+        .iter()
+        .find(|first| first.id == identity.member);
+    // A member that joined takes even the first entry of the log from the leader.
+    let initial_members = match own {
+        Some(_) => first_members.collect(),
+        None => Vec::new(),
+    };
+    Settings {
+        shard,
+        prefixes: identity.prefixes.clone(),
+        identity: event::Identity {
+            cluster: identity.cluster,
+            member: identity.member,
+        },
+        initial_members,
+        contacts,
+        membership: MembershipRules {
+            strict: config.membership.is_strict,
+            learners_max: config.membership.learners_max,
+            auto_promote: config.membership.auto_promote,
+        },
+        member: Member {
+            id: identity.member,
+            name: config.name.clone(),
+            peer_urls: own.map_or_else(
+                || texts(&config.urls.advertise_peer),
+                |own| own.peer_urls.clone(),
+            ),
+            client_urls: texts(&config.urls.advertise_client),
+            is_learner: false,
+        },
+        incarnation: identity.incarnation,
+        known,
+        version: CLUSTER_VERSION,
+        level: FeatureLevel::NEWEST,
+        quota_bytes: config.limits.quota_bytes,
+        auto_compaction: config.auto_compaction,
+        memory_budget_bytes: config.memory_budget_bytes.unwrap_or(u64::MAX),
+        election_timeout: config.raft.election_timeout,
+        heartbeat_interval: config.raft.heartbeat_interval,
+        adapts_timeouts: config.raft.adapts_timeouts,
+        pre_vote: config.raft.pre_vote,
+        windows: Windows::default(),
+        recent_bytes_max: RECENT_ENTRIES_BYTES_MAX,
+        checkpoints: CheckpointLimits {
+            payload_bytes_min: config.placement.checkpoint_payload_bytes,
+            log_bytes_max: config.placement.checkpoint_log_bytes,
+        },
+        token_ttl: config.auth.token_ttl,
+        seed,
+        planted: Planted::NOTHING,
+    }
+}
+
+/// Client connections of one core, so that the log never lacks a descriptor because of them.
+fn connections_max(descriptors: Option<u64>, core_count: usize, shard_count: usize) -> usize {
+    let for_clients =
+        descriptors.map_or(usize::MAX, |descriptors| {
+            usize::try_from(descriptors.saturating_sub(
+                (DESCRIPTORS_RESERVED * shard_count as u64).min(descriptors / 4 * 3),
+            ))
+            .unwrap_or(usize::MAX)
+        });
+    EDGE_CONNECTIONS_DEFAULT
+        .min(for_clients / core_count)
+        .max(1)
+}
+
+pub(super) fn edge_config(
+    config: &Config,
+    descriptors: Option<u64>,
+    core_count: usize,
+    prefixes: &Prefixes,
+    checkpoints: Vec<PathBuf>,
+    signed_tokens: Option<SignedTokens>,
+) -> EdgeConfig {
+    const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
+    EdgeConfig {
+        request_size_bytes_max: config.limits.request_size_bytes_max,
+        transaction_operations_max: usize::try_from(config.limits.txn_operations_max)
+            .unwrap_or(usize::MAX),
+        request_timeout: request_time_max(config.raft.election_timeout),
+        // etcd's default is no limit at all; every stream costs memory here.
+        streams_per_connection_max: match config.limits.concurrent_streams_max {
+            u32::MAX => EDGE_STREAMS_DEFAULT,
+            asked => asked,
+        },
+        connections_max: connections_max(descriptors, core_count, prefixes.shard_count()),
+        metrics: Arc::new(Metrics::new(
+            core_count,
+            config.has_extensive_metrics,
+            clock::wall(),
+        )),
+        // Well below what the process may use, whatever that is.
+        held_bytes_max: config
+            .memory_budget_bytes
+            .map_or(EDGE_CORE_HELD_BYTES_DEFAULT, |budget| {
+                EDGE_CORE_HELD_BYTES_DEFAULT.min(budget / 8)
+            }),
+        keepalive_min_time: config.keepalive.min_time,
+        keepalive_interval: config.keepalive.interval.unwrap_or(NEVER),
+        keepalive_timeout: config.keepalive.timeout.unwrap_or(NEVER),
+        slow_request: config.slow_request.unwrap_or(NEVER),
+        origins: allowed(&config.cors),
+        hosts: allowed(&config.host_whitelist),
+        is_learner: Arc::default(),
+        demand: Arc::default(),
+        has_gateway: config.has_gateway,
+        signed_tokens: signed_tokens.map(Arc::new),
+        bcrypt_cost: config.auth.bcrypt_cost,
+        watch_notify_interval: config.watch_notify_interval,
+        backups: Backups::new(checkpoints),
+        prefixes: prefixes.clone(),
+    }
+}
+
+fn allowed(list: &AllowList) -> Allowed {
+    match list {
+        AllowList::Any => Allowed::Any,
+        AllowList::Only(these) => Allowed::These(these.clone()),
+    }
+}
+
+/// Reads the keys of `--auth-token=jwt`.
+pub(super) fn signed_tokens(settings: &JwtSettings) -> Result<SignedTokens, ServerError> {
+    let read = |path: &PathBuf| {
+        std::fs::read(path).map_err(|source| ServerError::TokenFile {
+            path: path.clone(),
+            source,
+        })
+    };
+    let private = settings.private_key.as_ref().map(read).transpose()?;
+    let public = settings.public_key.as_ref().map(read).transpose()?;
+    let random = ring::rand::SystemRandom::new();
+    Ok(SignedTokens {
+        jwt: Jwt::new(
+            &settings.method,
+            private.as_deref(),
+            public.as_deref(),
+            &random,
+        )?,
+        ttl: settings.ttl,
+    })
+}
+
+/// Warns if one shard can use up the memory of all shards before it reaches its quota.
+pub(super) fn warn_of_quotas(config: &Config, prefixes: &Prefixes) {
+    let quota_bytes = config.limits.quota_bytes.unwrap_or(u64::MAX);
+    let shards = prefixes.shard_count() as u64;
+    if let Some(budget_bytes) = config.memory_budget_bytes
+        && shards > 1
+        && quota_bytes.saturating_mul(shards) > budget_bytes
+    {
+        tracing::warn!(
+            shards,
+            budget_bytes,
+            "the quotas of all shards exceed the memory budget, so one shard can stop the writes of all: lower --quota-backend-bytes"
+        );
+    }
+}

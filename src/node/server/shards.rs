@@ -1,0 +1,283 @@
+//! Start of each shard: its files on the main thread, then its recovery and its task on its core.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::{
+    CHECKPOINT_RESPONSES_MAX, DISK_RESPONSES_MAX, LEADER_WAIT_SECONDS_MAX, MAILBOX_BATCHES_MAX,
+    PEER_HANDSHAKES_MAX, SEGMENT_SIZE_BYTES,
+};
+use kontiki_engine::shard::event::{ClientRequest, Member};
+use kontiki_engine::shard::{Settings, Shard};
+use kontiki_engine::wal::{Geometry, LogIdentity};
+use tracing::{Instrument, Span};
+
+use super::member::{Failure, Shared};
+use super::peers::{self, PeerPort};
+use super::{ServerError, birth, mend, settings};
+use crate::config::Config;
+use crate::runtime::active::open_active;
+use crate::runtime::core::{Ending, ShardCore, Turns};
+use crate::runtime::disk::checkpoint::CheckpointThread;
+use crate::runtime::disk::directory::DataDirectory;
+use crate::runtime::disk::identity::{self, Identity};
+use crate::runtime::disk::log::{LogWriter, WriteMode};
+use crate::runtime::disk::segments::{DiskSettings, DiskThread};
+use crate::runtime::disk::{diverged, workers};
+use crate::runtime::executor::{Queue, Task, spawn_local, timeout};
+use crate::runtime::mailbox::{Receiver, Sender, mailbox};
+use crate::runtime::placement::Core;
+use crate::runtime::recovery::{self, GroupRecord, RecoveryError, ShardPaths, recover};
+use crate::runtime::router::{Doorbell, Outbound, Router};
+use crate::runtime::scrub::{self, Scrubbed};
+
+/// Mailbox of a shard for the requests of other cores.
+pub(super) type Requests = Sender<Vec<ClientRequest>>;
+
+/// A shard before its recovery.
+pub(super) struct OpenShard {
+    pub(super) settings: Settings,
+    pub(super) paths: ShardPaths,
+    pub(super) port: PeerPort,
+    requests: Receiver<Vec<ClientRequest>>,
+}
+
+/// Way from the tasks of a core to a shard.
+#[derive(Clone)]
+pub(super) struct Line {
+    pub(super) outbound: Rc<Outbound>,
+    pub(super) doorbell: Rc<Doorbell>,
+    pub(super) ending: Rc<Ending>,
+}
+
+impl Default for Line {
+    fn default() -> Line {
+        let doorbell = Rc::default();
+        Line {
+            outbound: Rc::new(Outbound::new(Rc::clone(&doorbell))),
+            doorbell,
+            ending: Rc::default(),
+        }
+    }
+}
+
+/// Checks and mends the directories of all shards.
+pub(super) fn open(
+    config: &Config,
+    directory: &DataDirectory,
+    apart: Option<&DataDirectory>,
+    identity: &Identity,
+    contacts: &[Member],
+) -> Result<(Vec<OpenShard>, Vec<Requests>), ServerError> {
+    let (ports, arrivals): (Vec<_>, Vec<_>) = identity
+        .prefixes
+        .shards()
+        .map(|_| mailbox(PEER_HANDSHAKES_MAX))
+        .unzip();
+    let open = |(shard, arrivals)| {
+        let paths = ShardPaths {
+            log: mend::log_directory(directory, apart, shard)?,
+            checkpoints: directory.checkpoint_directory(shard)?,
+        };
+        identity::check_owner(&paths.log, identity.incarnation)?;
+        diverged::set_aside(&paths.log, &paths.checkpoints)?;
+        let known = birth::load_known(&paths.log)?;
+        let seed = identity::random_u64().map_err(|source| ServerError::System {
+            action: "read random bytes",
+            source,
+        })?;
+        let settings =
+            settings::shard_settings(config, identity, shard, contacts.to_vec(), known, seed);
+        let port = PeerPort {
+            listeners: Vec::new(),
+            shards: ports.clone(),
+            arrivals,
+        };
+        let (sender, requests) = mailbox(MAILBOX_BATCHES_MAX);
+        Ok((
+            OpenShard {
+                settings,
+                paths,
+                port,
+                requests,
+            },
+            sender,
+        ))
+    };
+    identity.prefixes.shards().zip(arrivals).map(open).collect()
+}
+
+/// Recovers a shard on this core. Returns its task once it serves.
+pub(super) async fn start(
+    core: &Core,
+    shared: &Shared,
+    shard: OpenShard,
+    line: Line,
+    router: Rc<Router>,
+) -> Result<Task<()>, Failure> {
+    let span = if shard.settings.prefixes.is_empty() {
+        Span::none()
+    } else {
+        tracing::error_span!("shard", shard = shard.settings.shard.0)
+    };
+    let mut turns = recover_shard(core, shared, shard, line, router)
+        .instrument(span.clone())
+        .await?;
+    until_serving(&mut turns).instrument(span.clone()).await;
+    Ok(spawn_local(Queue::Shard, turns.run().instrument(span)))
+}
+
+/// Turns until the shard serves. A member of a group does not wait for ever: one that has lost the others must say
+/// that there is no leader, not nothing.
+async fn until_serving(turns: &mut Turns) {
+    if turns.is_alone() {
+        return turns.until_serving().await;
+    }
+    let patience = Duration::from_secs(LEADER_WAIT_SECONDS_MAX);
+    if timeout(patience, turns.until_serving()).await.is_err() {
+        tracing::warn!(
+            waited_seconds = LEADER_WAIT_SECONDS_MAX,
+            "no leader has answered this member yet; requests that need one fail until there is one"
+        );
+    }
+}
+
+/// Finds the log again and makes the shard of it.
+async fn recover_shard(
+    core: &Core,
+    shared: &Shared,
+    shard: OpenShard,
+    line: Line,
+    router: Rc<Router>,
+) -> Result<Turns, Failure> {
+    let OpenShard {
+        settings,
+        paths,
+        port,
+        requests,
+    } = shard;
+    let log_identity = LogIdentity {
+        cluster: shared.identity.cluster,
+        member: shared.identity.member,
+        incarnation: settings.incarnation,
+        shard: settings.shard,
+    };
+    let geometry = Geometry::new(SEGMENT_SIZE_BYTES);
+    let ShardPaths {
+        log: directory,
+        checkpoints,
+    } = &paths;
+    let turns = recovery::Turns {
+        clock: shared.clock,
+        stats: &core.stats,
+    };
+    let group = GroupRecord {
+        known: settings.known.clone(),
+        // A member that joined a cluster is not among the first ones.
+        began_in_group: settings.initial_members.len() != 1,
+    };
+    let log = match recover(&paths, geometry, log_identity, group, &turns).await {
+        Ok(log) => log,
+        Err(error @ RecoveryError::Corrupt { .. }) => {
+            tracing::error!("{error}");
+            return Err(error.into());
+        }
+        Err(error) => return Err(error.into()),
+    };
+    tracing::info!(
+        entries = log.entry_count,
+        bytes = log.size_bytes,
+        checkpoint_bytes = log.checkpoint_bytes,
+        revision = log.replayed.committed_revision(),
+        torn_at = ?log.torn_at,
+        "log recovered"
+    );
+    let (answers, mut disk_responses) = mailbox(DISK_RESPONSES_MAX);
+    let disk = DiskThread::start(
+        DiskSettings {
+            directory: directory.clone(),
+            segment_size_bytes: SEGMENT_SIZE_BYTES,
+            mode: shared.mode,
+            core_thread: (shared.mode == WriteMode::Written).then(workers::current_thread),
+        },
+        answers,
+    )?;
+    let (answers, checkpoint_responses) = mailbox(CHECKPOINT_RESPONSES_MAX);
+    let checkpoint_thread = CheckpointThread::start(checkpoints.clone(), answers)?;
+    let writer = LogWriter::start(shared.mode);
+    if let Some(sequence) = log.active {
+        let path = directory.join(sequence.file_name());
+        open_active(&writer, &disk, &mut disk_responses, path, sequence).await?;
+    }
+    let scrubbed = Rc::new(Scrubbed::default());
+    scrubbed.sealed.replace(log.appender.sealed_segments());
+    let scrub = scrub::run(
+        directory.clone(),
+        checkpoints.clone(),
+        geometry,
+        log_identity,
+        Rc::clone(&scrubbed),
+        Rc::clone(&line.doorbell),
+    );
+    spawn_local(Queue::Background, scrub).detach();
+    // Clients are refused by the role in the root shard.
+    let is_learner = if settings.shard == ShardId::ROOT {
+        shared.edge.is_learner.clone()
+    } else {
+        Arc::default()
+    };
+    if settings.shard == ShardId::ROOT {
+        shared.root_recovering.complete();
+    } else {
+        // Otherwise this member could come to lead a prefix shard, and take no write for lack of users and leases.
+        shared.root_recovering.wait().await;
+    }
+    let peers = peers::start(
+        &settings,
+        &shared.first_members,
+        port,
+        shared.peer_tls.clone(),
+        is_learner,
+    );
+
+    // Damage that was found is stored by now.
+    let settings = Settings {
+        known: log.known,
+        ..settings
+    };
+    let shard_core = ShardCore {
+        shard: Shard::new(settings, log.appender, log.replayed),
+        core: core.id,
+        clock: shared.clock,
+        stats: Arc::clone(&core.stats),
+        writer,
+        disk,
+        disk_responses,
+        checkpoints: checkpoint_thread,
+        checkpoint_responses,
+        log_directory: directory.clone(),
+        doorbell: line.doorbell,
+        local: line.outbound,
+        remote: requests,
+        router,
+        cores: (0..)
+            .zip(&shared.mail)
+            .map(|(id, mail)| (id != core.id.0).then(|| mail.clone()))
+            .collect(),
+        ending: line.ending,
+        stop: shared.stop.clone(),
+        scrubbed,
+        memory_used_bytes: allocated_bytes,
+        demand: Arc::clone(&shared.edge.demand),
+    };
+    Ok(Turns::new(shard_core, peers))
+}
+
+/// Memory that the allocator has handed out, in bytes.
+fn allocated_bytes() -> u64 {
+    let refreshed = tikv_jemalloc_ctl::epoch::advance();
+    let allocated = refreshed.and_then(|_| tikv_jemalloc_ctl::stats::allocated::read());
+    allocated.map_or(0, |bytes| bytes as u64)
+}

@@ -1,0 +1,67 @@
+//! Beginning of TLS connections on the client port, within bounds.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+
+use futures_rustls::TlsStream;
+use kontiki_engine::base::limits::{HANDSHAKE_SOURCES_MIN, HANDSHAKE_TIME_MAX, HANDSHAKES_MAX};
+
+use crate::rpc::Edge;
+use crate::runtime::executor::timeout;
+use crate::runtime::net::{Accepted, TcpStream};
+use crate::runtime::tls::Tls;
+
+/// Handshakes of one core that are under way.
+#[derive(Default)]
+pub(super) struct Handshakes {
+    count: Cell<usize>,
+    by_source: RefCell<BTreeMap<IpAddr, usize>>,
+}
+
+impl Handshakes {
+    /// Does the handshake of a connection. Returns none if the client fails or takes too long, or while there are too many others.
+    pub(super) async fn accept(
+        &self,
+        tls: &Tls,
+        accepted: Accepted,
+        edge: &Edge,
+    ) -> Option<TlsStream<TcpStream>> {
+        let peer = accepted.peer_addr();
+        // A handshake holds a descriptor, as a connection does.
+        if !self.begin(peer.ip(), HANDSHAKES_MAX.min(edge.connections_free())) {
+            edge.note_rejected(Some(peer), "too many connections or handshakes at a time");
+            return None;
+        }
+        let outcome = timeout(HANDSHAKE_TIME_MAX, tls.accept(accepted.into_stream())).await;
+        self.end(peer.ip());
+        match outcome {
+            Ok(Ok(stream)) => return Some(stream),
+            // Load balancers connect and close, every few seconds.
+            Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+            Ok(Err(error)) => edge.note_rejected(Some(peer), &error.to_string()),
+            Err(_) => edge.note_rejected(Some(peer), "the handshake took too long"),
+        }
+        None
+    }
+
+    fn begin(&self, source: IpAddr, count_max: usize) -> bool {
+        let mut by_source = self.by_source.borrow_mut();
+        let own = by_source.get(&source).copied().unwrap_or(0);
+        let has_room = self.count.get() < count_max && own * HANDSHAKE_SOURCES_MIN < count_max;
+        if has_room {
+            by_source.insert(source, own + 1);
+            self.count.update(|count| count + 1);
+        }
+        has_room
+    }
+
+    fn end(&self, source: IpAddr) {
+        self.count.update(|count| count - 1);
+        let mut by_source = self.by_source.borrow_mut();
+        if let Some(own @ 2..) = by_source.remove(&source) {
+            by_source.insert(source, own - 1);
+        }
+    }
+}

@@ -1,0 +1,417 @@
+//! Connection with an identified peer: frames out, frames in.
+//!
+//! Owns the socket and the bytes in flight. The shard's turn sends directly; when the kernel has no room, a task sends
+//! the rest later. Everything received is checked. Invalid bytes close the connection, because nothing after them can
+//! be trusted.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_engine::base::limits::{
+    PEER_FLUSH_BYTES_MAX, PEER_FRAME_GROWTH_BYTES_MIN, PEER_RECEIVE_BUFFER_BYTES,
+    PEER_UNKNOWN_FRAME_BYTES_MAX, PEER_UNSENT_BYTES_MAX,
+};
+use kontiki_engine::base::{FeatureLevel, Incarnation, MemberId, ShardId};
+use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
+
+use super::hello::Path;
+use super::inbox::{Credit, Inbox};
+use super::outgoing::{Unsent, Waiting};
+use super::wire::{self, WireError};
+use super::{TransportConfig, TransportEvent};
+use crate::runtime::executor::{Queue, spawn_local, timeout, yield_if_needed};
+use crate::runtime::peer_socket::{Receiver, Sender};
+
+/// Most received bytes that are copied out of the buffer, so that the buffer is used again.
+const COPIED_OUT_BYTES_MAX: usize = PEER_RECEIVE_BUFFER_BYTES / 8;
+
+/// Reason why a connection ended.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LinkError {
+    /// One of the sides closed it.
+    #[error("the connection was closed")]
+    Closed,
+    /// The connection failed.
+    #[error("the connection was lost: {0}")]
+    Lost(#[from] io::Error),
+    /// The received bytes are no frame.
+    #[error("the peer sent an invalid message: {0}")]
+    Frame(#[from] FrameError),
+    /// The received frame is no message.
+    #[error("the peer sent an invalid message: {0}")]
+    Message(#[from] WireError),
+    /// A frame is too long for a data directory that is not known yet.
+    #[error(
+        "the peer sends a message of {length} bytes from a data directory that is not known yet"
+    )]
+    TooLong {
+        /// Length in bytes.
+        length: usize,
+    },
+    /// A frame has begun and makes no progress.
+    #[error("the peer sent part of a message, and the rest did not follow in time")]
+    Stalled,
+}
+
+/// Properties of a connection, as the greeting has set them.
+pub(super) struct LinkTerms {
+    pub(super) peer: MemberId,
+    /// Incarnation of the peer's data directory.
+    pub(super) incarnation: Incarnation,
+    /// Whether the peer says that the group has agreed on that incarnation.
+    pub(super) committed: bool,
+    /// Highest feature level that the peer's build knows.
+    pub(super) level: FeatureLevel,
+    pub(super) path: Path,
+    /// Whether this side opened the connection.
+    pub(super) dialed: bool,
+    pub(super) version: u8,
+    pub(super) shard: ShardId,
+}
+
+impl LinkTerms {
+    /// Returns whether the other connection comes from another incarnation of the same member, and only this one says
+    /// that the group has agreed on its own.
+    pub(super) fn outranks(&self, other: &LinkTerms) -> bool {
+        self.incarnation != other.incarnation && self.committed && !other.committed
+    }
+}
+
+/// State shared by the connections to one peer.
+pub(super) struct LinkShares {
+    /// Messages for this path.
+    pub(super) waiting: Rc<RefCell<Waiting>>,
+    /// Whether the shard knows that a connection ended, and nothing was received since.
+    pub(super) lost: Rc<Cell<bool>>,
+    pub(super) long_frame: LongFrame,
+    pub(super) sent_bytes: prometheus::IntCounter,
+    pub(super) received_bytes: prometheus::IntCounter,
+}
+
+/// Permit for the one frame of full length from an unknown data directory. A member that leads from a new directory may
+/// have to send a long entry before the entry that names its directory.
+#[derive(Clone, Default)]
+pub(super) struct LongFrame(Rc<Cell<bool>>);
+
+/// Holder of the permit. Dropping it returns the permit.
+struct LongFrameHeld(LongFrame);
+
+impl LongFrame {
+    fn take(&self) -> Option<LongFrameHeld> {
+        (!self.0.replace(true)).then(|| LongFrameHeld(self.clone()))
+    }
+}
+
+impl Drop for LongFrameHeld {
+    fn drop(&mut self) {
+        self.0.0.set(false);
+    }
+}
+
+/// A connection to a peer.
+pub(super) struct Link {
+    pub(super) terms: LinkTerms,
+    /// Whether messages use this connection. The peer may have connected to this member at the same time.
+    pub(super) in_use: Cell<bool>,
+    /// Whether the connection comes from the known incarnation of a member in the list. Others get less memory, because
+    /// any program could have made them up.
+    pub(super) known: Cell<bool>,
+    shares: LinkShares,
+    sender: RefCell<Sender>,
+    unsent: RefCell<Unsent>,
+    /// Whether the writing task waits for the kernel.
+    blocked: Cell<bool>,
+    writer: RefCell<Option<Waker>>,
+    closed: Cell<bool>,
+    credit: Rc<Credit>,
+    /// Permit for a long frame in flight.
+    long_frame: RefCell<Option<LongFrameHeld>>,
+    frame_timeout: Duration,
+}
+
+impl Link {
+    pub(super) fn new(
+        terms: LinkTerms,
+        sender: Sender,
+        shares: LinkShares,
+        config: &TransportConfig,
+    ) -> Rc<Link> {
+        Rc::new(Link {
+            unsent: RefCell::new(Unsent::new(terms.version, terms.shard)),
+            terms,
+            in_use: Cell::new(false),
+            known: Cell::new(false),
+            shares,
+            sender: RefCell::new(sender),
+            blocked: Cell::new(false),
+            writer: RefCell::new(None),
+            closed: Cell::new(false),
+            credit: Rc::new(Credit::new(config.received_bytes_max)),
+            long_frame: RefCell::default(),
+            frame_timeout: config.frame_timeout,
+        })
+    }
+
+    /// Closes the connection. The reading tasks of both sides end.
+    pub(super) fn close(&self) {
+        if !self.closed.replace(true) {
+            self.sender.borrow().close();
+        }
+    }
+
+    /// Sends waiting messages as far as the kernel has room. A task sends the rest.
+    pub(super) fn flush(&self) {
+        if self.blocked.get() || self.closed.get() {
+            return;
+        }
+        match self.send_some() {
+            Ok(true) => {}
+            Ok(false) => {
+                self.blocked.set(true);
+                if let Some(writer) = self.writer.borrow_mut().take() {
+                    writer.wake();
+                }
+            }
+            Err(error) => {
+                tracing::debug!(peer = %self.terms.peer, %error, "cannot send");
+                self.close();
+            }
+        }
+    }
+
+    /// Returns whether everything was sent.
+    fn send_some(&self) -> io::Result<bool> {
+        let mut unsent = self.unsent.borrow_mut();
+        let mut handed_bytes = 0;
+        loop {
+            self.refill(&mut unsent);
+            if unsent.size_bytes() == 0 {
+                return Ok(true);
+            }
+            if handed_bytes >= PEER_FLUSH_BYTES_MAX {
+                return Ok(false);
+            }
+            let sent = self.sender.borrow().try_send(&unsent.slices())?;
+            let Some(count) = sent else {
+                return Ok(false);
+            };
+            unsent.sent(count);
+            handed_bytes += count;
+            self.shares.sent_bytes.inc_by(count as u64);
+        }
+    }
+
+    /// Encodes waiting messages.
+    fn refill(&self, unsent: &mut Unsent) {
+        if !self.in_use.get() {
+            return;
+        }
+        let mut waiting = self.shares.waiting.borrow_mut();
+        while unsent.size_bytes() < PEER_UNSENT_BYTES_MAX {
+            let Some(message) = waiting.pop() else {
+                break;
+            };
+            if let Err(error) = unsent.add(&message) {
+                tracing::error!(peer = %self.terms.peer, %error, "a message fits into no frame");
+            }
+        }
+    }
+
+    /// Sends the rest when the kernel has room again, until the connection ends.
+    async fn write(self: Rc<Link>) {
+        loop {
+            let sent = std::future::poll_fn(|cx| self.poll_write(cx)).await;
+            if let Err(error) = sent {
+                tracing::debug!(peer = %self.terms.peer, %error, "cannot send");
+                self.close();
+                return;
+            }
+            self.blocked.set(false);
+            self.flush();
+            yield_if_needed().await;
+        }
+    }
+
+    fn poll_write(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.blocked.get() {
+            *self.writer.borrow_mut() = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        let mut unsent = self.unsent.borrow_mut();
+        let sent = self.sender.borrow_mut().poll_send(cx, unsent.first());
+        sent.map_ok(|count| {
+            unsent.sent(count);
+            self.shares.sent_bytes.inc_by(count as u64);
+        })
+    }
+
+    /// Receives until the connection ends, and returns the reason. `buffer` holds bytes that were received already.
+    pub(super) async fn run(
+        self: &Rc<Link>,
+        receiver: Receiver,
+        buffer: Vec<u8>,
+        inbox: &Inbox,
+    ) -> LinkError {
+        let writer = spawn_local(Queue::Connections, Rc::clone(self).write());
+        let error = self.read(receiver, buffer, inbox).await;
+        self.close();
+        self.long_frame.take();
+        drop(writer);
+        error
+    }
+
+    async fn read(&self, mut receiver: Receiver, mut buffer: Vec<u8>, inbox: &Inbox) -> LinkError {
+        loop {
+            self.credit.room().await;
+            let received = match self.take_frames(&mut buffer, inbox) {
+                Ok(0) => receive_some(&mut receiver, &mut buffer).await,
+                Ok(missing_bytes) => {
+                    self.receive_rest(&mut receiver, &mut buffer, missing_bytes)
+                        .await
+                }
+                Err(error) => Err(error),
+            };
+            if let Err(error) = received {
+                return error;
+            }
+            yield_if_needed().await;
+        }
+    }
+
+    /// Receives more of a frame that has begun. The frame must make progress in time, so that its memory is not held
+    /// for ever.
+    async fn receive_rest(
+        &self,
+        receiver: &mut Receiver,
+        buffer: &mut Vec<u8>,
+        missing_bytes: usize,
+    ) -> Result<(), LinkError> {
+        let enough = buffer.len() + missing_bytes.min(PEER_FRAME_GROWTH_BYTES_MIN);
+        let growing = async {
+            while buffer.len() < enough {
+                receive_some(receiver, buffer).await?;
+            }
+            Ok(())
+        };
+        let grown = timeout(self.frame_timeout, growing).await;
+        grown.unwrap_or(Err(LinkError::Stalled))
+    }
+
+    /// Hands whole frames of `buffer` to the shard, and makes room for the rest of the next one. Returns the number of
+    /// missing bytes of that frame or its header, or zero if none has begun.
+    fn take_frames(&self, buffer: &mut Vec<u8>, inbox: &Inbox) -> Result<usize, LinkError> {
+        let mut headers = Vec::new();
+        let mut end = 0;
+        let mut begun = None;
+        let mut refused = None;
+        while let Some(bytes) = buffer[end..].first_chunk::<FRAME_HEADER_BYTES>() {
+            match FrameHeader::parse(bytes) {
+                Ok(header) if header.length <= buffer.len() - end => {
+                    headers.push((end, header));
+                    end += header.length;
+                }
+                Ok(header) => {
+                    begun = Some(header.length);
+                    break;
+                }
+                Err(error) => {
+                    refused = Some(error);
+                    break;
+                }
+            }
+        }
+        if end > 0 {
+            self.shares.received_bytes.inc_by(end as u64);
+            let whole = split_front(buffer, end);
+            for (start, header) in headers {
+                let body = whole.slice(start + FRAME_HEADER_BYTES..start + header.length);
+                self.take_frame(&header.open(&body)?, inbox)?;
+            }
+        }
+        if let Some(error) = refused {
+            return Err(error.into());
+        }
+        self.check_begun(begun)?;
+        let missing_bytes = match buffer.len() {
+            0 => 0,
+            there => begun.unwrap_or(FRAME_HEADER_BYTES) - there,
+        };
+        // At most the longest frame, whose header was checked; usually no more than is there.
+        buffer.reserve(missing_bytes.max(PEER_RECEIVE_BUFFER_BYTES / 2));
+        Ok(missing_bytes)
+    }
+
+    /// Checks whether memory may be taken for a frame of this length that has begun.
+    fn check_begun(&self, length: Option<usize>) -> Result<(), LinkError> {
+        let length = length.unwrap_or(0);
+        let mut held = self.long_frame.borrow_mut();
+        if self.known.get() || length <= PEER_UNKNOWN_FRAME_BYTES_MAX {
+            *held = None;
+        } else if held.is_none() {
+            let taken = self.terms.committed.then(|| self.shares.long_frame.take());
+            *held = Some(taken.flatten().ok_or(LinkError::TooLong { length })?);
+        }
+        Ok(())
+    }
+
+    fn take_frame(&self, frame: &Frame, inbox: &Inbox) -> Result<(), LinkError> {
+        let message = wire::decode(frame, self.terms.version, self.terms.shard)?;
+        let event = TransportEvent::Received {
+            from: self.terms.peer,
+            incarnation: self.terms.incarnation,
+            level: self.terms.level,
+            message,
+        };
+        self.shares.lost.set(false);
+        inbox.push(self.terms.path, event, &self.credit, frame.header.length);
+        Ok(())
+    }
+}
+
+/// Receives at least one byte.
+async fn receive_some(receiver: &mut Receiver, buffer: &mut Vec<u8>) -> Result<(), LinkError> {
+    match receiver.receive(buffer).await? {
+        0 => Err(LinkError::Closed),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the first `end` bytes of `buffer`, which keeps the rest. Many bytes leave with their allocation, unless that
+/// was made for a longer frame: the shard may keep a part of them for long.
+fn split_front(buffer: &mut Vec<u8>, end: usize) -> Bytes {
+    if end <= COPIED_OUT_BYTES_MAX && buffer.capacity() <= 2 * PEER_RECEIVE_BUFFER_BYTES {
+        let whole = Bytes::copy_from_slice(&buffer[..end]);
+        buffer.drain(..end);
+        return whole;
+    }
+    let mut rest = Vec::with_capacity(PEER_RECEIVE_BUFFER_BYTES.max(buffer.len() - end));
+    rest.extend_from_slice(&buffer[end..]);
+    buffer.truncate(end);
+    if buffer.capacity() > 2 * end.max(PEER_RECEIVE_BUFFER_BYTES) {
+        buffer.shrink_to_fit();
+    }
+    Bytes::from(std::mem::replace(buffer, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a part of a buffer that was made for a longer frame does not keep that memory.
+    #[test]
+    fn front_of_a_long_buffer() {
+        for end in [100, COPIED_OUT_BYTES_MAX + 1] {
+            let mut buffer = Vec::with_capacity(16 * PEER_RECEIVE_BUFFER_BYTES);
+            buffer.resize(end, 1);
+            buffer.extend([2; 50]);
+            let front = split_front(&mut buffer, end);
+            assert_eq!((&front[..], &buffer[..]), (&vec![1; end][..], &[2; 50][..]));
+            let memory = front.try_into_mut().expect("nobody else has it").capacity();
+            assert!(memory <= 2 * PEER_RECEIVE_BUFFER_BYTES, "{memory}");
+        }
+    }
+}

@@ -1,0 +1,442 @@
+//! The peers of a shard and the connections to each of them.
+//!
+//! Each member connects to each peer, over one connection for each [`Path`], and so there may be two connections for
+//! one path. Both sides then use the one that the member with the lower id has opened, while it lasts; the other one is
+//! a spare. So neither side waits for the other after a restart, and one possible direction is enough. When the
+//! connection in use ends, the shard learns that messages in flight are lost. Messages that are left on a former
+//! connection are lost silently: consensus repeats them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::task::Waker;
+
+use kontiki_engine::base::limits::{PEER_COMPLAINTS_MAX, PEER_UNKNOWN_MAX};
+use kontiki_engine::base::url::Url;
+use kontiki_engine::base::{MemberId, ShardId};
+use kontiki_engine::raft::{Body, PeerIncarnations};
+use kontiki_engine::shard::event::{Admission, PeerMessage};
+
+use super::hello::{Path, Refusal};
+use super::inbox::Inbox;
+use super::link::{Link, LinkShares, LinkTerms, LongFrame};
+use super::outgoing::{Waiting, path_of};
+use super::{TransportEvent, TransportStats};
+use crate::runtime::executor::Task;
+use crate::runtime::meters::{METERS, PeerMeters};
+
+/// State of all peers. Never borrowed across a wait or while a task is started.
+#[derive(Default)]
+pub(super) struct Table {
+    own: MemberId,
+    shard: ShardId,
+    pub(super) peers: BTreeMap<MemberId, Peer>,
+    pub(super) admission: Admission,
+    /// Number of connections without a greeting so far.
+    pub(super) handshakes: usize,
+    pub(super) complaints: Complaints,
+    pub(super) stats: TransportStats,
+    /// Permit for long frames of unknown directories.
+    long_frame: LongFrame,
+}
+
+/// One peer.
+pub(super) struct Peer {
+    meters: PeerMeters,
+    /// URLs of the peer; `None` for one that only connects to this member.
+    pub(super) urls: Option<Vec<String>>,
+    /// Tasks that connect to the peer.
+    pub(super) dialers: Vec<Task<()>>,
+    lanes: [Lane; Path::ALL.len()],
+    /// Whether the shard knows that a connection ended, and nothing was received since.
+    lost: Rc<Cell<bool>>,
+    /// Whether a message was queued since the last flush.
+    is_dirty: bool,
+}
+
+/// The connections of one path.
+#[derive(Default)]
+struct Lane {
+    waiting: Rc<RefCell<Waiting>>,
+    dialed: Option<Rc<Link>>,
+    accepted: Option<Rc<Link>>,
+    /// Waker of the task that connects when a message waits.
+    wanted: Option<Waker>,
+}
+
+fn lane_of(path: Path) -> usize {
+    path as usize - 1
+}
+
+impl Lane {
+    fn slot(&mut self, dialed: bool) -> &mut Option<Rc<Link>> {
+        if dialed {
+            &mut self.dialed
+        } else {
+            &mut self.accepted
+        }
+    }
+
+    fn links(&self) -> impl Iterator<Item = &Rc<Link>> {
+        self.dialed.iter().chain(&self.accepted)
+    }
+
+    /// Returns the connection that messages use.
+    fn current(&self) -> Option<&Rc<Link>> {
+        self.links().find(|link| link.in_use.get())
+    }
+
+    /// Chooses the connection that messages use.
+    fn choose(&mut self, path: Path, prefer_dialed: bool) {
+        let (first, second) = if prefer_dialed {
+            (&self.dialed, &self.accepted)
+        } else {
+            (&self.accepted, &self.dialed)
+        };
+        let chosen = first.as_ref().or(second.as_ref());
+        for link in self.links() {
+            link.in_use
+                .set(chosen.is_some_and(|chosen| Rc::ptr_eq(chosen, link)));
+        }
+        match chosen {
+            Some(link) => link.flush(),
+            // Checkpoints wait for their connection. Other messages would be outdated.
+            None if path != Path::Bulk => self.waiting.borrow_mut().clear(),
+            None => {}
+        }
+    }
+}
+
+impl Table {
+    pub(super) fn new(own: MemberId, shard: ShardId) -> Table {
+        Table {
+            own,
+            shard,
+            ..Table::default()
+        }
+    }
+
+    /// Checks whether there is room for a connection of `member`. A limited number of members that this log does not
+    /// name is accepted: a new member may be needed for a majority before the entry that adds it arrives here, and a
+    /// removed member must be told.
+    pub(super) fn admit(&self, member: MemberId) -> Result<(), Refusal> {
+        if self.peers.contains_key(&member) {
+            return Ok(());
+        }
+        let unknown = self.peers.values().filter(|peer| peer.urls.is_none());
+        if unknown.count() >= PEER_UNKNOWN_MAX {
+            return Err(Refusal::TooMany);
+        }
+        Ok(())
+    }
+
+    /// Follows a change of the admission.
+    pub(super) fn set_admission(&mut self, admission: Admission) {
+        for link in self.peers.values().flat_map(Peer::links) {
+            let terms = &link.terms;
+            let peer_incarnations = &admission.peer_incarnations;
+            if !peer_incarnations.admit(terms.peer, terms.incarnation, terms.committed)
+                || terms.level < admission.level
+            {
+                // Its task removes it.
+                link.close();
+            }
+        }
+        for peer in self.peers.values() {
+            peer.judge_links(&admission.peer_incarnations);
+        }
+        self.admission = admission;
+    }
+
+    /// Returns the state that connections to a member share.
+    pub(super) fn shared_by(&mut self, member: MemberId, path: Path) -> LinkShares {
+        let peer = self
+            .peers
+            .entry(member)
+            .or_insert_with(|| Peer::new(self.own, self.shard, member));
+        LinkShares {
+            waiting: Rc::clone(&peer.lanes[lane_of(path)].waiting),
+            lost: Rc::clone(&peer.lost),
+            long_frame: self.long_frame.clone(),
+            sent_bytes: peer.meters.sent_bytes.clone(),
+            received_bytes: peer.meters.received_bytes.clone(),
+        }
+    }
+
+    /// Returns the hosts in the URLs of all peers.
+    pub(super) fn hosts(&self) -> Vec<String> {
+        let urls = self
+            .peers
+            .values()
+            .flat_map(|peer| peer.urls.iter().flatten());
+        urls.filter_map(|url| Some(Url::parse(url).ok()?.host().to_owned()))
+            .collect()
+    }
+
+    /// Sets the URLs of a member, which is a known peer from now on. Returns the tasks that connected to its former
+    /// URLs, or `None` if the URLs are the same.
+    pub(super) fn found_at(&mut self, member: MemberId, urls: &[String]) -> Option<Vec<Task<()>>> {
+        let peer = self
+            .peers
+            .entry(member)
+            .or_insert_with(|| Peer::new(self.own, self.shard, member));
+        if peer.urls.as_deref() == Some(urls) {
+            return None;
+        }
+        peer.urls = Some(urls.to_vec());
+        peer.judge_links(&self.admission.peer_incarnations);
+        Some(std::mem::take(&mut peer.dialers))
+    }
+
+    /// Adds a connection. Of two incarnations of one member, only the one that says that the group has agreed on it
+    /// keeps its connections.
+    pub(super) fn opened(&mut self, own: MemberId, link: &Rc<Link>, inbox: &Inbox) {
+        let terms = &link.terms;
+        let peer = self
+            .peers
+            .entry(terms.peer)
+            .or_insert_with(|| Peer::new(self.own, self.shard, terms.peer));
+        if peer.links().any(|held| held.terms.outranks(terms)) {
+            link.close();
+            return;
+        }
+        peer.drop_outranked(own, terms, inbox);
+        let lane = &mut peer.lanes[lane_of(terms.path)];
+        if let Some(before) = lane.slot(terms.dialed).replace(Rc::clone(link)) {
+            // The peer has closed its end, or has lost it.
+            before.close();
+            if before.in_use.replace(false) {
+                peer.tell_lost(terms.peer, terms.path, inbox);
+            }
+        }
+        let lane = &mut peer.lanes[lane_of(terms.path)];
+        lane.choose(terms.path, own < terms.peer);
+        peer.judge_links(&self.admission.peer_incarnations);
+        peer.lost.set(false);
+        peer.meters.set_connected(true);
+        self.complaints.settled(terms.peer, terms.dialed);
+    }
+
+    /// Removes a connection that has ended.
+    pub(super) fn closed(&mut self, own: MemberId, link: &Rc<Link>, inbox: &Inbox) {
+        let terms = &link.terms;
+        let Some(peer) = self.peers.get_mut(&terms.peer) else {
+            return;
+        };
+        let lane = &mut peer.lanes[lane_of(terms.path)];
+        let slot = lane.slot(terms.dialed);
+        if !slot.as_ref().is_some_and(|held| Rc::ptr_eq(held, link)) {
+            return;
+        }
+        *slot = None;
+        lane.choose(terms.path, own < terms.peer);
+        if link.in_use.replace(false) {
+            peer.tell_lost(terms.peer, terms.path, inbox);
+        }
+        let is_heard = peer.lanes.iter().any(|lane| lane.links().next().is_some());
+        peer.meters.set_connected(is_heard);
+        if peer.urls.is_none() && !is_heard {
+            self.peers.remove(&terms.peer);
+        }
+    }
+
+    /// Queues a message for the end of the turn, or drops it.
+    pub(super) fn send(&mut self, to: MemberId, message: PeerMessage) {
+        let Some(peer) = self.peers.get_mut(&to) else {
+            self.stats.dropped_messages += 1;
+            return;
+        };
+        let (path, class) = path_of(&message);
+        let is_heartbeat = matches!(&message, PeerMessage::Raft { message, .. } if matches!(message.body, Body::Heartbeat(_)));
+        let lane = match path {
+            Path::Bulk => Some(&mut peer.lanes[lane_of(Path::Bulk)]),
+            // One connection is enough at first.
+            Path::Prompt | Path::Ordered => {
+                let other = match path {
+                    Path::Prompt => Path::Ordered,
+                    _ => Path::Prompt,
+                };
+                [path, other]
+                    .into_iter()
+                    .map(lane_of)
+                    .find(|lane| peer.lanes[*lane].current().is_some())
+                    .map(|lane| &mut peer.lanes[lane])
+            }
+        };
+        match lane {
+            Some(lane) if lane.waiting.borrow_mut().push(class, message) => {
+                peer.is_dirty = true;
+                self.stats.sent_messages += 1;
+            }
+            _ => {
+                self.stats.dropped_messages += 1;
+                peer.meters.sent_failures.inc();
+                METERS.heartbeats_dropped.inc_by(is_heartbeat.into());
+            }
+        }
+    }
+
+    /// Sends queued messages at the end of a turn.
+    pub(super) fn flush(&mut self) {
+        for peer in self.peers.values_mut() {
+            if !std::mem::take(&mut peer.is_dirty) {
+                continue;
+            }
+            for lane in &mut peer.lanes {
+                match lane.current() {
+                    Some(link) => link.flush(),
+                    None if lane.waiting.borrow().is_empty() => {}
+                    None => {
+                        if let Some(dialer) = lane.wanted.take() {
+                            dialer.wake();
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns whether a connection to `member` is wanted for `path`. If not, wakes `waker` when it is.
+    pub(super) fn is_wanted(&mut self, member: MemberId, path: Path, waker: &Waker) -> bool {
+        let Some(peer) = self.peers.get_mut(&member) else {
+            return false;
+        };
+        let lane = &mut peer.lanes[lane_of(path)];
+        let wanted =
+            path != Path::Bulk || (lane.current().is_none() && !lane.waiting.borrow().is_empty());
+        if !wanted {
+            lane.wanted = Some(waker.clone());
+        }
+        wanted
+    }
+
+    /// Removes the connections that were opened to former URLs of a member.
+    pub(super) fn abandon_dialed(&mut self, own: MemberId, member: MemberId, inbox: &Inbox) {
+        let Some(peer) = self.peers.get(&member) else {
+            return;
+        };
+        let dialed: Vec<Rc<Link>> = peer
+            .lanes
+            .iter()
+            .filter_map(|lane| lane.dialed.clone())
+            .collect();
+        for link in dialed {
+            link.close();
+            self.closed(own, &link, inbox);
+        }
+    }
+
+    /// Forgets a member and ends its connections. Drop the returned peer while nothing is borrowed.
+    pub(super) fn forget(&mut self, member: MemberId) -> Option<Peer> {
+        let peer = self.peers.remove(&member)?;
+        for link in peer.links() {
+            link.close();
+        }
+        Some(peer)
+    }
+}
+
+impl Peer {
+    fn new(own: MemberId, shard: ShardId, id: MemberId) -> Peer {
+        Peer {
+            meters: PeerMeters::new(own, id, shard),
+            urls: None,
+            dialers: Vec::new(),
+            lanes: Default::default(),
+            lost: Rc::default(),
+            is_dirty: false,
+        }
+    }
+
+    fn links(&self) -> impl Iterator<Item = &Rc<Link>> {
+        self.lanes.iter().flat_map(Lane::links)
+    }
+
+    /// Marks the connections that come from the known incarnation of the member. Connections of an unknown peer never
+    /// do: any program could have made the id up, and one message is enough for its incarnation to be stored.
+    fn judge_links(&self, peer_incarnations: &PeerIncarnations) {
+        for link in self.links() {
+            let terms = &link.terms;
+            let known = peer_incarnations.know(terms.peer, terms.incarnation);
+            link.known.set(known && self.urls.is_some());
+        }
+    }
+
+    /// Removes the connections that must not stay beside one with these terms.
+    fn drop_outranked(&mut self, own: MemberId, terms: &LinkTerms, inbox: &Inbox) {
+        for path in Path::ALL {
+            for dialed in [false, true] {
+                let lane = &mut self.lanes[lane_of(path)];
+                let slot = lane.slot(dialed);
+                let Some(link) = slot.take_if(|held| terms.outranks(&held.terms)) else {
+                    continue;
+                };
+                lane.choose(path, own < terms.peer);
+                link.close();
+                if link.in_use.replace(false) {
+                    self.tell_lost(terms.peer, path, inbox);
+                }
+            }
+        }
+    }
+
+    /// Reports a lost connection to the shard, once until the next message.
+    fn tell_lost(&mut self, member: MemberId, path: Path, inbox: &Inbox) {
+        if path != Path::Bulk && !self.lost.replace(true) {
+            inbox.push_own(TransportEvent::Disconnected(member));
+        }
+    }
+}
+
+/// Logged refusals, so that each is logged once and not at each attempt.
+#[derive(Default)]
+pub(super) struct Complaints(VecDeque<(Option<MemberId>, String)>);
+
+impl Complaints {
+    /// Returns whether this was not logged yet for this member, or for unknown peers.
+    pub(super) fn is_new(&mut self, member: Option<MemberId>, what: String) -> bool {
+        let complaint = (member, what);
+        if self.0.contains(&complaint) {
+            return false;
+        }
+        if self.0.len() >= PEER_COMPLAINTS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(complaint);
+        true
+    }
+
+    /// Forgets what was logged about a member that accepts connections now. One that refuses them may still connect to
+    /// this member, again and again.
+    fn settled(&mut self, member: MemberId, dialed: bool) {
+        if dialed {
+            self.0.retain(|(of, _)| *of != Some(member));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a refusal is new once, until its member accepts a connection, and the number of remembered ones is bounded.
+    #[test]
+    fn complaints() {
+        let mut complaints = Complaints::default();
+        let member = Some(MemberId(1));
+        assert!(complaints.is_new(member, "refused".into()));
+        assert!(!complaints.is_new(member, "refused".into()));
+        assert!(complaints.is_new(member, "timed out".into()));
+        assert!(complaints.is_new(None, "refused".into()));
+        complaints.settled(MemberId(1), false);
+        assert!(!complaints.is_new(member, "refused".into()));
+        complaints.settled(MemberId(1), true);
+        assert!(complaints.is_new(member, "refused".into()));
+        assert!(!complaints.is_new(None, "refused".into()));
+        for number in 0..PEER_COMPLAINTS_MAX {
+            assert!(complaints.is_new(None, number.to_string()));
+        }
+        assert_eq!(complaints.0.len(), PEER_COMPLAINTS_MAX);
+        assert!(complaints.is_new(None, "refused".into()));
+    }
+}

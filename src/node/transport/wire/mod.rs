@@ -1,0 +1,346 @@
+//! Messages between members as bytes: an archive for each kind of message.
+//!
+//! Owns the schema of the archives: mirrors of types of the layers below, which know no wire. Those may change, a
+//! released mirror never does, because an archive has no schema evolution. Forwarded writes and their responses have
+//! mirrors only in version 1 (`request`, `response`), for members of the first release; since version 2 they are etcd's
+//! messages (`forward`). Records of an append travel behind the archive as they lie in the log, without being encoded
+//! again. Nothing that was received is used before checksum, structure and meaning were checked. A message that does
+//! not hold is an error, never a panic.
+
+mod checkpoint;
+mod forward;
+mod raft;
+mod request;
+mod response;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_engine::base::{Index, ShardId};
+use kontiki_engine::frame::{
+    AccessError, EncodeError, Frame, FrameEncoder, FrameLabel, PageBuffer, RECORD_HEADER_BYTES,
+    Record, RecordError, access,
+};
+use kontiki_engine::raft::Body;
+use kontiki_engine::shard::event::{
+    MembershipRequest, PeerMessage, Refusal, Response, WriteRequest,
+};
+use kontiki_etcd::api::forward::Unreadable;
+use rkyv::{Archive, Serialize};
+
+use self::request::Request;
+use self::response::{Answer, Header, Member};
+
+/// Lowest and highest version of the protocol that this program speaks.
+pub const PROTOCOL_VERSIONS: (u8, u8) = (1, 2);
+
+/// First version that forwards writes as etcd's messages, and names the term of a forward.
+const VERSION_OF_MESSAGES: u8 = 2;
+/// Transactions inside each other that members with version 1 read.
+const VERSION_1_NESTING_MAX: usize = 60;
+
+// Kinds of frames. Numbers are never used again for something else.
+
+const KIND_RAFT: u8 = 1;
+const KIND_INTRODUCE: u8 = 2;
+const KIND_FORWARD: u8 = 3;
+const KIND_FORWARDED: u8 = 4;
+const KIND_CHECKPOINT_OFFER: u8 = 5;
+const KIND_CHECKPOINT_BLOCK: u8 = 6;
+const KIND_CHECKPOINT_POSITION: u8 = 7;
+const KIND_USER_FORWARD: u8 = 8;
+
+/// A client's write on its way to the leader, in version 1.
+#[derive(Archive, Serialize)]
+struct Forward {
+    request: u64,
+    patience_nanos: u64,
+    body: Request,
+}
+
+/// Response to a [`Forward`].
+#[derive(Archive, Serialize)]
+struct Forwarded {
+    request: u64,
+    index: u64,
+    header: Header,
+    answer: Answer,
+}
+
+/// Error of a frame that is no message. Its connection is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WireError {
+    /// The version is not the one of the greeting.
+    #[error("a frame of protocol version {0} on a connection of another one")]
+    Version(u8),
+    /// The shard is not the one of the connection.
+    #[error("a frame of shard {0} on a connection of another one")]
+    Shard(ShardId),
+    /// This version has no such kind.
+    #[error("frames of kind {0} are not known")]
+    Kind(u8),
+    /// The structure of the archive is invalid.
+    #[error(transparent)]
+    Archive(#[from] AccessError),
+    /// The bytes after the archive are not what the message names.
+    #[error("a message of {expected} records came with other bytes than those")]
+    Attachment {
+        /// Records that the message names.
+        expected: u64,
+    },
+    /// The bytes after the archive are no records.
+    #[error(transparent)]
+    Record(#[from] RecordError),
+    /// A block of a checkpoint has too few or too many bytes.
+    #[error("a block of a checkpoint with {0} bytes")]
+    BlockSize(usize),
+    /// No member forwards a request of this kind.
+    #[error("a forwarded request of a kind that no member forwards")]
+    NotForwarded,
+    /// No member forwards this path or message.
+    #[error(transparent)]
+    Unreadable(#[from] Unreadable),
+    /// A name or URL is not UTF-8.
+    #[error("a name or URL is not UTF-8")]
+    Text,
+    /// A run of entries of one term is empty.
+    #[error("an append with an empty run of entries")]
+    EmptyRun,
+    /// A term, an index or a count is higher than any can be.
+    #[error("a term, an index or a count of {0}, which nothing can have reached")]
+    Number(u64),
+}
+
+/// Appends the frame of `message` to `buffer`, without the bytes of [`attachment`], which follow it. Returns the size
+/// of the whole frame.
+///
+/// A response that is too large for a frame becomes a refusal, so that its client gets one.
+///
+/// # Errors
+/// The message fits into no frame. `buffer` is unchanged.
+pub fn encode(
+    encoder: &mut FrameEncoder,
+    version: u8,
+    shard: ShardId,
+    message: &PeerMessage,
+    buffer: &mut PageBuffer,
+) -> Result<usize, EncodeError> {
+    let label = |kind| FrameLabel {
+        version,
+        kind,
+        shard,
+    };
+    match message {
+        PeerMessage::Raft { message, records } => {
+            let body = raft::Message::from(message);
+            encoder.frame(label(KIND_RAFT), &body, records, buffer)
+        }
+        PeerMessage::Introduce(member) => {
+            let body = Member::from(member);
+            encoder.frame(label(KIND_INTRODUCE), &body, &[], buffer)
+        }
+        PeerMessage::Forward {
+            request,
+            patience,
+            term,
+            user,
+            body,
+        } if version >= VERSION_OF_MESSAGES => {
+            let body = forward::Forward::new(*request, *patience, *term, body);
+            let Some(user) = user else {
+                return encoder.frame(label(KIND_FORWARD), &body, &[], buffer);
+            };
+            let body = forward::UserForward::new(body, user);
+            encoder.frame(label(KIND_USER_FORWARD), &body, &[], buffer)
+        }
+        // Members name a term only where all of them speak version 2. Without it the leader could not keep its promise.
+        PeerMessage::Forward { term: Some(_), .. } | PeerMessage::Forward { user: Some(_), .. } => {
+            Err(EncodeError::Body)
+        }
+        // Version 1 has no such request, and the leader would refuse it as long as a member speaks version 1.
+        PeerMessage::Forward {
+            body:
+                WriteRequest::Lease(_)
+                | WriteRequest::Auth(_)
+                | WriteRequest::Downgrade(_)
+                | WriteRequest::CatchUp(_)
+                | WriteRequest::Membership(MembershipRequest::Replace { .. }),
+            ..
+        } => Err(EncodeError::Body),
+        // Its receiver would take the connection for broken.
+        PeerMessage::Forward {
+            body: WriteRequest::Txn(txn),
+            ..
+        } if !request::nests_at_most(txn, VERSION_1_NESTING_MAX) => Err(EncodeError::Body),
+        PeerMessage::Forward {
+            request,
+            patience,
+            term: None,
+            user: None,
+            body,
+        } => {
+            let body = Forward {
+                request: *request,
+                patience_nanos: u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX),
+                body: body.into(),
+            };
+            encoder.frame(label(KIND_FORWARD), &body, &[], buffer)
+        }
+        PeerMessage::Forwarded {
+            request,
+            index,
+            header,
+            result,
+        } => {
+            let mut encode = |result: &Result<Response, Refusal>| {
+                if version >= VERSION_OF_MESSAGES {
+                    let body = forward::Forwarded::new(*request, *index, header, result);
+                    return encoder.frame(label(KIND_FORWARDED), &body, &[], buffer);
+                }
+                let body = Forwarded {
+                    request: *request,
+                    index: index.0,
+                    header: header.into(),
+                    answer: result.into(),
+                };
+                encoder.frame(label(KIND_FORWARDED), &body, &[], buffer)
+            };
+            match encode(result) {
+                // The write may have happened, and only this refusal says so.
+                Err(EncodeError::TooLarge { .. }) => encode(&Err(Refusal::TimedOut)),
+                result => result,
+            }
+        }
+        PeerMessage::CheckpointOffer {
+            term,
+            attempt,
+            id,
+            size_bytes,
+        } => {
+            let body = checkpoint::Offer::new(*term, *attempt, *id, *size_bytes);
+            encoder.frame(label(KIND_CHECKPOINT_OFFER), &body, &[], buffer)
+        }
+        PeerMessage::CheckpointBlock {
+            term,
+            attempt,
+            id,
+            block,
+        } => {
+            let body = checkpoint::Block::new(*term, *attempt, *id, block);
+            let attachment = attachment(message);
+            encoder.frame(label(KIND_CHECKPOINT_BLOCK), &body, attachment, buffer)
+        }
+        PeerMessage::CheckpointPosition {
+            term,
+            attempt,
+            position,
+        } => {
+            let body = checkpoint::Position::new(*term, *attempt, *position);
+            encoder.frame(label(KIND_CHECKPOINT_POSITION), &body, &[], buffer)
+        }
+    }
+}
+
+/// Returns the bytes that follow the archive of `message`, in this order.
+#[must_use]
+pub fn attachment(message: &PeerMessage) -> &[Bytes] {
+    match message {
+        PeerMessage::Raft { records, .. } => records,
+        PeerMessage::CheckpointBlock { block, .. } => std::slice::from_ref(&block.bytes),
+        PeerMessage::Introduce(_)
+        | PeerMessage::Forward { .. }
+        | PeerMessage::Forwarded { .. }
+        | PeerMessage::CheckpointOffer { .. }
+        | PeerMessage::CheckpointPosition { .. } => &[],
+    }
+}
+
+/// Returns the message of a frame, on a connection of this version and shard.
+///
+/// # Errors
+/// [`WireError`] names the reason.
+pub fn decode(frame: &Frame, version: u8, shard: ShardId) -> Result<PeerMessage, WireError> {
+    if frame.header.version != version {
+        return Err(WireError::Version(frame.header.version));
+    }
+    if frame.header.shard != shard {
+        return Err(WireError::Shard(frame.header.shard));
+    }
+    let may_have_more = matches!(frame.header.kind, KIND_RAFT | KIND_CHECKPOINT_BLOCK);
+    if !may_have_more && !frame.attachment.is_empty() {
+        return Err(WireError::Attachment { expected: 0 });
+    }
+    match frame.header.kind {
+        KIND_RAFT => decode_raft(frame),
+        KIND_INTRODUCE => {
+            let member = access::<Member>(&frame.archive)?;
+            Ok(PeerMessage::Introduce(member.try_into()?))
+        }
+        KIND_FORWARD if version >= VERSION_OF_MESSAGES => forward::Forward::decode(&frame.archive),
+        KIND_USER_FORWARD if version >= VERSION_OF_MESSAGES => {
+            forward::UserForward::decode(&frame.archive)
+        }
+        KIND_FORWARD => {
+            let forward = access::<Forward>(&frame.archive)?;
+            Ok(PeerMessage::Forward {
+                request: forward.request.to_native(),
+                patience: Duration::from_nanos(forward.patience_nanos.to_native()),
+                term: None,
+                user: None,
+                body: (&forward.body).try_into()?,
+            })
+        }
+        KIND_FORWARDED if version >= VERSION_OF_MESSAGES => {
+            forward::Forwarded::decode(&frame.archive)
+        }
+        KIND_FORWARDED => {
+            let forwarded = access::<Forwarded>(&frame.archive)?;
+            Ok(PeerMessage::Forwarded {
+                request: forwarded.request.to_native(),
+                index: Index(forwarded.index.to_native()),
+                header: (&forwarded.header).into(),
+                result: (&forwarded.answer).try_into()?,
+            })
+        }
+        KIND_CHECKPOINT_OFFER => Ok(access::<checkpoint::Offer>(&frame.archive)?.message()),
+        KIND_CHECKPOINT_BLOCK => {
+            access::<checkpoint::Block>(&frame.archive)?.message(&frame.attachment)
+        }
+        KIND_CHECKPOINT_POSITION => Ok(access::<checkpoint::Position>(&frame.archive)?.message()),
+        unknown => Err(WireError::Kind(unknown)),
+    }
+}
+
+fn decode_raft(frame: &Frame) -> Result<PeerMessage, WireError> {
+    let message: kontiki_engine::raft::Message =
+        access::<raft::Message>(&frame.archive)?.try_into()?;
+    let expected = match &message.body {
+        Body::Append(append) => append.entries.count(),
+        _ => 0,
+    };
+    Ok(PeerMessage::Raft {
+        records: split_records(&frame.attachment, expected)?,
+        message,
+    })
+}
+
+/// Splits `bytes` into as many records as expected.
+fn split_records(bytes: &Bytes, expected: u64) -> Result<Vec<Bytes>, WireError> {
+    // Checked before memory is taken: no record is smaller than its header.
+    let count = usize::try_from(expected)
+        .ok()
+        .filter(|count| *count <= bytes.len() / RECORD_HEADER_BYTES)
+        .ok_or(WireError::Attachment { expected })?;
+    let mut records = Vec::with_capacity(count);
+    let mut rest = &bytes[..];
+    while !rest.is_empty() && records.len() < count {
+        let (record, after) = Record::parse(rest)?;
+        records.push(bytes.slice_ref(record.bytes));
+        rest = after;
+    }
+    if records.len() == count && rest.is_empty() {
+        Ok(records)
+    } else {
+        Err(WireError::Attachment { expected })
+    }
+}
