@@ -6,5 +6,14 @@
 pub use kontiki_cli::{local_cluster, read_mode};
 pub use kontiki_engine::{base, checkpoint, frame, keyspace, raft, shard, wal};
 pub use kontiki_etcd::{api, backup};
-pub use kontiki_node::{config, logging, rpc, runtime, server, transport};
+pub use kontiki_node::{config, logging, rpc, server, transport};
 pub use kontiki_sim as sim;
+
+/// The node's modules `io`, `datadir`, `driver` and `tls`, under one name.
+pub mod runtime {
+    pub use kontiki_node::datadir::{self as disk, survey};
+    pub use kontiki_node::driver::*;
+    pub use kontiki_node::io::*;
+    pub use kontiki_node::tls::{self, access};
+    pub use kontiki_node::transport::peer_socket;
+}

@@ -22,7 +22,9 @@ const LEVELS: &[(&str, &[&[&str]])] = &[
     (
         "node",
         &[
-            &["runtime"],
+            &["io"],
+            &["datadir"],
+            &["driver", "tls"],
             &["config", "rpc", "transport"],
             &["logging"],
             &["server"],
@@ -53,7 +55,11 @@ const IMPURE: &[&str] = &[
 /// Dependencies that only some places of their crate may name.
 const OWNERS: &[(&str, &str, &[&str])] = &[
     ("engine", "fastrand", &["base/"]),
-    ("node", "glommio", &["runtime/"]),
+    (
+        "node",
+        "glommio",
+        &["io/", "datadir/", "transport/peer_socket.rs"],
+    ),
     ("node", "hyper", &["rpc/"]),
     ("node", "kontiki_http2", &["rpc/"]),
 ];

@@ -19,7 +19,7 @@ use kontiki_engine::base::{HardState, Incarnation, Index, Instant, MemberId, Ter
 use kontiki_engine::raft::{
     Body, Config, LogTerms, Membership, Message, Output, Raft, Role, Windows,
 };
-use kontiki_node::runtime::clock::Clock;
+use kontiki_node::io::clock::Clock;
 use raft::eraftpb;
 use raft::storage::MemStorage;
 use raft::{RawNode, StateRole};

@@ -21,7 +21,7 @@ use kontiki_node::config::{
     LOCAL_CLUSTER, LocalClusterInvocation, MemoryPlan, READ_MODE, RESTORE, ReadModeInvocation,
     RestoreInvocation,
 };
-use kontiki_node::runtime::systemd;
+use kontiki_node::io::systemd;
 use kontiki_node::{logging, server};
 
 /// Word for the command that shows what a data directory holds.

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 use kontiki_node::config::{ConfigError, LocalCluster, LocalMember, LocalShape};
-use kontiki_node::runtime::clock::Clock;
-use kontiki_node::runtime::placement::{self, CoreRequest, PlacementError};
-use kontiki_node::runtime::tls::{ClientFiles, SelfSigned, TlsError};
+use kontiki_node::io::clock::Clock;
+use kontiki_node::io::placement::{self, CoreRequest, PlacementError};
+use kontiki_node::tls::{ClientFiles, SelfSigned, TlsError};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use signal_hook::consts::signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;

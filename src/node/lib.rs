@@ -7,7 +7,9 @@
 //! server                     starts and stops everything, in order
 //! logging                    log lines as etcd writes them
 //! config   rpc   transport   flags | connections of clients | connections of members
-//! runtime                    pinned cores, mailboxes, mapped files, clock
+//! driver   tls               turns of a shard on its core | certificates and handshakes
+//! datadir                    identity, log and checkpoints as files
+//! io                         pinned cores, mailboxes, sockets, clock
 //! ```
 
 pub mod server;
@@ -18,4 +20,9 @@ pub mod config;
 pub mod rpc;
 pub mod transport;
 
-pub mod runtime;
+pub mod driver;
+pub mod tls;
+
+pub mod datadir;
+
+pub mod io;

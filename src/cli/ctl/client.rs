@@ -11,8 +11,8 @@ use kontiki_etcd::api::pb::Message;
 use kontiki_etcd::api::pb::etcdserverpb::{AuthenticateRequest, MemberListRequest};
 use kontiki_etcd::api::status::{self, Code};
 use kontiki_node::config::{ClientAccess, Url};
+use kontiki_node::io::clock::Clock;
 use kontiki_node::rpc::client::{self, Channel, ChannelSettings, ClientError, KeepAlive};
-use kontiki_node::runtime::clock::Clock;
 
 use super::calls::Request;
 use super::failure::{Failure, Outcome, has_status, is_transient};

@@ -8,9 +8,9 @@ use clap::builder::BoolishValueParser;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Args, Command, Parser};
 use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError};
+use kontiki_node::io::dns::Resolver;
 use kontiki_node::rpc::client::KeepAlive;
-use kontiki_node::runtime::dns::Resolver;
-use kontiki_node::runtime::tls::ClientFiles;
+use kontiki_node::tls::ClientFiles;
 
 use super::client::{Client, Settings};
 use super::failure::{Failure, Outcome};

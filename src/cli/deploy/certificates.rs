@@ -8,9 +8,9 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kontiki_node::runtime::clock;
-use kontiki_node::runtime::disk::directory::replace_file;
-use kontiki_node::runtime::tls::ClientFiles;
+use kontiki_node::datadir::directory::replace_file;
+use kontiki_node::io::clock;
+use kontiki_node::tls::ClientFiles;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,

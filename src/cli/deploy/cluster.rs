@@ -7,9 +7,9 @@ use kontiki_etcd::api::pb::Message;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, Member};
 use kontiki_etcd::api::status::Code;
 use kontiki_node::config::{ClientAccess, Url};
+use kontiki_node::io::clock::Clock;
 use kontiki_node::rpc::client::{ClientError, Remote, page};
-use kontiki_node::runtime::clock::Clock;
-use kontiki_node::runtime::tls::ClientFiles;
+use kontiki_node::tls::ClientFiles;
 
 use super::error::Error;
 use super::inventory::{Host, Inventory};

@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
+use kontiki_node::datadir::directory::DirectoryError;
 use kontiki_node::rpc::client::ClientError;
-use kontiki_node::runtime::disk::directory::DirectoryError;
 
 use super::inventory::Fault;
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use kontiki_node::runtime::clock::Clock;
+use kontiki_node::io::clock::Clock;
 
 use super::finding::Finding;
 

@@ -37,7 +37,7 @@ pub(super) fn check(machine: &Machine) -> Vec<Finding> {
 
 /// Runs the checks of a starting member in this process.
 pub(super) fn io_uring() -> Finding {
-    match kontiki_node::runtime::preflight::check() {
+    match kontiki_node::io::preflight::check() {
         Ok(_) => Finding::good("io_uring", "has all operations, and enough locked memory"),
         Err(error) => Finding::new("io_uring", Verdict::Failure, error.to_string()),
     }

@@ -13,7 +13,7 @@ use std::process::ExitStatus;
 use histogram::Histogram;
 use kontiki_engine::base::advice::{Advice, Latencies, TAIL, USUAL};
 use kontiki_node::config::{Url, UrlFault};
-use kontiki_node::runtime::tls::ClientFiles;
+use kontiki_node::tls::ClientFiles;
 
 use crate::command::say;
 

@@ -5,7 +5,7 @@ use std::net::{TcpStream, ToSocketAddrs as _};
 
 use kontiki_engine::base::limits::{CLIENT_CALL_TIME_MAX, CLIENT_CONNECT_TIME_MAX};
 use kontiki_node::config::Url;
-use kontiki_node::runtime::tls::ClientFiles;
+use kontiki_node::tls::ClientFiles;
 use rustls::{ClientConnection, StreamOwned};
 
 const PAGE_SIZE_BYTES_MAX: u64 = 16 << 20;

@@ -48,8 +48,8 @@ pub use restore::{RESTORE, RestoreCommand, RestoreInvocation, parse_restore};
 use sources::Settings;
 pub use value::{Kind, Value, ValueError};
 
-pub use crate::runtime::access::{ClientAccess, Login};
-pub use crate::runtime::tls::{TlsSettings, TlsVersion};
+pub use crate::tls::access::{ClientAccess, Login};
+pub use crate::tls::{TlsSettings, TlsVersion};
 
 /// Settings of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]

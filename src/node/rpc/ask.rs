@@ -9,7 +9,7 @@ use kontiki_engine::base::ShardId;
 use kontiki_engine::shard::event::{Answer, Caller, Header, Refusal, Request, Response};
 
 use super::edge::Edge;
-use crate::runtime::router::Session;
+use crate::driver::router::Session;
 
 /// Way to the shard for one question after the other.
 pub(super) struct ShardClient {

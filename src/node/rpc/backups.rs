@@ -21,9 +21,9 @@ use kontiki_etcd::backup::export::{Archive, ExportError};
 use kontiki_etcd::backup::hash::HashError;
 use sha2::{Digest, Sha256};
 
-use crate::runtime::background::spawn_background;
-use crate::runtime::disk::checkpoint::{PacedFile, open_shared};
-use crate::runtime::mailbox::{Receiver, Sender, mailbox};
+use crate::datadir::checkpoint::{PacedFile, open_shared};
+use crate::io::background::spawn_background;
+use crate::io::mailbox::{Receiver, Sender, mailbox};
 
 /// Memory for the messages of one call.
 pub(super) const BACKUP_HELD_BYTES: u64 =

@@ -18,7 +18,7 @@ use super::gateway::{Pieces, RequestBody};
 use super::grpc::{Assembler, PageFields};
 use super::pages::{Pages, Reply};
 use super::recipes::Handle;
-use crate::runtime::mailbox::Receiver;
+use crate::io::mailbox::Receiver;
 
 /// Call from the head of its request to the end of its response.
 pub(super) struct Call {

@@ -25,9 +25,9 @@ use kontiki_http2::{Closed, Fields};
 pub use self::channel::{Channel, ChannelSettings, KeepAlive};
 use self::line::{Line, time_left};
 use super::grpc;
-use crate::runtime::access::ClientAccess;
-use crate::runtime::clock::Clock;
-use crate::runtime::tls::TlsError;
+use crate::io::clock::Clock;
+use crate::tls::TlsError;
+use crate::tls::access::ClientAccess;
 
 /// Largest HTTP response, such as that of `/metrics`.
 const PAGE_BYTES_MAX: usize = 16 << 20;

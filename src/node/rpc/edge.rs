@@ -34,11 +34,8 @@ use super::counters::{EdgeCounters, Stages, count};
 use super::metrics::Metrics;
 use super::recipes::Recipes;
 use super::watches::Watches;
-use crate::runtime::demand::Demand;
-use crate::runtime::{
-    self,
-    router::{Router, Session},
-};
+use crate::driver::demand::Demand;
+use crate::driver::router::{Router, Session};
 
 /// Executions above which etcd's metrics call a write or a read slow.
 const SLOW_WRITE: Duration = Duration::from_millis(100);
@@ -57,7 +54,7 @@ pub trait Clock {
 }
 
 /// The clock of the core this runs on.
-pub struct CoreClock(pub runtime::clock::Clock);
+pub struct CoreClock(pub crate::io::clock::Clock);
 
 impl Clock for CoreClock {
     fn now(&self) -> Instant {
@@ -65,11 +62,11 @@ impl Clock for CoreClock {
     }
 
     fn wall(&self) -> Duration {
-        runtime::clock::wall()
+        crate::io::clock::wall()
     }
 
     fn sleep(&self, span: Duration) -> Pin<Box<dyn Future<Output = ()>>> {
-        Box::pin(runtime::executor::sleep(span))
+        Box::pin(crate::io::executor::sleep(span))
     }
 }
 

@@ -19,7 +19,7 @@ use self::exchange::Exchange;
 use super::edge::{Edge, Held, Share};
 use super::http::Page;
 use super::pages::{PageRequest, Reply};
-use crate::runtime::pool::Pool;
+use crate::io::pool::Pool;
 
 static CONVERTING: Pool = Pool::new("json");
 

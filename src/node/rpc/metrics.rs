@@ -1,6 +1,6 @@
 //! The page `/metrics`. Names that begin with `kontiki_` are ours; all others have etcd's labels and meanings.
 //!
-//! A background thread makes the page of the shard's figures, the counters of all cores, and `runtime::meters`.
+//! A background thread makes the page of the shard's figures, the counters of all cores, and `io::meters`.
 
 mod calls;
 mod process;
@@ -23,8 +23,8 @@ use prometheus::{HistogramOpts, HistogramVec, TextEncoder};
 use self::calls::CallSeries;
 pub(super) use self::rare::RARE;
 use super::counters::{Counter, EdgeCounters};
-use crate::runtime::meters::{METERS, register};
-use crate::runtime::stats::CoreStats;
+use crate::io::meters::{METERS, register};
+use crate::io::stats::CoreStats;
 
 const CALL_LABELS: [&str; 3] = ["grpc_method", "grpc_service", "grpc_type"];
 

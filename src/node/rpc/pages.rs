@@ -17,7 +17,7 @@ use super::edge::Edge;
 use super::gateway::{self, Pieces, RequestBody};
 use super::http::{self, Check, Page, Route};
 use super::metrics::RARE;
-use crate::runtime::pool::Pool;
+use crate::io::pool::Pool;
 
 static SCRAPES: Pool = Pool::new("metrics");
 

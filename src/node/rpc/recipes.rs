@@ -36,7 +36,7 @@ use kontiki_etcd::api::{form, forward};
 use super::ask::ShardClient;
 use super::edge::Edge;
 use super::watches::{Inbox, Output};
-use crate::runtime::router::Doorbell;
+use crate::driver::router::Doorbell;
 
 /// The recipes of a core.
 #[derive(Default)]

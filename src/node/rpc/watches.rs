@@ -41,8 +41,8 @@ use self::index::Index;
 pub use self::serve::serve_watches;
 use self::stream::{Encoded, Stream, Unread};
 use super::edge::{Edge, Share};
-use crate::runtime::demand::Demand;
-use crate::runtime::router::{Router, Session};
+use crate::driver::demand::Demand;
+use crate::driver::router::{Router, Session};
 
 /// Time that a question of a watch may take. There is always an answer before.
 const PATIENCE: Duration = Duration::from_secs(60);

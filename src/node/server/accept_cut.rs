@@ -12,8 +12,8 @@ use kontiki_engine::raft::Position;
 
 use super::offline::{Loss, Member, OfflineError};
 use crate::config::Config;
-use crate::runtime::disk::cut::{CutError, cut_log, record_cut, remove_checkpoints};
-use crate::runtime::disk::known::{self, KnownError};
+use crate::datadir::cut::{CutError, cut_log, record_cut, remove_checkpoints};
+use crate::datadir::known::{self, KnownError};
 
 /// Error of the command.
 #[derive(Debug, thiserror::Error)]

@@ -14,11 +14,11 @@ use super::discovery::discover;
 use super::join::{Place, cluster_of_others, find_place};
 use super::{JoinFailure, ServerError};
 use crate::config::{self, ClusterState, Config, Founding, Url};
-use crate::runtime::disk::begun;
-use crate::runtime::disk::directory::{DataDirectory, files_in};
-use crate::runtime::disk::identity::{self, FirstMember, Identity};
-use crate::runtime::disk::known::{self, KnownError};
-use crate::runtime::tls::Tls;
+use crate::datadir::begun;
+use crate::datadir::directory::{DataDirectory, files_in};
+use crate::datadir::identity::{self, FirstMember, Identity};
+use crate::datadir::known::{self, KnownError};
+use crate::tls::Tls;
 use crate::transport::join::ListedMember;
 
 /// Loads the identity of a data directory, or creates one in an empty directory. Returns it with the members that a

@@ -15,8 +15,8 @@ use kontiki_etcd::api::status::Code;
 
 use super::birth::texts;
 use crate::config::{self, ClientAccess, Config, ConfigError, Discovery, Founding, Url};
+use crate::io::dns::Resolver;
 use crate::rpc::client::{ClientError, Remote};
-use crate::runtime::dns::Resolver;
 
 /// Pause between two looks at the registered members.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);

@@ -19,10 +19,8 @@ use kontiki_engine::checkpoint::CheckpointId;
 use super::offline::{Member, OfflineError};
 use super::restore::{FirstState, NewMember, RestoreError};
 use crate::config::{Config, Founding};
-use crate::runtime::disk::directory::{
-    DataDirectory, DirectoryError, replace_file, sync_directory,
-};
-use crate::runtime::disk::identity::{self, IdentityError};
+use crate::datadir::directory::{DataDirectory, DirectoryError, replace_file, sync_directory};
+use crate::datadir::identity::{self, IdentityError};
 
 /// Directory of a new cluster that is decided and not in place yet.
 pub(super) const DECIDED: &str = "new-cluster";

@@ -12,9 +12,9 @@ use kontiki_engine::shard::PrefixError;
 
 use super::birth::texts;
 use crate::config::{Config, Founding};
-use crate::runtime::clock::Clock;
-use crate::runtime::executor::{self, ExecutorError, sleep};
-use crate::runtime::tls::Tls;
+use crate::io::clock::Clock;
+use crate::io::executor::{self, ExecutorError, sleep};
+use crate::tls::Tls;
 use crate::transport::join::{ClusterView, ask};
 
 /// Default of `--initial-cluster-token`. `etcdctl member add` does not print the token, so a new member of any cluster

@@ -9,7 +9,7 @@ use kontiki_engine::base::limits::MIB;
 use kontiki_engine::shard::Prefixes;
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::disk::directory::{DirectoryError, replace_file};
+use crate::datadir::directory::{DirectoryError, replace_file};
 
 pub(super) const FILE: &str = "manifest.json";
 

@@ -10,9 +10,9 @@ use kontiki_engine::base::ShardId;
 
 use super::ServerError;
 use super::birth::is_alone;
-use crate::runtime::disk::begun;
-use crate::runtime::disk::directory::{DataDirectory, replace_file};
-use crate::runtime::disk::identity::{self, Identity};
+use crate::datadir::begun;
+use crate::datadir::directory::{DataDirectory, replace_file};
+use crate::datadir::identity::{self, Identity};
 
 /// File in the data directory that says where the log was at the last start.
 const LOG_PLACE: &str = "log-place";

@@ -14,10 +14,10 @@ use kontiki_engine::wal::{Cut, Damage, Geometry, LogIdentity, Outcome, Recovered
 
 use super::birth;
 use crate::config::Config;
-use crate::runtime::disk::checkpoint::{Unusable, load_newest};
-use crate::runtime::disk::directory::{DataDirectory, DirectoryError};
-use crate::runtime::disk::identity::{self, Identity, IdentityError};
-use crate::runtime::survey::{Survey, SurveyError, read_log, survey};
+use crate::datadir::checkpoint::{Unusable, load_newest};
+use crate::datadir::directory::{DataDirectory, DirectoryError};
+use crate::datadir::identity::{self, Identity, IdentityError};
+use crate::datadir::survey::{Survey, SurveyError, read_log, survey};
 
 /// The data of a member cannot be read.
 #[derive(Debug, thiserror::Error)]

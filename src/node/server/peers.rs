@@ -10,12 +10,12 @@ use kontiki_engine::base::{Instant, MemberId};
 use kontiki_engine::shard::Settings;
 use kontiki_engine::shard::event::{Admission, PeerMessage};
 
-use crate::runtime::clock::Clock;
-use crate::runtime::disk::identity::FirstMember;
-use crate::runtime::group::{PeerEvent, Peers};
-use crate::runtime::mailbox::{Receiver, Sender};
-use crate::runtime::net::Listener;
-use crate::runtime::tls::Tls;
+use crate::datadir::identity::FirstMember;
+use crate::driver::group::{PeerEvent, Peers};
+use crate::io::clock::Clock;
+use crate::io::mailbox::{Receiver, Sender};
+use crate::io::net::Listener;
+use crate::tls::Tls;
 use crate::transport::{Arrival, Transport, TransportConfig, TransportEvent, TransportStats};
 
 /// A shard's part of the peer port. Only the root shard has listeners.

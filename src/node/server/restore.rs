@@ -27,10 +27,10 @@ use super::ServerError;
 use super::birth::{self, texts};
 use super::manifest::{self, Manifest};
 use crate::config::{Founding, RestoreCommand};
-use crate::runtime::disk::checkpoint::PacedFile;
-use crate::runtime::disk::checkpoint::store_received;
-use crate::runtime::disk::directory::{DataDirectory, DirectoryError};
-use crate::runtime::disk::identity::Identity;
+use crate::datadir::checkpoint::PacedFile;
+use crate::datadir::checkpoint::store_received;
+use crate::datadir::directory::{DataDirectory, DirectoryError};
+use crate::datadir::identity::Identity;
 
 /// Position of the state. A new member without a snapshot has an entry at index 1 of term 1, which is another state.
 pub(super) const FIRST: CheckpointId = CheckpointId {

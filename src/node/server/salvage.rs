@@ -25,9 +25,9 @@ use kontiki_engine::wal::{self, Outcome};
 use super::offline::{Member, OfflineError};
 use super::restore::{FIRST, FirstState, NewMember, RestoreError, refuse_content};
 use crate::config::{Config, Founding};
-use crate::runtime::disk::checkpoint::checkpoints_in;
-use crate::runtime::disk::identity;
-use crate::runtime::survey::{read_log, segment_files};
+use crate::datadir::checkpoint::checkpoints_in;
+use crate::datadir::identity;
+use crate::datadir::survey::{read_log, segment_files};
 
 /// Nothing was salvaged. The log and the checkpoints are as they were.
 #[derive(Debug, thiserror::Error)]

@@ -22,9 +22,9 @@ use kontiki_etcd::api::jwt::Jwt;
 use super::birth::texts;
 use super::{CLUSTER_VERSION, ServerError};
 use crate::config::{AllowList, Config, JwtSettings};
+use crate::datadir::identity::Identity;
+use crate::io::clock;
 use crate::rpc::{Allowed, Backups, EdgeConfig, Metrics, SignedTokens};
-use crate::runtime::clock;
-use crate::runtime::disk::identity::Identity;
 
 /// The shard's settings; `seed` decides its random choices, `known` is what is stored beside its log, and `contacts`
 /// are the members that an empty log gets its first entries from.

@@ -18,20 +18,20 @@ use super::member::{Failure, Shared};
 use super::peers::{self, PeerPort};
 use super::{ServerError, birth, mend, settings};
 use crate::config::Config;
-use crate::runtime::active::open_active;
-use crate::runtime::core::{Ending, ShardCore, Turns};
-use crate::runtime::disk::checkpoint::CheckpointThread;
-use crate::runtime::disk::directory::DataDirectory;
-use crate::runtime::disk::identity::{self, Identity};
-use crate::runtime::disk::log::{LogWriter, WriteMode};
-use crate::runtime::disk::segments::{DiskSettings, DiskThread};
-use crate::runtime::disk::{diverged, workers};
-use crate::runtime::executor::{Queue, Task, spawn_local, timeout};
-use crate::runtime::mailbox::{Receiver, Sender, mailbox};
-use crate::runtime::placement::Core;
-use crate::runtime::recovery::{self, GroupRecord, RecoveryError, ShardPaths, recover};
-use crate::runtime::router::{Doorbell, Outbound, Router};
-use crate::runtime::scrub::{self, Scrubbed};
+use crate::datadir::checkpoint::CheckpointThread;
+use crate::datadir::directory::DataDirectory;
+use crate::datadir::identity::{self, Identity};
+use crate::datadir::log::{LogWriter, WriteMode};
+use crate::datadir::segments::{DiskSettings, DiskThread};
+use crate::datadir::{diverged, workers};
+use crate::driver::active::open_active;
+use crate::driver::core::{Ending, ShardCore, Turns};
+use crate::driver::recovery::{self, GroupRecord, RecoveryError, ShardPaths, recover};
+use crate::driver::router::{Doorbell, Outbound, Router};
+use crate::driver::scrub::{self, Scrubbed};
+use crate::io::executor::{Queue, Task, spawn_local, timeout};
+use crate::io::mailbox::{Receiver, Sender, mailbox};
+use crate::io::placement::Core;
 
 /// Mailbox of a shard for the requests of other cores.
 pub(super) type Requests = Sender<Vec<ClientRequest>>;
@@ -84,7 +84,7 @@ pub(super) fn open(
         identity::check_owner(&paths.log, identity.incarnation)?;
         diverged::set_aside(&paths.log, &paths.checkpoints)?;
         let known = birth::load_known(&paths.log)?;
-        let seed = identity::random_u64().map_err(|source| ServerError::System {
+        let seed = crate::io::random::random_u64().map_err(|source| ServerError::System {
             action: "read random bytes",
             source,
         })?;

@@ -8,10 +8,10 @@ use std::net::IpAddr;
 use futures_rustls::TlsStream;
 use kontiki_engine::base::limits::{HANDSHAKE_SOURCES_MIN, HANDSHAKE_TIME_MAX, HANDSHAKES_MAX};
 
+use crate::io::executor::timeout;
+use crate::io::net::{Accepted, TcpStream};
 use crate::rpc::Edge;
-use crate::runtime::executor::timeout;
-use crate::runtime::net::{Accepted, TcpStream};
-use crate::runtime::tls::Tls;
+use crate::tls::Tls;
 
 /// Handshakes of one core that are under way.
 #[derive(Default)]

@@ -17,9 +17,10 @@ use super::Shared;
 use super::greet::{GreetError, Greeted, complain_of_link, greet};
 use super::hello::Path;
 use super::link::LinkError;
-use crate::runtime::clock::Clock;
-use crate::runtime::executor::{Elapsed, sleep, timeout};
-use crate::runtime::peer_socket::{PeerSocket, resolve};
+use super::peer_socket::PeerSocket;
+use crate::io::clock::Clock;
+use crate::io::dns::resolve;
+use crate::io::executor::{Elapsed, sleep, timeout};
 
 /// Error of an attempt to connect.
 #[derive(Debug, thiserror::Error)]

@@ -16,12 +16,12 @@ use kontiki_engine::shard::event::PeerMessage;
 use super::hello::{HELLO_BYTES, Hello, HelloError, Path, Refusal, Reply};
 use super::join::{self, ClusterView};
 use super::link::{Link, LinkError, LinkTerms};
+use super::peer_socket::{MovingSocket, PeerSocket, Receiver, Sender};
 use super::table::Table;
 use super::{Shared, TransportEvent};
-use crate::runtime::executor::{Elapsed, Queue, spawn_local, timeout};
-use crate::runtime::mailbox;
-use crate::runtime::net::{Accepted, Listener};
-use crate::runtime::peer_socket::{MovingSocket, PeerSocket, Receiver, Sender};
+use crate::io::executor::{Elapsed, Queue, spawn_local, timeout};
+use crate::io::mailbox;
+use crate::io::net::{Accepted, Listener};
 
 /// Error of a greeting.
 #[derive(Debug, thiserror::Error)]

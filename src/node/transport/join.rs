@@ -23,9 +23,10 @@ use kontiki_engine::frame::fields::u32_at;
 use kontiki_engine::shard::event::Admission;
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::executor::{Elapsed, timeout};
-use crate::runtime::peer_socket::{PeerSocket, Sender, resolve};
-use crate::runtime::tls::Tls;
+use super::peer_socket::{PeerSocket, Sender};
+use crate::io::dns::resolve;
+use crate::io::executor::{Elapsed, timeout};
+use crate::tls::Tls;
 
 /// Size of the question, and of the answer's part before the object.
 const HEAD_BYTES: usize = 16;

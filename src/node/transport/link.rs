@@ -21,10 +21,10 @@ use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
 use super::hello::Path;
 use super::inbox::{Credit, Inbox};
 use super::outgoing::{Unsent, Waiting};
+use super::peer_socket::{Receiver, Sender};
 use super::wire::{self, WireError};
 use super::{TransportConfig, TransportEvent};
-use crate::runtime::executor::{Queue, spawn_local, timeout, yield_if_needed};
-use crate::runtime::peer_socket::{Receiver, Sender};
+use crate::io::executor::{Queue, spawn_local, timeout, yield_if_needed};
 
 /// Most received bytes that are copied out of the buffer, so that the buffer is used again.
 const COPIED_OUT_BYTES_MAX: usize = PEER_RECEIVE_BUFFER_BYTES / 8;

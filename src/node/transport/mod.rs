@@ -18,6 +18,7 @@ mod inbox;
 pub mod join;
 mod link;
 pub mod outgoing;
+pub mod peer_socket;
 mod table;
 pub mod wire;
 
@@ -40,11 +41,11 @@ pub use self::greet::Arrival;
 use self::hello::{Own, Path};
 use self::inbox::Inbox;
 use self::table::Table;
-use crate::runtime::clock;
-use crate::runtime::executor::{Queue, Task, spawn_local};
-use crate::runtime::mailbox::{Receiver, Sender};
-use crate::runtime::net::Listener;
-use crate::runtime::tls::Tls;
+use crate::io::clock;
+use crate::io::executor::{Queue, Task, spawn_local};
+use crate::io::mailbox::{Receiver, Sender};
+use crate::io::net::Listener;
+use crate::tls::Tls;
 
 /// Identity of this member, and its timeouts.
 #[derive(Clone, Debug)]

@@ -22,8 +22,8 @@ use super::inbox::Inbox;
 use super::link::{Link, LinkShares, LinkTerms, LongFrame};
 use super::outgoing::{Waiting, path_of};
 use super::{TransportEvent, TransportStats};
-use crate::runtime::executor::Task;
-use crate::runtime::meters::{METERS, PeerMeters};
+use crate::io::executor::Task;
+use crate::io::meters::{METERS, PeerMeters};
 
 /// State of all peers. Never borrowed across a wait or while a task is started.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use clap::Args;
 use kontiki_engine::base::checksum::Crc32c;
 use kontiki_etcd::backup::bbolt::{self, FileError};
 use kontiki_etcd::backup::records::{Record, RecordKey};
-use kontiki_node::runtime::disk::checkpoint::PacedFile;
+use kontiki_node::datadir::checkpoint::PacedFile;
 
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::{Printer, Table, fields, json, size};

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::{Checker, list};
 use crate::config::{ListenUrl, Notice, TlsSettings, TlsVersion, Url, Urls};
-use crate::runtime::tls::SelfSigned;
+use crate::tls::SelfSigned;
 
 /// Longest validity of a self-signed certificate.
 const YEARS_MAX: u64 = 1_000;

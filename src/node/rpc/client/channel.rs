@@ -18,8 +18,8 @@ use rustls::ClientConfig;
 
 use super::line::{Line, time_left};
 use super::{ClientError, ResponseFields, authority};
+use crate::io::clock::Clock;
 use crate::rpc::grpc::{Assembler, field};
-use crate::runtime::clock::Clock;
 
 /// Bytes that a member may send ahead of the caller.
 const WINDOW_BYTES: u32 = 4 << 20;

@@ -12,7 +12,7 @@ use rustls::{ClientConfig, ClientConnection};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::ClientError;
-use crate::runtime::clock::Clock;
+use crate::io::clock::Clock;
 
 /// Bytes of one read.
 const READ_BYTES_MAX: usize = 64 << 10;

@@ -33,6 +33,7 @@ use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_http2::{Closed, Connection, Event, Head, Reason, Settings};
 use slab::Slab;
 
+use crate::driver::router::Session;
 use crate::rpc::call::{Body, Call, Paging, Question, State, Stream};
 use crate::rpc::counters::{Stages, count};
 use crate::rpc::edge::{Edge, Share};
@@ -40,7 +41,6 @@ use crate::rpc::grpc::{self, Assembler, RequestFields};
 use crate::rpc::metrics::RARE;
 use crate::rpc::watches::Inbox;
 use crate::rpc::{Client, Offer};
-use crate::runtime::router::Session;
 
 /// The calls of a connection, with the connection as HTTP/2 sees it.
 pub(super) struct Calls {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustix::process::{Resource, getrlimit};
 
 use super::{COUNTER, GAUGE, Sheet};
-use crate::runtime::stats::CoreStats;
+use crate::io::stats::CoreStats;
 
 /// Unit of the times in `/proc`, on every architecture.
 const TICKS_PER_SECOND: f64 = 100.0;

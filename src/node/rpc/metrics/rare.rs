@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use kontiki_etcd::api::status::Status;
 use prometheus::{Histogram, IntCounterVec, IntGaugeVec};
 
-use crate::runtime::meters::{counters, gauges, histogram};
+use crate::io::meters::{counters, gauges, histogram};
 
 pub(in crate::rpc) static RARE: LazyLock<Rare> = LazyLock::new(Rare::new);
 

@@ -14,8 +14,8 @@ use kontiki_etcd::api::{convert, method};
 use ring::rand::SystemRandom;
 
 use super::Run;
-use crate::runtime::disk::identity::random_u128;
-use crate::runtime::pool::Pool;
+use crate::datadir::identity::random_u128;
+use crate::io::pool::Pool;
 
 static HASHING: Pool = Pool::new("passwords");
 

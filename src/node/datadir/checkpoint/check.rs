@@ -1,0 +1,74 @@
+//! Check of a checkpoint's file: every block is read from the disk, and its checksum compared.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use kontiki_engine::base::Index;
+use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
+use kontiki_engine::checkpoint::Block;
+use kontiki_engine::frame::PageBuffer;
+use rustix::fs::{Advice, fadvise};
+
+use super::load::checkpoints_in;
+use super::shared::open_shared;
+use crate::datadir::bulk;
+
+const BLOCKS_PER_READ: usize = 16;
+
+/// Returns whether a file holds a whole checkpoint. Reads it from its beginning, past the page cache.
+pub(super) fn is_sound(file: &File) -> io::Result<bool> {
+    // A cached page says nothing about the disk.
+    fadvise(file, 0, None, Advice::DontNeed)?;
+    let is_sound = has_all_blocks(file)?;
+    fadvise(file, 0, None, Advice::DontNeed)?;
+    Ok(is_sound)
+}
+
+fn has_all_blocks(file: &File) -> io::Result<bool> {
+    let mut buffer = PageBuffer::new();
+    buffer.resize(BLOCKS_PER_READ * CHECKPOINT_BLOCK_BYTES, 0);
+    let mut ordinal = 0;
+    loop {
+        let offset = u64::from(ordinal) * CHECKPOINT_BLOCK_BYTES as u64;
+        let length = bulk::read_direct(file, &mut buffer, offset)?;
+        for bytes in buffer[..length].chunks(CHECKPOINT_BLOCK_BYTES) {
+            let block = Block::parse(Bytes::copy_from_slice(bytes));
+            match block.filter(|block| block.ordinal == ordinal) {
+                None => return Ok(false),
+                Some(block) if block.is_last => return Ok(true),
+                Some(_) => ordinal += 1,
+            }
+        }
+        if length < buffer.len() {
+            return Ok(false);
+        }
+    }
+}
+
+/// Returns the index of the newest checkpoint in a directory if its file is damaged.
+#[must_use]
+pub fn damaged_checkpoint(directory: &Path) -> Option<Index> {
+    let (index, _, path) = checkpoints_in(directory).ok()?.into_iter().next()?;
+    // Shared, because the file of an old checkpoint becomes the room for the next one.
+    let file = open_shared(directory, index).transpose()?;
+    match file.and_then(|file| is_sound(&file)) {
+        Ok(true) => None,
+        Ok(false) => {
+            tracing::error!(
+                "{}: the checkpoint is damaged. This member has the state in memory and writes it anew",
+                path.display()
+            );
+            Some(index)
+        }
+        // Errors are no sign of damage, or the next pass finds them again.
+        Err(error) => {
+            tracing::warn!(
+                "{}: the checkpoint was not checked: {error}",
+                path.display()
+            );
+            None
+        }
+    }
+}

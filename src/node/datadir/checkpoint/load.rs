@@ -1,0 +1,135 @@
+//! Loading the newest intact checkpoint of a directory.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
+use kontiki_engine::base::{ClusterId, Index, ShardId};
+use kontiki_engine::checkpoint::{CheckpointError, CheckpointId, Reader, Restored, Source};
+
+use crate::datadir::directory::{DirectoryError, files_in};
+use crate::datadir::read::read_ahead;
+
+/// Returns the checkpoints of a directory, the newest first. Of two at one index, the received one comes first, because
+/// it promises less about the log.
+///
+/// # Errors
+/// The directory cannot be listed.
+pub fn checkpoints_in(directory: &Path) -> Result<Vec<(Index, Source, PathBuf)>, DirectoryError> {
+    let named = |path: PathBuf| {
+        let name = path.file_name()?.to_str()?;
+        let (index, source) = CheckpointId::from_file_name(name)?;
+        Some((index, source, path))
+    };
+    let mut found: Vec<_> = files_in(directory)?.into_iter().filter_map(named).collect();
+    found.sort_by_key(|&(index, source, _)| std::cmp::Reverse((index, source)));
+    Ok(found)
+}
+
+/// Reason why a checkpoint cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    /// The file cannot be read.
+    #[error("cannot read the checkpoint: {0}")]
+    Io(#[from] io::Error),
+    /// The content is damaged.
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
+    /// The content has another index than the name.
+    #[error("it is the checkpoint of index {found}, under another's name")]
+    Renamed {
+        /// Index of the content.
+        found: Index,
+    },
+}
+
+/// Checkpoint that cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {source}", path.display())]
+pub struct Unusable {
+    /// The file.
+    pub path: PathBuf,
+    /// Index in the name.
+    pub index: Index,
+    /// Origin in the name.
+    pub origin: Source,
+    /// Reason.
+    pub source: FileError,
+}
+
+impl Unusable {
+    /// Returns whether the log holds, or once held, everything up to this index. A checkpoint of this member's own gets
+    /// its name when the log is durable that far. A received one gets its name before: other members have committed its
+    /// entries, and this member has acknowledged none of them yet.
+    #[must_use]
+    pub fn was_led_to(&self) -> bool {
+        self.origin == Source::Log
+    }
+}
+
+/// Result of [`load_newest`].
+#[derive(Debug, Default)]
+pub struct Loaded {
+    /// State of the newest intact checkpoint.
+    pub restored: Option<Restored>,
+    /// Origin of that checkpoint.
+    pub source: Source,
+    /// Highest index, up to that checkpoint's, to which the log once led ([`kontiki_engine::wal::Checkpoint::led_to`]). Taken
+    /// from the names of this member's own checkpoints, damaged or not.
+    pub led_to: Index,
+    /// Newer checkpoints that cannot be used, the newest first.
+    pub unusable: Vec<Unusable>,
+}
+
+/// Loads the newest intact checkpoint. Blocks while it reads the files.
+///
+/// # Errors
+/// The directory cannot be listed.
+pub fn load_newest(
+    directory: &Path,
+    cluster: ClusterId,
+    shard: ShardId,
+) -> Result<Loaded, DirectoryError> {
+    let mut loaded = Loaded::default();
+    let found = checkpoints_in(directory)?;
+    let own = |&(index, source, _): &(Index, Source, _)| (source == Source::Log).then_some(index);
+    let own: Vec<Index> = found.iter().filter_map(own).collect();
+    for (index, origin, path) in found {
+        match load(&path, index, cluster, shard) {
+            Ok(restored) => {
+                loaded.restored = Some(restored);
+                loaded.source = origin;
+                let led_to = own.into_iter().find(|&own| own <= index);
+                loaded.led_to = led_to.unwrap_or_default();
+                break;
+            }
+            Err(source) => loaded.unusable.push(Unusable {
+                path,
+                index,
+                origin,
+                source,
+            }),
+        }
+    }
+    Ok(loaded)
+}
+
+fn load(
+    path: &Path,
+    index: Index,
+    cluster: ClusterId,
+    shard: ShardId,
+) -> Result<Restored, FileError> {
+    let mut reader = Reader::new(cluster, shard);
+    read_ahead(path, |piece| {
+        piece
+            .chunks(CHECKPOINT_BLOCK_BYTES)
+            .try_for_each(|block| reader.push(block).map_err(FileError::from))
+    })?;
+    let restored = reader.finish()?;
+    let found = restored.origin.mark.index;
+    if found != index {
+        return Err(FileError::Renamed { found });
+    }
+    Ok(restored)
+}

@@ -1,0 +1,72 @@
+//! The file `diverged` in a log's directory: a majority has another state than this member.
+//!
+//! The next start sets log and checkpoints aside. Recovery then sees a lost log, and the other members rebuild it. The file goes
+//! last, so a start that is interrupted is repeated.
+
+use std::path::Path;
+
+use kontiki_engine::checkpoint::CheckpointId;
+use kontiki_engine::shard::event::KnownMembers;
+use kontiki_engine::wal::SegmentSequence;
+
+use super::begun;
+use super::directory::{
+    DirectoryError, explain, files_in, make_directory, replace_file, sync_directory,
+};
+use super::known::{self, KnownError};
+
+const FILE: &str = "diverged";
+/// Directory of the old files, within that of the log and that of the checkpoints.
+const ASIDE: &str = "set-aside";
+
+pub(crate) fn mark(log_directory: &Path) -> Result<(), DirectoryError> {
+    replace_file(&log_directory.join(FILE), b"")
+}
+
+/// Returns whether the files of an earlier divergence are still there. They are never replaced: a member that diverges
+/// twice has a fault that no rebuild mends.
+pub(crate) fn is_repeated(log_directory: &Path) -> bool {
+    log_directory.join(ASIDE).exists()
+}
+
+/// Sets the state aside if it is marked.
+pub fn set_aside(log_directory: &Path, checkpoints: &Path) -> Result<(), KnownError> {
+    let mark = log_directory.join(FILE);
+    if !mark.exists() {
+        return Ok(());
+    }
+    begun::mark(log_directory)?;
+    match known::load(log_directory) {
+        // Otherwise the empty log would pass for the result of an earlier cut, and the member would vote.
+        Ok(Some(known)) => known::store(
+            log_directory,
+            &KnownMembers {
+                just_cut: false,
+                ..known
+            },
+        )?,
+        Ok(None) | Err(KnownError::Damaged { .. }) => {}
+        Err(error) => return Err(error),
+    }
+    for directory in [log_directory, checkpoints] {
+        let aside = directory.join(ASIDE);
+        make_directory(&aside)?;
+        for path in files_in(directory)? {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            if SegmentSequence::from_file_name(&name).is_some()
+                || CheckpointId::from_file_name(&name).is_some()
+            {
+                std::fs::rename(&path, aside.join(&*name))
+                    .map_err(|source| explain(&path, "move the file", source))?;
+            }
+        }
+        sync_directory(&aside)?;
+        sync_directory(directory)?;
+        tracing::warn!(
+            "{}: holds the state that had diverged; remove it once the cause is known",
+            aside.display()
+        );
+    }
+    std::fs::remove_file(&mark).map_err(|source| explain(&mark, "remove the file", source))?;
+    Ok(sync_directory(log_directory)?)
+}

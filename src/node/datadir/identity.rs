@@ -1,0 +1,447 @@
+//! The identity file: cluster, member and incarnation of a data directory.
+//!
+//! Written once, when a new member starts for the first time. It also names the first members of the cluster: a start
+//! with an empty log must begin with these, even if the flags have changed. A copied directory has the same incarnation
+//! and an emptied one gets a new one, so the peers notice both. Random numbers of this process come from here, too.
+//!
+//! Two lines of text: a JSON object, and the CRC-32C of that line.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
+use kontiki_engine::base::{ClusterId, Incarnation, MemberId};
+use kontiki_engine::shard::Prefixes;
+use kontiki_engine::wal::{SegmentHeader, SegmentSequence};
+use serde::{Deserialize, Serialize};
+
+use super::checked::{self, CheckedError};
+use super::directory::{DataDirectory, DirectoryError, files_in, replace_file};
+pub use crate::io::random::random_u64;
+
+/// Newest format that this version reads. Format 1 had no first members.
+const FORMAT_VERSION: u32 = 4;
+/// Format of a member with prefix shards, which older versions would overlook.
+const FORMAT_WITH_PREFIXES: u32 = 4;
+/// Format of a first member of its cluster.
+const FORMAT_OF_FIRST_MEMBERS: u32 = 2;
+/// Format of a member that joined. The fields are the same, but a version that knows format 2 only must refuse the
+/// directory: it would begin a log of its own in it.
+const FORMAT_OF_JOINED_MEMBERS: u32 = 3;
+
+/// Identity of a data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// Id of the cluster.
+    pub cluster: ClusterId,
+    /// Id of the member.
+    pub member: MemberId,
+    /// Incarnation of the directory.
+    pub incarnation: Incarnation,
+    /// Name of the member at its first start.
+    pub name: String,
+    /// Version of the program that made the directory.
+    pub created_by: String,
+    /// First members of the cluster, sorted by id. A member that joined later is not among them. Empty in format 1, which
+    /// is of single members.
+    pub first_members: Vec<FirstMember>,
+    /// Prefixes of the shards.
+    pub prefixes: Prefixes,
+}
+
+impl Identity {
+    /// Whether the member joined a running cluster. Such a member never begins a log by itself.
+    #[must_use]
+    pub fn has_joined(&self) -> bool {
+        let mut first = self.first_members.iter();
+        !self.first_members.is_empty() && first.all(|first| first.id != self.member)
+    }
+}
+
+/// First member of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FirstMember {
+    /// Id of the member.
+    pub id: MemberId,
+    /// Peer URLs of the member.
+    pub peer_urls: Vec<String>,
+}
+
+/// The identity file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    /// The text has another form, or its checksum is wrong.
+    #[error("{}: the identity file is damaged: {cause}; put a copy of this one file back (it never changes), and no other file", path.display())]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// The fault.
+        cause: &'static str,
+    },
+    /// A newer version wrote the file.
+    #[error("{}: the data directory was written by a newer version (format {version}, this build reads {FORMAT_VERSION})", path.display())]
+    Newer {
+        /// The file.
+        path: PathBuf,
+        /// Format of the file.
+        version: u32,
+    },
+    /// The log directory does not hold this member's log.
+    #[error(
+        "{}: the log of this member is not here, and without it everything it acknowledged would be gone; \
+         did --wal-dir change, or is the disk with the log not mounted?",
+        path.display()
+    )]
+    LogMissing {
+        /// The log directory.
+        path: PathBuf,
+    },
+    /// The file cannot be read.
+    #[error("{}: cannot read the identity file: {source}", path.display())]
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The kernel's error.
+        source: io::Error,
+    },
+    /// The file cannot be written.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+}
+
+/// The JSON object. Ids are hexadecimal text, because many JSON parsers lose bits of 64-bit numbers.
+#[derive(Serialize, Deserialize)]
+struct Line {
+    format: u32,
+    cluster: String,
+    member: String,
+    incarnation: String,
+    name: String,
+    created_by: String,
+    #[serde(default)]
+    first_members: Vec<MemberLine>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    prefixes: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct MemberLine {
+    id: String,
+    peer_urls: Vec<String>,
+}
+
+/// Reads the identity in `directory`; `None` for a new directory.
+///
+/// # Errors
+/// [`IdentityError`]. A damaged file is never taken for a missing one.
+pub fn load(directory: &DataDirectory) -> Result<Option<Identity>, IdentityError> {
+    read(file_path(directory))
+}
+
+/// Returns the prefixes of a data directory that is not locked, if its identity can be read.
+pub fn peek_prefixes(directory: &Path) -> Option<Prefixes> {
+    Some(read(directory.join("identity")).ok()??.prefixes)
+}
+
+fn read(path: PathBuf) -> Result<Option<Identity>, IdentityError> {
+    match std::fs::read(&path) {
+        Ok(bytes) => parse(&path, &bytes).map(Some),
+        Err(source) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(IdentityError::Io { path, source }),
+    }
+}
+
+/// Writes the identity of a new member, durably and as a whole.
+///
+/// # Errors
+/// [`IdentityError::Directory`].
+pub fn store(directory: &DataDirectory, identity: &Identity) -> Result<(), IdentityError> {
+    Ok(replace_file(&file_path(directory), &render(identity))?)
+}
+
+/// Second file with the identity, beside the first.
+const COPY: &str = "identity.copy";
+
+/// Returns whether a data directory has an identity file, or its copy.
+pub fn exists(directory: &Path) -> bool {
+    ["identity", COPY]
+        .iter()
+        .any(|name| directory.join(name).exists())
+}
+
+/// Restores the identity file from its copy if it is damaged, missing or another member's. The log tells which of the two is right.
+pub fn restore_from_copy(
+    directory: &DataDirectory,
+    log_directory: &Path,
+) -> Result<(), IdentityError> {
+    let Ok(Some(copy)) = read(directory.path().join(COPY)) else {
+        return Ok(());
+    };
+    let is_own = |identity: &Identity| has_segment_of(log_directory, identity.incarnation);
+    let is_lost = match load(directory) {
+        Ok(Some(identity)) => identity != copy && !is_own(&identity)?,
+        Ok(None) | Err(IdentityError::Damaged { .. }) => true,
+        Err(error) => return Err(error),
+    };
+    if is_lost && is_own(&copy)? {
+        tracing::warn!(
+            "{}: the file was damaged or gone, and is restored from {COPY}",
+            file_path(directory).display()
+        );
+        store(directory, &copy)?;
+    }
+    Ok(())
+}
+
+/// Writes the copy of the identity unless it is right.
+pub fn keep_copy(directory: &DataDirectory, identity: &Identity) -> Result<(), DirectoryError> {
+    let path = directory.path().join(COPY);
+    if read(path.clone()).ok().flatten().as_ref() == Some(identity) {
+        return Ok(());
+    }
+    replace_file(&path, &render(identity))
+}
+
+/// File in a log's directory with the incarnation of the log's member. It exists before the log does.
+const OWNER: &str = "owner";
+
+/// Marks `log_directory` as that of the member with this incarnation, durably. Called before [`store`], so that a
+/// member with an identity and no mark has lost its log.
+///
+/// # Errors
+/// [`IdentityError::Directory`].
+pub fn store_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(), IdentityError> {
+    let text = format!("{incarnation}\n");
+    Ok(replace_file(&log_directory.join(OWNER), text.as_bytes())?)
+}
+
+/// Checks that `log_directory` belongs to the member with this incarnation. If its file `owner` is damaged or gone, the
+/// segments tell, and the file is written anew.
+///
+/// # Errors
+/// [`IdentityError::LogMissing`] for the directory of another member, or an emptied one.
+pub fn check_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(), IdentityError> {
+    let path = log_directory.join(OWNER);
+    match std::fs::read(&path) {
+        Ok(text) if text.trim_ascii_end() == incarnation.to_string().as_bytes() => return Ok(()),
+        Ok(_) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(source) => return Err(IdentityError::Io { path, source }),
+    }
+    if !has_segment_of(log_directory, incarnation)? {
+        return Err(IdentityError::LogMissing {
+            path: log_directory.to_owned(),
+        });
+    }
+    tracing::warn!(
+        "{}: the file was damaged or gone, and is written anew: the log beside it is this member's",
+        path.display()
+    );
+    store_owner(log_directory, incarnation)
+}
+
+/// Returns whether a directory has a segment whose header names this incarnation.
+fn has_segment_of(log_directory: &Path, incarnation: Incarnation) -> Result<bool, IdentityError> {
+    let is_owned = |path: &PathBuf| {
+        let name = path.file_name().and_then(|name| name.to_str());
+        let is_segment = name.is_some_and(|name| SegmentSequence::from_file_name(name).is_some());
+        let mut page = vec![0; PAGE_SIZE_BYTES as usize];
+        let read = is_segment
+            && File::open(path)
+                .and_then(|mut file| file.read_exact(&mut page))
+                .is_ok();
+        let header = SegmentHeader::parse(&page);
+        read && header.is_ok_and(|header| header.identity.incarnation == incarnation)
+    };
+    Ok(log_directory.exists() && files_in(log_directory)?.iter().any(is_owned))
+}
+
+fn file_path(directory: &DataDirectory) -> PathBuf {
+    directory.path().join("identity")
+}
+
+fn render(identity: &Identity) -> Vec<u8> {
+    let line = Line {
+        prefixes: identity.prefixes.texts().to_vec(),
+        format: if !identity.prefixes.is_empty() {
+            FORMAT_WITH_PREFIXES
+        } else if identity.has_joined() {
+            FORMAT_OF_JOINED_MEMBERS
+        } else {
+            FORMAT_OF_FIRST_MEMBERS
+        },
+        cluster: identity.cluster.to_string(),
+        member: identity.member.to_string(),
+        incarnation: identity.incarnation.to_string(),
+        name: identity.name.clone(),
+        created_by: identity.created_by.clone(),
+        first_members: identity
+            .first_members
+            .iter()
+            .map(|member| MemberLine {
+                id: member.id.to_string(),
+                peer_urls: member.peer_urls.clone(),
+            })
+            .collect(),
+    };
+    checked::render(&line)
+}
+
+fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, IdentityError> {
+    let damaged = |cause| IdentityError::Damaged {
+        path: path.to_owned(),
+        cause,
+    };
+    let line: Line = checked::parse(bytes, FORMAT_VERSION).map_err(|error| match error {
+        CheckedError::Damaged(cause) => damaged(cause),
+        CheckedError::Newer(version) => IdentityError::Newer {
+            path: path.to_owned(),
+            version,
+        },
+    })?;
+    let id =
+        |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("an id is not a number"));
+    let first_members = line.first_members.into_iter().map(|member| {
+        Ok::<_, IdentityError>(FirstMember {
+            id: MemberId(id(&member.id)?),
+            peer_urls: member.peer_urls,
+        })
+    });
+    Ok(Identity {
+        first_members: first_members.collect::<Result<_, _>>()?,
+        cluster: ClusterId(id(&line.cluster)?),
+        member: MemberId(id(&line.member)?),
+        incarnation: Incarnation(
+            u128::from_str_radix(&line.incarnation, 16)
+                .map_err(|_| damaged("the incarnation is not a number"))?,
+        ),
+        name: line.name,
+        prefixes: Prefixes::new(line.prefixes)
+            .map_err(|_| damaged("the prefixes are not valid"))?,
+        created_by: line.created_by,
+    })
+}
+
+/// Returns sixteen random bytes from the kernel, for an incarnation or a seed.
+///
+/// # Errors
+/// The kernel has no random source.
+pub fn random_u128() -> io::Result<u128> {
+    let mut bytes = [0; 16];
+    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(u128::from_ne_bytes(bytes))
+}
+
+/// Returns a random id for a new cluster. It is never zero.
+///
+/// # Errors
+/// Those of [`random_u64`].
+pub fn random_cluster_id() -> io::Result<ClusterId> {
+    Ok(ClusterId(random_u64()? | 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_engine::base::checksum::crc32c;
+
+    use super::*;
+
+    fn identity() -> Identity {
+        Identity {
+            prefixes: Prefixes::default(),
+            cluster: ClusterId(0xcdf8_1819_4e3a_8c32),
+            member: MemberId(0x8e9e_05c5_2164_694d),
+            incarnation: Incarnation(random_u128().expect("random")),
+            name: "a \"name\"\nwith two lines".into(),
+            created_by: "0.1.0".into(),
+            first_members: vec![FirstMember {
+                id: MemberId(0x8e9e_05c5_2164_694d),
+                peer_urls: vec!["http://localhost:2380".into(), "http://[::1]:2380".into()],
+            }],
+        }
+    }
+
+    /// Goal: a directory of format 1, without first members, is readable.
+    #[test]
+    fn format_one() {
+        let line = r#"{"format":1,"cluster":"c1","member":"a1","incarnation":"b1","name":"n","created_by":"0.1.0"}"#;
+        let text = format!("{line}\n{:08x}\n", crc32c(line.as_bytes()));
+        let parsed = parse(Path::new("identity"), text.as_bytes()).expect("readable");
+        assert_eq!(
+            (parsed.cluster, parsed.member),
+            (ClusterId(0xc1), MemberId(0xa1))
+        );
+        assert_eq!(parsed.incarnation, Incarnation(0xb1));
+        assert!(parsed.first_members.is_empty());
+    }
+
+    /// Goal: the first release, which reads format 2, refuses the directory of a member that joined and still opens that
+    /// of a first member.
+    #[test]
+    fn first_release_refuses_joined_members() {
+        const FIRST_RELEASE: u32 = 2;
+        let first = identity();
+        let joined = Identity {
+            member: MemberId(7),
+            ..first.clone()
+        };
+        assert!(joined.has_joined() && !first.has_joined());
+        let opened = checked::parse::<Line>(&render(&first), FIRST_RELEASE);
+        assert_eq!(opened.err(), None);
+        let opened = checked::parse::<Line>(&render(&joined), FIRST_RELEASE);
+        assert_eq!(opened.err(), Some(CheckedError::Newer(3)));
+        let read = parse(Path::new("identity"), &render(&joined));
+        assert_eq!(read.expect("readable"), joined);
+    }
+
+    /// Goal: an empty log directory and that of another member are refused.
+    #[test]
+    fn owner_of_a_log() {
+        let root = tempfile::tempdir().expect("a directory");
+        let (ours, theirs) = (Incarnation(1), Incarnation(2));
+        let missing = |owner| {
+            let checked = check_owner(root.path(), owner);
+            matches!(checked, Err(IdentityError::LogMissing { .. }))
+        };
+        assert!(missing(ours));
+        store_owner(root.path(), ours).expect("stored");
+        assert!(check_owner(root.path(), ours).is_ok());
+        assert!(missing(theirs));
+    }
+
+    /// Goal: a new directory has no identity, and a stored one is read back unchanged.
+    #[test]
+    fn stored_and_loaded() {
+        let root = tempfile::tempdir().expect("a directory");
+        let directory = DataDirectory::open(root.path()).expect("opened");
+        assert_eq!(load(&directory).expect("readable"), None);
+        let identity = identity();
+        store(&directory, &identity).expect("stored");
+        assert_eq!(load(&directory).expect("readable"), Some(identity));
+    }
+
+    /// Goal: a file with any wrong byte, a cut one and one of a newer format are refused.
+    #[test]
+    fn damage() {
+        let bytes = render(&identity());
+        let path = Path::new("identity");
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 0x04;
+            let outcome = parse(path, &damaged);
+            assert!(
+                matches!(outcome, Err(IdentityError::Damaged { .. })),
+                "byte {at}: {outcome:?}"
+            );
+            assert!(parse(path, &bytes[..at]).is_err(), "cut at {at}");
+        }
+        let line = r#"{"format":5,"something":"else"}"#;
+        let newer = format!("{line}\n{:08x}\n", crc32c(line.as_bytes()));
+        let outcome = parse(path, newer.as_bytes());
+        assert!(
+            matches!(outcome, Err(IdentityError::Newer { version: 5, .. })),
+            "{outcome:?}"
+        );
+    }
+}

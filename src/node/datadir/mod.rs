@@ -1,0 +1,35 @@
+//! Files of a member: the data directory, the identity, the log and the checkpoints.
+//!
+//! Calls that may block (creating, locking, mapping) run at the start or on background threads. A core only submits I/O
+//! through its ring. An error at the start has a type, with the file and the remedy. A failure of the log at run time
+//! ends the process through [`crate::io::fatal`].
+//!
+//! ```text
+//! <data-dir>/            0700, one process at a time
+//!   lock                 held with flock while the member runs
+//!   identity             cluster, member and incarnation; written once, never changed
+//!   shard-0/wal/         segments of the shard's log, and small files: the incarnation of its member (owner), known
+//!                        members (members), a list of cuts (cuts), marks that the log has begun (begun) and that the
+//!                        member was removed (removed)
+//!   shard-0/checkpoints/ the newest checkpoint, for a moment the one before, and room for the next
+//! ```
+
+pub mod begun;
+mod bulk;
+mod checked;
+pub mod checkpoint;
+pub mod cut;
+pub mod device;
+pub mod directory;
+pub mod diverged;
+pub mod identity;
+pub mod known;
+pub mod log;
+mod mapped;
+mod pace;
+pub mod read;
+mod recycled;
+pub mod removed;
+pub mod segments;
+pub mod survey;
+pub mod workers;

@@ -1,0 +1,51 @@
+//! Opening the active segment of a shard's log, and the bytes that are written to it.
+
+use std::path::PathBuf;
+
+use kontiki_engine::wal::{Commit, SegmentOpening, SegmentSequence};
+
+use crate::datadir::log::{LogJob, LogWriter};
+use crate::datadir::segments::{DiskResponse, DiskThread};
+use crate::io::mailbox::Receiver;
+
+/// Bytes to write to the log.
+#[derive(Debug)]
+pub enum LogBytes {
+    /// A batch of records.
+    Commit(Commit),
+    /// A segment's header.
+    Opening(SegmentOpening),
+}
+
+impl AsRef<[u8]> for LogBytes {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            LogBytes::Commit(commit) => commit.bytes(),
+            LogBytes::Opening(opening) => opening.page(),
+        }
+    }
+}
+
+/// Opens the segment that receives commits after a restart. Its file is complete; only the mapping is new.
+pub async fn open_active(
+    writer: &LogWriter<LogBytes>,
+    disk: &DiskThread,
+    answers: &mut Receiver<DiskResponse>,
+    path: PathBuf,
+    sequence: SegmentSequence,
+) -> Result<(), String> {
+    disk.prepare(sequence.0, path)
+        .map_err(|error| error.to_string())?;
+    match answers.receive().await {
+        Some(DiskResponse::Ready(segment)) => {
+            if writer.submit(LogJob::Open(segment)).is_err() {
+                return Err("the log's writer takes no jobs".to_owned());
+            }
+            writer.done().await;
+            Ok(())
+        }
+        Some(DiskResponse::OutOfSpace { .. }) => Err("the file system is full".to_owned()),
+        Some(DiskResponse::Failed { error, .. }) => Err(error.to_string()),
+        None => Err("the disk thread has ended".to_owned()),
+    }
+}

@@ -1,0 +1,714 @@
+//! Turns of a shard's core: gather events, hand them to the shard, perform its effects.
+//!
+//! One task per shard, on the shard's core. A turn reads the clock once. Commits go to the log's writer, responses to
+//! the connections of this core or by mail to other cores. Must never wait inside a turn, and never yield in a busy
+//! loop: a shard with work left gets its next turn after a timer, so that I/O proceeds in between.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use kontiki_engine::base::limits::{
+    FEED_STEPS, MEMORY_MEASURE_IDLE, SEAL_IDLE_MICROS, STOP_SECONDS_MAX,
+};
+use kontiki_engine::base::{CoreId, Instant, ShardId};
+use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::shard::Shard;
+use kontiki_engine::shard::event::{
+    Answer, CheckpointEffect, ClientRequest, Effects, EndReason, Event, LogEffect, Notice, Refusal,
+};
+use kontiki_engine::shard::feed::{Batch, Feed};
+use kontiki_engine::wal::{self, SegmentSequence};
+
+use super::active::LogBytes;
+use super::checkpoint_reserve::CheckpointReserve;
+use super::demand::Demand;
+use super::fence::Fence;
+use super::group::{Group, Peers};
+use super::router::{Doorbell, Outbound, Router, Session};
+use super::scrub::Scrubbed;
+use super::timing::Timing;
+use crate::datadir::checkpoint::{CheckpointResponse, CheckpointThread};
+use crate::datadir::log::{LogDone, LogJob, LogWriter};
+use crate::datadir::removed;
+use crate::datadir::segments::{DiskResponse, DiskThread, PreparedSegment};
+use crate::io::clock::Clock;
+use crate::io::executor::{TaskBudget, Timer, poll_timer, sleep};
+use crate::io::fatal::fatal;
+use crate::io::heartbeat::{self, Tick};
+use crate::io::mailbox::{Receiver, SendError, Sender};
+use crate::io::random::random_u64;
+use crate::io::signals::Signal;
+use crate::io::stats::CoreStats;
+
+/// Shortest pause before the next turn of a shard with work left.
+const SLICE_PAUSE: Duration = Duration::from_micros(1);
+/// Pause of background work during a commit. The kernel's threads that write the log share the core's CPU. The core does not sleep in
+/// a shorter pause, so each of them could wait for a tick of the scheduler.
+const COMMIT_PAUSE: Duration = Duration::from_micros(100);
+/// Age of a turn up to which it begins further slices. A slice in cached memory is much shorter than the pause after it.
+const SLICES_TIME: Duration = Duration::from_micros(150);
+
+/// Mail from one core to another.
+#[derive(Debug)]
+pub enum Mail {
+    /// Responses for connections of the receiving core.
+    Answers(Vec<Answer>),
+    /// Committed changes, for watches of the receiving core.
+    Changes(Arc<Batch>),
+    /// All shards serve, so the core may accept connections.
+    Serve,
+}
+
+/// Parts of a shard's core.
+pub struct ShardCore {
+    /// The replica.
+    pub shard: Shard,
+    /// This core.
+    pub core: CoreId,
+    /// Clock, the same for all cores.
+    pub clock: Clock,
+    /// Counters of the core.
+    pub stats: Arc<CoreStats>,
+    /// The log's write path.
+    pub writer: LogWriter<LogBytes>,
+    /// Thread that makes segments.
+    pub disk: DiskThread,
+    /// Responses of the disk thread.
+    pub disk_responses: Receiver<DiskResponse>,
+    /// Responses of the checkpoint thread. Declared before the thread and so dropped first: the thread can then end
+    /// without waiting for room here.
+    pub checkpoint_responses: Receiver<CheckpointResponse>,
+    /// Thread that writes checkpoints.
+    pub checkpoints: CheckpointThread,
+    /// Directory of the segments.
+    pub log_directory: PathBuf,
+    /// Doorbell that wakes the shard's task.
+    pub doorbell: Rc<Doorbell>,
+    /// Requests of this core's connections.
+    pub local: Rc<Outbound>,
+    /// Requests of other cores' connections.
+    pub remote: Receiver<Vec<ClientRequest>>,
+    /// This core's connections.
+    pub router: Rc<Router>,
+    /// Mailboxes of the other cores, by id; `None` for this core.
+    pub cores: Vec<Option<Sender<Mail>>>,
+    /// Steps of the shutdown. A change rings the doorbell.
+    pub ending: Rc<Ending>,
+    /// Mailboxes that tell the cores to stop, this core included.
+    pub stop: Vec<Sender<Signal>>,
+    /// Segments to scrub, and the damage that was found.
+    pub scrubbed: Rc<Scrubbed>,
+    /// Memory the process has allocated, in bytes.
+    pub memory_used_bytes: fn() -> u64,
+    /// Open watches of all cores.
+    pub demand: Arc<Demand>,
+}
+
+/// Steps of a member's shutdown.
+#[derive(Debug, Default)]
+pub struct Ending {
+    /// Set first: the member hands over leadership and still accepts requests. Writes wait for the next leader.
+    pub leaving: Cell<bool>,
+    /// Set from the start of a hand-over until the next leader is known. Updated at the end of each turn after
+    /// `leaving` is set.
+    pub handing_over: Cell<bool>,
+    /// Set last: the member accepts no new requests.
+    pub stopping: Cell<bool>,
+}
+
+/// Events gathered for a turn.
+#[derive(Default)]
+struct Gathered {
+    requests: Vec<ClientRequest>,
+    /// Responses of other shards.
+    answers: Vec<Answer>,
+    done: VecDeque<LogDone<LogBytes>>,
+    prepared: VecDeque<DiskResponse>,
+    checkpoint: VecDeque<CheckpointResponse>,
+    /// Set when the shard's deadline has passed between two ticks.
+    deadline: bool,
+    sealing: bool,
+    more: bool,
+}
+
+/// The task of one shard.
+pub struct Turns {
+    core: ShardCore,
+    group: Group,
+    /// Way to the other shards of this member.
+    session: Session,
+    gathered: Gathered,
+    effects: Effects,
+    /// File of the spare segment.
+    spare: Option<PreparedSegment>,
+    /// Segments to recycle that the disk thread has not accepted yet, oldest first.
+    needless: VecDeque<PathBuf>,
+    tick: Tick,
+    /// Set while the log is idle and not sealed. The next commit cancels it, which saves a wake.
+    seal: Option<Timer>,
+    last_write: Instant,
+    pause: Option<Timer>,
+    /// Responses for other cores, gathered over a turn.
+    outgoing: Vec<Vec<Answer>>,
+    reserve: CheckpointReserve,
+    feed: Feed,
+    timing: Timing,
+    /// Set once the state has diverged. The shard gets no event from then on.
+    fence: Option<Fence>,
+    /// Memory in use at the last measurement.
+    memory_used_bytes: u64,
+    memory_measured_at: Instant,
+    /// Whether this member has begun to serve clients.
+    serving: bool,
+    /// Whether all cores were told that this member was removed.
+    removal_told: bool,
+    /// Time at which the shard was told to stop.
+    stopped_at: Option<Instant>,
+}
+
+impl Turns {
+    /// Prepares the task; the active segment must be open in the writer already.
+    #[must_use]
+    pub fn new(core: ShardCore, peers: Box<dyn Peers>) -> Turns {
+        let group = Group::new(peers, core.clock, core.log_directory.clone());
+        let outgoing = core.cores.iter().map(|_| Vec::new()).collect();
+        Turns {
+            gathered: Gathered::default(),
+            effects: Effects::default(),
+            spare: None,
+            session: core.router.open(),
+            needless: VecDeque::new(),
+            tick: Tick::new(),
+            seal: None,
+            last_write: Instant::default(),
+            pause: None,
+            outgoing,
+            reserve: CheckpointReserve::default(),
+            feed: Feed::default(),
+            timing: Timing::default(),
+            fence: None,
+            memory_used_bytes: 0,
+            memory_measured_at: Instant::default(),
+            serving: false,
+            removal_told: false,
+            stopped_at: None,
+            group,
+            core,
+        }
+    }
+
+    /// Returns whether this is the only member of its group.
+    #[must_use]
+    pub fn is_alone(&self) -> bool {
+        let own = self.core.shard.raft().id();
+        let members = self.core.shard.members_at_head();
+        members.iter().all(|member| member.id == own)
+    }
+
+    /// Runs turns until this member serves: it leads and has committed an entry of its term, or it knows the leader. As
+    /// with etcd, the member list shows its name by then.
+    pub async fn until_serving(&mut self) {
+        self.turn();
+        let mut budget = TaskBudget::new(self.core.clock);
+        while !(self.core.shard.is_serving() && self.core.shard.is_listed()
+            || self.group.is_removed())
+        {
+            self.next_turn(&mut budget).await;
+        }
+    }
+
+    /// Waits for events and runs a turn. Other cores may send faster than this core turns; the budget lets its other
+    /// tasks run.
+    async fn next_turn(&mut self, budget: &mut TaskBudget) {
+        budget.wait(|cx| self.poll_gather(cx)).await;
+        self.turn();
+    }
+
+    /// Runs turns until the member stops and all accepted requests are answered, durable and sealed. Requests that need
+    /// other members get a limited time, because these may be gone. A removed member then ends the process.
+    pub async fn run(mut self) {
+        self.serving = true;
+        let mut budget = TaskBudget::new(self.core.clock);
+        while !self.is_done() {
+            self.next_turn(&mut budget).await;
+        }
+        if self.has_left_cluster() {
+            removed::end(&self.core.log_directory);
+        }
+    }
+
+    /// A member leaves the root shard last.
+    fn has_left_cluster(&self) -> bool {
+        self.group.is_removed() && self.core.shard.id() == ShardId::ROOT
+    }
+
+    /// Stops a member that its group has removed, as a signal would: pending calls get their responses, and new calls
+    /// go to other members.
+    fn leave_group(&mut self) {
+        if !self.serving {
+            removed::end(&self.core.log_directory);
+        }
+        if !std::mem::replace(&mut self.removal_told, true) {
+            tracing::error!("{}: stopping", EndReason::Removed);
+            for core in &self.core.stop {
+                // A full mailbox has a signal to stop already.
+                let _told = core.send(Signal::Removed);
+            }
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        let Some(stopped_at) = self.stopped_at else {
+            return false;
+        };
+        let shard = &self.core.shard;
+        let waited = self.core.clock.now().since(stopped_at);
+        let late = waited >= Duration::from_secs(STOP_SECONDS_MAX) && !self.is_alone();
+        shard.is_drained() || late && shard.is_at_rest()
+    }
+
+    /// Gathers events. Pending while there are none.
+    fn poll_gather(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let core = &mut self.core;
+        let gathered = &mut self.gathered;
+        let mut ready = core.doorbell.poll_rung(cx).is_ready();
+        core.local.take_into(&mut gathered.requests);
+        while let Poll::Ready(Some(mut batch)) = core.remote.poll_receive(cx) {
+            gathered.requests.append(&mut batch);
+            core.stats.count_mail();
+        }
+        ready |= !gathered.requests.is_empty();
+        ready |= self
+            .session
+            .poll_answers(cx, &mut gathered.answers)
+            .is_ready();
+        while let Poll::Ready(done) = core.writer.poll_done(cx) {
+            gathered.done.push_back(done);
+            ready = true;
+        }
+        while let Poll::Ready(Some(answer)) = core.disk_responses.poll_receive(cx) {
+            gathered.prepared.push_back(answer);
+            ready = true;
+        }
+        while let Poll::Ready(Some(answer)) = core.checkpoint_responses.poll_receive(cx) {
+            gathered.checkpoint.push_back(answer);
+            ready = true;
+        }
+        ready |= self.tick.poll_overdue(cx);
+        ready |= self.group.poll_gather(cx);
+        if self.group.poll_deadline(cx) {
+            gathered.deadline = true;
+            ready = true;
+        }
+        if poll_timer(&mut self.seal, cx) {
+            gathered.sealing = true;
+            ready = true;
+        }
+        if poll_timer(&mut self.pause, cx) {
+            gathered.more = true;
+            ready = true;
+        }
+        if ready {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    }
+
+    fn turn(&mut self) {
+        let now = self.core.clock.now();
+        heartbeat::share_wake(now);
+        let tick = self.tick.take(now);
+        if self.fence.is_some() {
+            return self.fenced_turn(now);
+        }
+        self.core.stats.turn_begin(now);
+        self.feed.begin_turn(
+            &self.core.shard,
+            self.core.demand.has_watches(self.core.shard.id()),
+        );
+        let mut steps = self
+            .core
+            .shard
+            .turn_steps(self.gathered.requests.len() + self.group.event_count());
+        let steps = &mut steps;
+        let mut requests = std::mem::take(&mut self.gathered.requests);
+        if !requests.is_empty() {
+            // Before the completion of the last commit, so that the next commit contains them.
+            self.hand_in(Event::Requests(&mut requests), now, steps);
+        }
+        self.gathered.requests = requests;
+        for answer in std::mem::take(&mut self.gathered.answers) {
+            self.hand_in(Event::Answered(answer), now, steps);
+        }
+        // Also before it: entries from the leader share the next commit.
+        while let Some(event) = self.group.next_event() {
+            let is_last = self.group.event_count() == 0;
+            if is_last || self.fence.is_some() {
+                self.hand_in(event, now, steps);
+            } else if let Some(event) = self.core.shard.queue_forward(event, now) {
+                self.hand_in(event, now, steps);
+            }
+        }
+        while let Some(done) = self.gathered.done.pop_front() {
+            match done {
+                LogDone::Durable {
+                    bytes: LogBytes::Commit(commit),
+                    ..
+                } => {
+                    self.last_write = now;
+                    self.hand_in(Event::CommitDurable(commit), now, steps);
+                }
+                LogDone::Durable {
+                    bytes: LogBytes::Opening(opening),
+                    ..
+                } => {
+                    self.hand_in(Event::SegmentOpened(opening), now, steps);
+                    self.core
+                        .scrubbed
+                        .sealed
+                        .replace(self.core.shard.log().sealed_segments());
+                }
+                LogDone::Opened { .. } => {}
+            }
+        }
+        while let Some(answer) = self.gathered.prepared.pop_front() {
+            self.segment_prepared(answer, now, steps);
+        }
+        while let Some(answer) = self.gathered.checkpoint.pop_front() {
+            let event = match answer {
+                CheckpointResponse::Written => Event::CheckpointBlock,
+                CheckpointResponse::Durable(id) => {
+                    self.reserve.used();
+                    Event::CheckpointDurable(id)
+                }
+                CheckpointResponse::Failed => {
+                    self.reserve.used();
+                    Event::CheckpointFailed
+                }
+                CheckpointResponse::Reserved(held_bytes) => {
+                    self.reserve.responded(held_bytes, now);
+                    continue;
+                }
+                CheckpointResponse::Read { read, bytes } => Event::CheckpointRead { read, bytes },
+            };
+            self.hand_in(event, now, steps);
+        }
+        if std::mem::take(&mut self.gathered.deadline) || tick {
+            if tick {
+                self.measure_memory(now);
+            }
+            let memory_used_bytes = self.memory_used_bytes;
+            self.hand_in(Event::Tick { memory_used_bytes }, now, steps);
+        }
+        if tick {
+            self.reserve_checkpoint(now, steps);
+        }
+        if self.core.scrubbed.take_damage() {
+            self.hand_in(Event::LogDamaged, now, steps);
+        }
+        if let Some(index) = self.core.scrubbed.take_damaged_checkpoint() {
+            self.hand_in(Event::CheckpointDamaged(index), now, steps);
+        }
+        let leaving = self.core.ending.leaving.get();
+        if leaving && self.stopped_at.is_none() && self.core.shard.may_hand_over() {
+            // Repeated as soon as an attempt has failed: its target may hang while another member can lead.
+            // `handing_over` is read between turns only.
+            self.hand_in(Event::HandOver, now, steps);
+        }
+        if self.core.ending.stopping.get() && self.stopped_at.is_none() {
+            self.stopped_at = Some(now);
+            self.hand_in(Event::Stop, now, steps);
+        }
+        let idle = now.since(self.last_write) >= Duration::from_micros(SEAL_IDLE_MICROS);
+        if std::mem::take(&mut self.gathered.sealing) && idle
+            || self.stopped_at.is_some() && self.core.shard.needs_seal()
+        {
+            self.hand_in(Event::LogIdle, now, steps);
+        }
+        if std::mem::take(&mut self.gathered.more) {
+            self.hand_in(Event::Continue, now, steps);
+            while self.core.shard.has_work() && self.core.clock.now().since(now) < SLICES_TIME {
+                self.hand_in(Event::Continue, now, &mut self.core.shard.turn_steps(0));
+            }
+        }
+        self.give_up_segments();
+        self.mail_answers();
+        self.mail_changes();
+        self.group.end_turn(&self.core.shard, now);
+        if self.has_left_cluster() {
+            self.leave_group();
+        }
+        if leaving {
+            let handing_over = self.core.shard.is_handing_over();
+            self.core.ending.handing_over.set(handing_over);
+        }
+        if !self.core.shard.needs_seal() {
+            self.seal = None;
+        } else if self.seal.is_none() {
+            self.seal = Some(Box::pin(sleep(Duration::from_micros(SEAL_IDLE_MICROS))));
+        }
+        if self.pause.is_none() && (self.core.shard.has_work() || self.feed.has_more) {
+            let may_sleep = self.core.shard.waits_for_commit_only() && !self.feed.has_more;
+            let pause = if may_sleep { COMMIT_PAUSE } else { SLICE_PAUSE };
+            self.pause = Some(Box::pin(sleep(pause)));
+        }
+        self.timing.end_turn(&self.core.shard, now);
+        self.core.stats.set_busy(self.core.router.is_waiting());
+        self.core
+            .stats
+            .set_shard_busy(self.core.shard.id(), self.core.shard.is_busy());
+        self.core.stats.turn_end(self.core.clock.now());
+    }
+
+    /// Measures at each tick while the log is in use, because compactions free memory for a while after their commit.
+    fn measure_memory(&mut self, now: Instant) {
+        let is_idle = now.since(self.last_write) >= MEMORY_MEASURE_IDLE;
+        if !is_idle || now.since(self.memory_measured_at) >= MEMORY_MEASURE_IDLE {
+            self.memory_used_bytes = (self.core.memory_used_bytes)();
+            self.memory_measured_at = now;
+        }
+    }
+
+    /// Refuses all requests, and sends nothing to other members.
+    fn fenced_turn(&mut self, now: Instant) {
+        let Some(fence) = &mut self.fence else {
+            return;
+        };
+        while let Some(event) = self.group.next_event() {
+            fence.hear(&event, now);
+        }
+        fence.end_if_decided(
+            &self.core.log_directory,
+            self.core.ending.leaving.get(),
+            now,
+        );
+        let requests = std::mem::take(&mut self.gathered).requests.into_iter();
+        self.effects
+            .answers
+            .extend(requests.map(|request| Answer::refused(request.ticket, Refusal::Stopped)));
+        self.perform();
+        self.mail_answers();
+    }
+
+    /// Sends committed changes to all cores while there are watches.
+    fn mail_changes(&mut self) {
+        let wants_previous = self.core.demand.wants_previous(self.core.shard.id());
+        let mut steps = Steps::new(FEED_STEPS);
+        let Some(batch) = self.feed.read(&self.core.shard, wants_previous, &mut steps) else {
+            return;
+        };
+        let batch = Arc::new(batch);
+        for core in self.core.cores.iter().flatten() {
+            let sent = core.send(Mail::Changes(Arc::clone(&batch)));
+            self.feed.was_lost |= sent.is_err();
+        }
+        self.core.router.deliver_changes(batch);
+    }
+
+    fn hand_in(&mut self, event: Event<'_>, now: Instant, steps: &mut Steps) {
+        if self.fence.is_some() {
+            return;
+        }
+        self.timing.note_event(&event, &self.core.shard, now);
+        self.core.shard.handle(event, now, steps, &mut self.effects);
+        self.timing.note_effects(&self.effects, now);
+        if let Some(reason @ EndReason::Diverged(_)) = self.effects.end {
+            let shard = &self.core.shard;
+            let leader = (shard.raft().leader(), shard.raft().term());
+            self.fence = Some(Fence::new(reason, leader, shard.election_timeout(), now));
+            self.effects = Effects::default();
+            self.feed = Feed::default();
+        }
+        self.perform();
+    }
+
+    /// Keeps room on the disk for the next checkpoint, and tells the shard when there is none.
+    fn reserve_checkpoint(&mut self, now: Instant, steps: &mut Steps) {
+        let Some(needed) = self.core.shard.next_checkpoint_bytes() else {
+            return;
+        };
+        if let Some(size_bytes) = self.reserve.next_request(needed, now)
+            && let Err(error) = self.core.checkpoints.reserve(size_bytes)
+        {
+            fatal(format_args!("{error}"));
+        }
+        if let Some(has_room) = self.reserve.changed_room(needed) {
+            self.hand_in(Event::CheckpointRoom(has_room), now, steps);
+        }
+    }
+
+    fn segment_prepared(&mut self, answer: DiskResponse, now: Instant, steps: &mut Steps) {
+        match answer {
+            DiskResponse::Ready(segment) => {
+                let salt = match random_u64() {
+                    Ok(random) => random.max(1),
+                    Err(error) => fatal(format_args!("cannot read random bytes: {error}")),
+                };
+                let sequence = SegmentSequence(segment.sequence);
+                self.spare = Some(segment);
+                self.hand_in(
+                    Event::SegmentPrepared(wal::PreparedSegment { sequence, salt }),
+                    now,
+                    steps,
+                );
+            }
+            DiskResponse::OutOfSpace { .. } => self.hand_in(Event::SegmentRefused, now, steps),
+            DiskResponse::Failed { error, .. } => {
+                fatal(format_args!(
+                    "the log's next segment cannot be made: {error}"
+                ));
+            }
+        }
+    }
+
+    fn perform(&mut self) {
+        for effect in std::mem::take(&mut self.effects.log) {
+            match effect {
+                LogEffect::Commit(commit) => {
+                    let (tag, offset) = (commit.sequence.0, commit.offset);
+                    let bytes = LogBytes::Commit(commit);
+                    self.submit(LogJob::Commit {
+                        tag,
+                        offset,
+                        also_at: None,
+                        bytes,
+                    });
+                }
+                LogEffect::OpenSegment(opening) => {
+                    let spare = self
+                        .spare
+                        .take()
+                        .expect("the shard opens prepared segments only");
+                    self.submit(LogJob::Open(spare));
+                    let [offset, copy] = opening.offsets;
+                    let tag = opening.sequence.0;
+                    let bytes = LogBytes::Opening(opening);
+                    self.submit(LogJob::Commit {
+                        tag,
+                        offset,
+                        also_at: Some(copy),
+                        bytes,
+                    });
+                }
+                LogEffect::PrepareSegment(sequence) => {
+                    let path = self.core.log_directory.join(sequence.file_name());
+                    if self.core.disk.prepare(sequence.0, path).is_err() {
+                        fatal("the disk thread has ended");
+                    }
+                }
+                LogEffect::Recycle(sequence) => {
+                    let path = self.core.log_directory.join(sequence.file_name());
+                    self.needless.push_back(path);
+                }
+            }
+        }
+        for effect in std::mem::take(&mut self.effects.checkpoint) {
+            let thread = &self.core.checkpoints;
+            let taken = match effect {
+                CheckpointEffect::Begin(id) => thread.begin(id),
+                CheckpointEffect::Block(block) => thread.write(block),
+                CheckpointEffect::Finish(id, source) => thread.finish(id, source),
+                CheckpointEffect::Settle(id) => thread.settle(id),
+                CheckpointEffect::RemoveBefore(index) => thread.remove_before(index),
+                CheckpointEffect::Read(read) => thread.read(read),
+                CheckpointEffect::Free(state) => thread.free(state),
+            };
+            if let Err(error) = taken {
+                fatal(format_args!("{error}"));
+            }
+        }
+        for notice in self.effects.notices.drain(..) {
+            match notice {
+                Notice::TransferBegins { .. }
+                | Notice::Installed { .. }
+                | Notice::DiskHasRoom
+                | Notice::Compacting { .. }
+                | Notice::SteppedDown(_) => {
+                    tracing::info!("{notice}");
+                }
+                Notice::TransferAbandoned { .. }
+                | Notice::Unreadable { .. }
+                | Notice::LogUnreadable { .. }
+                | Notice::SyncStalled { .. }
+                | Notice::PeerRejected { .. }
+                | Notice::FollowerLostEntries { .. }
+                | Notice::DiskFull
+                | Notice::BlockRefused { .. }
+                | Notice::Refused { .. } => tracing::warn!("{notice}"),
+            }
+        }
+        self.group.perform(&mut self.effects, &self.core.shard);
+        for question in self.effects.questions.drain(..) {
+            let ticket = self.session.ticket(question.number);
+            if self
+                .session
+                .submit(question.to, question.with_ticket(ticket))
+                .is_err()
+            {
+                self.gathered
+                    .answers
+                    .push(Answer::refused(ticket, Refusal::TooManyRequests));
+            }
+        }
+        let own = self.core.core.0;
+        if self
+            .effects
+            .answers
+            .iter()
+            .all(|answer| answer.ticket.core == own)
+        {
+            self.core.router.deliver(self.effects.answers.drain(..));
+            return;
+        }
+        let mut answers = std::mem::take(&mut self.effects.answers);
+        for answer in answers.extract_if(.., |answer| answer.ticket.core != own) {
+            self.outgoing[answer.ticket.core as usize].push(answer);
+        }
+        self.core.router.deliver(answers.drain(..));
+        self.effects.answers = answers;
+    }
+
+    /// Passes segments to recycle to the disk thread, oldest first. Segments beyond its queue wait for the next turn.
+    fn give_up_segments(&mut self) {
+        if self.needless.is_empty() {
+            return;
+        }
+        // First, so that the scrub knows before a file changes.
+        self.core
+            .scrubbed
+            .sealed
+            .replace(self.core.shard.log().sealed_segments());
+        while let Some(path) = self.needless.front() {
+            if self.core.disk.recycle(path.clone()).is_err() {
+                return;
+            }
+            self.needless.pop_front();
+        }
+    }
+
+    fn submit(&self, job: LogJob<LogBytes>) {
+        let submitted = self.core.writer.submit(job);
+        assert!(submitted.is_ok(), "one commit is in flight at a time");
+    }
+
+    /// Sends each core its responses as one batch. A core with a full mailbox gets them together with those of the next
+    /// turn.
+    fn mail_answers(&mut self) {
+        for (answers, core) in self.outgoing.iter_mut().zip(&self.core.cores) {
+            let Some(core) = core else { continue };
+            if answers.is_empty() {
+                continue;
+            }
+            let sent = core.send(Mail::Answers(std::mem::take(answers)));
+            if let Err(SendError::Full(Mail::Answers(back))) = sent {
+                *answers = back;
+            }
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! The side of a shard's core that serves the other members of its group.
+//!
+//! Owns the connections to the peers, the timer for heartbeats and elections, reads of the log for followers that lag,
+//! and the file about known members. Must never wait: slow work runs on background threads, and its results are events
+//! of a later turn.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use kontiki_engine::base::limits::PEER_EVENTS_PER_TURN_MAX;
+use kontiki_engine::base::{FeatureLevel, Incarnation, Instant, MemberId};
+use kontiki_engine::raft::Raft;
+use kontiki_engine::shard::Shard;
+use kontiki_engine::shard::event::{
+    Admission, Effects, EndReason, Event, KnownMembers, LogRead, PeerMessage,
+};
+
+use super::announce::{self, Announcer};
+use super::commit_notices::CommitNotices;
+use super::log_reads::LogReads;
+use super::spare_followers::SpareFollowers;
+use crate::datadir::known::{self, KnownError};
+use crate::io::background::spawn_background;
+use crate::io::clock::Clock;
+use crate::io::executor::{Timer, sleep};
+use crate::io::fatal::fatal;
+use crate::io::mailbox::{Receiver, Sender, mailbox};
+
+/// Shortest time to the next deadline: a shard that cannot act on one that has passed must not keep the core.
+const DEADLINE_PAUSE: Duration = Duration::from_millis(1);
+/// Pause between two attempts to store a file on a full disk.
+const SPACE_RETRY: Duration = Duration::from_secs(1);
+
+/// Connections to the other members. Nothing in it blocks, and messages may be lost.
+pub trait Peers {
+    /// Sets the peer URLs of all other members: connects to new members and disconnects removed ones.
+    fn set_peers(&mut self, peers: &[(MemberId, Vec<String>)]);
+    /// Sets which connections are accepted from now on.
+    fn set_admission(&mut self, admission: Admission);
+    /// Queues a message; it leaves with the next flush.
+    fn send(&mut self, to: MemberId, message: PeerMessage);
+    /// Sends the queued messages. Called at the end of each turn.
+    fn flush(&mut self);
+    /// Returns the next event; events of one peer come in order.
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<PeerEvent>;
+}
+
+/// An event on the connection to a peer.
+#[derive(Debug)]
+pub enum PeerEvent {
+    /// A message. The connection has authenticated its sender.
+    Received {
+        /// The sender.
+        from: MemberId,
+        /// Data directory of the sender.
+        incarnation: Incarnation,
+        /// Highest feature level that its build knows.
+        level: FeatureLevel,
+        /// The message.
+        message: PeerMessage,
+    },
+    /// The connection was closed: messages in flight are lost.
+    Disconnected(MemberId),
+}
+
+/// A member's side of its group.
+pub(super) struct Group {
+    peers: Box<dyn Peers>,
+    clock: Clock,
+    log_directory: PathBuf,
+    events: VecDeque<PeerEvent>,
+    log_reads: LogReads,
+    /// Parts of the log that were read, until the next turn.
+    reads: VecDeque<(LogRead, Vec<u8>)>,
+    /// Results of the thread that stores the file about members; one write at a time is in flight.
+    stored_sender: Sender<KnownMembers>,
+    stored: Receiver<KnownMembers>,
+    stored_events: VecDeque<KnownMembers>,
+    /// Number of membership changes that [`Self::follow_membership`] has seen.
+    membership_changes: Option<u64>,
+    /// Peer URLs as last handed to `peers`.
+    others: Vec<(MemberId, Vec<String>)>,
+    /// Timer that fires at the shard's next deadline or earlier.
+    deadline: Option<(Instant, Timer)>,
+    notices: CommitNotices,
+    spares: SpareFollowers,
+    /// Timer for the notices and batches that are held.
+    held_due: Option<Timer>,
+    announcer: Announcer,
+    /// Whether this member was removed.
+    removed: bool,
+}
+
+impl Group {
+    pub(super) fn new(peers: Box<dyn Peers>, clock: Clock, log_directory: PathBuf) -> Group {
+        let (stored_sender, stored) = mailbox(1);
+        Group {
+            peers,
+            clock,
+            log_reads: LogReads::start(log_directory.clone()),
+            log_directory,
+            events: VecDeque::new(),
+            reads: VecDeque::new(),
+            stored_sender,
+            stored,
+            stored_events: VecDeque::new(),
+            membership_changes: None,
+            others: Vec::new(),
+            deadline: None,
+            notices: CommitNotices::default(),
+            spares: SpareFollowers::default(),
+            held_due: None,
+            announcer: Announcer::default(),
+            removed: false,
+        }
+    }
+
+    /// Collects messages of peers and results of background threads. Returns whether there are any.
+    pub(super) fn poll_gather(&mut self, cx: &mut Context<'_>) -> bool {
+        let now = std::cell::LazyCell::new(|| self.clock.now());
+        while self.events.len() < PEER_EVENTS_PER_TURN_MAX
+            && let Poll::Ready(event) = self.peers.poll_event(cx)
+        {
+            if let PeerEvent::Received { from, message, .. } = &event {
+                self.notices.received(*from, message, *now);
+            }
+            self.events.push_back(event);
+        }
+        while let Poll::Ready(Some(stored)) = self.stored.poll_receive(cx) {
+            self.stored_events.push_back(stored);
+        }
+        while let Poll::Ready(read) = self.log_reads.poll_done(cx) {
+            self.reads.push_back(read);
+        }
+        let due = self
+            .held_due
+            .take_if(|timer| timer.as_mut().poll(cx).is_ready());
+        due.is_some()
+            || !(self.events.is_empty() && self.stored_events.is_empty() && self.reads.is_empty())
+    }
+
+    /// Returns whether the shard's deadline has passed.
+    pub(super) fn poll_deadline(&mut self, cx: &mut Context<'_>) -> bool {
+        let due = self
+            .deadline
+            .as_mut()
+            .is_some_and(|(_, timer)| timer.as_mut().poll(cx).is_ready());
+        if due {
+            self.deadline = None;
+        }
+        due
+    }
+
+    pub(super) fn event_count(&self) -> usize {
+        self.events.len()
+    }
+
+    /// Returns the next event.
+    pub(super) fn next_event(&mut self) -> Option<Event<'static>> {
+        if let Some(event) = self.events.pop_front() {
+            return Some(match event {
+                PeerEvent::Received {
+                    from,
+                    incarnation,
+                    level,
+                    message,
+                } => Event::Peer {
+                    from,
+                    incarnation,
+                    level,
+                    message,
+                },
+                PeerEvent::Disconnected(peer) => Event::PeerDisconnected(peer),
+            });
+        }
+        if let Some(stored) = self.stored_events.pop_front() {
+            return Some(Event::KnownMembersStored(stored));
+        }
+        let (read, bytes) = self.reads.pop_front()?;
+        Some(Event::LogRead { read, bytes })
+    }
+
+    /// Performs the effects that concern other members.
+    pub(super) fn perform(&mut self, effects: &mut Effects, shard: &Shard) {
+        // Both first, so that the receivers of the messages are known.
+        if let Some(admission) = effects.admission.take() {
+            self.peers.set_admission(admission);
+        }
+        self.follow_membership(shard);
+        let clock = self.clock;
+        let now = std::cell::LazyCell::new(|| clock.now());
+        for (to, message) in effects.messages.drain(..) {
+            if let Some(message) = self.notices.filter(to, message, *now) {
+                self.send(to, message, shard.raft(), *now);
+            }
+        }
+        for read in effects.log_reads.drain(..) {
+            self.log_reads.request(read);
+        }
+        if let Some(known) = effects.known_members.take() {
+            self.store(known);
+        }
+        match effects.end {
+            // The caller fences a member that has diverged.
+            None | Some(EndReason::Diverged(_)) => {}
+            // Messages and responses about the removal leave first.
+            Some(EndReason::Removed) => self.removed = true,
+            Some(reason @ EndReason::OtherDirectory) => fatal(reason),
+        }
+    }
+
+    /// Returns whether the group has removed this member, which must then stop in order.
+    pub(super) fn is_removed(&self) -> bool {
+        self.removed
+    }
+
+    /// Ends a turn: sends the messages, arms the timer, and logs changes.
+    pub(super) fn end_turn(&mut self, shard: &Shard, now: Instant) {
+        let due = self.release_held(shard.raft(), now);
+        self.held_due = due.map(|due| Box::pin(sleep(due.since(self.clock.now()))) as Timer);
+        self.peers.flush();
+        self.arm(shard.next_deadline(), now);
+        // A removed member knows no leader any more, and needs none.
+        if !self.removed {
+            self.announcer.observe(shard, now);
+        }
+    }
+
+    /// Queues a message, or adds it to the batch of a spare follower.
+    fn send(&mut self, to: MemberId, message: PeerMessage, raft: &Raft, now: Instant) {
+        let is_spare = |spares: &SpareFollowers| {
+            !self.notices.has_waiting_clients(to, now)
+                && raft.commits_without(|voter| voter == to || spares.holds(voter))
+        };
+        let send = |to, message| self.peers.send(to, message);
+        self.spares.pass(to, message, now, is_spare, send);
+    }
+
+    /// Queues the notices and batches that must not wait any longer. Returns the deadline of the others.
+    fn release_held(&mut self, raft: &Raft, now: Instant) -> Option<Instant> {
+        let mut notices = Vec::new();
+        let notices_due = self
+            .notices
+            .release(now, |to, notice| notices.push((to, notice)));
+        for (to, notice) in notices {
+            self.send(to, notice, raft, now);
+        }
+        let is_needed = |to| {
+            self.notices.has_waiting_clients(to, now) || !raft.commits_without(|voter| voter == to)
+        };
+        let send = |to, message| self.peers.send(to, message);
+        let batches_due = self.spares.release(raft.commit(), now, is_needed, send);
+        notices_due.into_iter().chain(batches_due).min()
+    }
+
+    fn follow_membership(&mut self, shard: &Shard) {
+        let changes = shard.membership_changes();
+        if self.membership_changes == Some(changes) {
+            return;
+        }
+        self.membership_changes = Some(changes);
+        self.spares
+            .reset(|to, message| self.peers.send(to, message));
+        self.notices
+            .reset(self.clock.now(), |to, notice| self.peers.send(to, notice));
+        let own = shard.raft().id();
+        let members = shard.members_at_head().into_iter();
+        let others: Vec<(MemberId, Vec<String>)> = members
+            .filter(|member| member.id != own)
+            .map(|member| (member.id, member.peer_urls))
+            .collect();
+        // Most changes leave the addresses as they are.
+        if self.others != others {
+            self.peers.set_peers(&others);
+            announce::members(&self.others, &others);
+            self.others = others;
+        }
+    }
+
+    /// Arms the timer unless it fires early enough: an early timer costs one look, a new one costs each time.
+    fn arm(&mut self, due: Option<Instant>, now: Instant) {
+        let Some(due) = due else {
+            return;
+        };
+        if self.deadline.as_ref().is_some_and(|(at, _)| *at <= due) {
+            return;
+        }
+        // The turn took a while since `now`.
+        let span = due.since(self.clock.now().max(now)).max(DEADLINE_PAUSE);
+        self.deadline = Some((due, Box::pin(sleep(span))));
+    }
+
+    /// Stores the file about members on a background thread, because that waits for the disk twice.
+    fn store(&self, known: KnownMembers) {
+        let (directory, done) = (self.log_directory.clone(), self.stored_sender.clone());
+        let thread = spawn_background("known-members", move || {
+            store_known_members(&directory, &known);
+            done.send_waiting(known);
+        });
+        if let Err(error) = thread {
+            fatal(format_args!("cannot start a thread: {error}"));
+        }
+    }
+}
+
+/// Stores the file about members, and waits while the disk is full: the shard acts on it only afterwards.
+fn store_known_members(directory: &Path, known: &KnownMembers) {
+    loop {
+        match known::store(directory, known) {
+            Ok(()) => return,
+            Err(KnownError::Directory(error)) if error.is_out_of_space() => {
+                std::thread::park_timeout(SPACE_RETRY);
+            }
+            Err(error) => fatal(error),
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! The driver of a shard on a real core: gathers events, hands them to the engine, and performs its effects.
+//!
+//! Must never interpret a request. Start reading at [`core`], the loop of turns. [`recovery`] runs before it, and
+//! [`router`] connects it with the clients of all cores.
+
+pub mod active;
+mod announce;
+mod checkpoint_reserve;
+mod commit_notices;
+pub mod core;
+pub mod demand;
+mod fence;
+pub mod group;
+mod log_reads;
+pub mod recovery;
+pub mod router;
+pub mod scrub;
+mod spare_followers;
+mod timing;

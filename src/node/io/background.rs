@@ -1,0 +1,125 @@
+//! Background threads for slow work, such as filling a segment.
+//!
+//! A thread inherits the CPU of the thread that starts it. Started by a pinned core, it would share the core's CPU and
+//! delay its turns by milliseconds. So every background thread starts here: it may run on all CPUs that the process had
+//! at its start, except that of the core that starts it if there is another.
+
+use std::io;
+use std::sync::OnceLock;
+use std::thread::{Builder, JoinHandle};
+
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+
+use super::mailbox::mailbox;
+
+/// The CPUs of this process before any thread was pinned.
+static ALLOWED: OnceLock<CpuSet> = OnceLock::new();
+
+/// Stores the CPUs of the calling thread as those of the process. Must be called before the first core is pinned.
+pub fn remember_cpus() {
+    if let Ok(allowed) = sched_getaffinity(None) {
+        ALLOWED.get_or_init(|| allowed);
+    }
+}
+
+/// Returns the number of CPUs of this process.
+pub(crate) fn cpu_count() -> usize {
+    ALLOWED.get().map_or(1, |allowed| allowed.count() as usize)
+}
+
+/// Starts a thread that is not pinned and avoids the CPU of the core that starts it.
+///
+/// # Errors
+/// The kernel refuses the thread.
+pub fn spawn_background(
+    name: &str,
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    let cpus = ALLOWED.get().map(|allowed| match sched_getaffinity(None) {
+        Ok(own) => background_cpus(allowed, &own),
+        Err(_) => *allowed,
+    });
+    Builder::new().name(name.into()).spawn(move || {
+        if let Some(cpus) = cpus {
+            // If the kernel refuses, the thread delays the turns of the core. It works all the same.
+            let _set = sched_setaffinity(None, &cpus);
+        }
+        work();
+    })
+}
+
+/// Runs blocking work on a thread as of [`spawn_background`], and returns its result to the core that waits.
+///
+/// # Errors
+/// The kernel refuses the thread.
+pub async fn run_background<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    let (sender, mut receiver) = mailbox(1);
+    spawn_background(name, move || {
+        // An empty mailbox takes one message. Without a receiver nobody waits any more.
+        let _sent = sender.send(work());
+    })?;
+    let result = receiver.receive().await;
+    Ok(result.expect("the thread reports before it ends"))
+}
+
+/// Returns the CPUs of `allowed` without those of `own`, or all of them if none is left.
+fn background_cpus(allowed: &CpuSet, own: &CpuSet) -> CpuSet {
+    let mut others = *allowed;
+    for cpu in (0..CpuSet::MAX_CPU).filter(|&cpu| own.is_set(cpu)) {
+        others.unset(cpu);
+    }
+    if others.count() == 0 {
+        *allowed
+    } else {
+        others
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a thread that a pinned one starts may run on all CPUs of the process but that of its starter.
+    #[test]
+    fn not_pinned() {
+        remember_cpus();
+        let process = *ALLOWED.get().expect("remembered");
+        std::thread::spawn(move || {
+            let first = (0..CpuSet::MAX_CPU)
+                .find(|&cpu| process.is_set(cpu))
+                .expect("a process has a CPU");
+            let mut pinned = CpuSet::new();
+            pinned.set(first);
+            sched_setaffinity(None, &pinned).expect("a subset is allowed");
+            let beside = spawn_background("beside", move || {
+                let found = sched_getaffinity(None).expect("readable");
+                let mut expected = process;
+                if process.count() > 1 {
+                    expected.unset(first);
+                }
+                assert!(found == expected, "{found:?}");
+            });
+            beside
+                .expect("a thread")
+                .join()
+                .expect("it has the other CPUs");
+        })
+        .join()
+        .expect("the pinned thread ends well");
+    }
+
+    /// Goal: with no other CPU left, a background thread may use all CPUs of the process.
+    #[test]
+    fn nothing_to_leave() {
+        let mut both = CpuSet::new();
+        both.set(0);
+        both.set(3);
+        assert!(background_cpus(&both, &both) == both);
+        let mut one = CpuSet::new();
+        one.set(3);
+        assert!(background_cpus(&one, &one) == one);
+    }
+}

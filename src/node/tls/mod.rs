@@ -1,0 +1,271 @@
+//! TLS for clients and between members: certificates from files, and handshakes.
+//!
+//! A thread looks for changed files every second. Connections go on with what they began with. Files that cannot be used leave the
+//! last ones in force, with a line in the log.
+
+pub mod access;
+mod files;
+mod handshake;
+mod names;
+mod self_signed;
+
+use std::io;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, SystemTime};
+
+use futures_lite::io::{AsyncRead, AsyncWrite};
+use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, CommonState, ServerConfig, ServerConnection};
+
+pub use self::files::ClientFiles;
+use self::files::{CIPHERS, load};
+pub use self::names::common_name;
+pub use self::self_signed::SelfSigned;
+use crate::io::pool::Pool;
+
+/// Pause between two looks at the files.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// Files and rules for the TLS of one port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsSettings {
+    /// Certificate chain.
+    pub cert_file: PathBuf,
+    /// Key of the certificate.
+    pub key_file: PathBuf,
+    /// Certificate and key of this member as a client of others, if it uses other ones there.
+    pub client_files: Option<(PathBuf, PathBuf)>,
+    /// CAs of those on the other side. If there are some, each client needs a certificate.
+    pub trusted_ca_file: Option<PathBuf>,
+    /// Revoked certificates of clients.
+    pub crl_file: Option<PathBuf>,
+    /// Names of which the certificate of a client must have one; empty for any.
+    pub allowed_hostnames: Vec<String>,
+    /// Common names of which that certificate must have one; empty for any.
+    pub allowed_common_names: Vec<String>,
+    /// Whether the certificate of a member that connects must be one for its host.
+    pub checks_hosts: bool,
+    /// Set if the member makes certificate and key itself.
+    pub self_signed: Option<SelfSigned>,
+    /// Lowest version.
+    pub version_min: TlsVersion,
+    /// Highest version.
+    pub version_max: TlsVersion,
+    /// Ciphers for version 1.2, by the names of Go; empty for all.
+    pub cipher_suites: Vec<String>,
+}
+
+/// Version of TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TlsVersion {
+    /// TLS 1.2.
+    Tls12,
+    /// TLS 1.3.
+    Tls13,
+}
+
+/// The files for TLS cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// A file cannot be read, or is not what it must be.
+    #[error("{}: {reason}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The fault.
+        reason: String,
+    },
+    /// The certificate does not fit its key, or cannot be used.
+    #[error("{} with {}: {source}", cert.display(), key.display())]
+    Pair {
+        /// File of the certificate.
+        cert: PathBuf,
+        /// File of the key.
+        key: PathBuf,
+        /// The fault.
+        source: rustls::Error,
+    },
+
+    /// None of `--cipher-suites` can be used.
+    #[error(
+        "--cipher-suites has no cipher that this program offers: use {}",
+        CIPHERS.map(|(name, _)| name).join(", ")
+    )]
+    Ciphers,
+    /// An allowed host name is malformed.
+    #[error("the allowed name of certificates \"{0}\" is no host name")]
+    HostName(String),
+    /// The thread for changed files cannot be started.
+    #[error("cannot start a thread: {0}")]
+    Thread(io::Error),
+}
+
+/// TLS with the present files, for all cores.
+#[derive(Debug)]
+pub struct Tls {
+    current: Mutex<Arc<Sides>>,
+    settings: TlsSettings,
+    /// Each port has its own, so that clients cannot delay the handshakes of members.
+    pool: Pool,
+}
+
+/// Both sides of a port with the same certificates.
+#[derive(Debug)]
+struct Sides {
+    server: Arc<ServerConfig>,
+    client: Arc<ClientConfig>,
+}
+
+impl Tls {
+    /// Reads the files, and again whenever they change.
+    ///
+    /// # Errors
+    /// [`TlsError`].
+    pub fn start(settings: TlsSettings) -> Result<Arc<Tls>, TlsError> {
+        for name in &settings.allowed_hostnames {
+            ServerName::try_from(name.as_str()).map_err(|_| TlsError::HostName(name.clone()))?;
+        }
+        if let Some(self_signed) = &settings.self_signed {
+            self_signed.ensure(&settings.cert_file, &settings.key_file)?;
+        }
+        let seen = changed_at(&settings);
+        let tls = Arc::new(Tls {
+            current: Mutex::new(Arc::new(load(&settings)?)),
+            settings,
+            pool: Pool::new("handshakes"),
+        });
+        let weak = Arc::downgrade(&tls);
+        std::thread::Builder::new()
+            .name("certificates".into())
+            .spawn(move || follow(&weak, seen))
+            .map_err(TlsError::Thread)?;
+        Ok(tls)
+    }
+
+    fn current(&self) -> MutexGuard<'_, Arc<Sides>> {
+        // Held for a copy of the pointer only.
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Does the handshake with a client that has connected.
+    ///
+    /// # Errors
+    /// The client does not speak TLS, or is not allowed.
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        mut stream: S,
+    ) -> io::Result<TlsStream<S>> {
+        let server = Arc::clone(&self.current().server);
+        let new = ServerConnection::new(Arc::clone(&server)).map_err(io::Error::other)?;
+        let done = handshake::complete(new, &mut stream, &self.pool).await?;
+        self.check_names(&done)?;
+        // The library has no other way to wrap a connection that exists.
+        Ok(TlsAcceptor::from(server)
+            .accept_with(stream, |new| *new = done)
+            .await?
+            .into())
+    }
+
+    /// Does the handshake with a server, whose certificate must be for `host`.
+    ///
+    /// # Errors
+    /// The server does not speak TLS, or is not the right one.
+    pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        host: &str,
+        mut stream: S,
+    ) -> io::Result<TlsStream<S>> {
+        let client = Arc::clone(&self.current().client);
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let new =
+            ClientConnection::new(Arc::clone(&client), name.clone()).map_err(io::Error::other)?;
+        let done = handshake::complete(new, &mut stream, &self.pool).await?;
+        self.check_names(&done)?;
+        Ok(TlsConnector::from(client)
+            .connect_with(name, stream, |new| *new = done)
+            .await?
+            .into())
+    }
+
+    /// Refuses a member that has connected from `address`, unless its certificate is for that address or for one of `hosts`.
+    /// Clients often have certificates of the same CA.
+    pub(crate) async fn check_host(
+        &self,
+        connection: &CommonState,
+        address: IpAddr,
+        hosts: &[String],
+    ) -> io::Result<()> {
+        if !self.settings.checks_hosts
+            || hosts.iter().any(|host| names::is_for(connection, host))
+            || names::is_for_address(connection, address).await
+        {
+            return Ok(());
+        }
+        Err(io::Error::other(
+            "its certificate is neither for its address nor for the host of a member; if it is a member, \
+             set --peer-cert-allowed-cn or --peer-skip-client-san-verification",
+        ))
+    }
+
+    fn check_names(&self, connection: &CommonState) -> io::Result<()> {
+        let (hosts, common) = (
+            &self.settings.allowed_hostnames,
+            &self.settings.allowed_common_names,
+        );
+        let has_host = hosts.is_empty() || hosts.iter().any(|host| names::is_for(connection, host));
+        let has_name = common.is_empty()
+            || common_name(connection).is_some_and(|name| common.iter().any(|one| **one == *name));
+        if has_host && has_name {
+            return Ok(());
+        }
+        Err(io::Error::other(
+            "client certificate authentication failed: it has none of the allowed names",
+        ))
+    }
+}
+
+/// Times of the last changes of all files. A file that is missing has none.
+fn changed_at(settings: &TlsSettings) -> Vec<Option<SystemTime>> {
+    let files = [Some(&settings.cert_file), Some(&settings.key_file)];
+    let others = [
+        settings.trusted_ca_file.as_ref(),
+        settings.crl_file.as_ref(),
+    ];
+    let own = settings
+        .client_files
+        .iter()
+        .flat_map(|(cert, key)| [cert, key]);
+    let files = files.into_iter().chain(others).flatten().chain(own);
+    files
+        .map(|path| {
+            path.metadata()
+                .and_then(|metadata| metadata.modified())
+                .ok()
+        })
+        .collect()
+}
+
+/// Loads changed files, as long as the member runs.
+fn follow(tls: &Weak<Tls>, mut seen: Vec<Option<SystemTime>>) {
+    loop {
+        std::thread::park_timeout(LOOK);
+        let Some(tls) = tls.upgrade() else {
+            return;
+        };
+        let now = changed_at(&tls.settings);
+        if now == seen {
+            continue;
+        }
+        seen = now;
+        match load(&tls.settings) {
+            Ok(config) => {
+                *tls.current() = Arc::new(config);
+                tracing::info!("the certificates have changed: new connections use them");
+            }
+            Err(error) => tracing::warn!("{error}. New connections use what was there before"),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Certificates that sign themselves, for `--auto-tls` and for local clusters.
+
+use std::fs::{DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::Path;
+use std::time::Duration;
+
+use rcgen::{CertificateParams, DnType, KeyPair};
+
+use super::TlsError;
+use super::files::{certificates, file_error};
+use crate::datadir::directory::replace_file;
+use crate::io::clock;
+
+const DAY: Duration = Duration::from_hours(24);
+/// A start replaces a certificate that ends within this time.
+const RENEWAL: Duration = Duration::from_hours(30 * 24);
+
+/// Content of a certificate that the program makes itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SelfSigned {
+    pub hosts: Vec<String>,
+    pub years: u32,
+}
+
+impl SelfSigned {
+    /// Writes certificate and key, unless they exist and stay valid. Both files are in one directory, which only the user reads.
+    pub fn ensure(&self, cert_file: &Path, key_file: &Path) -> Result<(), TlsError> {
+        if key_file.exists() && end_of(cert_file).is_some_and(|end| end > clock::wall() + RENEWAL) {
+            return Ok(());
+        }
+        self.write(cert_file, key_file)
+            .map_err(|error| file_error(cert_file, &error))?;
+        tracing::info!(path = %cert_file.display(), "created a self-signed certificate");
+        Ok(())
+    }
+
+    fn write(&self, cert_file: &Path, key_file: &Path) -> Result<(), Box<dyn std::error::Error>> {
+        let mut params = CertificateParams::new(self.hosts.clone())?;
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "kontiki");
+        let now = rcgen::date_time_ymd(1970, 1, 1) + clock::wall();
+        // The clock of a client may lag.
+        params.not_before = now - DAY;
+        params.not_after = now + 365 * self.years * DAY;
+        let key = KeyPair::generate()?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(cert_file.with_file_name(""))?;
+        // After a crash no old certificate must stand beside a new key.
+        replace_file(cert_file, b"")?;
+        replace_file(key_file, key.serialize_pem().as_bytes())?;
+        std::fs::set_permissions(key_file, Permissions::from_mode(0o600))?;
+        Ok(replace_file(
+            cert_file,
+            params.self_signed(&key)?.pem().as_bytes(),
+        )?)
+    }
+}
+
+/// Returns the end of a certificate, since the Unix epoch.
+fn end_of(path: &Path) -> Option<Duration> {
+    let chain = certificates(path).ok()?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
+    Some(Duration::from_secs(
+        certificate
+            .validity()
+            .not_after
+            .timestamp()
+            .try_into()
+            .ok()?,
+    ))
+}
