@@ -8,7 +8,7 @@
     reason = "real clocks, sockets and processes are what this bench is about"
 )]
 
-#[path = "../tests/million/scenario.rs"]
+#[path = "../tests/process/million/scenario.rs"]
 mod scenario;
 
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Inventories and plans. `tests/go/hosts` performs plans on real hosts.
+//! Inventories and plans. `tests/compat/go/hosts` performs plans on real hosts.
 
 use std::path::Path;
 

@@ -7,9 +7,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use kontiki::base::{ClusterId, Incarnation, MemberId, ShardId};
-pub use kontiki::keyspace::effects::{ArchivedEffect, Effect};
-use kontiki::wal::LogIdentity;
+use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
+pub use kontiki_engine::keyspace::effects::{ArchivedEffect, Effect};
+use kontiki_engine::wal::LogIdentity;
 
 /// Some effects that differ from each other and with `number`.
 #[must_use]

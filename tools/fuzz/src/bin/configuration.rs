@@ -6,8 +6,8 @@
 
 #![no_main]
 
-use kontiki::config::{ConfigFile, Invocation, config_file, parse};
 use kontiki_fuzz::write_seeds_if_asked;
+use kontiki_node::config::{ConfigFile, Invocation, config_file, parse};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(

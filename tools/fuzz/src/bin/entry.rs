@@ -6,10 +6,10 @@
 
 #![no_main]
 
-use kontiki::base::{Index, Term};
-use kontiki::frame::{Encoder, PageBuffer, Record, RecordKind, access};
-use kontiki::shard::replay::Piece;
-use kontiki::wal::Replayed;
+use kontiki_engine::base::{Index, Term};
+use kontiki_engine::frame::{Encoder, PageBuffer, Record, RecordKind, access};
+use kontiki_engine::shard::replay::Piece;
+use kontiki_engine::wal::Replayed;
 use kontiki_fuzz::{Effect, effects, write_seeds_if_asked};
 use libfuzzer_sys::fuzz_target;
 

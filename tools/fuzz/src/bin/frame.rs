@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use kontiki::base::{Index, Term};
-use kontiki::frame::{Encoder, PageBuffer, Record, RecordKind, access};
+use kontiki_engine::base::{Index, Term};
+use kontiki_engine::frame::{Encoder, PageBuffer, Record, RecordKind, access};
 use kontiki_fuzz::{Effect, effects, weigh, write_seeds_if_asked};
 use libfuzzer_sys::fuzz_target;
 

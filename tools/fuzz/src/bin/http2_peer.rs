@@ -5,7 +5,7 @@
 
 #![no_main]
 
-#[path = "../../../../tests/http2/exchange.rs"]
+#[path = "../../../../src/http2/tests/other_side/exchange.rs"]
 mod exchange;
 
 use exchange::{Exchange, call_h2, run, serve_h2};

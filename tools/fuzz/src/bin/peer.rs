@@ -7,15 +7,15 @@
 #![no_main]
 
 use bytes::Bytes;
-use kontiki::base::{Incarnation, Index, Instant, MemberId, ShardId, Term};
-use kontiki::frame::{
+use kontiki_engine::base::{Incarnation, Index, Instant, MemberId, ShardId, Term};
+use kontiki_engine::frame::{
     Encoder, FRAME_HEADER_BYTES, Frame, FrameEncoder, FrameHeader, FrameLabel, PageBuffer,
 };
-use kontiki::keyspace::request::{PutRequest, RequestOp, TxnRequest};
-use kontiki::raft::{Append, Body, Entries, Heartbeat, Message, Position};
-use kontiki::shard::event::{Header, Member, PeerMessage, Refusal, WriteRequest};
-use kontiki::transport::wire::{attachment, decode, encode};
+use kontiki_engine::keyspace::request::{PutRequest, RequestOp, TxnRequest};
+use kontiki_engine::raft::{Append, Body, Entries, Heartbeat, Message, Position};
+use kontiki_engine::shard::event::{Header, Member, PeerMessage, Refusal, WriteRequest};
 use kontiki_fuzz::{effects, write_seeds_if_asked};
+use kontiki_node::transport::wire::{attachment, decode, encode};
 use libfuzzer_sys::fuzz_target;
 
 const VERSION: u8 = 2;

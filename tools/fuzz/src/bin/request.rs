@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki::api::form::FormLimits;
-use kontiki::api::json;
-use kontiki::api::method::{Context, Method};
-use kontiki::api::pb::etcdserverpb as pb;
-use kontiki::base::MemberId;
-use kontiki::base::limits::TXN_NESTING_MAX;
+use kontiki_engine::base::MemberId;
+use kontiki_engine::base::limits::TXN_NESTING_MAX;
+use kontiki_etcd::api::form::FormLimits;
+use kontiki_etcd::api::json;
+use kontiki_etcd::api::method::{Context, Method};
+use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_fuzz::write_seeds_if_asked;
 use libfuzzer_sys::fuzz_target;
 use prost::Message;

@@ -10,8 +10,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use kontiki::base::{Index, Term};
-use kontiki::wal::{
+use kontiki_engine::base::{Index, Term};
+use kontiki_engine::wal::{
     Appender, CommitStep, Geometry, Outcome, PreparedSegment, Recovered, Recovery, Refusal,
     Replayed, SegmentFile, SegmentSequence,
 };
@@ -80,7 +80,7 @@ fn recover(files: &Files) -> Result<(Recovered, Vec<Index>), Refusal> {
         recovery.segment(&files[&sequence], &mut |replayed| {
             match replayed {
                 Replayed::Entry(record) => {
-                    let effects = kontiki::frame::access::<Vec<Effect>>(record.body)?;
+                    let effects = kontiki_engine::frame::access::<Vec<Effect>>(record.body)?;
                     std::hint::black_box(weigh(effects));
                     seen.push(record.header.index);
                 }

@@ -1,0 +1,142 @@
+//! Drives a keyspace as a shard does: plan, archive, apply; each job in slices of a chosen size.
+
+use kontiki_engine::base::{Index, LeaseId};
+use kontiki_engine::keyspace::apply::{Applied, ApplyJob};
+use kontiki_engine::keyspace::effects::{ArchivedEffect, Effect};
+use kontiki_engine::keyspace::events::{
+    Event, EventCursor, EventFilter, EventsCompacted, EventsRead,
+};
+use kontiki_engine::keyspace::range::{RangeJob, RangeResult};
+use kontiki_engine::keyspace::request::*;
+use kontiki_engine::keyspace::revision::View;
+use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::txn::{Plan, PlanJob};
+use kontiki_engine::keyspace::{Keyspace, TruncateJob};
+use rkyv::rancor::Error;
+
+/// A request that may change something.
+#[derive(Clone, Debug)]
+pub(crate) enum Write {
+    Put(PutRequest),
+    DeleteRange(DeleteRangeRequest),
+    Txn(TxnRequest),
+    Compact(i64),
+    GrantLease(LeaseId, i64),
+    EndLease(LeaseId),
+}
+
+pub(crate) struct Rig {
+    pub(crate) keyspace: Keyspace,
+    pub(crate) slice: usize,
+}
+
+impl Rig {
+    pub(crate) fn new(slice: usize) -> Rig {
+        Rig {
+            keyspace: Keyspace::new(),
+            slice,
+        }
+    }
+
+    pub(crate) fn plan(&mut self, write: Write) -> Result<Plan, KeyspaceError> {
+        let keyspace = &mut self.keyspace;
+        let mut job = match write {
+            Write::Put(request) => return keyspace.plan_put(request),
+            Write::Compact(revision) => return keyspace.plan_compact(revision),
+            Write::GrantLease(id, ttl) => return keyspace.plan_lease_grant(id, ttl),
+            Write::EndLease(id) => return keyspace.plan_lease_end(id),
+            Write::DeleteRange(request) => PlanJob::delete_range(keyspace, request),
+            Write::Txn(request) => PlanJob::txn(keyspace, request, View::Head),
+        };
+        loop {
+            if let Some(result) = job.run(keyspace, &mut Steps::new(self.slice)) {
+                return result;
+            }
+        }
+    }
+
+    /// Plans and applies; the entry's effects are empty when none was needed.
+    pub(crate) fn write(&mut self, write: Write) -> Result<(Applied, Vec<u8>), KeyspaceError> {
+        let plan = self.plan(write)?;
+        if plan.effects.is_empty() {
+            return Ok((self.read(plan), vec![]));
+        }
+        let entry = archive(&plan.effects);
+        let index = self.keyspace.applied_index().next();
+        let job = ApplyJob::lead(&mut self.keyspace, index, plan.script);
+        Ok((self.finish(job, &entry), entry))
+    }
+
+    pub(crate) fn replay(&mut self, entry: &[u8]) -> Applied {
+        let index = self.keyspace.applied_index().next();
+        let job = ApplyJob::replay(&mut self.keyspace, index);
+        self.finish(job, entry)
+    }
+
+    pub(crate) fn read(&mut self, plan: Plan) -> Applied {
+        let mut job = ApplyJob::read(plan.script);
+        loop {
+            if let Some(applied) = job.run(&mut self.keyspace, &[], &mut Steps::new(self.slice)) {
+                return applied;
+            }
+        }
+    }
+
+    fn finish(&mut self, mut job: ApplyJob, entry: &[u8]) -> Applied {
+        loop {
+            if let Some(applied) = job.run(
+                &mut self.keyspace,
+                effects(entry),
+                &mut Steps::new(self.slice),
+            ) {
+                return applied;
+            }
+        }
+    }
+
+    pub(crate) fn range(&mut self, request: RangeRequest) -> Result<RangeResult, KeyspaceError> {
+        let mut job = RangeJob::new(&mut self.keyspace, request)?;
+        loop {
+            if let Some(answer) = job.run(&self.keyspace, &mut Steps::new(self.slice)) {
+                return Ok(answer);
+            }
+        }
+    }
+
+    pub(crate) fn truncate(&mut self, after: Index) {
+        let mut job = TruncateJob::new(&mut self.keyspace, after);
+        while !job.run(&mut self.keyspace, &mut Steps::new(self.slice)) {}
+    }
+
+    pub(crate) fn reclaim_all(&mut self) {
+        while self.keyspace.reclaim(&mut Steps::new(self.slice)) {}
+    }
+
+    pub(crate) fn events(
+        &self,
+        from: i64,
+        range: &KeyRange,
+    ) -> Result<Vec<Event>, EventsCompacted> {
+        let mut events = vec![];
+        let mut cursor = EventCursor::at(from);
+        let filter = EventFilter::new(range, true);
+        while self.keyspace.read_events(
+            &mut cursor,
+            &filter,
+            &mut Steps::new(self.slice),
+            &mut events,
+        )? == EventsRead::More
+        {}
+        Ok(events)
+    }
+}
+
+pub(crate) fn archive(effects: &Vec<Effect>) -> Vec<u8> {
+    rkyv::to_bytes::<Error>(effects)
+        .expect("memory suffices")
+        .to_vec()
+}
+
+pub(crate) fn effects(entry: &[u8]) -> &[ArchivedEffect] {
+    rkyv::access::<rkyv::Archived<Vec<Effect>>, Error>(entry).expect("it was just archived")
+}

@@ -1,0 +1,208 @@
+//! The root shard and a prefix shard of a lone member, with the mail between them under control.
+
+use std::time::Duration;
+
+use kontiki_engine::base::limits::ENDED_LEASES_MAX;
+use kontiki_engine::base::{LeaseId, ShardId};
+use kontiki_engine::keyspace::auth::{AuthError, Change};
+use kontiki_engine::keyspace::request::{KeyspaceError, PutRequest};
+use kontiki_engine::shard::event::{
+    Event, LeaseRequest, LocalRequest, Refusal, Request, Response, Ticket,
+};
+use kontiki_engine::shard::{Prefixes, Settings};
+
+use crate::driver::{Disk, Driver, put, settings};
+
+const ROOT: usize = 0;
+const PREFIX: usize = 1;
+/// Core in the tickets of the shards.
+const SHARD_CORE: u32 = 1;
+
+struct Pair([Driver; 2]);
+
+impl Pair {
+    fn new() -> Pair {
+        let prefixes = Prefixes::new(vec!["p".into()]).expect("valid");
+        Pair([0, 1].map(|shard| {
+            Driver::start(
+                Disk::default(),
+                Settings {
+                    shard: ShardId(shard),
+                    prefixes: prefixes.clone(),
+                    ..settings()
+                },
+            )
+        }))
+    }
+
+    /// Delivers mail until there is none.
+    fn exchange(&mut self) {
+        while self.deliver(ROOT, PREFIX) | self.deliver(PREFIX, ROOT) {}
+    }
+
+    fn deliver(&mut self, from: usize, to: usize) -> bool {
+        let [from, to] = self.0.get_disjoint_mut([from, to]).expect("two shards");
+        from.settle();
+        let answers: Vec<_> = from
+            .answers
+            .extract_if(.., |answer| answer.ticket.core == SHARD_CORE)
+            .collect();
+        let has_mail = !(answers.is_empty() && from.effects.questions.is_empty());
+        for answer in answers {
+            to.hand_in(Event::Answered(answer));
+        }
+        for question in from.effects.questions.drain(..) {
+            let ticket = Ticket {
+                core: SHARD_CORE,
+                connection: 0,
+                generation: 0,
+                request: question.number,
+            };
+            to.hand_in(Event::Requests(&mut vec![question.with_ticket(ticket)]));
+        }
+        has_mail
+    }
+
+    fn call(&mut self, shard: usize, request: impl Into<Request>) -> Result<Response, Refusal> {
+        let number = self.0[shard].ask(vec![request.into()])[0];
+        self.exchange();
+        self.0[shard].take(number).expect("nothing is left to do").1
+    }
+
+    /// Revokes leases in the root shard, and loses its mail about that.
+    fn revoke_unnoticed(&mut self, ids: impl IntoIterator<Item = i64>) {
+        let root = &mut self.0[ROOT];
+        root.ask(
+            ids.into_iter()
+                .map(|id| LeaseRequest::Revoke(LeaseId(id)).into())
+                .collect(),
+        );
+        root.settle();
+        assert!(
+            root.answers.is_empty(),
+            "a revocation is acknowledged before the prefix shard has followed"
+        );
+        root.effects.questions.clear();
+    }
+
+    /// Returns the keys of the prefix shard after its next tick.
+    fn keys(&mut self) -> Vec<bytes::Bytes> {
+        self.0[PREFIX].now = self.0[PREFIX].now + Duration::from_millis(100);
+        self.0[PREFIX].tick();
+        self.exchange();
+        self.0[PREFIX].contents().into_keys().collect()
+    }
+
+    fn grant_with_key(&mut self, id: i64, key: &'static str) {
+        self.call(ROOT, grant(id)).expect("a free id");
+        self.call(PREFIX, leased(key, id))
+            .expect("the lease exists");
+    }
+}
+
+fn grant(id: i64) -> Request {
+    LeaseRequest::Grant {
+        id: LeaseId(id),
+        ttl_seconds: 100,
+    }
+    .into()
+}
+
+fn leased(key: &'static str, id: i64) -> PutRequest {
+    PutRequest {
+        key: key.into(),
+        lease: LeaseId(id),
+        ..PutRequest::default()
+    }
+}
+
+/// Goal: an outdated copy of a lease takes no key, and is not mistaken for a new lease with the same id.
+#[test]
+fn an_id_is_used_again() {
+    let mut pair = Pair::new();
+    pair.grant_with_key(1, "p-old");
+    pair.grant_with_key(2, "p-gone");
+    pair.revoke_unnoticed([1]);
+    pair.grant_with_key(1, "p-new");
+    pair.revoke_unnoticed([2]);
+    assert_eq!(
+        pair.call(PREFIX, leased("p-late", 2)).err(),
+        Some(KeyspaceError::LeaseNotFound.into())
+    );
+    assert_eq!(pair.keys(), ["p-new"]);
+}
+
+/// Goal: generations outlive a checkpoint and a restart, which forgets the list of ended leases.
+#[test]
+fn generations_are_in_checkpoints() {
+    let mut pair = Pair::new();
+    pair.grant_with_key(1, "p-old");
+    pair.grant_with_key(2, "p-kept");
+    pair.revoke_unnoticed([1]);
+    pair.call(ROOT, grant(1)).expect("a free id");
+    pair.call(ROOT, LocalRequest::Checkpoint).expect("room");
+    assert_eq!(pair.0[PREFIX].contents().len(), 2);
+    assert_eq!(Pair(pair.0.map(Driver::crash)).keys(), ["p-kept"]);
+}
+
+/// Goal: a prefix shard that has missed more ends than the root shard remembers still finds its own.
+#[test]
+fn more_ends_than_are_remembered() {
+    let mut pair = Pair::new();
+    pair.grant_with_key(1, "p-kept");
+    pair.grant_with_key(2, "p-gone");
+    let last = ENDED_LEASES_MAX as i64 + 10;
+    pair.0[ROOT].ask((3..last).map(grant).collect());
+    pair.0[ROOT].settle();
+    pair.0[ROOT].answers.clear();
+    pair.revoke_unnoticed(2..last);
+    assert_eq!(pair.keys(), ["p-kept"]);
+}
+
+/// Goal: authentication holds in a prefix shard as soon as it is acknowledged, and also before the first mail after a restart.
+#[test]
+fn no_request_is_judged_by_old_users() {
+    let mut pair = Pair::new();
+    let root = || "root".to_owned();
+    for change in [
+        Change::AddUser {
+            user: root(),
+            password: None,
+        },
+        Change::GrantRole {
+            user: root(),
+            role: root(),
+        },
+        Change::Enable,
+    ] {
+        pair.call(ROOT, change).expect("valid");
+    }
+    let denied = Some(Refusal::Auth(AuthError::UserEmpty));
+    assert_eq!(pair.0[PREFIX].call(put("p", "v")).1.err(), denied);
+    assert_eq!(
+        Pair(pair.0.map(Driver::crash))
+            .call(PREFIX, put("p", "v"))
+            .err(),
+        denied
+    );
+}
+
+/// Goal: a prefix shard serves again after an operator has accepted that the root shard lost its newest users.
+#[test]
+fn the_root_shard_loses_entries() {
+    let mut pair = Pair::new();
+    let before = pair.0[ROOT].disk.clone();
+    for number in 0..10 {
+        pair.call(
+            ROOT,
+            Change::AddRole {
+                role: number.to_string(),
+            },
+        )
+        .expect("a new role");
+    }
+    pair.call(PREFIX, put("p", "v"))
+        .expect("authentication is off");
+    pair.0[ROOT].disk = before;
+    assert_eq!(Pair(pair.0.map(Driver::crash)).keys(), ["p"]);
+}

@@ -1,0 +1,111 @@
+//! More load than the shard takes.
+
+use kontiki_engine::base::limits::{EDGE_CONGESTED_REQUESTS, EDGE_STREAMS_MAX};
+use kontiki_engine::shard::event::{LeaseResponse, Request, Response, WriteRequest};
+use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_node::rpc::EdgeConfig;
+
+use crate::support::{Core, call, run, settle};
+
+const PUT: &str = "/etcdserverpb.KV/Put";
+
+fn put(key: &'static str) -> pb::PutRequest {
+    pb::PutRequest {
+        key: key.into(),
+        ..Default::default()
+    }
+}
+
+/// Starts a core whose shard leaves puts of the key `flood` pending.
+fn congested(config: EdgeConfig) -> Core {
+    Core::start(config, |request| {
+        Some(Ok(match request {
+            Request::Write(WriteRequest::Put(put)) if put.key == "flood" => return None,
+            Request::Write(WriteRequest::Put(_)) => Response::Put(Default::default()),
+            Request::Write(_) => {
+                Response::Lease(LeaseResponse::KeptAlive(vec![Default::default()]))
+            }
+            _ => Response::Status(Box::default()),
+        }))
+    })
+}
+
+/// Sends puts on one connection until `pending` have reached the shard. Returns their codes to come.
+async fn flood(core: &Core, count: usize, pending: usize) -> Vec<tokio::task::JoinHandle<u32>> {
+    let (client, _) = core.client().await;
+    let send = |_| {
+        let client = client.clone();
+        tokio::task::spawn_local(async move { call(&client, PUT, &put("flood")).await.code })
+    };
+    let codes = (0..count).map(send).collect();
+    while core.unanswered.borrow().len() < pending {
+        settle().await;
+    }
+    settle().await;
+    codes
+}
+
+/// Goal: a flood waits in its socket without an error, and another connection is served meanwhile.
+#[test]
+fn a_flood_gets_its_share() {
+    run(async {
+        let core = congested(EdgeConfig {
+            streams_per_connection_max: EDGE_STREAMS_MAX,
+            ..EdgeConfig::default()
+        });
+        let codes = flood(
+            &core,
+            EDGE_CONGESTED_REQUESTS + 3_000,
+            EDGE_CONGESTED_REQUESTS,
+        )
+        .await;
+        assert_eq!(
+            call(&core.client().await.0, PUT, &put("modest")).await.code,
+            0
+        );
+        assert_eq!(core.unanswered.borrow().len(), EDGE_CONGESTED_REQUESTS);
+        for _ in &codes {
+            while core.unanswered.borrow().is_empty() {
+                settle().await;
+            }
+            core.answer_oldest(Ok(Response::Put(Default::default())));
+        }
+        for code in codes {
+            assert_eq!(code.await.unwrap(), 0);
+        }
+    });
+}
+
+/// Goal: renewals and Status are served while the budget refuses puts.
+#[test]
+fn renewals_and_probes_have_a_reserve() {
+    run(async {
+        let core = congested(EdgeConfig {
+            held_bytes_max: 64 << 10,
+            ..EdgeConfig::default()
+        });
+        // One after the other, until no room is left for any call.
+        for _ in 0..20 {
+            flood(&core, 1, 1).await;
+        }
+        let (client, _) = core.client().await;
+        assert_eq!(
+            call(&client, PUT, &put("modest")).await.message,
+            "etcdserver: too many requests"
+        );
+        call(
+            &client,
+            "/etcdserverpb.Lease/LeaseKeepAlive",
+            &pb::LeaseKeepAliveRequest { id: 1 },
+        )
+        .await
+        .message::<pb::LeaseKeepAliveResponse>();
+        call(
+            &client,
+            "/etcdserverpb.Maintenance/Status",
+            &pb::StatusRequest {},
+        )
+        .await
+        .message::<pb::StatusResponse>();
+    });
+}

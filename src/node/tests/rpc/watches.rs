@@ -1,0 +1,450 @@
+//! Watches between a shard that the test plays and clients that read slowly, or leave.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use kontiki_engine::base::Term;
+use kontiki_engine::base::limits::{
+    EDGE_PIECE_PAUSE, WATCH_BACKLOG_GRACE, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE,
+    WATCH_SLICE_EVENTS_MAX, WATCH_STREAM_BYTES_MAX, WATCH_WRITE_DELAY_MAX, WATCHES_READING_MAX,
+};
+use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::request::KeyValue;
+use kontiki_engine::keyspace::revision::Revision;
+use kontiki_engine::shard::event::{Changes, Header, ReadRequest, Refusal, Request, Response};
+use kontiki_engine::shard::feed::Batch;
+use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
+use kontiki_node::driver::demand::Demand;
+use kontiki_node::rpc::{EdgeConfig, serve_watches};
+use prost::Message;
+use tokio::task::JoinHandle;
+
+use crate::support::{Core, Reply, call, frame, head, run, settle};
+
+/// First revision that a test writes.
+const FIRST: i64 = 43;
+/// Changes in one answer of the shard.
+const ANSWER_CHANGES: usize = 50;
+/// Bytes that one client may make the core hold here.
+const HELD_BYTES_MAX: u64 = 512 << 10;
+
+/// A core whose shard has a history, with one change in each revision.
+struct Rig {
+    core: Core,
+    demand: Arc<Demand>,
+    history: Rc<RefCell<Vec<Event>>>,
+    /// Set while the shard does not answer questions for older changes.
+    is_silent: Rc<Cell<bool>>,
+}
+
+fn read(history: &[Event], from: i64) -> Changes {
+    let after = FIRST + history.len() as i64;
+    let place = (from.clamp(FIRST, after) - FIRST) as usize;
+    let events: Vec<Event> = history[place..]
+        .iter()
+        .take(ANSWER_CHANGES)
+        .cloned()
+        .collect();
+    let next = events.last().map_or(after, |last| last.revision.main + 1);
+    Changes {
+        events,
+        next: next.max(from),
+        floor: 0,
+    }
+}
+
+impl Rig {
+    fn start() -> Rig {
+        let config = EdgeConfig::default();
+        let demand = Arc::clone(&config.demand);
+        let history: Rc<RefCell<Vec<Event>>> = Rc::default();
+        let is_silent: Rc<Cell<bool>> = Rc::default();
+        let (changes, silent) = (Rc::clone(&history), Rc::clone(&is_silent));
+        let core = Core::start(config, move |request| {
+            let Request::Read(ReadRequest::Changes(wanted)) = request else {
+                return Some(Err(Refusal::NoLeader));
+            };
+            if silent.get() && wanted.from != i64::MAX {
+                return None;
+            }
+            Some(Ok(Response::Changes(read(&changes.borrow(), wanted.from))))
+        });
+        tokio::task::spawn_local(serve_watches(Rc::clone(&core.edge)));
+        Rig {
+            core,
+            demand,
+            history,
+            is_silent,
+        }
+    }
+
+    /// Commits changes, and mails them unless the batch is lost.
+    fn commit(&self, count: i64, is_lost: bool) {
+        let from = self.core.revision.get() + 1;
+        let next = from + count;
+        let events: Vec<Event> = (from..next)
+            .map(|main| Event {
+                revision: Revision { main, sub: 0 },
+                deleted: false,
+                kv: KeyValue {
+                    key: Bytes::from_static(b"k"),
+                    value: Bytes::from_static(&[b'v'; 1024]),
+                    mod_revision: main,
+                    ..KeyValue::default()
+                },
+                prev_kv: None,
+            })
+            .collect();
+        self.history.borrow_mut().extend(events.iter().cloned());
+        self.core.revision.set(next - 1);
+        // The core may have sent events a moment ago.
+        self.core.clock.advance(WATCH_ROUND_PAUSE);
+        if !is_lost {
+            self.core.router.deliver_changes(Arc::new(Batch {
+                shard: kontiki_engine::base::ShardId::ROOT,
+                from,
+                next,
+                header: Header {
+                    revision: next - 1,
+                    term: Term(7),
+                },
+                events,
+                has_previous: false,
+            }));
+        }
+    }
+
+    /// Opens a stream with some watches, on a connection with HTTP/2's small default windows. It wants a leader, and the shard
+    /// knows none at this moment: a watch begins all the same.
+    async fn watch(&self, start: i64, count: usize) -> Watcher {
+        let (stream, _) = self.core.connect(1 << 14);
+        let (client, connection) = h2::client::handshake(stream).await.expect("a handshake");
+        tokio::task::spawn_local(async move {
+            let _ = connection.await;
+        });
+        let mut client = client.ready().await.expect("an open connection");
+        let mut head = head("/etcdserverpb.Watch/Watch");
+        head.headers_mut()
+            .insert("hasleader", "true".parse().unwrap());
+        let (response, mut requests) = client.send_request(head, false).expect("a stream");
+        for number in 0..count {
+            let create = pb::WatchCreateRequest {
+                key: Bytes::from_static(b"k"),
+                start_revision: start,
+                prev_kv: number % 2 == 1,
+                ..Default::default()
+            };
+            send(&mut requests, RequestUnion::CreateRequest(create));
+        }
+        let mut watcher = Watcher {
+            requests,
+            body: response.await.expect("a response").into_body(),
+            unread: BytesMut::new(),
+        };
+        for _ in 0..count {
+            assert!(watcher.next().await.created);
+        }
+        watcher
+    }
+
+    /// Sends a put, which the shard refuses as soon as it gets it.
+    async fn put(&self, key: &'static [u8]) -> JoinHandle<Reply> {
+        let (client, _) = self.core.client().await;
+        let request = pb::PutRequest {
+            key: Bytes::from_static(key),
+            ..Default::default()
+        };
+        let put = async move { call(&client, "/etcdserverpb.KV/Put", &request).await };
+        let put = tokio::task::spawn_local(put);
+        settle().await;
+        put
+    }
+
+    /// Checks that no watch and no memory is left.
+    async fn check_empty(&self, after: &str) {
+        settle().await;
+        let none = format!("{:?}", Demand::default());
+        assert_eq!(format!("{:?}", self.demand), none, "after {after}");
+        assert_eq!(self.core.edge.held_bytes(), 0, "after {after}");
+    }
+}
+
+fn send(requests: &mut h2::SendStream<Bytes>, request: RequestUnion) {
+    let request = pb::WatchRequest {
+        request_union: Some(request),
+    };
+    requests
+        .send_data(frame(&request), false)
+        .expect("an open stream");
+}
+
+/// Client of one watch stream. It reads only when the test does.
+struct Watcher {
+    requests: h2::SendStream<Bytes>,
+    body: h2::RecvStream,
+    unread: BytesMut,
+}
+
+impl Watcher {
+    async fn next(&mut self) -> pb::WatchResponse {
+        loop {
+            if let Some(prefix) = self.unread.first_chunk::<5>() {
+                let size = u32::from_be_bytes(prefix[1..].try_into().unwrap()) as usize;
+                if self.unread.len() >= 5 + size {
+                    self.unread.advance(5);
+                    return pb::WatchResponse::decode(self.unread.split_to(size)).unwrap();
+                }
+            }
+            let chunk = self.body.data().await.expect("an open stream").unwrap();
+            let control = self.body.flow_control();
+            control.release_capacity(chunk.len()).unwrap();
+            self.unread.extend_from_slice(&chunk);
+        }
+    }
+
+    /// Reads the changes from one revision up to another one. None may be missing or come twice.
+    async fn check_changes(&mut self, from: i64, next: i64) {
+        let mut expected = from;
+        while expected < next {
+            let response = self.next().await;
+            for event in &response.events {
+                assert_eq!(event.kv.as_ref().unwrap().mod_revision, expected);
+                expected += 1;
+            }
+            assert!(response.header.unwrap().revision >= expected - 1);
+        }
+        assert_eq!(expected, next);
+    }
+}
+
+/// Goal: a client that reads nothing costs a bounded buffer. When it reads again, it gets each change once and in order,
+/// whichever batches were lost meanwhile.
+#[test]
+fn unread_watches_catch_up() {
+    run(async {
+        let rig = Rig::start();
+        let mut watcher = rig.watch(0, 1).await;
+        for round in 0..1_000 {
+            rig.commit(3, round % 5 == 0);
+            if round % 20 == 0 {
+                settle().await;
+                let held = rig.core.edge.held_bytes();
+                assert!(held < HELD_BYTES_MAX, "{held} bytes held");
+            }
+        }
+        // The budget of the core has these bytes.
+        assert!(rig.core.edge.held_bytes() >= WATCH_STREAM_BYTES_MAX as u64 / 2);
+        watcher.check_changes(FIRST, FIRST + 3_000).await;
+        rig.commit(2, false);
+        watcher.check_changes(FIRST + 3_000, FIRST + 3_002).await;
+    });
+}
+
+/// Goal: a batch with more events than one slice reaches every watch once and in order, and a watch that begins between two
+/// slices as well.
+#[test]
+fn slices_of_a_batch() {
+    const WATCHES: usize = 100;
+    const CHANGES: i64 = 100;
+    const { assert!(WATCHES * CHANGES as usize > 2 * WATCH_SLICE_EVENTS_MAX) };
+    run(async {
+        let rig = Rig::start();
+        let mut watcher = rig.watch(0, WATCHES).await;
+        rig.commit(CHANGES, false);
+        settle().await;
+        // The clock stands still, so the second slice waits.
+        let mut late = rig.watch(FIRST + CHANGES / 2, 1).await;
+        let clock = Rc::clone(&rig.core.clock);
+        tokio::task::spawn_local(async move {
+            loop {
+                clock.advance(EDGE_PIECE_PAUSE);
+                tokio::task::yield_now().await;
+            }
+        });
+        late.check_changes(FIRST + CHANGES / 2, FIRST + CHANGES)
+            .await;
+        let mut read = [FIRST; WATCHES];
+        while read.iter().any(|next| *next < FIRST + CHANGES) {
+            let response = watcher.next().await;
+            let next = &mut read[response.watch_id as usize];
+            for event in &response.events {
+                assert_eq!(event.kv.as_ref().unwrap().mod_revision, *next);
+                *next += 1;
+            }
+        }
+        assert_eq!(read, [FIRST + CHANGES; WATCHES]);
+    });
+}
+
+/// Goal: many watches of one stream do not all read older changes for a client that does not read. Each once did, without a bound.
+#[test]
+fn many_watches_filled_the_memory() {
+    const WATCHES: usize = 8 * WATCHES_READING_MAX;
+    run(async {
+        let rig = Rig::start();
+        let mut watcher = rig.watch(0, WATCHES).await;
+        rig.commit(ANSWER_CHANGES as i64, true);
+        rig.commit(1, false);
+        for _ in 0..WATCHES {
+            settle().await;
+        }
+        let held = rig.core.edge.held_bytes() as usize;
+        let answer_bytes = ANSWER_CHANGES * 1_100;
+        assert!(held < 2 * WATCHES_READING_MAX * answer_bytes, "{held}");
+        let mut left = WATCHES * (ANSWER_CHANGES + 1);
+        while left > 0 {
+            left -= watcher.next().await.events.len();
+        }
+    });
+}
+
+/// Goal: the key of a watch counts in the budget of the core for as long as the watch exists.
+#[test]
+fn long_keys_are_counted() {
+    const KEY_BYTES: u64 = 100_000;
+    run(async {
+        let rig = Rig::start();
+        let mut watcher = rig.watch(0, 1).await;
+        let create = pb::WatchCreateRequest {
+            key: vec![b'k'; KEY_BYTES as usize].into(),
+            ..Default::default()
+        };
+        send(&mut watcher.requests, RequestUnion::CreateRequest(create));
+        let watch_id = watcher.next().await.watch_id;
+        assert!(rig.core.edge.held_bytes() > KEY_BYTES);
+        let cancel = pb::WatchCancelRequest { watch_id };
+        send(&mut watcher.requests, RequestUnion::CancelRequest(cancel));
+        assert!(watcher.next().await.canceled);
+        assert!(rig.core.edge.held_bytes() < KEY_BYTES);
+    });
+}
+
+/// Goal: while a core has events left to send, writes to a key with many watches wait, and other writes do not. The wait ends
+/// with the backlog, or at its limit.
+#[test]
+fn writers_wait_for_the_core() {
+    const WATCHES: usize = 100;
+    // Four slices.
+    const CHANGES: i64 = 150;
+    for is_endless in [false, true] {
+        run(async {
+            let rig = Rig::start();
+            let mut watchers = Vec::new();
+            for _ in 0..WATCHES {
+                watchers.push(rig.watch(0, 1).await);
+            }
+            // The clock stands still, so the second slice waits.
+            rig.commit(CHANGES, false);
+            settle().await;
+            assert!(rig.put(b"k").await.is_finished(), "the backlog is young");
+            rig.core.clock.advance(WATCH_BACKLOG_GRACE);
+            settle().await;
+            let popular = rig.put(b"k").await;
+            let other = rig.put(b"other").await;
+            assert!(other.is_finished() && !popular.is_finished());
+            if is_endless {
+                rig.core.clock.advance(WATCH_WRITE_DELAY_MAX);
+            } else {
+                rig.core.clock.advance(EDGE_PIECE_PAUSE);
+                settle().await;
+                assert!(!popular.is_finished(), "a slice is left");
+                rig.core.clock.advance(EDGE_PIECE_PAUSE);
+            }
+            settle().await;
+            assert!(popular.is_finished());
+        });
+    }
+}
+
+/// Goal: writes wait for watches that queue to catch up, and never for a client that does not read.
+#[test]
+fn writers_do_not_wait_for_clients() {
+    run(async {
+        let rig = Rig::start();
+        let _watcher = rig.watch(0, 2 * WATCHES_READING_MAX).await;
+        rig.is_silent.set(true);
+        rig.commit(10, true);
+        rig.commit(1, false);
+        settle().await;
+        rig.core.clock.advance(WATCH_LEADER_LOOK);
+        settle().await;
+        let put = rig.put(b"k").await;
+        assert!(!put.is_finished());
+        // These responses fill the stream.
+        while !rig.core.unanswered.borrow().is_empty() {
+            let changes = read(&rig.history.borrow(), FIRST);
+            rig.core.answer_oldest(Ok(Response::Changes(changes)));
+            settle().await;
+        }
+        assert!(put.is_finished() && rig.put(b"k").await.is_finished());
+        // Neither do they wait when new watches queue beside that client.
+        let _late = rig.watch(FIRST, 2 * WATCHES_READING_MAX).await;
+        rig.core.clock.advance(WATCH_LEADER_LOOK);
+        settle().await;
+        assert!(rig.put(b"k").await.is_finished());
+    });
+}
+
+/// Goal: a lost batch costs a reading client nothing, neither does it show changes before its start revision.
+#[test]
+fn lost_batches() {
+    run(async {
+        let rig = Rig::start();
+        let mut present = rig.watch(0, 1).await;
+        let start = FIRST + 101;
+        let mut future = rig.watch(start, 1).await;
+        let mut read = FIRST;
+        for round in 0..100 {
+            rig.commit(1, round % 3 == 0);
+            rig.commit(2, round % 7 == 0);
+            // Only a batch that arrives tells of those that did not.
+            rig.commit(1, false);
+            let next = rig.core.revision.get() + 1;
+            present.check_changes(read, next).await;
+            future.check_changes(read.max(start), next.max(start)).await;
+            read = next;
+        }
+    });
+}
+
+/// Goal: streams and connections that end leave no watch, no memory, and no place among those that read.
+#[test]
+fn ended_streams_leave_nothing() {
+    run(async {
+        let rig = Rig::start();
+        let mut watcher = rig.watch(0, 2).await;
+        for watch_id in [0, 1] {
+            let cancel = pb::WatchCancelRequest { watch_id };
+            send(&mut watcher.requests, RequestUnion::CancelRequest(cancel));
+            assert!(watcher.next().await.canceled);
+        }
+        watcher.requests.send_reset(h2::Reason::CANCEL);
+        drop(watcher);
+        rig.check_empty("cancelled watches").await;
+
+        let mut watcher = rig.watch(0, 3).await;
+        rig.commit(200, false);
+        settle().await;
+        watcher.requests.send_reset(h2::Reason::CANCEL);
+        drop(watcher);
+        rig.check_empty("a stream with unread changes").await;
+
+        // These ask for older changes, and end before the answers.
+        rig.is_silent.set(true);
+        let watcher = rig.watch(FIRST, 2 * WATCHES_READING_MAX).await;
+        settle().await;
+        assert_eq!(rig.core.unanswered.borrow().len(), WATCHES_READING_MAX);
+        drop(watcher);
+        rig.check_empty("watches that read").await;
+        rig.is_silent.set(false);
+        for _ in 0..WATCHES_READING_MAX {
+            let changes = read(&rig.history.borrow(), FIRST);
+            rig.core.answer_oldest(Ok(Response::Changes(changes)));
+        }
+        let mut watcher = rig.watch(FIRST, 1).await;
+        watcher.check_changes(FIRST, FIRST + 200).await;
+    });
+}

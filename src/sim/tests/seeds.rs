@@ -1,0 +1,172 @@
+//! Seeds that must pass, and the least that must happen in them.
+
+use std::time::Duration;
+
+use kontiki_sim::conditions::FaultKind;
+use kontiki_sim::report::{Report, Statistics};
+use kontiki_sim::trace::Keep;
+use kontiki_sim::{Options, run};
+
+/// Seeds of three shards that failed once.
+const KEPT_OF_SHARDS: &[u64] = &[
+    // A lease ended in the last moment of the run.
+    199,
+    // A voter left before its successor had a vote, and one of the remaining two lost its checkpoint.
+    2282, 3249, 3534,
+    // The operator forgot a removal that had timed out, and left two voters.
+    1315, 1799,
+    // A pause during a hang of the disk let the sync of a checkpoint end before the write of its block.
+    9424,
+];
+/// Seeds that failed once, with the number of members and the simulated minutes of faults. None may fail again.
+const KEPT: &[(usize, u64, u64)] = &[
+    // A repeated question never got a response.
+    (3, 2, 3),
+    // A member without its log, or behind the entry that adds another member, did not confirm that member's directory,
+    // and its vote was needed.
+    (3, 38, 10),
+    (3, 81, 10),
+    (5, 50, 10),
+    // A joining member asked only former voters.
+    (1, 55, 10),
+    // A leader among slow disks, limited by its own syncs, gave up leading to members that were no better.
+    (3, 18, 10),
+    // The simulator forgot damage that an own checkpoint covered, and a later start found it.
+    (3, 103, 10),
+    // The last commit was damaged while its seal waited for a segment, which no recovery can notice.
+    (1, 1698, 10),
+    // The run ended while a watcher read nothing.
+    (3, 1307, 10),
+    (5, 368, 10),
+    // A peer had met only the emptied directory of a member, and rejected the right one.
+    (5, 137, 10),
+];
+
+fn passes(report: &Report) {
+    if let Some(violation) = &report.violation {
+        panic!(
+            "seed {}: {violation}\n{}",
+            report.seed,
+            report.trace.join("\n")
+        );
+    }
+}
+
+/// Runs seeds, which must pass, and counts what happened.
+fn counted(members: usize, seeds: impl Iterator<Item = u64>) -> Statistics {
+    let mut all = Statistics::default();
+    for seed in seeds {
+        let report = run(Options {
+            members,
+            faults_for: Duration::from_mins(3),
+            ..Options::of_seed(seed)
+        });
+        passes(&report);
+        all += &report.statistics;
+    }
+    let seconds = all.simulated_nanos / 1_000_000_000;
+    assert!(all.operations >= 20 * seconds, "{all:?}");
+    assert!(all.fault_count() >= seconds, "{all:?}");
+    assert!(all.done > all.operations / 2, "{all:?}");
+    assert!(all.compactions > 20, "{all:?}");
+    assert!(all.watch_events > 20 * seconds, "{all:?}");
+    assert!(all.watches_compacted > seconds / 60, "{all:?}");
+    all
+}
+
+/// Goal: a lone member keeps every promise on a bad disk, and the disk is bad.
+#[test]
+fn one_member() {
+    let all = counted(1, 17..25);
+    assert!(all.crashes > 50 && all.leader_changes > 50, "{all:?}");
+    assert!(all.torn_tails > 0 && all.damage_found > 0, "{all:?}");
+    assert!(all.lost_logs > 0, "{all:?}");
+    assert!(all.checkpoints > 10 && all.bad_checkpoints > 0, "{all:?}");
+    assert!(all.grown > 2 && all.shrunk > 2, "{all:?}");
+}
+
+/// Goal: three members keep every promise, and their leaders, logs and links are disturbed.
+#[test]
+fn three_members() {
+    let all = counted(3, 11..20);
+    assert!(all.crashes > 100 && all.leader_changes > 50, "{all:?}");
+    assert!(all.truncations > 20, "{all:?}");
+    assert!(
+        all.checkpoints > 100 && all.checkpoint_installs > 2,
+        "{all:?}"
+    );
+    assert!(all.damage_found > 20 && all.rebuilt > 20, "{all:?}");
+    assert!(all.lost_logs > 10 && all.lost_again > 5, "{all:?}");
+    assert!(all.membership_changes > 40, "{all:?}");
+    assert!(all.lease_switches > 3, "{all:?}");
+    assert!(all.removals > 10 && all.transfers > 20, "{all:?}");
+    assert!(all.foreign_directories > 5, "{all:?}");
+    assert!(all.hung_leaders_left > 5 && all.calm_hangs > 1, "{all:?}");
+    assert!(all.calm_slow > 0, "{all:?}");
+    assert!(all.bad_checkpoints > 5, "{all:?}");
+    assert!(all.greetings_refused > 5, "{all:?}");
+}
+
+/// Goal: seeds that failed once still pass.
+#[test]
+fn kept_seeds() {
+    for &(members, seed, minutes) in KEPT {
+        passes(&run(Options {
+            members,
+            faults_for: Duration::from_mins(minutes),
+            ..Options::of_seed(seed)
+        }));
+    }
+}
+
+/// Goal: five members keep every promise, also when some have not met and a deposed leader meets an empty directory.
+#[test]
+fn five_members() {
+    let all = counted(5, 1..7);
+    assert!(all.leader_changes > 20 && all.truncations > 5, "{all:?}");
+    let estranged = all.faults.get(&FaultKind::Estrange).copied();
+    assert!(all.meetings > 2 && estranged > Some(0), "{all:?}");
+}
+
+/// Goal: a run is a function of its seed: every line of the trace is the same, and another seed has others.
+#[test]
+fn same_seed_same_trace() {
+    let traced = |seed, keep| {
+        run(Options {
+            members: 3,
+            faults_for: Duration::from_mins(1),
+            keep,
+            ..Options::of_seed(seed)
+        })
+    };
+    let (first, second) = (traced(7, Keep::All), traced(7, Keep::All));
+    assert_eq!(first.trace, second.trace);
+    assert_eq!(first.trace_hash, second.trace_hash);
+    assert_eq!(first.statistics, second.statistics);
+    assert!(first.trace.len() > 1_000);
+    assert_ne!(traced(8, Keep::Tail).trace_hash, first.trace_hash);
+    // What is kept does not change what happens.
+    let tail = traced(7, Keep::Tail);
+    assert_eq!(tail.trace_hash, first.trace_hash);
+    assert!(first.trace.ends_with(&tail.trace));
+}
+
+/// Goal: three shards keep their own promises, and share leases, compactions and members.
+#[test]
+fn three_shards() {
+    let mut all = Statistics::default();
+    for seed in (1..7).chain(KEPT_OF_SHARDS.iter().copied()) {
+        let report = run(Options {
+            members: 3,
+            shards: 3,
+            faults_for: Duration::from_mins(1),
+            ..Options::of_seed(seed)
+        });
+        passes(&report);
+        all += &report.statistics;
+    }
+    assert!(
+        all.crashes > 100 && all.compactions > 100 && all.membership_changes > 0,
+        "{all:?}"
+    );
+}

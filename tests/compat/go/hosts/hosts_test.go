@@ -1,0 +1,160 @@
+//go:build hosts
+
+// Package hosts tests the package, the image and `kontiki deploy` with a real systemd, sshd and container runtime. It needs root
+// on Debian. All processes, mounts and addresses are in namespaces that end with the tests.
+package hosts
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"kontiki/tests/member"
+)
+
+const deployTools = "../../../../tools/deploy/"
+
+// TestMain starts the tests again as the first process of new namespaces.
+func TestMain(m *testing.M) {
+	const inside = "HOSTS_TEST_IS_ISOLATED"
+	if os.Getenv(inside) != "" {
+		os.Exit(m.Run())
+	}
+	words := append([]string{"unshare", "--net", "--pid", "--mount-proc", "--kill-child"}, os.Args...)
+	panic(syscall.Exec(member.Must(exec.LookPath("unshare")), words, append(os.Environ(), inside+"=1")))
+}
+
+// try returns the output of a program. An error includes it.
+func try(program string, arguments ...string) (string, error) {
+	out, err := exec.Command(program, arguments...).CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("%s %v: %w\n%s", program, arguments, err, out)
+	}
+	return strings.TrimSpace(string(out)), err
+}
+
+func run(t *testing.T, program string, arguments ...string) string {
+	t.Helper()
+	out, err := try(program, arguments...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return out
+}
+
+func contains(t *testing.T, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			t.Fatalf("%q is missing in:\n%s", part, text)
+		}
+	}
+}
+
+func write(path, text string) { member.Must(0, os.WriteFile(path, []byte(text), 0o600)) }
+
+// host is a running systemd with an address on the bridge of the test.
+type host struct {
+	t *testing.T
+	// root is the path of its root directory, without the overlays.
+	address, root, sshConfig string
+	systemd                  *exec.Cmd
+}
+
+// bootHosts returns hosts that accept logins.
+func bootHosts(t *testing.T, count int) []*host {
+	run(t, "sh", "-ec", "ip link add hub up type bridge; ip link set hub address 02:00:00:00:00:01; ip address add 10.0.0.254/24 dev hub")
+	t.Cleanup(func() { run(t, "ip", "link", "delete", "hub") })
+	keys := t.TempDir()
+	run(t, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", keys+"/key")
+	write(keys+"/config", fmt.Sprintf(`User deployer
+IdentityFile %[1]s/key
+IdentityAgent none
+UserKnownHostsFile %[1]s/known
+StrictHostKeyChecking accept-new
+KexAlgorithms curve25519-sha256
+LogLevel error
+`, keys))
+	var hosts []*host
+	for number := range count {
+		hosts = append(hosts, boot(t, number+1, keys))
+	}
+	for _, h := range hosts {
+		h.await("true")
+	}
+	return hosts
+}
+
+func boot(t *testing.T, number int, keys string) *host {
+	directory := t.TempDir()
+	systemd := exec.Command("./boot", directory, fmt.Sprint(number), run(t, "cat", keys+"/key.pub"))
+	systemd.Stderr = os.Stderr
+	systemd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: syscall.CLONE_NEWPID | syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWUTS | syscall.CLONE_NEWIPC,
+		// After the clone, so that the new control group is the root.
+		Unshareflags: syscall.CLONE_NEWCGROUP,
+		UseCgroupFD:  true,
+		CgroupFD:     int(controlGroup(t).Fd()),
+		Setsid:       true,
+	}
+	member.Must(0, systemd.Start())
+	h := &host{t, fmt.Sprint("10.0.0.", number), directory + "/root", keys + "/config", systemd}
+	t.Cleanup(func() {
+		if t.Failed() {
+			journal, _ := h.try("journalctl --lines 25 --output cat --unit 'kontiki*'")
+			t.Logf("%s:\n%s", h.address, journal)
+		}
+		h.powerOff()
+	})
+	run(t, "sh", "-ec", `ip link add "to$0" up master hub type veth peer eth0 netns "$0"
+		nsenter --net --target "$0" sh -ec "ip address add $1/24 dev eth0; ip link set eth0 up"`, fmt.Sprint(systemd.Process.Pid), h.address)
+	return h
+}
+
+// controlGroup makes a group below that of the test.
+func controlGroup(t *testing.T) *os.File {
+	mount := run(t, "findmnt", "--first-only", "--noheadings", "--types", "cgroup2", "--output", "target")
+	own := run(t, "sed", "-n", "s/^0:://p", "/proc/self/cgroup")
+	group := member.Must(os.Open(member.Must(os.MkdirTemp(filepath.Join(mount, own), "kontiki-host"))))
+	t.Cleanup(func() {
+		_ = group.Close()
+		run(t, "find", group.Name(), "-type", "d", "-delete")
+	})
+	return group
+}
+
+// powerOff kills all processes of the host. A second call does nothing.
+func (h *host) powerOff() {
+	_ = h.systemd.Process.Kill()
+	_ = h.systemd.Wait()
+}
+
+// try runs a script as root on the host.
+func (h *host) try(script string) (string, error) {
+	return try("ssh", "-F", h.sshConfig, h.address, "sudo sh -ec '"+strings.ReplaceAll(script, "'", `'\''`)+"'")
+}
+
+func (h *host) run(script string) string {
+	h.t.Helper()
+	out, err := h.try(script)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return out
+}
+
+// await repeats a script until it succeeds.
+func (h *host) await(script string) {
+	h.t.Helper()
+	member.Await(h.t, func() error {
+		_, err := h.try(script)
+		return err
+	})
+}
+
+// pid returns the process id of the member, or "0".
+func (h *host) pid() string { return h.run("systemctl show --value --property MainPID kontiki") }

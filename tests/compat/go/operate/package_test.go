@@ -1,0 +1,39 @@
+package operate
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"kontiki/tests/member"
+)
+
+// TestDebianPackage: the package installs into an empty root, its program serves, and its removal leaves the data.
+func TestDebianPackage(t *testing.T) {
+	t.Parallel()
+	if _, err := os.Stat("/etc/debian_version"); err != nil || os.Getuid() != 0 {
+		t.Skip("needs root on Debian")
+	}
+	kind, root := member.Subject(t), t.TempDir()
+	made := member.Must(exec.Command("../../../../tools/deploy/make-deb", kind.Binary, t.TempDir()).Output())
+	dpkg := func(action, what string) {
+		prints(t, "kontiki", "dpkg", "--root", root, "--log", root+"/dpkg.log", "--force-depends,script-chrootless", action, what)
+	}
+	member.Must(0, os.MkdirAll(root+"/var/lib/dpkg/updates", 0o755))
+	dpkg("--install", strings.TrimSpace(string(made)))
+	prints(t, "kontiki:x:", "cat", root+"/etc/passwd")
+	prints(t, "--listen-client-urls\n", "bash", "-c", `complete() { compgen "${@:1:$#-1}" -- --listen-client-u; }; . "$0"`, root+"/usr/share/bash-completion/completions/kontiki")
+
+	kind.Binary = root + "/usr/bin/kontiki"
+	data := root + "/var/lib/kontiki/data"
+	m := member.Start(t, kind, member.Options{Flags: []string{"--data-dir", data}})
+	prints(t, "OK", member.Etcdctls(t)[0], "--endpoints", m.Address, "put", "k", "v")
+	m.Stop(t)
+	dpkg("--purge", "kontiki")
+	if left := member.Must(filepath.Glob(root + "/usr/*")); left != nil {
+		t.Errorf("left behind: %v", left)
+	}
+	member.Must(os.Stat(data + "/identity"))
+}

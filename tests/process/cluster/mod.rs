@@ -1,0 +1,16 @@
+//! Clusters of three real processes: every member serves, leaders die and stop, directories are lost.
+//!
+//! `KONTIKI_BIN` names another binary; see `docs/testing.md`.
+
+mod alone;
+mod birth;
+mod damaged_files;
+mod group;
+mod leaders;
+mod local;
+mod locks;
+mod members;
+mod read_mode;
+mod released;
+mod tls;
+mod writers;

@@ -1,0 +1,13 @@
+//! Tests of the real program, as one or several processes. `KONTIKI_BIN` names another binary.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "real clocks, sockets and processes are what these tests are about"
+)]
+
+mod cli;
+mod cluster;
+mod crash;
+mod locks;
+mod million;
+mod systemd;
