@@ -9,6 +9,9 @@
     reason = "real clocks are what a bench is about"
 )]
 
+#[path = "../src/allocator.rs"]
+mod allocator;
+
 use std::fmt::Display;
 use std::hint::black_box;
 use std::time::Duration;
@@ -26,9 +29,6 @@ use kontiki::keyspace::{Keyspace, TruncateJob};
 use rkyv::rancor::Error;
 use rkyv::util::AlignedVec;
 use rustix::time::{ClockId, clock_gettime};
-
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const VALUE_BYTES: usize = 256;
 /// Entries in flight between apply and commit.

@@ -1,14 +1,13 @@
 //! The program `kontiki`: the allocator, and the entry to the command line.
 
+mod allocator;
+
 use std::process::ExitCode;
 
 const _: () = assert!(
     !kontiki_engine::base::planted::IS_COMPILED_IN,
     "a server is not built with the feature `planted`: its defects are for the simulator"
 );
-
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     kontiki_cli::run()

@@ -180,7 +180,7 @@ pub(super) fn route(method: &str, path: &str, query: Option<&str>) -> Route {
         });
     }
     let parameters: Vec<(String, String)> =
-        url::form_urlencoded::parse(query.unwrap_or_default().as_bytes())
+        form_urlencoded::parse(query.unwrap_or_default().as_bytes())
             .into_owned()
             .collect();
     let get = |route: Route| {

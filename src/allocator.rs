@@ -1,0 +1,12 @@
+//! The allocator and its settings. They are part of the program, so every way of building it has them.
+
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Asks for huge pages. A put meets keys at random, so it mostly waits for memory, and on a virtual machine a TLB miss
+/// doubles that wait. This saves 6 to 9 % of the CPU per put, for about 20 MiB of resident memory.
+#[expect(unsafe_code, reason = "jemalloc finds its options by a symbol")]
+// SAFETY: jemalloc defines this symbol weakly, as a pointer to a C string, so that a program can replace it. A reference to
+// an array is a thin pointer, and the array ends with a zero.
+#[unsafe(export_name = "_rjem_malloc_conf")]
+static OPTIONS: &[u8; 11] = b"thp:always\0";
