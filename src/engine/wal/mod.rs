@@ -2,7 +2,7 @@
 //!
 //! Owns every byte of the segment files and the judgement over them. Does no I/O: it hands out bytes with
 //! the place where they belong, and is handed the bytes of files. It knows indexes and terms, not
-//! what an entry means. Runs on the shard's core. `docs/log-format.md` is the layout for users.
+//! what an entry means. Runs on the shard's core. `docs/internals/log-format.md` is the layout for users.
 //!
 //! ```text
 //! segment   | header | commit 41        | commit 42 | commit 43          | ... free ... | header copy |

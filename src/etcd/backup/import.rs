@@ -46,7 +46,7 @@ pub enum ImportError {
     State(#[from] StateError),
     /// Users and roles exceed their limits.
     #[error(
-        "the snapshot has more users, roles or permissions than kontiki holds: see docs/security.md"
+        "the snapshot has more users, roles or permissions than kontiki holds: see docs/operating/security.md"
     )]
     TooManyUsers,
 }

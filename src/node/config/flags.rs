@@ -428,7 +428,7 @@ pub const FLAGS: &[Flag] = &[
     no_meaning("unsafe-no-fsync", Bool, "false", Maintenance, "every acknowledged write is synced, always; for fast tests put --data-dir on tmpfs"),
     Flag {
         name: "feature-gates", kind: Text, default: "", support: Support::Gates, group: Maintenance,
-        help: "Gates as Name=true,Name=false; docs/configuration.md lists them.",
+        help: "Gates as Name=true,Name=false; docs/reference/configuration.md lists them.",
     },
 
     works("cert-file", Text, "", Security, "Certificate chain for clients, in PEM. Read again when it changes, as all files for TLS."),

@@ -118,7 +118,7 @@ pub fn usage() -> String {
     text
 }
 
-/// The tables of flags and gates for `docs/configuration.md`; a test keeps the page current.
+/// The tables of flags and gates for `docs/reference/configuration.md`; a test keeps the page current.
 #[must_use]
 pub fn markdown() -> String {
     let mut text = String::from("| flag | default | state | meaning |\n|---|---|---|---|\n");

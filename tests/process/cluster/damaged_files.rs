@@ -1,4 +1,4 @@
-//! Every file of a data directory, damaged in every way: the table in `docs/backup.md` says what happens then.
+//! Every file of a data directory, damaged in every way: the table in `docs/operating/backup.md` says what happens then.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -217,6 +217,9 @@ fn the_table_is_current() {
         let cells: Vec<&str> = cells.collect();
         table.push_str(&format!("| {} | {} |\n", file.0, cells.join(" | ")));
     }
-    let page = include_str!("../../../docs/backup.md");
-    assert!(page.contains(&table), "docs/backup.md wants:\n{table}");
+    let page = include_str!("../../../docs/operating/backup.md");
+    assert!(
+        page.contains(&table),
+        "docs/operating/backup.md wants:\n{table}"
+    );
 }

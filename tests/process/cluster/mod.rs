@@ -1,6 +1,6 @@
 //! Clusters of three real processes: every member serves, leaders die and stop, directories are lost.
 //!
-//! `KONTIKI_BIN` names another binary; see `docs/testing.md`.
+//! `KONTIKI_BIN` names another binary; see `docs/internals/testing.md`.
 
 mod alone;
 mod birth;

@@ -1,7 +1,7 @@
 //! Crash and life-cycle tests of the real binary: kill -9, SIGTERM, a full disk, wrong starts.
 //!
 //! `KONTIKI_BIN` names another binary, `KONTIKI_CRASH_CYCLES` and `KONTIKI_CRASH_SEED` the length and the
-//! seed of the kill -9 test; see `docs/testing.md`.
+//! seed of the kill -9 test; see `docs/internals/testing.md`.
 
 mod checkpoints;
 mod cycles;

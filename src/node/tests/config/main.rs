@@ -595,7 +595,10 @@ fn printed() {
 /// Goal: the page about configuration lists the flags as they are.
 #[test]
 fn the_page_is_current() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/configuration.md"
+    );
     let mut page = std::fs::read_to_string(path).expect("the page exists");
     if std::env::var_os("REWRITE").is_some() {
         let tables = config::markdown();
@@ -608,7 +611,7 @@ fn the_page_is_current() {
     }
     assert!(
         page.contains(&config::markdown()),
-        "docs/configuration.md is stale: run with REWRITE=1 and commit the result"
+        "docs/reference/configuration.md is stale: run with REWRITE=1 and commit the result"
     );
 }
 
