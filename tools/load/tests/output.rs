@@ -22,7 +22,7 @@ fn the_program_aborted_when_its_reader_had_gone() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let text = |path: &Path| path.to_str().expect("a path as text").to_owned();
     let record = text(&root.join("tests/history/etcd-3.5.30.record"));
-    let kept = root.join("../../bench-results/2026-11-21-vm2core-compare-one/result.json");
+    let kept = root.join("tests/results/compare.json");
     let page = home.path().join("page.html");
     let check = |arguments: &[&str], expected: i32| {
         assert_eq!(
