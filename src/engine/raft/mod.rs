@@ -46,7 +46,7 @@ pub use message::{
 pub use outage::Outage;
 pub use peer_incarnations::{PeerIncarnations, PeerIncarnationsVersion};
 pub use progress::{Progress, ProgressState, Windows};
-pub use quorum::{majority_size, majority_value, tolerated_faults};
+pub use quorum::{majority_size, majority_value};
 pub use transfer::{SyncStall, TransferError};
 pub use types::{Output, PeerError, Position, Rebuild, Role, Round, StepDown};
 

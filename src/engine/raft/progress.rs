@@ -126,11 +126,6 @@ impl Progress {
         self.is_counted && !self.lost_entries
     }
 
-    #[must_use]
-    pub fn inflight_bytes(&self) -> u64 {
-        self.inflight_bytes
-    }
-
     /// Returns whether entries are in flight.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
@@ -256,7 +251,7 @@ mod tests {
         assert_eq!(by_bytes.budget_bytes(&SMALL), None);
         by_bytes.accepted(at(1));
         assert_eq!(by_bytes.budget_bytes(&SMALL), Some(10));
-        assert_eq!(by_bytes.inflight_bytes(), 10);
+        assert_eq!(by_bytes.inflight_bytes, 10);
 
         let mut by_messages = pipeline();
         for index in 1..=3 {

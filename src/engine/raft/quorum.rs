@@ -11,12 +11,6 @@ pub fn majority_size(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Returns how many voters may fail while the rest keeps its majority.
-#[must_use]
-pub fn tolerated_faults(voters: usize) -> usize {
-    voters.saturating_sub(majority_size(voters))
-}
-
 /// Returns the highest value that a majority has reached, given one value for each voter. Used for durable indexes, and
 /// for times of responses.
 #[must_use]
@@ -50,17 +44,10 @@ mod tests {
         check(&[9, 9, 9, 0, 0], 9);
     }
 
-    /// Goal: majorities and tolerated faults of one to seven voters, as the tables of etcd's
-    /// documentation list them.
+    /// Goal: majorities of one to seven voters, as the tables of etcd's documentation list them.
     #[test]
     fn one_to_seven() {
-        let table: Vec<_> = (1..=7)
-            .map(|voters| (majority_size(voters), tolerated_faults(voters)))
-            .collect();
-        assert_eq!(
-            table,
-            [(1, 0), (2, 0), (2, 1), (3, 1), (3, 2), (4, 2), (4, 3)]
-        );
-        assert_eq!(tolerated_faults(0), 0);
+        let majorities: Vec<_> = (1..=7).map(majority_size).collect();
+        assert_eq!(majorities, [1, 2, 2, 3, 3, 4, 4]);
     }
 }
