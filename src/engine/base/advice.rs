@@ -77,7 +77,7 @@ impl fmt::Display for Advice {
         )?;
         write!(
             f,
-            "This timeout outlasts {}, and holds {HEARTBEATS_PER_TIMEOUT} heartbeats.",
+            "This timeout is longer than {}, and spans {HEARTBEATS_PER_TIMEOUT} heartbeats.",
             self.reason
         )
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// A point on a member's own monotonic clock, in nanoseconds since an arbitrary origin.
 ///
-/// Comparable only with instants of the same process. The runtime reads it once per turn.
+/// Comparable only with instants of the same process. The driver reads it once per turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(pub u64);
 

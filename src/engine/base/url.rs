@@ -14,10 +14,10 @@ pub enum UrlFault {
     #[error("URL scheme must be http, https, unix, or unixs")]
     Scheme,
     /// unix or unixs.
-    #[error("only URLs for clients can name Unix sockets")]
+    #[error("only client URLs can be Unix sockets")]
     SchemeNotYet,
     /// A Unix socket without a file.
-    #[error("URL must name the file of the socket")]
+    #[error("URL must contain the path of the socket")]
     NoFile,
     /// The address is not `host:port`.
     #[error("URL address does not have the form \"host:port\"")]

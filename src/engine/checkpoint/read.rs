@@ -16,7 +16,7 @@ use crate::keyspace::state::{StateBuilder, StateError};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointError {
     /// A block that is cut, damaged or in the wrong place.
-    #[error("block {ordinal} is damaged or not block {ordinal}")]
+    #[error("block {ordinal} is damaged or out of place")]
     Block {
         /// The block that should be there, counted from zero.
         ordinal: u32,
@@ -25,7 +25,9 @@ pub enum CheckpointError {
     #[error("this is not a checkpoint")]
     NotOne,
     /// A checkpoint of another format.
-    #[error("checkpoint format version {version}; this program reads version {FORMAT_VERSION}")]
+    #[error(
+        "unsupported checkpoint format version {version}; this program reads version {FORMAT_VERSION}"
+    )]
     Version {
         /// The version found.
         version: u32,
@@ -46,13 +48,13 @@ pub enum CheckpointError {
         expected_shard: ShardId,
     },
     /// An item of a kind without a meaning.
-    #[error("an item of kind {kind}")]
+    #[error("unknown item kind {kind}")]
     Kind {
         /// The kind found.
         kind: u8,
     },
     /// An item, or all rows together, larger than what is ever written.
-    #[error("{size_bytes} bytes in one item or table")]
+    #[error("an item or table of {size_bytes} bytes exceeds the size limit")]
     TooLarge {
         /// Size of the block.
         size_bytes: usize,
@@ -63,18 +65,18 @@ pub enum CheckpointError {
     /// The versions are not those of a keyspace.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The counts or the checksum at the end do not hold.
-    #[error("the checkpoint does not hold what its end says")]
+    /// The counts or the checksum at the end do not match.
+    #[error("checksum or item count mismatch at the end of the checkpoint")]
     End,
     /// There is no end.
-    #[error("the checkpoint is cut off after block {ordinal}")]
+    #[error("the checkpoint is truncated after block {ordinal}")]
     Cut {
         /// Blocks that are there.
         ordinal: u32,
     },
 }
 
-/// A checkpoint that was read whole, and holds.
+/// A checkpoint that was read completely, and is valid.
 #[derive(Debug)]
 pub struct Restored {
     /// Cluster, shard and time of the state.
@@ -130,7 +132,7 @@ impl Reader {
     /// Reads the next block.
     ///
     /// # Errors
-    /// [`CheckpointError`]; the reader is of no use then. A block that does not hold changes nothing: the
+    /// [`CheckpointError`]; the reader is of no use then. A damaged block changes nothing: the
     /// right one may be given instead.
     pub fn push(&mut self, block: &[u8]) -> Result<(), CheckpointError> {
         let Reader {

@@ -1,4 +1,4 @@
-//! The items of a damaged checkpoint, as far as its blocks hold.
+//! The items in the intact blocks of a damaged checkpoint.
 //!
 //! The checksum of a block tells the place of a single flipped bit, so such a block is mended. Any other damaged block is lost,
 //! with the items that touch it. The stream goes on where several valid versions follow each other. Unlike the
@@ -22,7 +22,7 @@ const CONFIRMING_VERSIONS: usize = 8;
 pub struct Losses {
     /// Blocks with a single flipped bit. Nothing of them is lost.
     pub mended_blocks: u32,
-    /// Blocks that do not hold.
+    /// Blocks that could not be repaired.
     pub lost_blocks: u32,
     /// Set if rows of users and roles may be lost.
     pub has_lost_rows: bool,
@@ -42,7 +42,7 @@ pub struct Salvager {
     is_resynchronizing: bool,
     /// Set once an item has shown that no rows of users and roles follow.
     has_all_rows: bool,
-    /// Revision of the checkpoint, if its first block holds.
+    /// Revision of the checkpoint, if its first block is intact.
     revision: Option<i64>,
     checksum: Crc32c,
     counted: End,

@@ -78,7 +78,7 @@ impl Scanner {
     /// Reads the next block, and shows the items that end in it.
     ///
     /// # Errors
-    /// [`CheckpointError`], or that of `each`; the scanner is of no use then. A block that does not hold changes
+    /// [`CheckpointError`], or that of `each`; the scanner is of no use then. A damaged block changes
     /// nothing: the right one may be given instead.
     pub fn push<E: From<CheckpointError>>(
         &mut self,

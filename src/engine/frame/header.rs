@@ -125,7 +125,7 @@ impl<'a> Record<'a> {
     /// Reads the record at the start of `bytes`, and returns it with what follows.
     ///
     /// # Errors
-    /// [`RecordError`] says what does not hold. Nothing of the bytes is trusted before its check.
+    /// [`RecordError`] says what is invalid. Nothing of the bytes is trusted before its check.
     pub fn parse(bytes: &'a [u8]) -> Result<(Record<'a>, &'a [u8]), RecordError> {
         if bytes.len() < RECORD_HEADER_BYTES {
             return Err(RecordError::Short {
@@ -201,7 +201,7 @@ impl<'a> Record<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The bytes end inside the record.
-    #[error("record ends early: {have} bytes of {need}")]
+    #[error("record is truncated: {have} bytes of {need}")]
     Short {
         /// Bytes there are.
         have: usize,
@@ -215,7 +215,7 @@ pub enum RecordError {
         length: u32,
     },
     /// Header or archive are not what was written.
-    #[error("record checksum is {computed:08x}, its header says {stored:08x}")]
+    #[error("record checksum mismatch: computed {computed:08x}, stored {stored:08x}")]
     Checksum {
         /// Checksum in the header.
         stored: u32,
@@ -223,7 +223,7 @@ pub enum RecordError {
         computed: u32,
     },
     /// A kind this program does not know.
-    #[error("record kind {kind} (version {version}) is not known")]
+    #[error("unknown record kind {kind} (version {version})")]
     Kind {
         /// The byte found.
         kind: u8,
@@ -231,7 +231,7 @@ pub enum RecordError {
         version: u8,
     },
     /// A version this program does not read.
-    #[error("record version {version} is not readable; this program reads up to {RECORD_VERSION}")]
+    #[error("unsupported record version {version}; this program reads up to {RECORD_VERSION}")]
     Version {
         /// The version found.
         version: u8,

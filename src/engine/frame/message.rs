@@ -73,7 +73,7 @@ impl FrameHeader {
     /// Reads the header at the start of `bytes`.
     ///
     /// # Errors
-    /// [`FrameError`] says what does not hold.
+    /// [`FrameError`] says what is invalid.
     pub fn parse(bytes: &[u8; FRAME_HEADER_BYTES]) -> Result<FrameHeader, FrameError> {
         if bytes[..FRAME_MAGIC.len()] != FRAME_MAGIC {
             return Err(FrameError::Magic);
@@ -243,13 +243,13 @@ fn padded(archive_length: usize) -> usize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Something else begins here.
-    #[error("no frame begins here")]
+    #[error("invalid magic number at the start of a frame")]
     Magic,
     /// The header is not what was sent.
-    #[error("the checksum of a frame's header does not hold")]
+    #[error("frame header checksum mismatch")]
     HeaderChecksum,
     /// The bytes after the header do not match its checksum.
-    #[error("the checksum of a frame's body does not hold")]
+    #[error("frame body checksum mismatch")]
     BodyChecksum,
     /// Longer than any frame may be.
     #[error("a frame of {length} bytes is longer than the limit of {PEER_FRAME_BYTES_MAX}")]
@@ -258,7 +258,7 @@ pub enum FrameError {
         length: usize,
     },
     /// The archive does not fit into the frame.
-    #[error("a frame of {length} bytes cannot hold an archive of {archive_length} bytes")]
+    #[error("a frame of {length} bytes is too short for its archive of {archive_length} bytes")]
     Lengths {
         /// Length in the header.
         length: usize,

@@ -264,7 +264,7 @@ fn walk_base(
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
     /// Revision and floor cannot be those of a keyspace.
-    #[error("revision {revision} and floor {floor} do not belong together")]
+    #[error("revision {revision} is inconsistent with compact revision {floor}")]
     Mark {
         /// Main revision.
         revision: i64,
@@ -272,7 +272,7 @@ pub enum StateError {
         floor: i64,
     },
     /// A version stands where another must.
-    #[error("revision {}.{} follows {}.{}", found.main, found.sub, after.main, after.sub)]
+    #[error("revision {}.{} is out of order after {}.{}", found.main, found.sub, after.main, after.sub)]
     Order {
         /// Revision of the version.
         found: Revision,
@@ -286,13 +286,13 @@ pub enum StateError {
         found: Revision,
     },
     /// A version says of itself what cannot be.
-    #[error("the version of revision {}.{} contradicts itself", found.main, found.sub)]
+    #[error("invalid key metadata at revision {}.{}", found.main, found.sub)]
     Version {
         /// Revision of the version.
         found: Revision,
     },
     /// A lease without an id or a time, or out of order.
-    #[error("lease {id:x} with a time to live of {ttl_seconds} s is none, or out of order")]
+    #[error("lease {id:x} with TTL {ttl_seconds} s is invalid or out of order")]
     Lease {
         /// The id.
         id: i64,
@@ -300,7 +300,7 @@ pub enum StateError {
         ttl_seconds: i64,
     },
     /// Versions are missing at the end.
-    #[error("the versions end at revision {last}, not at {revision}")]
+    #[error("the key history ends at revision {last}, expected {revision}")]
     Short {
         /// The last main revision.
         last: i64,

@@ -61,14 +61,14 @@ pub enum Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// This member does not lead, or is handing over.
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader,
     /// Changes are unsafe before the first commit of a term.
     #[error("the leader has not committed an entry of its term")]
     NotReady,
     #[error("another change is not committed yet")]
     InProgress,
-    #[error("a member has this id")]
+    #[error("the member id already exists")]
     Exists,
     #[error("no such member")]
     NotFound,
@@ -79,9 +79,9 @@ pub enum ChangeError {
     /// The learner is too far behind, or inactive.
     #[error("the learner is not in sync")]
     LearnerNotReady,
-    #[error("another data directory belongs to the member")]
+    #[error("the member is registered with another data directory")]
     OtherIncarnation,
-    #[error("the last voter cannot leave")]
+    #[error("the last voting member cannot be removed")]
     LastVoter,
     #[error("too many members")]
     TooMany,

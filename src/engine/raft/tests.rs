@@ -1,4 +1,4 @@
-//! Behaviour of one member by itself. `tests/raft` tests members together.
+//! Behaviour of one member by itself. `src/engine/tests/raft` tests members together.
 
 use super::*;
 

@@ -51,13 +51,13 @@ pub struct SyncStall {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader,
-    #[error("the member has no vote")]
+    #[error("the target is not a voting member")]
     NotVoter,
-    #[error("the member leads already")]
+    #[error("the target is already the leader")]
     LeadsAlready,
-    #[error("another transfer is under way")]
+    #[error("another leadership transfer is in progress")]
     InProgress,
     #[error("no other voter can be reached")]
     NoSuccessor,

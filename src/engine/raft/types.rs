@@ -54,16 +54,16 @@ impl Rebuild {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StepDown {
     /// Another member is in a later term.
-    #[error("another member is in a later term")]
+    #[error("another member has a higher term")]
     HigherTerm,
     /// No majority was heard for an election timeout (dissertation, section 6.2).
-    #[error("no majority was heard for an election timeout")]
+    #[error("quorum lost: no majority responded within the election timeout")]
     LostQuorum,
     /// The entry that removes this member is committed (dissertation, section 4.2.2).
     #[error("it was removed from the cluster")]
     Removed,
     /// The leader's disk does not complete a sync, and a transfer of leadership failed.
-    #[error("its disk does not complete a sync, and nobody took over on request")]
+    #[error("a disk sync is stalled, and the leadership transfer failed")]
     SyncStalled,
 }
 
@@ -71,11 +71,13 @@ pub enum StepDown {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// The member id belongs to another incarnation.
-    #[error("the member's data directory is {known}")]
+    #[error("the member's registered data directory is {known}")]
     OtherIncarnation { known: Incarnation },
     /// The message contradicts the committed log or the known leader, and the sender's incarnation is not committed. So
     /// the sender may be invented.
-    #[error("its messages contradict the log, and no committed entry names its data directory")]
+    #[error(
+        "its messages conflict with the log, and its data directory is not registered in the cluster"
+    )]
     Forged,
     /// The member was removed from the cluster. It has been told.
     #[error("it was removed from the cluster")]

@@ -1,7 +1,7 @@
 //! All that can happen to a shard, and all that a shard can want. Read this first.
 //!
 //! A shard is a deterministic state machine: a driver hands it an [`Event`] and the time, and performs
-//! the [`Effects`] that come out. The runtime is one driver; tests are another. What clients ask and are told
+//! the [`Effects`] that come out. The node is one driver; the simulator is another. What clients ask and are told
 //! stands in `request`.
 
 use std::collections::BTreeMap;
@@ -68,10 +68,10 @@ pub enum Event<'a> {
     },
     /// Nothing was written for about a millisecond.
     LogIdle,
-    /// A sealed segment does not hold any more what was written: the state could not be restored from
+    /// A sealed segment is corrupt: the state could not be restored from
     /// this log.
     LogDamaged,
-    /// The file of the checkpoint at this index does not hold any more what was written.
+    /// The file of the checkpoint at this index is corrupt.
     CheckpointDamaged(Index),
     /// The oldest [`CheckpointEffect::Block`] that was not reported is written; durable later.
     CheckpointBlock,
@@ -162,7 +162,7 @@ pub struct Admission {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Notice {
     /// A follower gets a checkpoint.
-    #[error("follower {to} needs what the log has not any more: it is sent the checkpoint at index {}", id.index)]
+    #[error("follower {to} needs entries that are no longer in the log: sending it the checkpoint at index {}", id.index)]
     TransferBegins {
         /// The follower.
         to: MemberId,
@@ -171,8 +171,8 @@ pub enum Notice {
     },
     /// The transfer took too long: the log has reached its longest size.
     #[error(
-        "the log has its longest size: the checkpoint at index {} on its way to follower {to} is given up for a \
-         newer one, and writes are slowed until that is there",
+        "the log reached its size limit: aborted sending the checkpoint at index {} to follower {to}. Writes are \
+         throttled until the follower has received a newer one",
         id.index
     )]
     TransferAbandoned {
@@ -181,8 +181,8 @@ pub enum Notice {
         /// Its checkpoint.
         id: CheckpointId,
     },
-    /// The file on disk here does not hold.
-    #[error("the checkpoint at index {} cannot be read or is damaged: another one is taken", id.index)]
+    /// This member's checkpoint file is unreadable or damaged.
+    #[error("the checkpoint at index {} is unreadable or damaged: writing a new one", id.index)]
     Unreadable {
         /// The checkpoint.
         id: CheckpointId,
@@ -198,7 +198,7 @@ pub enum Notice {
         ordinal: u32,
     },
     /// A received checkpoint is no valid state.
-    #[error("the checkpoint at index {} from member {from} is refused: {why}", id.index)]
+    #[error("rejected the checkpoint at index {} from member {from}: {why}", id.index)]
     Refused {
         /// Sender.
         from: MemberId,
@@ -209,8 +209,7 @@ pub enum Notice {
     },
     /// A part of this member's log that a follower needs is damaged.
     #[error(
-        "the entry at index {index} cannot be read from the log for follower {to}, or is damaged: the follower is sent \
-         a checkpoint"
+        "the log entry at index {index} is unreadable or damaged: sending follower {to} a checkpoint instead"
     )]
     LogUnreadable {
         /// The follower.
@@ -220,9 +219,9 @@ pub enum Notice {
     },
     /// The disk does not complete a sync.
     #[error(
-        "the disk has not completed a write of the log for {} ms, and requests wait for it{}. Look for other load on this \
-         disk, or give the log a disk of its own (--wal-dir)", span.as_millis(),
-        to.map_or(String::new(), |to| format!(": leadership is handed over to member {to}"))
+        "slow disk: the disk has not completed a write of the log for {} ms, and requests are waiting{}. Look for \
+         other load on this disk, or put the log on a dedicated disk (--wal-dir)", span.as_millis(),
+        to.map_or(String::new(), |to| format!("; transferring leadership to member {to}"))
     )]
     SyncStalled {
         /// For how long by now.
@@ -237,19 +236,19 @@ pub enum Notice {
     )]
     DiskFull,
     /// They are accepted again.
-    #[error("the disk of the data directory has room again: this member accepts puts")]
+    #[error("the disk of the data directory has free space again: this member accepts puts")]
     DiskHasRoom,
     /// An automatic compaction begins.
-    #[error("compacting history up to revision {revision}, as --auto-compaction-retention says")]
+    #[error("compacting history up to revision {revision} (--auto-compaction-retention)")]
     Compacting {
         /// Oldest revision that is kept.
         revision: i64,
     },
     /// This member leads no longer.
-    #[error("this member leads no longer: {0}")]
+    #[error("stepped down as leader: {0}")]
     SteppedDown(StepDown),
     /// Another member is not heard. Said once of each.
-    #[error("messages of member {member} from data directory {incarnation} are refused: {why}")]
+    #[error("rejecting messages from member {member} with data directory {incarnation}: {why}")]
     PeerRejected {
         /// Member that the sender claims to be.
         member: MemberId,
@@ -260,10 +259,9 @@ pub enum Notice {
     },
     /// A follower is without what it had made durable. Said once in a term, unless it has that again meanwhile.
     #[error(
-        "follower {member} has acknowledged the log up to index {acknowledged} and now lacks what is there: its data \
-         directory was put back from a copy, or its disk has lost what was synced. While this member leads, it gets no \
-         more entries, but the next leader does not know of this; stop it, remove the member, and add it again with an \
-         empty directory"
+        "follower {member} lost log entries that it had acknowledged, up to index {acknowledged}: its data directory \
+         was restored from a copy, or its disk lost synced writes. This leader sends it no more entries, but the next \
+         leader will not know that. Stop the follower, remove the member, and add it again with an empty directory"
     )]
     FollowerLostEntries {
         /// The follower.
@@ -272,7 +270,7 @@ pub enum Notice {
         acknowledged: Index,
     },
     /// This member goes on from the leader's checkpoint.
-    #[error("applied snapshot: the state is that of the checkpoint at index {} from now on", id.index)]
+    #[error("applied snapshot: installed the leader's checkpoint at index {}", id.index)]
     Installed {
         /// The checkpoint.
         id: CheckpointId,
@@ -282,14 +280,14 @@ pub enum Notice {
 /// Why a checkpoint that came whole is not one that can be installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointRefusal {
-    /// The blocks do not hold.
+    /// The blocks are invalid.
     #[error(transparent)]
     Content(#[from] CheckpointError),
     /// A row is unknown to this build.
     #[error(transparent)]
     Row(#[from] UnknownRow),
     /// The leader had offered another checkpoint.
-    #[error("it is the checkpoint at index {}", .0.index)]
+    #[error("its contents are those of the checkpoint at index {}", .0.index)]
     Another(CheckpointId),
 }
 
@@ -337,7 +335,7 @@ impl KnownMembers {
     }
 
     /// Part of the log is to be cut away. `found` is what can be read of it, and `checkpoint` is where the
-    /// newest checkpoint that holds stands. Stored before the cut, this keeps the member from voting where it may
+    /// newest valid checkpoint stands. Stored before the cut, this keeps the member from voting where it may
     /// have voted, and from being counted until it is rebuilt.
     pub fn note_loss(&mut self, found: &Recovered, checkpoint: Position) {
         let term = found.hard_state.term.max(checkpoint.term).max(Term(1));
@@ -372,12 +370,14 @@ pub enum EndReason {
     Removed,
     /// The others know another directory under its member id.
     #[error(
-        "the other members know another data directory of this member: start it on that one (the very same, \
-         no copy of it), or remove the member and add it again with an empty one"
+        "this member is registered in the cluster with another data directory: start it on the original directory (not \
+         a copy), or remove the member and add it again with an empty one"
     )]
     OtherDirectory,
     /// Its state at an index differs from the leader's.
-    #[error("the state at index {0} is not the leader's: the data of one of the two is damaged")]
+    #[error(
+        "the state at index {0} differs from the leader's: the data of this member or of the leader is corrupt"
+    )]
     Diverged(Index),
 }
 

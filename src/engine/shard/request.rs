@@ -545,11 +545,11 @@ pub enum Refusal {
     TimedOut,
     /// The deadline passed before there was a leader: nothing was begun. The client of another member hears
     /// [`Refusal::TimedOut`] of it.
-    #[error("no leader in time")]
+    #[error("request timed out while waiting for a leader")]
     NoLeaderInTime,
     /// The deadline passed, as for [`Refusal::TimedOut`], and this may be why. The client of another member
     /// hears only that.
-    #[error("request timed out, perhaps by an outage")]
+    #[error("request timed out, possibly due to a leader failure or a lost connection")]
     TimedOutBy(Outage),
     /// A queue is full.
     #[error("too many requests")]
@@ -570,10 +570,10 @@ pub enum Refusal {
     #[error("invalid downgrade target")]
     DowngradeTarget,
     /// A downgrade is enabled already.
-    #[error("a downgrade is enabled")]
+    #[error("a downgrade is already in progress")]
     Downgraded,
     /// The keys of the request lie in these two shards, and perhaps in more.
-    #[error("the keys lie in the shards {0} and {1}")]
+    #[error("the keys span the shards {0} and {1}")]
     SpansShards(ShardId, ShardId),
     /// The member is stopping.
     #[error("server stopped")]

@@ -69,7 +69,7 @@ pub enum Cut {
 }
 
 impl Damage {
-    /// Whether the disk has lost what was written. Otherwise the checksums hold: what is read is what was
+    /// Whether the disk has lost what was written. Otherwise the checksums are valid: what is read is what was
     /// written, by another version of the program or into a file of the same name, and nothing is repaired
     /// by losing it.
     #[must_use]
@@ -134,10 +134,10 @@ pub enum Cause {
     #[error("commit {0}: {1}")]
     Content(CommitSequence, ContentError),
     /// Both header pages of a segment.
-    #[error("neither the first nor the last page holds the segment's header")]
+    #[error("both copies of the segment header are invalid")]
     HeaderLost,
     /// A segment that does not continue the one before.
-    #[error("the segment continues another log than the segment before it")]
+    #[error("the segment does not continue the previous segment")]
     Chain,
     /// The file of the first segment.
     #[error("the file is missing")]
@@ -151,16 +151,16 @@ pub enum Cause {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ContentError {
     /// Its durable mark covers itself.
-    #[error("the durable mark {0} is not below the commit")]
+    #[error("invalid durable mark {0}: it must be below the commit's own number")]
     Mark(CommitSequence),
     /// Its term, or its commit index, is below an earlier commit's.
-    #[error("term or commit index falls")]
+    #[error("the term or commit index decreases")]
     HardState,
     /// Its number of records differs from its header.
-    #[error("record count does not hold")]
+    #[error("record count mismatch")]
     RecordCount,
     /// An entry is not the one after the last.
-    #[error("entry {found} follows index {last}")]
+    #[error("entry {found} is out of order after index {last}")]
     Index {
         /// The entry's index.
         found: Index,
@@ -176,10 +176,10 @@ pub enum ContentError {
         last: Index,
     },
     /// The log begins anew after a missing checkpoint.
-    #[error("the log begins anew after the checkpoint at index {0}, which is not there")]
+    #[error("the log starts after the checkpoint at index {0}, which is missing")]
     Base(Index),
     /// A truncation beyond the last index, or below what is committed.
-    #[error("truncation after index {after}, with last index {last}")]
+    #[error("invalid truncation after index {after}, with last index {last}")]
     Truncate {
         /// The last index that was to stay.
         after: Index,
@@ -208,10 +208,10 @@ pub enum Evidence {
         segment: SegmentSequence,
     },
     /// A file beside the log says that its first segment was made.
-    #[error("the log had begun")]
+    #[error("the data directory records that a log was created")]
     Begun,
-    /// The checksums hold, so this is what was written.
-    #[error("its checksums hold")]
+    /// The checksums are valid, so this is what was written.
+    #[error("its checksums are valid")]
     Checksums,
     /// Files are made in their full length.
     #[error("the file has {found} bytes, a segment has {expected}")]
@@ -222,7 +222,7 @@ pub enum Evidence {
         expected: u64,
     },
     /// A checkpoint only ever covers what is durable.
-    #[error("a checkpoint holds index {0}")]
+    #[error("a checkpoint covers index {0}")]
     Checkpoint(Index),
 }
 
@@ -245,7 +245,7 @@ pub enum RefusalReason {
     #[error("the file is missing")]
     Missing,
     /// Two files claim this sequence.
-    #[error("the segment is there twice")]
+    #[error("two files have this segment number")]
     Duplicate,
     /// The file is too long, or of a log with another segment size.
     #[error("the file has {found} bytes, a segment has {expected}")]
@@ -271,13 +271,13 @@ pub enum RefusalReason {
         expected: Box<LogIdentity>,
     },
     /// The header is another segment's: files were renamed or copied over each other.
-    #[error("the file holds segment {found}")]
+    #[error("the file's header is that of segment {found}")]
     Swapped {
         /// The segment its header names.
         found: SegmentSequence,
     },
     /// The first and the last page are valid headers of different lives of the file.
-    #[error("first and last page hold different headers")]
+    #[error("the two copies of the segment header differ")]
     HeadersDiffer,
     /// The segments before the first one are needed and not there.
     #[error("the oldest segment begins with index {first_index}, index {needed} is needed")]

@@ -1,7 +1,7 @@
 //! Entries out of the log's files, for a follower that lags.
 //!
-//! Reads what is known to be there: unlike recovery it judges nothing and ends at the first thing that does
-//! not hold.
+//! Reads what is known to be there: unlike recovery it judges nothing and ends at the first invalid
+//! commit or record.
 
 use super::record::{COMMIT_HEADER_BYTES, CommitHeader, commit_size_bytes};
 use crate::frame::{Record, RecordKind};

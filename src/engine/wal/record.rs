@@ -119,7 +119,7 @@ impl CommitHeader {
         checksum
     }
 
-    /// Reads a header on its own: magic and header checksum hold. Says nothing of salt, place or
+    /// Reads a header on its own: magic and header checksum are valid. Says nothing of salt, place or
     /// records.
     #[must_use]
     pub fn parse(page: &[u8]) -> Option<CommitHeader> {
@@ -233,13 +233,13 @@ fn chained(previous_checksum: u32, body: &[u8]) -> u32 {
 pub enum CommitError {
     /// Nothing of this life of the segment begins here: zeros, an earlier life, or the middle of
     /// something else.
-    #[error("no commit of this segment's salt")]
+    #[error("no commit header of this segment found")]
     Absent,
-    /// The header's checksum does not hold.
-    #[error("commit header checksum does not hold")]
+    /// The header's checksum does not match.
+    #[error("commit header checksum mismatch")]
     HeaderChecksum,
     /// Another commit of this segment lies where the next one should.
-    #[error("commit {found} where commit {expected} should be")]
+    #[error("found commit {found}, expected commit {expected}")]
     Sequence {
         /// Sequence in the header.
         found: CommitSequence,
@@ -247,13 +247,13 @@ pub enum CommitError {
         expected: CommitSequence,
     },
     /// The records would reach beyond the segment.
-    #[error("commit of {body_length} bytes reaches beyond its segment")]
+    #[error("commit of {body_length} bytes extends past the end of its segment")]
     Length {
         /// Length in the header.
         body_length: u32,
     },
     /// The records are not what was written after the commit before.
-    #[error("commit body checksum does not hold")]
+    #[error("commit body checksum mismatch")]
     BodyChecksum,
 }
 

@@ -11,7 +11,7 @@
 //! segment 7                               segment 8                  9
 //! |header|c40|c41|c42|.......|copy|       |header|c43|c4#|....|copy|  |spare|
 //!                     `- the header of 8 says "first commit 43": 7 ends here, nothing is missing
-//!                                                     `- c44 does not hold. A c45, or a segment 9 with a
+//!                                                     `- c44 is invalid. A c45, or a segment 9 with a
 //!                                                        header: corrupt. Neither: a torn tail
 //! ```
 
@@ -122,7 +122,7 @@ pub struct Recovered {
     pub outcome: Outcome,
     /// Term, vote and commit index of the newest valid commit.
     pub hard_state: HardState,
-    /// Index of the last entry that holds, or where the caller's state ends when nothing follows it.
+    /// Index of the last intact entry, or where the caller's state ends when nothing follows it.
     pub last_index: Index,
     /// Set when the log does not lead to the checkpoint at this index and term, but goes on behind it.
     pub begins_anew: Option<(Term, Index)>,

@@ -18,7 +18,7 @@ pub struct SealedSegment {
     pub next_commit: CommitSequence,
 }
 
-/// A sealed segment that does not hold what was written.
+/// Damage in a sealed segment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("log file {}, offset {offset}: {cause}", segment.file_name())]
 pub struct SealedDamage {
@@ -45,14 +45,14 @@ pub enum SealedCause {
     #[error(transparent)]
     Header(HeaderError),
     /// A header page that is another log's, or another life's.
-    #[error("the header is not this segment's")]
+    #[error("the header belongs to another segment")]
     Foreign,
     /// A commit.
     #[error(transparent)]
     Commit(CommitError),
 }
 
-/// Checks a whole segment file. An error names the first place that does not hold.
+/// Checks a whole segment file. An error names the first damaged place.
 ///
 /// # Errors
 /// [`SealedDamage`].

@@ -279,10 +279,12 @@ pub enum HeaderError {
     #[error("no segment header")]
     Absent,
     /// The page begins like a header, but its checksum is wrong.
-    #[error("segment header checksum does not hold")]
+    #[error("segment header checksum mismatch")]
     Damaged,
     /// The header has a format that this program does not read.
-    #[error("segment format version {version}; this program reads version {FORMAT_VERSION}")]
+    #[error(
+        "unsupported segment format version {version}; this program reads version {FORMAT_VERSION}"
+    )]
     Version {
         /// The version found.
         version: u32,

@@ -290,7 +290,9 @@ impl Batch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StageError {
     /// Too much waits for the disk: try again after the next completion.
-    #[error("{staged_bytes} bytes wait for the disk, the limit is {SHARD_STAGED_BYTES_MAX}")]
+    #[error(
+        "{staged_bytes} bytes are waiting to be written, the limit is {SHARD_STAGED_BYTES_MAX}"
+    )]
     Full {
         /// Bytes staged and in flight.
         staged_bytes: u64,

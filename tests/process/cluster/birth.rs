@@ -68,7 +68,7 @@ fn emptied_directory() {
             .expect("an end by itself");
         assert_eq!(status.code(), Some(3), "{status}");
         assert!(
-            said.contains("the other members know another data directory of this member"),
+            said.contains("registered in the cluster with another data directory"),
             "{said}"
         );
         put(&client, "key", "v").await.expect("still taken");

@@ -24,7 +24,7 @@ const ITEM_BYTES: usize = 128;
 /// Error of a request about users and roles, or of a caller without permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
-    #[error("no user is named")]
+    #[error("the user name is empty")]
     UserEmpty,
     #[error("the token is not valid")]
     InvalidToken,
@@ -42,13 +42,13 @@ pub enum AuthError {
     NoRootUser,
     #[error("the user root lacks the role root")]
     NoRootRole,
-    #[error("the user exists")]
+    #[error("the user already exists")]
     UserExists,
     #[error("no such user")]
     UserNotFound,
-    #[error("no role is named")]
+    #[error("the role name is empty")]
     RoleEmpty,
-    #[error("the role exists")]
+    #[error("the role already exists")]
     RoleExists,
     #[error("no such role")]
     RoleNotFound,
@@ -56,7 +56,7 @@ pub enum AuthError {
     RoleNotGranted,
     #[error("the role lacks the permission")]
     PermissionNotGranted,
-    #[error("the change would lock root out, or names no keys")]
+    #[error("the change would lock root out, or has an invalid name or key range")]
     InvalidChange,
     #[error("too many users, roles or permissions")]
     TooMany,

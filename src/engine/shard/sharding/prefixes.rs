@@ -22,7 +22,7 @@ pub enum PrefixError {
     TooMany,
     #[error("a prefix has 1 to {SHARD_PREFIX_BYTES_MAX} bytes")]
     Length,
-    #[error("the prefixes {0:?} and {1:?} have keys in common")]
+    #[error("the prefixes {0:?} and {1:?} overlap")]
     Overlap(String, String),
 }
 

@@ -233,16 +233,16 @@ impl From<&ClusterChange> for ClusterEffect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EntryError {
     /// The alarm type is unknown.
-    #[error("alarm type {0} is not known")]
+    #[error("unknown alarm type {0}")]
     AlarmKind(u8),
     /// A name or URL that is not UTF-8.
     #[error("a name or URL is not UTF-8")]
     Text,
     /// The change of users or roles is unknown.
-    #[error("a change of users or roles is not known")]
+    #[error("unknown kind of change to users or roles")]
     Auth,
     /// Only later builds know the level.
-    #[error("the cluster has feature level {0}, and this build knows levels up to {known}", known = FeatureLevel::NEWEST)]
+    #[error("the cluster has feature level {0}, and this build supports levels up to {known}", known = FeatureLevel::NEWEST)]
     FeatureLevel(FeatureLevel),
 }
 

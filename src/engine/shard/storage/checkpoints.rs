@@ -169,7 +169,7 @@ impl Checkpoints {
         self.writing.is_none() && self.incoming.is_idle() && self.retry_at.is_none()
     }
 
-    /// The file of a checkpoint does not hold.
+    /// The file of a checkpoint is damaged.
     pub(crate) fn unreadable(&mut self, id: CheckpointId) {
         if self.last.is_some_and(|last| last.id == id) {
             self.unreadable = Some(id);

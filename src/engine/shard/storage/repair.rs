@@ -37,7 +37,7 @@ impl Repair {
 }
 
 impl Shard {
-    /// A segment does not hold what was written. Said at each scrub, so a checkpoint that came too early, or
+    /// A segment is corrupt. Said at each scrub, so a checkpoint that came too early, or
     /// failed, is followed by another one.
     pub(in crate::shard) fn damage_found(&mut self) {
         let last = self.storage.log.sealed_segments().last().copied();
@@ -46,7 +46,7 @@ impl Shard {
         self.storage.repair.to_raise = !self.group.has_peers;
     }
 
-    /// The last checkpoint does not hold what was written. Another one is taken of the state in memory.
+    /// The last checkpoint is corrupt. Another one is taken of the state in memory.
     pub(in crate::shard) fn checkpoint_damaged(&mut self, index: Index) {
         let last = self.last_checkpoint();
         if let Some(last) = last.filter(|last| last.id.index == index) {

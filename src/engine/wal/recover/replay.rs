@@ -11,7 +11,7 @@ use crate::wal::retain::{Extent, Location};
 use crate::wal::segment::SegmentHeader;
 
 impl Recovery {
-    /// Replays the commits of one segment up to the first that does not hold.
+    /// Replays the commits of one segment up to the first invalid one.
     pub(super) fn walk(
         &mut self,
         header: &SegmentHeader,
@@ -131,7 +131,7 @@ impl Recovery {
         false
     }
 
-    /// Hands on the records of a commit that holds.
+    /// Hands on the records of a valid commit.
     fn replay(
         &mut self,
         commit: &CheckedCommit<'_>,
