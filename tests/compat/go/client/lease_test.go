@@ -277,10 +277,11 @@ func TestLeasesOfCluster(t *testing.T) {
 
 			working, stop := context.WithCancel(ctx)
 			defer stop()
-			turns := map[string]*atomic.Int64{"transfer": {}}
+			transfers := &atomic.Int64{}
+			turns := map[string]*atomic.Int64{"transfer": transfers}
 			var group sync.WaitGroup
 			for range 2 {
-				group.Go(func() { transfer(working, client, turns["transfer"]) })
+				group.Go(func() { transfer(working, client, transfers) })
 			}
 			for way := range ways {
 				count := &atomic.Int64{}
@@ -314,7 +315,7 @@ func TestLeasesOfCluster(t *testing.T) {
 			from, _ := strconv.ParseInt(string(moved[0].Value), 10, 64)
 			to, _ := strconv.ParseInt(string(moved[1].Value), 10, 64)
 			check(t, "sum of the accounts", from+to, 0)
-			if successes := turns["transfer"].Load(); to < successes {
+			if successes := transfers.Load(); to < successes {
 				t.Errorf("%d of %d transfers are left", to, successes)
 			}
 		})
