@@ -3,32 +3,38 @@
 //! An archive is named for the commit that wrote it. A new one comes with each release whose format differs.
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use kontiki_harness::client::{CallError, block_on};
 use kontiki_harness::messages::{RANGE, RangeRequest, RangeResponse};
 
-use crate::cluster::group::{Group, put};
+use crate::cluster::group::{Group, program, put};
 
 /// Members of an archive: name, directory and peer port. The port is part of the data, as other members know it. No
 /// other test takes it.
 type Members<'a> = &'a [(&'a str, &'a str, u16)];
 
-/// Starts this version on the directories of an archive.
-fn start(archive: &str, members: Members<'_>) -> Group {
-    let mut group = Group::prepare("released", members.len(), &[]);
+/// Returns a group of `count` members that are not started, with the files of an archive in its directory.
+fn unpack(archive: &str, count: usize, flags: &[&str]) -> Group {
+    let group = Group::prepare("released", count, flags);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/process/cluster/released");
-    let unpacked = Command::new("tar")
-        .arg("--extract")
-        .arg("--xz")
-        .arg("--sparse")
-        .arg("--file")
-        .arg(path.join(archive))
-        .arg("--directory")
+    let packed = std::fs::read(path.join(archive)).expect("the archive");
+    let mut tar = Command::new("tar")
+        .args(["--extract", "--file=-", "--directory"])
         .arg(group.home())
-        .status()
+        .stdin(Stdio::piped())
+        .spawn()
         .expect("tar is installed");
-    assert!(unpacked.success(), "{archive}");
+    let mut input = tar.stdin.take().expect("a pipe");
+    lzma_rs::xz_decompress(&mut packed.as_slice(), &mut input).expect("an xz file");
+    drop(input);
+    assert!(tar.wait().expect("tar ends").success(), "{archive}");
+    group
+}
+
+/// Starts this version on the directories of an archive.
+fn start(archive: &str, members: Members<'_>, flags: &[&str]) -> Group {
+    let mut group = unpack(archive, members.len(), flags);
     let listed: Vec<String> = members
         .iter()
         .map(|(name, _, port)| format!("{name}=http://127.0.0.1:{port}"))
@@ -42,6 +48,61 @@ fn start(archive: &str, members: Members<'_>) -> Group {
     }
     group.start_missing();
     group
+}
+
+/// Starts a lone member from a snapshot or a backup of an archive.
+fn restore(archive: &str, snapshot: &str, flags: &[&str]) -> Group {
+    let mut group = unpack(archive, 1, flags);
+    let member = &group.options[0];
+    let restored = Command::new(program())
+        .arg("restore")
+        .arg(group.home().join(snapshot))
+        .arg("--data-dir")
+        .arg(&member.data_dir)
+        .args(["--name", &member.name])
+        .args(["--initial-cluster", &member.initial_cluster])
+        .args(["--initial-advertise-peer-urls", &member.peer_url()])
+        .output()
+        .expect("the program runs");
+    assert!(restored.status.success(), "{restored:?}");
+    group.start_missing();
+    group
+}
+
+/// Runs `kontiki ctl` at a member. Returns the output, or the error text.
+fn ctl(group: &Group, member: usize, words: &str) -> Result<String, String> {
+    let address = group.options[member].client_address();
+    let output = Command::new(program())
+        .args(["ctl", "--command-timeout=60s", "--dial-timeout=60s"])
+        .arg(format!("--endpoints={address}"))
+        .args(words.split(' '))
+        .output()
+        .expect("the program runs");
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(text(&output.stderr))
+    }
+}
+
+/// Returns the number of keys that `kontiki ctl get` lists as root.
+fn listed(group: &Group, member: usize, words: &str) -> usize {
+    let words = format!("--user=root:rootpw get --prefix --keys-only {words}");
+    let keys = ctl(group, member, &words).expect("a list");
+    keys.lines().filter(|line| !line.is_empty()).count()
+}
+
+/// Asserts that the users and leases of the archives of 9f0c918 are in force, and that puts succeed.
+fn check_users_and_leases(group: &Group) {
+    let anonymous = ctl(group, 0, "get /app/").expect_err("authentication is on");
+    assert!(anonymous.contains("user name is empty"), "{anonymous}");
+    let put = ctl(group, 0, "--user=app:apppw put /app/new value");
+    assert_eq!(put.as_deref(), Ok("OK\n"));
+    let denied = ctl(group, 0, "--user=app:apppw put /other value").expect_err("not its prefix");
+    assert!(denied.contains("permission denied"), "{denied}");
+    let leases = ctl(group, 0, "--user=root:rootpw lease list").expect("a list");
+    assert!(leases.lines().count() > 1, "{leases}");
 }
 
 /// Revision of the header and number of all keys, at a revision or now.
@@ -61,7 +122,7 @@ async fn count(group: &Group, member: usize, revision: i64) -> Result<(i64, i64)
 /// Goal: a lone member of the first release has all its keys, its history down to the compaction, and takes puts.
 #[test]
 fn one_member_of_e5bd93a() {
-    let group = start("e5bd93a-one.tar.xz", &[("r1", "one", 30_001)]);
+    let group = start("e5bd93a-one.tar.xz", &[("r1", "one", 30_001)], &[]);
     block_on(async {
         assert_eq!(count(&group, 0, 0).await, Ok((12_012, 5_071)));
         assert_eq!(count(&group, 0, 9_500).await, Ok((12_012, 5_066)));
@@ -84,7 +145,7 @@ fn three_members_of_e5bd93a() {
         ("b", "three/b", 30_111),
         ("c", "three/c", 30_121),
     ];
-    let group = start("e5bd93a-three.tar.xz", &members);
+    let group = start("e5bd93a-three.tar.xz", &members, &[]);
     block_on(async {
         for member in 0..3 {
             assert_eq!(
@@ -98,4 +159,38 @@ fn three_members_of_e5bd93a() {
             assert_eq!(put(&client, "new", "value").await, Ok(revision));
         }
     });
+}
+
+/// Goal: a lone member of the second release, and its snapshot, have all keys, history, users and leases.
+#[test]
+fn one_member_of_9f0c918() {
+    let check = |group: Group| {
+        assert_eq!(listed(&group, 0, "/app/"), 592);
+        assert!(listed(&group, 0, "--rev=40 /app/") > 0);
+        let compacted = ctl(&group, 0, "--user=root:rootpw get /app/ --rev=29");
+        assert!(compacted.is_err_and(|text| text.contains("has been compacted")));
+        check_users_and_leases(&group);
+    };
+    check(start("9f0c918-one.tar.xz", &[("r1", "one", 30_201)], &[]));
+    check(restore("9f0c918-one.tar.xz", "snapshot.db", &[]));
+}
+
+/// Goal: three members of the second release with two shards, and their backup, have all keys, users and leases.
+#[test]
+fn two_shards_of_9f0c918() {
+    let check = |group: Group| {
+        for (member, _) in group.running() {
+            let keys = listed(&group, member, "/app/") + listed(&group, member, "/events/");
+            assert_eq!(keys, 1_165, "{member}");
+        }
+        check_users_and_leases(&group);
+    };
+    let members = [
+        ("a", "shards/a", 30_301),
+        ("b", "shards/b", 30_311),
+        ("c", "shards/c", 30_321),
+    ];
+    let flags = ["--shard-prefixes=/events/"];
+    check(start("9f0c918-shards.tar.xz", &members, &flags));
+    check(restore("9f0c918-shards.tar.xz", "backup", &flags));
 }
