@@ -5,6 +5,7 @@
     reason = "real clocks, sockets and processes are what these tests are about"
 )]
 
+mod allocator;
 mod cli;
 mod cluster;
 mod crash;

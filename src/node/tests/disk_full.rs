@@ -13,16 +13,13 @@ const SIZE: u64 = 256 << 10;
 struct Mounted<'a>(&'a Path);
 
 impl Mounted<'_> {
-    /// `None` where mounting is not permitted.
-    fn new(path: &Path) -> Option<Mounted<'_>> {
+    fn new(path: &Path) -> Mounted<'_> {
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=400k", "tmpfs"])
             .arg(path)
-            .stderr(std::process::Stdio::null())
             .status();
-        status
-            .is_ok_and(|status| status.success())
-            .then_some(Mounted(path))
+        assert!(status.expect("mount runs").success(), "cannot mount");
+        Mounted(path)
     }
 }
 
@@ -34,12 +31,10 @@ impl Drop for Mounted<'_> {
 
 /// Goal: out of space is said once, leaves nothing behind, and ends when somebody makes room.
 #[test]
+#[ignore = "needs root; tools/test root runs it"]
 fn room_comes_later() {
     let root = tempfile::tempdir().expect("a directory");
-    let Some(mounted) = Mounted::new(root.path()) else {
-        println!("skipped: this process may not mount a file system");
-        return;
-    };
+    let mounted = Mounted::new(root.path());
     let path = mounted.0.to_owned();
     let outcome = std::thread::spawn(move || {
         executor::run(async move {

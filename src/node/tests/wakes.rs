@@ -11,9 +11,10 @@ use kontiki_node::io::executor::{sleep, yield_if_needed};
 use kontiki_node::io::mailbox::{Receiver, Sender, mailbox};
 use kontiki_node::io::placement::{Core, CoreRequest, Ready, choose, start};
 
-/// Seconds to run; continuous integration sets more.
+/// Seconds to run. `tools/test wakes` sets it on a quiet machine, where the longest stall is judged too.
 const DURATION_VARIABLE: &str = "KONTIKI_WAKES_SECONDS";
-const DURATION_SECONDS: u64 = 5;
+/// Round trips of every run, however long they take.
+const ROUNDS_MIN: u64 = 1_000;
 /// On top of the heartbeat's period: descheduling on a shared machine. A lost wake-up without a heartbeat
 /// would stall for ever.
 const NOISE: Duration = Duration::from_millis(200);
@@ -28,13 +29,12 @@ struct Side {
     span: Duration,
 }
 
-/// Goal: millions of wakes of a parked core, at random gaps, without a stall beyond the heartbeat's bound.
+/// Goal: every wake of a parked core arrives, at random gaps. In a timed run, none takes longer than the heartbeat allows.
 #[test]
 fn no_wake_is_lost() {
     let seconds = std::env::var(DURATION_VARIABLE)
         .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(DURATION_SECONDS);
+        .map(|text| text.parse().expect("a number of seconds"));
     let allowed = choose(&CoreRequest::All).expect("cores");
     // With one CPU both executors share it: slower, but the same races.
     let cpus = [allowed[0], *allowed.last().expect("at least one")];
@@ -48,7 +48,7 @@ fn no_wake_is_lost() {
         from_peer,
         worst_nanos: Arc::clone(&worst_nanos),
         rounds: Arc::clone(&rounds),
-        span: Duration::from_secs(seconds),
+        span: Duration::from_secs(seconds.unwrap_or(0)),
     };
     let sides = [
         side(true, to_second, from_second),
@@ -60,11 +60,11 @@ fn no_wake_is_lost() {
     let worst = Duration::from_nanos(worst_nanos.load(Ordering::Relaxed));
     let rounds = rounds.load(Ordering::Relaxed);
     println!("{rounds} round trips, the longest took {worst:?}");
-    assert!(rounds > 100, "{rounds} round trips only");
+    assert!(rounds >= ROUNDS_MIN, "{rounds} round trips only");
     // A round trip has two wakes, and each may be lost.
     let bound = 2 * HEARTBEAT_IDLE + HEARTBEAT_BUSY + NOISE;
     assert!(
-        worst < bound,
+        seconds.is_none() || worst < bound,
         "stalled for {worst:?}, the bound is {bound:?}"
     );
 }
@@ -91,7 +91,7 @@ async fn lead(mut side: Side) {
     let mut number = 0;
     loop {
         let sent = clock.now();
-        if sent.since(started) > side.span {
+        if number >= ROUNDS_MIN && sent.since(started) > side.span {
             break;
         }
         number += 1;

@@ -109,7 +109,8 @@ fn three_members() {
 
 /// Goal: seeds that failed once still pass.
 #[test]
-fn kept_seeds() {
+#[ignore = "takes long; tools/test slow runs it"]
+fn slow_kept_seeds() {
     for &(members, seed, minutes) in KEPT {
         passes(&run(Options {
             members,
@@ -154,8 +155,25 @@ fn same_seed_same_trace() {
 /// Goal: three shards keep their own promises, and share leases, compactions and members.
 #[test]
 fn three_shards() {
+    let all = sharded(1..4);
+    assert!(all.crashes > 20 && all.compactions > 20, "{all:?}");
+}
+
+/// Goal: the same holds for more seeds, and for those that failed once.
+#[test]
+#[ignore = "takes long; tools/test slow runs it"]
+fn slow_three_shards() {
+    let all = sharded((4..7).chain(KEPT_OF_SHARDS.iter().copied()));
+    assert!(
+        all.crashes > 100 && all.compactions > 100 && all.membership_changes > 0,
+        "{all:?}"
+    );
+}
+
+/// Runs seeds of three shards, which must pass, and counts what happened.
+fn sharded(seeds: impl Iterator<Item = u64>) -> Statistics {
     let mut all = Statistics::default();
-    for seed in (1..7).chain(KEPT_OF_SHARDS.iter().copied()) {
+    for seed in seeds {
         let report = run(Options {
             members: 3,
             shards: 3,
@@ -165,8 +183,5 @@ fn three_shards() {
         passes(&report);
         all += &report.statistics;
     }
-    assert!(
-        all.crashes > 100 && all.compactions > 100 && all.membership_changes > 0,
-        "{all:?}"
-    );
+    all
 }

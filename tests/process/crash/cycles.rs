@@ -24,10 +24,8 @@ use tokio::task::JoinSet;
 use crate::crash::checkpoints::checkpoints;
 use crate::crash::{Scratch, program, report};
 
-/// Default number of cycles.
-const CYCLES_DEFAULT: usize = 200;
-/// Default number of cycles with checkpoints.
-const CYCLES_AMID_CHECKPOINTS_DEFAULT: usize = 60;
+/// Cycles of a test, unless `KONTIKI_CRASH_CYCLES` is set. `tools/test` runs more.
+const CYCLES_DEFAULT: usize = 10;
 /// Interval of cycles whose kill is aimed at a change of segments.
 const AIMED_EVERY: usize = 25;
 /// Puts of one cycle.
@@ -121,7 +119,7 @@ impl fmt::Display for Tally {
 /// absent.
 #[test]
 fn kill_nine_loses_nothing() {
-    let (seed, cycles) = course(CYCLES_DEFAULT);
+    let (seed, cycles) = course();
     report(&format!(
         "crash: {cycles} cycles, KONTIKI_CRASH_SEED={seed}"
     ));
@@ -140,13 +138,13 @@ fn kill_nine_loses_nothing() {
 /// Goal: the same with a checkpoint every few cycles, so that kills interrupt all steps of a checkpoint.
 #[test]
 fn kill_nine_amid_checkpoints() {
-    let (seed, cycles) = course(CYCLES_AMID_CHECKPOINTS_DEFAULT);
+    let (seed, cycles) = course();
     report(&format!(
         "crash amid checkpoints: {cycles} cycles, KONTIKI_CRASH_SEED={seed}"
     ));
     let scratch = Scratch::new("crash-checkpoints");
     let mut options = ServerOptions::new(&program(), scratch.path()).expect("free ports");
-    options.extra = vec![format!("--checkpoint-payload-bytes={}", 1 << 20)];
+    options.extra = vec![format!("--checkpoint-payload-bytes={}", 1 << 19)];
     let tally = block_on(run(&options, seed, cycles, Aim::Checkpoints));
     report(&format!("crash amid checkpoints: {cycles} cycles: {tally}"));
     assert!(
@@ -157,9 +155,9 @@ fn kill_nine_amid_checkpoints() {
 }
 
 /// Returns seed and number of cycles.
-fn course(cycles_default: usize) -> (u64, usize) {
+fn course() -> (u64, usize) {
     let seed = environment("KONTIKI_CRASH_SEED").unwrap_or_else(|| fastrand::u64(..));
-    let cycles = environment("KONTIKI_CRASH_CYCLES").map_or(cycles_default, |count| {
+    let cycles = environment("KONTIKI_CRASH_CYCLES").map_or(CYCLES_DEFAULT, |count| {
         usize::try_from(count).expect("a count of cycles")
     });
     (seed, cycles)

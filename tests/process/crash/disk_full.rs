@@ -43,11 +43,10 @@ const ALARM_DEACTIVATE: i32 = 2;
 /// Goal: on a full disk, writes are refused with etcd's error, and nothing else happens. The process runs, reads work,
 /// and writes work again when there is room. A restart finds everything.
 #[test]
+#[ignore = "needs root; tools/test root runs it"]
 fn full_disk_refuses_and_recovers() {
     let scratch = Scratch::new("full");
-    let Some(disk) = SmallDisk::mount(scratch.path(), DISK_BYTES) else {
-        return;
-    };
+    let disk = SmallDisk::mount(scratch.path(), DISK_BYTES);
     let mut options = ServerOptions::new(&program(), scratch.path()).expect("free ports");
     options.data_dir = disk.path.join("data");
     let ballast = disk.path.join("ballast");
@@ -104,11 +103,10 @@ fn full_disk_refuses_and_recovers() {
 /// Goal: a disk that the log of 2 MiB of live data has filled heals by itself, and kill -9 loses nothing. It once refused
 /// puts, deletions and compactions until an operator made room.
 #[test]
+#[ignore = "needs root; tools/test root runs it"]
 fn log_of_little_data_fills_the_disk_for_good() {
     let scratch = Scratch::new("log");
-    let Some(disk) = SmallDisk::mount(scratch.path(), TINY_DISK_BYTES) else {
-        return;
-    };
+    let disk = SmallDisk::mount(scratch.path(), TINY_DISK_BYTES);
     let mut options = ServerOptions::new(&program(), scratch.path()).expect("free ports");
     options.data_dir = disk.path.join("data");
     for round in 0..2 {
@@ -130,11 +128,10 @@ fn log_of_little_data_fills_the_disk_for_good() {
 /// Goal: on a disk that other files have filled completely, deleting and compacting helps, also after kill -9. The
 /// member then works within its room.
 #[test]
+#[ignore = "needs root; tools/test root runs it"]
 fn deleting_and_compacting_ends_a_full_disk() {
     let scratch = Scratch::new("delete");
-    let Some(disk) = SmallDisk::mount(scratch.path(), DISK_BYTES) else {
-        return;
-    };
+    let disk = SmallDisk::mount(scratch.path(), DISK_BYTES);
     let mut options = ServerOptions::new(&program(), scratch.path()).expect("free ports");
     options.data_dir = disk.path.join("data");
     let server = Server::start(&options).expect("a start");

@@ -12,11 +12,10 @@ const DISK_BYTES: u64 = 384 * 1024 * 1024;
 /// Goal: a member on such a partition restarts with all acknowledged writes. It once aborted at every start but the
 /// first.
 #[test]
+#[ignore = "needs root; tools/test root runs it"]
 fn aborts_at_the_second_start_on_major_259() {
     let scratch = Scratch::new("partition");
-    let Some(disk) = SmallDisk::mount_partition(scratch.path(), DISK_BYTES) else {
-        return;
-    };
+    let disk = SmallDisk::mount_partition(scratch.path(), DISK_BYTES);
     let mut options = ServerOptions::new(&program(), scratch.path()).expect("free ports");
     options.data_dir = disk.path.join("data");
     for start in 0..3_u8 {

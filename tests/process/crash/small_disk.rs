@@ -16,18 +16,14 @@ pub(crate) struct SmallDisk {
 
 impl SmallDisk {
     /// Mounts a file system on a loop device.
-    ///
-    /// Returns `None`, with a message, for users without the right to mount. Fails the test if root cannot.
-    pub(crate) fn mount(home: &Path, size_bytes: u64) -> Option<SmallDisk> {
-        or_skip(SmallDisk::on_image(home, size_bytes))
+    pub(crate) fn mount(home: &Path, size_bytes: u64) -> SmallDisk {
+        SmallDisk::on_image(home, size_bytes).expect("the right to mount")
     }
 
     /// Mounts a file system on a partition of a loop device. The kernel gives such a partition the major number 259,
     /// like those of `md0p1` and of NVMe disks.
-    ///
-    /// Returns `None`, with a message, for users without the right to mount. Fails the test if root cannot.
-    pub(crate) fn mount_partition(home: &Path, size_bytes: u64) -> Option<SmallDisk> {
-        or_skip(SmallDisk::on_partition(home, size_bytes))
+    pub(crate) fn mount_partition(home: &Path, size_bytes: u64) -> SmallDisk {
+        SmallDisk::on_partition(home, size_bytes).expect("the right to mount")
     }
 
     fn on_image(home: &Path, size_bytes: u64) -> Result<SmallDisk, String> {
@@ -90,18 +86,6 @@ fn prepare(home: &Path, size_bytes: u64) -> Result<(PathBuf, PathBuf), String> {
         .and_then(|()| fs::create_dir(&path))
         .map_err(|error| error.to_string())?;
     Ok((image, path))
-}
-
-fn or_skip(mounted: Result<SmallDisk, String>) -> Option<SmallDisk> {
-    mounted
-        .inspect_err(|reason| {
-            assert!(
-                !rustix::process::geteuid().is_root(),
-                "root could not mount a small disk: {reason}"
-            );
-            report(&format!("SKIPPED, needs root: {reason}"));
-        })
-        .ok()
 }
 
 /// Runs a command and returns its output.

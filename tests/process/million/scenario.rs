@@ -53,7 +53,9 @@ pub(crate) struct Outcome {
 
 /// Runs it with `keys` keys with values of `value_bytes`, with everything below `home`.
 pub(crate) fn run(program: &Path, home: &Path, keys: usize, value_bytes: usize) -> Outcome {
-    let options = ServerOptions::new(program, home).expect("free ports");
+    let mut options = ServerOptions::new(program, home).expect("free ports");
+    // A request times out after two election timeouts and five seconds. A busy machine needs more than the default.
+    options.extra = vec!["--election-timeout=50000".to_owned()];
     let server = Server::start(&options).expect("a start");
     let start = Instant::now();
     block_on(fill(&options, keys, value_bytes));

@@ -1,3 +1,5 @@
+//go:build root
+
 package operate
 
 import (
@@ -13,9 +15,6 @@ import (
 // TestDebianPackage: the package installs into an empty root, its program serves, and its removal leaves the data.
 func TestDebianPackage(t *testing.T) {
 	t.Parallel()
-	if _, err := os.Stat("/etc/debian_version"); err != nil || os.Getuid() != 0 {
-		t.Skip("needs root on Debian")
-	}
 	kind, root := member.Subject(t), t.TempDir()
 	made := member.Must(exec.Command("../../../../tools/deploy/make-deb", kind.Binary, t.TempDir()).Output())
 	dpkg := func(action, what string) {
