@@ -10,5 +10,6 @@ mod cli;
 mod cluster;
 mod crash;
 mod locks;
+mod manual;
 mod million;
 mod systemd;
