@@ -185,6 +185,9 @@ pub const EDGE_PAGES_MAX: usize = 256;
 pub const EDGE_CALL_BYTES: u64 = 1_024;
 /// Bytes of requests that one connection holds, and as many again of large responses. Above it: `too many requests`.
 pub const EDGE_CONNECTION_HELD_BYTES_MAX: u64 = 64 * MIB;
+/// Unread responses to writes may reach this multiple of their budget, because writes in flight can no longer be
+/// rejected. Above it: `outcome unknown`.
+pub const EDGE_WRITE_RESPONSES_FACTOR: u64 = 2;
 /// Default bound for all connections of a core.
 pub const EDGE_CORE_HELD_BYTES_DEFAULT: u64 = 512 * MIB;
 /// Client connections of a core, unless a flag says otherwise.

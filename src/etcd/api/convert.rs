@@ -76,7 +76,7 @@ pub fn header(identity: &Identity, header: &Header) -> Option<pb::ResponseHeader
 }
 
 /// Returns the header of one operation inside a transaction, which has only a revision.
-fn operation_header(revision: i64) -> Option<pb::ResponseHeader> {
+pub(super) fn operation_header(revision: i64) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader {
         revision,
         ..pb::ResponseHeader::default()

@@ -5,40 +5,46 @@
 //! with it. Then the keys are encoded and dropped as they leave. Pure; the connection decides when the next piece is
 //! due.
 
+use std::collections::VecDeque;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use kontiki_engine::base::limits::{
     ANSWER_VALUE_SHARED_BYTES_MIN, EDGE_PIECE_BYTES, EDGE_PIECE_KEYS_MAX,
 };
-use kontiki_engine::keyspace::request::{DeleteRangeResponse, KeyValue, RangeResponse};
-use kontiki_engine::shard::event::{Header, Identity, Response};
+use kontiki_engine::keyspace::request::{
+    DeleteRangeResponse, KeyValue, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+};
+use kontiki_engine::shard::event::{Header, Identity, Response, WriteRequest};
 use prost::Message;
-use prost::encoding::{encoded_len_varint, key_len, message};
+use prost::encoding::message;
 
-use super::convert::{self, FRAME_PREFIX_BYTES};
+use super::convert::{self, FRAME_PREFIX_BYTES, operation_header};
+use super::nested::{field_size, put_message_key};
 use super::pb::etcdserverpb as pb;
 use super::status::Status;
 
-/// Number of the field with the keys, in responses to ranges.
-const RANGE_KVS_TAG: u32 = 2;
-/// Number of the field with the keys, in responses to deletions.
-const DELETE_RANGE_PREV_KVS_TAG: u32 = 3;
-
 /// Large response, partly encoded.
+#[derive(Default)]
 pub struct Large {
-    /// Encoded fields before the keys.
-    before: Vec<u8>,
-    /// Keys that are left.
-    kvs: std::vec::IntoIter<KeyValue>,
-    /// Number of the field with the keys.
-    kvs_tag: u32,
-    /// Encoded fields after the keys.
-    after: Vec<u8>,
-    /// Number of measured keys.
-    measured: usize,
+    /// Parts that are left, in the order of the message.
+    parts: VecDeque<Part>,
+    /// Number of measured parts, and of measured keys in the next part.
+    measured: (usize, usize),
+    /// Inner messages that are being measured: the place of each [`Part::Begin`], its field, and the size before it.
+    open: Vec<(usize, u32, usize)>,
     /// Memory that only this response holds, as far as it was measured. Values shared with the keyspace do not count.
     own_bytes: usize,
     /// Size of the measured part. Once all is measured, size of the part that is left, with the prefix.
     size_bytes: usize,
+}
+
+enum Part {
+    Encoded(Vec<u8>),
+    /// Keys, with the number of their field.
+    Keys(u32, std::vec::IntoIter<KeyValue>),
+    /// Start of an inner message, with the number of its field. It is encoded once the size of the message is known.
+    Begin(u32),
+    End,
 }
 
 impl Large {
@@ -48,50 +54,85 @@ impl Large {
         header: &Header,
         response: Response,
     ) -> Result<Large, Response> {
+        let header = convert::header(identity, header);
+        let (mut large, mut load) = (Large::default(), Load::default());
         match response {
-            Response::Range(response) if is_large(&response.kvs) => {
-                let before = pb::RangeResponse {
-                    header: convert::header(identity, header),
-                    ..pb::RangeResponse::default()
-                };
-                let RangeResponse { kvs, more, count } = response;
-                let after = pb::RangeResponse {
-                    more,
-                    count,
-                    ..pb::RangeResponse::default()
-                };
-                Ok(Large::new(&before, kvs, RANGE_KVS_TAG, &after))
+            Response::Range(range) if load.exceeds(&range.kvs) => large.add_range(header, range),
+            Response::DeleteRange(deletion) if load.exceeds(&deletion.prev_kvs) => {
+                large.add_deletion(header, deletion);
             }
-            Response::DeleteRange(response) if is_large(&response.prev_kvs) => {
-                let DeleteRangeResponse { deleted, prev_kvs } = response;
-                let before = pb::DeleteRangeResponse {
-                    header: convert::header(identity, header),
-                    deleted,
-                    ..pb::DeleteRangeResponse::default()
-                };
-                let after = pb::DeleteRangeResponse::default();
-                Ok(Large::new(
-                    &before,
-                    prev_kvs,
-                    DELETE_RANGE_PREV_KVS_TAG,
-                    &after,
-                ))
+            Response::Txn(txn) if load.exceeds_in(&txn) => large.add_txn(header, txn),
+            other => return Err(other),
+        }
+        large.own_bytes += large.parts.len() * size_of::<Part>();
+        Ok(large)
+    }
+
+    fn add_range(&mut self, header: Option<pb::ResponseHeader>, range: RangeResponse) {
+        let RangeResponse { kvs, more, count } = range;
+        self.add_fields(&pb::RangeResponse {
+            header,
+            ..Default::default()
+        });
+        self.add_keys(2, kvs);
+        self.add_fields(&pb::RangeResponse {
+            more,
+            count,
+            ..Default::default()
+        });
+    }
+
+    fn add_deletion(&mut self, header: Option<pb::ResponseHeader>, deletion: DeleteRangeResponse) {
+        self.add_fields(&pb::DeleteRangeResponse {
+            header,
+            deleted: deletion.deleted,
+            prev_kvs: Vec::new(),
+        });
+        self.add_keys(3, deletion.prev_kvs);
+    }
+
+    /// The field numbers are those of `TxnResponse`, `ResponseOp` and `PutResponse` in etcd's rpc.proto.
+    fn add_txn(&mut self, header: Option<pb::ResponseHeader>, txn: TxnResponse) {
+        self.add_fields(&pb::TxnResponse {
+            header,
+            succeeded: txn.succeeded,
+            responses: Vec::new(),
+        });
+        for operation in txn.responses {
+            self.parts.push_back(Part::Begin(3));
+            match operation {
+                ResponseOp::Range { revision, response } => {
+                    self.parts.push_back(Part::Begin(1));
+                    self.add_range(operation_header(revision), response);
+                }
+                ResponseOp::Put { revision, response } => {
+                    self.parts.push_back(Part::Begin(2));
+                    self.add_fields(&pb::PutResponse {
+                        header: operation_header(revision),
+                        prev_kv: None,
+                    });
+                    self.add_keys(2, response.prev_kv.into_iter().collect());
+                }
+                ResponseOp::DeleteRange { revision, response } => {
+                    self.parts.push_back(Part::Begin(3));
+                    self.add_deletion(operation_header(revision), response);
+                }
+                ResponseOp::Txn(nested) => {
+                    self.parts.push_back(Part::Begin(4));
+                    self.add_txn(operation_header(0), nested);
+                }
             }
-            other => Err(other),
+            self.parts.extend([Part::End, Part::End]);
         }
     }
 
-    fn new<M: Message>(before: &M, kvs: Vec<KeyValue>, kvs_tag: u32, after: &M) -> Large {
-        let (before, after) = (before.encode_to_vec(), after.encode_to_vec());
-        Large {
-            size_bytes: before.len() + after.len(),
-            before,
-            own_bytes: kvs.len() * size_of::<KeyValue>(),
-            kvs: kvs.into_iter(),
-            kvs_tag,
-            after,
-            measured: 0,
-        }
+    fn add_fields(&mut self, fields: &impl Message) {
+        self.parts.push_back(Part::Encoded(fields.encode_to_vec()));
+    }
+
+    fn add_keys(&mut self, tag: u32, kvs: Vec<KeyValue>) {
+        self.own_bytes += kvs.len() * size_of::<KeyValue>();
+        self.parts.push_back(Part::Keys(tag, kvs.into_iter()));
     }
 
     /// Measures some keys. Returns true once all are measured.
@@ -99,21 +140,35 @@ impl Large {
     /// # Errors
     /// The response is too large for gRPC.
     pub fn measure(&mut self) -> Result<bool, Status> {
-        let rest = &self.kvs.as_slice()[self.measured..];
-        let piece = &rest[..rest.len().min(EDGE_PIECE_KEYS_MAX)];
-        for kv in piece {
-            let size = convert::key_value_size(kv);
-            self.own_bytes += own_bytes(kv);
-            self.size_bytes += key_len(self.kvs_tag) + encoded_len_varint(size as u64) + size;
+        for _ in 0..EDGE_PIECE_KEYS_MAX {
+            let (place, key) = self.measured;
+            self.measured = (place + 1, 0);
+            match self.parts.get(place) {
+                Some(Part::Encoded(bytes)) => self.size_bytes += bytes.len(),
+                Some(Part::Keys(_, kvs)) => {
+                    if let Some(kv) = kvs.as_slice().get(key) {
+                        self.own_bytes += own_bytes(kv);
+                        self.size_bytes += field_size(convert::key_value_size(kv));
+                        self.measured = (place, key + 1);
+                    }
+                }
+                Some(Part::Begin(tag)) => self.open.push((place, *tag, self.size_bytes)),
+                Some(Part::End) => {
+                    let (begin, tag, before) = self.open.pop().expect("each end has a begin");
+                    let mut bytes = Vec::new();
+                    put_message_key(tag, self.size_bytes - before, &mut bytes);
+                    self.size_bytes += bytes.len();
+                    self.parts[begin] = Part::Encoded(bytes);
+                }
+                None => {
+                    let prefix = convert::frame_prefix(self.size_bytes)?;
+                    self.parts.push_front(Part::Encoded(prefix.into()));
+                    self.size_bytes += FRAME_PREFIX_BYTES;
+                    return Ok(true);
+                }
+            }
         }
-        self.measured += piece.len();
-        if piece.len() < rest.len() {
-            return Ok(false);
-        }
-        let prefix = convert::frame_prefix(self.size_bytes)?;
-        self.before.splice(0..0, prefix);
-        self.size_bytes += FRAME_PREFIX_BYTES;
-        Ok(true)
+        Ok(false)
     }
 
     /// Returns the memory that is freed when this response has left.
@@ -130,18 +185,24 @@ impl Large {
     pub fn next_piece(&mut self) -> Bytes {
         let capacity = self.size_bytes.min(EDGE_PIECE_BYTES + EDGE_PIECE_BYTES / 4);
         let mut piece = BytesMut::with_capacity(capacity);
-        piece.put_slice(&std::mem::take(&mut self.before));
         for _ in 0..EDGE_PIECE_KEYS_MAX {
-            if piece.len() >= EDGE_PIECE_BYTES {
-                break;
+            match self.parts.front_mut() {
+                _ if piece.len() >= EDGE_PIECE_BYTES => break,
+                Some(Part::Encoded(bytes)) => piece.put_slice(bytes),
+                Some(Part::Keys(tag, kvs)) => {
+                    if let Some(kv) = kvs.next() {
+                        self.own_bytes -= own_bytes(&kv);
+                        message::encode(*tag, &convert::key_value(kv), &mut piece);
+                        continue;
+                    }
+                }
+                Some(Part::Begin(_) | Part::End) => {}
+                None => {
+                    assert_eq!(piece.len(), self.size_bytes, "the size was announced");
+                    break;
+                }
             }
-            let Some(kv) = self.kvs.next() else { break };
-            self.own_bytes -= own_bytes(&kv);
-            message::encode(self.kvs_tag, &convert::key_value(kv), &mut piece);
-        }
-        if self.kvs.as_slice().is_empty() {
-            piece.put_slice(&std::mem::take(&mut self.after));
-            assert_eq!(piece.len(), self.size_bytes, "the size was announced");
+            self.parts.pop_front();
         }
         self.size_bytes -= piece.len();
         piece.freeze()
@@ -154,16 +215,60 @@ fn own_bytes(kv: &KeyValue) -> usize {
     kv.key.len() + if shared { 0 } else { kv.value.len() }
 }
 
-/// Returns whether encoding these keys would take the core too long. A single key is as small as a request.
-fn is_large(kvs: &[KeyValue]) -> bool {
-    let size = |kv: &KeyValue| kv.key.len() + kv.value.len();
-    kvs.len() > EDGE_PIECE_KEYS_MAX
-        || (kvs.len() > 1 && kvs.iter().map(size).sum::<usize>() > EDGE_PIECE_BYTES)
+/// Keys of a response that were counted so far.
+#[derive(Default)]
+struct Load {
+    keys: usize,
+    bytes: usize,
+}
+
+impl Load {
+    /// Adds keys, and returns whether encoding all would take the core too long. A single key is as small as a request.
+    fn exceeds(&mut self, kvs: &[KeyValue]) -> bool {
+        self.keys += kvs.len();
+        if self.keys > EDGE_PIECE_KEYS_MAX {
+            return true;
+        }
+        let sizes = kvs.iter().map(|kv| kv.key.len() + kv.value.len());
+        self.bytes += sizes.sum::<usize>();
+        self.keys > 1 && self.bytes > EDGE_PIECE_BYTES
+    }
+
+    fn exceeds_in(&mut self, txn: &TxnResponse) -> bool {
+        txn.responses.iter().any(|operation| match operation {
+            ResponseOp::Range { response, .. } => self.exceeds(&response.kvs),
+            ResponseOp::Put { response, .. } => self.exceeds(response.prev_kv.as_slice()),
+            ResponseOp::DeleteRange { response, .. } => self.exceeds(&response.prev_kvs),
+            ResponseOp::Txn(nested) => self.exceeds_in(nested),
+        })
+    }
+}
+
+/// Returns whether the response to a write may contain stored values, and so be of any size.
+#[must_use]
+pub fn returns_values(write: &WriteRequest) -> bool {
+    fn in_txn(txn: &TxnRequest) -> bool {
+        let mut operations = txn.success.iter().chain(&txn.failure);
+        operations.any(|operation| match operation {
+            RequestOp::Range(_) => true,
+            RequestOp::Put(put) => put.prev_kv,
+            RequestOp::DeleteRange(deletion) => deletion.prev_kv,
+            RequestOp::Txn(nested) => in_txn(nested),
+        })
+    }
+    match write {
+        WriteRequest::Put(put) => put.prev_kv,
+        WriteRequest::DeleteRange(deletion) => deletion.prev_kv,
+        WriteRequest::Txn(txn) => in_txn(txn),
+        _ => false,
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use kontiki_engine::base::limits::TXN_NESTING_MAX;
     use kontiki_engine::base::{ClusterId, LeaseId, MemberId, Term};
+    use kontiki_engine::keyspace::request::PutResponse;
 
     use super::*;
 
@@ -237,6 +342,53 @@ mod tests {
             let message = convert::delete_range_response(header, deleted.clone());
             let whole = convert::frame(&message).unwrap();
             check(Response::DeleteRange(deleted), &whole, pieces_min);
+        }
+    }
+
+    /// Goal: responses to transactions, with every kind of operation, nested, and with the keys in one operation or many.
+    #[test]
+    fn transactions_are_the_whole() {
+        let txn = |responses| TxnResponse {
+            succeeded: true,
+            responses,
+        };
+        let operations = |count, value_bytes| {
+            let (kvs, revision) = (kvs(count, value_bytes), 7);
+            let put = |prev_kv| ResponseOp::Put {
+                revision,
+                response: PutResponse { prev_kv },
+            };
+            let range = RangeResponse {
+                kvs: kvs.clone(),
+                more: true,
+                count: 9,
+            };
+            let deletion = DeleteRangeResponse {
+                deleted: 3,
+                prev_kvs: kvs.clone(),
+            };
+            vec![
+                put(None),
+                ResponseOp::Range {
+                    revision,
+                    response: range,
+                },
+                ResponseOp::Txn(TxnResponse::default()),
+                put(kvs.last().cloned()),
+                ResponseOp::DeleteRange {
+                    revision,
+                    response: deletion,
+                },
+            ]
+        };
+        let deep = (2..TXN_NESTING_MAX).fold(txn(operations(3_000, 3)), |inner, _| {
+            txn(vec![ResponseOp::Txn(inner)])
+        });
+        let wide = txn((0..1_000).flat_map(|_| operations(2, 10)).collect());
+        for response in [txn(operations(20, 100_000)), deep, wide] {
+            let response = Response::Txn(response);
+            let whole = crate::api::method::encode(&IDENTITY, &HEADER, response.clone());
+            check(response, &whole.unwrap(), 3);
         }
     }
 

@@ -258,7 +258,7 @@ impl Sizes {
 }
 
 /// Returns the size of a field with a message of `size` bytes. All such fields here have a key of one byte.
-fn field_size(size: usize) -> usize {
+pub(super) fn field_size(size: usize) -> usize {
     1 + encoded_len_varint(size as u64) + size
 }
 
@@ -287,7 +287,7 @@ fn put<T: Transaction>(transaction: &T, sizes: &mut IntoIter<usize>, out: &mut B
 }
 
 /// Encodes what precedes a message of `size` bytes in its field.
-fn put_message_key(tag: u32, size: usize, out: &mut BytesMut) {
+pub(super) fn put_message_key(tag: u32, size: usize, out: &mut impl BufMut) {
     encoding::encode_key(tag, WireType::LengthDelimited, out);
     encoding::encode_varint(size as u64, out);
 }

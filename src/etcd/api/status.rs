@@ -220,6 +220,8 @@ statuses! {
     NO_CALLS_HERE = Unimplemented, "kontiki: this port has no gRPC: use one of --listen-client-urls";
     /// The core has no memory for this response as JSON.
     TOO_LARGE_FOR_JSON = ResourceExhausted, "kontiki: no room for this response as JSON: set a limit, or use gRPC";
+    /// The response to a write was dropped. Clients must not take it for a rejection, so no error of etcd fits.
+    OUTCOME_UNKNOWN = Unknown, "kontiki: outcome unknown: the write may have been applied, but its response cannot be delivered; read the keys before you retry";
     /// A grant without a permission.
     PERMISSION_NOT_GIVEN = InvalidArgument, "etcdserver: permission not given";
     /// bcrypt would ignore a part of the password.

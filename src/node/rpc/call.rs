@@ -34,6 +34,8 @@ pub(super) struct Call {
     pub(super) shard: ShardId,
     /// Set if the call is to fail while there is no leader.
     pub(super) needs_leader: bool,
+    /// Set once a write was submitted. From then on, no error of the connection may say that it was rejected.
+    pub(super) is_write: bool,
     /// Content type of the response, if it is not the plain one.
     pub(super) content_type: Option<Box<[u8]>>,
     /// Set once the response has begun.
@@ -60,6 +62,7 @@ impl Call {
             caller: Caller::Anonymous,
             state,
             needs_leader: false,
+            is_write: false,
             content_type: None,
             has_begun: false,
             deadline: None,

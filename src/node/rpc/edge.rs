@@ -16,8 +16,8 @@ use std::time::Duration;
 use kontiki_engine::base::limits::{
     EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_IDLE_BUFFERS_MAX,
     EDGE_OUTPUT_BYTES_MAX, EDGE_OVERLOAD_LOG_INTERVAL, EDGE_READ_BUFFER_BYTES,
-    EDGE_SLOW_LOG_INTERVAL, EDGE_STREAMS_DEFAULT, EDGE_URGENT_BYTES, GRPC_OVERHEAD_BYTES,
-    REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT,
+    EDGE_SLOW_LOG_INTERVAL, EDGE_STREAMS_DEFAULT, EDGE_URGENT_BYTES, EDGE_WRITE_RESPONSES_FACTOR,
+    GRPC_OVERHEAD_BYTES, REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT,
 };
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{Instant, ShardId};
@@ -319,6 +319,12 @@ impl Edge {
         self.held_bytes[share as usize].get() + more <= self.bytes_max(share)
     }
 
+    /// Returns whether responses to applied writes may hold `more` bytes.
+    pub(super) fn has_room_after_write(&self, more: u64) -> bool {
+        self.held_bytes[Share::Writes as usize].get() + more
+            <= EDGE_WRITE_RESPONSES_FACTOR * self.bytes_max(Share::Writes)
+    }
+
     /// Returns whether a renewal or a probe may hold `more` bytes.
     pub(super) fn has_reserve(&self, more: u64) -> bool {
         self.held_bytes[Share::Calls as usize].get() + more
@@ -329,7 +335,7 @@ impl Edge {
         match share {
             Share::Calls | Share::Watches => self.config.held_bytes_max / 4,
             Share::Metrics => self.config.held_bytes_max / 32,
-            Share::Listings => self.config.held_bytes_max / 2,
+            Share::Listings | Share::Writes => self.config.held_bytes_max / 2,
         }
     }
 
@@ -488,12 +494,14 @@ pub(super) enum Share {
     Watches,
     /// Pages of metrics, which every client of a port for probes may ask for.
     Metrics,
-    /// Large responses.
+    /// Large responses to reads.
     Listings,
+    /// Large responses to writes.
+    Writes,
 }
 
 impl Share {
-    pub(super) const COUNT: usize = Share::Listings as usize + 1;
+    pub(super) const COUNT: usize = Share::Writes as usize + 1;
 }
 
 /// Bytes that count towards a share until this is dropped.
@@ -515,7 +523,11 @@ impl Held {
     /// Counts `bytes` from now on. Returns false, and changes nothing, if the share has no room for them.
     pub(super) fn set(&mut self, bytes: usize) -> bool {
         let bytes = bytes as u64;
-        if bytes > self.bytes && !self.edge.has_room(self.share, bytes - self.bytes) {
+        let has_room = |more| match self.share {
+            Share::Writes => self.edge.has_room_after_write(more),
+            share => self.edge.has_room(share, more),
+        };
+        if bytes > self.bytes && !has_room(bytes - self.bytes) {
             self.edge.note_overload(
                 "HTTP requests and responses take too much memory",
                 self.edge.clock.now(),

@@ -143,7 +143,8 @@ async fn next_text(exchange: &mut Exchange) -> Result<Option<Bytes>, Status> {
         return Ok(None);
     };
     let method = exchange.method;
-    let text = convert(message.len(), move || json::response(method, message)).await?;
+    let text = convert(message.len(), move || json::response(method, message)).await;
+    let text = text.map_err(|reason| exchange.undelivered(reason))?;
     exchange.hold(text.len())?;
     Ok(Some(text))
 }

@@ -84,6 +84,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         }
     }
 
+    /// Returns whether a call of this connection may have changed the store.
+    pub(super) fn has_written(&self) -> bool {
+        self.calls.has_written
+    }
+
     /// Returns the number of written bytes that the socket has not taken.
     fn unsent_bytes(&mut self) -> usize {
         self.wire.unsent_bytes() + self.calls.connection.output().len()

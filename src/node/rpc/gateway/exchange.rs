@@ -39,8 +39,10 @@ pub(super) struct Exchange {
     /// Complete messages. The window bounds them, because nothing is read while one waits.
     messages: VecDeque<Bytes>,
     end: Option<Status>,
-    /// Memory of the call and of its present response, until the next one is asked for.
+    /// Memory of the call, and of its present response to a read, until the next one is asked for.
     held: Held,
+    /// Memory of a large response to a write.
+    held_after_write: Held,
 }
 
 impl Exchange {
@@ -87,6 +89,7 @@ impl Exchange {
             messages: VecDeque::new(),
             end: None,
             held,
+            held_after_write: Held::new(edge, Share::Writes),
         })
     }
 
@@ -114,10 +117,25 @@ impl Exchange {
 
     /// Counts the memory of the present response.
     pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Status> {
-        self.held
-            .set(GATEWAY_CALL_BYTES + bytes)
-            .then_some(())
-            .ok_or(status::TOO_LARGE_FOR_JSON)
+        let has_room = if self.server.has_written() {
+            // The call has reserved enough for a response without values.
+            self.held_after_write
+                .set(bytes.saturating_sub(GATEWAY_CALL_BYTES))
+        } else {
+            self.held.set(GATEWAY_CALL_BYTES + bytes)
+        };
+        match has_room {
+            true => Ok(()),
+            false => Err(self.undelivered(status::TOO_LARGE_FOR_JSON)),
+        }
+    }
+
+    /// Returns the error for a response that cannot be delivered. Only a read gets `reason`.
+    pub(super) fn undelivered(&self, reason: Status) -> Status {
+        match self.server.has_written() {
+            true => status::OUTCOME_UNKNOWN,
+            false => reason,
+        }
     }
 
     /// Moves bytes to the server and back. Pending if none came back; the server has the waker then.
@@ -143,8 +161,8 @@ impl Exchange {
         {
             self.take(event)?;
         }
-        if is_over {
-            self.end.get_or_insert(status::STOPPED);
+        if is_over && self.end.is_none() {
+            self.end = Some(self.undelivered(status::STOPPED));
         }
         if is_over || !received.is_empty() {
             Poll::Ready(Ok(()))

@@ -25,7 +25,7 @@ use kontiki_engine::shard::event::{
     Answer, Caller, LeaseResponse, LocalRequest, Refusal, Request, Response, WriteRequest,
 };
 use kontiki_etcd::api::form;
-use kontiki_etcd::api::large::Large;
+use kontiki_etcd::api::large::{self, Large};
 use kontiki_etcd::api::method::{self, Context as CallContext, Method, Shape};
 use kontiki_etcd::api::pb::etcdserverpb::WatchRequest;
 use kontiki_etcd::api::range_stream::Pager;
@@ -79,6 +79,8 @@ pub(super) struct Calls {
     backups: Vec<u32>,
     /// Whether one of them was added since they were looked at.
     has_new_backup: bool,
+    /// Whether a call has submitted a write, or begun a recipe that may write.
+    pub(super) has_written: bool,
     answers: Vec<Answer>,
     now: Instant,
 }
@@ -125,6 +127,7 @@ impl Calls {
             page_count: 0,
             backups: Vec::new(),
             has_new_backup: false,
+            has_written: false,
             answers: Vec::new(),
             now,
             edge,
@@ -458,6 +461,14 @@ impl Calls {
     }
 
     fn ask(&mut self, slot: u32, question: Question) {
+        if let Question::Unary(Request::Write(write)) = &question {
+            // The last point at which a write can be rejected for the memory of its response.
+            if !self.has_room(Share::Writes, 0) && large::returns_values(write) {
+                return self.refuse(slot, WRITES_FULL);
+            }
+            self.calls[slot as usize].is_write = true;
+            self.has_written = true;
+        }
         let call = &mut self.calls[slot as usize];
         match question {
             Question::Unary(request) => {
@@ -602,7 +613,7 @@ impl Calls {
                     Err(response) => {
                         match method::encode(&self.edge.identity, &answer.header, response) {
                             Ok(frame) => self.respond(slot, frame),
-                            Err(status) => self.end(slot, &status),
+                            Err(status) => self.drop_response(slot, &status),
                         }
                     }
                 }
@@ -823,6 +834,9 @@ const CALLS_FULL: &str = "requests and responses take too much memory";
 
 /// Reason to refuse a large response.
 const LISTINGS_FULL: &str = "clients read large responses slowly";
+
+/// Reason to refuse a write that returns values.
+const WRITES_FULL: &str = "clients read large responses to writes slowly";
 
 /// Returns a slot as tickets have it. Streams are limited, and calls with them.
 fn slot_number(slot: usize) -> u32 {

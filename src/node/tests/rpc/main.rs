@@ -4,6 +4,7 @@
 mod calls;
 mod hostile;
 mod http1;
+mod outcomes;
 mod overload;
 mod recipes;
 mod sockets;

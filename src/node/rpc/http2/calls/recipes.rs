@@ -14,6 +14,7 @@ use crate::rpc::watches::Output;
 
 impl Calls {
     pub(super) fn begin_recipe(&mut self, slot: u32, recipe: Recipe) {
+        self.has_written |= !matches!(recipe, Recipe::Leader(_) | Recipe::Observe(_));
         let call = &self.calls[slot as usize];
         // The keys of the recipe repeat the name from the message.
         let recipe_bytes = RECIPE_BYTES + 4 * (call.held.1 - EDGE_CALL_BYTES);

@@ -1,7 +1,10 @@
 //! Responses on their way out: measured, encoded and sent as the windows of the client and the room of a turn allow.
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
+use kontiki_engine::base::limits::{
+    EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES,
+    EDGE_WRITE_RESPONSES_FACTOR,
+};
 use kontiki_etcd::api::convert;
 use kontiki_etcd::api::large::Large;
 use kontiki_etcd::api::method::Shape;
@@ -9,7 +12,7 @@ use kontiki_etcd::api::range_stream::Step;
 use kontiki_etcd::api::status::{self, Status};
 use kontiki_http2::Connection;
 
-use super::{Calls, LISTINGS_FULL};
+use super::{Calls, LISTINGS_FULL, WRITES_FULL};
 use crate::rpc::call::{Body, Sent, State};
 use crate::rpc::counters::count;
 use crate::rpc::edge::Share;
@@ -17,12 +20,41 @@ use crate::rpc::grpc::{self, RequestFields};
 use crate::rpc::watches::Output;
 
 impl Calls {
-    pub(super) fn begin_measuring(&mut self, slot: u32, large: Large) {
-        // The limit is soft: one response may be larger than all of it.
-        if !self.has_room(Share::Listings, 0) {
-            return self.refuse(slot, LISTINGS_FULL);
+    /// Counts a large response, or ends its call and returns false. The limits are soft: one response may exceed them.
+    fn hold_large(&mut self, slot: u32, bytes: u64) -> bool {
+        let (share, has_room, reason) = if self.calls[slot as usize].is_write {
+            let has_room = self.edge.has_room_after_write(0)
+                && self.held_bytes[Share::Writes as usize]
+                    <= EDGE_WRITE_RESPONSES_FACTOR * EDGE_CONNECTION_HELD_BYTES_MAX;
+            (Share::Writes, has_room, WRITES_FULL)
+        } else {
+            (
+                Share::Listings,
+                self.has_room(Share::Listings, 0),
+                LISTINGS_FULL,
+            )
+        };
+        if has_room {
+            self.hold(slot, share, bytes);
+        } else {
+            self.edge.note_overload(reason, self.now);
+            self.drop_response(slot, &status::TOO_MANY_REQUESTS);
         }
-        self.hold(slot, Share::Listings, large.held_bytes() as u64);
+        has_room
+    }
+
+    /// Ends a call whose response cannot be delivered. Only a read gets `reason`: a client would repeat a rejected write.
+    pub(super) fn drop_response(&mut self, slot: u32, reason: &Status) {
+        match self.calls[slot as usize].is_write {
+            true => self.end(slot, &status::OUTCOME_UNKNOWN),
+            false => self.end(slot, reason),
+        }
+    }
+
+    pub(super) fn begin_measuring(&mut self, slot: u32, large: Large) {
+        if !self.hold_large(slot, large.held_bytes() as u64) {
+            return;
+        }
         self.calls[slot as usize].state = State::Measuring(Box::new(large));
         self.advance(slot);
     }
@@ -40,7 +72,7 @@ impl Calls {
         match large.measure() {
             Ok(true) => {}
             Ok(false) => return self.wait_for_piece(slot),
-            Err(status) => return self.end(slot, &status),
+            Err(status) => return self.drop_response(slot, &status),
         }
         let State::Measuring(large) = std::mem::replace(&mut call.state, State::Waiting) else {
             unreachable!("the state was just looked at");
@@ -76,19 +108,14 @@ impl Calls {
                 return self.end(slot, &status::OK);
             }
         }
-        let held = body.held_bytes();
-        let share = if is_small {
-            Share::Calls
-        } else {
-            Share::Listings
-        };
-        if !is_small && !self.has_room(share, held) {
-            return self.refuse(slot, LISTINGS_FULL);
+        if is_small {
+            self.hold(slot, Share::Calls, body.held_bytes());
+        } else if !self.hold_large(slot, body.held_bytes()) {
+            return;
         }
         let call = &mut self.calls[slot as usize];
         let waits_for_window = call.has_begun;
         call.state = State::Sending(body);
-        self.hold(slot, share, held);
         if !waits_for_window {
             self.advance(slot);
         }
