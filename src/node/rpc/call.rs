@@ -13,6 +13,7 @@ use kontiki_etcd::api::method::{Method, Recipe};
 use kontiki_etcd::api::range_stream::Pager;
 
 use super::backups::{Output, Running};
+use super::callers::Token;
 use super::edge::Share;
 use super::gateway::{Pieces, RequestBody};
 use super::grpc::{Assembler, PageFields};
@@ -29,6 +30,8 @@ pub(super) struct Call {
     /// None for a page.
     pub(super) method: Option<Method>,
     pub(super) caller: Caller,
+    /// Token of a watch stream. It may expire before a later watch is created.
+    pub(super) token: Option<Token>,
     pub(super) state: State,
     /// Shard that the client names for a snapshot, a hash or a compaction.
     pub(super) shard: ShardId,
@@ -60,6 +63,7 @@ impl Call {
             method: None,
             shard: ShardId::ROOT,
             caller: Caller::Anonymous,
+            token: None,
             state,
             needs_leader: false,
             is_write: false,

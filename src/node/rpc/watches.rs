@@ -150,6 +150,13 @@ impl Watches {
         number
     }
 
+    /// Sets the caller of the watches that a stream creates from now on.
+    pub(super) fn set_caller(&self, stream: u32, caller: Caller) {
+        if let Some(stream) = self.hub.borrow_mut().streams.get_mut(&stream) {
+            stream.caller = caller;
+        }
+    }
+
     /// Closes a stream with its watches.
     pub(super) fn close(&self, stream: u32) {
         let mut hub = self.hub.borrow_mut();

@@ -3,19 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms, ring};
+use rustls::client::Resumption;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{
-    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
-};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{
-    ClientConfig, ConfigBuilder, DigitallySignedStruct, RootCertStore, ServerConfig,
-    SignatureScheme, WantsVerifier, version,
-};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::NoServerSessionStorage;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier, version};
 
+use super::expiry::Expiry;
+use super::trust::{Servers, Trust};
 use super::{Sides, TlsError, TlsSettings, TlsVersion};
 
 /// Places of the system's CAs: Debian's, then Red Hat's.
@@ -79,56 +76,65 @@ pub struct ClientFiles {
 impl ClientFiles {
     /// Reads the files. `protocol` is the one to ask servers for.
     pub fn load(&self, protocol: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-        let mut config = self.complete(
-            builder
-                .with_safe_default_protocol_versions()
-                .expect("ring has ciphers for all versions"),
-        )?;
+        let provider = Arc::new(ring::default_provider());
+        let [first, second] = SYSTEM_CAS.map(Path::new);
+        let system = || if second.exists() { second } else { first };
+        let ca_file = (!self.trusts_all).then(|| self.ca_file.as_deref().unwrap_or_else(system));
+        let trust = trust(ca_file, self.crl_file.as_deref(), &provider)?;
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("ring has ciphers for all versions");
+        let own = self
+            .own
+            .as_ref()
+            .map(|(cert, key)| Identity::load(cert, key));
+        let mut config = client(builder, trust, own.transpose()?.as_ref());
         config.alpn_protocols = vec![protocol.to_vec()];
         Ok(Arc::new(config))
     }
+}
 
-    fn complete(
-        &self,
-        builder: ConfigBuilder<ClientConfig, WantsVerifier>,
-    ) -> Result<ClientConfig, TlsError> {
-        let provider = Arc::clone(builder.crypto_provider());
-        let verifier: Arc<dyn ServerCertVerifier> = if self.trusts_all {
-            Arc::new(AnyServer(provider.signature_verification_algorithms))
-        } else {
-            let [first, second] = SYSTEM_CAS.map(Path::new);
-            let path = self
-                .ca_file
-                .as_deref()
-                .unwrap_or_else(|| if second.exists() { second } else { first });
-            WebPkiServerVerifier::builder_with_provider(roots(path)?, provider)
-                .with_crls(revoked(self.crl_file.as_deref())?)
-                .only_check_end_entity_revocation()
-                .allow_unknown_revocation_status()
-                .build()
-                .map_err(|error| file_error(self.crl_file.as_deref().unwrap_or(path), &error))?
-        };
-        let builder = builder
-            .dangerous()
-            .with_custom_certificate_verifier(verifier);
-        let Some((cert_file, key_file)) = &self.own else {
-            return Ok(builder.with_no_client_auth());
-        };
-        builder
-            .with_client_auth_cert(certificates(cert_file)?, key(key_file)?)
-            .map_err(pair_error(cert_file, key_file))
+/// Certificate chain with its key.
+#[derive(Debug)]
+pub(super) struct Identity {
+    pair: Arc<SingleCertAndKey>,
+    pub(super) expiry: Option<Expiry>,
+}
+
+impl Identity {
+    /// Returns the identities of a port: as a server, and as a client of other members.
+    pub(super) fn of_port(settings: &TlsSettings) -> Result<Arc<[Identity; 2]>, TlsError> {
+        let server = (settings.cert_file.clone(), settings.key_file.clone());
+        let client = settings.client_files.as_ref().unwrap_or(&server);
+        Ok(Arc::new([
+            Identity::load(&server.0, &server.1)?,
+            Identity::load(&client.0, &client.1)?,
+        ]))
+    }
+
+    fn load(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
+        let chain = certificates(cert)?;
+        let expiry = Expiry::of(cert, &chain);
+        let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, &error))?;
+        let pair = CertifiedKey::from_der(chain, secret, &ring::default_provider());
+        let pair = pair.map_err(|source| TlsError::Pair {
+            cert: cert.to_owned(),
+            key: key.to_owned(),
+            source,
+        })?;
+        Ok(Identity {
+            pair: Arc::new(pair.into()),
+            expiry,
+        })
     }
 }
 
-pub(super) fn load(settings: &TlsSettings) -> Result<Sides, TlsError> {
-    let TlsSettings {
-        cert_file,
-        key_file,
-        crl_file,
-        ..
-    } = settings;
-    let provider = Arc::new(provider(&settings.cipher_suites)?);
+/// Reads the CAs and revocation lists of a port, and configures both of its sides.
+pub(super) fn load(
+    settings: &TlsSettings,
+    provider: &Arc<CryptoProvider>,
+    identities: Arc<[Identity; 2]>,
+) -> Result<Sides, TlsError> {
     let versions: Vec<_> = [
         (TlsVersion::Tls12, &version::TLS12),
         (TlsVersion::Tls13, &version::TLS13),
@@ -137,72 +143,70 @@ pub(super) fn load(settings: &TlsSettings) -> Result<Sides, TlsError> {
     .filter(|(version, _)| (settings.version_min..=settings.version_max).contains(version))
     .map(|(_, version)| version)
     .collect();
-    let clients = match &settings.trusted_ca_file {
-        None => WebPkiClientVerifier::no_client_auth(),
-        Some(path) => {
-            WebPkiClientVerifier::builder_with_provider(roots(path)?, Arc::clone(&provider))
-                .with_crls(revoked(crl_file.as_deref())?)
-                .only_check_end_entity_revocation()
-                .allow_unknown_revocation_status()
-                .build()
-                .map_err(|error| {
-                    let reason = format!("{error}; a list must be of version 2, with a CRL number");
-                    file_error(crl_file.as_ref().unwrap_or(path), &reason)
-                })?
-        }
-    };
-    let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+    // Between members only `--peer-auto-tls` goes without CAs.
+    let trust = trust(
+        settings.trusted_ca_file.as_deref(),
+        settings.crl_file.as_deref(),
+        provider,
+    )?;
+    let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&versions)
-        .map_err(|_| TlsError::Ciphers)?
-        .with_client_cert_verifier(clients)
-        .with_single_cert(certificates(cert_file)?, key(key_file)?)
-        .map_err(pair_error(cert_file, key_file))?;
+        .map_err(|_| TlsError::Ciphers)?;
+    let builder = match trust.clone() {
+        Some(trust) => builder.with_client_cert_verifier(trust),
+        None => builder.with_no_client_auth(),
+    };
+    let [as_server, as_client] = &*identities;
+    let mut server = builder.with_cert_resolver(as_server.pair.clone());
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    if let Ok(ticketer) = ring::Ticketer::new() {
+    if trust.is_some() {
+        // A resumed session skips the verifier, so it would outlive the client's certificate.
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+    } else if let Ok(ticketer) = ring::Ticketer::new() {
         // Clients that come back save the signature.
         server.ticketer = ticketer;
     }
-    let as_client = ClientFiles {
-        ca_file: settings.trusted_ca_file.clone(),
-        crl_file: crl_file.clone(),
-        own: settings
-            .client_files
-            .clone()
-            .or_else(|| Some((cert_file.clone(), key_file.clone()))),
-        // Between members only `--peer-auto-tls` goes without CAs.
-        trusts_all: settings.trusted_ca_file.is_none(),
-    };
-    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions);
+    let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
+        .with_protocol_versions(&versions)
+        .map_err(|_| TlsError::Ciphers)?;
     Ok(Sides {
         server: Arc::new(server),
-        client: Arc::new(as_client.complete(builder.map_err(|_| TlsError::Ciphers)?)?),
+        client: Arc::new(client(builder, trust.clone(), Some(as_client))),
+        identities,
+        trust,
     })
 }
 
-fn pair_error(cert: &Path, key: &Path) -> impl Fn(rustls::Error) -> TlsError {
-    |source| TlsError::Pair {
-        cert: cert.to_owned(),
-        key: key.to_owned(),
-        source,
-    }
+fn trust(
+    ca_file: Option<&Path>,
+    crl_file: Option<&Path>,
+    provider: &Arc<CryptoProvider>,
+) -> Result<Option<Arc<Trust>>, TlsError> {
+    let load = |ca_file| Trust::load(ca_file, crl_file, provider).map(Arc::new);
+    ca_file.map(load).transpose()
 }
 
-fn roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots
-            .add(certificate)
-            .map_err(|error| file_error(path, &error))?;
-    }
-    Ok(Arc::new(roots))
-}
-
-fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_file(path).map_err(|error| file_error(path, &error))
+fn client(
+    builder: ConfigBuilder<ClientConfig, WantsVerifier>,
+    trust: Option<Arc<Trust>>,
+    own: Option<&Identity>,
+) -> ClientConfig {
+    let algorithms = builder.crypto_provider().signature_verification_algorithms;
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Servers { trust, algorithms }));
+    let mut config = match own {
+        Some(own) => builder.with_client_cert_resolver(own.pair.clone()),
+        None => builder.with_no_client_auth(),
+    };
+    // A resumed session would outlive the server's certificate.
+    config.resumption = Resumption::disabled();
+    config
 }
 
 /// Returns the ciphers to offer. Those of TLS 1.3 are fixed, as in Go.
-fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
+pub(super) fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
     let mut provider = ring::default_provider();
     if names.is_empty() {
         return Ok(provider);
@@ -217,7 +221,7 @@ fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
     }
     for name in names {
         if !CIPHERS.iter().any(|(known, _)| name == known) {
-            tracing::warn!("--cipher-suites: {name} is not offered");
+            tracing::warn!("--cipher-suites: {name} is not supported and is ignored");
         }
     }
     provider
@@ -238,61 +242,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
         .and_then(|certificates| certificates.collect::<Result<Vec<_>, pem::Error>>())
         .map_err(|error| file_error(path, &error))?;
     if found.is_empty() {
-        return Err(file_error(path, &"no certificate is in the file"));
+        return Err(file_error(path, &"the file contains no certificate in PEM"));
     }
     Ok(found)
-}
-
-/// Returns the lists in a file, in PEM or DER.
-fn revoked(path: Option<&Path>) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-    let Some(path) = path else {
-        return Ok(Vec::new());
-    };
-    let bytes = std::fs::read(path).map_err(|error| file_error(path, &error))?;
-    let lists = CertificateRevocationListDer::pem_slice_iter(&bytes);
-    let lists = lists.collect::<Result<Vec<_>, pem::Error>>();
-    let lists = lists.map_err(|error| file_error(path, &error))?;
-    Ok(match lists.is_empty() {
-        true => vec![bytes.into()],
-        false => lists,
-    })
-}
-
-/// Accepts every certificate whose key the server has.
-#[derive(Debug)]
-struct AnyServer(WebPkiSupportedAlgorithms);
-
-impl ServerCertVerifier for AnyServer {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls12_signature(message, cert, signed, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls13_signature(message, cert, signed, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
-    }
 }

@@ -1,29 +1,37 @@
 //! TLS for clients and between members: certificates from files, and handshakes.
 //!
-//! A thread looks for changed files every second. Connections go on with what they began with. Files that cannot be used leave the
-//! last ones in force, with a line in the log.
+//! A thread looks for changed files every second. Open connections keep their certificates. If a reload fails, the
+//! previous files stay in force, and it is retried every second.
 
 pub mod access;
+mod expiry;
 mod files;
 mod handshake;
 mod names;
+mod revocation;
 mod self_signed;
+mod trust;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, CommonState, ServerConfig, ServerConnection};
 
 pub use self::files::ClientFiles;
-use self::files::{CIPHERS, load};
+use self::files::{CIPHERS, Identity, load, provider};
 pub use self::names::common_name;
 pub use self::self_signed::SelfSigned;
+use self::trust::Trust;
+use crate::io::clock;
 use crate::io::pool::Pool;
 
 /// Pause between two looks at the files.
@@ -91,15 +99,15 @@ pub enum TlsError {
 
     /// None of `--cipher-suites` can be used.
     #[error(
-        "--cipher-suites has no cipher that this program offers: use {}",
+        "--cipher-suites names no supported cipher: use {}",
         CIPHERS.map(|(name, _)| name).join(", ")
     )]
     Ciphers,
     /// An allowed host name is malformed.
-    #[error("the allowed name of certificates \"{0}\" is no host name")]
+    #[error("the allowed certificate host name {0:?} is not a valid host name")]
     HostName(String),
     /// The thread for changed files cannot be started.
-    #[error("cannot start a thread: {0}")]
+    #[error("cannot start the thread that reloads certificates: {0}")]
     Thread(io::Error),
 }
 
@@ -108,6 +116,7 @@ pub enum TlsError {
 pub struct Tls {
     current: Mutex<Arc<Sides>>,
     settings: TlsSettings,
+    provider: Arc<CryptoProvider>,
     /// Each port has its own, so that clients cannot delay the handshakes of members.
     pool: Pool,
 }
@@ -117,6 +126,23 @@ pub struct Tls {
 struct Sides {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    identities: Arc<[Identity; 2]>,
+    trust: Option<Arc<Trust>>,
+}
+
+impl Sides {
+    /// Updates the metric of expiries, and returns the warnings about the files in force.
+    fn inspect(&self) -> BTreeSet<String> {
+        let own = self.identities.iter().map(|identity| &identity.expiry);
+        let cas = self.trust.iter().map(|trust| &trust.expiry);
+        let mut warnings = BTreeSet::new();
+        for expiry in own.chain(cas).flatten() {
+            expiry.publish();
+            warnings.extend(expiry.warning(clock::wall()));
+        }
+        warnings.extend(self.trust.iter().flat_map(|trust| trust.warnings.clone()));
+        warnings
+    }
 }
 
 impl Tls {
@@ -131,18 +157,35 @@ impl Tls {
         if let Some(self_signed) = &settings.self_signed {
             self_signed.ensure(&settings.cert_file, &settings.key_file)?;
         }
-        let seen = changed_at(&settings);
+        let loaded = versions(&settings);
+        let provider = Arc::new(provider(&settings.cipher_suites)?);
+        let sides = load(&settings, &provider, Identity::of_port(&settings)?)?;
+        let warnings = sides.inspect();
+        warnings
+            .iter()
+            .for_each(|warning| tracing::warn!("{warning}"));
         let tls = Arc::new(Tls {
-            current: Mutex::new(Arc::new(load(&settings)?)),
+            current: Mutex::new(Arc::new(sides)),
             settings,
+            provider,
             pool: Pool::new("handshakes"),
         });
         let weak = Arc::downgrade(&tls);
         std::thread::Builder::new()
             .name("certificates".into())
-            .spawn(move || follow(&weak, seen))
+            .spawn(move || follow(&weak, loaded, warnings))
             .map_err(TlsError::Thread)?;
         Ok(tls)
+    }
+
+    /// Reads the files again. An unusable key must not delay a revocation, so new CAs and lists take effect without it.
+    fn reload(&self) -> Result<(), TlsError> {
+        let new = Identity::of_port(&self.settings);
+        let old = Arc::clone(&self.current().identities);
+        let identities = new.as_ref().map_or(old, Arc::clone);
+        let sides = load(&self.settings, &self.provider, identities)?;
+        *self.current() = Arc::new(sides);
+        new.map(drop)
     }
 
     fn current(&self) -> MutexGuard<'_, Arc<Sides>> {
@@ -227,8 +270,11 @@ impl Tls {
     }
 }
 
-/// Times of the last changes of all files. A file that is missing has none.
-fn changed_at(settings: &TlsSettings) -> Vec<Option<SystemTime>> {
+/// Inode, size and time of the last change of a file. Unlike the time of modification, `cp -p` cannot preserve it.
+type FileVersion = (u64, u64, i64, i64);
+
+/// Returns the versions of all files. A file that is missing has none.
+fn versions(settings: &TlsSettings) -> Vec<Option<FileVersion>> {
     let files = [Some(&settings.cert_file), Some(&settings.key_file)];
     let others = [
         settings.trusted_ca_file.as_ref(),
@@ -239,33 +285,41 @@ fn changed_at(settings: &TlsSettings) -> Vec<Option<SystemTime>> {
         .iter()
         .flat_map(|(cert, key)| [cert, key]);
     let files = files.into_iter().chain(others).flatten().chain(own);
-    files
-        .map(|path| {
-            path.metadata()
-                .and_then(|metadata| metadata.modified())
-                .ok()
-        })
+    let found = files.map(|path| path.metadata().ok());
+    found
+        .map(|file| file.map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec())))
         .collect()
 }
 
-/// Loads changed files, as long as the member runs.
-fn follow(tls: &Weak<Tls>, mut seen: Vec<Option<SystemTime>>) {
+/// Loads changed files, as long as the member runs. Logs each warning once.
+fn follow(tls: &Weak<Tls>, mut loaded: Vec<Option<FileVersion>>, mut logged: BTreeSet<String>) {
     loop {
         std::thread::park_timeout(LOOK);
         let Some(tls) = tls.upgrade() else {
             return;
         };
-        let now = changed_at(&tls.settings);
-        if now == seen {
-            continue;
-        }
-        seen = now;
-        match load(&tls.settings) {
-            Ok(config) => {
-                *tls.current() = Arc::new(config);
-                tracing::info!("the certificates have changed: new connections use them");
+        let found = versions(&tls.settings);
+        let mut failure = None;
+        if found != loaded {
+            match tls.reload() {
+                Ok(()) => {
+                    loaded = found;
+                    tracing::info!("the certificates have changed: new connections use them");
+                }
+                Err(error) => {
+                    loaded.clear();
+                    failure = Some(format!(
+                        "{error}. New connections use what was there before; the reload is retried every second"
+                    ));
+                }
             }
-            Err(error) => tracing::warn!("{error}. New connections use what was there before"),
         }
+        let sides = Arc::clone(&tls.current());
+        let mut warnings = sides.inspect();
+        warnings.extend(failure);
+        for warning in warnings.difference(&logged) {
+            tracing::warn!("{warning}");
+        }
+        logged = warnings;
     }
 }

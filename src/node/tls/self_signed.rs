@@ -8,13 +8,12 @@ use std::time::Duration;
 use rcgen::{CertificateParams, DnType, KeyPair};
 
 use super::TlsError;
+use super::expiry::Expiry;
 use super::files::{certificates, file_error};
 use crate::datadir::directory::replace_file;
 use crate::io::clock;
 
 const DAY: Duration = Duration::from_hours(24);
-/// A start replaces a certificate that ends within this time.
-const RENEWAL: Duration = Duration::from_hours(30 * 24);
 
 /// Content of a certificate that the program makes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +25,9 @@ pub struct SelfSigned {
 impl SelfSigned {
     /// Writes certificate and key, unless they exist and stay valid. Both files are in one directory, which only the user reads.
     pub fn ensure(&self, cert_file: &Path, key_file: &Path) -> Result<(), TlsError> {
-        if key_file.exists() && end_of(cert_file).is_some_and(|end| end > clock::wall() + RENEWAL) {
+        let expiry = Expiry::of(cert_file, &certificates(cert_file).unwrap_or_default());
+        if key_file.exists() && expiry.is_some_and(|expiry| expiry.warning(clock::wall()).is_none())
+        {
             return Ok(());
         }
         self.write(cert_file, key_file)
@@ -58,18 +59,4 @@ impl SelfSigned {
             params.self_signed(&key)?.pem().as_bytes(),
         )?)
     }
-}
-
-/// Returns the end of a certificate, since the Unix epoch.
-fn end_of(path: &Path) -> Option<Duration> {
-    let chain = certificates(path).ok()?;
-    let (_, certificate) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
-    Some(Duration::from_secs(
-        certificate
-            .validity()
-            .not_after
-            .timestamp()
-            .try_into()
-            .ok()?,
-    ))
 }

@@ -4,6 +4,7 @@
 
 mod alone;
 mod birth;
+mod certificates;
 mod damaged_files;
 mod group;
 mod leaders;

@@ -9,19 +9,21 @@ use super::pending::{Awaits, RequestKey};
 use crate::base::Instant;
 use crate::base::ShardId;
 use crate::base::limits::SHARD_QUEUE_REQUESTS_MAX;
-use crate::keyspace::auth::{Access, AuthError, AuthTable, Change, Permission, ROOT, TokenDigest};
+use crate::keyspace::auth::{
+    Access, AuthError, AuthTable, Change, Permission, Proof, ROOT, TokenDigest,
+};
 use crate::raft::Round;
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterChange;
 use crate::shard::event::{AuthQuery, AuthResponse, Caller, Refusal, Request, Response};
 use crate::shard::state::evaluate::Recipient;
 
-/// Request with a token that this member does not know. Its login may be committed elsewhere and not here yet.
+/// Request with a token that is unknown to this member, or newer than its users and roles. The member may merely lag.
 pub(crate) struct Unidentified {
     pub(crate) key: RequestKey,
     /// Round after which this member knows every login from before the request.
     round: Round,
-    token: TokenDigest,
+    caller: Caller,
     request: Request,
 }
 
@@ -34,15 +36,15 @@ impl Shard {
         caller: Caller,
         request: Request,
     ) {
-        let Caller::Token(token) = caller else {
+        if !matches!(caller, Caller::Token(_)) && !self.is_from_future(&caller) {
             return self.take(origin, deadline, caller, request);
-        };
-        if self.settings.shard != ShardId::ROOT {
-            return self.identify_by_root(origin, deadline, token, request);
         }
-        let caller = self.caller_of(token);
-        if caller != Caller::BadToken || self.stopping {
-            return self.take(origin, deadline, caller, request);
+        if self.settings.shard != ShardId::ROOT {
+            return self.identify_by_root(origin, deadline, caller, request);
+        }
+        let known = self.known_caller(caller.clone());
+        if known != Caller::BadToken || self.stopping {
+            return self.take(origin, deadline, known, request);
         }
         if self.requests.unidentified.len() >= SHARD_QUEUE_REQUESTS_MAX {
             return self.refuse(origin, Refusal::TooManyRequests);
@@ -52,7 +54,7 @@ impl Shard {
         self.requests.unidentified.push_back(Unidentified {
             key,
             round,
-            token,
+            caller,
             request,
         });
     }
@@ -69,9 +71,25 @@ impl Shard {
             && let Some(waiting) = self.requests.unidentified.pop_front()
         {
             if let Some(pending) = self.requests.pending.remove(waiting.key) {
-                let caller = self.caller_of(waiting.token);
+                let caller = self.known_caller(waiting.caller);
                 self.take(pending.origin, pending.deadline, caller, waiting.request);
             }
+        }
+    }
+
+    /// Returns whether the caller's signed token has a revision that users and roles have not reached here. Such a token
+    /// would survive changes of passwords and permissions.
+    fn is_from_future(&self, caller: &Caller) -> bool {
+        let proof = caller.user().map(|user| user.proof);
+        matches!(proof, Some(Proof::SignedToken(revision)) if revision > self.auth().revision())
+    }
+
+    /// Returns the caller as far as this member knows its token.
+    pub(in crate::shard) fn known_caller(&mut self, caller: Caller) -> Caller {
+        match caller {
+            Caller::Token(token) => self.caller_of(token),
+            _ if self.is_from_future(&caller) => Caller::BadToken,
+            _ => caller,
         }
     }
 

@@ -50,8 +50,17 @@ pub(super) struct Link {
 
 struct Unidentified {
     key: RequestKey,
-    token: TokenDigest,
+    caller: Caller,
     request: Request,
+}
+
+impl Unidentified {
+    fn simple_token(&self) -> Option<TokenDigest> {
+        match self.caller {
+            Caller::Token(token) => Some(token),
+            _ => None,
+        }
+    }
 }
 
 impl Shard {
@@ -81,20 +90,21 @@ impl Shard {
         Some(&self.sharding.link.auth.as_ref()?.1)
     }
 
-    /// Takes a request with a simple token. Only the root shard learns of logins.
+    /// Takes a request with a simple token, or with a signed one that is newer than the copy. Only the root shard can judge them.
     pub(in crate::shard) fn identify_by_root(
         &mut self,
         origin: Origin,
         deadline: Instant,
-        token: TokenDigest,
+        caller: Caller,
         request: Request,
     ) {
         let link = &mut self.sharding.link;
-        if let Some(user) = self
-            .state
-            .cluster
-            .tokens
-            .use_token(token, self.settings.token_ttl)
+        if let Caller::Token(token) = caller
+            && let Some(user) = self
+                .state
+                .cluster
+                .tokens
+                .use_token(token, self.settings.token_ttl)
         {
             if link.used.len() < ROOT_QUESTION_ITEMS_MAX {
                 link.used.insert(token);
@@ -107,7 +117,7 @@ impl Shard {
         let key = self.requests.add(origin, deadline, Awaits::Read);
         link.unidentified.push_back(Unidentified {
             key,
-            token,
+            caller,
             request,
         });
     }
@@ -181,9 +191,11 @@ impl Shard {
             Lane::Check => {
                 let count = link.unidentified.len().min(ROOT_QUESTION_ITEMS_MAX);
                 link.identifying.extend(link.unidentified.drain(..count));
-                question
-                    .tokens
-                    .extend(link.identifying.iter().map(|waiting| waiting.token));
+                question.tokens.extend(
+                    link.identifying
+                        .iter()
+                        .filter_map(Unidentified::simple_token),
+                );
             }
         }
         let deadline = now + request_time_max(self.settings.election_timeout);
@@ -234,23 +246,20 @@ impl Shard {
     }
 
     fn take_identified(&mut self, callers: &[Caller]) {
-        for (waiting, caller) in std::mem::take(&mut self.sharding.link.identifying)
-            .into_iter()
-            .zip(callers)
-        {
-            if let Some(user) = caller.user() {
-                self.state
-                    .cluster
-                    .tokens
-                    .insert(waiting.token, user.clone());
-            }
+        let mut callers = callers.iter().cloned();
+        for waiting in std::mem::take(&mut self.sharding.link.identifying) {
+            let caller = match waiting.simple_token() {
+                Some(token) => {
+                    let caller = callers.next().unwrap_or(Caller::BadToken);
+                    if let Some(user) = caller.user() {
+                        self.state.cluster.tokens.insert(token, user.clone());
+                    }
+                    caller
+                }
+                None => self.known_caller(waiting.caller),
+            };
             if let Some(pending) = self.requests.pending.remove(waiting.key) {
-                self.take(
-                    pending.origin,
-                    pending.deadline,
-                    caller.clone(),
-                    waiting.request,
-                );
+                self.take(pending.origin, pending.deadline, caller, waiting.request);
             }
         }
     }

@@ -28,6 +28,14 @@ fn user(name: &str) -> Caller {
     })
 }
 
+/// Returns a caller with a signed token of this revision.
+pub(crate) fn signed(name: &str, revision: u64) -> Caller {
+    Caller::User(Principal {
+        name: name.into(),
+        proof: Proof::SignedToken(revision),
+    })
+}
+
 fn grant(role: &str, access: Access, key: &str, end: &str) -> Change {
     Change::Grant {
         role: role.into(),
@@ -145,6 +153,30 @@ fn token_reaches_a_follower_before_its_login() {
         group.error_of(follower, &forged, get("a", true)),
         Some(AuthError::InvalidToken)
     );
+}
+
+/// Goal: a signed token with a revision that was never reached is invalid. A follower that lags accepts a fresh one, and
+/// judges it by the permissions of its revision.
+#[test]
+fn signed_token_from_the_future() {
+    let mut group = Group::with_users();
+    let follower = group.cut_off_follower();
+    group.change_auth(grant("two", Access::Read, "b", ""));
+    let leader = group.leader();
+    let revision = group.members[&leader].shard.cluster().auth().revision();
+    assert_eq!(
+        group.error_of(follower, &signed("ann", revision), get("b", true)),
+        None
+    );
+    let status = LocalRequest::Status.into();
+    for request in [get("a", true), get("a", false), put("a", "1"), status] {
+        for member in [leader, follower] {
+            assert_eq!(
+                group.error_of(member, &signed("ann", revision + 1), request.clone()),
+                Some(AuthError::InvalidToken)
+            );
+        }
+    }
 }
 
 /// Goal: an acknowledged revocation or change of a password holds at a follower that has not seen it.

@@ -11,6 +11,7 @@ use kontiki_engine::shard::event::{
 };
 use kontiki_engine::shard::{Prefixes, Settings};
 
+use crate::auth::signed;
 use crate::driver::{Disk, Driver, put, settings};
 
 const ROOT: usize = 0;
@@ -185,6 +186,35 @@ fn no_request_is_judged_by_old_users() {
             .err(),
         denied
     );
+}
+
+/// Goal: a prefix shard with an old copy of the users accepts a fresh signed token, and none from the future.
+#[test]
+fn signed_token_is_newer_than_the_copy() {
+    let mut pair = Pair::new();
+    let root = || "root".to_owned();
+    for change in [
+        Change::AddUser {
+            user: root(),
+            password: None,
+        },
+        Change::GrantRole {
+            user: root(),
+            role: root(),
+        },
+        Change::Enable,
+    ] {
+        pair.call(ROOT, change).expect("valid");
+    }
+    let revision = pair.0[ROOT].shard.cluster().auth().revision();
+    pair.0[ROOT].caller = signed("root", revision);
+    pair.0[ROOT].ask(vec![Change::AddRole { role: root() }.into()]);
+    pair.0[ROOT].settle();
+    pair.0[ROOT].effects.questions.clear();
+    for (ahead, expected) in [(1, None), (2, Some(AuthError::InvalidToken.into()))] {
+        pair.0[PREFIX].caller = signed("root", revision + ahead);
+        assert_eq!(pair.call(PREFIX, put("p", "v")).err(), expected);
+    }
 }
 
 /// Goal: a prefix shard serves again after an operator has accepted that the root shard lost its newest users.

@@ -281,6 +281,9 @@ impl Calls {
             method: Some(head.method),
             shard: fields.shard,
             caller,
+            token: (head.method == Method::Watch)
+                .then(|| fields.token.clone())
+                .flatten(),
             needs_leader: head.needs_leader,
             content_type: fields.response_content_type(),
             deadline: head.timeout.map(|timeout| self.now + timeout),
@@ -355,6 +358,11 @@ impl Calls {
     /// Takes messages of a watch stream. Its watches go on after the last one.
     fn receive_stream(&mut self, slot: u32, mut data: &[u8]) {
         let size_max = self.edge.message_size_bytes_max();
+        let call = &self.calls[slot as usize];
+        if let (State::Stream(stream), Some(token)) = (&call.state, &call.token) {
+            let caller = self.edge.caller(Some(token), None);
+            self.edge.watches.set_caller(stream.number, caller);
+        }
         while !data.is_empty() {
             let State::Stream(stream) = &mut self.calls[slot as usize].state else {
                 return;
@@ -389,6 +397,9 @@ impl Calls {
     /// leader that has just ended, and only read everything again if they are refused. The stream ends if no leader follows.
     fn open_stream(&mut self, slot: u32, request: WatchRequest, assembler: Assembler) {
         let call = &mut self.calls[slot as usize];
+        if let Some(token) = &call.token {
+            call.caller = self.edge.caller(Some(token), None);
+        }
         let watches = &self.edge.watches;
         let number = watches.open(&self.inbox, slot, call.needs_leader, call.caller.clone());
         call.state = State::Stream(Box::new(Stream {

@@ -9,4 +9,5 @@ mod overload;
 mod recipes;
 mod sockets;
 mod support;
+mod tokens;
 mod watches;

@@ -55,7 +55,7 @@ impl Clock for SharedClock {
     }
 
     fn wall(&self) -> Duration {
-        Duration::from_secs(1_700_000_000)
+        Duration::from_secs(1_700_000_000) + Duration::from_nanos(self.0.now.get())
     }
 
     fn sleep(&self, span: Duration) -> Pin<Box<dyn Future<Output = ()>>> {

@@ -1,0 +1,67 @@
+//! Expiry of the member's own certificates and CAs: a metric, and a warning in time to replace them.
+
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use prometheus::IntGaugeVec;
+use rustls::pki_types::CertificateDer;
+use x509_parser::parse_x509_certificate;
+
+use crate::io::meters::gauges;
+
+/// Time before its expiry from which a certificate is due for replacement.
+const NOTICE: Duration = Duration::from_hours(30 * 24);
+const DAY_SECONDS: u64 = 24 * 60 * 60;
+
+static EXPIRY: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    gauges(
+        "kontiki_certificate_expiry_timestamp_seconds",
+        "Earliest expiry of the certificates loaded from a file, in Unix time.",
+        &["file"],
+    )
+});
+
+/// Certificate of a file that expires first.
+#[derive(Debug)]
+pub(super) struct Expiry {
+    file: PathBuf,
+    subject: String,
+    /// Last valid second, in Unix time.
+    not_after: i64,
+}
+
+impl Expiry {
+    pub(super) fn of(file: &Path, certificates: &[CertificateDer<'_>]) -> Option<Expiry> {
+        let parsed = certificates
+            .iter()
+            .flat_map(|der| parse_x509_certificate(der));
+        let (_, first) = parsed.min_by_key(|(_, one)| one.validity().not_after)?;
+        Some(Expiry {
+            file: file.to_owned(),
+            subject: first.subject().to_string(),
+            not_after: first.validity().not_after.timestamp(),
+        })
+    }
+
+    pub(super) fn publish(&self) {
+        let file = self.file.to_string_lossy();
+        EXPIRY.with_label_values(&[file]).set(self.not_after);
+    }
+
+    /// Returns a warning if the certificate is due for replacement. Its text changes once a day until the expiry.
+    pub(super) fn warning(&self, now: Duration) -> Option<String> {
+        let left = u64::try_from(self.not_after - now.as_secs().cast_signed());
+        let state = match left {
+            Ok(left) if left >= NOTICE.as_secs() => return None,
+            Ok(left) if left < DAY_SECONDS => "expires within a day".to_owned(),
+            Ok(left) => format!("expires within {} days", left / DAY_SECONDS + 1),
+            Err(_) => "has expired".to_owned(),
+        };
+        Some(format!(
+            "{}: the certificate {:?} {state}; replace it",
+            self.file.display(),
+            self.subject
+        ))
+    }
+}
