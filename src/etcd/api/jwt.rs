@@ -45,7 +45,7 @@ pub enum KeyError {
     )]
     Method,
     #[error(
-        "priv-key is no key for this sign-method; it must be in PEM, not encrypted, and for RSA of 2048 to 4096 bits"
+        "priv-key is not a valid key for this sign-method; it must be unencrypted PEM, and an RSA key must have 2048 to 4096 bits"
     )]
     Private,
     #[error("pub-key is neither a public key nor a certificate in PEM")]

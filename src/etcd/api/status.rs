@@ -140,7 +140,7 @@ statuses! {
     /// RangeStream with a revision bound.
     STREAM_FILTER = Unimplemented, "RangeStream does not support revision filters";
     /// The number names no read mode.
-    UNKNOWN_READ_MODE = InvalidArgument, "kontiki: the mode is neither INDEX nor LEASE";
+    UNKNOWN_READ_MODE = InvalidArgument, "kontiki: invalid read mode: use INDEX or LEASE";
     /// The lease does not exist.
     LEASE_NOT_FOUND = NotFound, "etcdserver: requested lease not found";
     /// A lease has the id.
@@ -217,9 +217,9 @@ statuses! {
     /// A request of a leader does not say which one.
     LEADER_NOT_PROVIDED = Unknown, "\"leader\" field must be provided";
     /// The listener is one for pages.
-    NO_CALLS_HERE = Unimplemented, "kontiki: this port has no gRPC: use one of --listen-client-urls";
+    NO_CALLS_HERE = Unimplemented, "kontiki: this port does not serve gRPC: use one of --listen-client-urls";
     /// The core has no memory for this response as JSON.
-    TOO_LARGE_FOR_JSON = ResourceExhausted, "kontiki: no room for this response as JSON: set a limit, or use gRPC";
+    TOO_LARGE_FOR_JSON = ResourceExhausted, "kontiki: this response as JSON exceeds the memory budget: set a limit, or use gRPC";
     /// The response to a write was dropped. Clients must not take it for a rejection, so no error of etcd fits.
     OUTCOME_UNKNOWN = Unknown, "kontiki: outcome unknown: the write may have been applied, but its response cannot be delivered; read the keys before you retry";
     /// A grant without a permission.
@@ -233,9 +233,9 @@ statuses! {
     /// A message is compressed, and the headers do not say how.
     COMPRESSED_WITHOUT_ENCODING = Internal, "grpc: compressed flag set with identity or empty encoding";
     /// The thread of a snapshot or a hash has ended without a result.
-    BACKUP_FAILED = Internal, "the backup has failed: the log of the member says why";
+    BACKUP_FAILED = Internal, "the snapshot or hash failed: see the member's log";
     /// The shard's response does not fit the request.
-    WRONG_ANSWER = Internal, "the answer does not fit the request";
+    WRONG_ANSWER = Internal, "internal error: the response does not match the request";
 }
 
 impl From<Refusal> for Status {

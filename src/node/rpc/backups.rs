@@ -98,7 +98,9 @@ impl Backups {
                 Err(Failure::Status(status)) => status,
                 Err(Failure::Other(error)) => {
                     let directory = directory.display();
-                    tracing::warn!("{directory}: cannot make a backup for a client: {error}");
+                    tracing::warn!(
+                        "{directory}: cannot create the snapshot or hash that a client requested: {error}"
+                    );
                     Status::new(Code::Unknown, error)
                 }
             };
@@ -165,7 +167,11 @@ struct Work {
 impl Work {
     fn run(&self, directory: &Path, backup: Backup, index: Index) -> Result<(), Failure> {
         let file = open_shared(directory, index)?;
-        let missing = || Failure::Other("the checkpoint is gone: try again".to_owned());
+        let missing = || {
+            Failure::Other(
+                "the checkpoint was deleted before it could be read; try again".to_owned(),
+            )
+        };
         let file = file.ok_or_else(missing)?;
         let size_bytes = file.metadata()?.len();
         let file = PacedFile(file);

@@ -355,7 +355,7 @@ impl Edge {
                 unlogged,
                 held_bytes = self.held_bytes(),
                 held_bytes_max = self.config.held_bytes_max,
-                "refused a request of a client: too many requests"
+                "rejected a client request: too many requests"
             );
         }
     }
@@ -529,7 +529,7 @@ impl Held {
         };
         if bytes > self.bytes && !has_room(bytes - self.bytes) {
             self.edge.note_overload(
-                "HTTP requests and responses take too much memory",
+                "HTTP requests and responses exceed their memory budget",
                 self.edge.clock.now(),
             );
             return false;

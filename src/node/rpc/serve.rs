@@ -111,10 +111,10 @@ where
 /// Recognises the first bytes of programs that were given the wrong URL.
 fn wrong_port(first: &[u8]) -> Option<&'static str> {
     match first {
-        [22, 3, ..] => Some("the client sent TLS to a port without it: use an http URL"),
-        [b'K', b'T', b'K', ..] => {
-            Some("a member takes this client port for a peer port: check its --initial-cluster")
-        }
+        [22, 3, ..] => Some("the client sent TLS to a port without it: use an http:// URL"),
+        [b'K', b'T', b'K', ..] => Some(
+            "a member connected to this client port as if it were a peer port: check its --initial-cluster",
+        ),
         _ => None,
     }
 }

@@ -87,7 +87,7 @@ pub enum TlsError {
         reason: String,
     },
     /// The certificate does not fit its key, or cannot be used.
-    #[error("{} with {}: {source}", cert.display(), key.display())]
+    #[error("cannot use the certificate {} with the key {}: {source}", cert.display(), key.display())]
     Pair {
         /// File of the certificate.
         cert: PathBuf,
@@ -248,7 +248,7 @@ impl Tls {
             return Ok(());
         }
         Err(io::Error::other(
-            "its certificate is neither for its address nor for the host of a member; if it is a member, \
+            "the peer's certificate matches neither its IP address nor the host of any member; if it is a member, \
              set --peer-cert-allowed-cn or --peer-skip-client-san-verification",
         ))
     }
@@ -265,7 +265,7 @@ impl Tls {
             return Ok(());
         }
         Err(io::Error::other(
-            "client certificate authentication failed: it has none of the allowed names",
+            "client certificate authentication failed: the certificate has none of the allowed names",
         ))
     }
 }

@@ -562,7 +562,7 @@ impl Calls {
             .edge
             .submit(&self.session, shard, number, deadline, caller, request)
         {
-            self.refuse(slot, "the queue of the shard is full");
+            self.refuse(slot, "the shard's request queue is full");
         }
     }
 
@@ -841,13 +841,13 @@ impl Drop for Calls {
 }
 
 /// Reason to refuse a call.
-const CALLS_FULL: &str = "requests and responses take too much memory";
+const CALLS_FULL: &str = "requests and responses exceed their memory budget";
 
 /// Reason to refuse a large response.
-const LISTINGS_FULL: &str = "clients read large responses slowly";
+const LISTINGS_FULL: &str = "unread responses to reads exceed their memory budget";
 
 /// Reason to refuse a write that returns values.
-const WRITES_FULL: &str = "clients read large responses to writes slowly";
+const WRITES_FULL: &str = "unread responses to writes exceed their memory budget";
 
 /// Returns a slot as tickets have it. Streams are limited, and calls with them.
 fn slot_number(slot: usize) -> u32 {

@@ -213,7 +213,7 @@ func TestSelfSigned(t *testing.T) {
 	const request = "GET / HTTP/1.1\r\n\r\n"
 	m.AwaitLog(t, "plain text where TLS is needed", func() { send(m.SecureAddress, nil, request) })
 	m.AwaitLog(t, "TLS to a port without it", func() { send(m.Address, config, request) })
-	m.AwaitLog(t, "takes this client port for a peer port", func() { send(m.Address, nil, joinQuestion) })
+	m.AwaitLog(t, "as if it were a peer port", func() { send(m.Address, nil, joinQuestion) })
 	peer := strings.TrimPrefix(members[1].PeerURL, "https://")
 	members[1].AwaitLog(t, "plain text where TLS is needed", func() { send(peer, nil, joinQuestion) })
 	members[1].AwaitLog(t, "takes this for a client port", func() { send(peer, &tls.Config{InsecureSkipVerify: true}, request) })

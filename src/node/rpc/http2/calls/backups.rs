@@ -13,7 +13,7 @@ use crate::rpc::call::{BackupCall, Body, State};
 use crate::rpc::edge::Share;
 
 /// Reason to refuse a call.
-const BACKUPS_FULL: &str = "too many snapshots and hashes at a time";
+const BACKUPS_FULL: &str = "too many concurrent Snapshot and Hash calls";
 
 impl Calls {
     /// Begins a backup: asks the shard for a checkpoint.
@@ -54,7 +54,10 @@ impl Calls {
                 self.await_message(slot);
             }
             Err(error) => {
-                let status = Status::new(Code::Unknown, format!("cannot start a thread: {error}"));
+                let status = Status::new(
+                    Code::Unknown,
+                    format!("cannot start the thread for a snapshot or hash: {error}"),
+                );
                 self.end(slot, &status);
             }
         }

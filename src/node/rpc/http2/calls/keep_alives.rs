@@ -54,7 +54,7 @@ impl Calls {
             );
             match renewed {
                 Ok(_) if stream.waiting.len() >= KEEP_ALIVES_WAITING_MAX => {
-                    return self.refuse(slot, "a client sends renewals faster than they are made");
+                    return self.refuse(slot, "too many pending lease renewals on one stream");
                 }
                 Ok(id) => stream.waiting.push(id),
                 Err(status) => return self.end(slot, &status),

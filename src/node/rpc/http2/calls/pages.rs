@@ -25,7 +25,7 @@ impl Calls {
         if self.page_count >= EDGE_PAGES_MAX || !self.has_room(Share::Calls, EDGE_CALL_BYTES + size)
         {
             self.edge
-                .note_overload("too many pages at a time", self.now);
+                .note_overload("too many concurrent HTTP requests", self.now);
             return self.connection.reset(stream, Reason::REFUSED_STREAM);
         }
         let pages = Pages::new(Rc::clone(&self.edge), self.client.offer);
