@@ -1,19 +1,20 @@
 //! Messages about checkpoints in transfer. The bytes of a block follow the archive as they lie in the sender's file.
 
 use bytes::Bytes;
+use kontiki_engine::base::Term;
 use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
-use kontiki_engine::base::{Index, Term};
 use kontiki_engine::checkpoint::{Block as FileBlock, CheckpointId};
 use kontiki_engine::shard::event::{CheckpointPosition, PeerMessage};
 use rkyv::{Archive, Serialize};
 
 use super::WireError;
+use super::mirror::{Decode, ToMirror, mirror};
 
-/// A [`CheckpointId`].
-#[derive(Archive, Serialize)]
-struct Id {
-    index: u64,
-    term: u64,
+mirror! {
+    struct Id for CheckpointId {
+        index: u64,
+        term: u64,
+    }
 }
 
 /// A [`PeerMessage::CheckpointOffer`].
@@ -43,19 +44,14 @@ pub(super) struct Position {
     reached: Reached,
 }
 
-/// A [`CheckpointPosition`].
-#[derive(Archive, Serialize)]
-enum Reached {
-    Next(u32),
-    Committed(u64),
-}
+mirror! { enum Reached for CheckpointPosition { Next(ordinal: u32), Committed(index: u64) } }
 
 impl Offer {
     pub(super) fn new(term: Term, attempt: u64, id: CheckpointId, size_bytes: u64) -> Offer {
         Offer {
             term: term.0,
             attempt,
-            id: id.into(),
+            id: id.to_mirror(),
             size_bytes,
         }
     }
@@ -66,7 +62,7 @@ impl Block {
         Block {
             term: term.0,
             attempt,
-            id: id.into(),
+            id: id.to_mirror(),
             ordinal: block.ordinal,
             is_last: block.is_last,
         }
@@ -78,22 +74,19 @@ impl Position {
         Position {
             term: term.0,
             attempt,
-            reached: match position {
-                CheckpointPosition::Next(ordinal) => Reached::Next(ordinal),
-                CheckpointPosition::Committed(index) => Reached::Committed(index.0),
-            },
+            reached: position.to_mirror(),
         }
     }
 }
 
 impl ArchivedOffer {
-    pub(super) fn message(&self) -> PeerMessage {
-        PeerMessage::CheckpointOffer {
-            term: Term(self.term.to_native()),
+    pub(super) fn message(&self) -> Result<PeerMessage, WireError> {
+        Ok(PeerMessage::CheckpointOffer {
+            term: self.term.decode()?,
             attempt: self.attempt.to_native(),
-            id: (&self.id).into(),
+            id: self.id.decode()?,
             size_bytes: self.size_bytes.to_native(),
-        }
+        })
     }
 }
 
@@ -103,9 +96,9 @@ impl ArchivedBlock {
             return Err(WireError::BlockSize(bytes.len()));
         }
         Ok(PeerMessage::CheckpointBlock {
-            term: Term(self.term.to_native()),
+            term: self.term.decode()?,
             attempt: self.attempt.to_native(),
-            id: (&self.id).into(),
+            id: self.id.decode()?,
             block: FileBlock {
                 ordinal: self.ordinal.to_native(),
                 bytes: bytes.clone(),
@@ -116,34 +109,11 @@ impl ArchivedBlock {
 }
 
 impl ArchivedPosition {
-    pub(super) fn message(&self) -> PeerMessage {
-        PeerMessage::CheckpointPosition {
-            term: Term(self.term.to_native()),
+    pub(super) fn message(&self) -> Result<PeerMessage, WireError> {
+        Ok(PeerMessage::CheckpointPosition {
+            term: self.term.decode()?,
             attempt: self.attempt.to_native(),
-            position: match &self.reached {
-                ArchivedReached::Next(ordinal) => CheckpointPosition::Next(ordinal.to_native()),
-                ArchivedReached::Committed(index) => {
-                    CheckpointPosition::Committed(Index(index.to_native()))
-                }
-            },
-        }
-    }
-}
-
-impl From<CheckpointId> for Id {
-    fn from(id: CheckpointId) -> Id {
-        Id {
-            index: id.index.0,
-            term: id.term.0,
-        }
-    }
-}
-
-impl From<&ArchivedId> for CheckpointId {
-    fn from(id: &ArchivedId) -> CheckpointId {
-        CheckpointId {
-            index: Index(id.index.to_native()),
-            term: Term(id.term.to_native()),
-        }
+            position: self.reached.decode()?,
+        })
     }
 }

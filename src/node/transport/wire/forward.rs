@@ -14,6 +14,7 @@ use kontiki_etcd::api::forward::{decode_response, decode_write, encode_response,
 use rkyv::{Archive, Serialize};
 
 use super::WireError;
+use super::mirror::{Decode, ToMirror, mirror, text};
 
 /// A client's write on its way to the leader.
 #[derive(Archive, Serialize)]
@@ -33,13 +34,7 @@ pub(super) struct UserForward {
     proof: StoredProof,
 }
 
-/// A [`Proof`].
-#[derive(Archive, Serialize)]
-enum StoredProof {
-    Certificate,
-    SimpleToken(u64),
-    SignedToken(u64),
-}
+mirror! { enum StoredProof for Proof { Certificate, SimpleToken(revision: u64), SignedToken(revision: u64) } }
 
 /// Response to a [`Forward`].
 #[derive(Archive, Serialize)]
@@ -121,7 +116,7 @@ impl Forward {
         Forward {
             request,
             patience_nanos: u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX),
-            term: term.map(|term| term.0),
+            term: term.to_mirror(),
             path: Bytes::from_static(method.path().as_bytes()),
             message,
         }
@@ -141,7 +136,7 @@ impl Forward {
         Ok(PeerMessage::Forward {
             request: forward.request.to_native(),
             patience: Duration::from_nanos(forward.patience_nanos.to_native()),
-            term: forward.term.as_ref().map(|term| Term(term.to_native())),
+            term: forward.term.decode()?,
             user,
             body: decode_write(text(&forward.path)?, message)?,
         })
@@ -153,11 +148,7 @@ impl UserForward {
         UserForward {
             forward,
             name: user.name.as_bytes().to_vec(),
-            proof: match user.proof {
-                Proof::Certificate => StoredProof::Certificate,
-                Proof::SimpleToken(revision) => StoredProof::SimpleToken(revision),
-                Proof::SignedToken(revision) => StoredProof::SignedToken(revision),
-            },
+            proof: user.proof.to_mirror(),
         }
     }
 
@@ -165,11 +156,7 @@ impl UserForward {
         let stored = access::<UserForward>(archive)?;
         let user = Principal {
             name: text(&stored.name)?.into(),
-            proof: match stored.proof {
-                ArchivedStoredProof::Certificate => Proof::Certificate,
-                ArchivedStoredProof::SimpleToken(revision) => Proof::SimpleToken(revision.into()),
-                ArchivedStoredProof::SignedToken(revision) => Proof::SignedToken(revision.into()),
-            },
+            proof: stored.proof.decode()?,
         };
         Forward::message(&stored.forward, Some(user), archive)
     }
@@ -223,10 +210,6 @@ impl Forwarded {
             result,
         })
     }
-}
-
-fn text(bytes: &[u8]) -> Result<&str, WireError> {
-    std::str::from_utf8(bytes).map_err(|_| WireError::Text)
 }
 
 fn number(refusal: &Refusal) -> u8 {

@@ -4,11 +4,12 @@
 //! released mirror never does, because an archive has no schema evolution. Forwarded writes and their responses have
 //! mirrors only in version 1 (`request`, `response`), for members of the first release; since version 2 they are etcd's
 //! messages (`forward`). Records of an append travel behind the archive as they lie in the log, without being encoded
-//! again. Nothing that was received is used before checksum, structure and meaning were checked. A message that does
-//! not hold is an error, never a panic.
+//! again. Nothing that was received is used before checksum, structure and meaning were checked. An invalid
+//! message is an error, never a panic.
 
 mod checkpoint;
 mod forward;
+mod mirror;
 mod raft;
 mod request;
 mod response;
@@ -28,6 +29,7 @@ use kontiki_engine::shard::event::{
 use kontiki_etcd::api::forward::Unreadable;
 use rkyv::{Archive, Serialize};
 
+use self::mirror::{Decode, ToMirror};
 use self::request::Request;
 use self::response::{Answer, Header, Member};
 
@@ -132,11 +134,11 @@ pub fn encode(
     };
     match message {
         PeerMessage::Raft { message, records } => {
-            let body = raft::Message::from(message);
+            let body: raft::Message = message.to_mirror();
             encoder.frame(label(KIND_RAFT), &body, records, buffer)
         }
         PeerMessage::Introduce(member) => {
-            let body = Member::from(member);
+            let body: Member = member.to_mirror();
             encoder.frame(label(KIND_INTRODUCE), &body, &[], buffer)
         }
         PeerMessage::Forward {
@@ -182,7 +184,7 @@ pub fn encode(
             let body = Forward {
                 request: *request,
                 patience_nanos: u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX),
-                body: body.into(),
+                body: body.to_mirror(),
             };
             encoder.frame(label(KIND_FORWARD), &body, &[], buffer)
         }
@@ -200,8 +202,8 @@ pub fn encode(
                 let body = Forwarded {
                     request: *request,
                     index: index.0,
-                    header: header.into(),
-                    answer: result.into(),
+                    header: header.to_mirror(),
+                    answer: result.to_mirror(),
                 };
                 encoder.frame(label(KIND_FORWARDED), &body, &[], buffer)
             };
@@ -274,7 +276,7 @@ pub fn decode(frame: &Frame, version: u8, shard: ShardId) -> Result<PeerMessage,
         KIND_RAFT => decode_raft(frame),
         KIND_INTRODUCE => {
             let member = access::<Member>(&frame.archive)?;
-            Ok(PeerMessage::Introduce(member.try_into()?))
+            Ok(PeerMessage::Introduce(member.decode()?))
         }
         KIND_FORWARD if version >= VERSION_OF_MESSAGES => forward::Forward::decode(&frame.archive),
         KIND_USER_FORWARD if version >= VERSION_OF_MESSAGES => {
@@ -287,7 +289,7 @@ pub fn decode(frame: &Frame, version: u8, shard: ShardId) -> Result<PeerMessage,
                 patience: Duration::from_nanos(forward.patience_nanos.to_native()),
                 term: None,
                 user: None,
-                body: (&forward.body).try_into()?,
+                body: forward.body.decode()?,
             })
         }
         KIND_FORWARDED if version >= VERSION_OF_MESSAGES => {
@@ -298,22 +300,22 @@ pub fn decode(frame: &Frame, version: u8, shard: ShardId) -> Result<PeerMessage,
             Ok(PeerMessage::Forwarded {
                 request: forwarded.request.to_native(),
                 index: Index(forwarded.index.to_native()),
-                header: (&forwarded.header).into(),
-                result: (&forwarded.answer).try_into()?,
+                header: forwarded.header.decode()?,
+                result: forwarded.answer.decode()?,
             })
         }
-        KIND_CHECKPOINT_OFFER => Ok(access::<checkpoint::Offer>(&frame.archive)?.message()),
+        KIND_CHECKPOINT_OFFER => access::<checkpoint::Offer>(&frame.archive)?.message(),
         KIND_CHECKPOINT_BLOCK => {
             access::<checkpoint::Block>(&frame.archive)?.message(&frame.attachment)
         }
-        KIND_CHECKPOINT_POSITION => Ok(access::<checkpoint::Position>(&frame.archive)?.message()),
+        KIND_CHECKPOINT_POSITION => access::<checkpoint::Position>(&frame.archive)?.message(),
         unknown => Err(WireError::Kind(unknown)),
     }
 }
 
 fn decode_raft(frame: &Frame) -> Result<PeerMessage, WireError> {
     let message: kontiki_engine::raft::Message =
-        access::<raft::Message>(&frame.archive)?.try_into()?;
+        access::<raft::Message>(&frame.archive)?.decode()?;
     let expected = match &message.body {
         Body::Append(append) => append.entries.count(),
         _ => 0,

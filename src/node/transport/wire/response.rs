@@ -1,25 +1,21 @@
 //! Responses to forwarded writes in version 1 of the protocol, and members in all versions. Texts are UTF-8 bytes.
 
 use bytes::Bytes;
-use kontiki_engine::base::{LeaseId, MemberId, Term};
 use kontiki_engine::keyspace::request as keyspace;
 use kontiki_engine::shard::event;
-use rkyv::vec::ArchivedVec;
 use rkyv::{Archive, Serialize};
 
 use super::WireError;
-use super::request::{ReadMode, mirror};
+use super::mirror::{Decode, ToMirror, mirror};
+use super::request::ReadMode;
 
-mirror!(
-    /// Kind of an alarm.
-    AlarmKind, ArchivedAlarmKind, event::AlarmKind { NoSpace, Corrupt }
-);
+mirror! { enum AlarmKind for event::AlarmKind { NoSpace, Corrupt } }
 
-/// An [`event::Header`].
-#[derive(Archive, Serialize)]
-pub(super) struct Header {
-    revision: i64,
-    term: u64,
+mirror! {
+    struct Header for event::Header {
+        revision: i64,
+        term: u64,
+    }
 }
 
 /// Contents of an [`event::Answer`].
@@ -60,10 +56,8 @@ pub(super) enum Refusal {
     Membership(MembershipRefusal),
 }
 
-mirror!(
-    /// Reason to refuse a change of the membership.
-    MembershipRefusal, ArchivedMembershipRefusal,
-    event::MembershipRefusal {
+mirror! {
+    enum MembershipRefusal for event::MembershipRefusal {
         NotFound,
         Exists,
         PeerUrlExists,
@@ -77,145 +71,116 @@ mirror!(
         BadTransferee,
         TransferTimedOut,
     }
-);
-
-/// A [`keyspace::KeyValue`].
-#[derive(Archive, Serialize)]
-struct KeyValue {
-    key: Bytes,
-    create_revision: i64,
-    mod_revision: i64,
-    version: i64,
-    value: Bytes,
-    lease: i64,
 }
 
-/// A [`keyspace::RangeResponse`].
-#[derive(Archive, Serialize)]
-pub(super) struct Range {
-    kvs: Vec<KeyValue>,
-    more: bool,
-    count: i64,
-}
-
-/// A [`keyspace::PutResponse`].
-#[derive(Archive, Serialize)]
-pub(super) struct Put {
-    prev_kv: Option<KeyValue>,
-}
-
-/// A [`keyspace::DeleteRangeResponse`].
-#[derive(Archive, Serialize)]
-pub(super) struct DeleteRange {
-    deleted: i64,
-    prev_kvs: Vec<KeyValue>,
-}
-
-/// A [`keyspace::ResponseOp`].
-#[derive(Archive, Serialize)]
-enum Operation {
-    Range {
-        revision: i64,
-        response: Range,
-    },
-    Put {
-        revision: i64,
-        response: Put,
-    },
-    DeleteRange {
-        revision: i64,
-        response: DeleteRange,
-    },
-    Txn(Txn),
-}
-
-/// A [`keyspace::TxnResponse`]. How deep they nest is bounded by the depth of an archive.
-#[derive(Archive, Serialize)]
-#[rkyv(serialize_bounds(
-    __S: rkyv::ser::Writer + rkyv::ser::Allocator,
-    __S::Error: rkyv::rancor::Source,
-))]
-#[rkyv(bytecheck(bounds(
-    __C: rkyv::validation::ArchiveContext,
-    __C::Error: rkyv::rancor::Source,
-)))]
-pub(super) struct Txn {
-    succeeded: bool,
-    #[rkyv(omit_bounds)]
-    responses: Vec<Operation>,
-}
-
-/// An [`event::Status`].
-#[derive(Archive, Serialize)]
-pub(super) struct Status {
-    db_size_bytes: i64,
-    db_size_in_use_bytes: i64,
-    db_size_quota_bytes: i64,
-    leader: u64,
-    raft_index: u64,
-    raft_term: u64,
-    raft_applied_index: u64,
-    alarms: Vec<Alarm>,
-    is_learner: bool,
-}
-
-/// An [`event::Alarm`].
-#[derive(Archive, Serialize)]
-pub(super) struct Alarm {
-    member: u64,
-    kind: AlarmKind,
-}
-
-/// An [`event::Member`].
-#[derive(Archive, Serialize)]
-pub(super) struct Member {
-    id: u64,
-    name: Vec<u8>,
-    peer_urls: Vec<Vec<u8>>,
-    client_urls: Vec<Vec<u8>>,
-    is_learner: bool,
-}
-
-impl From<&event::Header> for Header {
-    fn from(header: &event::Header) -> Header {
-        Header {
-            revision: header.revision,
-            term: header.term.0,
-        }
+mirror! {
+    struct KeyValue for keyspace::KeyValue {
+        key: Bytes,
+        create_revision: i64,
+        mod_revision: i64,
+        version: i64,
+        value: Bytes,
+        lease: i64,
     }
 }
 
-impl From<&ArchivedHeader> for event::Header {
-    fn from(header: &ArchivedHeader) -> event::Header {
-        event::Header {
-            revision: header.revision.to_native(),
-            term: Term(header.term.to_native()),
-        }
+mirror! {
+    struct Range for keyspace::RangeResponse {
+        kvs: Vec<KeyValue>,
+        more: bool,
+        count: i64,
     }
 }
 
-impl From<&Result<event::Response, event::Refusal>> for Answer {
-    fn from(result: &Result<event::Response, event::Refusal>) -> Answer {
+mirror! {
+    struct Put for keyspace::PutResponse {
+        prev_kv: Option<KeyValue>,
+    }
+}
+
+mirror! {
+    struct DeleteRange for keyspace::DeleteRangeResponse {
+        deleted: i64,
+        prev_kvs: Vec<KeyValue>,
+    }
+}
+
+mirror! {
+    enum Operation for keyspace::ResponseOp {
+        Range { revision: i64, response: Range },
+        Put { revision: i64, response: Put },
+        DeleteRange { revision: i64, response: DeleteRange },
+        Txn(txn: Txn),
+    }
+}
+
+mirror! {
+    /// How deep they nest is bounded by the depth of an archive.
+    #[rkyv(serialize_bounds(
+        __S: rkyv::ser::Writer + rkyv::ser::Allocator,
+        __S::Error: rkyv::rancor::Source,
+    ))]
+    #[rkyv(bytecheck(bounds(
+        __C: rkyv::validation::ArchiveContext,
+        __C::Error: rkyv::rancor::Source,
+    )))]
+    struct Txn for keyspace::TxnResponse {
+        succeeded: bool,
+        #[rkyv(omit_bounds)]
+        responses: Vec<Operation>,
+    }
+}
+
+mirror! {
+    struct Status for event::Status {
+        db_size_bytes: i64,
+        db_size_in_use_bytes: i64,
+        db_size_quota_bytes: i64,
+        leader: u64,
+        raft_index: u64,
+        raft_term: u64,
+        raft_applied_index: u64,
+        alarms: Vec<Alarm>,
+        is_learner: bool,
+    }
+    unsent { is_downgraded: false }
+}
+
+mirror! {
+    struct Alarm for event::Alarm {
+        member: u64,
+        kind: AlarmKind,
+    }
+}
+
+mirror! {
+    struct Member for event::Member {
+        id: u64,
+        name: Vec<u8>,
+        peer_urls: Vec<Vec<u8>>,
+        client_urls: Vec<Vec<u8>>,
+        is_learner: bool,
+    }
+}
+
+impl ToMirror<Answer> for Result<event::Response, event::Refusal> {
+    fn to_mirror(&self) -> Answer {
         use event::Response as Given;
-        match result {
-            Ok(Given::Range(range)) => Answer::Range(range.into()),
-            Ok(Given::Put(put)) => Answer::Put(put.into()),
-            Ok(Given::DeleteRange(deletion)) => Answer::DeleteRange(deletion.into()),
-            Ok(Given::Txn(txn)) => Answer::Txn(txn.into()),
+        match self {
+            Ok(Given::Range(range)) => Answer::Range(range.to_mirror()),
+            Ok(Given::Put(put)) => Answer::Put(put.to_mirror()),
+            Ok(Given::DeleteRange(deletion)) => Answer::DeleteRange(deletion.to_mirror()),
+            Ok(Given::Txn(txn)) => Answer::Txn(txn.to_mirror()),
             Ok(Given::Compact) => Answer::Compact,
-            Ok(Given::Status(status)) => Answer::Status((&**status).into()),
-            Ok(Given::MemberList(members)) => {
-                Answer::MemberList(members.iter().map(Member::from).collect())
-            }
-            Ok(Given::Alarm(alarms)) => Answer::Alarm(alarms.iter().map(Alarm::from).collect()),
+            Ok(Given::Status(status)) => Answer::Status(status.to_mirror()),
+            Ok(Given::MemberList(members)) => Answer::MemberList(members.to_mirror()),
+            Ok(Given::Alarm(alarms)) => Answer::Alarm(alarms.to_mirror()),
             Ok(Given::MemberAdded { member, members }) => Answer::MemberAdded {
-                member: member.into(),
-                members: members.iter().map(Member::from).collect(),
+                member: member.to_mirror(),
+                members: members.to_mirror(),
             },
-            Ok(Given::MembersChanged(members)) => {
-                Answer::MembersChanged(members.iter().map(Member::from).collect())
-            }
-            Ok(Given::ReadMode(mode)) => Answer::ReadMode((*mode).into()),
+            Ok(Given::MembersChanged(members)) => Answer::MembersChanged(members.to_mirror()),
+            Ok(Given::ReadMode(mode)) => Answer::ReadMode(mode.to_mirror()),
             Ok(
                 Given::LeaderMoved
                 | Given::Changes(_)
@@ -230,43 +195,39 @@ impl From<&Result<event::Response, event::Refusal>> for Answer {
             ) => {
                 unreachable!("version 1 does not forward that")
             }
-            Err(refusal) => Answer::Refused((*refusal).into()),
+            Err(refusal) => Answer::Refused(refusal.to_mirror()),
         }
     }
 }
 
-impl TryFrom<&ArchivedAnswer> for Result<event::Response, event::Refusal> {
-    type Error = WireError;
-
-    fn try_from(answer: &ArchivedAnswer) -> Result<Self, WireError> {
+impl Decode<Result<event::Response, event::Refusal>> for ArchivedAnswer {
+    fn decode(&self) -> Result<Result<event::Response, event::Refusal>, WireError> {
         use event::Response as Given;
-        Ok(Ok(match answer {
-            ArchivedAnswer::Range(range) => Given::Range(range.into()),
-            ArchivedAnswer::Put(put) => Given::Put(put.into()),
-            ArchivedAnswer::DeleteRange(deletion) => Given::DeleteRange(deletion.into()),
-            ArchivedAnswer::Txn(txn) => Given::Txn(txn.into()),
-            ArchivedAnswer::Compact => Given::Compact,
-            ArchivedAnswer::Status(status) => Given::Status(Box::new(status.into())),
-            ArchivedAnswer::MemberList(members) => Given::MemberList(members_from(members)?),
-            ArchivedAnswer::MemberAdded { member, members } => Given::MemberAdded {
-                member: member.try_into()?,
-                members: members_from(members)?,
+        Ok(Ok(match self {
+            Self::Range(range) => Given::Range(range.decode()?),
+            Self::Put(put) => Given::Put(put.decode()?),
+            Self::DeleteRange(deletion) => Given::DeleteRange(deletion.decode()?),
+            Self::Txn(txn) => Given::Txn(txn.decode()?),
+            Self::Compact => Given::Compact,
+            Self::Status(status) => Given::Status(Box::new(status.decode()?)),
+            Self::MemberList(members) => Given::MemberList(members.decode()?),
+            Self::MemberAdded { member, members } => Given::MemberAdded {
+                member: member.decode()?,
+                members: members.decode()?,
             },
-            ArchivedAnswer::MembersChanged(members) => {
-                Given::MembersChanged(members_from(members)?)
-            }
-            ArchivedAnswer::Alarm(alarms) => Given::Alarm(alarms.iter().map(Into::into).collect()),
-            ArchivedAnswer::ReadMode(mode) => Given::ReadMode(mode.into()),
-            ArchivedAnswer::Refused(refusal) => return Ok(Err(refusal.into())),
+            Self::MembersChanged(members) => Given::MembersChanged(members.decode()?),
+            Self::Alarm(alarms) => Given::Alarm(alarms.decode()?),
+            Self::ReadMode(mode) => Given::ReadMode(mode.decode()?),
+            Self::Refused(refusal) => return Ok(Err(refusal.decode()?)),
         }))
     }
 }
 
-impl From<event::Refusal> for Refusal {
-    fn from(refusal: event::Refusal) -> Refusal {
+impl ToMirror<Refusal> for event::Refusal {
+    fn to_mirror(&self) -> Refusal {
         use event::Refusal as Of;
         use keyspace::KeyspaceError as Keyspace;
-        match refusal {
+        match self {
             Of::Keyspace(Keyspace::KeyNotFound) => Refusal::KeyNotFound,
             Of::Keyspace(Keyspace::LeaseNotFound) => Refusal::LeaseNotFound,
             Of::Keyspace(Keyspace::Compacted) => Refusal::Compacted,
@@ -288,262 +249,29 @@ impl From<event::Refusal> for Refusal {
             Of::Corrupt => Refusal::Corrupt,
             Of::TooLarge => Refusal::TooLarge,
             Of::Stopped => Refusal::Stopped,
-            Of::Membership(refusal) => Refusal::Membership(refusal.into()),
+            Of::Membership(refusal) => Refusal::Membership(refusal.to_mirror()),
         }
     }
 }
 
-impl From<&ArchivedRefusal> for event::Refusal {
-    fn from(refusal: &ArchivedRefusal) -> event::Refusal {
+impl Decode<event::Refusal> for ArchivedRefusal {
+    fn decode(&self) -> Result<event::Refusal, WireError> {
         use event::Refusal as Of;
         use keyspace::KeyspaceError as Keyspace;
-        match refusal {
-            ArchivedRefusal::KeyNotFound => Of::Keyspace(Keyspace::KeyNotFound),
-            ArchivedRefusal::LeaseNotFound => Of::Keyspace(Keyspace::LeaseNotFound),
-            ArchivedRefusal::Compacted => Of::Keyspace(Keyspace::Compacted),
-            ArchivedRefusal::FutureRevision => Of::Keyspace(Keyspace::FutureRevision),
-            ArchivedRefusal::NoLeader => Of::NoLeader,
-            ArchivedRefusal::LeaderChanged => Of::LeaderChanged,
-            ArchivedRefusal::TimedOut => Of::TimedOut,
-            ArchivedRefusal::TooManyRequests => Of::TooManyRequests,
-            ArchivedRefusal::NoSpace => Of::NoSpace,
-            ArchivedRefusal::Corrupt => Of::Corrupt,
-            ArchivedRefusal::TooLarge => Of::TooLarge,
-            ArchivedRefusal::Stopped => Of::Stopped,
-            ArchivedRefusal::Membership(refusal) => Of::Membership(refusal.into()),
-        }
-    }
-}
-
-impl From<&keyspace::KeyValue> for KeyValue {
-    fn from(kv: &keyspace::KeyValue) -> KeyValue {
-        KeyValue {
-            key: kv.key.clone(),
-            create_revision: kv.create_revision,
-            mod_revision: kv.mod_revision,
-            version: kv.version,
-            value: kv.value.clone(),
-            lease: kv.lease.0,
-        }
-    }
-}
-
-impl From<&ArchivedKeyValue> for keyspace::KeyValue {
-    fn from(kv: &ArchivedKeyValue) -> keyspace::KeyValue {
-        keyspace::KeyValue {
-            key: Bytes::copy_from_slice(&kv.key),
-            create_revision: kv.create_revision.to_native(),
-            mod_revision: kv.mod_revision.to_native(),
-            version: kv.version.to_native(),
-            value: Bytes::copy_from_slice(&kv.value),
-            lease: LeaseId(kv.lease.to_native()),
-        }
-    }
-}
-
-impl From<&keyspace::RangeResponse> for Range {
-    fn from(range: &keyspace::RangeResponse) -> Range {
-        Range {
-            kvs: range.kvs.iter().map(KeyValue::from).collect(),
-            more: range.more,
-            count: range.count,
-        }
-    }
-}
-
-impl From<&ArchivedRange> for keyspace::RangeResponse {
-    fn from(range: &ArchivedRange) -> keyspace::RangeResponse {
-        keyspace::RangeResponse {
-            kvs: range.kvs.iter().map(Into::into).collect(),
-            more: range.more,
-            count: range.count.to_native(),
-        }
-    }
-}
-
-impl From<&keyspace::PutResponse> for Put {
-    fn from(put: &keyspace::PutResponse) -> Put {
-        Put {
-            prev_kv: put.prev_kv.as_ref().map(KeyValue::from),
-        }
-    }
-}
-
-impl From<&ArchivedPut> for keyspace::PutResponse {
-    fn from(put: &ArchivedPut) -> keyspace::PutResponse {
-        keyspace::PutResponse {
-            prev_kv: put.prev_kv.as_ref().map(Into::into),
-        }
-    }
-}
-
-impl From<&keyspace::DeleteRangeResponse> for DeleteRange {
-    fn from(deletion: &keyspace::DeleteRangeResponse) -> DeleteRange {
-        DeleteRange {
-            deleted: deletion.deleted,
-            prev_kvs: deletion.prev_kvs.iter().map(KeyValue::from).collect(),
-        }
-    }
-}
-
-impl From<&ArchivedDeleteRange> for keyspace::DeleteRangeResponse {
-    fn from(deletion: &ArchivedDeleteRange) -> keyspace::DeleteRangeResponse {
-        keyspace::DeleteRangeResponse {
-            deleted: deletion.deleted.to_native(),
-            prev_kvs: deletion.prev_kvs.iter().map(Into::into).collect(),
-        }
-    }
-}
-
-impl From<&keyspace::ResponseOp> for Operation {
-    fn from(operation: &keyspace::ResponseOp) -> Operation {
-        use keyspace::ResponseOp as Given;
-        match operation {
-            Given::Range { revision, response } => Operation::Range {
-                revision: *revision,
-                response: response.into(),
-            },
-            Given::Put { revision, response } => Operation::Put {
-                revision: *revision,
-                response: response.into(),
-            },
-            Given::DeleteRange { revision, response } => Operation::DeleteRange {
-                revision: *revision,
-                response: response.into(),
-            },
-            Given::Txn(txn) => Operation::Txn(txn.into()),
-        }
-    }
-}
-
-impl From<&ArchivedOperation> for keyspace::ResponseOp {
-    fn from(operation: &ArchivedOperation) -> keyspace::ResponseOp {
-        use keyspace::ResponseOp as Given;
-        match operation {
-            ArchivedOperation::Range { revision, response } => Given::Range {
-                revision: revision.to_native(),
-                response: response.into(),
-            },
-            ArchivedOperation::Put { revision, response } => Given::Put {
-                revision: revision.to_native(),
-                response: response.into(),
-            },
-            ArchivedOperation::DeleteRange { revision, response } => Given::DeleteRange {
-                revision: revision.to_native(),
-                response: response.into(),
-            },
-            ArchivedOperation::Txn(txn) => Given::Txn(txn.into()),
-        }
-    }
-}
-
-impl From<&keyspace::TxnResponse> for Txn {
-    fn from(txn: &keyspace::TxnResponse) -> Txn {
-        Txn {
-            succeeded: txn.succeeded,
-            responses: txn.responses.iter().map(Operation::from).collect(),
-        }
-    }
-}
-
-impl From<&ArchivedTxn> for keyspace::TxnResponse {
-    fn from(txn: &ArchivedTxn) -> keyspace::TxnResponse {
-        keyspace::TxnResponse {
-            succeeded: txn.succeeded,
-            responses: txn.responses.iter().map(Into::into).collect(),
-        }
-    }
-}
-
-impl From<&event::Status> for Status {
-    fn from(status: &event::Status) -> Status {
-        Status {
-            db_size_bytes: status.db_size_bytes,
-            db_size_in_use_bytes: status.db_size_in_use_bytes,
-            db_size_quota_bytes: status.db_size_quota_bytes,
-            leader: status.leader.0,
-            raft_index: status.raft_index,
-            raft_term: status.raft_term,
-            raft_applied_index: status.raft_applied_index,
-            alarms: status.alarms.iter().map(Alarm::from).collect(),
-            is_learner: status.is_learner,
-        }
-    }
-}
-
-impl From<&ArchivedStatus> for event::Status {
-    fn from(status: &ArchivedStatus) -> event::Status {
-        event::Status {
-            is_downgraded: false,
-            db_size_bytes: status.db_size_bytes.to_native(),
-            db_size_in_use_bytes: status.db_size_in_use_bytes.to_native(),
-            db_size_quota_bytes: status.db_size_quota_bytes.to_native(),
-            leader: MemberId(status.leader.to_native()),
-            raft_index: status.raft_index.to_native(),
-            raft_term: status.raft_term.to_native(),
-            raft_applied_index: status.raft_applied_index.to_native(),
-            alarms: status.alarms.iter().map(Into::into).collect(),
-            is_learner: status.is_learner,
-        }
-    }
-}
-
-impl From<&event::Alarm> for Alarm {
-    fn from(alarm: &event::Alarm) -> Alarm {
-        Alarm {
-            member: alarm.member.0,
-            kind: alarm.kind.into(),
-        }
-    }
-}
-
-impl From<&ArchivedAlarm> for event::Alarm {
-    fn from(alarm: &ArchivedAlarm) -> event::Alarm {
-        event::Alarm {
-            member: MemberId(alarm.member.to_native()),
-            kind: (&alarm.kind).into(),
-        }
-    }
-}
-
-impl From<&event::Member> for Member {
-    fn from(member: &event::Member) -> Member {
-        Member {
-            id: member.id.0,
-            name: member.name.clone().into_bytes(),
-            peer_urls: texts_to_bytes(&member.peer_urls),
-            client_urls: texts_to_bytes(&member.client_urls),
-            is_learner: member.is_learner,
-        }
-    }
-}
-
-impl TryFrom<&ArchivedMember> for event::Member {
-    type Error = WireError;
-
-    fn try_from(member: &ArchivedMember) -> Result<event::Member, WireError> {
-        Ok(event::Member {
-            id: MemberId(member.id.to_native()),
-            name: text(&member.name)?,
-            peer_urls: bytes_to_texts(&member.peer_urls)?,
-            client_urls: bytes_to_texts(&member.client_urls)?,
-            is_learner: member.is_learner,
+        Ok(match self {
+            Self::KeyNotFound => Of::Keyspace(Keyspace::KeyNotFound),
+            Self::LeaseNotFound => Of::Keyspace(Keyspace::LeaseNotFound),
+            Self::Compacted => Of::Keyspace(Keyspace::Compacted),
+            Self::FutureRevision => Of::Keyspace(Keyspace::FutureRevision),
+            Self::NoLeader => Of::NoLeader,
+            Self::LeaderChanged => Of::LeaderChanged,
+            Self::TimedOut => Of::TimedOut,
+            Self::TooManyRequests => Of::TooManyRequests,
+            Self::NoSpace => Of::NoSpace,
+            Self::Corrupt => Of::Corrupt,
+            Self::TooLarge => Of::TooLarge,
+            Self::Stopped => Of::Stopped,
+            Self::Membership(refusal) => Of::Membership(refusal.decode()?),
         })
     }
-}
-
-fn members_from(members: &[ArchivedMember]) -> Result<Vec<event::Member>, WireError> {
-    members.iter().map(TryInto::try_into).collect()
-}
-
-pub(super) fn texts_to_bytes(texts: &[String]) -> Vec<Vec<u8>> {
-    texts.iter().map(|text| text.clone().into_bytes()).collect()
-}
-
-pub(super) fn bytes_to_texts(texts: &[ArchivedVec<u8>]) -> Result<Vec<String>, WireError> {
-    texts.iter().map(|bytes| text(bytes)).collect()
-}
-
-fn text(bytes: &[u8]) -> Result<String, WireError> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| WireError::Text)
 }
