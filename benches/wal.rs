@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use kontiki::base::limits::{KIB, MIB, PAGE_SIZE_BYTES};
 use kontiki::base::{ClusterId, Incarnation, Index, MemberId, ShardId, Term};
+use kontiki::runtime::active::LogBytes;
 use kontiki::runtime::clock::Clock;
 use kontiki::runtime::disk::log::{LogDone, LogJob, LogWriter, WriteMode};
 use kontiki::runtime::disk::segments::{DiskResponse, DiskSettings, DiskThread};
@@ -19,9 +20,7 @@ use kontiki::runtime::disk::{identity, segments, workers};
 use kontiki::runtime::mmap::MappedSegment;
 use kontiki::runtime::placement::{CoreRequest, choose, start};
 use kontiki::runtime::{executor, mailbox, preflight};
-use kontiki::wal::{
-    Appender, Commit, CommitStep, Geometry, LogIdentity, PreparedSegment, SegmentOpening,
-};
+use kontiki::wal::{Appender, CommitStep, Geometry, LogIdentity, PreparedSegment};
 
 const MODES: [WriteMode; 2] = [WriteMode::Mapped, WriteMode::Written];
 /// Size of a record's archive; with its header the record has about 300 bytes.
@@ -53,25 +52,10 @@ struct Value {
     bytes: Vec<u8>,
 }
 
-/// Staged bytes during a write.
-enum Staged {
-    Commit(Commit),
-    Opening(SegmentOpening),
-}
-
-impl AsRef<[u8]> for Staged {
-    fn as_ref(&self) -> &[u8] {
-        match self {
-            Staged::Commit(commit) => commit.bytes(),
-            Staged::Opening(opening) => opening.page(),
-        }
-    }
-}
-
 /// A log as a shard's core drives it.
 struct Log {
     appender: Appender,
-    writer: LogWriter<Staged>,
+    writer: LogWriter<LogBytes>,
     disk: DiskThread,
     answers: mailbox::Receiver<DiskResponse>,
     spare: Option<segments::PreparedSegment>,
@@ -146,12 +130,7 @@ impl Log {
                 CommitStep::Nothing => panic!("something is staged"),
                 CommitStep::Commit(commit) => {
                     self.commits += 1;
-                    let job = LogJob::Commit {
-                        tag: commit.sequence.0,
-                        offset: commit.offset,
-                        also_at: None,
-                        bytes: Staged::Commit(commit),
-                    };
+                    let job = LogBytes::Commit(commit).into_job();
                     assert!(self.writer.submit(job).is_ok(), "one in flight");
                     return;
                 }
@@ -163,14 +142,8 @@ impl Log {
                         sequence,
                         salt: identity::random_u64().expect("random") | 1,
                     });
-                    let [offset, copy] = opening.offsets;
                     assert!(self.writer.submit(LogJob::Open(prepared)).is_ok());
-                    let job = LogJob::Commit {
-                        tag: 0,
-                        offset,
-                        also_at: Some(copy),
-                        bytes: Staged::Opening(opening),
-                    };
+                    let job = LogBytes::Opening(opening).into_job();
                     assert!(self.writer.submit(job).is_ok());
                     self.done().await;
                     self.done().await;
@@ -184,10 +157,10 @@ impl Log {
         match self.writer.done().await {
             LogDone::Opened { .. } => {}
             LogDone::Durable { bytes, .. } => match bytes {
-                Staged::Commit(commit) => {
+                LogBytes::Commit(commit) => {
                     self.appender.durable(commit);
                 }
-                Staged::Opening(opening) => self.appender.segment_opened(opening),
+                LogBytes::Opening(opening) => self.appender.segment_opened(opening),
             },
         }
     }

@@ -13,18 +13,16 @@ mod shared;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use crossbeam::channel::{Receiver, Sender, bounded};
+use crossbeam::channel::Receiver;
 use kontiki_engine::base::Index;
 use kontiki_engine::base::limits::{
     CHECKPOINT_BLOCKS_WAITING_MAX, CHECKPOINT_RESERVE_HEADROOM_BYTES,
 };
 use kontiki_engine::checkpoint::{Block, CheckpointId, Source};
 use kontiki_engine::frame::PageBuffer;
-use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::shard::event::CheckpointRead;
+use kontiki_engine::shard::event::{CheckpointEffect, CheckpointRead};
 use rustix::fs::{Advice, fadvise};
 
 pub use self::check::damaged_checkpoint;
@@ -34,7 +32,7 @@ use self::shared::lock_to_reuse;
 pub use self::shared::{PacedFile, open_shared};
 use super::directory::{DirectoryError, is_out_of_space, sync_directory};
 use super::{bulk, pace};
-use crate::io::background::spawn_background;
+use crate::io::background::{NotTaken, RequestThread};
 use crate::io::mailbox;
 
 /// Size of the request queue: the blocks, and the requests around them.
@@ -59,28 +57,15 @@ pub enum CheckpointResponse {
     },
 }
 
+#[derive(Debug)]
 enum Request {
     Reserve(u64),
-    Begin(CheckpointId),
-    Block(Block),
-    Finish(CheckpointId, Source),
-    Settle(CheckpointId),
-    RemoveBefore(Index),
-    Read(CheckpointRead),
-    Free(Box<Keyspace>),
+    Effect(CheckpointEffect),
 }
-
-/// The thread has ended, or its queue is full.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the checkpoint thread does not take requests")]
-pub struct NotTaken;
 
 /// Handle of the thread. Dropping it ends the thread after the queued requests.
 #[derive(Debug)]
-pub struct CheckpointThread {
-    requests: Option<Sender<Request>>,
-    thread: Option<JoinHandle<()>>,
-}
+pub struct CheckpointThread(RequestThread<Request>);
 
 impl CheckpointThread {
     /// Starts the thread for the checkpoints in `directory`.
@@ -91,7 +76,6 @@ impl CheckpointThread {
         directory: PathBuf,
         answers: mailbox::Sender<CheckpointResponse>,
     ) -> io::Result<CheckpointThread> {
-        let (requests, received) = bounded(REQUESTS_MAX);
         let worker = Worker {
             directory,
             answers,
@@ -102,11 +86,8 @@ impl CheckpointThread {
             needed_bytes: 0,
             failure_reported: false,
         };
-        let thread = spawn_background("checkpoint", move || worker.run(&received))?;
-        Ok(CheckpointThread {
-            requests: Some(requests),
-            thread: Some(thread),
-        })
+        RequestThread::start("checkpoint", REQUESTS_MAX, |requests| worker.run(requests))
+            .map(CheckpointThread)
     }
 
     /// Reserves `size_bytes` for the next checkpoint, or the available space if that is less.
@@ -114,79 +95,15 @@ impl CheckpointThread {
     /// # Errors
     /// [`NotTaken`].
     pub fn reserve(&self, size_bytes: u64) -> Result<(), NotTaken> {
-        self.request(Request::Reserve(size_bytes))
+        self.0.request(Request::Reserve(size_bytes))
     }
 
-    /// Begins a checkpoint. Drops an unfinished one.
+    /// Performs an effect of the shard. Beginning a checkpoint drops an unfinished one.
     ///
     /// # Errors
     /// [`NotTaken`].
-    pub fn begin(&self, id: CheckpointId) -> Result<(), NotTaken> {
-        self.request(Request::Begin(id))
-    }
-
-    /// Writes a block of the checkpoint.
-    ///
-    /// # Errors
-    /// [`NotTaken`].
-    pub fn write(&self, block: Block) -> Result<(), NotTaken> {
-        self.request(Request::Block(block))
-    }
-
-    /// Makes the checkpoint durable and names it after its index and its source.
-    ///
-    /// # Errors
-    /// [`NotTaken`].
-    pub fn finish(&self, id: CheckpointId, source: Source) -> Result<(), NotTaken> {
-        self.request(Request::Finish(id, source))
-    }
-
-    /// Renames a received checkpoint to one of this member's own, once the log leads to it.
-    ///
-    /// # Errors
-    /// [`NotTaken`].
-    pub fn settle(&self, id: CheckpointId) -> Result<(), NotTaken> {
-        self.request(Request::Settle(id))
-    }
-
-    /// Removes the checkpoints below `index`.
-    ///
-    /// # Errors
-    /// [`NotTaken`].
-    pub fn remove_before(&self, index: Index) -> Result<(), NotTaken> {
-        self.request(Request::RemoveBefore(index))
-    }
-
-    /// Reads a part of a complete checkpoint.
-    ///
-    /// # Errors
-    /// [`NotTaken`].
-    pub fn read(&self, read: CheckpointRead) -> Result<(), NotTaken> {
-        self.request(Request::Read(read))
-    }
-
-    /// Frees the memory of a state that is not needed.
-    ///
-    /// # Errors
-    /// [`NotTaken`].
-    pub fn free(&self, state: Box<Keyspace>) -> Result<(), NotTaken> {
-        self.request(Request::Free(state))
-    }
-
-    fn request(&self, request: Request) -> Result<(), NotTaken> {
-        let requests = self.requests.as_ref().expect("open until dropped");
-        requests.try_send(request).map_err(|_| NotTaken)
-    }
-}
-
-impl Drop for CheckpointThread {
-    fn drop(&mut self) {
-        // The thread ends when its sender is dropped.
-        self.requests = None;
-        if let Some(thread) = self.thread.take() {
-            // The panic hook has reported a panic of the thread.
-            let _ = thread.join();
-        }
+    pub fn perform(&self, effect: CheckpointEffect) -> Result<(), NotTaken> {
+        self.0.request(Request::Effect(effect))
     }
 }
 
@@ -240,26 +157,7 @@ impl Worker {
         for request in requests {
             let answer = match request {
                 Request::Reserve(size_bytes) => Some(self.reserve(size_bytes)),
-                Request::Begin(id) => {
-                    self.begin(id);
-                    None
-                }
-                Request::Block(block) => self.write(&block),
-                Request::Finish(id, source) => self.finish(id, source),
-                Request::Settle(id) => {
-                    self.settle(id);
-                    None
-                }
-                Request::RemoveBefore(index) => {
-                    self.reading.take_if(|(reading, _)| *reading < index);
-                    self.remove_before(index);
-                    None
-                }
-                Request::Read(read) => Some(self.read(read)),
-                Request::Free(state) => {
-                    drop(state);
-                    None
-                }
+                Request::Effect(effect) => self.perform(effect),
             };
             if let Some(answer) = answer
                 && !self.answers.send_waiting(answer)
@@ -267,6 +165,22 @@ impl Worker {
                 return;
             }
         }
+    }
+
+    fn perform(&mut self, effect: CheckpointEffect) -> Option<CheckpointResponse> {
+        match effect {
+            CheckpointEffect::Block(block) => return self.write(&block),
+            CheckpointEffect::Finish(id, source) => return self.finish(id, source),
+            CheckpointEffect::Read(read) => return Some(self.read(read)),
+            CheckpointEffect::Begin(id) => self.begin(id),
+            CheckpointEffect::Settle(id) => self.settle(id),
+            CheckpointEffect::RemoveBefore(index) => {
+                self.reading.take_if(|(reading, _)| *reading < index);
+                self.remove_before(index);
+            }
+            CheckpointEffect::Free(state) => drop(state),
+        }
+        None
     }
 
     fn unfinished(&self) -> PathBuf {
@@ -557,11 +471,17 @@ mod tests {
     }
 
     fn take(thread: &CheckpointThread, index: u64, source: Source) {
-        thread.begin(id(index)).expect("room");
+        thread
+            .perform(CheckpointEffect::Begin(id(index)))
+            .expect("room");
         for block in blocks(index) {
-            thread.write(block).expect("room");
+            thread
+                .perform(CheckpointEffect::Block(block))
+                .expect("room");
         }
-        thread.finish(id(index), source).expect("room");
+        thread
+            .perform(CheckpointEffect::Finish(id(index), source))
+            .expect("room");
     }
 
     fn names(directory: &Path) -> Vec<String> {
@@ -600,7 +520,7 @@ mod tests {
                         first_block: 0,
                         block_count: 4,
                     };
-                    thread.read(read).expect("room");
+                    thread.perform(CheckpointEffect::Read(read)).expect("room");
                     let bytes = expected;
                     let expected = CheckpointResponse::Read { read, bytes };
                     assert_eq!(answers.receive().await, Some(expected));
@@ -610,7 +530,9 @@ mod tests {
                 let received = [newest.clone(), name(3, Source::Member)];
                 assert_eq!(names(&path), received);
                 assert_eq!(load_index(&path), (Some(Index(9)), 0));
-                thread.settle(id(3)).expect("room");
+                thread
+                    .perform(CheckpointEffect::Settle(id(3)))
+                    .expect("room");
                 // Requests are handled in order.
                 take(&thread, 9, Source::Member);
                 assert_eq!(answers.receive().await, Some(CheckpointResponse::Written));
@@ -620,7 +542,9 @@ mod tests {
                 assert_eq!(names(&path), settled);
                 let loaded = load_newest(&path, CLUSTER, SHARD).expect("listed");
                 assert_eq!((loaded.source, loaded.led_to), (Source::Member, Index(3)));
-                thread.remove_before(Index(9)).expect("room");
+                thread
+                    .perform(CheckpointEffect::RemoveBefore(Index(9)))
+                    .expect("room");
                 thread.reserve(300_000).expect("room");
                 let reserved = CheckpointResponse::Reserved(300_000);
                 assert_eq!(answers.receive().await, Some(reserved));
@@ -644,7 +568,9 @@ mod tests {
         std::thread::spawn(move || {
             executor::run(async move {
                 let (thread, mut answers) = start(&path);
-                thread.begin(id(2)).expect("room");
+                thread
+                    .perform(CheckpointEffect::Begin(id(2)))
+                    .expect("room");
                 take(&thread, 3, Source::Log);
                 assert_eq!(answers.receive().await, Some(CheckpointResponse::Failed));
                 std::fs::create_dir(&path).expect("made");

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use kontiki_engine::base::limits::{CUT_RECORDS_MAX, PAGE_SIZE_BYTES};
 use kontiki_engine::wal::{Cut, Geometry, SegmentSequence};
 
-use super::directory::{DirectoryError, files_in, replace_file, sync_directory};
+use super::directory::{DirectoryError, explain, files_in, replace_file, sync_directory};
 use crate::io::clock::wall;
 
 /// File with a line for each cut, the oldest first.
@@ -23,22 +23,7 @@ const RECORDS: &str = "cuts";
 const ZEROS_BYTES: usize = 256 * PAGE_SIZE_BYTES as usize;
 
 /// A cut has failed.
-#[derive(Debug, thiserror::Error)]
-pub enum CutError {
-    /// A directory cannot be listed or synced.
-    #[error(transparent)]
-    Directory(#[from] DirectoryError),
-    /// A file cannot be read, overwritten or removed.
-    #[error("{}: cannot {action}: {source}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The call that failed.
-        action: &'static str,
-        /// The kernel's error.
-        source: io::Error,
-    },
-}
+pub type CutError = DirectoryError;
 
 /// Cuts the log in `directory`, durably. Returns the number of bytes removed.
 ///
@@ -54,11 +39,8 @@ pub fn cut_log(directory: &Path, geometry: Geometry, cut: Cut) -> Result<u64, Cu
     if let Some((segment, offset)) = zeros {
         let path = directory.join(segment.file_name());
         let end = geometry.commits_end();
-        write_zeros(&path, offset, end).map_err(|source| CutError::Io {
-            path,
-            action: "overwrite the file",
-            source,
-        })?;
+        write_zeros(&path, offset, end)
+            .map_err(|source| explain(&path, "overwrite the file", source))?;
         gone += end - offset;
     }
     Ok(gone)
@@ -77,11 +59,7 @@ fn remove_from(directory: &Path, first: SegmentSequence) -> Result<u64, CutError
             std::fs::remove_file(&path)?;
             Ok(file.len())
         });
-        gone += size.map_err(|source| CutError::Io {
-            path,
-            action: "remove the file",
-            source,
-        })?;
+        gone += size.map_err(|source| explain(&path, "remove the file", source))?;
     }
     sync_directory(directory)?;
     Ok(gone)
@@ -107,13 +85,9 @@ fn write_zeros(path: &Path, from: u64, end: u64) -> io::Result<()> {
 /// [`CutError`].
 pub fn remove_checkpoints(directory: &Path, paths: &[PathBuf]) -> Result<(), CutError> {
     for path in paths {
-        std::fs::remove_file(path).map_err(|source| CutError::Io {
-            path: path.clone(),
-            action: "remove the file",
-            source,
-        })?;
+        std::fs::remove_file(path).map_err(|source| explain(path, "remove the file", source))?;
     }
-    Ok(sync_directory(directory)?)
+    sync_directory(directory)
 }
 
 /// Returns whether a log has a record of a cut.
@@ -132,11 +106,7 @@ pub fn record_cut(log_directory: &Path, what: &str) -> Result<(), CutError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         // Nothing depends on this file, so damage in it must not stop a repair.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => String::new(),
-        read => read.map_err(|source| CutError::Io {
-            path: path.clone(),
-            action: "read the file",
-            source,
-        })?,
+        read => read.map_err(|source| explain(&path, "read the file", source))?,
     };
     let seconds = wall().as_secs();
     let kept = before.lines().count().saturating_sub(CUT_RECORDS_MAX - 1);
@@ -146,7 +116,7 @@ pub fn record_cut(log_directory: &Path, what: &str) -> Result<(), CutError> {
         .map(|line| format!("{line}\n"))
         .collect();
     text.push_str(&format!("{seconds} {}\n", what.replace('\n', " ")));
-    Ok(replace_file(&path, text.as_bytes())?)
+    replace_file(&path, text.as_bytes())
 }
 
 #[cfg(test)]

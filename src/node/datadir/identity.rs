@@ -2,7 +2,7 @@
 //!
 //! Written once, when a new member starts for the first time. It also names the first members of the cluster: a start
 //! with an empty log must begin with these, even if the flags have changed. A copied directory has the same incarnation
-//! and an emptied one gets a new one, so the peers notice both. Random numbers of this process come from here, too.
+//! and an emptied one gets a new one, so the peers notice both.
 //!
 //! Two lines of text: a JSON object, and the CRC-32C of that line.
 
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checked::{self, CheckedError};
 use super::directory::{DataDirectory, DirectoryError, files_in, replace_file};
-pub use crate::io::random::random_u64;
+pub use crate::io::random::{random_u64, random_u128};
 
 /// Newest format that this version reads. Format 1 had no first members.
 const FORMAT_VERSION: u32 = 4;
@@ -321,16 +321,6 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, IdentityError> {
             .map_err(|_| damaged("the prefixes are not valid"))?,
         created_by: line.created_by,
     })
-}
-
-/// Returns sixteen random bytes from the kernel, for an incarnation or a seed.
-///
-/// # Errors
-/// The kernel has no random source.
-pub fn random_u128() -> io::Result<u128> {
-    let mut bytes = [0; 16];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(u128::from_ne_bytes(bytes))
 }
 
 /// Returns a random id for a new cluster. It is never zero.

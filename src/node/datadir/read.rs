@@ -14,6 +14,7 @@ use kontiki_engine::base::limits::{MIB, PAGE_SIZE_BYTES};
 use kontiki_engine::frame::PageBuffer;
 use rustix::fs::{Advice, fadvise};
 
+use super::directory::DirectoryError;
 use super::pace;
 use crate::io::background::spawn_background;
 
@@ -23,25 +24,13 @@ const READ_BYTES: usize = MIB as usize;
 /// Pieces that are read ahead of their use.
 const PIECES_AHEAD_MAX: usize = 4;
 
-/// A file could not be read or synced.
-#[derive(Debug, thiserror::Error)]
-#[error("{}: cannot {action}: {source}", path.display())]
-pub struct ReadError {
-    /// The file.
-    pub path: PathBuf,
-    /// The call that failed.
-    pub action: &'static str,
-    /// The kernel's error.
-    pub source: io::Error,
-}
-
-impl ReadError {
-    fn new(path: &Path, action: &'static str, source: io::Error) -> ReadError {
-        ReadError {
-            path: path.to_owned(),
-            action,
-            source,
-        }
+/// Returns the error of a call on a file. It does not blame the directory for a missing permission.
+pub(crate) fn failed(path: &Path, action: &'static str, source: io::Error) -> DirectoryError {
+    let path = path.to_owned();
+    DirectoryError::Io {
+        path,
+        action,
+        source,
     }
 }
 
@@ -50,11 +39,10 @@ impl ReadError {
 /// Uses direct reads. A file system without them is read through the page cache, after the file's pages were dropped.
 ///
 /// # Errors
-/// [`ReadError`].
-pub fn read_from_disk(path: &Path, buffer: &mut Vec<u8>) -> Result<(), ReadError> {
-    let file =
-        open_past_cache(path).map_err(|source| ReadError::new(path, "open the file", source))?;
-    read_all(&file, buffer).map_err(|source| ReadError::new(path, "read the file", source))
+/// [`DirectoryError`].
+pub fn read_from_disk(path: &Path, buffer: &mut Vec<u8>) -> Result<(), DirectoryError> {
+    let file = open_past_cache(path).map_err(|source| failed(path, "open the file", source))?;
+    read_all(&file, buffer).map_err(|source| failed(path, "read the file", source))
 }
 
 fn read_all(file: &File, buffer: &mut Vec<u8>) -> io::Result<()> {
@@ -153,14 +141,14 @@ fn read_once(file: &File, piece: &mut [u8], offset: u64) -> io::Result<usize> {
 /// written lately.
 ///
 /// # Errors
-/// [`ReadError`].
-pub fn read_part(path: &Path, offset: u64, size: usize) -> Result<Vec<u8>, ReadError> {
-    let file = File::open(path).map_err(|source| ReadError::new(path, "open the file", source))?;
+/// [`DirectoryError`].
+pub fn read_part(path: &Path, offset: u64, size: usize) -> Result<Vec<u8>, DirectoryError> {
+    let file = File::open(path).map_err(|source| failed(path, "open the file", source))?;
     let mut bytes = vec![0; size];
     let mut length = 0;
     while length < size {
         let count = read_once(&file, &mut bytes[length..], offset + length as u64)
-            .map_err(|source| ReadError::new(path, "read the file", source))?;
+            .map_err(|source| failed(path, "read the file", source))?;
         if count == 0 {
             break;
         }
@@ -173,12 +161,12 @@ pub fn read_part(path: &Path, offset: u64, size: usize) -> Result<Vec<u8>, ReadE
 /// Makes everything written to the files durable: the end of recovery, before which no index counts as durable.
 ///
 /// # Errors
-/// [`ReadError`]: the caller ends the process. A failed sync is never tried again.
-pub fn sync_files(paths: &[PathBuf]) -> Result<(), ReadError> {
+/// [`DirectoryError`]: the caller ends the process. A failed sync is never tried again.
+pub fn sync_files(paths: &[PathBuf]) -> Result<(), DirectoryError> {
     for path in paths {
         File::open(path)
             .and_then(|file| file.sync_data())
-            .map_err(|source| ReadError::new(path, "sync the file", source))?;
+            .map_err(|source| failed(path, "sync the file", source))?;
     }
     Ok(())
 }
@@ -187,10 +175,10 @@ pub fn sync_files(paths: &[PathBuf]) -> Result<(), ReadError> {
 mod tests {
     use super::*;
 
-    fn in_pieces(path: &Path, buffer: &mut Vec<u8>) -> Result<(), ReadError> {
+    fn in_pieces(path: &Path, buffer: &mut Vec<u8>) -> Result<(), DirectoryError> {
         buffer.clear();
         read_ahead(path, |piece| io::Write::write_all(buffer, piece))
-            .map_err(|source| ReadError::new(path, "read the file", source))
+            .map_err(|source| failed(path, "read the file", source))
     }
 
     /// Goal: files of any length are read whole, at once and in pieces.

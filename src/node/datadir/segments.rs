@@ -8,10 +8,9 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
+use crossbeam::channel::{Receiver, RecvTimeoutError};
 use kontiki_engine::base::limits::{DISK_REQUESTS_MAX, PAGE_SIZE_BYTES};
 use kontiki_engine::frame::PageBuffer;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
@@ -20,12 +19,12 @@ use rustix::process::geteuid;
 
 use super::begun;
 use super::bulk;
-use super::directory::{DirectoryError, is_out_of_space, sync_directory};
+use super::directory::{DirectoryError, explain, sync_directory};
 use super::log::WriteMode;
 use super::pace;
 use super::recycled::Recycled;
 use super::workers;
-use crate::io::background::spawn_background;
+use crate::io::background::{NotTaken, RequestThread};
 use crate::io::clock::Clock;
 use crate::io::mailbox;
 
@@ -81,40 +80,22 @@ pub enum SegmentError {
         /// Length of a segment in bytes.
         expected: u64,
     },
-    /// A name cannot be made durable.
+    /// The file cannot be made, or its name cannot be made durable.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// Any other error.
-    #[error("{}: cannot {action}: {source}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The call that failed.
-        action: &'static str,
-        /// The kernel's error.
-        source: io::Error,
-    },
 }
 
 impl SegmentError {
     fn is_out_of_space(&self) -> bool {
-        match self {
-            SegmentError::Io { source, .. } => is_out_of_space(source),
-            SegmentError::Directory(error) => error.is_out_of_space(),
-            SegmentError::Size { .. } => false,
-        }
+        matches!(self, SegmentError::Directory(error) if error.is_out_of_space())
     }
 }
 
+#[derive(Debug)]
 enum Request {
     Prepare { sequence: u64, path: PathBuf },
     Recycle { path: PathBuf },
 }
-
-/// The disk thread has [`DISK_REQUESTS_MAX`] requests in its queue, or has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the disk thread does not take requests")]
-pub struct NotTaken;
 
 /// Settings of a disk thread.
 #[derive(Clone, Debug)]
@@ -131,10 +112,7 @@ pub struct DiskSettings {
 
 /// Handle of a disk thread. Dropping it ends the thread after the queued requests.
 #[derive(Debug)]
-pub struct DiskThread {
-    requests: Option<Sender<Request>>,
-    thread: Option<JoinHandle<()>>,
-}
+pub struct DiskThread(RequestThread<Request>);
 
 impl DiskThread {
     /// Starts the thread. It sends its responses to `answers`.
@@ -145,20 +123,16 @@ impl DiskThread {
         settings: DiskSettings,
         answers: mailbox::Sender<DiskResponse>,
     ) -> io::Result<DiskThread> {
-        let (requests, received) = bounded(DISK_REQUESTS_MAX);
-        let thread = spawn_background("disk", move || {
+        let thread = RequestThread::start("disk", DISK_REQUESTS_MAX, move |requests| {
             let worker = Worker {
                 recycled: Recycled::find(&settings.directory, Clock::new().now()),
                 settings,
                 answers,
                 workers: workers::Reported::default(),
             };
-            worker.run(&received);
-        })?;
-        Ok(DiskThread {
-            requests: Some(requests),
-            thread: Some(thread),
-        })
+            worker.run(requests);
+        });
+        thread.map(DiskThread)
     }
 
     /// Requests segment `sequence` at `path`. An existing file of the right length is used as it is: the active segment
@@ -167,7 +141,7 @@ impl DiskThread {
     /// # Errors
     /// [`NotTaken`]: the queue is full.
     pub fn prepare(&self, sequence: u64, path: PathBuf) -> Result<(), NotTaken> {
-        self.request(Request::Prepare { sequence, path })
+        self.0.request(Request::Prepare { sequence, path })
     }
 
     /// Recycles a segment that the log does not need. The oldest must come first, because a gap would be refused at the
@@ -176,25 +150,7 @@ impl DiskThread {
     /// # Errors
     /// [`NotTaken`]: the queue is full. Try again later.
     pub fn recycle(&self, path: PathBuf) -> Result<(), NotTaken> {
-        self.request(Request::Recycle { path })
-    }
-
-    fn request(&self, request: Request) -> Result<(), NotTaken> {
-        let requests = self.requests.as_ref().expect("open until dropped");
-        requests.try_send(request).map_err(|error| match error {
-            TrySendError::Full(_) | TrySendError::Disconnected(_) => NotTaken,
-        })
-    }
-}
-
-impl Drop for DiskThread {
-    fn drop(&mut self) {
-        // The thread ends when its sender is dropped.
-        self.requests = None;
-        if let Some(thread) = self.thread.take() {
-            // The panic hook has reported a panic of the thread.
-            let _ = thread.join();
-        }
+        self.0.request(Request::Recycle { path })
     }
 }
 
@@ -272,11 +228,9 @@ impl Worker {
         }
         // Before the first commit, as the mark requires.
         begun::mark(&self.settings.directory)?;
-        let metadata = path.metadata().map_err(|source| SegmentError::Io {
-            path: path.to_owned(),
-            action: "open the log segment",
-            source,
-        })?;
+        let metadata = path
+            .metadata()
+            .map_err(|source| explain(path, "open the log segment", source))?;
         let (found, expected) = (metadata.len(), self.settings.segment_size_bytes);
         if found != expected {
             return Err(SegmentError::Size {
@@ -304,11 +258,7 @@ impl Worker {
             // An operator may remove these files.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             Err(source) => {
-                return Err(SegmentError::Io {
-                    path: kept.path,
-                    action: "rename the recycled log segment",
-                    source,
-                });
+                return Err(explain(&kept.path, "rename the recycled log segment", source).into());
             }
         }
         sync_directory(&self.settings.directory)?;
@@ -333,11 +283,7 @@ impl Worker {
         fill().map_err(|source| {
             // Frees the space, and leaves nothing for the next attempt.
             let _ = std::fs::remove_file(&unfinished);
-            SegmentError::Io {
-                path: path.to_owned(),
-                action: "make the log segment",
-                source,
-            }
+            explain(path, "make the log segment", source)
         })?;
         Ok(sync_directory(&self.settings.directory)?)
     }
@@ -401,6 +347,7 @@ fn check_room(file: &File, size_bytes: u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::datadir::directory::is_out_of_space;
     use crate::io::executor;
 
     const SIZE: u64 = 256 << 10;

@@ -3,8 +3,7 @@
 //! Reads files past the page cache, one segment in memory at a time. Blocks, so it runs on background threads or in a
 //! process without clients.
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use kontiki_engine::base::Index;
 use kontiki_engine::raft::Position;
@@ -16,25 +15,14 @@ use kontiki_engine::wal::{
 
 use crate::datadir::begun;
 use crate::datadir::directory::{DirectoryError, files_in};
-use crate::datadir::read::{ReadError, read_from_disk};
+use crate::datadir::read::{failed, read_from_disk};
 
 /// Reason why a log cannot be surveyed.
 #[derive(Debug, thiserror::Error)]
 pub enum SurveyError {
-    /// The directory cannot be listed.
+    /// The directory cannot be listed, or a file cannot be read.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// A file cannot be read.
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    /// The size of a file cannot be read.
-    #[error("{}: cannot read the size of the file: {source}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The kernel's error.
-        source: io::Error,
-    },
     /// A file is not a segment of this log.
     #[error(transparent)]
     Refused(Refusal),
@@ -149,10 +137,7 @@ pub fn segment_files(directory: &Path) -> Result<Vec<SegmentFile>, SurveyError> 
         };
         let size_bytes = path
             .metadata()
-            .map_err(|source| SurveyError::Io {
-                path: path.clone(),
-                source,
-            })?
+            .map_err(|source| failed(&path, "read the size of the file", source))?
             .len();
         files.push(SegmentFile {
             sequence,

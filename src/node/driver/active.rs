@@ -17,6 +17,26 @@ pub enum LogBytes {
     Opening(SegmentOpening),
 }
 
+impl LogBytes {
+    /// Returns the job that makes these bytes durable at their place in the segment.
+    #[must_use]
+    pub fn into_job(self) -> LogJob<LogBytes> {
+        let (tag, offset, also_at) = match &self {
+            LogBytes::Commit(commit) => (commit.sequence.0, commit.offset, None),
+            LogBytes::Opening(opening) => {
+                let [offset, copy] = opening.offsets;
+                (opening.sequence.0, offset, Some(copy))
+            }
+        };
+        LogJob::Commit {
+            tag,
+            offset,
+            also_at,
+            bytes: self,
+        }
+    }
+}
+
 impl AsRef<[u8]> for LogBytes {
     fn as_ref(&self) -> &[u8] {
         match self {

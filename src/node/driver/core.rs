@@ -19,7 +19,7 @@ use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{
-    Answer, CheckpointEffect, ClientRequest, Effects, EndReason, Event, LogEffect, Notice, Refusal,
+    Answer, ClientRequest, Effects, EndReason, Event, LogEffect, Notice, Refusal,
 };
 use kontiki_engine::shard::feed::{Batch, Feed};
 use kontiki_engine::wal::{self, SegmentSequence};
@@ -536,7 +536,7 @@ impl Turns {
         if let Some(size_bytes) = self.reserve.next_request(needed, now)
             && let Err(error) = self.core.checkpoints.reserve(size_bytes)
         {
-            fatal(format_args!("{error}"));
+            fatal(error);
         }
         if let Some(has_room) = self.reserve.changed_room(needed) {
             self.hand_in(Event::CheckpointRoom(has_room), now, steps);
@@ -570,36 +570,19 @@ impl Turns {
     fn perform(&mut self) {
         for effect in std::mem::take(&mut self.effects.log) {
             match effect {
-                LogEffect::Commit(commit) => {
-                    let (tag, offset) = (commit.sequence.0, commit.offset);
-                    let bytes = LogBytes::Commit(commit);
-                    self.submit(LogJob::Commit {
-                        tag,
-                        offset,
-                        also_at: None,
-                        bytes,
-                    });
-                }
+                LogEffect::Commit(commit) => self.submit(LogBytes::Commit(commit).into_job()),
                 LogEffect::OpenSegment(opening) => {
                     let spare = self
                         .spare
                         .take()
                         .expect("the shard opens prepared segments only");
                     self.submit(LogJob::Open(spare));
-                    let [offset, copy] = opening.offsets;
-                    let tag = opening.sequence.0;
-                    let bytes = LogBytes::Opening(opening);
-                    self.submit(LogJob::Commit {
-                        tag,
-                        offset,
-                        also_at: Some(copy),
-                        bytes,
-                    });
+                    self.submit(LogBytes::Opening(opening).into_job());
                 }
                 LogEffect::PrepareSegment(sequence) => {
                     let path = self.core.log_directory.join(sequence.file_name());
-                    if self.core.disk.prepare(sequence.0, path).is_err() {
-                        fatal("the disk thread has ended");
+                    if let Err(error) = self.core.disk.prepare(sequence.0, path) {
+                        fatal(error);
                     }
                 }
                 LogEffect::Recycle(sequence) => {
@@ -609,18 +592,8 @@ impl Turns {
             }
         }
         for effect in std::mem::take(&mut self.effects.checkpoint) {
-            let thread = &self.core.checkpoints;
-            let taken = match effect {
-                CheckpointEffect::Begin(id) => thread.begin(id),
-                CheckpointEffect::Block(block) => thread.write(block),
-                CheckpointEffect::Finish(id, source) => thread.finish(id, source),
-                CheckpointEffect::Settle(id) => thread.settle(id),
-                CheckpointEffect::RemoveBefore(index) => thread.remove_before(index),
-                CheckpointEffect::Read(read) => thread.read(read),
-                CheckpointEffect::Free(state) => thread.free(state),
-            };
-            if let Err(error) = taken {
-                fatal(format_args!("{error}"));
+            if let Err(error) = self.core.checkpoints.perform(effect) {
+                fatal(error);
             }
         }
         for notice in self.effects.notices.drain(..) {

@@ -61,7 +61,7 @@ pub enum PeerEvent {
         /// The message.
         message: PeerMessage,
     },
-    /// The connection was closed: messages in flight are lost.
+    /// The connection was closed: messages in flight are lost. Reported once, until the next message of the member.
     Disconnected(MemberId),
 }
 

@@ -27,10 +27,10 @@ use kontiki_engine::wal::{
 
 use crate::datadir::begun;
 use crate::datadir::checkpoint::{Loaded, Unusable, load_newest};
-use crate::datadir::cut::{CutError, cut_log, record_cut, remove_checkpoints, was_ever_cut};
+use crate::datadir::cut::{cut_log, record_cut, remove_checkpoints, was_ever_cut};
 use crate::datadir::directory::DirectoryError;
 use crate::datadir::known::{self, KnownError};
-use crate::datadir::read::{ReadError, read_from_disk, sync_files};
+use crate::datadir::read::{failed, read_from_disk, sync_files};
 use crate::datadir::survey::{SurveyError, segment_files, survey};
 use crate::io::background::{run_background, spawn_background};
 use crate::io::clock::Clock;
@@ -61,20 +61,9 @@ pub struct RecoveredLog {
 /// Reason why a log cannot be continued.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    /// The directory cannot be listed.
+    /// A file or a directory cannot be read, repaired, cut or synced.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// A file cannot be read or synced.
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    /// A file cannot be repaired.
-    #[error("{}: {source}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The kernel's error.
-        source: io::Error,
-    },
     /// A file is not a segment of this log.
     #[error("{}: {source}", directory.display())]
     Refused {
@@ -111,9 +100,6 @@ pub enum RecoveryError {
     /// A damaged log could not be surveyed.
     #[error(transparent)]
     Survey(#[from] SurveyError),
-    /// A damaged log could not be cut.
-    #[error(transparent)]
-    Cut(#[from] CutError),
     /// The file about known members could not be stored before a cut.
     #[error(transparent)]
     Known(#[from] KnownError),
@@ -165,7 +151,7 @@ impl Turns<'_> {
 
 /// Messages of the thread that reads and checks a segment.
 enum Walk {
-    Unreadable(ReadError),
+    Unreadable(DirectoryError),
     Found(Vec<Piece>),
     Done {
         recovery: Box<Recovery>,
@@ -586,7 +572,8 @@ async fn repair(
     }
     on_thread(move || {
         for path in to_remove {
-            std::fs::remove_file(&path).map_err(|source| RecoveryError::Io { path, source })?;
+            std::fs::remove_file(&path)
+                .map_err(|source| failed(&path, "remove the file", source))?;
         }
         let write = |(path, offset, page): (PathBuf, u64, Vec<u8>)| {
             File::options()
@@ -596,7 +583,7 @@ async fn repair(
                     file.write_all_at(&page, offset)
                         .and_then(|()| file.sync_data())
                 })
-                .map_err(|source| RecoveryError::Io { path, source })
+                .map_err(|source| failed(&path, "repair the file", source).into())
         };
         pages.into_iter().try_for_each(write)
     })

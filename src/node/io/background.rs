@@ -8,6 +8,7 @@ use std::io;
 use std::sync::OnceLock;
 use std::thread::{Builder, JoinHandle};
 
+use crossbeam::channel::{Receiver, Sender, bounded};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::mailbox::mailbox;
@@ -63,6 +64,50 @@ pub async fn run_background<T: Send + 'static>(
     })?;
     let result = receiver.receive().await;
     Ok(result.expect("the thread reports before it ends"))
+}
+
+/// Background thread with a bounded queue of requests. Dropping it ends the thread after the queued requests.
+#[derive(Debug)]
+pub(crate) struct RequestThread<R> {
+    name: &'static str,
+    requests: Option<Sender<R>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// A request was not queued for the thread with this name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the {0} thread has exited, or its queue is full")]
+pub struct NotTaken(&'static str);
+
+impl<R: Send + 'static> RequestThread<R> {
+    pub(crate) fn start(
+        name: &'static str,
+        requests_max: usize,
+        serve: impl FnOnce(&Receiver<R>) + Send + 'static,
+    ) -> io::Result<RequestThread<R>> {
+        let (requests, received) = bounded(requests_max);
+        Ok(RequestThread {
+            name,
+            requests: Some(requests),
+            thread: Some(spawn_background(name, move || serve(&received))?),
+        })
+    }
+
+    pub(crate) fn request(&self, request: R) -> Result<(), NotTaken> {
+        let requests = self.requests.as_ref().expect("open until dropped");
+        requests.try_send(request).map_err(|_| NotTaken(self.name))
+    }
+}
+
+impl<R> Drop for RequestThread<R> {
+    fn drop(&mut self) {
+        // The thread ends when its sender is dropped.
+        self.requests = None;
+        if let Some(thread) = self.thread.take() {
+            // The panic hook has reported a panic of the thread.
+            let _ = thread.join();
+        }
+    }
 }
 
 /// Returns the CPUs of `allowed` without those of `own`, or all of them if none is left.

@@ -6,7 +6,6 @@
 //! between. They must not yield in a busy loop: a task that is always ready keeps the core from submitting I/O.
 
 use std::cell::OnceCell;
-use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -209,29 +208,18 @@ pub fn run<T>(future: impl Future<Output = T>) -> Result<T, ExecutorError> {
 pub(super) const IO_MEMORY_BYTES: usize = 256 << 10;
 
 /// An executor could not be built.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("cannot create an io_uring executor: {0}")]
 pub struct ExecutorError(pub(super) String);
-
-impl fmt::Display for ExecutorError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cannot build an io_uring executor: {}", self.0)
-    }
-}
-
-impl std::error::Error for ExecutorError {}
 
 /// A sleep that its owner polls by hand.
 pub(crate) type Timer = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Returns whether the timer has fired, and removes it then.
 pub(crate) fn poll_timer(timer: &mut Option<Timer>, cx: &mut Context<'_>) -> bool {
-    let fired = timer
-        .as_mut()
-        .is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
-    if fired {
-        *timer = None;
-    }
-    fired
+    timer
+        .take_if(|timer| timer.as_mut().poll(cx).is_ready())
+        .is_some()
 }
 
 #[cfg(test)]

@@ -8,7 +8,16 @@ use std::io::{self, Read};
 /// # Errors
 /// The kernel has no random source.
 pub fn random_u64() -> io::Result<u64> {
-    let mut bytes = [0; 8];
+    random_bytes().map(u64::from_ne_bytes)
+}
+
+/// Does the same with sixteen bytes, for an incarnation.
+pub fn random_u128() -> io::Result<u128> {
+    random_bytes().map(u128::from_ne_bytes)
+}
+
+fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(u64::from_ne_bytes(bytes))
+    Ok(bytes)
 }

@@ -12,8 +12,8 @@ use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::raft::Position;
 use kontiki_engine::shard::event::KnownMembers;
 use kontiki_engine::wal::{
-    Appender, Commit, CommitStep, Geometry, LogIdentity, Outcome, PreparedSegment, Recovery,
-    Replayed, SegmentFile, SegmentOpening, SegmentSequence,
+    Appender, CommitStep, Geometry, LogIdentity, Outcome, PreparedSegment, Recovery, Replayed,
+    SegmentFile, SegmentSequence,
 };
 use kontiki_node::datadir::directory::files_in;
 use kontiki_node::datadir::log::{LogDone, LogJob, LogWriter, WriteMode};
@@ -21,6 +21,7 @@ use kontiki_node::datadir::read::{read_from_disk, sync_files};
 use kontiki_node::datadir::segments::{DiskResponse, DiskSettings, DiskThread};
 use kontiki_node::datadir::survey::survey;
 use kontiki_node::datadir::{identity, workers};
+use kontiki_node::driver::active::LogBytes;
 use kontiki_node::driver::recovery::{self, GroupRecord, ShardPaths, Turns};
 use kontiki_node::io::clock::Clock;
 use kontiki_node::io::stats::CoreStats;
@@ -34,25 +35,10 @@ struct Value {
     bytes: Vec<u8>,
 }
 
-/// What the writer holds while it writes.
-enum Staged {
-    Commit(Commit),
-    Opening(SegmentOpening),
-}
-
-impl AsRef<[u8]> for Staged {
-    fn as_ref(&self) -> &[u8] {
-        match self {
-            Staged::Commit(commit) => commit.bytes(),
-            Staged::Opening(opening) => opening.page(),
-        }
-    }
-}
-
 /// A log with its files, as a shard's core drives it.
 struct Log {
     appender: Appender,
-    writer: LogWriter<Staged>,
+    writer: LogWriter<LogBytes>,
     disk: DiskThread,
     answers: mailbox::Receiver<DiskResponse>,
     directory: PathBuf,
@@ -134,7 +120,7 @@ impl Log {
         }
     }
 
-    async fn prepared(&mut self, sequence: SegmentSequence) -> LogJob<Staged> {
+    async fn prepared(&mut self, sequence: SegmentSequence) -> LogJob<LogBytes> {
         let path = self.directory.join(sequence.file_name());
         self.disk.prepare(sequence.0, path).expect("taken");
         match self.answers.receive().await {
@@ -157,12 +143,7 @@ impl Log {
             match self.appender.commit() {
                 CommitStep::Nothing => return,
                 CommitStep::Commit(commit) => {
-                    let job = LogJob::Commit {
-                        tag: commit.sequence.0,
-                        offset: commit.offset,
-                        also_at: None,
-                        bytes: Staged::Commit(commit),
-                    };
+                    let job = LogBytes::Commit(commit).into_job();
                     assert!(self.writer.submit(job).is_ok());
                 }
                 CommitStep::OpenSegment(sequence) => {
@@ -172,13 +153,7 @@ impl Log {
                         sequence,
                         salt: identity::random_u64().expect("random") | 1,
                     });
-                    let [offset, copy] = opening.offsets;
-                    let job = LogJob::Commit {
-                        tag: 0,
-                        offset,
-                        also_at: Some(copy),
-                        bytes: Staged::Opening(opening),
-                    };
+                    let job = LogBytes::Opening(opening).into_job();
                     assert!(self.writer.submit(job).is_ok());
                 }
             }
@@ -186,13 +161,13 @@ impl Log {
                 match self.writer.done().await {
                     LogDone::Opened { .. } => continue,
                     LogDone::Durable {
-                        bytes: Staged::Commit(commit),
+                        bytes: LogBytes::Commit(commit),
                         ..
                     } => {
                         self.appender.durable(commit);
                     }
                     LogDone::Durable {
-                        bytes: Staged::Opening(opening),
+                        bytes: LogBytes::Opening(opening),
                         ..
                     } => {
                         self.appender.segment_opened(opening);

@@ -41,6 +41,7 @@ pub use self::greet::Arrival;
 use self::hello::{Own, Path};
 use self::inbox::Inbox;
 use self::table::Table;
+pub use crate::driver::group::PeerEvent as TransportEvent;
 use crate::io::clock;
 use crate::io::executor::{Queue, Task, spawn_local};
 use crate::io::mailbox::{Receiver, Sender};
@@ -109,25 +110,6 @@ impl TransportConfig {
             received_bytes_max: PEER_RECEIVED_BYTES_MAX,
         }
     }
-}
-
-/// Event for the shard.
-#[derive(Debug)]
-pub enum TransportEvent {
-    /// A message of a member.
-    Received {
-        /// Sender.
-        from: MemberId,
-        /// Incarnation of the sender's data directory.
-        incarnation: Incarnation,
-        /// Highest feature level that the sender's build knows.
-        level: FeatureLevel,
-        /// The message.
-        message: PeerMessage,
-    },
-    /// The connection to a member ended, and messages on their way are lost. Reported once, until the next message of
-    /// the member.
-    Disconnected(MemberId),
 }
 
 /// Counters since the start.
