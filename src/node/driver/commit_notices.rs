@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_engine::base::{Instant, MemberId};
-use kontiki_engine::raft::{Append, Body};
+use kontiki_engine::raft::Body;
 use kontiki_engine::shard::event::PeerMessage;
 
 /// Longest delay of a notice, and so of the watches and serializable reads of its follower.
@@ -41,7 +41,7 @@ impl CommitNotices {
         message: PeerMessage,
         now: Instant,
     ) -> Option<PeerMessage> {
-        let Some(append) = append_of(&message) else {
+        let Some(Body::Append(append)) = body_of(&message) else {
             return Some(message);
         };
         let follower = self.followers.entry(to).or_default();
@@ -111,27 +111,26 @@ impl Follower {
     }
 }
 
-pub(super) fn append_of(message: &PeerMessage) -> Option<&Append> {
-    if let PeerMessage::Raft { message, .. } = message
-        && let Body::Append(append) = &message.body
-    {
-        Some(append)
-    } else {
-        None
+pub(super) fn body_of(message: &PeerMessage) -> Option<&Body> {
+    match message {
+        PeerMessage::Raft { message, .. } => Some(&message.body),
+        _ => None,
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use kontiki_engine::base::{Incarnation, Index, Term};
-    use kontiki_engine::raft::{Entries, Message, Position, ReadContext, Standing, TermRun};
+    use kontiki_engine::raft::{
+        Append, Entries, Message, Position, ReadContext, Standing, TermRun,
+    };
 
     use super::*;
 
     const TO: MemberId = MemberId(2);
     const NOW: Instant = Instant(1);
 
-    fn raft(body: Body) -> PeerMessage {
+    pub(crate) fn raft(body: Body) -> PeerMessage {
         PeerMessage::Raft {
             message: Message {
                 term: Term(1),

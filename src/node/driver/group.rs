@@ -24,7 +24,7 @@ use super::spare_followers::SpareFollowers;
 use crate::datadir::known::{self, KnownError};
 use crate::io::background::spawn_background;
 use crate::io::clock::Clock;
-use crate::io::executor::{Timer, sleep};
+use crate::io::executor::{Timer, poll_timer, sleep};
 use crate::io::fatal::fatal;
 use crate::io::mailbox::{Receiver, Sender, mailbox};
 
@@ -134,23 +134,15 @@ impl Group {
         while let Poll::Ready(read) = self.log_reads.poll_done(cx) {
             self.reads.push_back(read);
         }
-        let due = self
-            .held_due
-            .take_if(|timer| timer.as_mut().poll(cx).is_ready());
-        due.is_some()
+        poll_timer(&mut self.held_due, cx)
             || !(self.events.is_empty() && self.stored_events.is_empty() && self.reads.is_empty())
     }
 
     /// Returns whether the shard's deadline has passed.
     pub(super) fn poll_deadline(&mut self, cx: &mut Context<'_>) -> bool {
-        let due = self
-            .deadline
-            .as_mut()
-            .is_some_and(|(_, timer)| timer.as_mut().poll(cx).is_ready());
-        if due {
-            self.deadline = None;
-        }
-        due
+        self.deadline
+            .take_if(|(_, timer)| timer.as_mut().poll(cx).is_ready())
+            .is_some()
     }
 
     pub(super) fn event_count(&self) -> usize {

@@ -19,36 +19,7 @@ use kontiki_engine::shard::event::{Answer, ClientRequest, Ticket};
 use kontiki_engine::shard::feed::Batch;
 use slab::Slab;
 
-/// Wakes a task of this core that waits for requests or other events.
-#[derive(Default)]
-pub struct Doorbell {
-    rung: Cell<bool>,
-    waiter: RefCell<Option<Waker>>,
-}
-
-impl Doorbell {
-    /// Wakes the task. Several rings before it runs count as one.
-    pub fn ring(&self) {
-        self.rung.set(true);
-        if let Some(waker) = self.waiter.borrow_mut().take() {
-            waker.wake();
-        }
-    }
-
-    /// Ready once after any number of rings since the last call. Only one task may wait.
-    pub fn poll_rung(&self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.rung.replace(false) {
-            return Poll::Ready(());
-        }
-        *self.waiter.borrow_mut() = Some(cx.waker().clone());
-        Poll::Pending
-    }
-
-    /// Waits for a ring.
-    pub async fn wait(&self) {
-        std::future::poll_fn(|cx| self.poll_rung(cx)).await;
-    }
-}
+pub use crate::io::doorbell::Doorbell;
 
 /// Requests of this core's connections that a shard has not taken yet.
 pub struct Outbound {

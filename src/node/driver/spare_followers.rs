@@ -10,6 +10,7 @@
 //! spare       1                   2..6
 //! ```
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ use kontiki_engine::base::limits::KIB;
 use kontiki_engine::base::{Index, Instant, MemberId};
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::event::PeerMessage;
+
+use super::commit_notices::body_of;
 
 /// Longest delay of an append, and so of the watches and serializable reads of a spare follower.
 const LAG_MAX: Duration = Duration::from_millis(5);
@@ -72,11 +75,7 @@ impl SpareFollowers {
         is_spare: impl FnOnce(&SpareFollowers) -> bool,
         mut send: impl FnMut(MemberId, PeerMessage),
     ) {
-        let body = match &message {
-            PeerMessage::Raft { message, .. } => Some(&message.body),
-            _ => None,
-        };
-        match body {
+        match body_of(&message) {
             // Heartbeats overtake appends anyway.
             Some(Body::Heartbeat(_)) => return send(to, message),
             Some(Body::Append(append)) if !append.probe => {
@@ -111,11 +110,12 @@ impl SpareFollowers {
     ) -> Option<Instant> {
         let has_committed = std::mem::replace(&mut self.commit, commit) != commit;
         let deadlines = self.followers.iter_mut().filter_map(|(&to, follower)| {
+            let is_needed = LazyCell::new(|| is_needed(to));
             if has_committed {
-                follower.was_spare = !is_needed(to);
+                follower.was_spare = !*is_needed;
             }
             let due = follower.due(commit)?;
-            if now < due && !is_needed(to) {
+            if now < due && !*is_needed {
                 return Some(due);
             }
             follower.send_batch(|held| send(to, held));
@@ -157,25 +157,14 @@ impl Follower {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_engine::base::{Incarnation, Term};
-    use kontiki_engine::raft::{Append, Entries, Message, Position, TermRun};
+    use kontiki_engine::base::Term;
+    use kontiki_engine::raft::{Append, Entries, Position, TermRun};
 
     use super::*;
-    use crate::driver::commit_notices::append_of;
+    use crate::driver::commit_notices::tests::raft;
 
     const TO: MemberId = MemberId(2);
     const NOW: Instant = Instant(1_000_000_000);
-
-    fn raft(body: Body) -> PeerMessage {
-        PeerMessage::Raft {
-            message: Message {
-                term: Term(1),
-                incarnation: Incarnation(1),
-                body,
-            },
-            records: Vec::new(),
-        }
-    }
 
     fn entry(index: u64, size_bytes: u64) -> PeerMessage {
         let term = Term(1);
@@ -195,7 +184,10 @@ mod tests {
 
     /// Returns the last index of an append, and zero for any other message.
     fn index_of(message: &PeerMessage) -> u64 {
-        append_of(message).map_or(0, |append| append.last().0)
+        match body_of(message) {
+            Some(Body::Append(append)) => append.last().0,
+            _ => 0,
+        }
     }
 
     /// Returns what leaves, by [`index_of`].

@@ -5,9 +5,8 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::Context;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
@@ -15,7 +14,8 @@ use kontiki_engine::base::limits::{HEARTBEAT_BUSY, HEARTBEAT_IDLE, TICK_MILLIS};
 use rustix::thread::gettid;
 
 use super::clock::Clock;
-use super::executor::{Timer, sleep};
+use super::doorbell::Doorbell;
+use super::executor::{Timer, poll_timer, sleep, timeout};
 use super::stats::CoreStats;
 
 /// Time by which periodic work may come early or late. Timers are late by it, so that a wake at the exact interval comes first.
@@ -24,8 +24,8 @@ const TICK: Duration = Duration::from_millis(TICK_MILLIS);
 const _: () = assert!(HEARTBEAT_IDLE.as_millis() > TICK.as_millis() + SLACK.as_millis());
 
 thread_local! {
-    /// Waker of this core's heartbeat, while it sleeps.
-    static SLEEPER: Cell<Option<Waker>> = const { Cell::new(None) };
+    /// Ends the sleep of this core's heartbeat early.
+    static DOORBELL: Doorbell = Doorbell::default();
     /// Earliest time of its next beat.
     static EARLIEST: Cell<Instant> = const { Cell::new(Instant(0)) };
 }
@@ -41,25 +41,15 @@ pub(super) async fn beat(stats: Arc<CoreStats>) {
             (TICK - SLACK, HEARTBEAT_IDLE)
         };
         EARLIEST.set(Clock::new().now() + earliest);
-        let mut timer = pin!(sleep(latest));
-        let mut has_slept = false;
-        poll_fn(|cx| {
-            if std::mem::replace(&mut has_slept, true) {
-                return Poll::Ready(());
-            }
-            SLEEPER.set(Some(cx.waker().clone()));
-            timer.as_mut().poll(cx)
-        })
-        .await;
+        let rung = poll_fn(|cx| DOORBELL.with(|doorbell| doorbell.poll_rung(cx)));
+        let _rung_or_due = timeout(latest, rung).await;
     }
 }
 
 /// Lets the heartbeat use the wake of the turn at `now`, if it is nearly due.
 pub(crate) fn share_wake(now: Instant) {
-    if EARLIEST.get() <= now
-        && let Some(heartbeat) = SLEEPER.take()
-    {
-        heartbeat.wake();
+    if EARLIEST.get() <= now {
+        DOORBELL.with(Doorbell::ring);
     }
 }
 
@@ -80,8 +70,7 @@ impl Tick {
 
     /// Returns whether the tick must not wait for another event any longer.
     pub(crate) fn poll_overdue(&mut self, cx: &mut Context<'_>) -> bool {
-        self.timer
-            .take_if(|timer| timer.as_mut().poll(cx).is_ready());
+        poll_timer(&mut self.timer, cx);
         self.timer.is_none()
     }
 
@@ -98,6 +87,8 @@ impl Tick {
 
 #[cfg(test)]
 mod tests {
+    use std::task::Poll;
+
     use super::*;
     use crate::io::executor::{Queue, run, spawn_local, yield_to_io};
 

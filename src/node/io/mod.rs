@@ -9,6 +9,7 @@
 pub mod background;
 pub mod clock;
 pub mod dns;
+pub mod doorbell;
 pub mod executor;
 pub mod fatal;
 pub(crate) mod heartbeat;
