@@ -40,7 +40,7 @@ pub enum LoggingError {
         source: io::Error,
     },
     /// The kernel refuses the handlers or their thread.
-    #[error("cannot watch the signals for the log level: {0}")]
+    #[error("cannot install the SIGUSR1 and SIGUSR2 handlers that change the log level: {0}")]
     Signals(io::Error),
     /// The process has a subscriber already.
     #[error("logging was started twice")]

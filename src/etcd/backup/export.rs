@@ -35,10 +35,10 @@ pub enum ExportError {
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
     /// A second look found something else.
-    #[error("the checkpoint has changed while it was read")]
+    #[error("the checkpoint changed while it was being read")]
     Changed,
     /// The receiver wants no more.
-    #[error("the receiver has gone")]
+    #[error("the receiver has disconnected")]
     Stopped,
 }
 

@@ -23,7 +23,7 @@ pub enum HashError {
     #[error("the revision has been compacted")]
     Compacted,
     /// The revision is above that of the checkpoint.
-    #[error("the revision is a future one")]
+    #[error("the revision is a future revision")]
     FutureRevision,
     /// The checkpoint cannot be read.
     #[error(transparent)]

@@ -31,7 +31,7 @@ pub enum ImportError {
     #[error(transparent)]
     File(#[from] FileError),
     /// A bucket is missing.
-    #[error("the file has no bucket \"{0}\", so it is no snapshot of etcd 3")]
+    #[error("the file has no bucket \"{0}\", so it is not an etcd 3 snapshot")]
     NoBucket(&'static str),
     /// A record is damaged.
     #[error("a record in the bucket \"{bucket}\" is damaged: {}", key.escape_ascii())]
@@ -42,11 +42,11 @@ pub enum ImportError {
         key: Vec<u8>,
     },
     /// The versions are not those of a store.
-    #[error("the history in the file is not whole: {0}")]
+    #[error("the key history in the file is inconsistent: {0}")]
     State(#[from] StateError),
     /// Users and roles exceed their limits.
     #[error(
-        "the snapshot has more users, roles or permissions than kontiki holds: see docs/operating/security.md"
+        "the snapshot has more users, roles or permissions than kontiki supports: see docs/operating/security.md"
     )]
     TooManyUsers,
 }

@@ -202,7 +202,7 @@ impl Worker {
         let wanted = size_bytes.max(self.size_bytes_min);
         let held = reserve::allocate(&self.unfinished(), wanted).unwrap_or_else(|error| {
             let directory = self.directory.display();
-            tracing::debug!(%error, "{directory}: cannot reserve room for a checkpoint");
+            tracing::debug!(%error, "{directory}: cannot reserve disk space for a checkpoint");
             // The disk is not full.
             wanted
         });
@@ -395,7 +395,7 @@ impl Unfinished {
             Ok(())
         } else {
             Err(io::Error::other(
-                "the disk returns other bytes than were written",
+                "read-back verification failed: the disk returned different data than was written",
             ))
         }
     }

@@ -63,7 +63,7 @@ pub fn set_aside(log_directory: &Path, checkpoints: &Path) -> Result<(), KnownEr
         sync_directory(&aside)?;
         sync_directory(directory)?;
         tracing::warn!(
-            "{}: holds the state that had diverged; remove it once the cause is known",
+            "{}: the diverged data was moved here; remove this directory once the cause is known",
             aside.display()
         );
     }

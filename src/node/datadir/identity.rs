@@ -72,7 +72,7 @@ pub struct FirstMember {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The text has another form, or its checksum is wrong.
-    #[error("{}: the identity file is damaged: {cause}; put a copy of this one file back (it never changes), and no other file", path.display())]
+    #[error("{}: the identity file is damaged: {cause}; restore only this file from a backup (it never changes)", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -89,8 +89,8 @@ pub enum IdentityError {
     },
     /// The log directory does not hold this member's log.
     #[error(
-        "{}: the log of this member is not here, and without it everything it acknowledged would be gone; \
-         did --wal-dir change, or is the disk with the log not mounted?",
+        "{}: the log of this member is missing, and starting without it would lose acknowledged writes; did --wal-dir \
+         change, or is the disk with the log not mounted?",
         path.display()
     )]
     LogMissing {
@@ -186,7 +186,7 @@ pub fn restore_from_copy(
     };
     if is_lost && is_own(&copy)? {
         tracing::warn!(
-            "{}: the file was damaged or gone, and is restored from {COPY}",
+            "{}: the file was damaged or missing; restoring it from {COPY}",
             file_path(directory).display()
         );
         store(directory, &copy)?;
@@ -235,7 +235,7 @@ pub fn check_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(),
         });
     }
     tracing::warn!(
-        "{}: the file was damaged or gone, and is written anew: the log beside it is this member's",
+        "{}: the file was damaged or missing; recreating it, because the log in this directory belongs to this member",
         path.display()
     );
     store_owner(log_directory, incarnation)

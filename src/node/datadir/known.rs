@@ -33,8 +33,8 @@ pub enum KnownError {
     /// The text has another form, or its checksum is wrong. Without the file, this member does not know which votes
     /// count, including its own.
     #[error(
-        "{}: the file about the other members is damaged: {cause}. A member of a cluster counts again once it has heard \
-         from all others; a lone member needs nothing of it",
+        "{}: the file of known members is damaged: {cause}. This member votes again once it has heard from all other \
+         members; a single-member cluster does not need the file",
         path.display()
     )]
     Damaged {
@@ -142,8 +142,9 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<KnownMembers, KnownError> {
             version,
         },
     })?;
-    let number =
-        |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("a number is not one"));
+    let number = |text: &str| {
+        u64::from_str_radix(text, 16).map_err(|_| damaged("a field is not a valid number"))
+    };
     let mut incarnations = BTreeMap::new();
     for (id, incarnation) in &line.incarnations {
         let incarnation = u128::from_str_radix(incarnation, 16)

@@ -263,7 +263,7 @@ impl OpenSegment {
                 Err(error) if is_out_of_space(&error) => {
                     if !is_full {
                         tracing::error!(
-                            "{}: the disk has no room to write the log, and this member waits for some: {error}",
+                            "{}: cannot write the log because the disk is full; retrying until space is freed: {error}",
                             self.path.display()
                         );
                     }
@@ -274,7 +274,10 @@ impl OpenSegment {
             }
         }
         if is_full {
-            tracing::info!("{}: the log is written again", self.path.display());
+            tracing::info!(
+                "{}: the disk has free space again; log writes have resumed",
+                self.path.display()
+            );
         }
     }
 }

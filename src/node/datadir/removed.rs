@@ -30,7 +30,7 @@ pub fn end(log_directory: &Path) -> ! {
     fatal_with(
         EXIT_CODE_REMOVED,
         format_args!(
-            "{}; to join again, it must be added anew (etcdctl member add) and start with an empty data directory",
+            "{}; to rejoin, add it again (etcdctl member add) and start with an empty data directory",
             EndReason::Removed
         ),
     )

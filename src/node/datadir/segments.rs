@@ -197,7 +197,7 @@ impl Worker {
             };
             if !told {
                 tracing::info!(
-                    "no room for another log segment, waiting for one that a checkpoint makes needless: {error}"
+                    "no disk space for a new log segment; waiting for a checkpoint to free an old one: {error}"
                 );
                 told = true;
                 if !self.answer(DiskResponse::OutOfSpace { sequence }) {
@@ -283,7 +283,7 @@ impl Worker {
         fill().map_err(|source| {
             // Frees the space, and leaves nothing for the next attempt.
             let _ = std::fs::remove_file(&unfinished);
-            explain(path, "make the log segment", source)
+            explain(path, "create the log segment", source)
         })?;
         Ok(sync_directory(&self.settings.directory)?)
     }
@@ -477,7 +477,7 @@ mod tests {
             executor::run(async move {
                 std::fs::write(path.join("1.wal"), "short").expect("written");
                 let (disk, mut answers) = start(&path);
-                for (file, expected) in [("1.wal", "5 bytes"), ("gone/2.wal", "cannot make")] {
+                for (file, expected) in [("1.wal", "5 bytes"), ("gone/2.wal", "cannot create")] {
                     disk.prepare(1, path.join(file)).expect("taken");
                     match answers.receive().await {
                         Some(DiskResponse::Failed { error, .. }) => {

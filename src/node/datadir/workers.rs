@@ -62,7 +62,10 @@ pub(super) fn raise_own_priority() {
 
 fn say(outcome: Result<(), Errno>) {
     match outcome {
-        Ok(()) => tracing::info!(nice = NICE, "the log is written at a better priority"),
+        Ok(()) => tracing::info!(
+            nice = NICE,
+            "raised the priority of the threads that write the log"
+        ),
         Err(error) => tracing::warn!(
             %error,
             "cannot raise the priority of the threads that write the log: syncs may wait behind other work on \

@@ -59,13 +59,13 @@ pub async fn open_active(
     match answers.receive().await {
         Some(DiskResponse::Ready(segment)) => {
             if writer.submit(LogJob::Open(segment)).is_err() {
-                return Err("the log's writer takes no jobs".to_owned());
+                return Err("the queue of the log writer is full".to_owned());
             }
             writer.done().await;
             Ok(())
         }
         Some(DiskResponse::OutOfSpace { .. }) => Err("the file system is full".to_owned()),
         Some(DiskResponse::Failed { error, .. }) => Err(error.to_string()),
-        None => Err("the disk thread has ended".to_owned()),
+        None => Err("the disk thread has exited".to_owned()),
     }
 }

@@ -42,7 +42,9 @@ impl Announcer {
     fn observe_confirmation(&mut self, shard: &Shard, now: Instant) {
         let Some(confirmation) = shard.raft().confirmation() else {
             if self.waiting.take().is_some() {
-                tracing::info!("enough members have confirmed this data directory: it may vote");
+                tracing::info!(
+                    "enough members have confirmed this data directory: this member can now vote"
+                );
             }
             return;
         };
@@ -62,7 +64,7 @@ impl Announcer {
         tracing::info!(
             confirmed,
             needed,
-            "this member votes after {} more members have confirmed its data directory: start the members {}",
+            "this member cannot vote until {} more members have confirmed its data directory: start the members {}",
             needed - confirmed,
             missing.join(", "),
         );
@@ -137,8 +139,8 @@ impl Announcer {
             tracing::warn!(
                 member_id = %missing.id,
                 peer_urls = missing.peer_urls.join(","),
-                "nothing can be written: this member was added with a vote and has not started, and without it there is \
-                 no majority; start it with an empty data directory, with the flags that `etcdctl member add` printed"
+                "no quorum, writes are blocked: a voting member was added and has not started; start it with an empty \
+                 data directory, with the flags that `etcdctl member add` printed"
             );
         }
     }
@@ -152,10 +154,10 @@ impl Announcer {
         let own = raft.id();
         match (leader, self.leader) {
             (Some(leader), _) if leader == own => {
-                tracing::info!(member_id = %own, term = term.0, "this member leads");
+                tracing::info!(member_id = %own, term = term.0, "became leader");
             }
             (Some(leader), None) => {
-                tracing::info!(member_id = %own, leader = %leader, term = term.0, "a leader is known");
+                tracing::info!(member_id = %own, leader = %leader, term = term.0, "found the leader");
             }
             (Some(leader), Some(before)) => tracing::info!(
                 member_id = %own, leader = %leader, before = %before, term = term.0, "the leader changed"
@@ -163,8 +165,8 @@ impl Announcer {
             (None, _) => tracing::warn!(
                 member_id = %own,
                 term = term.0,
-                "no leader: writes wait until the members have elected one. If this lasts, check that a majority of them \
-                 runs and that they reach each other"
+                "no leader: writes wait until one is elected. If this persists, check that a majority of the members \
+                 are running and can reach each other"
             ),
         }
         (self.leader, self.term) = (leader, term);

@@ -560,9 +560,7 @@ impl Turns {
             }
             DiskResponse::OutOfSpace { .. } => self.hand_in(Event::SegmentRefused, now, steps),
             DiskResponse::Failed { error, .. } => {
-                fatal(format_args!(
-                    "the log's next segment cannot be made: {error}"
-                ));
+                fatal(format_args!("cannot create the next log segment: {error}"));
             }
         }
     }

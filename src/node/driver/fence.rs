@@ -40,7 +40,8 @@ impl Fence {
         now: Instant,
     ) -> Fence {
         tracing::error!(
-            "{reason}. This member serves no more, and waits to see whether a majority follows that leader"
+            "{reason}. This member has stopped serving requests, and waits to see whether a majority follows that \
+             leader"
         );
         let span = TIMEOUTS * election_timeout + COMPARISON;
         Fence {
@@ -77,9 +78,11 @@ impl Fence {
             if now < self.ends {
                 return;
             }
-            "No majority follows that leader, so this member keeps its data. Stop that leader, start the other members, and then start it again"
+            "No majority follows that leader, so this member keeps its data. Stop that leader, start the other \
+             members, and then restart that leader"
         } else if diverged::is_repeated(log_directory) {
-            "This member has diverged before. Check its memory and its disk, and remove the directories set-aside to allow another rebuild"
+            "This member has diverged before. Check its memory and its disk, and remove the directories named \
+             set-aside to allow another rebuild"
         } else {
             diverged::mark(log_directory).unwrap_or_else(|error| fatal(error));
             "A majority follows that leader. Start this member again: it will set its data aside and be rebuilt"

@@ -74,9 +74,9 @@ pub enum RecoveryError {
     },
     /// Durable entries are lost, and this member is the only voter.
     #[error(
-        "{}: {damage}. This member is the only voter, so no other member can restore it: it stops. \
-         Start it on a backup of the whole directory, with the state of that time, or copy all that holds \
-         with: kontiki recover --salvage NEW_DIRECTORY. To give up what follows the damage: kontiki recover --accept-cut",
+        "{}: {damage}. This member is the only voter, so no other member can restore the data: exiting. Restore the \
+         whole directory from a backup (later writes are lost), or copy the intact data with: kontiki recover \
+         --salvage NEW_DIRECTORY. To discard everything after the damage: kontiki recover --accept-cut",
         directory.display()
     )]
     Corrupt {
@@ -87,8 +87,8 @@ pub enum RecoveryError {
     },
     /// The log is intact, and this version of the program cannot read an entry.
     #[error(
-        "{}: {damage}, so the disk has lost nothing. Start the version of the program that wrote it, or remove \
-         this member from the cluster and add it again with an empty directory",
+        "{}: {damage}, so this is not disk corruption. Start the version of Kontiki that wrote it, or remove this \
+         member from the cluster and add it again with an empty directory",
         directory.display()
     )]
     Unreadable {
@@ -105,9 +105,9 @@ pub enum RecoveryError {
     Known(#[from] KnownError),
     /// A checkpoint is damaged, and the log begins too late to replace it.
     #[error(
-        "{checkpoint}. The log cannot replace it: {reason}. This member is the only voter, so no other \
-         member can restore it: it stops. Start it on a backup of the whole directory, with the state of that \
-         time, or copy all that holds with: kontiki recover --salvage NEW_DIRECTORY"
+        "{checkpoint}. The log cannot replace it: {reason}. This member is the only voter, so no other member can \
+         restore the data: exiting. Restore the whole directory from a backup (later writes are lost), or copy the \
+         intact data with: kontiki recover --salvage NEW_DIRECTORY"
     )]
     CheckpointLost {
         /// The newest damaged checkpoint.
@@ -117,8 +117,8 @@ pub enum RecoveryError {
     },
     /// A checkpoint has a row that this version of the program does not know.
     #[error(
-        "{}: {source}, and the disk has lost nothing. Start the version of the program that wrote it, or remove \
-         this member from the cluster and add it again with an empty directory",
+        "{}: {source}; this is not disk corruption. Start the version of Kontiki that wrote it, or remove this member \
+         from the cluster and add it again with an empty directory",
         directory.display()
     )]
     CheckpointUnknown {
@@ -217,7 +217,9 @@ pub async fn recover(
         }
         cuts += 1;
         let what = loss.what;
-        tracing::error!("{what}. The log is cut there, and rebuilt from the other members");
+        tracing::error!(
+            "{what}. Truncating the log there, and rebuilding it from the other members"
+        );
         group.known.note_loss(&loss.found, loss.checkpoint);
         let (places, known) = (places.clone(), group.known.clone());
         on_thread(move || {
@@ -251,9 +253,9 @@ async fn settle_forgotten(
     // A log that was cut may end before other voters joined.
     if !is_only_voter || was_ever_cut(&places.log) {
         tracing::warn!(
-            "{}: this member votes once it has heard from every other voter. If one of them is gone for good and the rest \
-             cannot elect a leader, stop this member and run `kontiki recover --accept-cut`: then it counts as it is, \
-             though it may have forgotten a vote",
+            "{}: this member cannot vote until it has heard from every other voter. If one of them is permanently lost \
+             and the rest cannot elect a leader, stop this member and run `kontiki recover --accept-cut`: it then \
+             votes with the data it has, although it may have forgotten an earlier vote",
             places.log.display()
         );
         return Ok(known);
@@ -415,7 +417,7 @@ async fn attempt(
     }
     if let Some(damage) = recovered.covered {
         tracing::warn!(
-            "{}: {damage}. The checkpoint has all that was there, so nothing is lost",
+            "{}: {damage}. The checkpoint covers the damaged entries, so nothing is lost",
             directory.display()
         );
     }
@@ -456,7 +458,10 @@ async fn give_up_received(places: &ShardPaths, files: Vec<Unusable>) -> Result<(
     let directory = places.checkpoints.clone();
     let paths: Vec<PathBuf> = files.into_iter().map(|file| file.path).collect();
     for path in &paths {
-        tracing::warn!("{}: removed, the log does not need it", path.display());
+        tracing::warn!(
+            "{}: removing this damaged checkpoint; the log does not need it",
+            path.display()
+        );
     }
     on_thread(move || Ok(remove_checkpoints(&directory, &paths)?)).await
 }

@@ -70,8 +70,8 @@ pub async fn run(
             if let Some(finding) = finding.filter(|_| is_current) {
                 damaged += 1;
                 tracing::error!(
-                    "{}: {finding}. This member has the state in memory and writes it to a checkpoint, which replaces \
-                     this segment",
+                    "{}: {finding}. This member still has the state in memory, and writes a checkpoint that replaces \
+                     this segment. Check the disk",
                     directory.display()
                 );
             }
@@ -95,7 +95,7 @@ async fn check_checkpoint(directory: PathBuf) -> Option<Index> {
     run_background("scrub", move || damaged_checkpoint(&directory))
         .await
         .unwrap_or_else(|error| {
-            tracing::warn!("the checkpoint was not checked: cannot start a thread: {error}");
+            tracing::warn!("cannot verify the checkpoint: cannot start a thread: {error}");
             None
         })
 }
@@ -120,7 +120,7 @@ pub async fn check(
         Ok(Err(error)) => error.to_string(),
         Err(error) => format!("cannot start a thread: {error}"),
     };
-    tracing::warn!("a log segment was not checked: {reason}");
+    tracing::warn!("cannot verify a log segment: {reason}");
     None
 }
 

@@ -67,7 +67,7 @@ impl Resolver {
     }
 
     fn ask_any(&self, name: &str) -> io::Result<Targets> {
-        let mut failure = io::Error::other("there is no name server");
+        let mut failure = io::Error::other("no name server is configured");
         for server in self.servers.repeat(ATTEMPTS) {
             match ask(server, name) {
                 Ok(found) => return Ok(found),
@@ -94,7 +94,7 @@ fn ask(server: SocketAddr, name: &str) -> io::Result<Targets> {
     }
     let response = Packet::parse(&bytes).map_err(io::Error::other)?;
     if response.id() != query.id() || !response.has_flags(PacketFlag::RESPONSE) {
-        return Err(io::Error::other("the response is for another question"));
+        return Err(io::Error::other("the response does not match the query"));
     }
     if !matches!(response.rcode(), RCODE::NoError | RCODE::NameError) {
         return Err(io::Error::other(format!("{:?}", response.rcode())));

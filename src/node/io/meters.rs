@@ -53,14 +53,14 @@ impl Meters {
         let of_disk = |name, help| histogram(name, help, 0.001 / 16.0, 18);
         Meters {
             log_sync: of_disk("etcd_disk_wal_fsync_duration_seconds", "Time to make a commit durable."),
-            log_write: of_disk("etcd_disk_wal_write_duration_seconds", "The same as the time to sync: writes are synchronous."),
+            log_write: of_disk("etcd_disk_wal_write_duration_seconds", "Time to write a commit to the log. Equals the fsync time, because writes are synchronous."),
             log_bytes: gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log."),
             checkpoint: histogram("etcd_debugging_snap_save_total_duration_seconds", "Time to write a checkpoint.", 0.001, 18),
             checkpoint_sync: histogram("etcd_snap_fsync_duration_seconds", "Time to sync a checkpoint and read it back.", 0.001, 18),
             received_checkpoint: histogram("etcd_snap_db_save_total_duration_seconds", "Time to write a received checkpoint.", 0.1, 12),
-            received_checkpoint_sync: histogram("etcd_snap_db_fsync_duration_seconds", "Time to sync it and read it back.", 0.001, 18),
-            compaction_millis: histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Time to free history.", 100.0, 14),
-            last_compaction: gauge("etcd_debugging_mvcc_db_compaction_last", "End of the last compaction, since the Unix epoch."),
+            received_checkpoint_sync: histogram("etcd_snap_db_fsync_duration_seconds", "Time to sync a received checkpoint and read it back.", 0.001, 18),
+            compaction_millis: histogram("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Time that a compaction takes to free history.", 100.0, 14),
+            last_compaction: gauge("etcd_debugging_mvcc_db_compaction_last", "Unix time at which the last compaction finished."),
             sending: TransferMeters::new("send", "To"),
             receiving: TransferMeters::new("receive", "From"),
             round_trip: histograms("etcd_network_peer_round_trip_time_seconds", "Time from a heartbeat to its response.", 0.0001, "To"),
@@ -69,7 +69,7 @@ impl Meters {
             received_bytes: counters("etcd_network_peer_received_bytes_total", "Bytes received from a peer.", &["From"]),
             sent_failures: counters("etcd_network_peer_sent_failures_total", "Messages to a peer that were dropped.", &["To"]),
             received_failures: counters("etcd_network_peer_received_failures_total", "Connections from a peer that ended.", &["From"]),
-            disconnects: counters("etcd_network_disconnected_peers_total", "Times that a peer was lost.", pair),
+            disconnects: counters("etcd_network_disconnected_peers_total", "Disconnections from a peer.", pair),
             active: gauges("etcd_network_active_peers", "1 while a peer is connected.", pair),
         }
     }
@@ -81,9 +81,9 @@ impl TransferMeters {
         let name = |end| format!("etcd_network_snapshot_{direction}_{end}");
         TransferMeters {
             in_flight: gauges(&name("inflights_total"), "1 during the transfer of a checkpoint.", &[label]),
-            successes: counters(&name("success"), "Transfers that were completed.", &[label]),
-            failures: counters(&name("failures"), "Transfers that were given up.", &[label]),
-            seconds: histograms(&name("total_duration_seconds"), "Time of completed transfers.", 0.1, label),
+            successes: counters(&name("success"), "Checkpoint transfers that succeeded.", &[label]),
+            failures: counters(&name("failures"), "Checkpoint transfers that failed.", &[label]),
+            seconds: histograms(&name("total_duration_seconds"), "Duration of successful checkpoint transfers.", 0.1, label),
         }
     }
 }

@@ -65,8 +65,8 @@ static SIGBUS_TEXT_LENGTH: AtomicUsize = AtomicUsize::new(0);
 /// The kernel's error.
 pub fn install_sigbus_handler(log_directory: &Path) -> io::Result<()> {
     let text = format!(
-        "kontiki: fatal: SIGBUS: a mapped log file under {} could not be read or written: the disk failed, \
-         is full, or the file was truncated; nothing was acknowledged that was not durable\n",
+        "kontiki: fatal: SIGBUS: a mapped log file under {} could not be read or written: the disk failed, is full, or \
+         the file was truncated; all acknowledged writes had been synced\n",
         log_directory.display()
     );
     // Never freed: the handler may run until the process is gone.

@@ -139,7 +139,7 @@ fn bound_to_file(path: &str) -> io::Result<Socket> {
     let new = || Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None);
     if let Ok(found) = std::fs::symlink_metadata(path) {
         if !found.file_type().is_socket() {
-            return Err(io::Error::other("it exists and is no socket"));
+            return Err(io::Error::other("it exists and is not a socket"));
         }
         if new()?
             .connect(&address)
@@ -266,7 +266,8 @@ impl Listener {
                         tracing::warn!(
                             address = %self.local,
                             %error,
-                            "cannot accept connections, trying again; if descriptors have run out, raise LimitNOFILE"
+                            "cannot accept connections, trying again; if file descriptors have run out, raise \
+                             LimitNOFILE"
                         );
                         failing = true;
                     }

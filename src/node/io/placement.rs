@@ -44,7 +44,7 @@ pub enum PlacementError {
         allowed: Vec<usize>,
     },
     /// The CPU is named twice.
-    #[error("CPU {cpu} is named twice")]
+    #[error("CPU {cpu} is listed twice")]
     Twice {
         /// The CPU.
         cpu: usize,
@@ -342,7 +342,7 @@ mod tests {
         check(CoreRequest::Count(0), Err("at least one"));
         check(CoreRequest::List(vec![7, 2]), Ok(&[7, 2]));
         check(CoreRequest::List(vec![0]), Err("CPU 0 cannot be used"));
-        check(CoreRequest::List(vec![2, 2]), Err("CPU 2 is named twice"));
+        check(CoreRequest::List(vec![2, 2]), Err("CPU 2 is listed twice"));
         check(CoreRequest::List(vec![]), Err("at least one"));
     }
 

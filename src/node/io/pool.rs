@@ -25,7 +25,7 @@ pub struct Pool {
 
 /// The queue of a pool is full, or the kernel has refused its threads.
 #[derive(Debug, thiserror::Error)]
-#[error("too much work waits for the background threads")]
+#[error("the queue of the background threads is full")]
 pub struct PoolBusy;
 
 impl Pool {
@@ -67,7 +67,7 @@ impl Pool {
             });
             if let Err(error) = started {
                 tracing::error!(
-                    "cannot start a thread for {}: {error}; raise the limit of tasks and restart",
+                    "cannot start a thread for {}: {error}; raise the process limit (TasksMax, ulimit -u) and restart",
                     self.name
                 );
             }

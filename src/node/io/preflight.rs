@@ -140,7 +140,7 @@ fn refusal_cure(
         (Some(libc::EMFILE | libc::ENFILE), _) => {
             write!(
                 f,
-                "  no descriptor is left: LimitNOFILE=65536 / --ulimit nofile=65536"
+                "  out of file descriptors: LimitNOFILE=65536 / --ulimit nofile=65536"
             )
         }
         _ => write!(f, "  kernel {}", kernel_release()),

@@ -161,7 +161,9 @@ impl Notifier {
                     self.phase = Phase::Stopping;
                     self.notify(&[
                         NotifyState::Stopping,
-                        NotifyState::Status("Stopping: handing over leadership, ending calls"),
+                        NotifyState::Status(
+                            "Stopping: transferring leadership, finishing requests",
+                        ),
                     ]);
                 }
                 Ok(Event::Stopping) | Err(RecvTimeoutError::Timeout) => {}

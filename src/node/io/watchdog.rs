@@ -115,8 +115,8 @@ impl Watched {
         }
         if self.looks_without >= STUCK_LOOKS {
             fatal(format_args!(
-                "core {core} has stood still for {CORE_STUCK:?}: this member ends, so that another member can lead. Look for a \
-                 disk or a file system that does not respond"
+                "core {core} has stalled for {CORE_STUCK:?}: exiting, so that another member can become leader. Look \
+                 for a disk or a file system that does not respond"
             ));
         }
     }
@@ -185,8 +185,8 @@ impl fmt::Display for Report {
         } = self;
         let longest = longest.as_millis();
         match count {
-            1 => write!(f, "stood still for {longest} ms")?,
-            _ => write!(f, "stood still {count} times, for up to {longest} ms")?,
+            1 => write!(f, "stalled for {longest} ms")?,
+            _ => write!(f, "stalled {count} times, for up to {longest} ms")?,
         }
         f.write_str(", and requests waited. ")?;
         f.write_str(match by_other_work {

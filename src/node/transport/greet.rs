@@ -30,22 +30,22 @@ pub(super) enum GreetError {
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The peer closed the connection.
-    #[error("the connection was closed before a greeting")]
+    #[error("the connection was closed before the handshake")]
     Closed,
     /// The peer sends nothing.
-    #[error("no greeting within {:?}", .0.0)]
+    #[error("the handshake timed out after {:?}", .0.0)]
     Late(#[from] Elapsed),
     /// The bytes of the peer are no greeting.
     #[error(transparent)]
     Hello(#[from] HelloError),
     /// The peer sent more than a greeting before the reply.
-    #[error("it sent more than a greeting")]
+    #[error("it sent unexpected data during the handshake")]
     More,
     /// The peer refuses this member.
-    #[error("the peer refuses this member: {0}")]
+    #[error("the peer rejected this member: {0}")]
     RefusedByPeer(Refusal),
     /// This member refuses the peer.
-    #[error("refused: {0}")]
+    #[error("this member rejected the peer: {0}")]
     Refused(Refusal),
 }
 
@@ -228,7 +228,7 @@ async fn welcome(shared: Rc<Shared>, unknown: Unknown, accepted: Accepted) {
     drop(unknown);
     let (socket, hello) = match heard {
         Ok(Some(heard)) => heard,
-        Ok(None) => return tracing::info!(%address, "told a new member who belongs to the cluster"),
+        Ok(None) => return tracing::info!(%address, "sent the member list to a joining member"),
         Err((member, error)) => return complain(&shared, member, address, &error),
     };
     let shard = hello.from.shard;

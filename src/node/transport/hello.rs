@@ -118,7 +118,7 @@ pub(super) struct Reply {
 #[repr(u8)]
 pub(super) enum Refusal {
     /// The peer belongs to another cluster.
-    #[error("it belongs to another cluster")]
+    #[error("cluster ID mismatch: it belongs to another cluster")]
     OtherCluster = 1,
     /// The peer looks for another member at this address.
     #[error("another member listens at this address")]
@@ -130,16 +130,16 @@ pub(super) enum Refusal {
     #[error("it is not a member of this cluster")]
     Stranger = 4,
     /// The member id belongs to another data directory.
-    #[error("another data directory belongs to this member id")]
+    #[error("the member id is registered with another data directory")]
     OtherIncarnation = 5,
     /// This member has no such shard.
     #[error("there is no such shard")]
     OtherShard = 6,
     /// The sides have no protocol version in common.
-    #[error("no version of the protocol is spoken by both sides")]
+    #[error("no common peer protocol version")]
     NoCommonVersion = 7,
     /// Too many unknown members are connected.
-    #[error("there are too many connections of members that are not known")]
+    #[error("too many connections from unknown members")]
     TooMany = 8,
     /// The peer's build cannot read what the cluster writes by now.
     #[error(
@@ -147,7 +147,7 @@ pub(super) enum Refusal {
     )]
     OldBuild = 9,
     /// Reason of a later version. Never sent.
-    #[error("for a reason that this version does not know")]
+    #[error("the reason is unknown to this version")]
     Unknown = u8::MAX,
 }
 
@@ -172,7 +172,7 @@ pub(super) enum HelloError {
     #[error("it speaks {0}")]
     Foreign(Foreign),
     /// The checksum does not hold, or a field has no meaning.
-    #[error("its greeting is damaged")]
+    #[error("its handshake message is invalid")]
     Damaged,
 }
 
@@ -191,7 +191,7 @@ impl fmt::Display for Foreign {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Foreign::Http => {
-                f.write_str("HTTP: a client that takes this for a client port, or a member of etcd")
+                f.write_str("HTTP: a client that uses the peer port instead of the client port, or an etcd member")
             }
             Foreign::Tls => f.write_str("TLS"),
             Foreign::Bytes(bytes) => write!(f, "an unknown protocol, beginning with {bytes:02x?}"),

@@ -159,19 +159,18 @@ pub enum JoinError {
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The answer did not come in time.
-    #[error("no answer within {:?}", .0.0)]
+    #[error("no response within {:?}", .0.0)]
     Late(#[from] Elapsed),
     /// The peer closed the connection.
     #[error(
-        "the connection was closed: another program listens there, or a version of Kontiki that cannot tell who its \
-         members are"
+        "the connection was closed: another program listens there, or a Kontiki too old to support joining"
     )]
     Closed,
     /// The bytes are no answer.
-    #[error("the answer is not that of a member")]
+    #[error("the response is not a valid Kontiki member list")]
     Damaged,
     /// The peer has started and has no log yet.
-    #[error("the member there does not know the members of the cluster yet")]
+    #[error("the member at this URL does not have the member list yet")]
     Unknown,
 }
 

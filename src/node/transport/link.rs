@@ -46,14 +46,14 @@ pub(super) enum LinkError {
     Message(#[from] WireError),
     /// A frame is too long for a data directory that is not known yet.
     #[error(
-        "the peer sends a message of {length} bytes from a data directory that is not known yet"
+        "a message of {length} bytes exceeds the limit for a peer whose data directory is not registered yet"
     )]
     TooLong {
         /// Length in bytes.
         length: usize,
     },
     /// A frame has begun and makes no progress.
-    #[error("the peer sent part of a message, and the rest did not follow in time")]
+    #[error("timed out waiting for the rest of a message from the peer")]
     Stalled,
 }
 
@@ -216,7 +216,7 @@ impl Link {
                 break;
             };
             if let Err(error) = unsent.add(&message) {
-                tracing::error!(peer = %self.terms.peer, %error, "a message fits into no frame");
+                tracing::error!(peer = %self.terms.peer, %error, "dropped a message that cannot be encoded for the peer");
             }
         }
     }

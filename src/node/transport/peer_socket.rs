@@ -82,8 +82,9 @@ impl PeerSocket {
         if !url.is_secure() {
             return PeerSocket::new(socket);
         }
-        let tls =
-            tls.ok_or_else(|| io::Error::other("https needs TLS on the peer port here, too"))?;
+        let tls = tls.ok_or_else(|| {
+            io::Error::other("the peer URL uses https, but this member has no peer TLS configured")
+        })?;
         let stream = tls.connect(url.host(), stream_of(&socket)?).await?;
         PeerSocket::relayed(stream)
     }

@@ -29,7 +29,7 @@ fn first_member_waits() {
     let first = Server::start(&group.options[0]).expect("ready without a leader");
     wait_for_text(
         &group.options[0].log,
-        "this member votes after 2 more members have confirmed",
+        "this member cannot vote until 2 more members have confirmed",
     );
     group.servers[0] = Some(first);
     block_on(async {

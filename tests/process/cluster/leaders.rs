@@ -243,7 +243,7 @@ fn leader_hands_over() {
         assert_eq!(later, term + 1, "one election was enough");
         let said = group.log(leader)[before..].to_owned();
         assert!(
-            said.contains("a leader is known") || said.contains("the leader changed"),
+            said.contains("found the leader") || said.contains("the leader changed"),
             "it did not see a successor:\n{said}"
         );
         assert!(said.contains("dropped_messages"), "{said}");

@@ -148,7 +148,7 @@ fn from_one_to_three() {
     let writers = Writers::start(&group);
     writers.wait_for_more(PUTS);
     group.add("m2", false).expect("added");
-    wait_for_text(&group.options[0].log, "nothing can be written");
+    wait_for_text(&group.options[0].log, "no quorum, writes are blocked");
     // What was answered holds after a crash: the new member is still known.
     group.kill(0);
     let restarted = Server::start(&group.options[0]).expect("ready without a leader");

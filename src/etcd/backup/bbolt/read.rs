@@ -34,7 +34,7 @@ pub enum FileError {
     #[error("the file is not an etcd database, or its beginning is damaged")]
     NotOne,
     /// The file is shorter than it says.
-    #[error("the file is cut off: it has {size_bytes} bytes of {expected_bytes}")]
+    #[error("the file is truncated: it has {size_bytes} bytes of {expected_bytes}")]
     Cut {
         /// Size of the file.
         size_bytes: u64,
@@ -145,7 +145,7 @@ impl<'a, R: ReadAt + ?Sized> File<'a, R> {
         }
         let mut show = |item: Item<'_>| {
             if item.is_bucket {
-                return Err(damaged("a bucket inside another one").into());
+                return Err(damaged("unexpected nested bucket").into());
             }
             each(item.key, item.value)
         };
@@ -155,7 +155,7 @@ impl<'a, R: ReadAt + ?Sized> File<'a, R> {
                 let is_leaf =
                     page.len() >= PAGE_HEADER_BYTES && u16_at(page, PAGE_KIND_OFFSET) == KIND_LEAF;
                 if !is_leaf {
-                    return Err(damaged("a small bucket is no leaf").into());
+                    return Err(damaged("an inline bucket is not a leaf").into());
                 }
                 let mut walk = Walk::new(0, &mut show);
                 walk.leaf(self.root, page)?;
@@ -194,11 +194,12 @@ impl<'a, R: ReadAt + ?Sized> File<'a, R> {
             return walk.leaf(number, &page);
         }
         for at in 0..u16_at(&page, PAGE_COUNT_OFFSET) {
-            let element = element(&page, at).ok_or(damaged("an element beyond its end"))?;
+            let element =
+                element(&page, at).ok_or(damaged("an element extends past the end of the page"))?;
             let position = size_at(element, BRANCH_POSITION_OFFSET);
             let end = position.saturating_add(size_at(element, BRANCH_KEY_BYTES_OFFSET));
             if element.get(position..end).is_none_or(<[u8]>::is_empty) {
-                return Err(damaged("a key beyond its end").into());
+                return Err(damaged("a key extends past the end of the page").into());
             }
             let child = u64_at(element, BRANCH_PAGE_OFFSET);
             self.walk_page(child, depth + 1, walk)?;
@@ -219,7 +220,7 @@ impl<'a, R: ReadAt + ?Sized> File<'a, R> {
         let mut header = [0; PAGE_HEADER_BYTES];
         self.source.read_at(offset, &mut header)?;
         if u64_at(&header, PAGE_NUMBER_OFFSET) != number {
-            return Err(damaged("it has another number"));
+            return Err(damaged("page number mismatch"));
         }
         let bytes_max = match u16_at(&header, PAGE_KIND_OFFSET) {
             KIND_LEAF => BBOLT_LEAF_BYTES_MAX,
@@ -255,12 +256,13 @@ impl<'w, E: From<FileError>> Walk<'w, E> {
         };
         let mut last_key = self.last_key.as_deref();
         for at in 0..u16_at(page, PAGE_COUNT_OFFSET) {
-            let element = element(page, at).ok_or(damaged("an element beyond its end"))?;
+            let element =
+                element(page, at).ok_or(damaged("an element extends past the end of the page"))?;
             let begin = size_at(element, LEAF_POSITION_OFFSET);
             let middle = begin.saturating_add(size_at(element, LEAF_KEY_BYTES_OFFSET));
             let end = middle.saturating_add(size_at(element, LEAF_VALUE_BYTES_OFFSET));
             let parts = element.get(begin..middle).zip(element.get(middle..end));
-            let (key, value) = parts.ok_or(damaged("a value beyond its end"))?;
+            let (key, value) = parts.ok_or(damaged("a value extends past the end of the page"))?;
             if key.is_empty() || last_key.is_some_and(|last| last >= key) {
                 return Err(damaged("its keys are out of order").into());
             }

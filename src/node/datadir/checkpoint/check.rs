@@ -57,17 +57,15 @@ pub fn damaged_checkpoint(directory: &Path) -> Option<Index> {
         Ok(true) => None,
         Ok(false) => {
             tracing::error!(
-                "{}: the checkpoint is damaged. This member has the state in memory and writes it anew",
+                "{}: the checkpoint is damaged. This member still has the state in memory, and writes a new \
+                 checkpoint. Check the disk",
                 path.display()
             );
             Some(index)
         }
         // Errors are no sign of damage, or the next pass finds them again.
         Err(error) => {
-            tracing::warn!(
-                "{}: the checkpoint was not checked: {error}",
-                path.display()
-            );
+            tracing::warn!("{}: cannot verify the checkpoint: {error}", path.display());
             None
         }
     }

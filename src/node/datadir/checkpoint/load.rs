@@ -36,7 +36,7 @@ pub enum FileError {
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
     /// The content has another index than the name.
-    #[error("it is the checkpoint of index {found}, under another's name")]
+    #[error("the file name does not match its contents, the checkpoint at index {found}")]
     Renamed {
         /// Index of the content.
         found: Index,

@@ -73,19 +73,19 @@ struct Forwarded {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The version is not the one of the greeting.
-    #[error("a frame of protocol version {0} on a connection of another one")]
+    #[error("the frame's protocol version {0} does not match the connection's")]
     Version(u8),
     /// The shard is not the one of the connection.
-    #[error("a frame of shard {0} on a connection of another one")]
+    #[error("the frame's shard {0} does not match the connection's")]
     Shard(ShardId),
     /// This version has no such kind.
-    #[error("frames of kind {0} are not known")]
+    #[error("unknown frame kind {0}")]
     Kind(u8),
     /// The structure of the archive is invalid.
     #[error(transparent)]
     Archive(#[from] AccessError),
     /// The bytes after the archive are not what the message names.
-    #[error("a message of {expected} records came with other bytes than those")]
+    #[error("the payload does not match the {expected} records that the message announces")]
     Attachment {
         /// Records that the message names.
         expected: u64,
@@ -94,10 +94,10 @@ pub enum WireError {
     #[error(transparent)]
     Record(#[from] RecordError),
     /// A block of a checkpoint has too few or too many bytes.
-    #[error("a block of a checkpoint with {0} bytes")]
+    #[error("invalid checkpoint block size of {0} bytes")]
     BlockSize(usize),
     /// No member forwards a request of this kind.
-    #[error("a forwarded request of a kind that no member forwards")]
+    #[error("this kind of request cannot be forwarded")]
     NotForwarded,
     /// No member forwards this path or message.
     #[error(transparent)]
@@ -109,7 +109,7 @@ pub enum WireError {
     #[error("an append with an empty run of entries")]
     EmptyRun,
     /// A term, an index or a count is higher than any can be.
-    #[error("a term, an index or a count of {0}, which nothing can have reached")]
+    #[error("term, index or count {0} is out of range")]
     Number(u64),
 }
 

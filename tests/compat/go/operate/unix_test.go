@@ -40,7 +40,7 @@ func TestUnixSockets(t *testing.T) {
 	m.Kill(t)
 	m.Restart(t)
 
-	for file, want := range map[string]string{plain: "already in use", own.KeyFile: "is no socket"} {
+	for file, want := range map[string]string{plain: "already in use", own.KeyFile: "is not a socket"} {
 		out, err := output(t, m.Kind.Binary, "--data-dir", t.TempDir(), "--listen-peer-urls=http://127.0.0.1:0",
 			"--listen-client-urls=unix://"+file, "--advertise-client-urls=unix://"+file)
 		if err == nil || !strings.Contains(out, want) {

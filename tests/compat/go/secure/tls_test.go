@@ -216,7 +216,7 @@ func TestSelfSigned(t *testing.T) {
 	m.AwaitLog(t, "as if it were a peer port", func() { send(m.Address, nil, joinQuestion) })
 	peer := strings.TrimPrefix(members[1].PeerURL, "https://")
 	members[1].AwaitLog(t, "plain text where TLS is needed", func() { send(peer, nil, joinQuestion) })
-	members[1].AwaitLog(t, "takes this for a client port", func() { send(peer, &tls.Config{InsecureSkipVerify: true}, request) })
+	members[1].AwaitLog(t, "uses the peer port instead of the client port", func() { send(peer, &tls.Config{InsecureSkipVerify: true}, request) })
 }
 
 // TestLocalCluster: the etcdctl command that `local-cluster --tls` prints shows three members with https.
