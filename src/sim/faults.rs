@@ -355,13 +355,7 @@ impl Cluster {
 
     /// Damages a block at rest. The next start, which follows soon, notices it.
     fn spoil(&mut self, number: usize) -> bool {
-        let damages = [
-            Damage::Flip,
-            Damage::Zero,
-            Damage::Lost,
-            Damage::Misdirected,
-        ];
-        let damage = damages[self.dice.place(damages.len())];
+        let damage = Damage::ALL[self.dice.place(Damage::ALL.len())];
         let before = vouched_before(&self.members[number], self.now);
         if !self.may_spoil(number) {
             return false;
@@ -436,13 +430,7 @@ impl Cluster {
 
     /// Damages a checkpoint's file. The member notices when it sends the file, or at its next start.
     fn spoil_checkpoint(&mut self, number: usize) -> bool {
-        let damages = [
-            Damage::Flip,
-            Damage::Zero,
-            Damage::Lost,
-            Damage::Misdirected,
-        ];
-        let damage = damages[self.dice.place(damages.len())];
+        let damage = Damage::ALL[self.dice.place(Damage::ALL.len())];
         let possible = self.may_spoil(number) && self.members[number].process.is_some();
         let disk = &mut self.members[number].disk;
         if !possible || !disk.spoil_checkpoint(damage, &mut self.dice) {

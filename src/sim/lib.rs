@@ -1,6 +1,6 @@
 //! The simulator: a whole cluster, its clients, network, disks and clocks, on one thread and from one seed.
 //!
-//! Like the runtime, it drives shards: the same product code in a world as hostile as the product promises to survive.
+//! Like the node, it drives shards: the same product code in a world as hostile as the product promises to survive.
 //! A run is a function of its [`Options`]: no clock, no thread, no randomness but the seed's. The simulator never
 //! changes what a shard does; it only decides what happens to it.
 //!

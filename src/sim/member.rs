@@ -1,6 +1,6 @@
 //! One member: its disk, its clock, and its process while it runs.
 //!
-//! A start does what the runtime does, on bytes in memory. The product's own recovery reads the files and its replay
+//! A start does what the node does, on bytes in memory. The product's own recovery reads the files and its replay
 //! applies them. Repairs that recovery asks for are made, and everything is synced before anything counts as durable.
 
 use std::collections::{BTreeSet, VecDeque};

@@ -1,4 +1,4 @@
-//! Reading of a disk at a start: the product's own recovery of bytes, in the runtime's order.
+//! Reading of a disk at a start: the product's own recovery of bytes, in the node's order.
 //!
 //! The newest sound checkpoint comes first, then the log behind it. With a damaged checkpoint, an older one or none is
 //! enough if the log reaches back that far; otherwise durable data is gone. This module changes nothing: the member

@@ -165,7 +165,7 @@ impl Client {
 }
 
 impl Hub {
-    /// Begins a turn of the shard, as the runtime does.
+    /// Begins a turn of the shard, as the node does.
     pub(super) fn begin_turn(&mut self, shard: &Shard) {
         self.feed.begin_turn(shard, !self.watches.is_empty());
     }
@@ -303,7 +303,7 @@ impl Hub {
 }
 
 impl Cluster {
-    /// Sends committed changes to the watches after a turn, as the runtime does.
+    /// Sends committed changes to the watches after a turn, as the node does.
     pub(super) fn feed_watches(&mut self, number: usize) {
         let Some(Process { shard, hub, .. }) = &mut self.members[number].process else {
             return;

@@ -41,16 +41,6 @@ impl Disk {
         self.naming = Some((index, source));
     }
 
-    /// Returns the origin in a checkpoint's name; of two, the one that promises less.
-    #[must_use]
-    pub fn checkpoint_source(&self, index: Index) -> Source {
-        if self.checkpoints.contains_key(&(index, Source::Member)) {
-            Source::Member
-        } else {
-            Source::Log
-        }
-    }
-
     /// Renames a received checkpoint to an own one. Until the directory is synced, a power cut may undo that.
     pub fn settle_checkpoint(&mut self, index: Index) {
         if self.rename_checkpoint(index, Source::Member, Source::Log) {
@@ -256,12 +246,7 @@ mod tests {
     /// Goal: damage to a checkpoint changes its file, lasts until the file is replaced or removed, and can be undone.
     #[test]
     fn damaged_checkpoint() {
-        for damage in [
-            Damage::Flip,
-            Damage::Zero,
-            Damage::Lost,
-            Damage::Misdirected,
-        ] {
+        for damage in Damage::ALL {
             let mut disk = disk();
             let mut dice = Dice::new(5, 0);
             assert!(!disk.spoil_checkpoint(damage, &mut dice), "there is none");

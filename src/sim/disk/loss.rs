@@ -46,6 +46,16 @@ pub enum Damage {
     Misdirected,
 }
 
+impl Damage {
+    /// All kinds. The dice choose by position, so another order changes every run.
+    pub const ALL: [Damage; 4] = [
+        Damage::Flip,
+        Damage::Zero,
+        Damage::Lost,
+        Damage::Misdirected,
+    ];
+}
+
 impl Disk {
     /// Damages one synced page written at or before `before`, so that a later one proves its durability. At most one
     /// page is bad at a time. Returns whether anything was done.
@@ -209,12 +219,7 @@ mod tests {
     /// Goal: damage changes one old page, once, and can be undone.
     #[test]
     fn damage_and_its_end() {
-        for damage in [
-            Damage::Flip,
-            Damage::Zero,
-            Damage::Lost,
-            Damage::Misdirected,
-        ] {
+        for damage in Damage::ALL {
             let mut disk = disk();
             let mut dice = Dice::new(3, 0);
             disk.write_synced(SEGMENT, 4_096, &[1; PAGE], Instant(5));
