@@ -172,66 +172,10 @@ impl Log {
     }
 }
 
-/// The figures of one run.
-struct Figures {
-    amplification: f64,
-    flushes_per_commit: f64,
-    append_mean_ns: f64,
-    append_p999_ns: f64,
-    commit_p50_us: f64,
-    commit_p99_us: f64,
-    commit_max_us: f64,
-    blocking_p50_us: f64,
-    records_per_s_at_1: f64,
-    records_per_s_at_256: f64,
-    burst_idle_p999_us: f64,
-    burst_syncing_p999_us: f64,
-    other_cpu_percent: f64,
-    shared_percent: f64,
-    shared_p50_us: f64,
-}
-
 const FIGURES: usize = 15;
 
-const NAMES: [&str; FIGURES] = [
-    "device bytes per payload byte, 64 records",
-    "flushes per commit",
-    "append while syncing, mean ns",
-    "append while syncing, p99.9 ns",
-    "commit of one record, p50 us",
-    "commit of one record, p99 us",
-    "commit of one record, max us",
-    "blocking fdatasync of a mapped page, p50 us",
-    "records/s at 1 per commit",
-    "records/s at 256 per commit",
-    "burst of 64 appends, no sync, p99.9 us",
-    "burst of 64 appends, syncing, p99.9 us",
-    "CPU used by others, percent",
-    "bursts that shared their CPU, percent",
-    "burst of 64 appends that shared, p50 us",
-];
-
-impl Figures {
-    fn all(&self) -> [f64; FIGURES] {
-        [
-            self.amplification,
-            self.flushes_per_commit,
-            self.append_mean_ns,
-            self.append_p999_ns,
-            self.commit_p50_us,
-            self.commit_p99_us,
-            self.commit_max_us,
-            self.blocking_p50_us,
-            self.records_per_s_at_1,
-            self.records_per_s_at_256,
-            self.burst_idle_p999_us,
-            self.burst_syncing_p999_us,
-            self.other_cpu_percent,
-            self.shared_percent,
-            self.shared_p50_us,
-        ]
-    }
-}
+/// The figures of one run, with their names.
+type Figures = [(&'static str, f64); FIGURES];
 
 fn main() {
     let arguments: Vec<String> = std::env::args().collect();
@@ -249,15 +193,15 @@ fn main() {
         .last()
         .expect("one");
 
-    let mut results: [Vec<[f64; FIGURES]>; 2] = [Vec::new(), Vec::new()];
-    println!(
-        "mode,repetition,{}",
-        NAMES.map(|name| name.replace(',', ";")).join(",")
-    );
+    let mut results: [Vec<Figures>; 2] = [Vec::new(), Vec::new()];
     for repetition in 0..scale.repetitions {
         for (mode, results) in MODES.into_iter().zip(&mut results) {
             let figures = run(cpu, &base, mode, scale);
-            let cells = figures.map(|value| format!("{value:.2}")).join(",");
+            if repetition == 0 && mode == MODES[0] {
+                let names = figures.map(|(name, _)| name.replace(',', ";"));
+                println!("mode,repetition,{}", names.join(","));
+            }
+            let cells = figures.map(|(_, value)| format!("{value:.2}")).join(",");
             println!("{mode:?},{repetition},{cells}");
             results.push(figures);
         }
@@ -266,7 +210,7 @@ fn main() {
 }
 
 /// Every figure of one mode, on a core of its own.
-fn run(cpu: usize, base: &Path, mode: WriteMode, scale: Scale) -> [f64; FIGURES] {
+fn run(cpu: usize, base: &Path, mode: WriteMode, scale: Scale) -> Figures {
     let (sender, receiver) = std::sync::mpsc::channel();
     let base = base.to_owned();
     start(
@@ -276,7 +220,7 @@ fn run(cpu: usize, base: &Path, mode: WriteMode, scale: Scale) -> [f64; FIGURES]
             ready.succeed();
             core.stats.set_busy(true);
             let figures = measure(&base, mode, scale).await;
-            sender.send(figures.all()).expect("main waits");
+            sender.send(figures).expect("main waits");
         },
     )
     .expect("a core")
@@ -323,25 +267,49 @@ async fn measure(base: &Path, mode: WriteMode, scale: Scale) -> Figures {
     };
     let records_per_s_at_1 = at(&mut log, 1, scale.commits / 2).await;
     let records_per_s_at_256 = at(&mut log, 256, scale.commits / 6).await;
-    let bursts = bursts(&mut log, clock, scale).await;
+    let mut bursts = bursts(&mut log, clock, scale).await;
     let other_cpu_percent = cpu_before.others_since();
-    Figures {
-        amplification: (sectors_after - sectors) as f64 * 512.0 / payload,
-        flushes_per_commit: (flushes_after - flushes) as f64 / commits,
-        append_mean_ns: bursts.mean_ns,
-        append_p999_ns: micros(&mut bursts.single.clone(), 0.999) * 1e3,
-        shared_percent: 100.0 * bursts.shared.len() as f64 / scale.commits as f64,
-        shared_p50_us: micros(&mut bursts.shared.clone(), 0.5),
-        commit_p50_us: micros(&mut one, 0.5),
-        commit_p99_us: micros(&mut one, 0.99),
-        commit_max_us: micros(&mut one, 1.0),
-        blocking_p50_us: micros(&mut blocking, 0.5),
-        records_per_s_at_1,
-        records_per_s_at_256,
-        burst_idle_p999_us: micros(&mut bursts.idle.clone(), 0.999),
-        burst_syncing_p999_us: micros(&mut bursts.syncing.clone(), 0.999),
-        other_cpu_percent,
-    }
+    [
+        (
+            "device bytes per payload byte, 64 records",
+            (sectors_after - sectors) as f64 * 512.0 / payload,
+        ),
+        (
+            "flushes per commit",
+            (flushes_after - flushes) as f64 / commits,
+        ),
+        ("append while syncing, mean ns", bursts.mean_ns),
+        (
+            "append while syncing, p99.9 ns",
+            micros(&mut bursts.single, 0.999) * 1e3,
+        ),
+        ("commit of one record, p50 us", micros(&mut one, 0.5)),
+        ("commit of one record, p99 us", micros(&mut one, 0.99)),
+        ("commit of one record, max us", micros(&mut one, 1.0)),
+        (
+            "blocking fdatasync of a mapped page, p50 us",
+            micros(&mut blocking, 0.5),
+        ),
+        ("records/s at 1 per commit", records_per_s_at_1),
+        ("records/s at 256 per commit", records_per_s_at_256),
+        (
+            "burst of 64 appends, no sync, p99.9 us",
+            micros(&mut bursts.idle, 0.999),
+        ),
+        (
+            "burst of 64 appends, syncing, p99.9 us",
+            micros(&mut bursts.syncing, 0.999),
+        ),
+        ("CPU used by others, percent", other_cpu_percent),
+        (
+            "bursts that shared their CPU, percent",
+            100.0 * bursts.shared.len() as f64 / scale.commits as f64,
+        ),
+        (
+            "burst of 64 appends that shared, p50 us",
+            micros(&mut bursts.shared, 0.5),
+        ),
+    ]
 }
 
 /// Times of appends, of each and of bursts.
@@ -535,14 +503,14 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// The medians side by side, and the gates.
-fn report(results: &[Vec<[f64; FIGURES]>; 2]) {
+fn report(results: &[Vec<Figures>; 2]) {
     let medians = results.each_ref().map(|runs| {
         std::array::from_fn::<f64, FIGURES, _>(|figure| {
-            median(runs.iter().map(|run| run[figure]).collect())
+            median(runs.iter().map(|run| run[figure].1).collect())
         })
     });
     println!("\n{:<46} {:>12} {:>12}", "median", "mapped", "written");
-    for (position, name) in NAMES.iter().enumerate() {
+    for (position, (name, _)) in results[0][0].iter().enumerate() {
         let [mapped, written] = medians.each_ref().map(|figures| figures[position]);
         println!("{name:<46} {mapped:>12.2} {written:>12.2}");
     }
