@@ -18,24 +18,19 @@ use crate::datadir::known::{self, KnownError};
 /// Error of the command.
 #[derive(Debug, thiserror::Error)]
 pub enum AcceptCutError {
-    /// The data cannot be read.
     #[error(transparent)]
     Offline(#[from] OfflineError),
-    /// A cut failed.
     #[error(transparent)]
     Cut(#[from] CutError),
-    /// The loss could not be recorded.
     #[error(transparent)]
     Store(#[from] KnownError),
-    /// The log is still damaged after several cuts.
-    #[error("{0}: cutting does not help")]
+    #[error(
+        "{0}: the log is still damaged after repeated cuts; use --salvage or restore a snapshot"
+    )]
     Endless(String),
 }
 
 /// Accepts the loss in the directories of `config`. Returns lines about it.
-///
-/// # Errors
-/// [`AcceptCutError`].
 pub fn accept_cut(config: &Config) -> Result<String, AcceptCutError> {
     Member::open(config)?
         .iter_mut()
@@ -71,9 +66,7 @@ impl Member {
         };
         let (first, last) = (loss.first_lost, loss.last_known);
         let range = if last < first {
-            format!(
-                "nothing that is known to have been committed, perhaps entries from index {first} on"
-            )
+            format!("no entry known to be committed, but possibly entries from index {first} on")
         } else {
             format!("everything from index {first} on, at least up to index {last}")
         };
@@ -99,8 +92,8 @@ impl Member {
         let Term(floor) = self.known.vote_floor;
         let _ = writeln!(
             lines,
-            "the member may start again; it votes in terms after {floor} only. Members that have more than it has \
-             must not be started beside it before they are emptied"
+            "the member may start again; it votes in terms after {floor} only. Empty the data directories of members with a \
+             longer log before you start them"
         );
         Ok(lines)
     }

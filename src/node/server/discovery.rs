@@ -41,7 +41,7 @@ pub enum DiscoveryError {
     #[error("the discovery service at {endpoint}: {source}")]
     Service { endpoint: Url, source: ClientError },
     #[error(
-        "the discovery service has no size of 1 to {RAFT_MEMBERS_MAX} members: run there `etcdctl put {key} 3`"
+        "the discovery service has no valid cluster size (1 to {RAFT_MEMBERS_MAX}): set it there with `etcdctl put {key} 3`"
     )]
     NoSize { key: String },
     #[error(

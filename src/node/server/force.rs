@@ -32,16 +32,12 @@ const MARK: &str = "forced";
 /// The new cluster was not made.  No data is lost.
 #[derive(Debug, thiserror::Error)]
 pub enum ForceError {
-    /// The old data cannot be used.
     #[error(transparent)]
     Offline(#[from] OfflineError),
-    /// The new data cannot be written.
     #[error(transparent)]
     Write(#[from] RestoreError),
-    /// The new identity cannot be read.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// A directory cannot be synced.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     /// The log is on another file system.
@@ -50,15 +46,8 @@ pub enum ForceError {
          `kontiki restore`"
     )]
     LogApart,
-    /// A file cannot be moved or removed.
     #[error("--force-new-cluster: {}: {source}", path.display())]
-    Exchange {
-        /// The file.
-        path: PathBuf,
-        /// The kernel's error.
-        source: io::Error,
-    },
-    /// There is no random number.
+    Exchange { path: PathBuf, source: io::Error },
     #[error("cannot read random bytes: {0}")]
     Random(io::Error),
 }
@@ -69,7 +58,7 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
     if has(MARK) {
         // The cluster may have grown since, and its other members would go on without this one.
         tracing::warn!(
-            "--force-new-cluster is ignored, because the last start had it too: take it off. To force again, start once without it"
+            "--force-new-cluster is ignored, because the previous start had it too: remove it. To force again, start once without it"
         );
         return Ok(());
     }
@@ -153,7 +142,7 @@ pub(super) fn complete(directory: &DataDirectory, has_flag: bool) -> Result<(), 
     let kept = home.join(format!("before-{cluster}"));
     rename(&decided, &kept)?;
     tracing::warn!(cluster_id = %cluster,
-"this member goes on alone in a new cluster, with everything that it had. Add new members with empty directories; those of the \
+"this member is now the only member of a new cluster, with all its data. Add new members with empty directories; members of the \
          old cluster cannot join. Its old data is kept in {}", kept.display());
     Ok(())
 }

@@ -36,16 +36,16 @@ fn inspect_shard(member: &Member) -> Result<Report, OfflineError> {
     if let Some(damage) = found.covered {
         let _ = writeln!(
             text,
-            "damage      {damage}. The checkpoint has all that was there"
+            "damage      {damage}. No data is lost: the checkpoint covers that part"
         );
     }
     if let Some(loss) = &found.loss {
         let _ = writeln!(text, "DAMAGE      {}", loss.what);
         let _ = writeln!(
             text,
-            "            index {} is the first that may be lost, and {} the last that was known. A member of a group is \
-             rebuilt from the others when it starts. For a lone one, put back a copy of the damaged file, restore a \
-             snapshot, or copy all that holds with: kontiki recover --salvage NEW_DIRECTORY. To delete everything from that \
+            "            index {} is the first that may be lost, and {} the last known one. A member with peers is \
+             rebuilt from them when it starts. For a single member, put back a copy of the damaged file, restore a \
+             snapshot, or copy the intact data with: kontiki recover --salvage NEW_DIRECTORY. To delete everything from that \
              index on: kontiki recover --accept-cut",
             loss.first_lost, loss.last_known
         );
@@ -62,7 +62,7 @@ fn describe(member: &Member, found: &Found, text: &mut String) {
     let identity = &member.identity;
     let _ = writeln!(
         text,
-        "member      {} ({}) of cluster {}, made by version {}",
+        "member      {} ({}) of cluster {}, created by version {}",
         identity.member, identity.name, identity.cluster, identity.created_by
     );
     match &found.checkpoint {

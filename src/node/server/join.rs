@@ -33,70 +33,45 @@ pub(super) struct Place {
 /// Error that keeps a member from joining.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailure {
-    /// No other member is listed, so there is no cluster to join.
     #[error(
         "--initial-cluster-state=existing joins a running cluster, and --initial-cluster lists no member of it: list \
          the members that `etcdctl member add` prints"
     )]
     NobodyListed,
-    /// No listed member answers.
     #[error(
-        "no member of --initial-cluster answers ({reasons}); check that they run and that the URLs are right"
+        "no member of --initial-cluster responds ({reasons}); check that they run and that the URLs are right"
     )]
-    Unreachable {
-        /// Each URL with its reason.
-        reasons: String,
-    },
-    /// The listed members belong to several clusters.
+    Unreachable { reasons: String },
     #[error(
         "the members of --initial-cluster belong to several clusters ({clusters}); list those that \
          `etcdctl member add` prints"
     )]
-    SeveralClusters {
-        /// Their ids.
-        clusters: String,
-    },
-    /// The token is not that of the cluster.
+    SeveralClusters { clusters: String },
     #[error(
         "--initial-cluster-token={token} is not the token of the cluster {cluster} that the members of \
-         --initial-cluster belong to; check that these are the right members, then leave the token out"
+         --initial-cluster belong to; check that these are the right members, then remove the token"
     )]
-    OtherToken {
-        /// The cluster.
-        cluster: ClusterId,
-        /// `--initial-cluster-token`.
-        token: String,
-    },
-    /// The cluster does not know this member.
+    OtherToken { cluster: ClusterId, token: String },
     #[error(
         "the cluster {cluster} has no member with the peer URLs {urls}; add it first: \
          etcdctl member add {name} --peer-urls={urls}"
     )]
     NotAdded {
-        /// The cluster.
         cluster: ClusterId,
-        /// `--name`.
         name: String,
-        /// `--initial-advertise-peer-urls`.
         urls: String,
     },
-    /// The member has run before, on another data directory.
     #[error(
         "member {member} at {urls} has run before, on another data directory than this empty one; start it on that \
          one, or replace it: etcdctl member remove {member}, then etcdctl member add {name} --peer-urls={urls}"
     )]
     HasRun {
-        /// Id of the member.
         member: MemberId,
-        /// `--name`.
         name: String,
-        /// `--initial-advertise-peer-urls`.
         urls: String,
     },
-    /// The prefixes of the cluster are not valid in this version.
     #[error(transparent)]
     Prefixes(#[from] PrefixError),
-    /// This machine cannot open the connections.
     #[error(transparent)]
     Executor(#[from] ExecutorError),
 }

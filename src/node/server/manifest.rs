@@ -46,7 +46,7 @@ impl Manifest {
         let prefixes =
             Prefixes::new(texts().skip(1).cloned().collect()).map_err(io::Error::other)?;
         if !texts().eq(prefixes.shards().map(|shard| prefixes.text(shard))) {
-            return Err(io::Error::other("the shards are not in their order"));
+            return Err(io::Error::other("the shards are listed out of order"));
         }
         Ok((manifest, prefixes))
     }

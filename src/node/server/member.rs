@@ -201,9 +201,7 @@ async fn hand_over(line: &Line) {
         .await
         .is_err()
     {
-        tracing::warn!(
-            "no member has taken over in time; the remaining members will elect a leader"
-        );
+        tracing::warn!("leadership transfer timed out; the remaining members will elect a leader");
     }
 }
 

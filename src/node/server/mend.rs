@@ -43,7 +43,7 @@ pub(super) fn log_directory(
         && !is_alone(&identity)
     {
         tracing::error!(
-            "{}: the log is gone, and is rebuilt from the other members",
+            "{}: the log is missing; rebuilding it from the other members",
             log.display()
         );
         begun::mark(&log)?;

@@ -97,7 +97,7 @@ impl Drop for Connections {
             dropped_messages,
             refused_connections,
             damaged_connections,
-            "connections to peers ended"
+            "peer connections closed"
         );
     }
 }

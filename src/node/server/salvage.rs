@@ -32,36 +32,26 @@ use crate::datadir::survey::{read_log, segment_files};
 /// Nothing was salvaged. The log and the checkpoints are as they were.
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
-    /// The old directory cannot be used.
     #[error(transparent)]
     Offline(#[from] OfflineError),
-    /// The new directory cannot be written.
     #[error(transparent)]
     Write(#[from] RestoreError),
-    /// A file cannot be opened.
     #[error("{}: cannot open the file: {source}", path.display())]
     Open { path: PathBuf, source: io::Error },
-    /// A checkpoint is of another cluster or format.
     #[error("{}: {source}", path.display())]
     Checkpoint {
         path: PathBuf,
         source: CheckpointError,
     },
-    /// An entry is of another version.
     #[error("{}: this version cannot read an intact entry: use the version of the program that wrote it", path.display())]
     Entry { path: PathBuf },
-    /// The salvaged state is not that of a store.
     #[error(transparent)]
     State(#[from] StateError),
-    /// There is no random number.
     #[error("cannot read random bytes: {0}")]
     Random(io::Error),
 }
 
 /// Makes the data directory `target` of the directories of `config`. Returns lines about the losses.
-///
-/// # Errors
-/// [`SalvageError`].
 pub fn salvage(config: &Config, target: &Path) -> Result<String, SalvageError> {
     refuse_content(target)?;
     let shards = Member::open_allowing_missing_logs(config)?;
@@ -102,7 +92,7 @@ pub fn salvage(config: &Config, target: &Path) -> Result<String, SalvageError> {
     let _ = writeln!(
         lines,
         "salvaged into {}: revision {revision}, without history; authentication is {auth}. Start the member with that \
-         directory as --data-dir, and without --wal-dir. It is the only one of a new cluster",
+         directory as --data-dir, and without --wal-dir. It is the only member of a new cluster",
         target.display()
     );
     Ok(lines)
@@ -205,7 +195,7 @@ impl Member {
     fn log_damage(&self, start: (Index, Option<wal::Checkpoint>)) -> Option<String> {
         if !self.has_log {
             return Some(format!(
-                "{} is gone, or is another member's. If --wal-dir is missing or its disk is not mounted, mend that and salvage again",
+                "{} is missing, or belongs to another member. If --wal-dir is missing or its disk is not mounted, fix that and salvage again",
                 self.log.display()
             ));
         }
@@ -222,7 +212,7 @@ impl Member {
             Ok(Outcome::Clean | Outcome::TornTail { .. }) => {
                 let was_damaged = self.known.rebuild.is_some();
                 was_damaged.then(|| {
-                    "this member waited to be rebuilt, so an earlier start may have cut it"
+                    "this member was waiting to be rebuilt, so an earlier start may have truncated the log"
                         .to_owned()
                 })
             }

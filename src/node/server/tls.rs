@@ -41,7 +41,7 @@ impl Handshakes {
             // Load balancers connect and close, every few seconds.
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Ok(Err(error)) => edge.note_rejected(Some(peer), &error.to_string()),
-            Err(_) => edge.note_rejected(Some(peer), "the handshake took too long"),
+            Err(_) => edge.note_rejected(Some(peer), "the TLS handshake timed out"),
         }
         None
     }

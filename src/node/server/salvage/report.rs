@@ -1,4 +1,4 @@
-//! Report of `kontiki recover --salvage` about a shard: the mended and the lost parts, and the number of keys.
+//! Report of `kontiki recover --salvage` about a shard: the repaired and the lost parts, and the number of keys.
 
 use std::fmt::Write as _;
 
@@ -14,7 +14,7 @@ impl Salvaged {
             if mended > 0 {
                 let _ = writeln!(
                     lines,
-                    "mended      {path}: blocks with one flipped bit: {mended}"
+                    "repaired    {path}: blocks with one flipped bit: {mended}"
                 );
             }
             if lost > 0 {
@@ -22,7 +22,7 @@ impl Salvaged {
             } else if !losses.is_whole {
                 let _ = writeln!(
                     lines,
-                    "LOST        {path}: it is cut off, or has parts of another checkpoint"
+                    "LOST        {path}: it is truncated, or has parts of another checkpoint"
                 );
             }
         }

@@ -134,5 +134,5 @@ func TestSalvageWithoutParts(t *testing.T) {
 	member.Must(0, os.Truncate(segment, int64(end)))
 	salvage("LOST        a part of the log", "keys        779;")
 	member.Must(0, os.RemoveAll(old.DataDir+"/shard-0/wal"))
-	salvage("is gone", "keys        502;")
+	salvage("is missing, or belongs", "keys        502;")
 }
