@@ -6,8 +6,19 @@
 pub use kontiki_cli::{local_cluster, read_mode};
 pub use kontiki_engine::{base, checkpoint, frame, keyspace, raft, shard, wal};
 pub use kontiki_etcd::{api, backup};
-pub use kontiki_node::{config, logging, rpc, server, transport};
+pub use kontiki_node::{logging, rpc, server, transport};
 pub use kontiki_sim as sim;
+
+/// The node's configuration, with the settings and help texts of the commands.
+pub mod config {
+    pub use kontiki_cli::help::{completion, manual, usage};
+    pub use kontiki_cli::local_cluster::{
+        LOCAL_MEMBERS_MAX, LocalCluster, LocalMember, LocalShape,
+    };
+    pub use kontiki_cli::read_mode::ReadModeCommand;
+    pub use kontiki_node::config::*;
+    pub use kontiki_node::server::RestoreCommand;
+}
 
 /// The node's modules `io`, `datadir`, `driver` and `tls`, under one name.
 pub mod runtime {

@@ -1,25 +1,185 @@
-//! Frame of the commands `preflight`, `deploy` and `tune`: command line, output and exit code.
+//! The tree of all commands, and the dispatch to them.
 
-use std::error::Error;
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// Prints a line. Ignores errors, because a reader such as `head` may close early.
-macro_rules! say {
-    ($($format:tt)*) => {{
-        $crate::print(&(format!($($format)*) + "\n"));
-    }};
-}
-pub(crate) use say;
+use clap::error::{ContextKind, ErrorKind};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser};
+use kontiki_node::config::{self, ConfigError, EXIT_SETTINGS, EXIT_USAGE};
 
-/// Parses the words after `kontiki NAME` and runs the command. A wrong command line ends the process with exit code 2.
-pub(crate) fn run<A: clap::Parser, E: Error>(
-    name: &str,
-    words: &[String],
-    command: fn(A) -> Result<(), E>,
-) -> ExitCode {
-    let program = format!("kontiki {name}");
-    match command(A::parse_from([&program].into_iter().chain(words))) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => crate::fail(&error),
+use crate::help::{self, Shell};
+use crate::output::{exit, finish, print};
+use crate::{
+    ctl, deploy, local_cluster, member, offline, preflight, read_mode, restore, syntax, tune,
+};
+
+/// A replicated key-value store with etcd's v3 API. Without a command, runs a member
+#[derive(Parser)]
+#[command(name = "kontiki", bin_name = "kontiki", after_help = help::NOTES)]
+#[command(override_usage = "kontiki [FLAGS]\n       kontiki <COMMAND>")]
+enum Command {
+    /// Read and write keys, and administer a cluster: the commands of etcdctl and etcdutl
+    #[command(after_help = "Examples:
+  kontiki ctl put greeting hello
+  kontiki ctl --endpoints 10.0.0.1:2379 endpoint status -w table")]
+    Ctl(Box<ctl::CommandLine>),
+    /// Run a cluster on this machine, until Ctrl-C
+    #[command(after_help = "Example:
+  kontiki local-cluster --members 5 --port 3379 -- --log-level=debug")]
+    LocalCluster(local_cluster::LocalCluster),
+    /// Check whether this host suits a member, and measure the sync latency of its disk
+    #[command(after_help = "Example:
+  kontiki preflight --data-dir /var/lib/kontiki --strict")]
+    Preflight(preflight::Arguments),
+    /// Install, upgrade, change or remove a cluster over ssh
+    #[command(after_help = "Without --apply, only prints the plan.
+
+Example:
+  kontiki deploy inventory.yaml --apply")]
+    Deploy(deploy::Arguments),
+    /// Recommend a heartbeat interval and an election timeout for a running cluster
+    #[command(after_help = "Example:
+  kontiki tune --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379")]
+    Tune(tune::Arguments),
+    /// Show or change how a cluster confirms linearizable reads
+    #[command(after_help = read_mode::NOTES)]
+    ReadMode(read_mode::ReadModeCommand),
+    /// Save a snapshot of each shard of a running member in a new directory
+    #[command(after_help = "Example:
+  kontiki backup /backups/monday --endpoints 10.0.0.1:2379")]
+    Backup(Box<ctl::Backup>),
+    /// Create the data directory of a new member from a snapshot or a backup
+    #[command(after_help = restore::NOTES)]
+    Restore(restore::Arguments),
+    /// Show the contents of a stopped member's data directory
+    #[command(after_help = "Accepts all flags and variables of a member.
+
+Example:
+  kontiki inspect --data-dir /var/lib/kontiki/data")]
+    Inspect,
+    /// Check a stopped member's data directory; exit 1 on data loss
+    #[command(after_help = "Accepts all flags and variables of a member.
+
+Example:
+  kontiki verify --data-dir /var/lib/kontiki/data")]
+    Verify,
+    /// Salvage or truncate damaged data that no other member can restore
+    #[command(after_help = "Accepts all flags and variables of a member.
+
+Example:
+  kontiki recover --data-dir /var/lib/kontiki/data --salvage /var/lib/kontiki/salvaged")]
+    Recover(offline::Recover),
+    /// Print the completion script for a shell
+    #[command(after_help = "Example:
+  source <(kontiki completion bash)")]
+    Completion {
+        #[arg(default_value = "bash")]
+        shell: Shell,
+    },
+    /// Print the manual page
+    #[command(after_help = "Example:
+  kontiki manual | man -l -")]
+    Manual,
+    /// Print the versions of Kontiki and of its etcd API
+    #[command(after_help = "Example:
+  kontiki version")]
+    Version,
+}
+
+/// Returns all commands. The tree has a member's flags for help and completion, but never parses them.
+pub(crate) fn tree() -> clap::Command {
+    Command::command()
+        .args_override_self(true)
+        .args(help::member_flags())
+        .mut_subcommands(|command| match command.get_name() {
+            "ctl" | "backup" => ctl::with_etcdctl_rules(command),
+            "local-cluster" | "read-mode" | "restore" => command.mut_args(syntax::with_go_values),
+            "inspect" | "verify" | "recover" => command.args(help::directory_flags()),
+            _ => command,
+        })
+}
+
+/// Runs a command line without the program's name.
+pub(crate) fn run(words: Vec<OsString>) -> ExitCode {
+    // Keys and values need not be UTF-8, and the exit codes are those of etcdctl.
+    if words
+        .first()
+        .is_some_and(|word| word == "ctl" || word == "backup")
+    {
+        return parse(words).map_or_else(ctl::reject, |command| command.run(&[]));
+    }
+    let text = |(position, word): (usize, OsString)| {
+        word.into_string()
+            .map_err(|_| ConfigError::NotUtf8 { position })
+    };
+    let words: Vec<String> = match (1..).zip(words).map(text).collect() {
+        Ok(words) => words,
+        Err(error) => return exit(EXIT_USAGE, error),
+    };
+    let is_command = |word: &&String| word.starts_with(char::is_alphanumeric);
+    let Some(name) = words.first().filter(is_command) else {
+        return member::run(&words);
+    };
+    let (own, member_flags) = match name.as_str() {
+        "local-cluster" | "read-mode" | "restore" => (syntax::normalize(&words), Vec::new()),
+        "inspect" | "verify" | "recover" => syntax::split_member_flags(&words),
+        "help" if matches!(&words[1..], [flag] if flag == "--help" || flag == "-h") => {
+            return print(&help::usage());
+        }
+        _ => (words.clone(), Vec::new()),
+    };
+    match parse(own.into_iter().map(OsString::from).collect()) {
+        Ok(command) => command.run(&member_flags),
+        Err(error) => reject(name, &error),
+    }
+}
+
+fn parse(words: Vec<OsString>) -> Result<Command, clap::Error> {
+    Command::from_arg_matches(&tree().no_binary_name(true).try_get_matches_from(words)?)
+}
+
+/// Prints the help that was requested, or the error in the command line of the command `name`.
+fn reject(name: &str, error: &clap::Error) -> ExitCode {
+    let unknown = error.get(ContextKind::InvalidSubcommand);
+    if let Some(hint) = unknown.and_then(|word| help::ctl_hint(&word.to_string())) {
+        return exit(EXIT_USAGE, hint);
+    }
+    let code = match (name, error.kind()) {
+        (_, ErrorKind::DisplayHelp) => return print(&error.to_string()),
+        ("restore", ErrorKind::MissingRequiredArgument | ErrorKind::ValueValidation) => {
+            EXIT_SETTINGS
+        }
+        _ => EXIT_USAGE,
+    };
+    exit(code, syntax::error_text(error))
+}
+
+impl Command {
+    fn run(self, member_flags: &[String]) -> ExitCode {
+        match self {
+            Command::Ctl(line) => line.run(),
+            Command::LocalCluster(cluster) => finish(local_cluster::run(&cluster)),
+            Command::Preflight(arguments) => finish(preflight::run(arguments)),
+            Command::Deploy(arguments) => finish(deploy::run(arguments)),
+            Command::Tune(arguments) => finish(tune::run(arguments)),
+            Command::ReadMode(command) => finish(read_mode::run(&command)),
+            Command::Backup(backup) => backup.run(),
+            Command::Restore(arguments) => arguments.run(),
+            Command::Inspect => offline::inspect("inspect", member_flags, ExitCode::SUCCESS),
+            Command::Verify => offline::inspect("verify", member_flags, ExitCode::FAILURE),
+            Command::Recover(recover) => recover.run(member_flags),
+            Command::Completion { shell } => print(&help::completion(shell)),
+            Command::Manual => print(&help::manual()),
+            Command::Version => print(&config::version()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    /// Goal: no two flags of a command collide, and every flag that a rule names exists.
+    #[test]
+    fn the_tree_is_consistent() {
+        super::tree().debug_assert();
     }
 }

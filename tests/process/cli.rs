@@ -1,12 +1,18 @@
 //! Output and exit codes of the binary for each kind of command line.
 
+use std::fs::{File, Permissions};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Output};
 use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response};
+use kontiki::config::flags::{FLAGS, Group, Support};
 
 fn kontiki(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kontiki"));
@@ -26,27 +32,251 @@ fn check_refused(arguments: &[&str], code: i32, message: &str) {
     assert!(output.stdout.is_empty() && text.contains(message), "{text}");
 }
 
-/// Goal: help and version go to standard output and succeed.
-#[test]
-fn help_and_version() {
-    for words in [&["--help"][..], &["-h"], &["recover", "--help"]] {
-        let output = kontiki(words);
-        assert!(output.status.success());
-        assert!(String::from_utf8_lossy(&output.stdout).contains("--listen-client-urls"));
-    }
-    let output = kontiki(&["--version"]);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+/// Returns the standard output of a command that must succeed without a word on standard error.
+#[track_caller]
+fn printed(arguments: &[&str]) -> String {
+    let output = kontiki(arguments);
     assert!(
-        output.status.success() && text.contains("\netcd Version: 3.7.4\n"),
-        "{text}"
+        output.status.success() && output.stderr.is_empty(),
+        "{arguments:?}: {output:?}"
     );
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+const COMMANDS: &str = "ctl local-cluster preflight deploy tune read-mode backup restore inspect verify recover \
+                        completion manual version help";
+
+/// Goal: the help lists the commands first, then each flag of a member that has an effect.
+#[test]
+fn help_of_the_program() {
+    let help = printed(&["--help"]);
+    for same in [&["help"][..], &["-h"], &["-help"], &["--name=a", "--help"]] {
+        assert_eq!(printed(same), help, "{same:?}");
+    }
+    let (commands, flags) = help.split_once("--name").expect("the first flag");
+    for command in COMMANDS.split(' ') {
+        assert!(commands.contains(&format!("\n  {command} ")), "{command}");
+    }
+    for flag in working_flags().skip(1) {
+        assert!(flags.contains(&format!("  --{flag}")), "{flag}");
+    }
+}
+
+fn working_flags() -> impl Iterator<Item = &'static str> {
+    let flags = FLAGS.iter().filter(|flag| flag.name != "help");
+    flags
+        .filter(|flag| flag.support == Support::Works && flag.group != Group::Older)
+        .map(|flag| flag.name)
+}
+
+/// Goal: every command has its own help with an example, in both spellings.
+#[test]
+fn help_of_each_command() {
+    for command in COMMANDS.split(' ') {
+        let help = printed(&[command, "--help"]);
+        let (_, examples) = help.split_once("\nExample").expect(command);
+        assert!(examples.contains(&format!("kontiki {command}")), "{help}");
+        if command != "help" {
+            assert!(
+                help.contains(&format!("Usage: kontiki {command}")),
+                "{help}"
+            );
+            assert_eq!(printed(&["help", command]), help);
+        }
+    }
+    assert!(printed(&["help", "ctl", "put"]).contains("Usage: kontiki ctl put"));
+    assert!(printed(&["ctl"]).contains("--endpoints"));
+}
+
+/// Goal: every way to request the version prints the line that tools read, and `-v` starts no member.
+#[test]
+fn version() {
+    for word in ["version", "--version", "-version", "-v", "-V"] {
+        assert!(
+            printed(&[word]).contains("\netcd Version: 3.7.4\n"),
+            "{word}"
+        );
+    }
+}
+
+/// Goal: a mistyped command or flag gets a suggestion, and a client command a pointer to `ctl`.
+#[test]
+fn suggestions() {
+    for (line, code, expected) in [
+        ("restor", 2, "'restore'"),
+        ("restore f --datadir d", 2, "'--data-dir'"),
+        ("local-cluster -member 3", 2, "'--members'"),
+        ("--datadir=d", 2, "did you mean --data-dir?"),
+        ("verify --wal-dri=d", 2, "did you mean --wal-dir?"),
+        ("ctl get a --prefx", 1, "'--prefix'"),
+        ("put a b", 2, "`kontiki ctl put"),
+        ("member list", 2, "`kontiki ctl member"),
+        ("help get", 2, "`kontiki ctl get"),
+        ("--endpoints=a:1 get a", 2, "`kontiki ctl get"),
+        ("--data-dir=d verify", 2, "comes first: kontiki verify"),
+    ] {
+        check_refused(&line.split(' ').collect::<Vec<_>>(), code, expected);
+    }
+}
+
+/// Goal: Go's spellings of flags are accepted, and errors have the exit codes of the released versions.
+#[test]
+fn spellings_and_exit_codes() {
+    let unreadable = "/nonexistent/f: cannot read the snapshot";
+    for (line, code, expected) in [
+        ("restore -name a -name=b /nonexistent/f", 1, unreadable),
+        ("restore --name -x /nonexistent/f", 1, unreadable),
+        (
+            "restore /nonexistent/f -mark-compacted=false",
+            1,
+            unreadable,
+        ),
+        (
+            "restore /nonexistent/f --data-dir= --wal-dir=",
+            1,
+            unreadable,
+        ),
+        ("restore", 1, "<FILE>"),
+        ("restore a b", 2, "'b'"),
+        ("restore a --name", 2, "--name"),
+        ("restore a --skip-hash-check=x", 1, "--skip-hash-check"),
+        ("restore a --bump-revision 5", 1, "needs --mark-compacted"),
+        (
+            "restore a --mark-compacted=true",
+            1,
+            "needs --bump-revision",
+        ),
+        ("restore a --bump-revision x", 1, "out of range"),
+        ("restore a --initial-cluster a=http://x:1", 1, "local name"),
+        ("restore a --initial-advertise-peer-urls x", 1, "-peer-urls"),
+        ("ctl snapshot restore a --bump-revision x", 128, "range"),
+        ("backup", 128, "<DIRECTORY>"),
+        ("local-cluster -members x", 2, "--members"),
+        ("read-mode lease index", 2, "'index'"),
+        ("read-mode -endpoints a", 1, "--endpoints: URL address"),
+        ("read-mode --cert=c", 1, "needs --key"),
+        ("verify -data-dir /nonexistent", 1, "no member data"),
+        ("inspect --accept-cut", 2, "--accept-cut"),
+        ("recover", 1, "one of two flags"),
+        ("recover --salvage", 1, "one of two flags"),
+        ("recover --salvage d --accept-cut", 1, "one of two flags"),
+        ("recover -data-dir /nonexistent --salvage=d", 1, "no member"),
+        ("manual x", 2, "'x'"),
+        ("completion csh", 2, "bash, zsh, fish"),
+    ] {
+        check_refused(&line.split(' ').collect::<Vec<_>>(), code, expected);
+    }
+}
+
+/// Goal: the manual page and all completions cover the commands and the flags of a member.
+#[test]
+fn manual_and_completions() {
+    assert_eq!(printed(&["completion"]), printed(&["completion", "bash"]));
+    let manual = printed(&["manual"]).replace("\\-", "-");
+    assert!(manual.contains("\n.SH KONTIKI RESTORE\n") && !manual.contains("(1)"));
+    let scripts = ["bash", "zsh", "fish"].map(|shell| printed(&["completion", shell]));
+    for text in scripts.iter().chain([&manual]) {
+        for word in working_flags().chain(["bump-revision", "make-mirror"]) {
+            assert!(text.contains(word), "{word} in {}", &text[..40]);
+        }
+    }
+}
+
+/// Goal: each kind of file that the user may not use is reported with its owner, the current user and a remedy.
+#[test]
+fn permission_errors() {
+    /// Permissions do not apply to root, so root runs the program as this user.
+    const OTHER_USER: u32 = 54_321;
+    let home = tempfile::tempdir().expect("a directory");
+    let create = |name: &str, mode| {
+        let path = home.path().join(name);
+        std::fs::create_dir_all(&path).expect("created");
+        std::fs::set_permissions(&path, Permissions::from_mode(mode)).expect("its mode is set");
+    };
+    create("", 0o777);
+    create("closed", 0o000);
+    // The other user may have no access to the directories above the program, and needs none for an open file.
+    let program = File::open(env!("CARGO_BIN_EXE_kontiki")).expect("the program");
+    let is_root = rustix::process::geteuid().is_root();
+    let peer_tls = "--listen-peer-urls=https://127.0.0.1:0 --peer-trusted-ca-file=closed/c \
+                    --peer-cert-file=closed/c --peer-key-file=closed/k";
+    for line in [
+        "--data-dir=closed",
+        "--data-dir=closed/data",
+        "--wal-dir=closed",
+        "--log-outputs=closed/log",
+        "--config-file=closed/file",
+        "--auth-token=jwt,sign-method=RS256,priv-key=closed/key",
+        peer_tls,
+        "verify --data-dir=closed",
+        "restore closed/snapshot --data-dir=new",
+        "restore snapshot --data-dir=closed",
+        "ctl --endpoints=127.0.0.1:1 --cacert=closed/ca get a",
+        "ctl --endpoints=127.0.0.1:1 snapshot save closed/file",
+    ] {
+        let mut command = Command::new(format!("/proc/self/fd/{}", program.as_raw_fd()));
+        if is_root {
+            command.uid(OTHER_USER).gid(OTHER_USER);
+        }
+        command.env_clear().current_dir(&home).args(line.split(' '));
+        let output = command.output().expect("it starts");
+        let error = String::from_utf8_lossy(&output.stderr);
+        let expected = match is_root {
+            true => "closed is owned by root with mode 000, and this process runs as 54321: ",
+            false => ": grant the access with `chmod u+rwX`",
+        };
+        assert!(
+            !output.status.success() && error.contains(expected),
+            "{line}: {error}"
+        );
+        let changes_owner = is_root && line.ends_with("=closed");
+        assert_eq!(error.contains("chown -R 54321"), changes_owner, "{error}");
+    }
+    create("closed", 0o700);
+}
+
+/// Goal: a long command shows its progress on a terminal and erases it before its error. A pipe gets only the error.
+#[test]
+fn progress_on_a_terminal() {
+    let home = tempfile::tempdir().expect("a directory");
+    let endpoint = "--endpoints=127.0.0.1:1 --command-timeout=1ms";
+    for (line, status) in [
+        ("restore missing".to_owned(), "restoring"),
+        ("verify".to_owned(), "checking"),
+        ("ctl snapshot restore missing".to_owned(), "restoring"),
+        (format!("ctl snapshot save f {endpoint}"), "0 of 0 MiB"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_kontiki"));
+        command.env_clear().current_dir(&home).args(line.split(' '));
+        let piped = command.output().expect("it starts").stderr;
+        let piped = String::from_utf8_lossy(&piped);
+        assert!(!piped.contains(['\r', '\x1b']), "{piped:?}");
+
+        // The master side of a new pseudo-terminal echoes what is written to it, with `^[` for the escape character.
+        let terminal = File::options().read(true).write(true).open("/dev/ptmx");
+        let mut terminal = terminal.expect("a pseudo-terminal");
+        command.stderr(terminal.try_clone().expect("another handle"));
+        assert!(!command.status().expect("it starts").success());
+        terminal.write_all(b"$").expect("the end is marked");
+        let mut shown = Vec::new();
+        let read = BufReader::new(terminal).read_until(b'$', &mut shown);
+        read.expect("the echo");
+        let shown = String::from_utf8_lossy(&shown);
+        let (progress, last) = shown.rsplit_once("^[[K").expect(&line);
+        assert!(progress.contains(status), "{shown}");
+        assert!(!last.contains("^["), "{shown}");
+        assert!(
+            last.contains(piped.lines().last().expect("an error")),
+            "{shown}"
+        );
+    }
 }
 
 /// Goal: refusals reach standard error with their exit codes.
 #[test]
 fn refusals() {
     check_refused(&["--nmae=a"], 2, "flag provided but not defined: -nmae");
-    check_refused(&["--proxy=on"], 2, "--proxy=on asks for what this version");
+    check_refused(&["--proxy=on"], 2, "--proxy=on is not supported");
     check_refused(
         &["--heartbeat-interval=0"],
         1,
@@ -65,12 +295,12 @@ fn refusals() {
 fn local_cluster() {
     let output = kontiki(&["local-cluster", "--help"]);
     assert!(output.status.success());
-    assert!(String::from_utf8_lossy(&output.stdout).contains("--members '3'"));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("--members <NUMBER>"));
     check_refused(&["local-cluster", "--members=0"], 1, "it must be 1 to 7");
     check_refused(
         &["local-cluster", "--cores=1"],
         2,
-        "flag provided but not defined: -cores",
+        "unexpected argument '--cores'",
     );
 }
 
@@ -80,18 +310,14 @@ fn read_mode() {
     let output = kontiki(&["read-mode", "--help"]);
     assert!(output.status.success());
     assert!(String::from_utf8_lossy(&output.stdout).contains("CLOCK_BOOTTIME"));
-    check_refused(
-        &["read-mode", "quorum"],
-        2,
-        "\"quorum\" is not a valid flag",
-    );
+    check_refused(&["read-mode", "quorum"], 2, "possible values: index, lease");
     // No process listens on this port.
     let endpoint = "--endpoints=127.0.0.1:1";
     check_refused(&["read-mode", endpoint], 1, "http://127.0.0.1:1: ");
     check_refused(
         &["read-mode", "lease", "--endpoints=127.0.0.1:1,127.0.0.1:1"],
         1,
-        "2 of 2 members did not answer",
+        "2 of 2 members did not respond",
     );
 }
 
@@ -237,14 +463,14 @@ fn responses_of_other_servers() {
         data: Some(b"<html>"),
         trailers: &[],
     };
-    let no_member = "no member of kontiki there?";
+    let no_member = "and no gRPC; check";
     check(other_server, "HTTP 404 Not Found");
     check(other_server, no_member);
     check(other_server.with_status(200), no_member);
     check(good.with_status(502), no_member);
 
     let unknown = &[GRPC, ("grpc-status", "12"), ("grpc-message", "?")];
-    check(good.ending(unknown), "there are no read modes");
+    check(good.ending(unknown), "does not implement this call");
     let refused = &[("grpc-status", "14"), ("grpc-message", "100%25%1B[2J")];
     check(
         good.with_data(b"").with_trailers(refused),

@@ -16,6 +16,8 @@ use kontiki_node::rpc::client::{self, Channel, ChannelSettings, ClientError, Kee
 
 use super::calls::Request;
 use super::failure::{Failure, Outcome, has_status, is_transient};
+use crate::metrics::Metrics;
+use crate::progress;
 
 /// Pause before the next attempt, and between two looks at signals and input.
 pub(super) const TICK: Duration = Duration::from_millis(100);
@@ -54,7 +56,7 @@ impl Client {
         let needs_tls = endpoints.iter().any(|(_, url)| url.is_secure());
         let channel_settings = ChannelSettings {
             tls: needs_tls
-                .then(|| settings.access.files.load(b"h2"))
+                .then(|| client::load_tls(&settings.access, b"h2"))
                 .transpose()
                 .map_err(Failure::arguments)?,
             connect_time: settings.access.connect_time,
@@ -164,6 +166,11 @@ impl Client {
     pub(super) fn page(&self, path: &str) -> Outcome<(bool, String)> {
         let (status, body) = client::page(&self.endpoints[0].1, &self.settings.access, path)?;
         Ok((status.is_success(), body))
+    }
+
+    /// Fetches the metrics of the endpoint in use. They are empty if it has none.
+    pub(super) fn metrics(&self) -> Metrics {
+        Metrics(self.page("/metrics").unwrap_or_default().1)
     }
 
     /// Makes a single attempt at a new connection to the endpoint in use.
@@ -307,6 +314,7 @@ impl Client {
 
     /// Writes a line of JSON, as etcdctl does, so that the same filters remove it.
     fn log(&self, level: &str, text: &str) {
+        let _hidden = progress::hide();
         eprintln!(
             "{}",
             serde_json::json!({"level": level, "endpoint": self.endpoint(), "msg": text})

@@ -75,10 +75,7 @@ impl From<clap::Error> for Failure {
             ErrorKind::InvalidSubcommand => EXIT_ERROR,
             _ => EXIT_ARGUMENTS,
         };
-        Failure::new(
-            exit_code,
-            error.to_string().trim_start_matches("error: ").trim_end(),
-        )
+        Failure::new(exit_code, crate::syntax::error_text(&error))
     }
 }
 

@@ -4,9 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::BoolishValueParser;
-use clap::error::ErrorKind;
-use clap::{Arg, ArgAction, Args, Command, Parser};
+use clap::{Arg, Args, Command, Parser};
 use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError};
 use kontiki_node::io::dns::Resolver;
 use kontiki_node::rpc::client::KeepAlive;
@@ -16,6 +14,7 @@ use super::client::{Client, Settings};
 use super::failure::{Failure, Outcome};
 use super::output::{Format, Printer};
 use super::terminal;
+use crate::syntax::with_go_values;
 
 const COMMAND_TIME_DEFAULT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_DEFAULT: u64 = 2 << 20;
@@ -34,28 +33,28 @@ pub(super) struct Flags {
         default_value = "127.0.0.1:2379"
     )]
     pub(super) endpoints: Vec<String>,
-    /// Form of the output
+    /// Output format
     #[arg(long, short, global = true, default_value = "simple")]
     write_out: Format,
     /// Print keys, values and ids in hexadecimal
     #[arg(long, global = true)]
     hex: bool,
-    /// Time to connect to one member
+    /// Timeout for connecting to one member
     #[arg(long, global = true, value_parser = duration, default_value = "2s")]
     dial_timeout: Duration,
-    /// Time for one request; 5s by default, and unlimited for a snapshot
+    /// Timeout for one request; 5s by default, and unlimited for a snapshot
     #[arg(long, global = true, value_parser = duration)]
     pub(super) command_timeout: Option<Duration>,
-    /// Silence before a ping, at least 10s; 0 for no pings
+    /// Idle time before a ping, at least 10s; 0 for no pings
     #[arg(long, global = true, value_parser = duration, default_value = "10s")]
     keepalive_time: Duration,
-    /// Time for the response to a ping
+    /// Timeout for the response to a ping
     #[arg(long, global = true, value_parser = duration, default_value = "6s")]
     keepalive_timeout: Duration,
-    /// Largest request; 0 for 2 MiB
+    /// Largest request in bytes; 0 for 2 MiB
     #[arg(long, global = true, default_value_t)]
     max_request_bytes: u64,
-    /// Largest response; 0 for 2 GiB
+    /// Largest response in bytes; 0 for 2 GiB
     #[arg(long, global = true, default_value_t)]
     max_recv_bytes: u64,
     /// File with the CAs of the members, instead of those of the system
@@ -70,10 +69,10 @@ pub(super) struct Flags {
     /// If false, endpoints without a scheme use TLS even without these files
     #[arg(long, global = true, default_value = "true")]
     pub(super) insecure_transport: bool,
-    /// Accept every certificate of a member
+    /// Do not verify the members' certificates
     #[arg(long, global = true)]
     pub(super) insecure_skip_tls_verify: bool,
-    /// User, or user:password; a missing password is asked for
+    /// User, or user:password; prompts for a missing password
     #[arg(long = "user", global = true)]
     pub(super) login: Option<String>,
     /// Password of the user
@@ -195,22 +194,12 @@ impl Flags {
     }
 }
 
-/// Parses a command line, or the words of a line of input.
+/// Parses the words of a line of input.
 pub(super) fn parse<P: Parser>(
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<P, clap::Error> {
-    let command = P::command()
-        .no_binary_name(true)
-        .infer_subcommands(true)
-        .args_override_self(true);
-    P::from_arg_matches(&with_go_rules(command).try_get_matches_from(words)?)
-}
-
-pub(super) fn is_help(error: &clap::Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
-    )
+    let command = with_etcdctl_rules(P::command().no_binary_name(true));
+    P::from_arg_matches(&command.try_get_matches_from(words)?)
 }
 
 /// Parses a span of time as Go writes it.
@@ -226,26 +215,13 @@ pub(super) fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
-fn with_go_rules(command: Command) -> Command {
+/// Adds abbreviated commands, repeated flags, Go's values and the `ETCDCTL_` variables.
+pub(crate) fn with_etcdctl_rules(command: Command) -> Command {
     command
+        .infer_subcommands(true)
+        .args_override_self(true)
         .mut_args(|flag| with_variable(with_go_values(flag)))
-        .mut_subcommands(with_go_rules)
-}
-
-/// Lets a switch take `=true` and `=false`, and other flags a value that begins with a dash.
-fn with_go_values(flag: Arg) -> Arg {
-    if flag.is_positional() {
-        return flag;
-    }
-    if !matches!(flag.get_action(), ArgAction::SetTrue) {
-        return flag.allow_hyphen_values(true);
-    }
-    flag.num_args(0..=1)
-        .require_equals(true)
-        .value_name("BOOL")
-        .value_parser(BoolishValueParser::new())
-        .hide_possible_values(true)
-        .hide_default_value(true)
+        .mut_subcommands(with_etcdctl_rules)
 }
 
 fn with_variable(flag: Arg) -> Arg {

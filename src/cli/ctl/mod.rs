@@ -1,6 +1,6 @@
 //! `kontiki ctl`: the commands of etcdctl and etcdutl, with their flags, output and exit codes, and some of our own.
 //!
-//! Part of the program and not of the library. Blocks its threads, and starts no server.
+//! Blocks its threads, and starts no server.
 //!
 //! ```text
 //! commands -> flags      global flags and their variables
@@ -18,46 +18,65 @@ mod watches;
 
 mod failure;
 mod keys;
-mod metrics;
 mod output;
 mod quoting;
 mod terminal;
 
-use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::Args;
+use clap::error::ErrorKind;
 
 use self::failure::{Failure, Outcome};
+pub(crate) use self::flags::with_etcdctl_rules;
 
-/// The word on the command line.
-pub(crate) const CTL: &str = "ctl";
-
-/// Commands of etcdctl and etcdutl, for Kontiki and etcd
-#[derive(Parser)]
-#[command(name = "kontiki ctl", bin_name = "kontiki ctl")]
-struct CommandLine {
+#[derive(Args)]
+pub(crate) struct CommandLine {
     #[command(subcommand)]
     command: commands::Command,
     #[command(flatten)]
     flags: flags::Flags,
 }
 
-/// Runs the words after `ctl`. Keys and values among them need not be UTF-8.
-pub(crate) fn run(words: impl Iterator<Item = OsString>) -> ExitCode {
-    let Err(failure) = parse_and_run(words) else {
+// `kontiki backup` is short for `kontiki ctl backup`.
+#[derive(Args)]
+pub(crate) struct Backup {
+    /// New directory for the snapshots
+    directory: PathBuf,
+    #[command(flatten)]
+    flags: flags::Flags,
+}
+
+impl CommandLine {
+    pub(crate) fn run(self) -> ExitCode {
+        finish(self.command.run(&self.flags))
+    }
+}
+
+impl Backup {
+    pub(crate) fn run(self) -> ExitCode {
+        let Backup { directory, flags } = self;
+        finish(commands::Command::Backup { directory }.run(&flags))
+    }
+}
+
+/// Prints the help that was requested, or the error in the command line.
+pub(crate) fn reject(error: clap::Error) -> ExitCode {
+    finish(match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            terminal::print(error.to_string())
+        }
+        _ => Err(error.into()),
+    })
+}
+
+fn finish(outcome: Outcome) -> ExitCode {
+    let Err(failure) = outcome else {
         return ExitCode::SUCCESS;
     };
     if !matches!(failure, Failure::Silent(_)) {
         eprintln!("Error: {failure}");
     }
     ExitCode::from(failure.exit_code())
-}
-
-fn parse_and_run(words: impl Iterator<Item = OsString>) -> Outcome {
-    match flags::parse::<CommandLine>(words) {
-        Ok(line) => line.command.run(&line.flags),
-        Err(help) if flags::is_help(&help) => terminal::print(help.to_string()),
-        Err(error) => Err(error.into()),
-    }
 }

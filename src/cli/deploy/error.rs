@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
-use kontiki_node::datadir::directory::DirectoryError;
+use kontiki_node::datadir::directory::{DirectoryError, permission};
 use kontiki_node::rpc::client::ClientError;
 
 use super::inventory::Fault;
@@ -17,9 +17,9 @@ pub(crate) enum Error {
     Directory(#[from] DirectoryError),
     #[error("{0}: {1}")]
     Inventory(PathBuf, Fault),
-    #[error("another kontiki deploy uses {0}; wait for its end")]
+    #[error("another kontiki deploy uses {0}; wait until it exits")]
     Locked(PathBuf),
-    #[error("{0} is no Debian package; tools/deploy/make-deb makes one")]
+    #[error("{0} is not a Debian package; tools/deploy/make-deb makes one")]
     NoPackage(PathBuf),
     #[error("--rejoin: the inventory has no member {0}")]
     UnknownName(String),
@@ -29,10 +29,10 @@ pub(crate) enum Error {
     Ssh(io::Error),
     #[error("{0} cannot be reached: {1}\nIf this host is lost for good, mark it `retired: true`")]
     Unreachable(String, String),
-    #[error("{0} failed ({1}):\n{2}\nMend the cause, and run the command again")]
+    #[error("{0} failed ({1}):\n{2}\nFix the cause, and run the command again")]
     Script(String, ExitStatus, String),
     #[error(
-        "{0} has a member that was not deployed with {1}; check the address, or bring the cluster's certificates back"
+        "{0} has a member that was not deployed with {1}; check the address, or restore the cluster's certificates"
     )]
     Foreign(String, PathBuf),
     #[error(
@@ -40,15 +40,15 @@ pub(crate) enum Error {
     )]
     OtherMember(String, String),
     #[error(
-        "the cluster has a member at {0}, and the inventory has not; list its host, with `retired: true` to remove it"
+        "the cluster has a member at {0}, that the inventory does not list; list its host, with `retired: true` to remove it"
     )]
     Unlisted(String),
-    #[error("{0} is a member and has no data; mount its disk, or add it anew with --rejoin {0}")]
+    #[error("{0} is a member but has no data; mount its disk, or add it again with --rejoin {0}")]
     DataLost(String),
-    #[error("{0} has data and is no member; --rejoin {0} sets that data aside")]
+    #[error("{0} has data but is not a member; --rejoin {0} moves that data aside")]
     DataStale(String),
     #[error(
-        "no member has data, but the cluster is not new; mount the disks or restore a backup. To begin empty, use --remove --delete-data and list no retired host"
+        "no member has data, but the cluster is not new; mount the disks or restore a backup. To start empty, use --remove --delete-data and list no retired host"
     )]
     AllDataLost,
     #[error(
@@ -63,6 +63,6 @@ pub(crate) enum Error {
 
 impl Error {
     pub(super) fn file(path: &Path) -> impl FnOnce(io::Error) -> Error {
-        |error| Error::File(path.into(), error)
+        |error| Error::File(path.into(), permission::explain(path, error))
     }
 }

@@ -71,7 +71,7 @@ pub(crate) enum Fault {
     #[error(transparent)]
     Form(#[from] Box<serde_saphyr::Error>),
     #[error(
-        "{0:?} is no name: use up to {NAME_CHARS_MAX} letters, digits, dots and dashes, and begin with a letter or digit"
+        "{0:?} is not a valid name: use up to {NAME_CHARS_MAX} letters, digits, dots and dashes, and begin with a letter or digit"
     )]
     Name(String),
     #[error("{0:?} has a control character")]
@@ -80,7 +80,7 @@ pub(crate) enum Fault {
     Twice(String, String),
     #[error("{0} is not the address of one host")]
     Address(IpAddr),
-    #[error("it needs a host that is not retired; --remove ends a cluster")]
+    #[error("it needs a host that is not retired; --remove uninstalls a whole cluster")]
     Empty,
     #[error("the setting {0} is reserved for kontiki deploy")]
     Reserved(String),

@@ -28,17 +28,17 @@ use inventory::Inventory;
 use plan::Plan;
 use steps::Deployment;
 
-use crate::command::say;
+use crate::output::say;
+use crate::progress;
 
-/// Installs, upgrades, changes or removes a cluster over ssh. Without --apply, only prints the plan.
 #[derive(clap::Parser)]
 pub(crate) struct Arguments {
     /// YAML file with the cluster's name, package and hosts.
     inventory: PathBuf,
-    /// Carry the plan out.
+    /// Apply the plan.
     #[arg(long)]
     apply: bool,
-    /// If this member does not serve, set its data aside and add it anew.
+    /// If this member does not serve, move its data aside and add it again.
     #[arg(long, value_name = "NAME", conflicts_with = "remove")]
     rejoin: Option<String>,
     /// Stop the whole cluster and uninstall it. Its data stays.
@@ -107,7 +107,10 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
 fn converge<'a>(deployment: &Deployment<'a>, arguments: &Arguments) -> Result<Plan<'a>, Error> {
     let hosts = deployment.inventory.hosts.iter();
     let hosts = hosts
-        .map(|host| Ok((host, deployment.survey(host)?)))
+        .map(|host| {
+            let status = || format!("surveying {}", host.name);
+            Ok((host, progress::show(status, || deployment.survey(host))?))
+        })
         .collect::<Result<Vec<_>, Error>>()?;
     let plan = Plan::new(&hosts, || deployment.cluster.members(), arguments)?;
     for (number, &(host, step)) in (1..).zip(&plan.steps) {
@@ -118,7 +121,8 @@ fn converge<'a>(deployment: &Deployment<'a>, arguments: &Arguments) -> Result<Pl
             step.description()
         );
         if arguments.apply {
-            deployment.perform(host, step)?;
+            let status = || format!("step {number} of {} on {}", plan.steps.len(), host.name);
+            progress::show(status, || deployment.perform(host, step))?;
         }
     }
     if plan.is_partial {
@@ -127,7 +131,7 @@ fn converge<'a>(deployment: &Deployment<'a>, arguments: &Arguments) -> Result<Pl
     if plan.steps.is_empty() {
         say!("Nothing to do.");
     } else if !arguments.apply {
-        say!("No host was changed. --apply carries this plan out.");
+        say!("No host was changed. Add --apply to run this plan.");
     }
     Ok(plan)
 }

@@ -9,7 +9,7 @@ use super::files;
 use super::inventory::{Host, Inventory};
 use super::plan::{Facts, Step};
 use super::ssh::{Ssh, quote};
-use crate::command::say;
+use crate::output::say;
 
 pub(super) struct Deployment<'a> {
     pub(super) inventory: &'a Inventory,

@@ -164,7 +164,7 @@ fn inventory_is_read() {
 fn mistakes_are_named() {
     for (more, expected) in [
         ("- {name: b, address: 127.0.0.1}", "a and b have the same"),
-        ("- {name: ../b, address: 127.0.0.2}", "is no name"),
+        ("- {name: ../b, address: 127.0.0.2}", "is not a valid name"),
         ("- {name: b, address: 0.0.0.0}", "not the address"),
         ("- {name: b, address: b}", "IP address"),
         ("setings: {}", "unknown field"),

@@ -18,15 +18,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use finding::{Finding, Verdict};
+use kontiki_node::datadir::directory::permission;
 use machine::Machine;
 
-use crate::command::say;
+use crate::output::say;
 
 /// Longest measurement.
 const SECONDS_MAX: u64 = 3_600;
 
-/// Checks whether this host suits a member, and measures the sync latency of its disk.
-#[derive(clap::Parser)]
+#[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Data directory of the member. If it does not exist, its nearest parent counts.
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/kontiki")]
@@ -51,7 +51,10 @@ pub(crate) enum Error {
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
-    let unusable = |error| Error::Directory(arguments.data_dir.clone(), error);
+    let unusable = |error| {
+        let path = &arguments.data_dir;
+        Error::Directory(path.clone(), permission::explain(path, error))
+    };
     let directory = nearest_directory(&arguments.data_dir).map_err(unusable)?;
     let machine = Machine::at(Path::new("/"));
     let mut findings = vec![system::io_uring()];

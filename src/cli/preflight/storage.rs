@@ -95,7 +95,8 @@ fn mount_options(mount: &Mount<'_>) -> Finding {
         )
         .fail_if(has("ro"), &format!("mount -o remount,rw {:?}", mount.point));
     for option in UNSAFE_OPTIONS {
-        let remedy = format!("mount without {option}, or a power loss takes acknowledged writes");
+        let remedy =
+            format!("mount without {option}, or a power failure can lose acknowledged writes");
         finding = finding.fail_if(has(option), &remedy);
     }
     finding

@@ -1,6 +1,8 @@
-//! Histograms of durations, from the text format of Prometheus.
+//! Histograms of durations among the metrics of a member.
 
 use std::collections::BTreeMap;
+
+use crate::metrics::{Metrics, label};
 
 #[derive(Default)]
 pub(super) struct Histogram {
@@ -9,28 +11,14 @@ pub(super) struct Histogram {
 }
 
 impl Histogram {
-    /// Returns the histograms of a metric that have samples, by their label `To`. Skips malformed lines.
-    pub(super) fn parse<'a>(page: &'a str, metric: &str) -> BTreeMap<&'a str, Histogram> {
-        let bucket = |line: &'a str| {
-            let (labels, count) = line
-                .strip_prefix(metric)?
-                .strip_prefix("_bucket{")?
-                .split_once("} ")?;
-            let label = |name| {
-                labels
-                    .split(',')
-                    .find_map(|pair| pair.strip_prefix(name)?.split('"').nth(1))
-            };
-            // Large counts may have an exponent.
-            let count = count.parse::<f64>().ok()? as u64;
-            Some((
-                label("To=").unwrap_or(""),
-                label("le=")?.parse().ok()?,
-                count,
-            ))
+    /// Returns the histograms of a metric that have samples, by their label `To`.
+    pub(super) fn parse<'a>(page: &'a Metrics, metric: &str) -> BTreeMap<&'a str, Histogram> {
+        let bucket = |(labels, count): (&'a str, f64)| {
+            let bound = label(labels, "le")?.parse().ok()?;
+            Some((label(labels, "To").unwrap_or(""), bound, count as u64))
         };
         let mut histograms = BTreeMap::<_, Histogram>::new();
-        for (peer, bound, count) in page.lines().filter_map(bucket) {
+        for (peer, bound, count) in page.series(&format!("{metric}_bucket")).filter_map(bucket) {
             histograms
                 .entry(peer)
                 .or_default()
@@ -70,7 +58,8 @@ t_bucket{To="a",le="+Inf"} 1e+03
 t_bucket{To="b",le="+Inf"} 0
 t_bucket{To="c",le="soon"} 1
 t2_bucket{To="d",le="1"} 1"#;
-        let found = Histogram::parse(page, "t");
+        let page = Metrics(page.to_owned());
+        let found = Histogram::parse(&page, "t");
         assert_eq!(found.len(), 1);
         let quantiles = [0.5, 0.99, 0.9999].map(|share| found["a"].quantile_ms(share));
         assert_eq!(quantiles, [1.0, 2.0, f64::INFINITY]);

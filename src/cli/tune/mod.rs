@@ -4,7 +4,6 @@
 
 mod histogram;
 mod prove;
-mod scrape;
 
 use std::io;
 use std::path::PathBuf;
@@ -12,18 +11,19 @@ use std::process::ExitStatus;
 
 use histogram::Histogram;
 use kontiki_engine::base::advice::{Advice, Latencies, TAIL, USUAL};
-use kontiki_node::config::{Url, UrlFault};
+use kontiki_node::config::{ClientAccess, Url, UrlFault};
+use kontiki_node::rpc::client::{self, ClientError};
 use kontiki_node::tls::ClientFiles;
 
-use crate::command::say;
+use crate::metrics::Metrics;
+use crate::output::say;
 
 const ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 /// With fewer samples, the advice comes with a warning.
 const SAMPLES_ADVISED: u64 = 10_000;
 
-/// Advises --heartbeat-interval and --election-timeout from the round trips and syncs of a running cluster.
-#[derive(clap::Parser)]
+#[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Client or metrics URLs of all members, comma-separated.
     #[arg(
@@ -50,16 +50,18 @@ pub(crate) struct Arguments {
 pub(crate) enum Error {
     #[error("--endpoints {0:?}: {1}")]
     Endpoint(String, UrlFault),
-    #[error("cannot read the metrics of {0}: {1}")]
-    Scrape(String, io::Error),
-    #[error("{0} reports no sync of a log; is it a member?")]
+    #[error("cannot read the metrics of {0}: {1}; check the port and the scheme")]
+    Scrape(String, ClientError),
+    #[error("cannot read the metrics of {0}: HTTP status {1}; check the port and the scheme")]
+    Status(String, u16),
+    #[error("{0} reports no log syncs; check that it is a member")]
     NoSyncs(String),
     #[error(
         "no round trips were measured: only leaders do that, so name all members in --endpoints. A lone member needs no tuning"
     )]
     NoRoundTrips,
     #[error(
-        "the latencies are too long for any election timeout; mend the slowest disk or link of the table"
+        "the latencies are too long for any election timeout; fix the slowest disk or link in the table"
     )]
     TooSlow,
     #[error(
@@ -71,17 +73,18 @@ pub(crate) enum Error {
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
-    let files = ClientFiles {
-        ca_file: arguments.cacert,
-        own: arguments.cert.zip(arguments.key),
-        ..ClientFiles::default()
-    };
+    let mut access = ClientAccess::default();
+    access.files.ca_file = arguments.cacert;
+    access.files.own = arguments.cert.zip(arguments.key);
     let (mut links, mut disks) = (Vec::new(), Vec::new());
     for endpoint in &arguments.endpoints {
-        let url = Url::parse_endpoint(endpoint, files != ClientFiles::default())
+        let url = Url::parse_endpoint(endpoint, access.files != ClientFiles::default())
             .map_err(|fault| Error::Endpoint(endpoint.clone(), fault))?;
-        let page = scrape::metrics(&url, &files)
-            .map_err(|error| Error::Scrape(endpoint.clone(), error))?;
+        let page = match client::page(&url, &access, "/metrics") {
+            Ok((status, body)) if status.is_success() => Metrics(body),
+            Ok((status, _)) => return Err(Error::Status(endpoint.clone(), status.as_u16())),
+            Err(error) => return Err(Error::Scrape(endpoint.clone(), error)),
+        };
         let syncs = Histogram::parse(&page, SYNCS)
             .remove("")
             .ok_or_else(|| Error::NoSyncs(endpoint.clone()))?;
@@ -104,7 +107,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     say!("\n{advice}");
     if rows().any(|(_, histogram)| histogram.count() < SAMPLES_ADVISED) {
         say!(
-            "Rows with fewer than {SAMPLES_ADVISED} samples may miss rare stalls. Ask again after the cluster has had its usual load."
+            "Rows with fewer than {SAMPLES_ADVISED} samples may miss rare stalls. Run it again after the cluster has served its usual load."
         );
     }
     arguments.experiment.run(&advice)

@@ -9,7 +9,7 @@ use std::process::Command;
 use kontiki_engine::base::advice::{Advice, ELECTION_MS_MAX};
 
 use super::Error;
-use crate::command::say;
+use crate::output::say;
 
 const LOAD_TOOL: &str = "kontiki-load";
 const ELECTION_MS_DEFAULT: u64 = 1_000;

@@ -1,18 +1,9 @@
 //! `--cores`: CPUs that run an executor.
 
+use super::Cores;
+
 /// Highest CPU number that Linux supports.
 pub const CPU_NUMBER_MAX: usize = 8_191;
-
-/// CPUs that run an executor.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cores {
-    /// Every CPU this process may use.
-    All,
-    /// Number of CPUs, at least one; the runtime chooses them.
-    Count(usize),
-    /// CPU numbers, ascending and distinct, at least one.
-    List(Vec<usize>),
-}
 
 impl Cores {
     /// Reads `all`, a number of cores, or a list of CPU numbers and ranges such as `0,2-3`.

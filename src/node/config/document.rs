@@ -20,7 +20,7 @@ const ADVICE: &[(&str, &str)] = &[
         "mapping values are not allowed",
         "a value with \": \" in it needs quotes",
     ),
-    ("tab", "indent with blanks, not with tabs"),
+    ("tab", "indent with spaces, not with tabs"),
     ("quoted scalar", "a quote before it is not closed"),
 ];
 /// Characters of a line that are shown in a message.
@@ -95,8 +95,10 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
         let (pairs, odd) = bytes.as_chunks::<2>();
         let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
         let text = String::from_utf16(&units).ok().filter(|_| odd.is_empty());
-        return text
-            .ok_or_else(|| "it begins as UTF-16 and is not: save the file as UTF-8".to_owned());
+        return text.ok_or_else(|| {
+            "it has a UTF-16 byte order mark but is not valid UTF-16: save the file as UTF-8"
+                .to_owned()
+        });
     }
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     if bytes.contains(&0) {

@@ -21,140 +21,63 @@ pub struct ConfigErrors(Vec<ConfigError>);
 /// Error in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// The command line names a flag that does not exist.
     #[error("flag provided but not defined: -{name}")]
-    UnknownFlag {
-        /// The name, without dashes.
-        name: String,
-    },
+    UnknownFlag { name: String },
     /// A word such as `---x` or `--=x`.
     #[error("bad flag syntax: {text}")]
-    BadSyntax {
-        /// The word.
-        text: String,
-    },
-    /// The last flag of the line has no value.
+    BadSyntax { text: String },
     #[error("flag needs an argument: -{name}")]
-    MissingValue {
-        /// The flag.
-        name: &'static str,
-    },
-    /// Text without a flag.
+    MissingValue { name: &'static str },
     #[error("\"{text}\" is not a valid flag")]
-    StrayText {
-        /// The text.
-        text: String,
-    },
+    StrayText { text: String },
     /// A flag with dashes that a word processor replaced.
     #[error("\"{text}\" begins with a typographic dash: type - instead")]
-    TypographicDash {
-        /// The text.
-        text: String,
-    },
+    TypographicDash { text: String },
     /// Text after a boolean flag, which takes its value only after `=`.
     #[error("\"{text}\" is not a valid flag: write --{flag}={text}")]
-    DetachedBool {
-        /// The text.
-        text: String,
-        /// The flag before it.
-        flag: &'static str,
-    },
-    /// A word of the command line is not UTF-8.
+    DetachedBool { text: String, flag: &'static str },
     #[error("argument {position} of the command line is not UTF-8")]
-    NotUtf8 {
-        /// Counted from one.
-        position: usize,
-    },
-    /// A value of the wrong kind.
+    NotUtf8 { position: usize },
     #[error("invalid value \"{}\" for {}: {reason}", given.text, given.place)]
-    InvalidValue {
-        /// The option.
-        given: Given,
-        /// The fault.
-        reason: ValueError,
-    },
+    InvalidValue { given: Given, reason: ValueError },
     /// A value with quotes that no shell removed.
     #[error(
         "{given} still has its quotes: write the value without them (docker --env-file and most loops over an \
          environment file pass quotes on)"
     )]
-    Quoted {
-        /// The option.
-        given: Given,
-    },
-    /// A flag and its environment variable are both set.
+    Quoted { given: Given },
     #[error(
         "conflicting environment variable \"{variable}\" is shadowed by command-line flag \"--{name}\": \
          unset the variable or drop the flag"
     )]
     Shadowed {
-        /// The flag.
         name: &'static str,
-        /// The variable.
         variable: String,
     },
-    /// A feature of etcd that this version does not have.
-    #[error("{given} asks for what this version of kontiki does not do yet: {remedy}")]
-    NotYet {
-        /// The option.
-        given: Given,
-        /// Advice to the operator.
-        remedy: &'static str,
-    },
-    /// The value is none of the words that the option knows.
+    #[error("{given} is not supported by this version of kontiki: {remedy}")]
+    NotYet { given: Given, remedy: &'static str },
     #[error("{}: \"{}\" is not one of {choices}", given.place, given.text)]
-    NotAChoice {
-        /// The option.
-        given: Given,
-        /// The words.
-        choices: &'static str,
-    },
-    /// The configuration file could not be read.
+    NotAChoice { given: Given, choices: &'static str },
     #[error("cannot read the configuration file {path}: {reason}")]
-    FileUnreadable {
-        /// The path.
-        path: String,
-        /// The system's error.
-        reason: String,
-    },
-    /// The configuration file is no valid YAML or JSON, or not a mapping.
+    FileUnreadable { path: String, reason: String },
     #[error("cannot parse the configuration file {path}: {reason}")]
-    FileMalformed {
-        /// The path.
-        path: String,
-        /// The fault, with its line.
-        reason: String,
-    },
-    /// A URL that cannot be used.
+    FileMalformed { path: String, reason: String },
     #[error("{place}: {fault}: \"{url}\"{}", corrected(url, *fault))]
     Url {
-        /// The option with the URL.
         place: Place,
-        /// The URL.
         url: String,
-        /// The fault.
         fault: UrlFault,
     },
-    /// A list of URLs that is empty.
     #[error("{place} must name at least one URL")]
-    NoUrl {
-        /// The option.
-        place: Place,
-    },
+    NoUrl { place: Place },
     /// The default client URL would be advertised, although the member listens on other addresses.
     #[error(
         "--advertise-client-urls is required when --listen-client-urls is set explicitly{sources}"
     )]
-    AdvertiseClientUrlsRequired {
-        /// The addresses to listen on.
-        sources: Sources,
-    },
-    /// A number of milliseconds that is zero.
+    AdvertiseClientUrlsRequired { sources: Sources },
     #[error("--{flag} must be >0 (set to 0ms){sources}")]
     ZeroInterval {
-        /// The flag.
         flag: &'static str,
-        /// The option.
         sources: Sources,
     },
     /// Followers would start elections between two heartbeats.
@@ -163,132 +86,63 @@ pub enum ConfigError {
          --heartbeat-interval[{heartbeat_ms}ms]{sources}"
     )]
     ElectionTooShort {
-        /// In milliseconds.
         election_ms: u64,
-        /// In milliseconds.
         heartbeat_ms: u64,
-        /// The two options, as far as they are set.
         sources: Sources,
     },
     /// The cluster would stay without a leader for minutes.
     #[error(
         "--election-timeout[{election_ms}ms] is too long, and should be set less than 50000ms{sources}"
     )]
-    ElectionTooLong {
-        /// In milliseconds.
-        election_ms: u64,
-        /// The option.
-        sources: Sources,
-    },
-    /// `--shard-prefixes` does not divide the keys.
+    ElectionTooLong { election_ms: u64, sources: Sources },
     #[error("{given}: {fault}")]
     Prefixes {
         given: Given,
         fault: Box<PrefixError>,
     },
-    /// A number outside its range.
     #[error("{given} is out of range: it must be {bounds}")]
-    OutOfRange {
-        /// The option.
-        given: Given,
-        /// The range in words.
-        bounds: String,
-    },
-    /// `--initial-cluster` is not `name=url,name=url`.
+    OutOfRange { given: Given, bounds: String },
     #[error("{place}: \"{text}\" does not have the form name=url")]
-    InitialClusterForm {
-        /// The option.
-        place: Place,
-        /// The offending part.
-        text: String,
-    },
-    /// This member is not in `--initial-cluster`.
+    InitialClusterForm { place: Place, text: String },
     #[error(
         "{place}: couldn't find local name \"{name}\" in the initial cluster configuration: add \
          \"{name}=<its peer URL>\" or change --name"
     )]
-    NotInInitialCluster {
-        /// The option with the list.
-        place: Place,
-        /// `--name`.
-        name: String,
-    },
-    /// `--initial-cluster` and `--initial-advertise-peer-urls` disagree about this member.
+    NotInInitialCluster { place: Place, name: String },
     #[error(
         "{place} gives this member the peer URLs \"{listed}\", --initial-advertise-peer-urls \"{advertised}\": \
-         they must be the same, letter by letter"
+         they must match exactly"
     )]
     PeerUrlsDiffer {
-        /// The option with the list.
         place: Place,
-        /// From `--initial-cluster`.
         listed: String,
-        /// From `--initial-advertise-peer-urls`.
         advertised: String,
     },
-    /// `--initial-cluster` gives two members the same URL.
     #[error("initial cluster {listed} has duplicate url {url}")]
-    DuplicateUrl {
-        /// The list.
-        listed: String,
-        /// The URL.
-        url: String,
-    },
-    /// Two members of `--initial-cluster` have the same id.
+    DuplicateUrl { listed: String, url: String },
     #[error(
         "{place}: member exists with identical ID: \"{one}\" and \"{other}\"; change a URL or \
          --initial-cluster-token"
     )]
     SameMemberId {
-        /// The option with the list.
         place: Place,
-        /// One name.
         one: String,
-        /// The other.
         other: String,
     },
-    /// More members than a cluster can have.
     #[error("{place} names {count} members; a cluster has at most {RAFT_MEMBERS_MAX}")]
-    TooManyMembers {
-        /// The option with the list.
-        place: Place,
-        /// Members in the list.
-        count: usize,
-    },
+    TooManyMembers { place: Place, count: usize },
     /// An option that means nothing without another one.
     #[error("{given} needs --{needed}")]
-    Needs {
-        /// The option.
-        given: Given,
-        /// What is missing.
-        needed: &'static str,
-    },
-    /// More than one way to find the first members.
+    Needs { given: Given, needed: &'static str },
     #[error(
         "multiple discovery or bootstrap flags are set: choose one of --initial-cluster, --discovery-srv and \
          --discovery-endpoints{sources}"
     )]
     SeveralBootstraps { sources: Sources },
-    /// Discovery runs only at the first start of a member.
-    #[error("the first members are not discovered: name them with --initial-cluster")]
+    #[error("discovery runs only at the first start: list the members in --initial-cluster")]
     Undiscovered,
-    /// `kontiki restore` without a file.
-    #[error("name the snapshot: kontiki restore FILE --data-dir DIRECTORY")]
-    NoSnapshot,
-    /// Only one of two flags that belong together.
-    #[error(
-        "--bump-revision and --mark-compacted are needed together: without the compaction, clients could see two states \
-         of one revision"
-    )]
-    BumpWithoutCompaction,
-    /// `--feature-gates` is not `Name=true,Name=false`, or names an unknown gate.
     #[error("{place}: \"{text}\" is not a known gate with =true or =false")]
-    FeatureGate {
-        /// The option.
-        place: Place,
-        /// The offending part.
-        text: String,
-    },
+    FeatureGate { place: Place, text: String },
 }
 
 /// Returns the URL that was probably meant, as the end of a message.

@@ -63,12 +63,10 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn read_options(&mut self, entries: Vec<(String, Node)>) {
         for (key, node) in self.without_repeats(entries, "") {
-            let section = FILE_SECTIONS.iter().map(|(name, _, _)| *name);
-            let section = section
-                .into_iter()
-                .find(|name| name.eq_ignore_ascii_case(&key));
+            let mut sections = FILE_SECTIONS.iter();
+            let section = sections.find(|(name, _)| name.eq_ignore_ascii_case(&key));
             match (section, node.content) {
-                (Some(section), Content::Map(entries)) => self.read_section(section, entries),
+                (Some((name, keys)), Content::Map(map)) => self.read_section(name, keys, map),
                 (Some(_), Content::Null) => {}
                 (Some(_), _) => {
                     let given = self.given(&key, node.line, String::new());
@@ -85,12 +83,12 @@ impl Reader<'_> {
         }
     }
 
-    fn read_section(&mut self, section: &str, entries: Vec<(String, Node)>) {
+    fn read_section(&mut self, section: &str, keys: &[(&str, &str)], entries: Vec<(String, Node)>) {
         for (inner, node) in self.without_repeats(entries, &format!("{section}.")) {
-            let row = FILE_SECTIONS
+            let row = keys
                 .iter()
-                .find(|(name, nested, _)| *name == section && nested.eq_ignore_ascii_case(&inner));
-            let flag = row.and_then(|(_, _, flag)| flags::find(flag));
+                .find(|(key, _)| key.eq_ignore_ascii_case(&inner));
+            let flag = row.and_then(|(_, flag)| flags::find(flag));
             let key = format!("{section}.{inner}");
             self.take(flag, &key, node.line, node.content);
         }
@@ -109,7 +107,7 @@ impl Reader<'_> {
             if let Some(earlier) = earlier {
                 let lines = format!("{} and {line}", earlier.line);
                 self.report.notices.push(Notice::warning(
-                    "the configuration file sets an option twice; the last one counts",
+                    "the configuration file sets an option twice; the last value applies",
                     &[("option", &format!("{section}{key}")), ("lines", &lines)],
                 ));
             }
@@ -120,7 +118,7 @@ impl Reader<'_> {
     fn take(&mut self, flag: Option<&'static Flag>, key: &str, line: u64, content: Content) {
         let Some(flag) = flag else {
             self.report.notices.push(Notice::warning(
-                "the configuration file sets an option that does not exist",
+                "the configuration file sets an unknown option",
                 &[("option", key), ("line", &line.to_string())],
             ));
             return;
@@ -339,7 +337,7 @@ mod tests {
                 b"name: a\ndata-dir: gr\xf6\xdfe".to_vec(),
                 "line 2 is not UTF-8: save",
             ),
-            (b"\xff\xfen".to_vec(), "it begins as UTF-16 and is not"),
+            (b"\xff\xfen".to_vec(), "is not valid UTF-16"),
         ] {
             let (given, report) = read(&bytes);
             assert!(given.is_empty(), "{given:?}");

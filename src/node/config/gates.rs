@@ -8,16 +8,16 @@ use super::sources::no_effect;
 use super::value::{Kind, Value};
 
 /// Gate of etcd.
-pub(super) struct Gate {
-    pub(super) name: &'static str,
+pub struct Gate {
+    pub name: &'static str,
     /// Default in etcd.
     default: bool,
-    pub(super) effect: Effect,
+    pub effect: Effect,
 }
 
 /// Effect of setting a gate to another value than its default.
 #[derive(Clone, Copy)]
-pub(super) enum Effect {
+pub enum Effect {
     /// Accepted without effect. The text is the reason.
     NoMeaning(&'static str),
     /// Refused, because the feature is not built. The text is advice to the operator.
@@ -35,7 +35,7 @@ const fn gate(name: &'static str, default: bool, effect: Effect) -> Gate {
 }
 
 /// All gates.
-pub(super) const GATES: &[Gate] = &[
+pub const GATES: &[Gate] = &[
     gate("StopGRPCServiceOnDefrag", false, NoMeaning(NO_DEFRAG)),
     gate("InitialCorruptCheck", false, NoMeaning(ALWAYS_COMPARED)),
     gate("CompactHashCheck", false, NoMeaning(ALWAYS_COMPARED)),
@@ -45,13 +45,13 @@ pub(super) const GATES: &[Gate] = &[
     gate("SetMemberLocalAddr", false, NotYet(LOCAL_ADDRESS)),
     gate("FastLeaseKeepAlive", true, NoMeaning(LEASES)),
     gate("PriorityRequest", false, NoMeaning(TUNES_ETCD)),
-    gate("AllAlpha", false, NotYet("name the gates that you need")),
+    gate("AllAlpha", false, NotYet("enable the gates individually")),
     gate("AllBeta", false, NoMeaning("all beta gates of etcd are on")),
 ];
 
 const TUNES_ETCD: &str = "it tunes parts of etcd that kontiki does not have";
 const LOCAL_ADDRESS: &str =
-    "the kernel chooses the address of outgoing connections; leave SetMemberLocalAddr out";
+    "the kernel chooses the address of outgoing connections; remove SetMemberLocalAddr";
 
 /// Checks the gates of `given`.
 pub(super) fn check(given: &Given, report: &mut Report) {
@@ -134,7 +134,7 @@ mod tests {
             "SetMemberLocalAddr=true,InitialCorruptCheck,NoSuchGate=true,AllBeta=perhaps",
             &[],
             &[
-                "--feature-gates=SetMemberLocalAddr=true asks for",
+                "--feature-gates=SetMemberLocalAddr=true is not supported",
                 "--feature-gates: \"InitialCorruptCheck\" is not a known gate",
                 "--feature-gates: \"NoSuchGate=true\" is not",
                 "--feature-gates: \"AllBeta=perhaps\" is not",

@@ -54,7 +54,7 @@ pub struct Given {
 
 impl Given {
     /// The flag `name` with a value.
-    pub(super) fn flag(name: &'static str, text: impl Into<String>) -> Given {
+    pub fn flag(name: &'static str, text: impl Into<String>) -> Given {
         Given {
             place: Place::Flag(name),
             text: text.into(),

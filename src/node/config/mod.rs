@@ -11,43 +11,36 @@ mod error;
 mod file;
 pub mod flags;
 mod founding;
-mod gates;
+pub mod gates;
 mod given;
-mod help;
-mod local_cluster;
 mod memory;
-mod read_mode;
 mod report;
-mod restore;
 mod settle;
 mod sources;
 mod value;
+mod version;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use args::CommandLine;
-pub use cores::{CPU_NUMBER_MAX, Cores};
+pub use cores::CPU_NUMBER_MAX;
 pub use error::{ConfigError, ConfigErrors, EXIT_SETTINGS, EXIT_USAGE};
 pub use founding::discovered;
 pub use given::{FileLine, Given, Place, Sources};
-pub use help::{ETCD_VERSION, KONTIKI_VERSION, completion, manual, markdown, usage, version};
 pub use kontiki_engine::base::etcd_ids::{cluster_id, member_id};
 pub use kontiki_engine::base::url::{ListenUrl, Url, UrlFault};
 use kontiki_engine::base::{ClusterId, MemberId};
 use kontiki_engine::shard::{AutoCompaction, Prefixes};
-pub use local_cluster::{
-    LOCAL_CLUSTER, LOCAL_MEMBERS_MAX, LocalCluster, LocalClusterInvocation, LocalMember,
-    LocalShape, parse_local_cluster,
-};
 pub use memory::{FixedMemory, MemoryPlan, MemoryShortage, memory_limit};
-pub use read_mode::{READ_MODE, ReadModeCommand, ReadModeInvocation, parse_read_mode};
 use report::Report;
-pub use restore::{RESTORE, RestoreCommand, RestoreInvocation, parse_restore};
 use sources::Settings;
 pub use value::{Kind, Value, ValueError};
+pub use version::{ETCD_VERSION, KONTIKI_VERSION, version};
 
+pub use crate::datadir::log::WriteMode as WalWrite;
+pub use crate::io::placement::CoreRequest as Cores;
 pub use crate::tls::access::{ClientAccess, Login};
 pub use crate::tls::{TlsSettings, TlsVersion};
 
@@ -80,7 +73,7 @@ pub struct Config {
     pub peer_tls: Option<TlsSettings>,
     /// Tokens and passwords.
     pub auth: AuthSettings,
-    /// Whether this member goes on as the only one of a new cluster.
+    /// Whether this member becomes the only member of a new cluster.
     pub force_new_cluster: bool,
     /// Whether all memory is locked.
     pub memory_mlock: bool,
@@ -111,7 +104,7 @@ pub struct Config {
 pub struct AuthSettings {
     /// `None` for simple tokens.
     pub jwt: Option<JwtSettings>,
-    /// Time after its last use at which a simple token ends.
+    /// Time after its last use at which a simple token expires.
     pub token_ttl: Duration,
     /// 4 to 31.
     pub bcrypt_cost: u32,
@@ -222,11 +215,11 @@ pub struct RaftSettings {
 /// Checks of changes of the membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MembershipSettings {
-    /// Refuse a change that would leave no majority of members that run.
+    /// Whether a change that would leave no running quorum is rejected.
     pub is_strict: bool,
     /// Learners that the cluster may have at a time.
     pub learners_max: usize,
-    /// Give learners a vote once they are in sync.
+    /// Whether learners are promoted once they have caught up.
     pub auto_promote: bool,
 }
 
@@ -276,7 +269,7 @@ pub struct LogSettings {
     pub rotation: Option<LogRotation>,
 }
 
-/// Rules for setting a log file aside, and for keeping the old ones.
+/// Rules for rotating log files, and for keeping the old ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogRotation {
     /// Size of one file.
@@ -337,15 +330,6 @@ pub struct Placement {
     pub checkpoint_log_bytes: u64,
 }
 
-/// Method of log writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WalWrite {
-    /// One synchronous write per commit.
-    Written,
-    /// Copies into a memory map, then fdatasync.
-    Mapped,
-}
-
 /// Log line for the start of the member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
@@ -369,6 +353,8 @@ pub struct ConfigFile<'a> {
 /// Request of a command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Invocation {
+    /// Print the help and exit with zero.
+    Help,
     /// Print this text on standard output and exit with zero.
     Print(String),
     /// Run a member; log the notices first.
@@ -398,9 +384,16 @@ pub fn parse(
         line.last(name).map(|text| Value::parse(Kind::Bool, text)) == Some(Ok(Value::Bool(true)))
     };
     if line.errors.is_empty() && is_asked("help") {
-        return Ok(Invocation::Print(usage()));
+        return Ok(Invocation::Help);
     }
-    if line.errors.is_empty() && is_asked("version") {
+    // etcd ignores `-v` and starts a member. If nothing else configures a member, the user wants the version.
+    let configures = |(name, value): &(String, String)| {
+        !value.is_empty() && flags::find_variable(name).is_some()
+    };
+    let is_lone_v = matches!(words, [word] if word == "-v" || word == "-V")
+        && file.is_none()
+        && !environment.iter().any(configures);
+    if is_lone_v || line.errors.is_empty() && is_asked("version") {
         return Ok(Invocation::Print(version()));
     }
     let mut report = Report::default();

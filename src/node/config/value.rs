@@ -37,16 +37,13 @@ pub enum Value {
 /// Reason why a text is not a value of its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
-    /// Neither true nor false.
     #[error("not true or false")]
     NotBool,
     /// Not a number, or one with a sign it may not have.
     #[error("not a whole number")]
     NotNumber,
-    /// A number that its kind cannot hold.
     #[error("value out of range")]
     OutOfRange,
-    /// Not a span of time.
     #[error("not a duration (examples: 300ms, 5s, 1h30m)")]
     NotDuration,
     /// In a configuration file: a mapping or a list of mappings where one value belongs.

@@ -3,6 +3,8 @@
 //! The lock keeps a second process away. Runs once, before the cores start, and may block. Must never change a
 //! directory with the data of another store.
 
+pub mod permission;
+
 use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -15,49 +17,26 @@ use rustix::fs::{FlockOperation, flock};
 /// The data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// The directory holds the data of an etcd member.
     #[error(
         "{}: this directory holds the data of an etcd member ({} exists), which kontiki cannot read; \
-         choose another --data-dir. `kontiki restore` makes one of a snapshot, or of member/snap/db",
+         choose another --data-dir. `kontiki restore` imports a snapshot or member/snap/db into a new one",
         path.display(), evidence.display()
     )]
-    EtcdData {
-        /// The directory.
-        path: PathBuf,
-        /// File that shows it.
-        evidence: PathBuf,
-    },
-    /// Another process uses the directory.
+    EtcdData { path: PathBuf, evidence: PathBuf },
     #[error(
         "{}: the data directory is locked by another process; only one member may use it at a time",
         path.display()
     )]
-    Locked {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// The path is not a directory.
-    #[error("{}: the data directory's name is taken by something that is not a directory", path.display())]
-    NotADirectory {
-        /// The path.
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
+    #[error("{}: the data directory's path exists and is not a directory", path.display())]
+    NotADirectory { path: PathBuf },
     /// The process has no permission, or the file system is read-only.
     #[error("{}: the data directory is not writable: {source}", path.display())]
-    NotWritable {
-        /// The file or directory.
-        path: PathBuf,
-        /// The kernel's error.
-        source: io::Error,
-    },
-    /// Any other error.
+    NotWritable { path: PathBuf, source: io::Error },
     #[error("{}: cannot {action}: {source}", path.display())]
     Io {
-        /// The file or directory.
         path: PathBuf,
-        /// The call that failed.
         action: &'static str,
-        /// The kernel's error.
         source: io::Error,
     },
 }
@@ -84,9 +63,6 @@ pub struct DataDirectory {
 
 impl DataDirectory {
     /// Creates the directory if it is missing (mode 0700), refuses the data of another store, and takes the lock.
-    ///
-    /// # Errors
-    /// [`DirectoryError`] with the path and the cause.
     pub fn open(path: &Path) -> Result<DataDirectory, DirectoryError> {
         refuse_etcd(path)?;
         let missing = path
@@ -104,7 +80,7 @@ impl DataDirectory {
             .truncate(false)
             .write(true)
             .open(&lock_path)
-            .map_err(|source| explain(&lock_path, "open the lock file", source))?;
+            .map_err(|source| explain_in(path, &lock_path, "open the lock file", source))?;
         lock_exclusively(&lock, path, &lock_path)?;
         sync_directory(path)?;
         Ok(DataDirectory {
@@ -120,9 +96,6 @@ impl DataDirectory {
     }
 
     /// Returns the directory of a shard's log, and creates it durably if it is missing.
-    ///
-    /// # Errors
-    /// [`DirectoryError`] with the path and the cause.
     pub fn log_directory(&self, shard: ShardId) -> Result<PathBuf, DirectoryError> {
         self.make_part(self.log_path(shard))
     }
@@ -133,9 +106,6 @@ impl DataDirectory {
     }
 
     /// Returns the directory of a shard's checkpoints, and creates it durably if it is missing.
-    ///
-    /// # Errors
-    /// [`DirectoryError`] with the path and the cause.
     pub fn checkpoint_directory(&self, shard: ShardId) -> Result<PathBuf, DirectoryError> {
         self.make_part(self.log_path(shard).with_file_name("checkpoints"))
     }
@@ -163,6 +133,16 @@ fn lock_exclusively(lock: &File, path: &Path, lock_path: &Path) -> Result<(), Di
     })
 }
 
+/// Fails if this process has no permission to look into a directory. Its files then seem to be missing.
+pub fn check_readable(path: &Path) -> Result<(), DirectoryError> {
+    match path.join(".").read_dir() {
+        Err(source) if source.kind() == io::ErrorKind::PermissionDenied => {
+            Err(explain(path, "list the directory", source))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn refuse_etcd(path: &Path) -> Result<(), DirectoryError> {
     for evidence in ["member/snap", "member/wal"] {
         let evidence = path.join(evidence);
@@ -183,14 +163,11 @@ pub(super) fn make_directory(path: &Path) -> Result<(), DirectoryError> {
         Err(_) if path.exists() && !path.is_dir() => Err(DirectoryError::NotADirectory {
             path: path.to_owned(),
         }),
-        Err(source) => Err(explain(path, "make the directory", source)),
+        Err(source) => Err(explain(path, "create the directory", source)),
     }
 }
 
 /// Makes names in `directory` durable: files created, renamed or removed there.
-///
-/// # Errors
-/// [`DirectoryError::Io`].
 pub fn sync_directory(directory: &Path) -> Result<(), DirectoryError> {
     File::open(directory)
         .and_then(|handle| handle.sync_all())
@@ -202,6 +179,7 @@ pub fn sync_directory(directory: &Path) -> Result<(), DirectoryError> {
 /// # Errors
 /// [`DirectoryError::Io`] or [`DirectoryError::NotWritable`].
 pub fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), DirectoryError> {
+    let directory = path.parent().unwrap_or(Path::new("."));
     let temporary = path.with_extension("tmp");
     let write = || -> io::Result<()> {
         let mut file = File::create(&temporary)?;
@@ -209,14 +187,11 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), DirectoryError> {
         file.sync_all()?;
         std::fs::rename(&temporary, path)
     };
-    write().map_err(|source| explain(path, "replace the file", source))?;
-    sync_directory(path.parent().unwrap_or(Path::new(".")))
+    write().map_err(|source| explain_in(directory, &temporary, "replace the file", source))?;
+    sync_directory(directory)
 }
 
 /// Returns the paths of the regular files in `directory`, sorted.
-///
-/// # Errors
-/// [`DirectoryError`].
 pub fn files_in(directory: &Path) -> Result<Vec<PathBuf>, DirectoryError> {
     let list = || -> io::Result<Vec<PathBuf>> {
         let mut files = Vec::new();
@@ -242,6 +217,17 @@ pub(super) fn is_out_of_space(error: &io::Error) -> bool {
 }
 
 pub(super) fn explain(path: &Path, action: &'static str, source: io::Error) -> DirectoryError {
+    explain_in(path, path, action, source)
+}
+
+/// Like [`explain`], for a file in `directory`.
+fn explain_in(
+    directory: &Path,
+    path: &Path,
+    action: &'static str,
+    source: io::Error,
+) -> DirectoryError {
+    let source = permission::explain_in(directory, path, source);
     let path = path.to_owned();
     match source.kind() {
         io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {

@@ -7,6 +7,7 @@ mod channel;
 mod line;
 
 use std::io;
+use std::sync::Arc;
 
 use http::StatusCode;
 use kontiki_engine::base::limits::{CLIENT_ANSWER_BYTES_MAX, CLIENT_REASON_CHARS_MAX};
@@ -21,10 +22,12 @@ use kontiki_etcd::api::pb::etcdserverpb::{AuthenticateRequest, AuthenticateRespo
 use kontiki_etcd::api::pb::kontiki as pb;
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_http2::{Closed, Fields};
+use rustls::ClientConfig;
 
 pub use self::channel::{Channel, ChannelSettings, KeepAlive};
 use self::line::{Line, time_left};
 use super::grpc;
+use crate::datadir::directory::permission;
 use crate::io::clock::Clock;
 use crate::tls::TlsError;
 use crate::tls::access::ClientAccess;
@@ -35,8 +38,7 @@ const PAGE_BYTES_MAX: usize = 16 << 20;
 /// Why there is no response.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The files for TLS cannot be used.
-    #[error(transparent)]
+    #[error("{}", tls_error_text(.0))]
     Tls(#[from] Box<TlsError>),
     /// The name has no address, no program listens there, or the connection broke.
     #[error("{0}")]
@@ -44,46 +46,30 @@ pub enum ClientError {
     /// Another program than a member listens there.
     #[error("{0}")]
     Http2(#[from] Closed),
-    /// The server speaks HTTP/2, but not gRPC.
-    #[error("HTTP {status}, and no gRPC: no member of kontiki there?")]
-    NotGrpc {
-        /// HTTP's.
-        status: String,
-    },
-    /// The member does not know the call.
-    #[error("there are no read modes: an older version of kontiki, or another server")]
+    #[error(
+        "the server responds with HTTP {status} and no gRPC; check that the endpoint is the client port of a member"
+    )]
+    NotGrpc { status: String },
+    #[error("the server does not implement this call: it is an older Kontiki, or another server")]
     Unknown,
-    /// The member says no.
+    /// The member responded with an error. The message is escaped for a terminal.
     #[error("{message} (code {code})")]
-    Refused {
-        /// gRPC's number.
-        code: u32,
-        /// Text of the member, fit for a terminal.
-        message: String,
-    },
-    /// The member closed the connection instead of answering.
-    #[error("the connection was closed before an answer")]
+    Refused { code: u32, message: String },
+    #[error("the connection was closed before a response")]
     Closed,
-    /// Nothing came in time. What was asked for may have happened.
-    #[error("no answer in time")]
+    /// The deadline passed. The request may have been applied.
+    #[error("timed out waiting for a response")]
     Late,
-    /// The response is invalid.
     #[error("the response is invalid")]
     Nonsense,
 }
 
-/// Asks a member on what linearizable reads rest, as far as it knows.
-///
-/// # Errors
-/// See [`ClientError`].
+/// Returns a member's current mode of linearizable reads.
 pub fn read_mode(member: &Url, access: &ClientAccess) -> Result<ReadMode, ClientError> {
     mode(Remote::open(member, access)?.call(Method::ReadMode, &pb::ReadModeRequest {})?)
 }
 
-/// Has a member change that for the whole cluster. To ask again does no harm.
-///
-/// # Errors
-/// See [`ClientError`].
+/// Changes that mode for the whole cluster. A retry is safe.
 pub fn set_read_mode(
     member: &Url,
     access: &ClientAccess,
@@ -110,16 +96,12 @@ pub struct Remote<'a> {
 impl<'a> Remote<'a> {
     /// Reads the certificates, and logs in if there is a user.
     pub fn open(url: &'a Url, access: &'a ClientAccess) -> Result<Remote<'a>, ClientError> {
-        let tls = url
-            .is_secure()
-            .then(|| access.files.load(b"h2"))
-            .transpose()
-            .map_err(Box::new)?;
+        let tls = url.is_secure().then(|| load_tls(access, b"h2"));
         let mut remote = Remote {
             url,
             access,
             settings: ChannelSettings {
-                tls,
+                tls: tls.transpose()?,
                 connect_time: access.connect_time,
                 response_bytes_max: CLIENT_ANSWER_BYTES_MAX as u64,
                 keep_alive: None,
@@ -171,12 +153,8 @@ pub fn page(
     path: &str,
 ) -> Result<(StatusCode, String), ClientError> {
     let due = Clock::new().now() + access.call_time;
-    let tls = url
-        .is_secure()
-        .then(|| access.files.load(b"http/1.1"))
-        .transpose()
-        .map_err(Box::new)?;
-    let mut line = Line::connect(url, tls.as_ref(), access.connect_time, due)?;
+    let tls = url.is_secure().then(|| load_tls(access, b"http/1.1"));
+    let mut line = Line::connect(url, tls.transpose()?.as_ref(), access.connect_time, due)?;
     // With version 1.0 the body has no chunks, and ends with the connection.
     let mut request =
         format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", authority(url)).into_bytes();
@@ -193,6 +171,22 @@ pub fn page(
         .nth(1)
         .and_then(|status| status.parse().ok());
     Ok((status.ok_or(ClientError::Nonsense)?, body.to_owned()))
+}
+
+/// Reads the certificates of a client that speaks `protocol`.
+pub fn load_tls(access: &ClientAccess, protocol: &[u8]) -> Result<Arc<ClientConfig>, ClientError> {
+    Ok(access.files.load(protocol).map_err(Box::new)?)
+}
+
+/// Returns the text of an error. If a key or certificate is not readable, adds its owner and the remedy.
+pub(crate) fn tls_error_text(error: &TlsError) -> String {
+    if let TlsError::File { path, .. } = error
+        && let Err(denied) = std::fs::File::open(path)
+        && denied.kind() == io::ErrorKind::PermissionDenied
+    {
+        return format!("{}: {}", path.display(), permission::explain(path, denied));
+    }
+    error.to_string()
 }
 
 /// Fields of a response.

@@ -72,7 +72,7 @@ pub(super) fn load_or_create_identity(
         if identity.has_joined() {
             "joining the cluster as a new member"
         } else {
-            "a new member of a new cluster"
+            "bootstrapping a new cluster"
         }
     );
     Ok((identity, contacts))
@@ -96,10 +96,7 @@ fn create(
     logs: &DataDirectory,
     has_checkpoint: bool,
 ) -> Result<Identity, ServerError> {
-    let incarnation = identity::random_u128().map_err(|source| ServerError::System {
-        action: "read random bytes",
-        source,
-    })?;
+    let incarnation = identity::random_u128().map_err(super::system("read random bytes"))?;
     let identity = Identity {
         cluster: place.cluster,
         member: place.member,
@@ -164,7 +161,7 @@ fn join(place: Place) -> Result<(Origin, Vec<Member>), JoinFailure> {
     Ok((origin, contacts))
 }
 
-fn contact(member: &FirstMember) -> Member {
+pub(super) fn contact(member: &FirstMember) -> Member {
     Member {
         id: member.id,
         peer_urls: member.peer_urls.clone(),
@@ -179,7 +176,7 @@ pub(super) fn load_known(log_directory: &Path) -> Result<KnownMembers, KnownErro
         // The first builds did not write the file for a lone member.
         Ok(None) => {
             let directory = log_directory.display();
-            tracing::warn!("{directory}: the file about the other members is gone");
+            tracing::warn!("{directory}: the file with the list of members is missing");
             Ok(KnownMembers::forgotten())
         }
         Err(error @ KnownError::Damaged { .. }) => {
@@ -268,7 +265,7 @@ fn warn_of_other_flags(config: &Config, identity: &Identity) {
             other_cluster_id = %founding.cluster_id,
             other_member_id = %founding.member_id,
             "the data directory belongs to a member of another cluster than --initial-cluster, \
-             --initial-cluster-token and --initial-advertise-peer-urls would found; they are ignored"
+             --initial-cluster-token and --initial-advertise-peer-urls describe; these flags are ignored"
         );
     }
 }

@@ -33,12 +33,11 @@ use kontiki_engine::shard::Prefixes;
 use kontiki_etcd::api::jwt::KeyError;
 
 use self::member::{Countdown, Part, Shared, StoppedEarly, core_main};
-use crate::config::{Config, ConfigError, Cores as CoresFlag, ListenUrl, WalWrite};
+use crate::config::{Config, ConfigError, ListenUrl};
 use crate::datadir::device::DeviceReport;
 use crate::datadir::directory::{DataDirectory, DirectoryError};
 use crate::datadir::identity::{self, IdentityError};
 use crate::datadir::known::KnownError;
-use crate::datadir::log::WriteMode;
 use crate::datadir::removed;
 use crate::driver::core::Mail;
 use crate::io::clock::Clock;
@@ -49,7 +48,7 @@ use crate::io::preflight::{self, PreflightError};
 use crate::io::signals::{self, Signal};
 use crate::io::systemd::Systemd;
 use crate::io::{background, fatal, mmap};
-use crate::rpc::{EdgeReading, Offer};
+use crate::rpc::{EdgeReading, Offer, client};
 use crate::tls::{Tls, TlsError};
 
 /// Version of the API that the members agree on.
@@ -58,88 +57,62 @@ const CLUSTER_VERSION: (u32, u32) = (3, 7);
 /// Error that keeps a member from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The machine does not meet the requirements.
     #[error(transparent)]
     Preflight(#[from] PreflightError),
-    /// The requested cores are not available.
     #[error(transparent)]
     Placement(#[from] PlacementError),
-    /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The identity of the directory cannot be read.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The flags describe no cluster.
     #[error(transparent)]
     Founding(#[from] ConfigError),
-    /// The file about the other members cannot be read.
     #[error(transparent)]
     Known(#[from] KnownError),
-    /// The running cluster does not answer, or does not know this member.
     #[error("cannot join the cluster: {0}")]
     Join(#[from] JoinFailure),
-    /// The directory belongs to a member of another cluster than the one to join.
     #[error(
         "{}: the data directory belongs to member {member} of cluster {cluster}, but the members of --initial-cluster \
          belong to cluster {other}; to join that one, use an empty --data-dir",
         directory.display()
     )]
     OtherCluster {
-        /// The data directory.
         directory: PathBuf,
-        /// Member that it belongs to.
         member: MemberId,
-        /// Cluster of that member.
         cluster: ClusterId,
-        /// Cluster that was to be joined.
         other: ClusterId,
     },
-    /// `--shard-prefixes` are not those of the cluster.
     #[error(
-        "this cluster was founded with --shard-prefixes={0:?}, and that cannot change: leave the flag out, or copy the keys to a new cluster"
+        "this cluster was created with --shard-prefixes={0:?}, which cannot change: remove the flag, or copy the keys to a new cluster"
     )]
     OtherPrefixes(String),
-    /// The first members were not found.
     #[error("discovery failed: {0}")]
     Discovery(#[from] Box<DiscoveryError>),
-    /// A log without its identity file.
     #[error(
-        "{}: there is a log but no identity file beside it; put a copy of that one file back (it never \
-         changes), and no other file, or use another --data-dir",
+        "{}: the directory has a log but no identity file; restore only that file from a copy (it never \
+         changes), or use another --data-dir",
         directory.display()
     )]
-    IdentityLost {
-        /// The data directory.
-        directory: PathBuf,
-    },
+    IdentityLost { directory: PathBuf },
     /// `--wal-dir` may name a log that was given up for lost.
     #[error("{}: this log has replaced a lost one, so the log in {} may be out of date. Start without --wal-dir, or move this log there", inside.display(), apart.display())]
     TwoLogs { inside: PathBuf, apart: PathBuf },
-    /// `--force-new-cluster` has failed.
     #[error(transparent)]
     Force(#[from] Box<ForceError>),
-    /// The files for TLS cannot be used.
-    #[error(transparent)]
+    #[error("{}", client::tls_error_text(.0))]
     Tls(#[from] TlsError),
-    /// A key for tokens cannot be read.
     #[error("--auth-token: {}: {source}", path.display())]
     TokenFile { path: PathBuf, source: io::Error },
-    /// A key for tokens cannot be used.
     #[error("--auth-token: {0}")]
     TokenKey(#[from] KeyError),
-    /// A port cannot be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// A core did not start.
     #[error(transparent)]
     Start(#[from] StartError),
     /// A system call failed that works for every process.
     #[error("cannot {action}: {source}")]
     System {
-        /// Purpose of the call.
         action: &'static str,
-        /// Error of the kernel.
         source: io::Error,
     },
 }
@@ -151,7 +124,7 @@ pub use inspect::{Report, inspect};
 pub use join::JoinFailure;
 pub use manifest::{Manifest, SavedShard};
 pub use offline::OfflineError;
-pub use restore::{RestoreError, restore};
+pub use restore::{RestoreCommand, RestoreError, restore};
 pub use salvage::{SalvageError, salvage};
 
 /// Returns the prefixes that a member will have, as far as they are known before it starts.
@@ -172,21 +145,14 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         tracing::warn!("--memory-mlock has no effect: {refused}");
     }
     background::remember_cpus();
-    let mut cpus = placement::choose(&match &config.placement.cores {
-        CoresFlag::All => CoreRequest::All,
-        CoresFlag::Count(count) => CoreRequest::Count(*count),
-        CoresFlag::List(list) => CoreRequest::List(list.clone()),
-    })?;
-    if config.placement.cores == CoresFlag::All
+    let mut cpus = placement::choose(&config.placement.cores)?;
+    if config.placement.cores == CoreRequest::All
         && let Ok(quota) = std::thread::available_parallelism()
     {
         // More busy cores than a container's quota allows are all paused together, the shard's too.
         cpus.truncate(quota.get());
     }
-    let systemd = Systemd::start(cpus.len()).map_err(|source| ServerError::System {
-        action: "start a thread",
-        source,
-    })?;
+    let systemd = Systemd::start(cpus.len()).map_err(system("start a thread"))?;
     let signed_tokens = config
         .auth
         .jwt
@@ -216,10 +182,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     let (mut shards, requests) =
         shards::open(&config, &directory, apart.as_ref(), &identity, &contacts)?;
     mend::prepare(&directory, &identity, logs)?;
-    mmap::install_sigbus_handler(logs.path()).map_err(|source| ServerError::System {
-        action: "handle SIGBUS",
-        source,
-    })?;
+    mmap::install_sigbus_handler(logs.path()).map_err(system("handle SIGBUS"))?;
     let client_tls = config.client_tls.clone().map(Tls::start).transpose()?;
     let mut sockets = Sockets::open(&config, cpus.len(), client_tls)?;
     let addresses = sockets.addresses.join(", ");
@@ -252,10 +215,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
             checkpoints,
             signed_tokens,
         ),
-        mode: match config.placement.wal_write {
-            WalWrite::Mapped => WriteMode::Mapped,
-            WalWrite::Written => WriteMode::Written,
-        },
+        mode: config.placement.wal_write,
         requests,
         mail,
         stop: stop.clone(),
@@ -284,13 +244,10 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         fared.push(Arc::clone(&part.clients));
         places.push((cpus[core], part));
     }
-    signals::watch(stop).map_err(|source| ServerError::System {
-        action: "watch signals",
-        source,
-    })?;
+    signals::watch(stop).map_err(system("watch signals"))?;
     let cores = match placement::start(places, None, core_main) {
         Err(StartError::Work { source, .. }) if source.is::<StoppedEarly>() => {
-            tracing::info!("stopped before it served");
+            tracing::info!("stopped during startup");
             return Ok(());
         }
         started => started?,
@@ -336,6 +293,11 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     Ok(())
 }
 
+/// Returns the conversion for the error of a system call that should never fail.
+fn system(action: &'static str) -> impl FnOnce(io::Error) -> ServerError {
+    move |source| ServerError::System { action, source }
+}
+
 /// Logs the device of the log. Runs on a thread of its own, because the probe waits for the disk.
 fn report_device(log_directory: &Path) -> Result<(), ServerError> {
     let directory = log_directory.to_path_buf();
@@ -343,10 +305,7 @@ fn report_device(log_directory: &Path) -> Result<(), ServerError> {
         .name("device".into())
         .spawn(move || DeviceReport::of(&directory).log())
         .map(drop)
-        .map_err(|source| ServerError::System {
-            action: "start a thread",
-            source,
-        })
+        .map_err(system("start a thread"))
 }
 
 /// Socket for clients of one core.

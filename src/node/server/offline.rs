@@ -15,45 +15,36 @@ use kontiki_engine::wal::{Cut, Damage, Geometry, LogIdentity, Outcome, Recovered
 use super::birth;
 use crate::config::Config;
 use crate::datadir::checkpoint::{Unusable, load_newest};
-use crate::datadir::directory::{DataDirectory, DirectoryError};
+use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable};
 use crate::datadir::identity::{self, Identity, IdentityError};
 use crate::datadir::survey::{Survey, SurveyError, read_log, survey};
 
 /// The data of a member cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
-    /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The identity of the directory cannot be read.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The directory belongs to no member.
-    #[error("{}: there is no member here; --data-dir names its directory", directory.display())]
-    NoMember {
-        /// The data directory.
-        directory: PathBuf,
-    },
-    /// The file about the other members cannot be read.
+    #[error("{}: no member data found; set --data-dir to a member's data directory", directory.display())]
+    NoMember { directory: PathBuf },
     #[error("{0}")]
     Known(String),
-    /// The log cannot be read.
     #[error(transparent)]
     Survey(#[from] SurveyError),
     /// Entries that were durable are gone.
     #[error(
-        "this member has lost a part of its log: use another member, or see the loss with `kontiki inspect` and use \
+        "this member has lost a part of its log: use another member, or show the loss with `kontiki inspect` and use \
          `kontiki recover` with --salvage or --accept-cut"
     )]
     Damaged,
     /// The old and the new data have not changed places yet.
     #[error("--force-new-cluster was interrupted: start the member once, which completes it")]
     Unfinished,
-    /// The checkpoint is of another version of the program.
     #[error(transparent)]
     Unknown(#[from] UnknownRow),
     /// The log is not damaged, but this program cannot read it.
-    #[error("{0}, so the disk has lost nothing: start the version of the program that wrote it")]
+    #[error("{0}, so no data is lost: start the version of the program that wrote it")]
     Unreadable(Box<Damage>),
 }
 
@@ -114,6 +105,7 @@ impl Member {
             return Err(OfflineError::Unfinished);
         }
         if !identity::exists(&config.data_dir) {
+            check_readable(&config.data_dir)?;
             return Err(nobody());
         }
         let directory = DataDirectory::open(&config.data_dir)?;
@@ -250,7 +242,7 @@ fn first_loss(
     let last_known = found.hard_state.commit.max(found.last_index);
     if let Some(first) = begins_late {
         let what = format!(
-            "the log begins with index {first}, and no checkpoint that holds leads there: {}",
+            "the log begins with index {first}, and no valid checkpoint covers the entries before it: {}",
             checkpoints.join("; ")
         );
         let loss = Loss {

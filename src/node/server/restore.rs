@@ -26,10 +26,10 @@ use sha2::{Digest, Sha256};
 use super::ServerError;
 use super::birth::{self, texts};
 use super::manifest::{self, Manifest};
-use crate::config::{Founding, RestoreCommand};
+use crate::config::Founding;
 use crate::datadir::checkpoint::PacedFile;
 use crate::datadir::checkpoint::store_received;
-use crate::datadir::directory::{DataDirectory, DirectoryError};
+use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable, permission};
 use crate::datadir::identity::Identity;
 
 /// Position of the state. A new member without a snapshot has an entry at index 1 of term 1, which is another state.
@@ -42,62 +42,45 @@ const DIGEST_BYTES: u64 = 32;
 /// Pages are multiples of this. So the remainder of the size says whether there is a digest.
 const SECTOR_BYTES: u64 = 512;
 
+/// Snapshot, and the new member that starts from it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoreCommand {
+    /// Snapshot file, or directory of a backup.
+    pub file: PathBuf,
+    pub data_dir: PathBuf,
+    /// Directory of the log; `None`: inside `data_dir`.
+    pub wal_dir: Option<PathBuf>,
+    pub name: String,
+    pub founding: Founding,
+    /// Whether the digest at the end of the file is verified.
+    pub checks_digest: bool,
+    /// Amount added to the revision of the snapshot. If it is not zero, all earlier history is compacted.
+    pub bump_revision: i64,
+}
+
 /// A snapshot was not restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The snapshot cannot be read.
     #[error("{}: cannot read the snapshot: {source}", path.display())]
-    Read {
-        /// The snapshot.
-        path: PathBuf,
-        /// The kernel's error.
-        source: io::Error,
-    },
-    /// The file has no digest.
+    Read { path: PathBuf, source: io::Error },
     #[error(
-        "{}: the file does not end with a digest, so it was not saved by `etcdctl snapshot save`, or it is cut off. If it \
+        "{}: the file has no checksum at its end: it is truncated, or was not saved by `etcdctl snapshot save`. If it \
          is a copy of member/snap/db, add --skip-hash-check",
         path.display()
     )]
-    NoDigest {
-        /// The snapshot.
-        path: PathBuf,
-    },
-    /// The digest is another one.
-    #[error("{}: the snapshot is damaged: its content does not have the digest at its end", path.display())]
-    WrongDigest {
-        /// The snapshot.
-        path: PathBuf,
-    },
-    /// The manifest of a backup lists another digest.
+    NoDigest { path: PathBuf },
+    #[error("{}: the snapshot is damaged: checksum mismatch; use another copy", path.display())]
+    WrongDigest { path: PathBuf },
     #[error("{}: this is not the snapshot that the manifest beside it lists", path.display())]
     NotListed { path: PathBuf },
-    /// The content cannot be used.
     #[error("{}: {source}", path.display())]
-    Content {
-        /// The snapshot.
-        path: PathBuf,
-        /// The fault.
-        source: ImportError,
-    },
-    /// There is something in the directory.
-    #[error("{}: the directory is not empty: name a new one", path.display())]
-    NotEmpty {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// The checkpoint cannot be written.
+    Content { path: PathBuf, source: ImportError },
+    #[error("{}: the directory is not empty: choose a new one", path.display())]
+    NotEmpty { path: PathBuf },
     #[error("{}: cannot write the state: {source}", path.display())]
-    Write {
-        /// Directory of the checkpoint.
-        path: PathBuf,
-        /// The kernel's error.
-        source: io::Error,
-    },
-    /// The directory cannot be used.
+    Write { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The identity cannot be stored.
     #[error(transparent)]
     Identity(#[from] ServerError),
 }
@@ -112,10 +95,11 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
         refuse_content(path)?;
     }
     let (files, prefixes) = if command.file.is_dir() {
+        let path = command.file.join(manifest::FILE);
         let (manifest, prefixes) =
             Manifest::load(&command.file).map_err(|source| RestoreError::Read {
-                path: command.file.join(manifest::FILE),
-                source,
+                source: permission::explain(&path, source),
+                path,
             })?;
         let files = prefixes
             .shards()
@@ -159,7 +143,7 @@ fn read_snapshot(
 ) -> Result<FirstState, RestoreError> {
     let unreadable = |source| RestoreError::Read {
         path: path.clone(),
-        source,
+        source: permission::explain(path, source),
     };
     let file = File::open(path).map_err(unreadable)?;
     let size_bytes = file.metadata().map_err(unreadable)?.len();
@@ -263,7 +247,8 @@ impl NewMember<'_> {
 }
 
 pub(super) fn refuse_content(path: &Path) -> Result<(), RestoreError> {
-    // One that cannot be listed is reported when it is opened.
+    check_readable(path)?;
+    // Other errors are reported when the directory is opened.
     let is_empty = path
         .read_dir()
         .map_or(true, |mut entries| entries.next().is_none());

@@ -19,9 +19,10 @@ use kontiki_engine::shard::members::MembershipRules;
 use kontiki_engine::shard::{Settings, request_time_max};
 use kontiki_etcd::api::jwt::Jwt;
 
-use super::birth::texts;
+use super::birth::{contact, texts};
 use super::{CLUSTER_VERSION, ServerError};
 use crate::config::{AllowList, Config, JwtSettings};
+use crate::datadir::directory::permission;
 use crate::datadir::identity::Identity;
 use crate::io::clock;
 use crate::rpc::{Allowed, Backups, EdgeConfig, Metrics, SignedTokens};
@@ -36,11 +37,7 @@ pub(super) fn shard_settings(
     known: KnownMembers,
     seed: u64,
 ) -> Settings {
-    let first_members = identity.first_members.iter().map(|first| Member {
-        id: first.id,
-        peer_urls: first.peer_urls.clone(),
-        ..Member::default()
-    });
+    let first_members = identity.first_members.iter().map(contact);
     let own = identity
         .first_members
         .iter()
@@ -171,7 +168,7 @@ pub(super) fn signed_tokens(settings: &JwtSettings) -> Result<SignedTokens, Serv
     let read = |path: &PathBuf| {
         std::fs::read(path).map_err(|source| ServerError::TokenFile {
             path: path.clone(),
-            source,
+            source: permission::explain(path, source),
         })
     };
     let private = settings.private_key.as_ref().map(read).transpose()?;

@@ -84,10 +84,7 @@ pub(super) fn open(
         identity::check_owner(&paths.log, identity.incarnation)?;
         diverged::set_aside(&paths.log, &paths.checkpoints)?;
         let known = birth::load_known(&paths.log)?;
-        let seed = crate::io::random::random_u64().map_err(|source| ServerError::System {
-            action: "read random bytes",
-            source,
-        })?;
+        let seed = crate::io::random::random_u64().map_err(super::system("read random bytes"))?;
         let settings =
             settings::shard_settings(config, identity, shard, contacts.to_vec(), known, seed);
         let port = PeerPort {
@@ -139,7 +136,7 @@ async fn until_serving(turns: &mut Turns) {
     if timeout(patience, turns.until_serving()).await.is_err() {
         tracing::warn!(
             waited_seconds = LEADER_WAIT_SECONDS_MAX,
-            "no leader has answered this member yet; requests that need one fail until there is one"
+            "no leader yet; requests that need a leader fail until one is elected"
         );
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use kontiki_harness::client::{Client, block_on};
@@ -74,10 +75,12 @@ fn one_command() {
         });
         if start == 1 {
             signal(pids[1], Signal::KILL);
-            let said = lines.by_ref().find(|line| line.contains("ended by itself"));
+            let said = lines
+                .by_ref()
+                .find(|line| line.contains("exited unexpectedly"));
             let said = said.expect("it is noticed");
             assert!(
-                said.starts_with("m2 ") && said.contains("the other members go on"),
+                said.starts_with("m2 ") && said.contains("the other members keep running"),
                 "{said}"
             );
             block_on(async {
@@ -94,7 +97,7 @@ fn one_command() {
         assert_eq!(status.success(), start == 0, "{status}: {rest:?}");
         let ended = rest
             .iter()
-            .filter(|line| line.contains("ended: exit status: 0"));
+            .filter(|line| line.contains("exited: exit status: 0"));
         assert_eq!(ended.count(), 3 - start, "{rest:?}");
     }
 }
@@ -117,10 +120,63 @@ fn other_shape() {
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(1), "{said}");
         assert!(
-            said.contains(flag) && said.contains("the cluster in"),
+            said.contains(flag) && said.contains("existing cluster in"),
             "{said}"
         );
     }
+}
+
+/// Runs a cluster that must fail to start. Returns its error.
+fn failed_start(directory: &Path, port: u16, flags: &[&str]) -> String {
+    let output = Command::new(program())
+        .args(["local-cluster", &format!("-port={port}"), "-data-dir"])
+        .arg(directory)
+        .args(flags)
+        .output()
+        .expect("it exits");
+    let error = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{error}");
+    assert!(output.stdout.is_empty(), "{output:?}");
+    error
+}
+
+/// Goal: a client or peer port that is in use is named before anything is created or started.
+#[test]
+fn port_in_use() {
+    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let (directory, first) = (home.path().join("cluster"), first_port());
+    for port in [first, first + 20_001] {
+        let _taken = TcpListener::bind(("127.0.0.1", port)).expect("a free port");
+        let error = failed_start(&directory, first, &[]);
+        let expected = format!("127.0.0.1:{port}: the address is already in use");
+        assert!(error.contains(&expected), "{error}");
+        assert!(error.contains("--port") && !directory.exists(), "{error}");
+    }
+}
+
+/// Goal: if one member cannot start, its error is shown and no other member is left running.
+#[test]
+fn one_member_cannot_start() {
+    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    std::fs::write(home.path().join("m2"), "").expect("a file in place of the directory");
+    let error = failed_start(home.path(), first_port(), &[]);
+    assert!(
+        error.contains("stopped: m2 (pid ") && error.contains("is not a directory"),
+        "{error}"
+    );
+    let directory = home.path().to_str().expect("UTF-8");
+    for process in std::fs::read_dir("/proc").expect("processes").flatten() {
+        let line = std::fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
+        assert!(!line.contains(directory), "still runs: {line}");
+    }
+}
+
+/// Goal: a mistake in the flags of the members is shown on the terminal, not only in their logs.
+#[test]
+fn invalid_member_flag() {
+    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let error = failed_start(home.path(), first_port(), &["--", "--log-levl=info"]);
+    assert!(error.contains("did you mean --log-level?"), "{error}");
 }
 
 /// The process id in `m1 (pid 17) serves at ...`.

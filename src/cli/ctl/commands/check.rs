@@ -15,7 +15,6 @@ use crate::ctl::client::{Client, in_parallel, now, pause};
 use crate::ctl::failure::{EXIT_ERROR, EXIT_INPUT, EXIT_INTERRUPTED, Failure, Outcome};
 use crate::ctl::flags::duration;
 use crate::ctl::keys::prefix_range;
-use crate::ctl::metrics::Metrics;
 use crate::ctl::quoting::quote;
 use crate::ctl::terminal::{Interrupt, print_line};
 
@@ -175,7 +174,8 @@ fn datascale(client: &mut Client, options: &Options, prefix: &str) -> Outcome<bo
     };
     let first = client.fork();
     let memory = || {
-        Metrics::fetch(&first)
+        first
+            .metrics()
             .sum("process_resident_memory_bytes")
             .ok_or_else(|| {
                 Failure::error(format!(

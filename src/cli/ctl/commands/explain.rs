@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 use super::endpoint::read_with_majority;
 use crate::ctl::client::{Client, in_parallel};
 use crate::ctl::failure::{EXIT_ERROR, Failure, Outcome};
-use crate::ctl::metrics::Metrics;
 use crate::ctl::output::{Format, Printer, size};
 use crate::ctl::terminal::{print, print_line};
+use crate::metrics::Metrics;
 
 /// Share of the quota or of the memory budget above which there is a warning.
 const FULL_SHARE: f64 = 0.8;
@@ -119,7 +119,7 @@ impl Facts {
         let mut facts = Facts {
             status: member.call(&StatusRequest {}),
             members: Vec::new(),
-            metrics: Metrics::fetch(member),
+            metrics: member.metrics(),
             complaints: Vec::new(),
         };
         if let Ok(status) = &facts.status {
@@ -169,7 +169,7 @@ impl Facts {
         if mentions("CORRUPT") {
             found.push(finding(
                 "the alarm CORRUPT is raised: the members do not have the same data",
-                "`alarm list` names the member. Remove it, add it anew with an empty directory, and run `alarm disarm`.",
+                "`alarm list` names the member. Remove it, add it again with an empty directory, and run `alarm disarm`.",
             ));
         }
         if let Ok(status) = &self.status
@@ -182,7 +182,7 @@ impl Facts {
             ));
         }
         if found.is_empty() {
-            let advice = "Read its log. If a read is late, check its disk and its connections to the other members.";
+            let advice = "Read its log. If reads time out, check its disk and its connections to the other members.";
             found.extend(
                 self.complaints
                     .iter()
@@ -277,7 +277,7 @@ impl Facts {
         if voters.is_empty() || reached >= majority {
             return finding(
                 "it has no leader",
-                "If this outlasts an election, read its log, and check that the other members run.",
+                "If this lasts longer than an election, read its log, and check that the other members run.",
             );
         }
         finding(
@@ -336,7 +336,7 @@ fn no_connection(error: &ClientError) -> Finding {
              If it has ended, its last log line says why."
         }
         ErrorKind::TimedOut => {
-            "The member is starting or stands still, or the network drops packets. Read its log."
+            "The member is starting or hung, or the network drops packets. Read its log."
         }
         _ => {
             "Check that the endpoint is a client port, its scheme, and for https --cacert, --cert and --key."

@@ -53,14 +53,14 @@ pub(super) enum Command {
     /// Show and change the members
     #[command(subcommand)]
     Member(member::Member),
-    /// Ask each endpoint for its health, status or hash
+    /// Print the health, status or hash of each endpoint
     Endpoint(endpoint::Endpoint),
     /// Show and clear alarms
     #[command(subcommand)]
     Alarm(maintenance::Alarm),
     /// Defragment each endpoint; a member of Kontiki has nothing to do
     Defrag(maintenance::Defrag),
-    /// Hand the leadership to a member
+    /// Transfer the leadership to a member
     MoveLeader(member::MoveLeader),
     /// Prepare the cluster for an older version
     #[command(subcommand)]
@@ -79,16 +79,16 @@ pub(super) enum Command {
     /// Show and change roles
     #[command(subcommand)]
     Role(role::Role),
-    /// Put a load on the cluster, and judge the result
+    /// Run a load test against the cluster
     #[command(subcommand)]
     Check(check::Check),
     /// Show the shards, as a member sees them
     Shards,
     /// Save a snapshot of each shard in a new directory, for `kontiki restore`
     Backup { directory: PathBuf },
-    /// Show what the members do now
+    /// Show the live activity of the members
     Top(top::Top),
-    /// Say why a member is not ready, and what to do
+    /// Explain why a member is not ready, and what to do
     Explain(explain::Explain),
     /// Print the versions of this program
     Version,
@@ -145,7 +145,7 @@ impl Command {
                     "etcdctl version: {ETCD_VERSION}\nAPI version: {api}\nKontiki release: {KONTIKI_VERSION}\n"
                 ))
             }
-            Command::Options => super::parse_and_run(["--help".into()].into_iter()),
+            Command::Options => print(crate::help::usage_of(Some("ctl"))),
             Command::Migrate(_) => Err(Failure::unsupported(
                 "migrate changes a data directory of etcd, which Kontiki does not use; `snapshot restore` imports its data",
             )),

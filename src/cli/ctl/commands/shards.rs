@@ -38,7 +38,7 @@ pub(super) fn back_up(flags: &Flags, directory: &Path) -> Outcome {
     require_single_endpoint(&mut client)?;
     if directory.exists() {
         return Err(Failure::error(format!(
-            "{} exists: name a new directory",
+            "{} exists: choose a new directory",
             directory.display()
         )));
     }

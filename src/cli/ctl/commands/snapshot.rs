@@ -4,13 +4,14 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use clap::{Args, Subcommand};
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
-use kontiki_node::config::{RestoreInvocation, parse_restore};
-use kontiki_node::server;
+use kontiki_node::datadir::directory::permission;
 use sha2::{Digest as _, Sha256};
 
 use super::snapshot_file;
@@ -19,6 +20,7 @@ use crate::ctl::client::{Client, NEVER, now};
 use crate::ctl::failure::{EXIT_INTERRUPTED, Failure, Outcome};
 use crate::ctl::flags::Flags;
 use crate::ctl::terminal::{print, print_line};
+use crate::{progress, restore};
 
 #[derive(Subcommand)]
 pub(crate) enum Snapshot {
@@ -26,40 +28,14 @@ pub(crate) enum Snapshot {
     Save { file: PathBuf },
     /// Print hash, revision, number of keys and size of a file
     Status { file: PathBuf },
-    /// Make the data directory of a new member of Kontiki from a file
+    /// Create the data directory of a new Kontiki member from a file
     Restore(Restore),
 }
 
 #[derive(Args)]
 pub(crate) struct Restore {
-    file: String,
-    /// New directory of the data; NAME.kontiki by default
-    #[arg(long)]
-    data_dir: Option<String>,
-    /// New directory of the log
-    #[arg(long)]
-    wal_dir: Option<String>,
-    /// Name of the member
-    #[arg(long)]
-    name: Option<String>,
-    /// All members of the new cluster: name=url,...
-    #[arg(long)]
-    initial_cluster: Option<String>,
-    /// Part of all ids of the new cluster
-    #[arg(long)]
-    initial_cluster_token: Option<String>,
-    /// URLs of this member for the other members
-    #[arg(long)]
-    initial_advertise_peer_urls: Option<String>,
-    /// Accept a file without a valid digest
-    #[arg(long)]
-    skip_hash_check: bool,
-    /// Raise the revision by this much
-    #[arg(long)]
-    bump_revision: Option<String>,
-    /// Compact everything before the raised revision
-    #[arg(long)]
-    mark_compacted: bool,
+    #[command(flatten)]
+    arguments: restore::Arguments,
     #[arg(long, hide = true)]
     initial_memory_map_size: Option<u64>,
 }
@@ -79,36 +55,12 @@ impl Snapshot {
 }
 
 impl Restore {
-    /// Runs `kontiki restore`, which has the defaults and the checks.
     fn run(self) -> Outcome {
         if self.initial_memory_map_size.is_some() {
             eprintln!("Warning: --initial-memory-map-size has no effect: no database is mapped");
         }
-        let flags = [
-            ("data-dir", self.data_dir),
-            ("wal-dir", self.wal_dir),
-            ("name", self.name),
-            ("initial-cluster", self.initial_cluster),
-            ("initial-cluster-token", self.initial_cluster_token),
-            (
-                "initial-advertise-peer-urls",
-                self.initial_advertise_peer_urls,
-            ),
-            ("skip-hash-check", Some(self.skip_hash_check.to_string())),
-            ("bump-revision", self.bump_revision),
-            ("mark-compacted", Some(self.mark_compacted.to_string())),
-        ];
-        let words: Vec<_> = flags
-            .into_iter()
-            .filter_map(|(name, value)| Some(format!("--{name}={}", value?)))
-            .chain([self.file])
-            .collect();
-        match parse_restore(&words).map_err(Failure::arguments)? {
-            RestoreInvocation::Print(text) => print(text),
-            RestoreInvocation::Run(command) => {
-                print(server::restore(&command).map_err(Failure::error)?)
-            }
-        }
+        let command = self.arguments.check().map_err(Failure::arguments)?;
+        print(restore::restore(&command).map_err(Failure::error)?)
     }
 }
 
@@ -149,7 +101,6 @@ fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
 /// the digest.
 pub(super) fn download(
     client: &mut Client,
-
     path: &Path,
     due: Instant,
 ) -> Outcome<(String, String)> {
@@ -160,20 +111,30 @@ pub(super) fn download(
         .mode(0o600)
         .open(path)
         .map_err(file_error(path))?;
-    client.stream(SnapshotRequest::PATH, &[])?;
-    client.send(&SnapshotRequest {}, true)?;
     let (mut digest, mut last) = (Sha256::new(), SnapshotResponse::default());
-    while let Some(message) = client.receive::<SnapshotResponse>(due)? {
-        file.write_all(&message.blob).map_err(file_error(path))?;
-        digest.update(&last.blob);
-        last = message;
-    }
+    let (received, remaining) = (AtomicU64::new(0), AtomicU64::new(0));
+    let status = || {
+        let [received, remaining] = [&received, &remaining].map(|bytes| bytes.load(Relaxed));
+        let (received, total) = (received >> 20, received.saturating_add(remaining) >> 20);
+        format!("saving a snapshot: {received} of {total} MiB")
+    };
+    progress::show(status, || -> Outcome {
+        client.stream(SnapshotRequest::PATH, &[])?;
+        client.send(&SnapshotRequest {}, true)?;
+        while let Some(message) = client.receive::<SnapshotResponse>(due)? {
+            file.write_all(&message.blob).map_err(file_error(path))?;
+            received.fetch_add(message.blob.len() as u64, Relaxed);
+            remaining.store(message.remaining_bytes, Relaxed);
+            digest.update(&last.blob);
+            last = message;
+        }
+        file.sync_all().map_err(file_error(path))
+    })?;
     if digest.finalize()[..] != last.blob[..] {
         return Err(Failure::error(
-            "the snapshot does not end with the digest of its content",
+            "snapshot checksum mismatch: the download is incomplete or corrupt",
         ));
     }
-    file.sync_all().map_err(file_error(path))?;
     Ok((last.version, format!("{:x}", last.blob)))
 }
 
@@ -183,5 +144,8 @@ pub(super) fn publish(part: &Path, path: &Path) -> io::Result<()> {
 }
 
 pub(super) fn file_error(path: &Path) -> impl Fn(io::Error) -> Failure {
-    |error| Failure::error(format!("{}: {error}", path.display()))
+    |error| {
+        let error = permission::explain(path, error);
+        Failure::error(format!("{}: {error}", path.display()))
+    }
 }

@@ -219,7 +219,7 @@ fn hash_buckets(database: &Database<'_>) -> Outcome<u32> {
 fn open(path: &Path) -> Outcome<PacedFile> {
     File::open(path)
         .map(PacedFile)
-        .map_err(|error| Failure::error(format!("{}: {error}", path.display())))
+        .map_err(super::snapshot::file_error(path))
 }
 
 fn database(file: &PacedFile) -> Outcome<Database<'_>> {

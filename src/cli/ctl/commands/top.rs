@@ -13,9 +13,9 @@ use super::endpoint::{is_leader, probe};
 use crate::ctl::client::{Client, in_parallel, now, pause};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::flags::duration;
-use crate::ctl::metrics::Metrics;
 use crate::ctl::output::{Format, Printer, Table, size};
 use crate::ctl::terminal::{print, print_line};
+use crate::metrics::Metrics;
 
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
@@ -128,7 +128,7 @@ impl Reading {
     fn take(member: &mut Client) -> Reading {
         Reading {
             status: probe(member),
-            metrics: Metrics::fetch(member),
+            metrics: member.metrics(),
             time: now(),
         }
     }

@@ -87,7 +87,11 @@ impl Watch {
             }
         };
         let (key, range_end) = match (self.prefix, range_end) {
-            (true, Some(_)) => return Err(Failure::arguments("--prefix takes no end of a range")),
+            (true, Some(_)) => {
+                return Err(Failure::arguments(
+                    "--prefix cannot be combined with a range end",
+                ));
+            }
             (true, None) => prefix_range(&key),
             (false, range_end) => (key, bytes(&range_end.unwrap_or_default())),
         };

@@ -12,7 +12,8 @@ const BCRYPT_COST_DEFAULT: u32 = 10;
 
 impl Checker<'_> {
     pub(super) fn auth(&mut self) -> AuthSettings {
-        let choices = "simple, and jwt followed by sign-method=, priv-key=, pub-key=, ttl= with commas between";
+        let choices =
+            "\"simple\" and \"jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=DURATION\"";
         let jwt = self.choose("auth-token", choices, |text| match text {
             "simple" | "" => Some(None),
             _ => parse_jwt(text.strip_prefix("jwt,")?).map(Some),

@@ -88,7 +88,7 @@ impl Checker<'_> {
             _ => {}
         }
         if has_names && has_hosts {
-            self.out_of_range(ALLOWED_CN, "empty beside --peer-cert-allowed-hostname");
+            self.out_of_range(ALLOWED_CN, "empty with --peer-cert-allowed-hostname");
         }
         tls.checks_hosts = has_cas
             && !has_names
@@ -112,7 +112,7 @@ impl Checker<'_> {
             .iter()
             .filter(|url| wants_certificates && !url.is_secure())
         {
-            let message = "this URL has no TLS, so no certificate is asked for there";
+            let message = "this URL does not use TLS, so it does not require certificates";
             self.report
                 .notices
                 .push(Notice::warning(message, &[("url", url.as_str())]));

@@ -188,7 +188,7 @@ fn the_sample_configuration() {
     assert!(!config.membership.is_strict);
     let unknown = notices
         .iter()
-        .filter(|notice| notice.message.contains("does not exist"));
+        .filter(|notice| notice.message.contains("unknown option"));
     assert_eq!(unknown.count(), 0, "{notices:?}");
     let whole = format!("{SAMPLE}auto-compaction-retention: \"1\"\n");
     let (config, _) = read("", &[], Some(&whole)).unwrap_or_else(|errors| panic!("{errors}"));

@@ -1,6 +1,7 @@
 //! Configuration from the outside: command line, environment and file in, a checked `Config` or errors out.
 
 mod deployments;
+mod page;
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ fn read(line: &str, environment: &[(&str, &str)], file: Option<&str>) -> Parsed 
     });
     match config::parse(&words, &environment, file.as_ref())? {
         Invocation::Run(config, notices) => Ok((*config, notices)),
-        Invocation::Print(text) => panic!("printed instead of run: {text}"),
+        other => panic!("no member: {other:?}"),
     }
 }
 
@@ -312,7 +313,7 @@ fn unsound_initial_clusters() {
     check(
         "--initial-cluster=default=http://127.0.0.1:2380",
         "--initial-cluster gives this member the peer URLs \"http://127.0.0.1:2380\", \
-         --initial-advertise-peer-urls \"http://localhost:2380\": they must be the same, letter by letter",
+         --initial-advertise-peer-urls \"http://localhost:2380\": they must match exactly",
     );
     check(
         "--initial-cluster=default=http://localhost:2380,b=http://b:1,c=http://b:1",
@@ -357,9 +358,8 @@ fn every_flag_keeps_its_promise() {
             }
             flags::Support::NotYet(remedy) => {
                 run(&format!("--{}={}", flag.name, flag.default));
-                let text = format!(
-                    "{option} asks for what this version of kontiki does not do yet: {remedy}"
-                );
+                let text =
+                    format!("{option} is not supported by this version of kontiki: {remedy}");
                 check_refused(&option, &text, 2);
             }
             flags::Support::NoMeaning(_) => {
@@ -383,7 +383,7 @@ fn all_mistakes_are_told_at_once() {
         "the configuration has 7 errors\n\
          - flag provided but not defined: -nmae\n\
          - invalid value \"fast\" for --heartbeat-interval: not a whole number\n\
-         - the v2 proxy is gone since etcd 3.6; let clients connect to the members:\n    \
+         - the v2 proxy was removed in etcd 3.6; let clients connect to the members:\n    \
              --proxy=on\n\
          - --max-request-bytes=0 is out of range: it must be 1 to 15728640 (the largest entry of the log)\n\
          - --grpc-keepalive-timeout=-5s is out of range: it must be zero or more\n\
@@ -562,57 +562,35 @@ fn file() {
     );
     refused(
         "listen-peer-urls: unix://10.0.0.1:2380",
-        "listen-peer-urls: unix://10.0.0.1:2380 (kontiki.yaml, line 1) asks for",
+        "listen-peer-urls: unix://10.0.0.1:2380 (kontiki.yaml, line 1) is not supported",
     );
 }
 
-/// Goal: help and version are printed whatever else the line says, if its form is right.
+/// Goal: help and version are requested whatever else a well-formed line says.
 #[test]
 fn printed() {
-    let print =
-        |word: &str| match config::parse(&["--name=a".to_owned(), word.to_owned()], &[], None) {
-            Ok(Invocation::Print(text)) => text,
-            other => panic!("{other:?}"),
-        };
-    assert_eq!(print("-h"), config::usage());
-    let version = print("--version");
+    let parse = |word: &str| config::parse(&["--name=a".to_owned(), word.to_owned()], &[], None);
+    assert_eq!(parse("-h"), Ok(Invocation::Help));
+    let Ok(Invocation::Print(version)) = parse("--version") else {
+        panic!("no version");
+    };
     assert!(
         version.starts_with("kontiki ")
             && version.lines().any(|line| line == "etcd Version: 3.7.4")
     );
-    for flag in flags::FLAGS
-        .iter()
-        .filter(|flag| flag.group != flags::Group::Older)
-    {
-        assert!(
-            config::usage().contains(&format!("--{} '", flag.name)),
-            "{}",
-            flag.name
-        );
-    }
 }
 
-/// Goal: the page about configuration lists the flags as they are.
+/// Goal: `-v` alone prints the version. With a flag, variable or file that configures a member, it is ignored as in etcd.
 #[test]
-fn the_page_is_current() {
-    let path = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../docs/reference/configuration.md"
-    );
-    let mut page = std::fs::read_to_string(path).expect("the page exists");
-    if std::env::var_os("REWRITE").is_some() {
-        let tables = config::markdown();
-        let first_line = tables.lines().next().expect("there are flags");
-        page.replace_range(
-            page.find(first_line).expect("the tables end the page")..,
-            &tables,
-        );
-        std::fs::write(path, &page).expect("the page is writable");
+fn lone_v_starts_no_member() {
+    let unrelated = [("ETCD_VER".to_owned(), "3".to_owned())];
+    let version = Ok(Invocation::Print(config::version()));
+    assert_eq!(config::parse(&["-v".to_owned()], &unrelated, None), version);
+    assert_eq!(run("-v --name=a").name, "a");
+    assert_eq!(run("-v=2").name, "default");
+    for (environment, file) in [(&[("ETCD_NAME", "a")][..], None), (&[], Some("name: a"))] {
+        assert_eq!(read("-v", environment, file).expect("valid").0.name, "a");
     }
-    assert!(
-        page.contains(&config::markdown()),
-        "docs/reference/configuration.md is stale: run with REWRITE=1 and commit the result"
-    );
 }
 
 proptest::proptest! {

@@ -84,7 +84,7 @@ func TestShardsOfRequests(t *testing.T) {
 
 	m.Stop(t)
 	prints(t, "shard       2 b/", m.Kind.Binary, "verify", "--data-dir", m.DataDir)
-	if out, _ := output(t, m.Kind.Binary, "--data-dir", m.DataDir, "--shard-prefixes=c/"); !strings.Contains(out, `founded with --shard-prefixes="a/,b/"`) {
+	if out, _ := output(t, m.Kind.Binary, "--data-dir", m.DataDir, "--shard-prefixes=c/"); !strings.Contains(out, `created with --shard-prefixes="a/,b/"`) {
 		t.Error(out)
 	}
 }

@@ -31,6 +31,7 @@ fuzz_target!(
             Ok(Invocation::Run(config, notices)) => {
                 std::hint::black_box((config, notices));
             }
+            Ok(Invocation::Help) => {}
             Ok(Invocation::Print(text)) => assert!(!text.is_empty()),
             Err(error) => {
                 assert!(error.exit_code() > 0, "an error is no success");

@@ -1,22 +1,22 @@
-//! Reads numbers from the page `/metrics` of a member.
+//! Parser for the page `/metrics` of a member, in the text format of Prometheus.
 
-use super::client::Client;
+/// Text of the page. Malformed lines are skipped.
+pub(crate) struct Metrics(pub(crate) String);
 
-/// Text of the page. Empty if the endpoint has none.
-pub(super) struct Metrics(String);
+/// Returns the value of a label among the labels of a series.
+pub(crate) fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs = labels.split(['{', ',']);
+    pairs.find_map(|pair| {
+        pair.strip_prefix(name)?
+            .strip_prefix("=\"")?
+            .split('"')
+            .next()
+    })
+}
 
 impl Metrics {
-    pub(super) fn fetch(client: &Client) -> Metrics {
-        Metrics(
-            client
-                .page("/metrics")
-                .map(|(_, body)| body)
-                .unwrap_or_default(),
-        )
-    }
-
     /// Returns the labels and the value of each series of a metric.
-    pub(super) fn series(&self, name: &str) -> impl Iterator<Item = (&str, f64)> {
+    pub(crate) fn series<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a str, f64)> {
         self.0.lines().filter_map(move |line| {
             let (labels, value) = line.strip_prefix(name)?.rsplit_once(' ')?;
             (labels.is_empty() || labels.starts_with('{')).then_some((labels, value.parse().ok()?))
@@ -24,7 +24,7 @@ impl Metrics {
     }
 
     /// Returns the values of two metrics in the shard in which their ratio is highest.
-    pub(super) fn highest_ratio(&self, part: &str, whole: &str) -> Option<(f64, f64)> {
+    pub(crate) fn highest_ratio(&self, part: &str, whole: &str) -> Option<(f64, f64)> {
         let pairs = self
             .series(part)
             .zip(self.series(whole))
@@ -33,7 +33,7 @@ impl Metrics {
     }
 
     /// Returns the sum of all series of a metric, or `None` if there is none.
-    pub(super) fn sum(&self, name: &str) -> Option<f64> {
+    pub(crate) fn sum(&self, name: &str) -> Option<f64> {
         self.series(name)
             .map(|(_, value)| value)
             .reduce(|sum, value| sum + value)

@@ -1,0 +1,159 @@
+//! Runs a member: reads its flags, variables and configuration file, starts logging, and plans its memory.
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
+use kontiki_node::config::{
+    self, Config, ConfigError, ConfigErrors, ConfigFile, FixedMemory, Invocation, MemoryPlan,
+    Notice,
+};
+use kontiki_node::datadir::directory::permission;
+use kontiki_node::logging::{self, LoggingError};
+use kontiki_node::server;
+
+use crate::help;
+use crate::output::{exit, fail, finish, print};
+
+/// Runs a member with these flags until it is told to stop.
+pub(crate) fn run(flags: &[String]) -> ExitCode {
+    with_configuration(None, flags, serve)
+}
+
+/// Calls `work` with the configuration of a member, unless `flags` are invalid or request the help or the version.
+/// `command` is the name of the command that has these flags.
+pub(crate) fn with_configuration(
+    command: Option<&str>,
+    flags: &[String],
+    work: impl FnOnce(Config, Vec<Notice>) -> ExitCode,
+) -> ExitCode {
+    match read_configuration(flags) {
+        Ok(Invocation::Run(config, notices)) => work(*config, notices),
+        Ok(Invocation::Help) => print(&help::usage_of(command)),
+        Ok(Invocation::Print(text)) => print(&text),
+        Err(errors) => {
+            let code = exit(errors.exit_code(), &errors);
+            for hint in errors.as_slice().iter().filter_map(help::hint) {
+                eprintln!("{hint}");
+            }
+            eprintln!("kontiki --help lists all flags");
+            code
+        }
+    }
+}
+
+fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
+    let logging = match logging::start(&config.log) {
+        Ok(logging) => logging,
+        Err(LoggingError::Open { path, source }) => {
+            let source = permission::explain(path.as_ref(), source);
+            return fail(LoggingError::Open { path, source });
+        }
+        Err(error) => return fail(error),
+    };
+    logging::log_notices(&notices);
+    // Otherwise freed memory returns to the kernel only when more is asked for.
+    if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
+        tracing::warn!("cannot start the thread that returns freed memory to the kernel: {error}");
+    }
+    let memory = plan_memory(&config);
+    let memory_budget_bytes = memory.budget_bytes;
+    config.memory_budget_bytes = Some(memory_budget_bytes);
+    tracing::info!(
+        name = %config.name,
+        data_dir = %config.data_dir.display(),
+        version = config::KONTIKI_VERSION,
+        etcd_version = config::ETCD_VERSION,
+        memory_budget_bytes,
+        "starting a member"
+    );
+    if let Some(shortage) = memory.shortage {
+        tracing::warn!("{shortage}");
+    }
+    let outcome = server::run(config);
+    if let Err(error) = &outcome {
+        tracing::error!("{error}");
+    }
+    // Flushes the buffered lines.
+    drop(logging);
+    finish(outcome)
+}
+
+/// Parses command line, environment and configuration file.
+pub(crate) fn read_configuration(words: &[String]) -> Result<Invocation, ConfigErrors> {
+    // The lossy form of a variable that is not UTF-8 is no valid value, and shows the fault in the message.
+    let environment: Vec<(String, String)> = std::env::vars_os()
+        .map(|(name, value)| {
+            (
+                name.to_string_lossy().into_owned(),
+                value.to_string_lossy().into_owned(),
+            )
+        })
+        .filter(|(name, _)| name.starts_with("ETCD_") || name.starts_with("KONTIKI_"))
+        .collect();
+    let Some(path) = config::config_file(words, &environment) else {
+        return config::parse(words, &environment, None);
+    };
+    let unreadable = |reason: String| ConfigError::FileUnreadable {
+        path: path.clone(),
+        reason,
+    };
+    let mut bytes = Vec::new();
+    std::fs::File::open(&path)
+        .and_then(|file| {
+            file.take(CONFIG_FILE_SIZE_BYTES_MAX + 1)
+                .read_to_end(&mut bytes)
+        })
+        .map_err(|error| unreadable(permission::explain(path.as_ref(), error).to_string()))?;
+    if bytes.len() as u64 > CONFIG_FILE_SIZE_BYTES_MAX {
+        let reason = format!("it is larger than {CONFIG_FILE_SIZE_BYTES_MAX} bytes");
+        return Err(unreadable(reason).into());
+    }
+    config::parse(
+        words,
+        &environment,
+        Some(&ConfigFile {
+            path: &path,
+            bytes: &bytes,
+        }),
+    )
+}
+
+/// Computes the memory budget from the limits of this machine and of this process's control groups.
+fn plan_memory(config: &Config) -> MemoryPlan {
+    let read = |path: &Path| std::fs::read_to_string(path).ok();
+    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    let limits: Vec<String> = groups
+        .lines()
+        .flat_map(memory_limit_files)
+        .filter_map(|path| read(&path))
+        .collect();
+    let meminfo = read(Path::new("/proc/meminfo"));
+    let limit = config::memory_limit(meminfo.as_deref(), limits.iter().map(String::as_str));
+    let core_count = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
+    let fixed =
+        FixedMemory::new(core_count).with_prefixes(server::prefixes_of(config).texts().len());
+    MemoryPlan::new(limit, fixed, config.memory_budget_bytes)
+}
+
+/// Returns the files with the memory limits of one line of `/proc/self/cgroup` (`id:controllers:path`), from the group
+/// up to the root. In a container the path may be the host's; then only the root's file exists.
+fn memory_limit_files(group: &str) -> Vec<PathBuf> {
+    let mut parts = group.splitn(3, ':').skip(1);
+    let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
+        return Vec::new();
+    };
+    let (root, file) = match controllers {
+        "" => ("/sys/fs/cgroup", "memory.max"),
+        v1 if v1.split(',').any(|name| name == "memory") => {
+            ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+        }
+        _ => return Vec::new(),
+    };
+    let group = Path::new(path.trim_start_matches('/'));
+    group
+        .ancestors()
+        .map(|ancestor| Path::new(root).join(ancestor).join(file))
+        .collect()
+}

@@ -1,0 +1,59 @@
+//! `kontiki inspect`, `verify` and `recover`: commands for the data of a stopped member. They take that member's flags.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use kontiki_node::config::Invocation;
+use kontiki_node::server;
+
+use crate::output::{fail, print, report};
+use crate::{member, progress};
+
+#[derive(clap::Args)]
+pub(crate) struct Recover {
+    /// Copy the intact data into this new directory
+    #[arg(long, value_name = "DIRECTORY")]
+    salvage: Option<String>,
+    /// Permanently delete the damaged end of the log, with all writes in it
+    #[arg(long)]
+    accept_cut: bool,
+}
+
+/// Runs the command `name`, which prints the contents of a data directory and exits with `on_loss` if data is lost.
+pub(crate) fn inspect(name: &str, flags: &[String], on_loss: ExitCode) -> ExitCode {
+    member::with_configuration(Some(name), flags, |config, _| {
+        match progress::show_io("checking", || server::inspect(&config)) {
+            Ok(found) if found.is_damaged => {
+                print(&found.text);
+                on_loss
+            }
+            outcome => report(outcome.map(|found| found.text)),
+        }
+    })
+}
+
+impl Recover {
+    pub(crate) fn run(self, flags: &[String]) -> ExitCode {
+        let target = self.salvage.as_deref();
+        let is_path = |path: &str| !path.is_empty() && !path.starts_with('-');
+        if (self.accept_cut == target.is_some() || !target.is_none_or(is_path))
+            && !matches!(
+                member::read_configuration(flags),
+                Ok(Invocation::Help | Invocation::Print(_))
+            )
+        {
+            return fail(
+                "recover needs one of two flags. --salvage DIRECTORY copies the intact data into a new directory. \
+                 --accept-cut permanently deletes the damaged end of the log, with all writes in it",
+            );
+        }
+        member::with_configuration(Some("recover"), flags, |config, _| match target {
+            Some(target) => report(progress::show_io("salvaging", || {
+                server::salvage(&config, Path::new(target))
+            })),
+            None => report(progress::show_io("truncating", || {
+                server::accept_cut(&config)
+            })),
+        })
+    }
+}

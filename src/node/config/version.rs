@@ -1,0 +1,17 @@
+//! Versions that the program reports.
+
+/// Version of etcd's API that members claim, in `--version`, Status and `/version` alike.
+pub const ETCD_VERSION: &str = "3.7.4";
+/// Version of kontiki.
+pub const KONTIKI_VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Text of `--version`. Tools read the line with etcd's name.
+#[must_use]
+pub fn version() -> String {
+    format!(
+        "kontiki {KONTIKI_VERSION}\netcd Version: {ETCD_VERSION}\nRust Version: {}\nOS/Arch: {}/{}\n",
+        env!("CARGO_PKG_RUST_VERSION"),
+        std::env::consts::OS,
+        std::env::consts::ARCH,
+    )
+}
