@@ -74,9 +74,9 @@ pub enum RecoveryError {
     },
     /// Durable entries are lost, and this member is the only voter.
     #[error(
-        "{}: {damage}. This member is the only voter, so no other member can restore the data: exiting. Restore the \
-         whole directory from a backup (later writes are lost), or copy the intact data with: kontiki recover \
-         --salvage NEW_DIRECTORY. To discard everything after the damage: kontiki recover --accept-cut",
+        "{}: {damage}. This member is the only voter, so no other member can restore it: exiting. Restore the whole \
+         directory from a backup (later writes are lost), or copy the intact data with: kontiki recover --salvage \
+         NEW_DIRECTORY. To discard everything after the damage: kontiki recover --accept-cut",
         directory.display()
     )]
     Corrupt {
@@ -106,8 +106,8 @@ pub enum RecoveryError {
     /// A checkpoint is damaged, and the log begins too late to replace it.
     #[error(
         "{checkpoint}. The log cannot replace it: {reason}. This member is the only voter, so no other member can \
-         restore the data: exiting. Restore the whole directory from a backup (later writes are lost), or copy the \
-         intact data with: kontiki recover --salvage NEW_DIRECTORY"
+         restore it: exiting. Restore the whole directory from a backup (later writes are lost), or copy the intact \
+         data with: kontiki recover --salvage NEW_DIRECTORY"
     )]
     CheckpointLost {
         /// The newest damaged checkpoint.

@@ -130,7 +130,7 @@ pub(super) enum Refusal {
     #[error("it is not a member of this cluster")]
     Stranger = 4,
     /// The member id belongs to another data directory.
-    #[error("the member id is registered with another data directory")]
+    #[error("another data directory belongs to this member id")]
     OtherIncarnation = 5,
     /// This member has no such shard.
     #[error("there is no such shard")]
