@@ -1,15 +1,15 @@
 //! Three members as processes, and what the tests ask them.
 
-use std::io::Write as _;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kontiki_harness::client::{CallError, Client};
+use kontiki_harness::cluster::{ClusterStatus, MemberStatus, Members, status_of};
 use kontiki_harness::messages::{
-    PUT, PutRequest, PutResponse, RANGE, RangeRequest, RangeResponse, STATUS, StatusRequest,
-    StatusResponse,
+    PUT, PutRequest, PutResponse, RANGE, RangeRequest, RangeResponse, StatusResponse,
 };
-use kontiki_harness::server::{Server, ServerOptions};
+use kontiki_harness::server::ServerOptions;
 
 /// For every wait on something that must happen. Slow machines run many tests at once.
 pub(crate) const TIME_MAX: Duration = Duration::from_secs(60);
@@ -18,11 +18,21 @@ const LOOK: Duration = Duration::from_millis(20);
 /// For one question about a member's state.
 const ASK_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Members, running or not, on a directory that is kept when the test fails.
-pub(crate) struct Group {
-    pub(crate) options: Vec<ServerOptions>,
-    pub(crate) servers: Vec<Option<Server>>,
-    home: tempfile::TempDir,
+/// Members whose errors fail the test. Their directory is kept when the test fails.
+pub(crate) struct Group(Members);
+
+impl Deref for Group {
+    type Target = Members;
+
+    fn deref(&self) -> &Members {
+        &self.0
+    }
+}
+
+impl DerefMut for Group {
+    fn deref_mut(&mut self) -> &mut Members {
+        &mut self.0
+    }
 }
 
 impl Group {
@@ -32,37 +42,14 @@ impl Group {
             .prefix(name)
             .tempdir_in(env!("CARGO_TARGET_TMPDIR"))
             .expect("a directory below target");
+        let mut members = Members::prepare(&program(), home, count).expect("free ports");
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let mut options: Vec<ServerOptions> = Vec::new();
-        for index in 0..count {
-            let directory = home.path().join(format!("m{}", index + 1));
-            std::fs::create_dir(&directory).expect("a directory");
-            let mut member = ServerOptions::new(&program(), &directory).expect("free ports");
-            member.name = format!("m{}", index + 1);
+        for (index, member) in members.options.iter_mut().enumerate() {
             member.cpu = Some(index % cpus);
-            member.extra = vec!["--cores=1".to_owned()];
-            member
-                .extra
-                .extend(flags.iter().map(|flag| (*flag).to_owned()));
-            options.push(member);
+            let flags = ["--cores=1"].iter().chain(flags);
+            member.extra = flags.map(|flag| (*flag).to_owned()).collect();
         }
-        let listed: Vec<String> = options
-            .iter()
-            .map(|member| format!("{}={}", member.name, member.peer_url()))
-            .collect();
-        for member in &mut options {
-            member.initial_cluster = listed.join(",");
-        }
-        Group {
-            servers: options.iter().map(|_| None).collect(),
-            options,
-            home,
-        }
-    }
-
-    /// The directory that holds all members' directories.
-    pub(crate) fn home(&self) -> &Path {
-        self.home.path()
+        Group(members)
     }
 
     /// Three members that agree on a leader.
@@ -72,14 +59,9 @@ impl Group {
         group
     }
 
-    /// Starts every member that does not run, all at once: none is ready alone.
+    /// Starts every member that does not run.
     pub(crate) fn start_missing(&mut self) {
-        std::thread::scope(|scope| {
-            let members = self.options.iter().zip(&mut self.servers);
-            for (options, server) in members.filter(|(_, server)| server.is_none()) {
-                scope.spawn(move || *server = Some(Server::start(options).expect("a start")));
-            }
-        });
+        self.0.start_missing().expect("a start");
     }
 
     /// Kills a member as `kill -9` does.
@@ -97,24 +79,11 @@ impl Group {
     /// Waits until all members that run agree on a leader among them; which it is, and its term.
     pub(crate) async fn leader(&self) -> (usize, u64) {
         self.wait(|status| {
-            let first = status.first()?.1.as_ref()?;
-            let term = first.raft_term;
-            let agrees = |answer: &Option<StatusResponse>| {
-                let answer = answer.as_ref();
-                answer
-                    .is_some_and(|answer| (answer.leader, answer.raft_term) == (first.leader, term))
-            };
-            if !status.iter().all(|(_, answer)| agrees(answer)) {
-                return None;
-            }
-            let leads = |answer: &StatusResponse| {
-                let header = answer.header.as_ref();
-                header.is_some_and(|header| header.member_id == first.leader)
-            };
-            let leader = status
-                .iter()
-                .find(|(_, answer)| answer.as_ref().is_some_and(leads))?;
-            Some((leader.0, term))
+            let of =
+                |(_, answer): &(usize, Option<StatusResponse>)| MemberStatus::of(answer.as_ref()?);
+            let running = ClusterStatus(status.iter().map(of).collect());
+            let leader = running.leader().filter(|_| running.agreed())?;
+            Some((status[leader].0, running.term()))
         })
         .await
     }
@@ -138,38 +107,15 @@ impl Group {
         }
     }
 
-    pub(crate) fn running(&self) -> impl Iterator<Item = (usize, &Server)> {
-        let servers = self.servers.iter().enumerate();
-        servers.filter_map(|(member, server)| Some((member, server.as_ref()?)))
-    }
-
     /// Everything a member has logged.
     pub(crate) fn log(&self, member: usize) -> String {
         read_text(&self.options[member].log)
     }
 }
 
-impl Drop for Group {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.home.disable_cleanup(true);
-            // The test runner hides only what goes through `print`.
-            let _ = writeln!(
-                std::io::stderr(),
-                "kept for inspection: {}",
-                self.home.path().display()
-            );
-        }
-    }
-}
-
 /// What one member says about itself; none when it does not answer.
 pub(crate) async fn ask(options: &ServerOptions) -> Option<StatusResponse> {
-    let asked = async {
-        let client = Client::connect(options.client_address()).await.ok()?;
-        client.call(STATUS, &StatusRequest {}).await.ok()
-    };
-    tokio::time::timeout(ASK_TIME_MAX, asked).await.ok()?
+    status_of(options.client_address(), ASK_TIME_MAX).await
 }
 
 /// Waits for a text in a log.

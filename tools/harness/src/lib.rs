@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! server     process of a server: start, ready line, signals, end
+//! cluster    several servers as the members of one cluster, and their status
 //! client     gRPC client for many concurrent calls; `messages` has etcd's messages and paths
 //! history    recorded operations, and the checker that judges them: the model of a store for all tests
 //! segments   log files of a data directory, seen from outside
@@ -18,6 +19,7 @@
 )]
 
 pub mod client;
+pub mod cluster;
 pub mod cpu;
 pub mod history;
 pub mod messages;

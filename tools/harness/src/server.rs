@@ -9,7 +9,8 @@ use std::ops::RangeInclusive;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{LazyLock, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -263,7 +264,7 @@ impl Starting {
         let what = match self.ready.recv_timeout(START_TIME_MAX) {
             Ok(()) => return Ok(self.server),
             Err(mpsc::RecvTimeoutError::Timeout) => "is not ready in time",
-            Err(mpsc::RecvTimeoutError::Disconnected) => "ended before it was ready",
+            Err(mpsc::RecvTimeoutError::Disconnected) => "exited before it was ready",
         };
         let shown = last_lines(&self.server.log);
         Err(io::Error::other(format!("the server {what}:\n{shown}")))
@@ -323,8 +324,12 @@ pub fn free_listener() -> io::Result<TcpListener> {
         Ok(text) => parse_ports(&text)?,
         Err(_) => PORTS,
     };
-    let mut random = fastrand::Rng::new();
-    let mut attempt = || TcpListener::bind(("127.0.0.1", random.u16(ports.clone())));
+    // Ports are tried in turn, so that this process does not give out a port again before its first user has bound it.
+    static NEXT: LazyLock<AtomicUsize> = LazyLock::new(|| AtomicUsize::new(fastrand::usize(..)));
+    let attempt = || {
+        let offset = NEXT.fetch_add(1, Ordering::Relaxed) % ports.len();
+        TcpListener::bind(("127.0.0.1", ports.start() + offset as u16))
+    };
     (0..PORT_ATTEMPTS_MAX)
         .find_map(|_| attempt().ok())
         .ok_or_else(|| io::Error::other("no free port"))
@@ -337,7 +342,8 @@ fn parse_ports(text: &str) -> io::Result<RangeInclusive<u16>> {
     ports
         .filter(|ports| *ports.start() > 0 && !ports.is_empty())
         .ok_or_else(|| {
-            let text = format!("{PORTS_VARIABLE}={text} is no range of ports such as 46000-46999");
+            let text =
+                format!("{PORTS_VARIABLE}={text} is not a range of ports such as 46000-46999");
             io::Error::new(io::ErrorKind::InvalidInput, text)
         })
 }
@@ -386,6 +392,13 @@ fn last_lines(log: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Goal: members that are not started yet never get the same port.
+    #[test]
+    fn ports_differ() {
+        let ports = (0..500).map(|_| free_port().expect("a port"));
+        assert_eq!(ports.collect::<std::collections::BTreeSet<_>>().len(), 500);
+    }
 
     /// Goal: a range of ports is read as it is written, and anything else is refused instead of ignored.
     #[test]
