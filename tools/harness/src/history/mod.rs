@@ -50,8 +50,7 @@
 //! # Cost
 //!
 //! O(n log n) time in operations and shown keys. The highest memory is the encoded record (about 40 bytes for a put),
-//! about 100 bytes for each operation and 200 for each key. Ten million puts of a million keys took 34 s and 1.6 GB on
-//! one core of a virtual machine, in an unoptimised build. Recording takes 0.1 to 0.15 us for each operation there.
+//! about 100 bytes for each operation and 200 for each key. The bench `check` of the load tool measures both.
 
 mod check;
 mod codec;
@@ -64,7 +63,6 @@ mod operation;
 mod record;
 
 pub use check::{Checker, Report, Rule, SourceId, Unjudgeable, Violation};
-pub use codec::Malformed;
 pub use convert::{answer, request};
 pub use operation::*;
 pub use record::*;

@@ -1,17 +1,21 @@
 //! Content of a record: operations as observed by clients, and the responses of watches.
 //!
 //! Values of keys are kept as hashes: that is enough to judge a history, and the record of large values stays small.
+//! The order of fields and variants is part of the file format: see `codec`.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::codec::{key, revision};
 
 /// Nanoseconds of the clock in the record's header.
 pub type Nanos = u64;
 
 /// XXH3 of a value. Two different values have the same hash with a probability of 2^-64, which may hide a violation,
 /// but never causes one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ValueHash(pub u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ValueHash(#[serde(with = "postcard::fixint::le")] pub u64);
 
 impl ValueHash {
     /// Returns the hash of a value.
@@ -21,22 +25,27 @@ impl ValueHash {
 }
 
 /// Version of a key in a response.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Kv {
+    #[serde(with = "key")]
     pub key: Bytes,
     /// Revision of its creation.
+    #[serde(deserialize_with = "revision")]
     pub create_revision: i64,
     /// Revision of its last change.
+    #[serde(deserialize_with = "revision")]
     pub mod_revision: i64,
+    #[serde(deserialize_with = "revision")]
     pub version: i64,
-    /// Hash of the value; `None` if only keys were requested, and then the lease is not judged either.
-    pub value: Option<ValueHash>,
     /// Lease of the key; zero for none.
     pub lease: i64,
+    /// Hash of the value; `None` if only keys were requested, and then the lease is not judged either.
+    pub value: Option<ValueHash>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Put {
+    #[serde(with = "key")]
     pub key: Bytes,
     pub value: ValueHash,
     /// Lease for the key; zero for none.
@@ -46,10 +55,12 @@ pub struct Put {
 }
 
 /// Interval of keys in etcd's form.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interval {
+    #[serde(with = "key")]
     pub key: Bytes,
     /// First key after the interval. Empty: the interval is one key. One zero byte: it has no end.
+    #[serde(with = "key")]
     pub range_end: Bytes,
 }
 
@@ -94,7 +105,7 @@ pub struct Range {
     pub count_only: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delete {
     pub interval: Interval,
     /// Whether the deleted versions were requested.
@@ -102,7 +113,7 @@ pub struct Delete {
 }
 
 /// Relation between the key's field and the operand of a compare.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
     Equal,
     Greater,
@@ -111,7 +122,7 @@ pub enum Relation {
 }
 
 /// Compared field with the operand. The fields of a missing key are zero, and every compare of its value fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operand {
     Version(i64),
     Create(i64),
@@ -122,15 +133,16 @@ pub enum Operand {
 }
 
 /// Condition of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare {
+    #[serde(with = "key")]
     pub key: Bytes,
     pub relation: Relation,
     /// Compared field and operand.
     pub operand: Operand,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnOp {
     Put(Put),
     Range(Range),
@@ -138,7 +150,7 @@ pub enum TxnOp {
 }
 
 /// A transaction without transactions inside it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
     /// Conditions, all of which must hold.
     pub compares: Vec<Compare>,
@@ -148,7 +160,7 @@ pub struct Txn {
     pub failure: Vec<TxnOp>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     Put(Put),
     Range(Range),
@@ -165,13 +177,13 @@ pub enum Request {
     LeaseKeepAlive(i64),
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutAnswer {
     /// Previous version, if requested and present.
     pub prev: Option<Kv>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeAnswer {
     pub kvs: Vec<Kv>,
     /// Whether the interval has more keys than the limit.
@@ -180,21 +192,21 @@ pub struct RangeAnswer {
     pub count: i64,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteAnswer {
     pub deleted: i64,
     /// Deleted versions in key order, if requested.
     pub prev_kvs: Vec<Kv>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnOpAnswer {
     Put(PutAnswer),
     Range(RangeAnswer),
     Delete(DeleteAnswer),
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxnAnswer {
     /// Whether all conditions held.
     pub succeeded: bool,
@@ -203,7 +215,7 @@ pub struct TxnAnswer {
 }
 
 /// Response of a server.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     Put(PutAnswer),
     Range(RangeAnswer),
@@ -283,7 +295,7 @@ pub struct Operation {
     pub outcome: Outcome,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Whether it is a put, and not a deletion.
     pub put: bool,
@@ -307,14 +319,16 @@ pub struct WatchRequest {
     pub no_delete: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatchNotice {
     Created {
+        #[serde(deserialize_with = "revision")]
         revision: i64,
         /// Request of the watch.
         request: WatchRequest,
     },
     Events {
+        #[serde(deserialize_with = "revision")]
         revision: i64,
         /// Whether further parts of the same response follow.
         fragment: bool,
@@ -322,10 +336,14 @@ pub enum WatchNotice {
     },
     /// All events up to this revision were sent to this watch, or with the id [`WATCH_ALL`] to every watch of the
     /// stream.
-    Progress { revision: i64 },
+    Progress {
+        #[serde(deserialize_with = "revision")]
+        revision: i64,
+    },
     /// Ended by the server. With the id [`WATCH_ALL`]: the server refused to create a watch.
     Cancelled {
         /// First readable revision, if a compaction is the reason; else zero.
+        #[serde(deserialize_with = "revision")]
         compact_revision: i64,
     },
     /// Ended by the client or with the stream. No further event is expected.
@@ -348,9 +366,10 @@ pub struct WatchEntry {
 
 /// State before the first operation of a record, or a part of it. Of several records judged together, the lowest state
 /// is the base of all. The others must agree with the writes since then.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Base {
     /// Revision of the state.
+    #[serde(deserialize_with = "revision")]
     pub revision: i64,
     /// Keys of the state. Several entries of one revision add up.
     pub kvs: Vec<Kv>,

@@ -14,11 +14,10 @@
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::check::Checker;
-use super::codec::{Decoder, Malformed, encode, encode_operation};
+use super::codec::{decode, encode, encode_operation};
 use super::operation::{Entry, Nanos, Operation};
 
 /// First bytes of a record; the number is the version.
@@ -46,7 +45,7 @@ pub enum RecordError {
     #[error("{0}")]
     Io(#[from] io::Error),
     /// File that is no record, or of another version.
-    #[error("this is no record of version 1")]
+    #[error("not a history record of format version 1")]
     Foreign,
     /// A block is damaged.
     #[error("block {block} is damaged: {what}")]
@@ -58,6 +57,7 @@ pub enum RecordError {
     },
 }
 
+#[derive(Debug)]
 struct Shared<W> {
     file: W,
     /// First error. Nothing is written after it.
@@ -65,11 +65,13 @@ struct Shared<W> {
 }
 
 /// Writer of a record. Each thread needs its own [`RecordBuffer`].
+#[derive(Debug)]
 pub struct RecordWriter<W> {
     shared: Arc<Mutex<Shared<W>>>,
 }
 
 /// Entries of one thread. Dropping it writes the rest.
+#[derive(Debug)]
 pub struct RecordBuffer<W: Write> {
     shared: Arc<Mutex<Shared<W>>>,
     block: Vec<u8>,
@@ -157,7 +159,7 @@ fn write_block(file: &mut impl Write, block: &[u8]) -> io::Result<()> {
     let length = u32::try_from(block.len())
         .ok()
         .filter(|_| block.len() <= BLOCK_BYTES_MAX)
-        .ok_or_else(|| io::Error::other("an entry is larger than a block may be"))?;
+        .ok_or_else(|| io::Error::other("an entry exceeds the size limit of a block"))?;
     file.write_all(&length.to_le_bytes())?;
     file.write_all(&xxh3_64(block).to_le_bytes())?;
     file.write_all(block)
@@ -167,7 +169,7 @@ fn write_block(file: &mut impl Write, block: &[u8]) -> io::Result<()> {
 pub struct RecordReader<R> {
     file: R,
     header: Header,
-    block: Bytes,
+    block: Vec<u8>,
     block_at: usize,
     blocks: u64,
     clock: Nanos,
@@ -205,7 +207,7 @@ impl<R: Read> RecordReader<R> {
                 clock,
                 exclusive: flags & FLAG_EXCLUSIVE != 0,
             },
-            block: Bytes::new(),
+            block: Vec::new(),
             block_at: 0,
             blocks: 0,
             clock: 0,
@@ -230,14 +232,12 @@ impl<R: Read> RecordReader<R> {
                 return Ok(None);
             }
         }
-        let mut decoder = Decoder::new(&self.block, self.block_at);
-        match decoder.entry(&mut self.clock) {
-            Ok(entry) => {
-                self.block_at = decoder.at();
-                Ok(Some(entry))
-            }
-            Err(Malformed { at, what }) => Err(self.damaged(format!("no {what} at byte {at}"))),
-        }
+        let mut rest = &self.block[self.block_at..];
+        let entry = decode(&mut rest, &mut self.clock).map_err(|error| {
+            self.damaged(format!("invalid entry at byte {}: {error}", self.block_at))
+        })?;
+        self.block_at = self.block.len() - rest.len();
+        Ok(Some(entry))
     }
 
     /// Adds all remaining entries to `checker`, and returns how the record ends.
@@ -271,7 +271,7 @@ impl<R: Read> RecordReader<R> {
         }
         self.blocks += 1;
         if length > BLOCK_BYTES_MAX {
-            return Err(self.damaged(format!("it would be {length} bytes long")));
+            return Err(self.damaged(format!("its length of {length} bytes exceeds the limit")));
         }
         let mut checksum = [0; 8];
         let mut payload = vec![0; length];
@@ -279,9 +279,9 @@ impl<R: Read> RecordReader<R> {
             return Ok(false);
         }
         if xxh3_64(&payload) != u64::from_le_bytes(checksum) {
-            return Err(self.damaged("its checksum is another".into()));
+            return Err(self.damaged("checksum mismatch".into()));
         }
-        self.block = payload.into();
+        self.block = payload;
         self.block_at = 0;
         self.clock = 0;
         Ok(true)

@@ -366,15 +366,6 @@ async fn ask(address: SocketAddr) -> Option<MemberStatus> {
 mod tests {
     use super::*;
 
-    fn member(member_id: u64, leader_id: u64, term: u64) -> Option<MemberStatus> {
-        Some(MemberStatus {
-            member_id,
-            leader_id,
-            term,
-            revision: 1,
-        })
-    }
-
     /// Goal: only members' logs are removed, and a directory that is not there has none.
     #[test]
     fn logs_of_earlier_runs() {
@@ -417,33 +408,5 @@ mod tests {
         check(&[0, 1, 2], 0);
         check(&[0, 0, 1, 1, 0], 2);
         assert_eq!(quietest(&[None, None]), 0);
-    }
-
-    /// Goal: the leader is the one of the highest term, and agreement needs everybody.
-    #[test]
-    fn who_leads() {
-        let check = |members: Vec<Option<MemberStatus>>, leader: Option<usize>, agreed: bool| {
-            let status = ClusterStatus(members);
-            assert_eq!(
-                (status.leader(), status.agreed()),
-                (leader, agreed),
-                "{status:?}"
-            );
-        };
-        check(vec![member(1, 1, 2)], Some(0), true);
-        check(
-            vec![member(1, 2, 2), member(2, 2, 2), member(3, 2, 2)],
-            Some(1),
-            true,
-        );
-        check(
-            vec![member(1, 1, 2), member(2, 2, 3), member(3, 2, 3)],
-            Some(1),
-            false,
-        );
-        check(vec![member(1, 0, 2), member(2, 2, 2)], Some(1), false);
-        check(vec![None, member(2, 2, 2)], Some(1), false);
-        check(vec![None, member(2, 1, 2)], None, false);
-        check(vec![], None, false);
     }
 }

@@ -1,6 +1,7 @@
 //! Responses of gRPC: their messages, and how they end.
 
 use kontiki_http2::{Farewell, Fields, Reason};
+use percent_encoding::percent_decode_str;
 
 use super::MESSAGE_BYTES_MAX;
 
@@ -79,7 +80,7 @@ impl ResponseFields {
             Some(0) => End::Ok,
             Some(code) => {
                 let message = self.grpc_message.as_deref().unwrap_or_default();
-                End::Status(code, percent_decoded(message))
+                End::Status(code, percent_decode_str(message).decode_utf8_lossy().into())
             }
             None => refused
                 .or_else(|| self.refused_by_http())
@@ -142,28 +143,4 @@ pub(super) fn take_messages<'a>(
         sink(message);
     }
     Ok(data)
-}
-
-/// Decodes a percent-encoded message. Malformed parts stay as they are.
-fn percent_decoded(text: &str) -> String {
-    if !text.contains('%') {
-        return text.to_owned();
-    }
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        let coded = after.get(..2).filter(|_| *first == b'%');
-        let digits = coded.and_then(|digits| std::str::from_utf8(digits).ok());
-        match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = &after[2..];
-            }
-            None => {
-                bytes.push(*first);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }

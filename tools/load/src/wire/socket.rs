@@ -5,9 +5,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
+use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
-use socket2::{Domain, Protocol, Type};
 
 use super::Endpoint;
 use super::tls::HTTP2;
@@ -52,15 +52,17 @@ impl Socket {
         address: SocketAddr,
         tls: Option<&Arc<ClientConfig>>,
     ) -> io::Result<Socket> {
-        let kind = Type::STREAM.nonblocking();
-        let socket = socket2::Socket::new(Domain::for_address(address), kind, Some(Protocol::TCP))?;
-        socket.set_tcp_nodelay(true)?;
-        match socket.connect(&address.into()) {
-            Ok(()) => {}
-            Err(error)
-                if rustix::io::Errno::from_io_error(&error)
-                    == Some(rustix::io::Errno::INPROGRESS) => {}
-            Err(error) => return Err(error),
+        let family = match address {
+            SocketAddr::V4(_) => AddressFamily::INET,
+            SocketAddr::V6(_) => AddressFamily::INET6,
+        };
+        let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+        let socket = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
+        let stream = TcpStream::from(socket);
+        stream.set_nodelay(true)?;
+        match rustix::net::connect(&stream, &address) {
+            Ok(()) | Err(rustix::io::Errno::INPROGRESS) => {}
+            Err(error) => return Err(error.into()),
         }
         let tls = match tls.filter(|_| endpoint.tls) {
             None => None,
@@ -73,10 +75,7 @@ impl Socket {
                 Some(Box::new(Tls { session, agreed }))
             }
         };
-        Ok(Socket {
-            stream: socket.into(),
-            tls,
-        })
+        Ok(Socket { stream, tls })
     }
 
     /// Returns the error of a failed connection attempt. Called when the socket becomes writable for the first time.

@@ -13,8 +13,8 @@ mod unanswered;
 use kontiki_harness::server::{etcd_program, kontiki_program};
 use kontiki_load::history::{
     Answer, Base, Checker, Close, Entry, Header, Kv, Operation, Outcome, Put, PutAnswer,
-    RecordReader, Report, Request, Rule, Unjudgeable, ValueHash, Violation, WATCH_ALL, WatchEntry,
-    WatchNotice,
+    RecordReader, RecordWriter, Report, Request, Rule, Unjudgeable, ValueHash, Violation,
+    WATCH_ALL, WatchEntry, WatchNotice,
 };
 use model::Shape;
 
@@ -186,7 +186,20 @@ fn a_record_of_etcd_is_right_and_every_edit_of_it_is_found() {
     check_record(ETCD_RECORD, true);
 }
 
-/// Goal: the same for a fresh record of a real etcd; KONTIKI_RECORD names a directory to keep it.
+/// Goal: the file format stays that of released versions: the entries of an old record encode to the same bytes.
+#[test]
+fn a_record_is_written_as_released_versions_did() {
+    let header = RecordReader::new(ETCD_RECORD).expect("a record").header();
+    let writer = RecordWriter::new(Vec::new(), &header).expect("a vector grows");
+    let mut buffer = writer.recorder();
+    for entry in read(ETCD_RECORD) {
+        buffer.entry(&entry);
+    }
+    drop(buffer);
+    assert!(writer.finish().expect("a vector grows") == ETCD_RECORD);
+}
+
+/// Goal: a fresh record of a real etcd is correct too; KONTIKI_RECORD names a directory to keep it.
 #[test]
 fn a_fresh_record_of_etcd_is_right() {
     let record = server::record(&etcd_program(), true);

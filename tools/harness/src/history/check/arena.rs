@@ -2,9 +2,7 @@
 
 use std::fmt::Write as _;
 
-use bytes::Bytes;
-
-use super::super::codec::{Decoder, encode_operation};
+use super::super::codec::{decode, encode_operation};
 use super::super::operation::{
     Answer, Entry, Nanos, Operation, Outcome, Request, Txn, TxnAnswer, TxnOp, TxnOpAnswer,
 };
@@ -50,7 +48,7 @@ pub(super) struct OpHead {
 
 #[derive(Default)]
 pub(super) struct Arena {
-    chunks: Vec<Bytes>,
+    chunks: Vec<Box<[u8]>>,
     filling: Vec<u8>,
     pub(super) heads: Vec<OpHead>,
     /// Transactions with a range at a past revision, by that revision.
@@ -112,7 +110,7 @@ impl Arena {
     pub(super) fn operation(&self, id: OpId) -> Operation {
         let head = self.head(id);
         let chunk = &self.chunks[head.chunk as usize];
-        match Decoder::new(chunk, head.offset as usize).entry(&mut 0) {
+        match decode(&mut &chunk[head.offset as usize..], &mut 0) {
             Ok(Entry::Operation(operation)) => operation,
             other => panic!("operation {id} was encoded here, and reads as {other:?}"),
         }
