@@ -1,7 +1,7 @@
 // Command go-client compares kontiki with etcd as the official Go client loads them: CPU time of the server and latency for
 // each operation, in alternating runs.
 //
-//	cd benches/go-client && go run . -kontiki ../../target/release/kontiki -etcd ../../target/etcd/newest/etcd
+//	cd benches/go-client && go run . -kontiki ../../target/dist/kontiki -etcd ../../target/etcd/newest/etcd
 //
 // The server runs on the first CPU, the client on the others. The operations:
 //

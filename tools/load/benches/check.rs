@@ -1,6 +1,6 @@
 //! Time to record and to judge operations, and the memory that judging needs.
 //!
-//! `cargo bench -p kontiki-load --bench check` takes ten million of them, or as many as KONTIKI_OPERATIONS says; it runs
+//! `cargo bench --profile dist -p kontiki-load --bench check` takes ten million of them, or as many as KONTIKI_OPERATIONS says; it runs
 //! small without `--bench`, as a test.
 
 #![allow(clippy::disallowed_methods, reason = "a bench reads real clocks")]
