@@ -1,32 +1,98 @@
-//! Common frame of the programs that start a cluster, measure it, and keep one kind of result: elections, failovers and
-//! slow followers.
+//! Common frame of `failover`, `elections` and `slow-follower`, which start one cluster and measure it.
 //!
-//! Owns the origin of a result, its form in files, and the rule when a result is a failure. Must never hold a figure.
+//! Owns their common flags, the origin of a result, its form in files, the head of its report, and the rule when a
+//! result is a failure. Must never hold a figure.
 
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
-use crate::cluster::ClusterError;
+use crate::cluster::{ClusterOptions, Kind, MEMBERS_MAX, Servers};
+use crate::flags::{Failure, within};
+use crate::report::runs::add_origin;
+use crate::report::{Block, Facts, Report};
 use crate::result::{Machine, Target};
-use crate::run::RunError;
 
-/// Findings of one program.
-pub trait Found: Default + Serialize {
-    /// Subcommand of the program.
+/// Command line of an experiment.
+pub trait Experiment {
+    type Found: Found;
+    /// Whether the generator gets a CPU without members, if there is one.
+    const BINDS_GENERATOR: bool = true;
+
+    fn setup(&self) -> &Setup;
+
+    /// Checks the flags, and returns the options of the cluster.
+    fn cluster(&self) -> Result<ClusterOptions, Failure>;
+
+    /// Runs until its end or `stop`. After an error `found` has the complete parts. `out` is a directory for logs.
+    fn run(
+        &self,
+        cluster: &ClusterOptions,
+        out: Option<&Path>,
+        found: &mut Self::Found,
+        stop: &Arc<AtomicBool>,
+    ) -> Result<(), Failure>;
+
+    /// Adds the parameters, for the result.
+    fn describe(&self, found: &Self::Found, parameters: &mut Facts);
+}
+
+/// Findings of an experiment.
+pub trait Found: Default + Serialize + DeserializeOwned {
+    /// Subcommand of the experiment.
     const NAME: &'static str;
-    /// Version of the file format; each program has its own.
+    /// Version of the file format; each experiment has its own.
     const FORMAT: u32;
+    /// Name of the JSON file in the directory of `--out`.
+    const JSON_FILE: &'static str = "raw.json";
 
     /// Returns whether there is nothing to report. An error is then the only result.
     fn is_empty(&self) -> bool;
 
     /// Returns the reasons why the cluster has failed.
     fn failures(&self) -> Vec<String>;
+
+    /// Adds its sections to a report.
+    fn show(&self, report: &mut Report);
+
+    fn csv(&self) -> String;
 }
 
-/// Result of a program, as a file keeps it.
+/// Flags of every experiment. The cluster must serve without one of its members, so it needs three.
+#[derive(Clone, Debug, clap::Args)]
+#[command(mut_arg("members", |members| members.default_value("3").help("Members of the cluster")))]
+pub struct Setup {
+    /// Bytes of a value.
+    #[arg(long, default_value_t = 256)]
+    pub(crate) value_size: usize,
+    /// Seed of all random choices.
+    #[arg(long, default_value_t = 1)]
+    pub(crate) seed: u64,
+    /// Prints no progress.
+    #[arg(long, help_heading = "Results")]
+    pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) servers: Servers,
+    /// Server program.
+    #[arg(long, default_value = "kontiki")]
+    program: Kind,
+    /// Further flags of the servers, separated by blanks.
+    #[arg(long, default_value = "", allow_hyphen_values = true)]
+    flags: String,
+}
+
+impl Setup {
+    pub(crate) fn cluster(&self) -> Result<ClusterOptions, Failure> {
+        within("--members", self.servers.members, 3..=MEMBERS_MAX)?;
+        Ok(self.servers.options(self.program, &self.flags)?)
+    }
+}
+
+/// Result of an experiment, as a file keeps it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Outcome<F> {
     #[serde(flatten)]
@@ -35,21 +101,6 @@ pub struct Outcome<F> {
     pub found: F,
     /// Reason of an early end.
     pub partial: Option<String>,
-}
-
-impl<F: Found> Outcome<F> {
-    /// Joins the reasons of a failure in one line; `None` for a good result.
-    pub fn failure(&self) -> Option<String> {
-        let mut reasons = self.found.failures();
-        reasons.extend(self.early());
-        (!reasons.is_empty()).then(|| reasons.join("; "))
-    }
-
-    /// Returns the warning about an early end.
-    pub(crate) fn early(&self) -> Option<String> {
-        let partial = self.partial.as_ref();
-        partial.map(|why| format!("partial result: {why}"))
-    }
 }
 
 /// Origin of a result.
@@ -67,18 +118,96 @@ pub struct Origin {
     pub parameters: BTreeMap<String, String>,
 }
 
-/// Reason of an early end.
-#[derive(Debug, Error)]
-pub enum ExperimentError {
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    #[error("the load: {0}")]
-    Run(#[from] RunError),
-    /// The load has ended early, with a result.
-    #[error("{0}")]
-    Load(String),
-    #[error("interrupted")]
-    Interrupted,
+impl<F: Found> Outcome<F> {
+    /// Runs an experiment. Fails if it has found nothing.
+    pub fn measure(
+        spec: &impl Experiment<Found = F>,
+        cluster: &ClusterOptions,
+        out: Option<&Path>,
+        stop: &Arc<AtomicBool>,
+    ) -> Result<Outcome<F>, Failure> {
+        let started = format!("{:.0}", jiff::Timestamp::now());
+        let mut found = F::default();
+        let partial = match spec.run(cluster, out, &mut found, stop) {
+            Err(error) if found.is_empty() => return Err(error),
+            ended => ended.err().map(|error| error.to_string()),
+        };
+        let mut parameters = Facts::default();
+        spec.describe(&found, &mut parameters);
+        parameters.add("seed", spec.setup().seed);
+        let origin = Origin {
+            format: F::FORMAT,
+            command: std::env::args().collect(),
+            generator_version: env!("CARGO_PKG_VERSION").to_owned(),
+            started,
+            target: Target {
+                program: cluster.program.kind.to_string(),
+                version: cluster.program.version.clone(),
+                members: cluster.members as u32,
+                details: BTreeMap::from([("flags".to_owned(), cluster.flags.join(" "))]),
+            },
+            machine: Machine::read(),
+            parameters: parameters.0.into_iter().collect(),
+        };
+        Ok(Outcome {
+            origin,
+            found,
+            partial,
+        })
+    }
+
+    /// Joins the reasons of a failure in one line; `None` for a good result.
+    pub fn failure(&self) -> Option<String> {
+        let reasons = self.failures();
+        (!reasons.is_empty()).then(|| reasons.join("; "))
+    }
+
+    /// Creates the report: the reasons of a failure, the origin, and the findings.
+    pub fn report(&self) -> Report {
+        let origin = &self.origin;
+        let Target {
+            program,
+            version,
+            members,
+            details,
+        } = &origin.target;
+        let title = format!(
+            "kontiki-load {}: {program} {version}, {members} members",
+            F::NAME
+        );
+        let mut facts = Facts::default();
+        facts.add_all(details.iter().chain(&origin.parameters));
+        facts.add("started", &origin.started);
+        add_origin(
+            &mut facts,
+            &origin.machine,
+            &origin.generator_version,
+            &origin.command,
+        );
+        let warnings = self.failures().into_iter().map(Block::Warning);
+        let mut report = Report::new(title);
+        report.push("", warnings.chain([Block::Facts(facts)]).collect());
+        self.found.show(&mut report);
+        report
+    }
+
+    fn failures(&self) -> Vec<String> {
+        let mut reasons = self.found.failures();
+        reasons.extend(
+            self.partial
+                .iter()
+                .map(|why| format!("partial result: {why}")),
+        );
+        reasons
+    }
+}
+
+/// Fails after a signal to end.
+pub(crate) fn check_stop(stop: &AtomicBool) -> Result<(), Failure> {
+    match stop.load(Ordering::Relaxed) {
+        true => Err("interrupted".into()),
+        false => Ok(()),
+    }
 }
 
 #[cfg(test)]

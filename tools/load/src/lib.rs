@@ -1,10 +1,10 @@
 //! Load generator for any etcd v3 endpoint. Measures latency, errors, and the cost of the servers.
 //!
 //! ```text
-//! cli                                  one file per subcommand
+//! cli        flags                     subcommands and files of results; times and bounds of flags
 //! compare                              kontiki beside etcd, in alternating runs
-//! elections  failover  slow            elections without a cause; failed members; a slow follower
-//! experiment cluster                   common frame of these three; servers under control
+//! elections  failover  slow            spurious elections; failed members; a slow follower
+//! experiment cluster                   common flags, result and report of these three; servers under control
 //! run                                  one run of load from start to result
 //! report                               text, HTML, CSV and HdrHistogram logs
 //! shape      workload                  start times of operations; their choice and bytes
@@ -28,6 +28,7 @@ pub mod compare;
 pub mod elections;
 pub mod experiment;
 pub mod failover;
+pub mod flags;
 pub mod measure;
 mod output;
 pub mod report;

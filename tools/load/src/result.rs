@@ -2,24 +2,25 @@
 //!
 //! Owns the meaning and the unit of every figure, and the format of result files. Latencies are whole histograms,
 //! because percentiles of threads and runs cannot be added. Must never measure, and refuses impossible numbers in
-//! files. Only `ResultFile::{read, write}` block.
+//! files. Only the functions that read or write a file block.
 
 mod figure;
 mod latency;
-mod machine;
+pub(crate) mod machine;
 mod optimum;
 mod watch_memory;
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-pub use figure::{Figure, Met, Wanted};
+pub use figure::{Better, Figure};
 pub use latency::{LATENCY_NS_MAX, Latency, Packed, PackedError, Summary};
 pub use machine::Machine;
 pub use optimum::Optimum;
@@ -46,7 +47,7 @@ const SECONDS_MAX: f64 = 1e9;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ResultFile {
     pub format: u32,
-    /// Figures with goals, computed from the runs for other programs.
+    /// Figures of a comparison, computed from the runs for other programs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub figures: Vec<Figure>,
     /// Runs in their order.
@@ -57,7 +58,7 @@ pub struct ResultFile {
 pub struct RunResult {
     /// Name in columns and legends: `etcd`, `kontiki 256 in flight`.
     pub label: String,
-    /// The command line as given, secrets removed.
+    /// The command line as given.
     pub command: Vec<String>,
     pub generator_version: String,
     /// Start of the warm-up.
@@ -111,6 +112,12 @@ pub struct Target {
     /// Further settings, such as flags.
     #[serde(default)]
     pub details: BTreeMap<String, String>,
+}
+
+impl Target {
+    pub(crate) fn add(&mut self, name: &str, value: String) {
+        self.details.insert(name.to_owned(), value);
+    }
 }
 
 /// Load requested from the servers.
@@ -220,14 +227,13 @@ pub enum ResultError {
     /// Above [`RESULT_FILE_BYTES_MAX`].
     #[error("{path}: {size} bytes, more than {RESULT_FILE_BYTES_MAX}")]
     TooLarge { path: String, size: u64 },
-    /// Written by a command that draws its own report.
-    #[error(
-        "{path}: results of failover, elections and slow-follower cannot be drawn again: read the summary.txt of that run"
-    )]
-    Experiment { path: String },
     /// Written by a newer version.
-    #[error("{path}: format {format}; this version reads up to {FORMAT_VERSION}")]
-    Format { path: String, format: u32 },
+    #[error("{path}: format {format}; this version reads up to {format_max}")]
+    Format {
+        path: String,
+        format: u32,
+        format_max: u32,
+    },
 }
 
 impl ResultFile {
@@ -249,73 +255,117 @@ impl ResultFile {
 
     /// Parses JSON; `name` is the file's name in an error.
     pub fn from_json(name: &str, text: &str) -> Result<ResultFile, ResultError> {
-        /// Read first: other fields may differ between versions.
-        #[derive(Deserialize)]
-        struct Header {
-            format: u32,
-            /// Only experiments have it, and they number their formats by themselves.
-            parameters: Option<serde::de::IgnoredAny>,
-        }
-        let content = |error| ResultError::Content {
-            path: name.to_owned(),
-            error,
-        };
-        let header: Header = serde_json::from_str(text).map_err(content)?;
-        if header.parameters.is_some() {
-            return Err(ResultError::Experiment {
-                path: name.to_owned(),
-            });
-        }
-        if header.format > FORMAT_VERSION {
-            return Err(ResultError::Format {
-                path: name.to_owned(),
-                format: header.format,
-            });
-        }
-        serde_json::from_str(text).map_err(content)
+        parse(name, text, FORMAT_VERSION)
     }
 
-    /// Reads a file that [`ResultFile::write`] has written.
+    /// Reads a file with the text of [`ResultFile::to_json`].
     pub fn read(path: &Path) -> Result<ResultFile, ResultError> {
-        let name = path.display().to_string();
-        let failed = |error| ResultError::File {
-            path: name.clone(),
-            error,
-        };
-        let file = File::open(path).map_err(failed)?;
-        let size = file.metadata().map_err(failed)?.len();
-        if size > RESULT_FILE_BYTES_MAX {
-            return Err(ResultError::TooLarge { path: name, size });
-        }
-        let mut text = String::new();
-        // The file may grow while it is read.
-        file.take(RESULT_FILE_BYTES_MAX)
-            .read_to_string(&mut text)
-            .map_err(failed)?;
-        ResultFile::from_json(&name, &text)
+        ResultFile::from_json(&path.display().to_string(), &read_whole(path)?)
     }
+}
 
-    /// Writes the file, whole or not at all.
-    pub fn write(&self, path: &Path) -> Result<(), ResultError> {
-        write_whole(path, self.to_json().as_bytes())
+/// Parses a result file of a format up to `format_max`; `name` is the file's name in an error.
+pub(crate) fn parse<T: DeserializeOwned>(
+    name: &str,
+    text: &str,
+    format_max: u32,
+) -> Result<T, ResultError> {
+    /// Read first: other fields may differ between versions.
+    #[derive(Deserialize)]
+    struct Header {
+        format: u32,
     }
+    let content = |error| ResultError::Content {
+        path: name.to_owned(),
+        error,
+    };
+    let Header { format } = serde_json::from_str(text).map_err(content)?;
+    if format > format_max {
+        let path = name.to_owned();
+        return Err(ResultError::Format {
+            path,
+            format,
+            format_max,
+        });
+    }
+    serde_json::from_str(text).map_err(content)
+}
+
+/// Reads a result file, up to [`RESULT_FILE_BYTES_MAX`].
+pub(crate) fn read_whole(path: &Path) -> Result<String, ResultError> {
+    let file = File::open(path).map_err(failed(path))?;
+    let size = file.metadata().map_err(failed(path))?.len();
+    if size > RESULT_FILE_BYTES_MAX {
+        let path = path.display().to_string();
+        return Err(ResultError::TooLarge { path, size });
+    }
+    // The file may grow while it is read.
+    io::read_to_string(file.take(RESULT_FILE_BYTES_MAX)).map_err(failed(path))
 }
 
 /// Writes a temporary file beside `path`, and renames it.
 pub(crate) fn write_whole(path: &Path, content: &[u8]) -> Result<(), ResultError> {
-    let failed = |error| ResultError::File {
-        path: path.display().to_string(),
-        error,
-    };
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".part");
-    let mut file = File::create(&beside).map_err(failed)?;
-    file.write_all(content).map_err(failed)?;
-    drop(file);
-    std::fs::rename(&beside, path).map_err(failed)
+    let beside = path.with_added_extension("part");
+    std::fs::write(&beside, content).map_err(failed(path))?;
+    std::fs::rename(&beside, path).map_err(failed(path))
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> ResultError {
+    let path = path.display().to_string();
+    |error| ResultError::File { path, error }
 }
 
 impl RunResult {
+    /// Begins the result of a run that starts now.
+    pub fn begin(label: &str) -> RunResult {
+        RunResult {
+            label: label.to_owned(),
+            command: std::env::args().collect(),
+            generator_version: env!("CARGO_PKG_VERSION").to_owned(),
+            started: SystemTime::now(),
+            warmup: Duration::ZERO,
+            duration: Duration::ZERO,
+            endpoints: Vec::new(),
+            target: Target::default(),
+            machine: Machine::read(),
+            workload: Workload::default(),
+            operations: Vec::new(),
+            servers: Vec::new(),
+            generator: CpuCost::default(),
+            steps: Vec::new(),
+            pairing: None,
+            optimum: None,
+            baseline: None,
+            watch_memory: None,
+            notes: Vec::new(),
+            partial: None,
+        }
+    }
+
+    /// Marks the result as partial. The first reason stays.
+    pub fn end_early(&mut self, why: impl Into<String>) {
+        self.partial.get_or_insert(why.into());
+    }
+
+    /// Returns whether the run is complete, without failed operations and wrong responses.
+    pub fn is_clean(&self) -> bool {
+        self.partial.is_none() && self.errors() == 0
+    }
+
+    /// Returns operation, code and count of all errors.
+    pub fn each_error(&self) -> impl Iterator<Item = (&str, &str, &ErrorCount)> {
+        self.operations.iter().flat_map(|done| {
+            let errors = done.errors.iter();
+            errors.map(|(code, error)| (done.name.as_str(), code.as_str(), error))
+        })
+    }
+
+    /// Returns the number of errors with this code.
+    pub fn errors_of(&self, code: &str) -> u64 {
+        let errors = self.each_error().filter(|(_, other, _)| *other == code);
+        sum(errors.map(|(.., error)| error.count))
+    }
+
     pub fn count(&self) -> u64 {
         sum(self.operations.iter().map(OpResult::count))
     }
@@ -326,7 +376,12 @@ impl RunResult {
 
     /// Returns successful operations per second of the measured part; zero for an empty run.
     pub fn rate_per_second(&self) -> f64 {
-        per(self.count() as f64, self.duration.as_secs_f64()).unwrap_or(0.0)
+        self.per_second(self.count())
+    }
+
+    /// Divides by the seconds of the measured part; zero for an empty run.
+    pub fn per_second(&self, count: u64) -> f64 {
+        per(count as f64, self.duration.as_secs_f64()).unwrap_or(0.0)
     }
 
     /// Returns the latency of all kinds of operations together.
@@ -346,14 +401,11 @@ impl RunResult {
 
     /// Returns the highest rate of ending leases that held, or zero; `None` if none was tried.
     pub fn expiries_per_second(&self) -> Option<f64> {
-        let held = |step: &RampStep| {
-            if step.held {
-                step.achieved_per_second
-            } else {
-                0.0
-            }
-        };
-        self.steps.iter().map(held).reduce(f64::max)
+        let held = self.steps.iter().filter(|step| step.held);
+        let highest = held
+            .map(|step| step.achieved_per_second)
+            .fold(0.0, f64::max);
+        (!self.steps.is_empty()).then_some(highest)
     }
 
     /// Returns the CPU time of all watched servers; `None` if none was watched.
@@ -365,7 +417,7 @@ impl RunResult {
 
     /// Returns the servers' CPU time per acknowledged operation, in microseconds.
     pub fn server_us_per_operation(&self) -> Option<f64> {
-        self.server_cpu()?.us_per(self.count())
+        us_per(self.server_cpu()?.total(), self.count())
     }
 
     /// Returns the share of one CPU that idle servers used together: 0.05 is 50 ms per second.
@@ -384,7 +436,7 @@ impl RunResult {
 
     /// Returns the generator's CPU time per acknowledged operation, in microseconds.
     pub fn generator_us_per_operation(&self) -> Option<f64> {
-        self.generator.us_per(self.count())
+        us_per(self.generator.total(), self.count())
     }
 
     /// Returns the resident memory of all watched servers; `None` if none was watched.
@@ -403,7 +455,14 @@ impl RunResult {
             for interval in &mut shifted.series {
                 interval.second = interval.second.saturating_add(offset);
             }
-            self.merge_operation(&shifted);
+            match self
+                .operations
+                .iter_mut()
+                .find(|own| own.name == shifted.name)
+            {
+                Some(own) => own.merge(&shifted),
+                None => self.operations.push(shifted),
+            }
         }
         for server in &next.servers {
             match self.servers.iter_mut().find(|own| own.name == server.name) {
@@ -419,18 +478,6 @@ impl RunResult {
         self.notes.extend(next.notes.iter().cloned());
         if self.partial.is_none() {
             self.partial.clone_from(&next.partial);
-        }
-    }
-
-    /// Adds the results of another thread for the same seconds.
-    pub fn merge_operation(&mut self, other: &OpResult) {
-        match self
-            .operations
-            .iter_mut()
-            .find(|own| own.name == other.name)
-        {
-            Some(own) => own.merge(other),
-            None => self.operations.push(other.clone()),
         }
     }
 }
@@ -460,23 +507,19 @@ impl OpResult {
         self.add_errors(code, message, 1);
     }
 
-    fn add_errors(&mut self, code: &str, message: &str, count: u64) {
+    /// Counts `count` failures of one code.
+    pub fn add_errors(&mut self, code: &str, message: &str, count: u64) {
         let full = self.errors.len() >= ERROR_CODES_MAX && !self.errors.contains_key(code);
         let code = if full { "other" } else { code };
         let entry = self.errors.entry(code.to_owned()).or_default();
         if entry.count == 0 {
-            let mut end = message.len().min(ERROR_MESSAGE_BYTES_MAX);
-            while !message.is_char_boundary(end) {
-                end -= 1;
-            }
+            let end = message.floor_char_boundary(ERROR_MESSAGE_BYTES_MAX);
             message[..end].clone_into(&mut entry.first);
         }
         entry.count = entry.count.saturating_add(count);
     }
 
-    /// Adds a complete second to the total and to the series.
-    ///
-    /// Called for every second, so that a stall shows as a rate of zero.
+    /// Adds the operations of one second, or one thread's part of them, to the total and to the series.
     pub fn close_interval(
         &mut self,
         second: u32,
@@ -493,7 +536,7 @@ impl OpResult {
         });
     }
 
-    /// Adds the results of another thread for the same seconds.
+    /// Adds the results of another run for the same seconds.
     pub fn merge(&mut self, other: &OpResult) {
         self.latency.add(&other.latency);
         for (code, error) in &other.errors {
@@ -537,11 +580,11 @@ impl CpuCost {
             system: self.system.saturating_add(other.system),
         }
     }
+}
 
-    /// Returns microseconds per operation; `None` if `count` is zero.
-    pub fn us_per(&self, count: u64) -> Option<f64> {
-        per(self.total().as_secs_f64() * 1e6, count as f64)
-    }
+/// Returns microseconds per operation; `None` if `count` is zero.
+pub(crate) fn us_per(time: Duration, count: u64) -> Option<f64> {
+    per(time.as_secs_f64() * 1e6, count as f64)
 }
 
 /// Adds counts without overflow: a file may contain any number.
@@ -591,7 +634,7 @@ mod rfc3339 {
         let text = String::deserialize(from)?;
         let stamp: Timestamp = text.parse().map_err(D::Error::custom)?;
         if stamp < Timestamp::UNIX_EPOCH {
-            return Err(D::Error::custom(format!("{stamp} is before all runs")));
+            return Err(D::Error::custom(format!("{stamp} is before 1970")));
         }
         Ok(SystemTime::from(stamp))
     }

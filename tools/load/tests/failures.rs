@@ -269,7 +269,7 @@ fn deadline() {
     );
     let timeouts = &result.operations[0].errors["timeout"];
     assert!(
-        timeouts.count >= 100 && timeouts.first == "no answer within 300 ms",
+        timeouts.count >= 100 && timeouts.first == "no response within 300 ms",
         "{timeouts:?}"
     );
     assert_eq!(result.count(), 50);
@@ -399,5 +399,5 @@ fn certificates() {
     check_failure(&output, "/does/not/exist");
     // Plain HTTP to a TLS port.
     let output = load(&server.address.to_string(), &put);
-    check_failure(&output, "no endpoint answers");
+    check_failure(&output, "no endpoint responds");
 }

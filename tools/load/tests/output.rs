@@ -1,4 +1,4 @@
-//! Runs of the program with a reader that has gone, as in `kontiki-load ... | head -1`.
+//! Output of the program: results of released versions, and a reader that has gone, as in `kontiki-load ... | head -1`.
 
 use std::path::Path;
 use std::process::{Command, ExitStatus};
@@ -44,4 +44,34 @@ fn the_program_aborted_when_its_reader_had_gone() {
     check(&["elections", "--members", "2"], 1);
     check(&["slow-follower", "--members", "2"], 1);
     check(&["no-such-subcommand"], 2);
+}
+
+/// Goal: `report` reads the results of all experiments as released versions wrote them, and writes the same fields and
+/// the same CSV again.
+#[test]
+fn results_of_released_versions() {
+    let results = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/results");
+    let read = |path: &Path| std::fs::read_to_string(path).expect("a file");
+    let json = |path: &Path| serde_json::from_str::<serde_json::Value>(&read(path)).expect("JSON");
+    for (name, file) in [
+        ("failover", "raw.json"),
+        ("elections", "result.json"),
+        ("slow-follower", "raw.json"),
+    ] {
+        let (kept, out) = (
+            results.join(name),
+            tempfile::tempdir().expect("a directory"),
+        );
+        let (kept, csv) = (kept.with_extension("json"), kept.with_extension("csv"));
+        let paths = [&kept, out.path()].map(|path| path.to_str().expect("a path as text"));
+        assert!(run_unread(&["report", paths[0], "--out", paths[1]]).success());
+        assert_eq!(json(&out.path().join(file)), json(&kept));
+        if name != "elections" {
+            assert_eq!(read(&out.path().join("raw.csv")), read(&csv));
+        }
+        let title = format!("kontiki-load {name}: ");
+        assert!(read(&out.path().join("summary.txt")).starts_with(&title));
+        assert!(read(&out.path().join("report.html")).contains(&title));
+        assert_eq!(run_unread(&["report", paths[0], paths[0]]).code(), Some(1));
+    }
 }

@@ -9,21 +9,23 @@
 )]
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kontiki_harness::server::etcd_program;
-use kontiki_load::cluster::{
-    AGREE_TIME_MAX, Cluster, ClusterOptions, Kind, Placement, Program, Settings,
-};
-use kontiki_load::compare::{self, Connections, Data, Measure, Operation, grid, measured};
-use kontiki_load::failover::{
-    self, Cell, FailoverError, Fault, HistorySpec, MOMENTS_MS, Phases, Victim,
-};
+use kontiki_load::cluster::{AGREE_TIME_MAX, Cluster};
+use kontiki_load::compare;
+use kontiki_load::elections;
+use kontiki_load::experiment::{Experiment, Outcome};
+use kontiki_load::failover::{self, Cell, Fault, MOMENTS_MS};
+use kontiki_load::flags::Failure;
 use kontiki_load::report::pairs;
 use kontiki_load::result::RunResult;
-use kontiki_load::slow::{self, Phase, Slowness};
+use kontiki_load::slow;
+
+/// Flags of short trials.
+const TRIALS: &str = "--interval 10ms --value-size 64 --before 300ms --after 200ms";
+const TIMING: &str = "--heartbeat 50ms --election 500ms";
 
 static TURN: Mutex<()> = Mutex::new(());
 
@@ -31,10 +33,6 @@ static TURN: Mutex<()> = Mutex::new(());
 fn turn() -> MutexGuard<'static, ()> {
     // A failed test has ended its servers too.
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn etcd() -> Program {
-    Program::etcd(Some(&etcd_program())).expect("an etcd that runs")
 }
 
 fn data_dir() -> tempfile::TempDir {
@@ -49,73 +47,41 @@ fn assert_empty(directory: &Path) {
     assert!(left.is_empty(), "left behind: {left:?}");
 }
 
-/// Three members of etcd.
-fn three(data_dir: &Path) -> ClusterOptions {
-    ClusterOptions {
-        program: etcd(),
-        members: 3,
-        data_dir: data_dir.to_owned(),
-        placement: Placement::Spread,
-        settings: Some(Settings {
-            heartbeat_ms: 50,
-            election_ms: 500,
-        }),
-        proxied: false,
-        flags: Vec::new(),
-    }
+/// Parses the flags of a subcommand on three members of etcd.
+fn parsed<T: clap::Args>(data_dir: &Path, line: &str) -> T {
+    let command = T::augment_args(clap::Command::new("test").no_binary_name(true));
+    let words = line.split_whitespace().chain(["--quiet", "--members=3"]);
+    let paths = [
+        "--etcd".into(),
+        etcd_program(),
+        "--data-dir".into(),
+        data_dir.to_owned(),
+    ];
+    let matches = command.try_get_matches_from(words.map(PathBuf::from).chain(paths));
+    T::from_arg_matches(&matches.expect("valid flags")).expect("valid flags")
 }
 
-fn failover_spec(data_dir: &Path) -> failover::Spec {
-    failover::Spec {
-        cluster: three(data_dir),
-        faults: vec![Fault::Kill],
-        victim: Victim::Leader,
-        upgrade: None,
-        history: None,
-        trials: 1,
-        interval: Duration::from_millis(10),
-        follower_puts: false,
-        patience: Duration::from_secs(2),
-        in_flight: 4,
-        value_bytes: 64,
-        before: Duration::from_millis(300),
-        after: Duration::from_millis(200),
-        recovery_max: Duration::from_secs(30),
-        seed: 1,
-        progress: false,
-    }
+/// Runs an experiment to its end.
+fn experiment<E: Experiment + clap::Args>(
+    data_dir: &Path,
+    line: &str,
+) -> Result<E::Found, Failure> {
+    let spec: E = parsed(data_dir, &format!("--program etcd {line}"));
+    let outcome = Outcome::measure(&spec, &spec.cluster()?, None, &Arc::default())?;
+    assert_eq!(outcome.partial, None);
+    Ok(outcome.found)
 }
 
-fn failover(spec: &failover::Spec) -> Result<Cell, FailoverError> {
-    let mut cells = Vec::new();
-    failover::failover(spec, &mut cells, &AtomicBool::new(false))?;
-    Ok(cells.remove(0))
+fn failover(data_dir: &Path, line: &str) -> Result<Cell, Failure> {
+    let found = experiment::<failover::Spec>(data_dir, &format!("{TRIALS} {TIMING} {line}"));
+    Ok(found?.cells.remove(0))
 }
 
-/// Three members of etcd beside themselves, one short pair.
-fn null_spec(data_dir: &Path, points: Vec<compare::Point>) -> compare::Spec {
-    compare::Spec {
-        sides: [etcd(), etcd()],
-        flags: [Vec::new(), Vec::new()],
-        points,
-        pairs: 1,
-        members: 3,
-        placement: Placement::Spread,
-        data_dir: data_dir.to_owned(),
-        data: Data {
-            keys: 1_000,
-            value_bytes: 256,
-            range_keys: 10,
-            watchers: 10,
-            seed: 1,
-        },
-        duration: Duration::from_secs(1),
-        warm_up: Duration::from_millis(300),
-        idle_duration: Duration::from_secs(2),
-        threads: 1,
-        command: Vec::new(),
-        progress: false,
-    }
+/// Compares three members of etcd with themselves, in one short pair.
+fn null_comparison(data_dir: &Path, line: &str) -> compare::Outcome {
+    let short = "--null etcd --pairs 1 --keys 1000 --connections 4 --duration 1s --warm-up 300ms --idle-duration 2s";
+    let spec: compare::Spec = parsed(data_dir, &format!("{short} {line}"));
+    compare::compare(&spec, &spec.sides().expect("an etcd"), &Arc::default())
 }
 
 /// Goal: in a null test of three members, both sides get the same measurement, over all three servers.
@@ -123,14 +89,7 @@ fn null_spec(data_dir: &Path, points: Vec<compare::Point>) -> compare::Spec {
 fn null_comparison_of_three_members() {
     let _turn = turn();
     let data = data_dir();
-    let points = grid(
-        &[Operation::Put, Operation::Get],
-        &[16],
-        &[Connections::Shared(4)],
-    );
-    let spec = null_spec(data.path(), points);
-
-    let outcome = compare::compare(&spec, &Arc::new(AtomicBool::new(false)));
+    let outcome = null_comparison(data.path(), "--operations put,get --in-flight 16");
     assert!(outcome.error.is_none(), "{:?}", outcome.error);
     assert!(outcome.failed.is_empty(), "{:?}", outcome.failed);
     assert_eq!(outcome.runs.len(), 4);
@@ -150,10 +109,10 @@ fn null_comparison_of_three_members() {
             (comparison.ours.as_str(), comparison.theirs.as_str()),
             ("etcd", "etcd again")
         );
-        let cost = &comparison.rows[0];
+        let (cost, ..) = &comparison.rows[0];
         assert_eq!(cost.name, "server CPU per operation");
         // The bounds are wide for a busy machine, but a missing server would exceed them.
-        assert!((0.4..2.5).contains(&cost.ratio()), "{comparison:?}");
+        assert!((0.4..2.5).contains(&cost.value), "{comparison:?}");
     }
     assert_empty(data.path());
 }
@@ -163,25 +122,24 @@ fn null_comparison_of_three_members() {
 fn idle_members() {
     let _turn = turn();
     let data = data_dir();
-    let spec = null_spec(
+    let outcome = null_comparison(
         data.path(),
-        measured(&[Measure::Idle], Connections::Shared(4), 5),
+        "--measures-only --measures idle --idle-clients 5",
     );
-    let outcome = compare::compare(&spec, &Arc::new(AtomicBool::new(false)));
     assert!(outcome.error.is_none(), "{:?}", outcome.error);
     assert!(outcome.failed.is_empty(), "{:?}", outcome.failed);
     assert_eq!(outcome.runs.len(), 4);
     for run in &outcome.runs {
         let share = run.idle_cpu_share().expect("nothing was asked");
         assert!(share > 0.0 && share < 3.0, "{share}");
-        assert!(run.duration >= spec.idle_duration, "{:?}", run.duration);
+        assert!(run.duration >= Duration::from_secs(2), "{:?}", run.duration);
     }
     let comparisons = pairs::compare(&outcome.runs);
     let names = comparisons
         .iter()
-        .map(|comparison| &comparison.rows[0].name);
+        .map(|comparison| &comparison.rows[0].0.name);
     assert!(
-        names.eq([&"server CPU while idle, of one CPU"; 2]),
+        names.eq(["server CPU while idle, of one CPU"; 2]),
         "{comparisons:?}"
     );
     assert_empty(data.path());
@@ -192,10 +150,10 @@ fn idle_members() {
 fn open_loops_at_found_rates() {
     let _turn = turn();
     let data = data_dir();
-    let measures = [Measure::HighestRate, Measure::HalfRate];
-    let points = measured(&measures, Connections::Shared(4), 1);
-    let spec = null_spec(data.path(), points);
-    let outcome = compare::compare(&spec, &Arc::new(AtomicBool::new(false)));
+    let outcome = null_comparison(
+        data.path(),
+        "--measures-only --measures highest-rate,half-rate",
+    );
     assert!(outcome.error.is_none(), "{:?}", outcome.error);
     // etcd may refuse some operations at its highest rate, or let them time out, and on a slow machine also below it.
     let overloaded = |why: &compare::CompareError| why.to_string().contains(" operations failed");
@@ -234,9 +192,7 @@ fn open_loops_at_found_rates() {
 fn one_client_beside_the_optimum() {
     let _turn = turn();
     let data = data_dir();
-    let points = measured(&[Measure::OneClient], Connections::Shared(4), 1);
-    let spec = null_spec(data.path(), points);
-    let outcome = compare::compare(&spec, &Arc::new(AtomicBool::new(false)));
+    let outcome = null_comparison(data.path(), "--measures-only --measures one-client");
     assert!(outcome.error.is_none(), "{:?}", outcome.error);
     assert!(outcome.failed.is_empty(), "{:?}", outcome.failed);
     assert_eq!(outcome.runs.len(), 2);
@@ -256,13 +212,8 @@ fn one_client_beside_the_optimum() {
 fn every_fault_once() {
     let _turn = turn();
     let data = data_dir();
-    let spec = failover::Spec {
-        faults: vec![Fault::Kill, Fault::Stop, Fault::Isolate, Fault::Terminate],
-        trials: 4,
-        follower_puts: true,
-        ..failover_spec(data.path())
-    };
-    let cell = failover(&spec).expect("all trials");
+    let line = "--fault kill,stop,isolate,terminate --trials 4 --in-flight 4 --follower-puts";
+    let cell = failover(data.path(), line).expect("all trials");
     assert_eq!(cell.trials.len(), 4);
     for trial in &cell.trials {
         // Only after a kill, each follower gets one put at each moment.
@@ -290,19 +241,12 @@ fn history_over_faults() {
     let _turn = turn();
     let data = data_dir();
     let history = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let spec = failover::Spec {
-        faults: vec![Fault::Kill, Fault::Stop, Fault::Isolate, Fault::Terminate],
-        victim: Victim::Any,
-        history: Some(HistorySpec {
-            directory: history.path().to_owned(),
-            in_flight: 6,
-            keys: 100,
-        }),
-        in_flight: 0,
-        trials: 4,
-        ..failover_spec(data.path())
-    };
-    let cell = failover(&spec).expect("all trials");
+    let faults = "--fault kill,stop,isolate,terminate --victim any --trials 4";
+    let line = format!(
+        "{faults} --history-keys 100 --history {}",
+        history.path().display()
+    );
+    let cell = failover(data.path(), &line).expect("all trials");
     assert_eq!((cell.trials.len(), cell.violations()), (4, 0), "{cell:?}");
     let puts: u64 = cell.trials.iter().map(|trial| trial.acknowledged).sum();
     let found = cell.history.expect("it was asked for");
@@ -320,12 +264,12 @@ fn history_over_faults() {
 fn isolation_has_two_sides() {
     let _turn = turn();
     let data = data_dir();
-    let mut cluster = Cluster::start(&ClusterOptions {
-        proxied: true,
-        ..three(data.path())
-    })
-    .expect("a cluster");
-    let before = cluster.wait_agreed(AGREE_TIME_MAX).expect("a leader");
+    let spec: failover::Spec = parsed(
+        data.path(),
+        &format!("--program etcd --fault isolate {TIMING}"),
+    );
+    let mut cluster = Cluster::start(&spec.cluster().expect("an etcd")).expect("a cluster");
+    let before = cluster.wait_agreed().expect("a leader");
     let leader = before.leader().expect("they agree");
     cluster.isolate(leader).expect("it runs");
     let started = Instant::now();
@@ -340,7 +284,7 @@ fn isolation_has_two_sides() {
         assert_eq!(isolated.term, before.term(), "{status:?}");
     }
     cluster.heal(leader).expect("it runs");
-    let after = cluster.wait_agreed(AGREE_TIME_MAX).expect("whole again");
+    let after = cluster.wait_agreed().expect("whole again");
     assert!(after.term() > before.term(), "{after:?}");
 }
 
@@ -350,35 +294,38 @@ fn isolation_has_two_sides() {
 fn follower_that_is_slow() {
     let _turn = turn();
     let data = data_dir();
-    let spec = slow::Spec {
-        cluster: ClusterOptions {
-            settings: None,
-            ..three(data.path())
-        },
-        phases: vec![Phase::SlowNetwork, Phase::SlowSyncs, Phase::Stopped],
-        rounds: 1,
-        duration: Duration::from_secs(1),
-        warm_up: Duration::from_millis(300),
-        load: slow::Load::Rate(200.0),
-        value_bytes: 64,
-        network_delay: Duration::from_millis(100),
-        sync_time: Duration::from_millis(100),
-        seed: 1,
-        progress: false,
-    };
-    let mut measured = Slowness::default();
-    slow::slow_follower(&spec, &mut measured, &Arc::new(AtomicBool::new(false)))
-        .expect("all phases");
+    let line = "--rounds 1 --duration 1s --warm-up 300ms --rate 200 --value-size 64";
+    let measured = experiment::<slow::Spec>(data.path(), line).expect("all phases");
+    // The default of --network-delay and of --sync-time.
+    let delay = Duration::from_millis(100);
     assert_eq!(measured.samples.len() + measured.left_out.len(), 4);
     for sample in &measured.samples {
         assert!(sample.puts > 100 && sample.rss_max > 0, "{sample:?}");
         // No put waits for the slow follower, because the other members are a majority.
         let p50 = Duration::from_nanos(sample.p50_ns);
-        assert!(p50 < spec.network_delay, "{sample:?}");
+        assert!(p50 < delay, "{sample:?}");
     }
     if let Some(took) = measured.sync_time {
-        assert!(took >= spec.sync_time / 2, "{took:?}");
+        assert!(took >= delay / 2, "{took:?}");
     }
+    assert_empty(data.path());
+}
+
+/// Goal: a count of elections has puts, status requests, stress and the memory of each member.
+#[test]
+fn elections_under_stress() {
+    let _turn = turn();
+    let data = data_dir();
+    let line = "--duration 2s --in-flight 16 --keys 100 --stress 1";
+    let seen = experiment::<elections::Spec>(data.path(), line)
+        .expect("a whole run")
+        .seen;
+    assert!(
+        seen.puts.acknowledged > 0 && seen.count.looks > 1,
+        "{seen:?}"
+    );
+    assert!(seen.stress_cpu_ns > 0, "{seen:?}");
+    assert_eq!((seen.rss.len(), seen.slow_syncs.len()), (3, 3));
     assert_empty(data.path());
 }
 
@@ -387,20 +334,11 @@ fn follower_that_is_slow() {
 fn sweep_of_two_cells() {
     let _turn = turn();
     let data = data_dir();
-    let phases = Phases {
-        quiet: Duration::from_millis(500),
-        loaded: Duration::from_millis(500),
-    };
-    let mut cells = Vec::new();
-    failover::sweep(
-        &failover_spec(data.path()),
-        &[50, 200],
-        &[500],
-        phases,
-        &mut cells,
-        &AtomicBool::new(false),
-    )
-    .expect("both cells");
+    let sweep = "--sweep --heartbeats 50ms,200ms --elections 500ms --quiet-phase 500ms --loaded-phase 500ms";
+    let line = format!("{TRIALS} --trials 1 --in-flight 4 {sweep}");
+    let cells = experiment::<failover::Spec>(data.path(), &line)
+        .expect("both cells")
+        .cells;
     let [measured, refused] = &cells[..] else {
         panic!("two cells: {cells:?}");
     };
@@ -422,13 +360,12 @@ fn sweep_of_two_cells() {
 fn wrong_flags_are_told() {
     let _turn = turn();
     let data = data_dir();
-    let mut spec = failover_spec(data.path());
-    spec.cluster.flags = vec!["--no-such-flag".to_owned()];
-    let said = failover(&spec).expect_err("refused").to_string();
+    let said = failover(data.path(), "--flags --no-such-flag")
+        .expect_err("refused")
+        .to_string();
     assert!(
         said.contains("does not start as one of 3 members"),
         "{said}"
     );
-    assert_eq!(spec.cluster.program.kind, Kind::Etcd);
     assert_empty(data.path());
 }

@@ -87,15 +87,26 @@ impl Operation {
         message: &impl Message,
     ) -> Operation {
         let now = || u64::try_from(zero.elapsed().as_nanos()).unwrap_or(Nanos::MAX);
-        let encoded = message.encode_to_vec();
-        let request = request(path, &encoded[..]).expect("a request that a record can hold");
         let invoked = now();
         let answered = client.send(client.prepare(path), framed(message)).await;
+        Operation::of_call(number, (invoked, now()), path, message, answered)
+    }
+
+    /// Returns the operation of a call by [`Client::send`], with the times before and after it. Panics if a record cannot
+    /// hold the request.
+    pub fn of_call(
+        client: u32,
+        (invoked, returned): (Nanos, Nanos),
+        path: &str,
+        message: &impl Message,
+        answered: Result<Bytes, CallError>,
+    ) -> Operation {
+        let request = request(path, &message.encode_to_vec()[..]);
         Operation {
-            client: number,
+            client,
             invoked,
-            returned: now(),
-            request,
+            returned,
+            request: request.expect("a request that a record can hold"),
             outcome: Outcome::of_call(path, answered),
         }
     }

@@ -5,17 +5,17 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::Failure;
+use crate::flags::Failure;
 use crate::history::{Checker, Close, RecordReader, Report};
 use crate::output::{note, print};
 
 /// Command line of `kontiki-load check`.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Arguments {
-    /// Records of one run, judged together. One of them holds the state before the run.
+    /// Records of one run, checked together. One of them must contain the initial state.
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Prints every entry, in the order of the files, instead of judging them.
+    /// Prints every entry, in the order of the files, instead of checking them.
     #[arg(long)]
     print: bool,
 }
@@ -28,7 +28,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             .map_err(|failure| format!("{}: {failure}", path.display()))?;
         if close == Close::Open {
             note(format_args!(
-                "kontiki-load: {} has no end: its writer was killed, and what it did not write is excused",
+                "kontiki-load: {} is incomplete because its writer was killed; missing writes are not reported",
                 path.display()
             ));
         }

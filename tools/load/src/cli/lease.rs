@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::Failure;
 use super::load::LoadArguments;
+use crate::flags::Failure;
 use crate::workload::{Kind, WorkloadSpec};
 
 /// Default time to live.
@@ -54,16 +54,14 @@ fn workload(arguments: &Arguments) -> Result<WorkloadSpec, Failure> {
     let mut ttl = arguments.ttl.unwrap_or(TTL_SECONDS).max(1);
     if arguments.operation == Operation::Expire {
         if !arguments.load.has_rate() {
-            return Err(
-                "--operation expire needs --rate: leases end by time, not by answers".into(),
-            );
+            return Err("--operation expire needs --rate, because leases expire by time".into());
         }
         ttl = arguments.ttl.unwrap_or(EXPIRING_TTL_SECONDS).max(1);
         if let Some(span) = arguments.load.span()
             && span <= Duration::from_secs(u64::from(ttl))
         {
             return Err(format!(
-                "no lease ends within the load: --ttl is {ttl} s, --warm-up and --duration are {span:?} together"
+                "no lease would expire during the run: --ttl is {ttl} s, --warm-up and --duration are {span:?} together"
             )
             .into());
         }
@@ -76,22 +74,14 @@ fn workload(arguments: &Arguments) -> Result<WorkloadSpec, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
 
     use super::*;
-
-    #[derive(clap::Parser)]
-    struct Line {
-        #[command(flatten)]
-        arguments: Arguments,
-    }
 
     /// Goal: leases end within a load that measures their ends, or it is refused.
     #[test]
     fn leases_that_end() {
         let check = |line: &str, expected: Option<i64>| {
-            let words = ["lease"].into_iter().chain(line.split_whitespace());
-            let arguments = Line::parse_from(words).arguments;
+            let arguments: Arguments = crate::flags::parsed(line).expect("valid");
             let ttl = workload(&arguments).map(|workload| workload.lease_ttl_seconds);
             assert_eq!(ttl.ok(), expected, "{line}");
         };

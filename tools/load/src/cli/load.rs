@@ -8,17 +8,15 @@ use std::time::Duration;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::Failure;
-use super::report::Outputs;
-use crate::run::{self, RecordClock, RecordSpec, RunSpec, Verdict};
-use crate::shape::{RATE_MAX, RampSpec, Shape};
+use super::outputs::RunOutputs;
+use crate::flags::{Failure, at_least, check_rate, duration};
+use crate::run::{self, RecordClock, RecordSpec, RunSpec};
+use crate::shape::{OPEN_IN_FLIGHT_MAX, RampSpec, Shape};
 use crate::wire::{Endpoint, TlsOptions};
-use crate::workload::{KeyOrder, KeySpec, Kind, ValueSpec, WorkloadSpec};
+use crate::workload::{KeySpec, Kind, ValueSpec, WorkloadSpec};
 
 /// Default number of connections.
 const CONNECTIONS: usize = 10;
-/// Default limit of operations in flight in an open loop.
-const OPEN_IN_FLIGHT_MAX: usize = 10_000;
 /// Default duration of the measured part.
 const DURATION: Duration = Duration::from_secs(10);
 /// Longest duration of a run with a given number of operations.
@@ -38,7 +36,7 @@ pub(super) struct LoadArguments {
     #[command(flatten)]
     keys: Keys,
     #[command(flatten)]
-    outputs: Outputs,
+    outputs: RunOutputs,
     /// Name of this run in tables and legends.
     #[arg(long, default_value = "", help_heading = "Results")]
     label: String,
@@ -73,18 +71,8 @@ struct Servers {
     /// Endpoints that get load.
     #[arg(long, value_enum, default_value = "all")]
     target: TargetArgument,
-    /// Root certificates for the servers [default: those of the system].
-    #[arg(long, value_name = "FILE")]
-    cacert: Option<PathBuf>,
-    /// Certificate of this client.
-    #[arg(long, value_name = "FILE", requires = "key")]
-    cert: Option<PathBuf>,
-    /// Key of the client certificate.
-    #[arg(long, value_name = "FILE", requires = "cert")]
-    key: Option<PathBuf>,
-    /// Accepts any certificate of a server.
-    #[arg(long)]
-    insecure_skip_tls_verify: bool,
+    #[command(flatten)]
+    tls: TlsOptions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -113,8 +101,8 @@ struct ShapeArguments {
     /// Random intervals, as of many independent users, instead of equal ones.
     #[arg(long, requires = "rate")]
     poisson: bool,
-    /// Searches for the highest rate at which p99 stays below --p99-max, beginning at --rate. Each step is a run, so
-    /// that there can be no --record.
+    /// Searches for the highest rate at which p99 stays below --p99-max, beginning at --rate. Cannot be combined
+    /// with --record.
     #[arg(long, requires = "rate", conflicts_with = "record")]
     ramp: bool,
     /// Highest 99th percentile for --ramp.
@@ -137,16 +125,16 @@ struct ShapeArguments {
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Time")]
 struct Time {
-    /// Measured part; of a ramp: in each step [default: 10s; with --total at most 1h].
+    /// Measured time; with --ramp, of each step [default: 10s; with --total at most 1h].
     #[arg(long, value_parser = duration)]
     duration: Option<Duration>,
-    /// Load before the measured part.
+    /// Time under load before the measurement.
     #[arg(long, value_parser = duration, default_value = "2s")]
     warm_up: Duration,
     /// Number of operations after which the run ends. Sets --warm-up to zero.
     #[arg(long, value_name = "OPERATIONS")]
     total: Option<u64>,
-    /// Time limit of one operation from its sending; with --rate also of its wait before that.
+    /// Time limit of one operation after it was sent. With --rate, also the limit of its wait to be sent.
     #[arg(long, value_parser = duration, default_value = "5s")]
     timeout: Duration,
     /// Sends --timeout with each request, like a client with a deadline.
@@ -155,7 +143,7 @@ struct Time {
     /// Time limit to reach an endpoint at the beginning.
     #[arg(long, value_parser = duration, default_value = "5s")]
     connect_timeout: Duration,
-    /// Longest time without any connection during a run.
+    /// Time without any connection after which the run ends.
     #[arg(long, value_parser = duration, default_value = "3s")]
     patience: Duration,
 }
@@ -163,18 +151,8 @@ struct Time {
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Keys and values")]
 struct Keys {
-    /// Number of keys.
-    #[arg(long, default_value_t = 100_000)]
-    keys: u64,
-    /// Bytes of a key. A large number may need more.
-    #[arg(long, default_value_t = 24)]
-    key_size: usize,
-    /// Prefix of every key.
-    #[arg(long, default_value = "kontiki-load/")]
-    prefix: String,
-    /// Order of keys: sequential, uniform, zipfian, or zipfian:EXPONENT.
-    #[arg(long, value_parser = key_order, default_value = "uniform")]
-    order: KeyOrder,
+    #[command(flatten)]
+    space: KeySpec,
     /// Bytes of a value: a number, or the smallest and the largest as 100-2000.
     #[arg(long, value_parser = value_size, default_value = "256")]
     value_size: ValueSpec,
@@ -195,12 +173,7 @@ impl LoadArguments {
         let reads = mix
             .iter()
             .any(|(kind, _)| matches!(kind, Kind::Get | Kind::Range));
-        let keys = KeySpec {
-            count: self.keys.keys,
-            size_bytes: self.keys.key_size,
-            prefix: self.keys.prefix.clone(),
-            order: self.keys.order,
-        };
+        let keys = self.keys.space.clone();
         WorkloadSpec {
             fill: self.keys.fill || (reads && !self.keys.no_fill),
             ..WorkloadSpec::new(mix, keys, self.keys.value_size, self.keys.seed)
@@ -237,14 +210,13 @@ impl LoadArguments {
             false => run::run(&spec, &stop)?,
             true => run::ramp(&spec, self.ramp()?, &stop)?,
         };
-        let verdict = run::verdict(&result);
         let partial = result.partial.clone();
         let errors = result.errors();
         self.outputs.deliver(vec![result])?;
         if let Some(why) = partial {
             return Err(format!("partial result: {why}").into());
         }
-        if verdict == Verdict::Marred && !self.allow_errors {
+        if errors > 0 && !self.allow_errors {
             return Err(format!("{errors} operations failed").into());
         }
         Ok(ExitCode::SUCCESS)
@@ -252,11 +224,11 @@ impl LoadArguments {
 
     fn spec(&self, workload: WorkloadSpec) -> Result<RunSpec, Failure> {
         let shape = &self.shape;
-        if workload.keys.count == 0 {
-            return Err("--keys must be at least 1".into());
-        }
-        if self.keys.prefix.is_empty() {
-            return Err("--prefix must not be empty: the keys of a run are its own".into());
+        at_least("--keys", workload.keys.count, 1)?;
+        if workload.keys.prefix.is_empty() {
+            return Err(
+                "--prefix must not be empty, so that the load touches no other keys".into(),
+            );
         }
         let in_flight = shape
             .clients
@@ -269,20 +241,14 @@ impl LoadArguments {
             .clients
             .or(shape.connections)
             .unwrap_or(CONNECTIONS.min(in_flight));
-        for (flag, value) in [
-            ("--in-flight", in_flight),
-            ("--connections", connections),
-            ("--threads", shape.threads),
-        ] {
-            if value == 0 {
-                return Err(format!("{flag} must be at least 1").into());
-            }
-        }
+        at_least("--in-flight", in_flight, 1)?;
+        at_least("--connections", connections, 1)?;
+        at_least("--threads", shape.threads, 1)?;
+        shape.rate.map(check_rate).transpose()?;
         if shape.rate.is_none() && connections > in_flight {
-            return Err(format!(
-                "{connections} connections for {in_flight} in flight: some would be idle"
-            )
-            .into());
+            return Err(
+                format!("--connections {connections} exceeds --in-flight {in_flight}").into(),
+            );
         }
         Ok(RunSpec {
             label: match self.label.as_str() {
@@ -294,28 +260,17 @@ impl LoadArguments {
                     .join("+"),
                 label => label.to_owned(),
             },
-            command: std::env::args().collect(),
             endpoints: self.servers.endpoints.clone(),
-            tls: TlsOptions {
-                cacert: self.servers.cacert.clone(),
-                cert: self.servers.cert.clone(),
-                key: self.servers.key.clone(),
-                insecure_skip_tls_verify: self.servers.insecure_skip_tls_verify,
-            },
+            tls: self.servers.tls.clone(),
             leader_only: self.servers.target == TargetArgument::Leader,
             workload,
             shape: match shape.rate {
                 None => Shape::Closed { in_flight },
-                Some(rate) if rate > 0.0 && rate <= RATE_MAX => Shape::Open {
+                Some(rate) => Shape::Open {
                     rate,
                     poisson: shape.poisson,
                     in_flight_max: in_flight,
                 },
-                Some(_) => {
-                    return Err(
-                        format!("--rate must be above zero, and at most {RATE_MAX:.0}").into(),
-                    );
-                }
             },
             connections,
             threads: shape.threads,
@@ -379,43 +334,6 @@ fn ignores_hangups() -> bool {
     mask.is_some_and(|mask| mask >> (SIGHUP - 1) & 1 == 1)
 }
 
-/// Parses `1.5s`, `20ms`, `250us`, `2m` or `1h`.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let form = || format!("{text:?} is no time: it looks like 30s, 20ms, 250us, 2m or 1h");
-    let unit_at = text
-        .find(|letter: char| letter.is_ascii_alphabetic())
-        .ok_or_else(form)?;
-    let (number, unit) = text.split_at(unit_at);
-    let seconds = match unit {
-        "us" => 1e-6,
-        "ms" => 1e-3,
-        "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err(form()),
-    };
-    let number: f64 = number.parse().map_err(|_| form())?;
-    // At most a year, so that points in time cannot overflow.
-    let within = |seconds: &f64| (0.0..=365.0 * 86_400.0).contains(seconds);
-    let seconds = Some(number * seconds).filter(within).ok_or_else(form)?;
-    Ok(Duration::from_secs_f64(seconds))
-}
-
-fn key_order(text: &str) -> Result<KeyOrder, String> {
-    let exponent = match text {
-        "sequential" => return Ok(KeyOrder::Sequential),
-        "uniform" => return Ok(KeyOrder::Uniform),
-        "zipfian" => "0.99",
-        other => other
-            .strip_prefix("zipfian:")
-            .ok_or("sequential, uniform, zipfian or zipfian:EXPONENT")?,
-    };
-    match exponent.parse() {
-        Ok(exponent) if exponent > 0.0 && exponent <= 10.0 => Ok(KeyOrder::Zipfian { exponent }),
-        _ => Err(format!("{exponent} is no exponent above 0")),
-    }
-}
-
 fn value_size(text: &str) -> Result<ValueSpec, String> {
     let (size_min, size_max) = text.split_once('-').unwrap_or((text, text));
     let parse = |size: &str| {
@@ -428,7 +346,7 @@ fn value_size(text: &str) -> Result<ValueSpec, String> {
             Ok(ValueSpec { size_min, size_max })
         }
         _ => Err(format!(
-            "{text:?} is no size: it looks like 256 or 100-2000, up to {VALUE_BYTES_MAX}"
+            "{text:?} is not a size such as 256 or 100-2000, of at most {VALUE_BYTES_MAX}"
         )),
     }
 }
@@ -437,41 +355,17 @@ fn value_size(text: &str) -> Result<ValueSpec, String> {
 mod tests {
     use super::*;
 
-    /// Goal: times are read as people write them, and what is none is refused.
-    #[test]
-    fn durations() {
-        let check = |text: &str, expected: Option<u64>| {
-            let read = duration(text).ok().map(|time| time.as_micros() as u64);
-            assert_eq!(read, expected, "{text}");
-        };
-        check("250us", Some(250));
-        check("1.5s", Some(1_500_000));
-        check("2m", Some(120_000_000));
-        check("1h", Some(3_600_000_000));
-        for wrong in ["", "5", "s", "-1s", "nans", "5d", "1e9h"] {
-            check(wrong, None);
-        }
-    }
-
     /// Goal: no step of a ramp overwrites what the one before has recorded.
     #[test]
     fn no_record_of_a_ramp() {
-        #[derive(clap::Parser)]
-        struct Line {
-            #[command(flatten)]
-            _load: LoadArguments,
-        }
-        let taken = |line: &str| {
-            let words = ["put"].into_iter().chain(line.split_whitespace());
-            <Line as clap::Parser>::try_parse_from(words).is_ok()
-        };
+        let taken = |line| crate::flags::parsed::<LoadArguments>(line).is_ok();
         assert!(taken("--rate 10 --ramp") && taken("--rate 10 --record file"));
         assert!(!taken("--rate 10 --ramp --record file"));
     }
 
-    /// Goal: sizes and orders as the help says, nothing else.
+    /// Goal: sizes as the help says, nothing else.
     #[test]
-    fn sizes_and_orders() {
+    fn sizes() {
         let size = |text: &str| {
             value_size(text)
                 .ok()
@@ -483,10 +377,5 @@ mod tests {
             (size("20-1"), size("x"), size("999999999")),
             (None, None, None)
         );
-        assert_eq!(
-            key_order("zipfian:1.2"),
-            Ok(KeyOrder::Zipfian { exponent: 1.2 })
-        );
-        assert!(key_order("zipfian:0").is_err() && key_order("random").is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Command line: one file for each subcommand, with its arguments and its `run`.
+//! Command line: the subcommands, the flags of loads, and the destinations of results.
 
 use std::process::ExitCode;
 
@@ -6,19 +6,18 @@ use clap::{Parser, Subcommand};
 
 use crate::output::note;
 use crate::workload::Kind;
+use crate::{compare, elections, failover, slow};
+
+use load::LoadArguments;
+use outputs::{Outputs, RunOutputs};
 
 mod check;
 mod cluster;
-mod compare;
-mod elections;
-mod failover;
-mod kube;
 mod lease;
 mod load;
 mod operations;
-pub mod report;
-mod slow;
-mod watch;
+mod outputs;
+mod report;
 
 /// Load generator for any etcd v3 endpoint. Measures latency, errors, and the cost of the servers.
 #[derive(Debug, Parser)]
@@ -31,43 +30,43 @@ struct CommandLine {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Writes keys.
-    Put(operations::WriteArguments),
+    Put(LoadArguments),
     /// Reads keys one by one.
     Get(operations::GetArguments),
     /// Reads ranges of keys.
     Range(operations::RangeArguments),
     /// Compare-and-swap: writes a key if it has not changed since the last read, else reads it.
-    Txn(operations::WriteArguments),
+    Txn(LoadArguments),
     /// Deletes keys.
-    Delete(operations::WriteArguments),
+    Delete(LoadArguments),
     /// Several kinds of operations with weights.
     Mixed(operations::MixedArguments),
     /// Writes watched keys, and measures the latency of the events.
-    Watch(watch::Arguments),
-    /// Grants or renews leases, or measures their ends.
+    Watch(operations::WatchArguments),
+    /// Grants or renews leases, or measures their expiry.
     Lease(lease::Arguments),
     /// A mix like that of a Kubernetes API server: guarded updates, reads, lists, watches, leases.
-    Kube(kube::Arguments),
+    Kube(operations::KubeArguments),
     /// Compares kontiki with etcd in alternating runs.
-    Compare(compare::Arguments),
+    Compare(WithOutputs<compare::Spec, RunOutputs>),
     /// Kills, stops or isolates members under load, and measures the recovery.
-    Failover(failover::Arguments),
-    /// Counts elections without a cause under puts, compactions and a busy machine.
-    Elections(elections::Arguments),
+    Failover(WithOutputs<failover::Spec, Outputs>),
+    /// Counts spurious elections under puts, compactions and a busy machine.
+    Elections(WithOutputs<elections::Spec, Outputs>),
     /// Slows or stops a follower, and measures the effect on the other members.
-    SlowFollower(slow::Arguments),
+    SlowFollower(WithOutputs<slow::Spec, Outputs>),
     /// Checks a recorded history for linearizability.
     Check(check::Arguments),
-    /// Renders kept results.
+    /// Renders saved results.
     Report(report::Arguments),
 }
 
-/// Reason of a failed subcommand, in one line.
-pub type Failure = Box<dyn std::error::Error>;
-
-/// Returns exit code 0 without a failure.
-fn ended(failure: Option<String>) -> Result<ExitCode, Failure> {
-    failure.map_or(Ok(ExitCode::SUCCESS), |failure| Err(failure.into()))
+#[derive(Debug, clap::Args)]
+struct WithOutputs<S: clap::Args, O: clap::Args> {
+    #[command(flatten)]
+    spec: S,
+    #[command(flatten)]
+    outputs: O,
 }
 
 /// Runs the subcommand. A failure is one line on stderr and exit code 1; a wrong command line is exit code 2.
@@ -75,17 +74,17 @@ pub fn main() -> ExitCode {
     let done = match CommandLine::parse().command {
         Command::Put(arguments) => operations::write(Kind::Put, &arguments),
         Command::Get(arguments) => operations::get(&arguments),
-        Command::Range(arguments) => operations::range(&arguments),
+        Command::Range(arguments) => operations::range(vec![(Kind::Range, 1)], &arguments),
         Command::Txn(arguments) => operations::write(Kind::Txn, &arguments),
         Command::Delete(arguments) => operations::write(Kind::Delete, &arguments),
         Command::Mixed(arguments) => operations::mixed(&arguments),
-        Command::Watch(arguments) => watch::run(&arguments),
+        Command::Watch(arguments) => operations::watch(&arguments),
         Command::Lease(arguments) => lease::run(&arguments),
-        Command::Kube(arguments) => kube::run(&arguments),
-        Command::Compare(arguments) => compare::run(&arguments),
-        Command::Failover(arguments) => failover::run(&arguments),
-        Command::Elections(arguments) => elections::run(&arguments),
-        Command::SlowFollower(arguments) => slow::run(&arguments),
+        Command::Kube(arguments) => operations::kube(&arguments),
+        Command::Compare(both) => cluster::compare(&both.spec, &both.outputs),
+        Command::Failover(both) => cluster::experiment(&both.spec, &both.outputs),
+        Command::Elections(both) => cluster::experiment(&both.spec, &both.outputs),
+        Command::SlowFollower(both) => cluster::experiment(&both.spec, &both.outputs),
         Command::Check(arguments) => check::run(&arguments),
         Command::Report(arguments) => report::run(&arguments),
     };
@@ -95,5 +94,16 @@ pub fn main() -> ExitCode {
             note(format_args!("kontiki-load: {failure}"));
             ExitCode::FAILURE
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    /// Goal: no subcommand has a flag twice, or refers to a missing one.
+    #[test]
+    fn flags_are_consistent() {
+        super::CommandLine::command().debug_assert();
     }
 }

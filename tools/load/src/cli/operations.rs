@@ -1,17 +1,10 @@
-//! Subcommands with one kind of operation, and `mixed` with several ones.
+//! Subcommands that load given servers, except `lease`: their own flags, and their workloads.
 
 use std::process::ExitCode;
 
-use super::Failure;
 use super::load::LoadArguments;
-use crate::workload::Kind;
-
-/// Command line of `put`, `txn` and `delete`.
-#[derive(Clone, Debug, clap::Args)]
-pub(super) struct WriteArguments {
-    #[command(flatten)]
-    load: LoadArguments,
-}
+use crate::flags::{Failure, within};
+use crate::workload::{KUBE_MIX, Kind, STAMP_BYTES, WorkloadSpec};
 
 /// Command line of `get`.
 #[derive(Clone, Debug, clap::Args)]
@@ -29,11 +22,8 @@ pub(super) struct RangeArguments {
     /// Keys of one range.
     #[arg(long, default_value_t = 100)]
     range_keys: u64,
-    /// Allows old data from any member.
-    #[arg(long)]
-    serializable: bool,
     #[command(flatten)]
-    load: LoadArguments,
+    get: GetArguments,
 }
 
 /// Command line of `mixed`: how often each operation is chosen, relative to the others.
@@ -54,21 +44,47 @@ pub(super) struct MixedArguments {
     /// Deletions.
     #[arg(long, default_value_t = 0, value_name = "WEIGHT")]
     delete: u32,
-    /// Keys of one range.
+    #[command(flatten)]
+    reads: RangeArguments,
+}
+
+/// Command line of `kontiki-load watch`.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct WatchArguments {
+    /// Number of watchers, over all connections.
     #[arg(long, default_value_t = 100)]
-    range_keys: u64,
-    /// Allows old data from any member.
-    #[arg(long)]
-    serializable: bool,
+    watchers: u64,
+    /// Number of watched keys. All puts go to them. 0: each watcher watches the whole key space.
+    #[arg(long, default_value_t = 1)]
+    watched_keys: u64,
+    /// Watch streams of one connection.
+    #[arg(long, default_value_t = 1)]
+    watch_streams: u64,
     #[command(flatten)]
     load: LoadArguments,
 }
 
-pub(super) fn write(kind: Kind, arguments: &WriteArguments) -> Result<ExitCode, Failure> {
-    let mut workload = arguments.load.workload(vec![(kind, 1)]);
+/// Command line of `kontiki-load kube`.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct KubeArguments {
+    /// Watchers of the whole key space, like the caches of the API server.
+    #[arg(long, default_value_t = 10)]
+    watchers: u64,
+    /// Keys of one list.
+    #[arg(long, default_value_t = 500)]
+    list_keys: u64,
+    /// Number of renewed leases.
+    #[arg(long, default_value_t = 100)]
+    leases: u64,
+    #[command(flatten)]
+    load: LoadArguments,
+}
+
+pub(super) fn write(kind: Kind, load: &LoadArguments) -> Result<ExitCode, Failure> {
+    let mut workload = load.workload(vec![(kind, 1)]);
     // Deletions need existing keys.
     workload.fill |= kind == Kind::Delete;
-    arguments.load.run(workload)
+    load.run(workload)
 }
 
 pub(super) fn get(arguments: &GetArguments) -> Result<ExitCode, Failure> {
@@ -77,33 +93,56 @@ pub(super) fn get(arguments: &GetArguments) -> Result<ExitCode, Failure> {
     arguments.load.run(workload)
 }
 
-pub(super) fn range(arguments: &RangeArguments) -> Result<ExitCode, Failure> {
-    let mut workload = arguments.load.workload(vec![(Kind::Range, 1)]);
-    workload.serializable = arguments.serializable;
+/// Runs a mix that may contain ranges.
+pub(super) fn range(
+    mix: Vec<(Kind, u32)>,
+    arguments: &RangeArguments,
+) -> Result<ExitCode, Failure> {
+    let mut workload = arguments.get.load.workload(mix);
+    workload.serializable = arguments.get.serializable;
     workload.range_keys = arguments.range_keys.max(1);
-    arguments.load.run(workload)
+    arguments.get.load.run(workload)
 }
 
 pub(super) fn mixed(arguments: &MixedArguments) -> Result<ExitCode, Failure> {
-    let weights = [
+    let mut mix = vec![
         (Kind::Put, arguments.put),
         (Kind::Get, arguments.get),
         (Kind::Range, arguments.range),
         (Kind::Txn, arguments.txn),
         (Kind::Delete, arguments.delete),
     ];
-    let mix: Vec<_> = weights
-        .into_iter()
-        .filter(|(_, weight)| *weight > 0)
-        .collect();
+    mix.retain(|(_, weight)| *weight > 0);
     if mix.is_empty() {
-        return Err("say how often each operation is chosen, such as --put 20 --get 80".into());
+        return Err("give the weight of at least one operation, such as --put 20 --get 80".into());
     }
-    if mix.iter().any(|(_, weight)| *weight > 1_000_000) {
-        return Err("a weight is at most 1000000".into());
+    for (kind, weight) in &mix {
+        within(&format!("--{kind}"), *weight, 0..=1_000_000)?;
     }
-    let mut workload = arguments.load.workload(mix);
-    workload.serializable = arguments.serializable;
-    workload.range_keys = arguments.range_keys.max(1);
-    arguments.load.run(workload)
+    range(mix, &arguments.reads)
+}
+
+pub(super) fn watch(arguments: &WatchArguments) -> Result<ExitCode, Failure> {
+    let mut workload = arguments.load.workload(vec![(Kind::Put, 1)]);
+    workload.watch_streams = arguments.watch_streams.max(1);
+    workload.watched_keys = arguments.watched_keys;
+    if workload.watched_keys > 0 {
+        workload.keys.count = workload.watched_keys;
+    }
+    arguments.load.run(watched(workload, arguments.watchers))
+}
+
+pub(super) fn kube(arguments: &KubeArguments) -> Result<ExitCode, Failure> {
+    let mut workload = arguments.load.workload(KUBE_MIX.to_vec());
+    workload.range_keys = arguments.list_keys.max(1);
+    workload.leases = arguments.leases.max(1);
+    arguments.load.run(watched(workload, arguments.watchers))
+}
+
+/// Adds watchers, and makes room in each value for the planned start of its put.
+fn watched(mut workload: WorkloadSpec, watchers: u64) -> WorkloadSpec {
+    workload.watchers = watchers;
+    workload.values.size_min = workload.values.size_min.max(STAMP_BYTES);
+    workload.values.size_max = workload.values.size_max.max(STAMP_BYTES);
+    workload
 }

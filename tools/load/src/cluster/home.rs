@@ -1,6 +1,6 @@
 //! Directory of the servers' data: always on a disk, and removed with the servers.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use rustix::fs::statfs;
 use tempfile::TempDir;
@@ -10,25 +10,16 @@ use super::{ClusterError, system};
 /// File systems in memory, by their number in statfs(2).
 const IN_MEMORY: [(i64, &str); 2] = [(0x0102_1994, "tmpfs"), (0x8584_58f6, "ramfs")];
 
-/// Returns the default directory for data: beside this executable, which is on a disk on most machines.
-pub fn default_data_dir() -> PathBuf {
-    let executable = std::env::current_exe().unwrap_or_default();
-    executable
-        .parent()
-        .unwrap_or(Path::new("."))
-        .join("kontiki-load-data")
-}
-
 /// Creates a new directory in `data_dir`.
 pub(super) fn prepare(data_dir: &Path) -> Result<TempDir, ClusterError> {
     let shown = data_dir.display();
-    std::fs::create_dir_all(data_dir).map_err(system(format!("{shown}")))?;
-    let found = statfs(data_dir).map_err(|error| system(format!("{shown}"))(error.into()))?;
+    std::fs::create_dir_all(data_dir).map_err(system(&shown))?;
+    let found = statfs(data_dir).map_err(|error| system(&shown)(error.into()))?;
     refuse_memory(data_dir, found.f_type)?;
     tempfile::Builder::new()
         .prefix("cluster-")
         .tempdir_in(data_dir)
-        .map_err(system(format!("{shown}")))
+        .map_err(system(&shown))
 }
 
 fn refuse_memory(path: &Path, number: i64) -> Result<(), ClusterError> {

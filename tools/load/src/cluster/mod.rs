@@ -11,19 +11,15 @@ mod proxy;
 mod start;
 mod throttle;
 
-pub use control::{ClusterStatus, MemberStatus};
-pub use home::default_data_dir;
+pub use kontiki_harness::cluster::{ClusterStatus, MemberStatus};
 pub use program::{Kind, Program};
-pub use start::{ClusterOptions, Placement, Settings, generator_cpu};
+pub use start::{ClusterOptions, Placement, Servers, Settings, Timing};
 pub use throttle::{Held, NoThrottle, SyncThrottle};
 
 use std::io;
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use kontiki_harness::server::{Server, ServerOptions};
-use tempfile::TempDir;
+use kontiki_harness::cluster::Members;
 use thiserror::Error;
 
 use proxy::Proxies;
@@ -43,15 +39,14 @@ pub const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Error)]
 pub enum ClusterError {
-    #[error("no {kind} at {path}: {hint}")]
+    #[error("cannot run {kind} at {path}: {hint}")]
     NoProgram {
         kind: Kind,
         path: String,
         hint: &'static str,
     },
     #[error(
-        "{path} is on {file_system}, which keeps files in memory: a sync costs nothing there, and every figure would be \
-         wrong. Name a directory on a disk with --data-dir"
+        "{path} is on {file_system}, where a sync costs nothing and all figures would be wrong; name a directory on a disk with --data-dir"
     )]
     InMemory {
         path: String,
@@ -62,91 +57,55 @@ pub enum ClusterError {
     System { what: String, error: io::Error },
     #[error("{program} does not start as one of {members} members: {cause}")]
     Start {
-        kind: Kind,
         program: String,
         members: usize,
         /// Last lines of its log.
         cause: String,
     },
-    #[error("no leader that all members know after {AGREE_TIME_MAX:?}: {seen}")]
-    NoLeader { seen: String },
-    /// The leaders did not hand over, or not for long.
-    #[error("member {} does not lead after {waited:?}: {seen}", .member + 1)]
-    NotSeated {
-        member: usize,
-        waited: Duration,
-        /// Last response of a leader.
-        seen: String,
+    #[error("timed out waiting for {what}; last status: {status:?}")]
+    Timeout {
+        what: &'static str,
+        status: ClusterStatus,
     },
-    #[error("not all members have the same revision: {seen}")]
-    Behind { seen: String },
-    #[error("member {member} is {state}")]
+    #[error("cannot move leadership to member {}: {cause}", .member + 1)]
+    NotSeated { member: usize, cause: String },
+    #[error("member {} is {state}", .member + 1)]
     State { member: usize, state: &'static str },
-    #[error("{0}")]
-    Settings(String),
 }
 
 /// Running cluster. Dropping it kills the members and removes their data.
 #[derive(Debug)]
 pub struct Cluster {
+    pub members: Members,
     program: Program,
-    members: Vec<Member>,
     proxies: Option<Proxies>,
-    /// Must be dropped last, after the processes have ended.
-    home: TempDir,
-}
-
-#[derive(Debug)]
-struct Member {
-    options: ServerOptions,
-    server: Option<Server>,
-    stopped: bool,
 }
 
 impl Cluster {
-    pub fn program(&self) -> &Program {
-        &self.program
-    }
-
     pub fn size(&self) -> usize {
-        self.members.len()
-    }
-
-    pub fn addresses(&self) -> Vec<SocketAddr> {
-        self.members
-            .iter()
-            .map(|member| member.options.client_address())
-            .collect()
+        self.members.options.len()
     }
 
     /// Returns the client address of each member, for a load.
     pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
-        self.addresses().into_iter().map(Endpoint::from).collect()
+        let addresses = self.members.addresses().into_iter();
+        addresses.map(Endpoint::from).collect()
     }
 
     /// Returns the process ids of the running members, in order.
     pub fn pids(&self) -> Vec<u32> {
-        self.members
-            .iter()
-            .filter_map(|member| Some(member.server.as_ref()?.pid()))
-            .collect()
-    }
-
-    /// Returns the directory of all members.
-    pub fn home(&self) -> PathBuf {
-        self.home.path().to_owned()
+        let running = self.members.running();
+        running.map(|(_, server)| server.pid()).collect()
     }
 
     pub fn cpus(&self) -> Vec<Option<usize>> {
-        self.members
-            .iter()
-            .map(|member| member.options.cpu)
-            .collect()
+        let members = self.members.options.iter();
+        members.map(|member| member.cpu).collect()
     }
 }
 
 /// Converts an error of the system; `what` is the action that failed.
-pub(crate) fn system(what: impl Into<String>) -> impl FnOnce(io::Error) -> ClusterError {
-    let what = what.into();
+pub(crate) fn system(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> ClusterError {
+    let what = what.to_string();
     |error| ClusterError::System { what, error }
 }

@@ -8,10 +8,10 @@ use super::ClusterError;
 
 /// Environment variable with the path of etcd, common to all tests.
 const ETCD_VARIABLE: &str = "ETCD_BIN";
-/// Paths of the etcds of `tools/fetch-etcd`, below the build directory: the newest release, then Debian's.
-const ETCD_FETCHED: [&str; 2] = ["etcd/newest/etcd", "etcd/usr/bin/etcd"];
+/// Paths of the etcds of `tools/fetch-etcd`, from the directory of this program: the newest release, then Debian's.
+const ETCD_FETCHED: [&str; 2] = ["../etcd/newest/etcd", "../etcd/usr/bin/etcd"];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Kind {
     Kontiki,
     Etcd,
@@ -36,60 +36,31 @@ pub struct Program {
 }
 
 impl Program {
-    /// Finds kontiki: `given`, or the binary beside this executable.
-    pub fn kontiki(given: Option<&Path>) -> Result<Program, ClusterError> {
-        let beside = || beside_this_executable(0).map(|directory| directory.join("kontiki"));
-        let path = given
-            .map(Path::to_owned)
-            .or_else(beside)
-            .unwrap_or_default();
-        Program::at(
-            Kind::Kontiki,
-            path,
-            "build it with `cargo build --release`, or name one with --kontiki",
-        )
-    }
-
-    /// Finds etcd: `given`, or the path in ETCD_BIN, or the newest of `tools/fetch-etcd`.
-    pub fn etcd(given: Option<&Path>) -> Result<Program, ClusterError> {
-        let named = || std::env::var_os(ETCD_VARIABLE).map(PathBuf::from);
-        let fetched = || {
-            let build = beside_this_executable(1)?;
-            let [newest, debian] = ETCD_FETCHED.map(|path| build.join(path));
-            Some(if newest.exists() { newest } else { debian })
+    /// Finds a program at `given`, or else at its usual place.
+    pub fn find(kind: Kind, given: Option<&Path>) -> Result<Program, ClusterError> {
+        let (usual, hint) = match kind {
+            Kind::Kontiki => (
+                beside_this_executable("kontiki"),
+                "build it with `cargo build --profile dist`, or name it with --kontiki",
+            ),
+            Kind::Etcd => (
+                std::env::var_os(ETCD_VARIABLE).map_or_else(fetched_etcd, PathBuf::from),
+                "run tools/fetch-etcd, set ETCD_BIN, or name it with --etcd",
+            ),
         };
-        let path = given
-            .map(Path::to_owned)
-            .or_else(named)
-            .or_else(fetched)
-            .unwrap_or_default();
-        Program::at(
-            Kind::Etcd,
-            path,
-            "run tools/fetch-etcd, set ETCD_BIN, or name one with --etcd",
-        )
-    }
-
-    fn at(kind: Kind, path: PathBuf, hint: &'static str) -> Result<Program, ClusterError> {
+        let path = given.map_or(usual, Path::to_owned);
         let output = Command::new(&path).arg("--version").output().ok();
-        let version = output
-            .filter(|output| output.status.success())
-            .and_then(|output| {
-                let said = String::from_utf8_lossy(&output.stdout).into_owned();
-                Some(version_of(said.lines().next()?))
-            });
-        match version {
-            Some(version) => Ok(Program {
-                kind,
-                path,
-                version,
-            }),
-            None => Err(ClusterError::NoProgram {
-                kind,
-                path: path.display().to_string(),
-                hint,
-            }),
-        }
+        let output = output.filter(|output| output.status.success());
+        let said = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
+        let Some(version) = said.and_then(|said| said.lines().next().map(version_of)) else {
+            let path = path.display().to_string();
+            return Err(ClusterError::NoProgram { kind, path, hint });
+        };
+        Ok(Program {
+            kind,
+            path,
+            version,
+        })
     }
 }
 
@@ -105,10 +76,16 @@ fn version_of(line: &str) -> String {
     words.last().unwrap_or_default().to_owned()
 }
 
-/// Returns the directory of this executable, or the one `levels` above.
-fn beside_this_executable(levels: usize) -> Option<PathBuf> {
-    let executable = std::env::current_exe().ok()?;
-    executable.ancestors().nth(levels + 1).map(Path::to_owned)
+/// Returns the newest etcd of `tools/fetch-etcd`.
+fn fetched_etcd() -> PathBuf {
+    let [newest, debian] = ETCD_FETCHED.map(beside_this_executable);
+    if newest.exists() { newest } else { debian }
+}
+
+/// Returns a path relative to the directory of this executable.
+pub(super) fn beside_this_executable(path: &str) -> PathBuf {
+    let executable = std::env::current_exe().unwrap_or_default();
+    executable.with_file_name(path)
 }
 
 #[cfg(test)]
@@ -119,7 +96,7 @@ mod tests {
     #[test]
     fn missing_programs() {
         let check = |path: &str| {
-            let refused = Program::etcd(Some(Path::new(path))).expect_err("no etcd");
+            let refused = Program::find(Kind::Etcd, Some(Path::new(path))).expect_err("no etcd");
             let said = refused.to_string();
             assert!(
                 said.contains(path) && said.contains("tools/fetch-etcd"),

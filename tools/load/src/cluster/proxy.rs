@@ -7,11 +7,9 @@
 //! other. One thread runs all proxies.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::future::poll_fn;
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Poll;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -269,17 +267,11 @@ async fn forward(inbound: TcpStream, address: SocketAddr, mut gate: Gate) {
     }
     let (from_inbound, to_inbound) = inbound.into_split();
     let (from_outbound, to_outbound) = outbound.into_split();
-    let there = pump(from_inbound, to_outbound, gate.clone());
-    let back = pump(from_outbound, to_inbound, gate);
-    let (mut there, mut back) = (std::pin::pin!(there), std::pin::pin!(back));
     // The end of one direction ends both: members never half-close a connection.
-    poll_fn(
-        |cx| match (there.as_mut().poll(cx), back.as_mut().poll(cx)) {
-            (Poll::Pending, Poll::Pending) => Poll::Pending,
-            _ => Poll::Ready(()),
-        },
-    )
-    .await;
+    tokio::select! {
+        () = pump(from_inbound, to_outbound, gate.clone()) => {}
+        () = pump(from_outbound, to_inbound, gate) => {}
+    }
 }
 
 async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut gate: Gate) {

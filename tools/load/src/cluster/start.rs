@@ -1,18 +1,20 @@
 //! Start of a cluster: ports, CPUs, flags, and the wait until all members know their leader.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::LazyLock;
+use std::time::Duration;
 
-use kontiki_harness::server::{Server, ServerOptions, Starting, free_port};
+use kontiki_harness::cluster::Members;
+use kontiki_harness::cpu::bind_to_cpu;
+use kontiki_harness::server::Server;
+use rustix::thread::{CpuSet, sched_getaffinity};
 use serde::{Deserialize, Serialize};
 
+use super::program::beside_this_executable;
 use super::proxy::Proxies;
-use super::{
-    AGREE_TIME_MAX, Cluster, ClusterError, Kind, MEMBERS_MAX, Member, Program, home, system,
-};
+use super::{Cluster, ClusterError, Kind, Program, home, system};
+use crate::flags::duration;
 
-/// Limit of attempts to find an unused port.
-const PORT_ATTEMPTS_MAX: usize = 100;
 /// Number of log lines in the error of a failed start.
 const SHOWN_LINES_MAX: usize = 2;
 
@@ -32,10 +34,92 @@ pub struct Settings {
     pub election_ms: u64,
 }
 
+impl std::fmt::Display for Settings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} ms, {} ms", self.heartbeat_ms, self.election_ms)
+    }
+}
+
+/// Flags for both times of an election, or for none.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Timing {
+    /// Heartbeat interval [default: that of the servers].
+    #[arg(long, value_parser = duration, requires = "election")]
+    heartbeat: Option<Duration>,
+    /// Election timeout [default: that of the servers].
+    #[arg(long, value_parser = duration, requires = "heartbeat")]
+    election: Option<Duration>,
+}
+
+impl Timing {
+    /// Returns both times; `None` for the servers' defaults.
+    pub fn settings(&self) -> Option<Settings> {
+        Some(Settings {
+            heartbeat_ms: self.heartbeat?.as_millis() as u64,
+            election_ms: self.election?.as_millis() as u64,
+        })
+    }
+
+    /// Describes both times, for a result.
+    pub fn describe(&self) -> String {
+        let settings = self.settings();
+        settings.map_or("the servers' defaults".to_owned(), |both| both.to_string())
+    }
+}
+
+/// Flags that choose the servers and their place.
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Servers")]
+pub struct Servers {
+    /// Path of kontiki [default: beside this program].
+    #[arg(long, value_name = "PATH")]
+    kontiki: Option<PathBuf>,
+    /// Path of etcd [default: $ETCD_BIN, or the newest of tools/fetch-etcd].
+    #[arg(long, value_name = "PATH")]
+    etcd: Option<PathBuf>,
+    /// Directory for the servers' data, on a disk [default: beside this program].
+    #[arg(long, value_name = "DIRECTORY")]
+    data_dir: Option<PathBuf>,
+    /// Members of each cluster.
+    #[arg(long, default_value_t = 1)]
+    pub members: usize,
+    /// CPUs of the members.
+    #[arg(long, value_enum, default_value = "spread")]
+    placement: Placement,
+}
+
+impl Servers {
+    /// Finds the program, and returns the options of its cluster. `flags` are separated by blanks.
+    pub fn options(&self, kind: Kind, flags: &str) -> Result<ClusterOptions, ClusterError> {
+        let given = match kind {
+            Kind::Kontiki => &self.kontiki,
+            Kind::Etcd => &self.etcd,
+        };
+        let usual = || beside_this_executable("kontiki-load-data");
+        Ok(ClusterOptions {
+            program: Program::find(kind, given.as_deref())?,
+            members: self.members,
+            data_dir: self.data_dir.clone().unwrap_or_else(usual),
+            placement: self.placement,
+            settings: None,
+            proxied: false,
+            flags: flags.split_whitespace().map(str::to_owned).collect(),
+        })
+    }
+
+    /// Binds the generator to the CPU that [`Placement::Spread`] leaves without a member, if there is one.
+    pub fn bind_generator(&self) -> std::io::Result<()> {
+        match self.placement == Placement::Spread && CPUS.len() > self.members {
+            true => bind_to_cpu(CPUS[CPUS.len() - 1]),
+            false => Ok(()),
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
     pub program: Program,
-    /// Number of members, at most [`MEMBERS_MAX`].
+    /// Number of members, from one to [`MEMBERS_MAX`](super::MEMBERS_MAX).
     pub members: usize,
     /// Parent of the members' directories, on a disk.
     pub data_dir: PathBuf,
@@ -52,237 +136,87 @@ impl Cluster {
     /// Starts all members on new directories, and waits until they agree on a leader. After an error no member runs.
     /// All members end with the calling thread at the latest, even if this program is killed.
     pub fn start(options: &ClusterOptions) -> Result<Cluster, ClusterError> {
-        if options.members == 0 || options.members > MEMBERS_MAX {
-            return Err(ClusterError::Settings(format!(
-                "{} members: from 1 to {MEMBERS_MAX} can be started",
-                options.members
-            )));
-        }
-        let home = home::prepare(&options.data_dir)?;
-        let mut members = prepare(options, home.path().to_owned())?;
-        let proxies = match options.proxied {
-            true => Some(Proxies::start(&mut members).map_err(system("proxies between members"))?),
-            false => None,
-        };
-        let cluster_list: Vec<String> = members
-            .iter()
-            .map(|options| format!("{}={}", options.name, options.peer_url()))
-            .collect();
-        for member in &mut members {
-            member.initial_cluster = cluster_list.join(",");
-        }
-        let members = members
-            .into_iter()
-            .map(|options| Member {
-                options,
-                server: None,
-                stopped: false,
-            })
-            .collect();
+        let mut members = prepare(options)?;
+        let proxies = options
+            .proxied
+            .then(|| Proxies::start(&mut members.options));
+        let proxies = proxies
+            .transpose()
+            .map_err(system("starting the proxies"))?;
+        members.set_initial_cluster();
         let mut cluster = Cluster {
-            program: options.program.clone(),
             members,
+            program: options.program.clone(),
             proxies,
-            home,
         };
         cluster.start_missing()?;
-        cluster.wait_agreed(AGREE_TIME_MAX)?;
+        cluster.wait_agreed()?;
         Ok(cluster)
     }
 
-    /// Starts all members that do not run, with their data. Concurrently, because no member becomes ready alone.
-    pub fn start_missing(&mut self) -> Result<(), ClusterError> {
-        let (size, kind, program) = (
-            self.members.len(),
-            self.program.kind,
-            self.program.to_string(),
-        );
-        // The calling thread starts the processes, because they end with the thread that started them.
-        let missing = self
-            .members
-            .iter_mut()
-            .filter(|member| member.server.is_none());
-        let begun: Vec<_> = missing
-            .map(|member| {
-                let starting = Starting::begin(&member.options);
-                (member, starting)
-            })
-            .collect();
-        let started: Vec<Result<(), ClusterError>> = std::thread::scope(|scope| {
-            let threads: Vec<_> = begun
-                .into_iter()
-                .map(|(member, starting)| {
-                    let program = program.clone();
-                    scope.spawn(move || {
-                        let server = starting.and_then(Starting::wait);
-                        let cause = |error: std::io::Error| ClusterError::Start {
-                            kind,
-                            program,
-                            members: size,
-                            cause: last_lines(&error.to_string()),
-                        };
-                        member.server = Some(server.map_err(cause)?);
-                        member.stopped = false;
-                        Ok(())
-                    })
-                })
-                .collect();
-            threads
-                .into_iter()
-                .map(|thread| thread.join().expect("waiting does not panic"))
-                .collect()
-        });
+    /// Starts all members that do not run, with their data.
+    pub(super) fn start_missing(&mut self) -> Result<(), ClusterError> {
+        let started = self.members.start_missing();
         if let Some(proxies) = &self.proxies {
-            for (index, member) in self.members.iter().enumerate() {
-                proxies.set_pid(index, member.server.as_ref().map(Server::pid));
+            for (member, server) in self.members.servers.iter().enumerate() {
+                proxies.set_pid(member, server.as_ref().map(Server::pid));
             }
         }
-        started.into_iter().collect()
+        started.map_err(|error| ClusterError::Start {
+            program: self.program.to_string(),
+            members: self.size(),
+            cause: last_lines(&error.to_string()),
+        })
     }
 }
 
-/// Chooses names, ports, directories and CPUs of all members.
-fn prepare(options: &ClusterOptions, home: PathBuf) -> Result<Vec<ServerOptions>, ClusterError> {
-    let cpus = usable_cpus();
-    let mut taken: Vec<u16> = Vec::new();
-    let mut members = Vec::new();
-    for index in 0..options.members {
-        let name = member_name(index);
-        let directory = home.join(&name);
-        std::fs::create_dir(&directory).map_err(system(directory.display().to_string()))?;
-        let mut member = ServerOptions::new(&options.program.path, &directory)
-            .map_err(system("a port on loopback"))?;
-        member.name = name;
-        member.client_port = another_port(&mut taken)?;
-        member.peer_port = another_port(&mut taken)?;
-        member.cpu = match options.placement {
-            Placement::Spread => Some(cpu_of(&cpus, options.members, index)),
-            Placement::Free => None,
-        };
+/// Chooses directories, ports, CPUs and flags of all members.
+fn prepare(options: &ClusterOptions) -> Result<Members, ClusterError> {
+    let home = home::prepare(&options.data_dir)?;
+    let members = Members::prepare(&options.program.path, home, options.members);
+    let mut members = members.map_err(system("preparing the members"))?;
+    let spread = options.placement == Placement::Spread;
+    for (index, member) in members.options.iter_mut().enumerate() {
+        member.cpu = spread.then(|| CPUS[index % CPUS.len()]);
         member.ends_with_starter = true;
-        member.extra = flags(options);
-        members.push(member);
+        let flags = &mut member.extra;
+        if spread && options.program.kind == Kind::Kontiki {
+            flags.push("--cores=1".to_owned());
+        }
+        if let Some(settings) = options.settings {
+            flags.push(format!("--heartbeat-interval={}", settings.heartbeat_ms));
+            flags.push(format!("--election-timeout={}", settings.election_ms));
+        }
+        flags.extend_from_slice(&options.flags);
     }
     Ok(members)
 }
 
-/// Returns the name of a member, counted from zero.
-pub(super) fn member_name(index: usize) -> String {
-    format!("m{}", index + 1)
-}
-
-fn flags(options: &ClusterOptions) -> Vec<String> {
-    let mut flags = Vec::new();
-    if options.program.kind == Kind::Kontiki && options.placement == Placement::Spread {
-        flags.push("--cores=1".to_owned());
-    }
-    if let Some(settings) = options.settings {
-        flags.push(format!("--heartbeat-interval={}", settings.heartbeat_ms));
-        flags.push(format!("--election-timeout={}", settings.election_ms));
-    }
-    flags.extend(options.flags.iter().cloned());
-    flags
-}
-
-/// Returns a free port that no other member will bind.
-fn another_port(taken: &mut Vec<u16>) -> Result<u16, ClusterError> {
-    for _ in 0..PORT_ATTEMPTS_MAX {
-        let port = free_port().map_err(system("a port on loopback"))?;
-        if !taken.contains(&port) {
-            taken.push(port);
-            return Ok(port);
-        }
-    }
-    Err(ClusterError::Settings(
-        "no free port on loopback".to_owned(),
-    ))
-}
-
-/// Returns the CPU of a member. With more CPUs than members, the last one is the generator's.
-fn cpu_of(cpus: &[usize], members: usize, index: usize) -> usize {
-    let for_members = if cpus.len() > members {
-        cpus.len() - 1
-    } else {
-        cpus.len()
-    };
-    cpus[index % for_members]
-}
-
-/// Returns the CPU that [`Placement::Spread`] reserves for the generator, if any.
-pub fn generator_cpu(members: usize) -> Option<usize> {
-    let cpus = usable_cpus();
-    (cpus.len() > members).then(|| *cpus.last().expect("more than none"))
-}
-
 /// Joins the last lines of a log.
 fn last_lines(text: &str) -> String {
-    let lines: Vec<&str> = text
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-        .collect();
-    let (_, shown) = lines.split_at(lines.len().saturating_sub(SHOWN_LINES_MAX));
-    shown.join("; ")
+    let lines = text.lines().filter(|line| !line.trim().is_empty());
+    let lines: Vec<&str> = lines.collect();
+    lines[lines.len().saturating_sub(SHOWN_LINES_MAX)..].join("; ")
 }
 
-/// Returns the CPUs that this process could use at the first call; never empty. Later the generator binds itself to one
-/// of them, which must not change the members' CPUs.
-fn usable_cpus() -> Vec<usize> {
-    static CPUS: OnceLock<Vec<usize>> = OnceLock::new();
-    CPUS.get_or_init(read_cpus).clone()
-}
-
-fn read_cpus() -> Vec<usize> {
-    let set = rustix::thread::sched_getaffinity(None).ok();
-    let allowed = |set: &rustix::thread::CpuSet| -> Vec<usize> {
-        (0..rustix::thread::CpuSet::MAX_CPU)
-            .filter(|cpu| set.is_set(*cpu))
-            .collect()
-    };
-    set.as_ref()
-        .map(allowed)
-        .filter(|cpus| !cpus.is_empty())
-        .unwrap_or_else(|| vec![0])
-}
+/// CPUs that this process could use at first; never empty. Later the generator binds itself to one of them, which must
+/// not change the members' CPUs.
+static CPUS: LazyLock<Vec<usize>> = LazyLock::new(|| match sched_getaffinity(None) {
+    Ok(set) => (0..CpuSet::MAX_CPU)
+        .filter(|cpu| set.is_set(*cpu))
+        .collect(),
+    Err(_) => vec![0],
+});
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use super::*;
-
-    /// Goal: members share CPUs evenly, and the generator has one alone where there is one more.
-    #[test]
-    fn members_over_cpus() {
-        let check = |cpus: &[usize], members: usize, expected: &[usize]| {
-            let found: Vec<usize> = (0..members)
-                .map(|index| cpu_of(cpus, members, index))
-                .collect();
-            assert_eq!(found, expected, "{members} members on {cpus:?}");
-        };
-        check(&[0], 1, &[0]);
-        check(&[0, 1], 1, &[0]);
-        check(&[0, 1], 3, &[0, 1, 0]);
-        check(&[2, 3, 5, 7], 3, &[2, 3, 5]);
-        check(&[0, 1, 2, 3, 4, 5], 3, &[0, 1, 2]);
-    }
-
-    /// Goal: ports of members that are not started yet are never given twice.
-    #[test]
-    fn ports_differ() {
-        let mut taken = Vec::new();
-        for _ in 0..20 {
-            another_port(&mut taken).expect("a port");
-        }
-        let mut sorted = taken.clone();
-        sorted.sort_unstable();
-        sorted.dedup();
-        assert_eq!(sorted.len(), taken.len());
-    }
 
     /// Goal: a member does not outlive the thread that started it, so that it does not outlive this program either.
     #[test]
     fn members_end_with_their_starter() {
-        let home = tempfile::tempdir().expect("a directory");
+        let home = tempfile::tempdir_in(".").expect("a directory");
         let program = home.path().join("server");
         // Another process writes the script: a child of a parallel test may inherit a descriptor that this process has
         // open for writing, and a file open for writing cannot be executed.
@@ -305,8 +239,9 @@ mod tests {
             proxied: false,
             flags: Vec::new(),
         };
-        let members = prepare(&options, home.path().to_owned()).expect("a member");
-        let starter = std::thread::spawn(move || Server::start(&members[0]).expect("it starts"));
+        let members = prepare(&options).expect("a member");
+        let member = members.options[0].clone();
+        let starter = std::thread::spawn(move || Server::start(&member).expect("it starts"));
         let server = starter.join().expect("no panic");
         let ended = server.wait(Duration::from_secs(10)).expect("it ends");
         assert!(!ended.success(), "{ended}");

@@ -45,13 +45,13 @@ const JANITOR: &str = "read -r nothing; for attempt in $(seq 600); do [ -d \"$1\
 #[derive(Debug, Error)]
 pub enum NoThrottle {
     /// Missing controller, or no right to use it.
-    #[error("no group of the block I/O controller at {path}: {error}")]
+    #[error("cannot use the blkio control group {path}: {error}; this needs root and cgroup v1")]
     Group { path: String, error: io::Error },
     /// Data that is not on a block device.
-    #[error("{path} is on no block device that the kernel could limit")]
+    #[error("{path} is not on a block device that the kernel can throttle")]
     NoDevice { path: String },
     /// Group without effect.
-    #[error("a sync takes {took:?} in a group in which it should take {wanted:?}")]
+    #[error("throttling has no effect: a sync takes {took:?} instead of {wanted:?}")]
     NoEffect {
         /// Requested duration of a sync.
         wanted: Duration,
@@ -205,7 +205,7 @@ fn remove_left(home: &Path) {
 fn group_of(pid: u32) -> io::Result<PathBuf> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-    place(&groups, &mounts).ok_or_else(|| io::Error::other("no such controller in sight"))
+    place(&groups, &mounts).ok_or_else(|| io::Error::other("the blkio controller is not mounted"))
 }
 
 /// Returns the directory of a process's group, from its `cgroup` file and the mounts. In a container the mount may show

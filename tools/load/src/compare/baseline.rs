@@ -6,7 +6,6 @@ use super::CompareError;
 use super::load::Load;
 use super::point::{Connections, Data, FanOut};
 use crate::result::{Latency, RampStep, RunResult};
-use crate::run::{self, Verdict};
 use crate::workload::Kind;
 
 /// Rates of ending leases, tried in turn until two in a row do not hold.
@@ -73,7 +72,7 @@ fn step(baseline: &Latency, ending: &RunResult, rate: f64, duration: Duration) -
     RampStep {
         offered_per_second: rate,
         achieved_per_second: achieved,
-        held: run::verdict(ending) == Verdict::Clean
+        held: ending.is_clean()
             && achieved >= ENDED_SHARE_MIN * rate
             && p99(&puts) <= P99_FACTOR_MAX * p99(baseline),
         latency: puts.pack(),

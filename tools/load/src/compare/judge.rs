@@ -1,7 +1,7 @@
 //! Validity of a run in a comparison: missing operations, failures, and the leader's CPU. Pure.
 
 use super::Operation;
-use crate::result::RunResult;
+use crate::result::{ErrorCount, RunResult};
 use crate::workload::Kind;
 
 /// gRPC code of a missing method.
@@ -10,16 +10,9 @@ const UNIMPLEMENTED: &str = "Unimplemented";
 /// Returns why a run has not measured this operation; `None` if it has. For example, puts without events are no
 /// measurement of watches.
 pub(super) fn refusal(operation: Operation, result: &RunResult) -> Option<String> {
-    let errors = || {
-        let all = result.operations.iter();
-        all.flat_map(|done| {
-            done.errors
-                .iter()
-                .map(move |(code, error)| (done, code, error))
-        })
-    };
-    if let Some((done, code, error)) = errors().find(|(_, code, _)| *code == UNIMPLEMENTED) {
-        return Some(format!("{}: {code}: {}", done.name, error.first));
+    let mut errors = result.each_error();
+    if let Some(missing) = errors.find(|(_, code, _)| *code == UNIMPLEMENTED) {
+        return Some(describe(missing));
     }
     let count = |kind: Kind| result.latency_of(kind.name()).count();
     // Without a successful put the server is overloaded, or ill.
@@ -27,10 +20,8 @@ pub(super) fn refusal(operation: Operation, result: &RunResult) -> Option<String
         && count(Kind::Put) > 0
         && count(Kind::Event) == 0
         && result.partial.is_none();
-    silent.then(|| match errors().next() {
-        Some((done, code, error)) => {
-            format!("no event came; {}: {code}: {}", done.name, error.first)
-        }
+    silent.then(|| match result.each_error().next() {
+        Some(error) => format!("no event came; {}", describe(error)),
         None => "no event came".to_owned(),
     })
 }
@@ -38,20 +29,18 @@ pub(super) fn refusal(operation: Operation, result: &RunResult) -> Option<String
 /// Describes the failures of a run.
 pub(super) fn failures(result: &RunResult) -> String {
     let mut reasons: Vec<String> = result.partial.iter().cloned().collect();
-    let (errors, all) = (
-        result.errors(),
-        result.errors().saturating_add(result.count()),
-    );
-    let errors_of = |done: &crate::result::OpResult| {
-        let first = done.errors.iter().next()?;
-        Some(format!("{}: {}: {}", done.name, first.0, first.1.first))
-    };
-    if let Some(first) = result.operations.iter().find_map(errors_of) {
+    if let Some(first) = result.each_error().next().map(describe) {
+        let errors = result.errors();
+        let all = errors.saturating_add(result.count());
         reasons.push(format!(
             "{errors} of {all} operations failed, the first ones: {first}"
         ));
     }
     reasons.join("; ")
+}
+
+fn describe((operation, code, error): (&str, &str, &ErrorCount)) -> String {
+    format!("{operation}: {code}: {}", error.first)
 }
 
 /// Describes the leader before and after, and the members on its CPU, because a leader is faster alone on a CPU.
@@ -62,7 +51,7 @@ pub(super) fn leader(
 ) -> String {
     let one = |leader: Option<usize>| {
         let Some(member) = leader else {
-            return "nobody".to_owned();
+            return "no leader".to_owned();
         };
         let Some(cpu) = cpus.get(member).copied().flatten() else {
             return format!("member {} on any CPU", member + 1);
@@ -83,10 +72,10 @@ pub(super) fn leader(
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::time::{Duration, SystemTime};
+    use std::time::Duration;
 
     use super::*;
-    use crate::result::{CpuCost, Machine, OpResult, Target, Workload};
+    use crate::result::OpResult;
 
     /// A run with so many successes of each operation.
     pub(in crate::compare) fn result(done: &[(&str, u64)]) -> RunResult {
@@ -98,26 +87,9 @@ pub(super) mod tests {
             operation
         });
         RunResult {
-            label: String::new(),
-            command: Vec::new(),
-            generator_version: String::new(),
-            started: SystemTime::UNIX_EPOCH,
-            warmup: Duration::ZERO,
             duration: Duration::from_secs(1),
-            endpoints: Vec::new(),
-            target: Target::default(),
-            machine: Machine::default(),
-            workload: Workload::default(),
             operations: operations.collect(),
-            servers: Vec::new(),
-            generator: CpuCost::default(),
-            steps: Vec::new(),
-            pairing: None,
-            optimum: None,
-            baseline: None,
-            watch_memory: None,
-            notes: Vec::new(),
-            partial: None,
+            ..RunResult::begin("")
         }
     }
 
@@ -157,7 +129,7 @@ pub(super) mod tests {
         check(Some(0), Some(0), "member 1 on CPU 0, with 1 other member");
         check(Some(1), Some(1), "member 2 on CPU 1, alone");
         check(Some(3), Some(3), "member 4 on any CPU");
-        let moved = "member 2 on CPU 1, alone; at the end nobody";
+        let moved = "member 2 on CPU 1, alone; at the end no leader";
         check(Some(1), None, moved);
     }
 }

@@ -6,13 +6,8 @@ use super::point::{
     ClosedLoop, Connections, Data, FanOut, HIGHEST_IN_FLIGHT, OpenLoop, Operation, Pace,
 };
 use crate::shape::Shape;
-use crate::workload::{KUBE_MIX, KeySpec, Kind, ValueSpec, WorkloadSpec};
+use crate::workload::{KUBE_MIX, Kind, STAMP_BYTES, WorkloadSpec};
 
-pub(super) const KEY_BYTES: usize = 24;
-/// Limit of operations in flight in an open loop. Later ones wait, and their waiting counts.
-const OPEN_IN_FLIGHT_MAX: usize = 10_000;
-/// Shortest value of a watched key, with room for the planned start of the put.
-const WATCHED_VALUE_BYTES_MIN: usize = 16;
 /// Renewed leases.
 const LEASES: u64 = 1_000;
 /// Watchers of [`Operation::Kube`], each of the whole key space.
@@ -64,18 +59,13 @@ impl Load {
         let workload = WorkloadSpec {
             watchers: if has_watchers { fan_out.watchers() } else { 0 },
             watched_keys: fan_out.keys,
-            ..WorkloadSpec::new(
-                vec![(Kind::Put, 1)],
-                keys(fan_out.keys),
-                watched_values(data),
-                data.seed,
-            )
+            ..workload(Kind::Put, fan_out.keys, true, data)
         };
         let connections = connections.count(fan_out.watchers() as usize);
         Load::new(
             workload,
             match fan_out.puts {
-                Pace::PerSecond(rate) => open(rate.into()),
+                Pace::PerSecond(rate) => Shape::steady(rate.into()),
                 Pace::InFlight(in_flight) => Shape::Closed { in_flight },
             },
             connections,
@@ -96,15 +86,10 @@ impl Load {
                 true => ENDING_TTL_SECONDS,
                 false => LASTING_TTL_SECONDS,
             },
-            ..WorkloadSpec::new(
-                vec![(Kind::Expiry, 1)],
-                keys(data.keys),
-                watched_values(data),
-                data.seed,
-            )
+            ..workload(Kind::Expiry, data.keys, true, data)
         };
         // A grant and a put for each lease.
-        let shape = open(2.0 * leases_per_second);
+        let shape = Shape::steady(2.0 * leases_per_second);
         Load {
             warm_up_min: if ends { ENDING_WARM_UP } else { Duration::ZERO },
             ..Load::new(workload, shape, connections.count(HIGHEST_IN_FLIGHT))
@@ -112,23 +97,15 @@ impl Load {
     }
 }
 
-fn open(rate: f64) -> Shape {
-    Shape::Open {
-        rate,
-        poisson: false,
-        in_flight_max: OPEN_IN_FLIGHT_MAX,
+/// Returns a workload of one kind. Values of watched keys have room for the planned start of their put.
+fn workload(kind: Kind, keys: u64, watched: bool, data: &Data) -> WorkloadSpec {
+    let value_bytes = data.value_bytes.max(if watched { STAMP_BYTES } else { 0 });
+    WorkloadSpec {
+        mix: vec![(kind, 1)],
+        range_keys: data.range_keys,
+        leases: LEASES,
+        ..WorkloadSpec::puts("kontiki-load/", keys, value_bytes, data.seed)
     }
-}
-
-fn keys(count: u64) -> KeySpec {
-    KeySpec {
-        size_bytes: KEY_BYTES,
-        ..KeySpec::uniform("kontiki-load/", count)
-    }
-}
-
-fn watched_values(data: &Data) -> ValueSpec {
-    ValueSpec::equal(data.value_bytes.max(WATCHED_VALUE_BYTES_MIN))
 }
 
 impl ClosedLoop {
@@ -154,46 +131,38 @@ impl OpenLoop {
     /// Returns the load at `rate` operations per second.
     pub(super) fn load(&self, rate: f64, data: &Data) -> Load {
         let connections = self.connections.count(HIGHEST_IN_FLIGHT);
-        Load::new(Operation::Put.workload(data), open(rate), connections)
+        Load::new(
+            Operation::Put.workload(data),
+            Shape::steady(rate),
+            connections,
+        )
     }
 }
 
 impl Operation {
     /// Returns the generator's workload.
     fn workload(self, data: &Data) -> WorkloadSpec {
-        let mix = match self {
-            Operation::Put | Operation::Watch => vec![(Kind::Put, 1)],
-            Operation::Get | Operation::GetSerializable => vec![(Kind::Get, 1)],
-            Operation::Range => vec![(Kind::Range, 1)],
-            Operation::Txn => vec![(Kind::Txn, 1)],
-            Operation::LeaseRenew => vec![(Kind::Renew, 1)],
-            Operation::Kube => KUBE_MIX.to_vec(),
-        };
-        let (watchers, watched_keys) = match self {
-            Operation::Watch => (data.watchers, 1),
-            Operation::Kube => (KUBE_WATCHERS, 0),
-            _ => (0, 0),
-        };
-        let values = match watchers {
-            0 => ValueSpec::equal(data.value_bytes),
-            _ => watched_values(data),
-        };
-        let key_count = match self {
-            Operation::Watch => 1,
-            _ => data.keys,
-        };
-        let writes_only = matches!(
-            self,
-            Operation::Put | Operation::Watch | Operation::LeaseRenew
-        );
-        WorkloadSpec {
+        let filled = |kind| WorkloadSpec {
+            fill: true,
             serializable: self == Operation::GetSerializable,
-            range_keys: data.range_keys,
-            fill: !writes_only,
-            watchers,
-            watched_keys,
-            leases: LEASES,
-            ..WorkloadSpec::new(mix, keys(key_count), values, data.seed)
+            ..workload(kind, data.keys, self == Operation::Kube, data)
+        };
+        match self {
+            Operation::Put => workload(Kind::Put, data.keys, false, data),
+            Operation::Get | Operation::GetSerializable => filled(Kind::Get),
+            Operation::Range => filled(Kind::Range),
+            Operation::Txn => filled(Kind::Txn),
+            Operation::LeaseRenew => workload(Kind::Renew, data.keys, false, data),
+            Operation::Watch => WorkloadSpec {
+                watchers: data.watchers,
+                watched_keys: 1,
+                ..workload(Kind::Put, 1, true, data)
+            },
+            Operation::Kube => WorkloadSpec {
+                mix: KUBE_MIX.to_vec(),
+                watchers: KUBE_WATCHERS,
+                ..filled(Kind::Txn)
+            },
         }
     }
 }

@@ -3,10 +3,12 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::report::pairs::distinct;
+
 /// Limit of operations in flight. Each one is a stream.
-pub const IN_FLIGHT_MAX: usize = 100_000;
+pub(super) const IN_FLIGHT_MAX: usize = 100_000;
 /// Limit of connected clients of idle members. Each one is an open file of this process and of a member.
-pub const IDLE_CLIENTS_MAX: usize = 10_000;
+pub(super) const IDLE_CLIENTS_MAX: usize = 10_000;
 /// Operations in flight of the closed loop that finds the highest rate.
 pub(super) const HIGHEST_IN_FLIGHT: usize = 1_000;
 /// Fan-outs of [`Measure::WatchEvents`]: many watchers of one key, and a few of each of many keys. At a fixed
@@ -41,7 +43,7 @@ const WATCHED_PUTS: FanOut = FanOut {
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Operation {
+pub(super) enum Operation {
     /// Puts.
     Put,
     /// Linearizable reads of one key.
@@ -77,7 +79,7 @@ impl Operation {
 
 /// Distribution of the operations in flight over connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Connections {
+pub(super) enum Connections {
     /// This number, but not more than operations in flight.
     Shared(usize),
     /// One for each operation in flight.
@@ -85,7 +87,7 @@ pub enum Connections {
 }
 
 impl Connections {
-    pub fn count(self, in_flight: usize) -> usize {
+    pub(super) fn count(self, in_flight: usize) -> usize {
         match self {
             Connections::Shared(connections) => connections.min(in_flight),
             Connections::Each => in_flight,
@@ -112,22 +114,22 @@ impl FromStr for Connections {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClosedLoop {
-    pub operation: Operation,
-    pub in_flight: usize,
-    pub connections: Connections,
+pub(super) struct ClosedLoop {
+    pub(super) operation: Operation,
+    pub(super) in_flight: usize,
+    pub(super) connections: Connections,
 }
 
 /// Open loop of puts. A closed loop finds its rate right before each pair or run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenLoop {
-    pub rate: Rate,
-    pub connections: Connections,
+pub(super) struct OpenLoop {
+    pub(super) rate: Rate,
+    pub(super) connections: Connections,
 }
 
 /// Rate at which puts start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rate {
+pub(super) enum Rate {
     /// Highest rate of the divisor's side, for both sides.
     HighestOfTheirs,
     /// Half of each side's own highest rate.
@@ -136,15 +138,15 @@ pub enum Rate {
 
 /// Puts to watched keys. Each put causes one event for each watcher of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FanOut {
-    pub keys: u64,
-    pub watchers_per_key: u64,
-    pub puts: Pace,
+pub(super) struct FanOut {
+    pub(super) keys: u64,
+    pub(super) watchers_per_key: u64,
+    pub(super) puts: Pace,
 }
 
 /// Open or closed loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
+pub(super) enum Pace {
     PerSecond(u32),
     InFlight(usize),
 }
@@ -168,7 +170,7 @@ impl fmt::Display for FanOut {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Point {
+pub(super) enum Point {
     /// Fixed number of operations in flight.
     Closed(ClosedLoop),
     /// Puts at a fixed rate, whether the server keeps up or not.
@@ -240,7 +242,7 @@ fn counted(count: usize, name: &str) -> String {
 
 /// Measure other than a closed loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Measure {
+pub(super) enum Measure {
     /// CPU time of idle members, without clients and with connected ones.
     Idle,
     /// Latency of puts at the highest rate of etcd, or of the second side, for both sides.
@@ -260,72 +262,71 @@ pub enum Measure {
 }
 
 /// Returns the points of these measures without duplicates. Open loops use `connections`.
-pub fn measured(measures: &[Measure], connections: Connections, idle_clients: usize) -> Vec<Point> {
+pub(super) fn measured(
+    measures: &[Measure],
+    connections: Connections,
+    idle_clients: usize,
+) -> Vec<Point> {
     let open = |rate| vec![Point::Open(OpenLoop { rate, connections })];
-    let mut points: Vec<Point> = Vec::new();
-    for measure in measures {
-        let of_measure = match measure {
-            Measure::Idle => vec![
-                Point::Idle { clients: 0 },
-                Point::Idle {
-                    clients: idle_clients,
-                },
-            ],
-            Measure::HighestRate => open(Rate::HighestOfTheirs),
-            Measure::HalfRate => open(Rate::HalfOfOwn),
-            Measure::OneClient => vec![Point::OneClient],
-            Measure::WatchEvents => {
-                let point = |fan_out| Point::WatchEvents(fan_out, connections);
-                FAN_OUTS.map(point).to_vec()
-            }
-            Measure::WatchedPuts => vec![Point::WatchedPuts(WATCHED_PUTS, connections)],
-            Measure::WatchMemory => vec![Point::WatchMemory],
-            Measure::LeaseExpiries => vec![Point::LeaseExpiries(connections)],
-        };
-        for point in of_measure {
-            if !points.contains(&point) {
-                points.push(point);
-            }
+    distinct(measures.iter().flat_map(|measure| match measure {
+        Measure::Idle => vec![
+            Point::Idle { clients: 0 },
+            Point::Idle {
+                clients: idle_clients,
+            },
+        ],
+        Measure::HighestRate => open(Rate::HighestOfTheirs),
+        Measure::HalfRate => open(Rate::HalfOfOwn),
+        Measure::OneClient => vec![Point::OneClient],
+        Measure::WatchEvents => {
+            let point = |fan_out| Point::WatchEvents(fan_out, connections);
+            FAN_OUTS.map(point).to_vec()
         }
-    }
-    points
+        Measure::WatchedPuts => vec![Point::WatchedPuts(WATCHED_PUTS, connections)],
+        Measure::WatchMemory => vec![Point::WatchMemory],
+        Measure::LeaseExpiries => vec![Point::LeaseExpiries(connections)],
+    }))
 }
 
 /// Returns all combinations without duplicates: one operation in flight needs only one connection.
-pub fn grid(
+pub(super) fn grid(
     operations: &[Operation],
     in_flight: &[usize],
     connections: &[Connections],
 ) -> Vec<Point> {
-    let mut points: Vec<Point> = Vec::new();
-    for operation in operations {
+    let mut points = Vec::new();
+    for &operation in operations {
         for connections in connections {
-            for in_flight in in_flight {
-                let point = Point::Closed(ClosedLoop {
-                    operation: *operation,
-                    in_flight: *in_flight,
-                    connections: *connections,
-                });
-                if !points
-                    .iter()
-                    .any(|other| other.to_string() == point.to_string())
-                {
-                    points.push(point);
-                }
-            }
+            points.extend(in_flight.iter().map(|&in_flight| {
+                Point::Closed(ClosedLoop {
+                    operation,
+                    in_flight,
+                    connections: Connections::Shared(connections.count(in_flight)),
+                })
+            }));
         }
     }
-    points
+    distinct(points)
 }
 
-/// Settings common to all points.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Data {
-    pub keys: u64,
-    pub value_bytes: usize,
-    pub range_keys: u64,
-    pub watchers: u64,
-    pub seed: u64,
+/// Flags common to all points.
+#[derive(Clone, Debug, PartialEq, clap::Args)]
+pub(super) struct Data {
+    /// Number of keys.
+    #[arg(long, default_value_t = 100_000)]
+    pub(super) keys: u64,
+    /// Bytes of a value.
+    #[arg(long = "value-size", value_name = "BYTES", default_value_t = 256)]
+    pub(super) value_bytes: usize,
+    /// Keys of one range.
+    #[arg(long, default_value_t = 100)]
+    pub(super) range_keys: u64,
+    /// Number of watchers, all of one key.
+    #[arg(long, default_value_t = 1_000)]
+    pub(super) watchers: u64,
+    /// Seed of all random choices.
+    #[arg(long, default_value_t = 1)]
+    pub(super) seed: u64,
 }
 
 impl Point {
@@ -343,15 +344,9 @@ impl Point {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use clap::ValueEnum as _;
-
     use super::*;
-    use crate::report::goals;
-    use crate::result::{CpuCost, Latency, Optimum, Pairing, RampStep, ServerCost, WatchMemory};
 
-    /// Goal: the grid of the goals has each point once: one in flight is one connection, shared or not.
+    /// Goal: the grid has each point once: one in flight is one connection, shared or not.
     #[test]
     fn points_once() {
         let connections = [Connections::Shared(10), Connections::Each];
@@ -365,84 +360,6 @@ mod tests {
                 "put, 1000 in flight, 10 connections",
                 "put, 64 in flight, 64 connections",
                 "put, 1000 in flight, 1000 connections",
-            ]
-        );
-    }
-
-    /// Goal: the goals know the points by these names; another name would cost them their figures without a word.
-    #[test]
-    fn points_have_goals() {
-        let connections = [Connections::Shared(10)];
-        let operations = [
-            Operation::Put,
-            Operation::Get,
-            Operation::GetSerializable,
-            Operation::LeaseRenew,
-        ];
-        let mut points = grid(&operations, &[1, 64, 256, 1000], &connections);
-        points.extend(measured(Measure::value_variants(), connections[0], 100));
-        let mut runs = Vec::new();
-        for point in &points {
-            for side in ["kontiki", "etcd"] {
-                let done: &[_] = match (point, point.operation()) {
-                    (Point::WatchEvents(..) | Point::WatchedPuts(..), _) => {
-                        &[("put", 10), ("watch event", 10)]
-                    }
-                    (_, Some(operation)) => &[(operation.name(), 10)],
-                    (_, None) => &[],
-                };
-                let mut run = crate::compare::judge::tests::result(done);
-                let mut one = Latency::new();
-                one.record_ns(1_000);
-                run.baseline = Some(one.pack());
-                run.watch_memory = (*point == Point::WatchMemory).then_some(WatchMemory {
-                    streams: 1,
-                    further_watches: 1,
-                    before_bytes: 1,
-                    with_streams_bytes: 2,
-                    with_watches_bytes: 3,
-                });
-                if matches!(point, Point::LeaseExpiries(_)) {
-                    run.steps.push(RampStep {
-                        offered_per_second: 1.0,
-                        achieved_per_second: 1.0,
-                        latency: one.pack(),
-                        held: true,
-                    });
-                }
-                run.servers.push(ServerCost {
-                    pid: 1,
-                    name: side.to_owned(),
-                    cpu: CpuCost {
-                        user: Duration::from_secs(1),
-                        system: Duration::ZERO,
-                    },
-                    rss_bytes: 1,
-                });
-                run.optimum = (*point == Point::OneClient).then(|| {
-                    let mut latency = Latency::new();
-                    latency.record_ns(1);
-                    Optimum {
-                        round_trip: latency.pack(),
-                        sync: latency.pack(),
-                        replicated: true,
-                    }
-                });
-                run.pairing = Some(Pairing {
-                    point: point.to_string(),
-                    side: side.to_owned(),
-                    pair: 0,
-                });
-                runs.push(run);
-            }
-        }
-        let figures = goals::figures(&runs);
-        let found: Vec<&str> = figures.iter().map(|figure| figure.goal.as_str()).collect();
-        assert_eq!(
-            found,
-            [
-                "G1", "G2", "G2", "G2", "G3", "G4", "G5", "G6", "G7", "G8", "G9", "G10", "G10",
-                "G10", "G10", "G11", "G11", "G11", "G11", "G12", "G13", "G13", "G14", "G15", "G26"
             ]
         );
     }

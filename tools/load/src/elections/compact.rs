@@ -10,7 +10,7 @@ use kontiki_harness::messages::{COMPACT, CompactionRequest, CompactionResponse};
 use serde::{Deserialize, Serialize};
 
 /// Number of revisions that stay readable.
-pub const KEPT_REVISIONS: i64 = 10_000;
+pub(super) const KEPT_REVISIONS: i64 = 10_000;
 /// Time limit of one compaction.
 const PATIENCE: Duration = Duration::from_secs(30);
 

@@ -11,7 +11,7 @@ use crate::cluster::ClusterStatus;
 use crate::run::whole_ns;
 
 /// Limit of elections with details. Further ones are only counted.
-pub const KEPT_MAX: usize = 1_000;
+pub(super) const KEPT_MAX: usize = 1_000;
 
 /// One or more terms that began between two status requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub struct Count {
     pub leader: Option<usize>,
     /// Number of changes of the leader.
     pub leader_changes: u64,
-    /// Elections with details, at most [`KEPT_MAX`].
+    /// Elections with details, up to a limit.
     pub kept: Vec<Election>,
     /// Number of status requests to all members.
     pub looks: u64,

@@ -1,4 +1,4 @@
-//! Elections without a cause: terms that begin under puts and a busy machine, although no member has failed.
+//! Spurious elections: terms that begin under puts and a busy machine, although no member has failed.
 //!
 //! Owns a cluster, a closed loop of puts over a bounded set of keys, compactions that keep the store small, and threads
 //! that burn CPU. Requests the status of every member at a fixed interval. A planned transfer of leadership begins a term
@@ -7,35 +7,38 @@
 
 mod compact;
 mod count;
-pub mod report;
-mod stress;
+mod report;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::hint::black_box;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{AGREE_TIME_MAX, Cluster, ClusterError, ClusterOptions, system};
-use crate::experiment::{ExperimentError, Found};
+use crate::cluster::{Cluster, ClusterOptions, Timing};
+use crate::experiment::{Experiment, Found, Setup};
+use crate::flags::{Failure, at_least, duration, within};
 use crate::output::note;
-use crate::result::{ErrorCount, RunResult};
-use crate::run::{RunSpec, SuccessCounter, WRONG_ANSWER, run_told, whole_ns};
+use crate::report::{Facts, Report};
+use crate::run::{Background, RunSpec, SuccessCounter, WRONG_ANSWER, whole_ns};
 use crate::shape::Shape;
-use crate::workload::{KeySpec, Kind, ValueSpec, WorkloadSpec};
+use crate::workload::WorkloadSpec;
 
-pub use compact::{Compactions, KEPT_REVISIONS};
-pub use count::{Count, Election, KEPT_MAX};
-pub use stress::STRESS_MAX;
+pub use compact::Compactions;
+pub use count::{Count, Election};
 
-use compact::compact_regularly;
-use stress::Stress;
+use compact::{KEPT_REVISIONS, compact_regularly};
 
+/// Limit of keys, because the members keep all of them in memory.
+const KEYS_MAX: u64 = 10_000_000;
+/// Limit of threads that burn CPU.
+const STRESS_MAX: usize = 256;
 /// Longest run.
-pub const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
+const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Interval of status requests.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval of lines of progress.
@@ -47,28 +50,32 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Messages of kontiki and etcd about a slow sync.
 const SLOW_SYNCS: [&str; 2] = ["has not completed a sync of the log", "slow fdatasync"];
 
-/// Plan of a run.
-#[derive(Clone, Debug)]
+/// Command line of `kontiki-load elections`.
+#[derive(Clone, Debug, clap::Args)]
 pub struct Spec {
-    /// At least three members.
-    pub cluster: ClusterOptions,
     /// Puts in flight, over all members.
-    pub in_flight: usize,
-    /// Number of keys.
-    pub keys: u64,
-    pub value_bytes: usize,
-    /// Threads that burn CPU, at most [`STRESS_MAX`].
-    pub stress: usize,
+    #[arg(long, default_value_t = 1_000)]
+    in_flight: usize,
+    /// Number of keys, which are overwritten again and again.
+    #[arg(long, default_value_t = 100_000)]
+    keys: u64,
+    /// Threads of this program that burn CPU beside the servers.
+    #[arg(long, value_name = "THREADS", default_value_t = 0)]
+    stress: usize,
     /// Interval of compactions.
-    pub compact_every: Duration,
-    pub duration: Duration,
-    pub seed: u64,
-    /// Limit of elections; `None` for any number.
-    pub elections_max: Option<u64>,
-    /// Directory for the members' logs after an election.
-    pub logs: Option<PathBuf>,
-    /// Whether to print progress on stderr.
-    pub progress: bool,
+    #[arg(long, value_parser = duration, default_value = "5s")]
+    compact_every: Duration,
+    /// Duration of the load.
+    #[arg(long, value_parser = duration, default_value = "1m")]
+    duration: Duration,
+    /// Limit of elections. More of them are a failure [default: any number]. After an election, --out also gets
+    /// the logs of the members.
+    #[arg(long, value_name = "COUNT")]
+    elections_max: Option<u64>,
+    #[command(flatten)]
+    setup: Setup,
+    #[command(flatten)]
+    timing: Timing,
 }
 
 /// Puts of a run.
@@ -116,9 +123,18 @@ pub struct Elections {
 impl Found for Elections {
     const NAME: &'static str = "elections";
     const FORMAT: u32 = 1;
+    const JSON_FILE: &'static str = "result.json";
 
     fn is_empty(&self) -> bool {
         self.seen.duration_ns == 0
+    }
+
+    fn show(&self, report: &mut Report) {
+        report::show(self, report);
+    }
+
+    fn csv(&self) -> String {
+        report::csv(&self.seen)
     }
 
     /// Too many elections, and wrong responses. Unanswered puts are no failure.
@@ -126,198 +142,242 @@ impl Found for Elections {
         let mut reasons = Vec::new();
         let elections = self.seen.count.elections();
         if let Some(max) = self.elections_max.filter(|max| elections > *max) {
-            reasons.push(format!(
-                "{elections} elections without a cause, above {max}"
-            ));
+            reasons.push(format!("{elections} spurious elections, above {max}"));
         }
         if let Some((wrong, first)) = self.seen.puts.failed.get(WRONG_ANSWER) {
-            reasons.push(format!("{wrong} wrong answers, the first: {first}"));
+            reasons.push(format!("{wrong} wrong responses, the first: {first}"));
         }
         reasons
     }
 }
 
-/// Counts elections on a new cluster, until the end of the load or until `stop`.
-pub fn elections(
-    spec: &Spec,
-    found: &mut Elections,
-    stop: &Arc<AtomicBool>,
-) -> Result<(), ExperimentError> {
-    found.elections_max = spec.elections_max;
-    if let Some(directory) = &spec.logs {
-        Cluster::remove_logs(directory)?;
+impl Experiment for Spec {
+    type Found = Elections;
+    /// The stress must disturb the members wherever they are.
+    const BINDS_GENERATOR: bool = false;
+
+    fn setup(&self) -> &Setup {
+        &self.setup
     }
-    let cluster = Cluster::start(&spec.cluster)?;
-    let seen = &mut found.seen;
-    seen.count = Count::new(&cluster.wait_agreed(AGREE_TIME_MAX)?);
-    let partial = load_and_count(spec, &cluster, stop, seen)?;
-    // The last status has the terms of members that did not respond in time before.
-    let after = cluster.wait_agreed(AGREE_TIME_MAX);
-    if let Ok(after) = &after {
-        let end = Duration::from_nanos(seen.duration_ns);
-        seen.count.look(end, after);
+
+    fn cluster(&self) -> Result<ClusterOptions, Failure> {
+        within("--in-flight", self.in_flight, 1..=10_000)?;
+        within("--keys", self.keys, 1..=KEYS_MAX)?;
+        within("--value-size", self.setup.value_size, 16..=1 << 20)?;
+        within("--stress", self.stress, 0..=STRESS_MAX)?;
+        within(
+            "--duration",
+            self.duration,
+            Duration::from_micros(1)..=DURATION_MAX,
+        )?;
+        at_least(
+            "--compact-every",
+            self.compact_every,
+            Duration::from_millis(100),
+        )?;
+        let settings = self.timing.settings();
+        if settings.is_some_and(|both| both.heartbeat_ms.min(both.election_ms) == 0) {
+            return Err("--heartbeat and --election must be at least 1ms".into());
+        }
+        Ok(ClusterOptions {
+            settings,
+            ..self.setup.cluster()?
+        })
     }
-    let read = read_logs(spec, &cluster, seen);
-    if let Some(why) = partial {
-        return Err(ExperimentError::Load(why));
+
+    fn run(
+        &self,
+        options: &ClusterOptions,
+        out: Option<&Path>,
+        found: &mut Elections,
+        stop: &Arc<AtomicBool>,
+    ) -> Result<(), Failure> {
+        found.elections_max = self.elections_max;
+        out.map(Cluster::remove_logs).transpose()?;
+        let cluster = Cluster::start(options)?;
+        let seen = &mut found.seen;
+        seen.count = Count::new(&cluster.wait_agreed()?);
+        let loaded = self.load_and_count(&cluster, stop, seen);
+        // The last status has the terms of members that did not respond in time before.
+        let after = cluster.wait_agreed();
+        if let Ok(after) = &after {
+            seen.count
+                .look(Duration::from_nanos(seen.duration_ns), after);
+        }
+        seen.slow_syncs = cluster.lines_in_logs(&SLOW_SYNCS)?;
+        if let Some(directory) = out.filter(|_| seen.count.elections() > 0) {
+            cluster.copy_logs(directory)?;
+        }
+        loaded?;
+        Ok(after.map(drop)?)
     }
-    after?;
-    Ok(read?)
+
+    fn describe(&self, _: &Elections, parameters: &mut Facts) {
+        let Spec {
+            in_flight,
+            keys,
+            compact_every,
+            ..
+        } = self;
+        let value_size = self.setup.value_size;
+        let load = format!("{in_flight} puts in flight, {keys} keys, values of {value_size} B");
+        let compaction =
+            format!("every {compact_every:?}, {KEPT_REVISIONS} revisions below the newest");
+        parameters.add(
+            "heartbeat interval, election timeout",
+            self.timing.describe(),
+        );
+        parameters.add("load, to all members", load);
+        parameters.add("threads that burn CPU", self.stress);
+        parameters.add("compaction", compaction);
+        parameters.add("asked for", format!("{:?}", self.duration));
+    }
 }
 
-/// Counts slow syncs, and keeps the logs after an election.
-fn read_logs(spec: &Spec, cluster: &Cluster, seen: &mut Seen) -> Result<(), ClusterError> {
-    seen.slow_syncs = cluster.lines_in_logs(&SLOW_SYNCS)?;
-    match &spec.logs {
-        Some(directory) if seen.count.elections() > 0 => cluster.copy_logs(directory),
-        _ => Ok(()),
-    }
-}
-
-/// Loads a cluster, and counts elections until the load has ended. Returns the reason of an early end.
-fn load_and_count(
-    spec: &Spec,
-    cluster: &Cluster,
-    stop: &Arc<AtomicBool>,
-    seen: &mut Seen,
-) -> Result<Option<String>, ExperimentError> {
-    let successes = Arc::new(SuccessCounter::start());
-    let run_spec = run_spec(spec, cluster, &successes);
-    let addresses = cluster.addresses();
-    let newest = AtomicI64::new(0);
-    let (told, begun) = mpsc::sync_channel(1);
-    let result = std::thread::scope(|scope| {
-        let load = scope.spawn(move || {
-            // Ignore errors: the receiver waits for this thread as well.
-            run_told(&run_spec, stop, move || {
-                let _ = told.send(Instant::now());
-            })
+impl Spec {
+    /// Loads a cluster, and counts elections until the load has ended. An early end is an error.
+    fn load_and_count(
+        &self,
+        cluster: &Cluster,
+        stop: &Arc<AtomicBool>,
+        seen: &mut Seen,
+    ) -> Result<(), Failure> {
+        let successes = Arc::new(SuccessCounter::start());
+        let load = Background::start(self.load(cluster, &successes), stop)?;
+        let begun = Instant::now();
+        let (addresses, newest) = (&cluster.members.addresses(), &AtomicI64::new(0));
+        std::thread::scope(|scope| {
+            // Dropping the sender ends the compactions, even during a panic.
+            let (running, end) = mpsc::sync_channel(0);
+            let compactor =
+                scope.spawn(move || compact_regularly(addresses, self.compact_every, newest, &end));
+            let stress: Vec<_> = (0..self.stress)
+                .map(|_| scope.spawn(|| burn(&load)))
+                .collect();
+            let mut printed = (Duration::ZERO, 0);
+            while !load.is_finished() {
+                let status = cluster.status();
+                let now = begun.elapsed();
+                seen.count.look(now, &status);
+                let revisions = status.0.iter().flatten().map(|member| member.revision);
+                newest.fetch_max(revisions.max().unwrap_or(0), Ordering::Relaxed);
+                if !self.setup.quiet && now >= printed.0 + PROGRESS_INTERVAL {
+                    let rate =
+                        (successes.count() - printed.1) as f64 / (now - printed.0).as_secs_f64();
+                    let (elections, changes) = (seen.count.elections(), seen.count.leader_changes);
+                    note(format_args!(
+                        "{now:.0?} of {:.0?}: {rate:.0} puts/s, {elections} elections, {changes} leader changes",
+                        self.duration
+                    ));
+                    printed = (now, successes.count());
+                }
+                std::thread::sleep(STATUS_INTERVAL);
+            }
+            drop(running);
+            seen.compactions = compactor.join().expect("compacting does not panic");
+            for thread in stress {
+                seen.stress_cpu_ns += whole_ns(thread.join().expect("burning CPU does not panic"));
+            }
         });
-        let Ok(begun) = begun.recv() else {
-            // The load could not begin.
-            return Ok(load.join().expect("the load does not panic")?);
-        };
-        // Dropping the sender ends the compactions, even during a panic.
-        let (goes_on, end) = mpsc::sync_channel(0);
-        let (newest, addresses) = (&newest, addresses.as_slice());
-        let compactor =
-            scope.spawn(move || compact_regularly(addresses, spec.compact_every, newest, &end));
-        let stress = Stress::start(spec.stress);
-        if stress.is_err() {
-            stop.store(true, Ordering::Relaxed);
-        }
-        let mut progress = Progress::new(spec, &successes);
-        while !load.is_finished() {
-            let status = cluster.status();
-            seen.count.look(begun.elapsed(), &status);
-            let revisions = status.0.iter().flatten().map(|member| member.revision);
-            newest.fetch_max(revisions.max().unwrap_or(0), Ordering::Relaxed);
-            progress.tell(begun.elapsed(), &seen.count);
-            std::thread::sleep(STATUS_INTERVAL);
-        }
-        let burned = stress.map(Stress::finish);
-        drop(goes_on);
-        let result = load.join().expect("the load does not panic")?;
-        seen.compactions = compactor.join().expect("compacting does not panic");
-        seen.stress_cpu_ns = whole_ns(burned.map_err(system("a thread"))?);
+        let result = load.join()?;
+        let latency = result.latency().summary();
         let gap = successes.longest_gap(whole_ns(successes.zero().elapsed()));
-        let begun_ns = whole_ns(begun - successes.zero());
+        let failed = result.each_error();
+        let failed =
+            failed.map(|(_, code, error)| (code.to_owned(), (error.count, error.first.clone())));
         seen.puts = Puts {
+            acknowledged: result.count(),
+            per_second: result.rate_per_second(),
+            p50_ns: latency.p50_ns,
+            p99_ns: latency.p99_ns,
+            max_ns: latency.max_ns,
+            failed: failed.collect(),
             longest_gap_ns: gap.length_ns,
-            longest_gap_at_ns: gap.from_ns.saturating_sub(begun_ns),
-            ..puts(&result)
+            longest_gap_at_ns: gap
+                .from_ns
+                .saturating_sub(whole_ns(begun - successes.zero())),
         };
-        Ok::<_, ExperimentError>(result)
-    })?;
-    seen.duration_ns = whole_ns(result.duration);
-    let servers = result.servers.iter();
-    seen.rss = servers.map(|server| server.rss_bytes).collect();
-    Ok(result.partial)
-}
+        seen.duration_ns = whole_ns(result.duration);
+        seen.rss = result.servers.iter().map(|each| each.rss_bytes).collect();
+        result.partial.map_or(Ok(()), |why| Err(why.into()))
+    }
 
-fn puts(result: &RunResult) -> Puts {
-    let latency = result.latency();
-    let mut failed: BTreeMap<String, (u64, String)> = BTreeMap::new();
-    for operation in &result.operations {
-        for (code, ErrorCount { count, first }) in &operation.errors {
-            let code = failed.entry(code.clone());
-            code.or_insert_with(|| (0, first.clone())).0 += count;
+    fn load(&self, cluster: &Cluster, successes: &Arc<SuccessCounter>) -> RunSpec {
+        let (setup, in_flight) = (&self.setup, self.in_flight);
+        let workload = WorkloadSpec::puts(
+            "kontiki-load/steady/",
+            self.keys,
+            setup.value_size,
+            setup.seed,
+        );
+        RunSpec {
+            connections: in_flight.min(CONNECTIONS_PER_MEMBER * cluster.size()),
+            duration: self.duration,
+            timeout: PATIENCE,
+            connect_timeout: PATIENCE,
+            patience: PATIENCE,
+            server_pids: cluster.pids(),
+            successes: Some(Arc::clone(successes)),
+            ..RunSpec::new(cluster.endpoints(), workload, Shape::Closed { in_flight })
         }
     }
-    Puts {
-        acknowledged: result.count(),
-        per_second: result.rate_per_second(),
-        p50_ns: latency.quantile_ns(0.5),
-        p99_ns: latency.quantile_ns(0.99),
-        max_ns: latency.max_ns(),
-        failed,
-        ..Puts::default()
-    }
 }
 
-fn run_spec(spec: &Spec, cluster: &Cluster, successes: &Arc<SuccessCounter>) -> RunSpec {
-    let connections = CONNECTIONS_PER_MEMBER * cluster.size();
-    let workload = WorkloadSpec::new(
-        vec![(Kind::Put, 1)],
-        KeySpec::uniform("kontiki-load/steady/", spec.keys),
-        ValueSpec::equal(spec.value_bytes),
-        spec.seed,
-    );
-    let shape = Shape::Closed {
-        in_flight: spec.in_flight,
-    };
-    RunSpec {
-        label: spec.cluster.program.kind.to_string(),
-        connections: connections.min(spec.in_flight),
-        duration: spec.duration,
-        timeout: PATIENCE,
-        connect_timeout: PATIENCE,
-        patience: PATIENCE,
-        server_pids: cluster.pids(),
-        successes: Some(Arc::clone(successes)),
-        ..RunSpec::new(cluster.endpoints(), workload, shape)
+/// Burns CPU with the priority of the servers until the end of the load, and returns the CPU time of this thread.
+fn burn(load: &Background) -> Duration {
+    while !load.is_finished() {
+        // Far less than a millisecond.
+        (0..100_000_u64).for_each(|turn| _ = black_box(turn));
     }
-}
-
-/// Printer of progress on stderr.
-struct Progress<'a> {
-    spec: &'a Spec,
-    successes: &'a SuccessCounter,
-    told_at: Duration,
-    acknowledged: u64,
-}
-
-impl<'a> Progress<'a> {
-    fn new(spec: &'a Spec, successes: &'a SuccessCounter) -> Progress<'a> {
-        Progress {
-            spec,
-            successes,
-            told_at: Duration::ZERO,
-            acknowledged: 0,
-        }
-    }
-
-    fn tell(&mut self, now: Duration, count: &Count) {
-        let span = now.saturating_sub(self.told_at);
-        if !self.spec.progress || span < PROGRESS_INTERVAL {
-            return;
-        }
-        let acknowledged = self.successes.count();
-        let rate = (acknowledged - self.acknowledged) as f64 / span.as_secs_f64();
-        note(format_args!(
-            "{:.0} of {:.0} s: {rate:.0} puts/s, {} elections, {} leader changes",
-            now.as_secs_f64(),
-            self.spec.duration.as_secs_f64(),
-            count.elections(),
-            count.leader_changes
-        ));
-        (self.told_at, self.acknowledged) = (now, acknowledged);
-    }
+    let used = clock_gettime(ClockId::ThreadCPUTime);
+    used.try_into().unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::flags::parsed;
+
+    /// Goal: what has no bound, or no sense, is refused with the flag's name before any server starts.
+    #[test]
+    fn bounds() {
+        let refused = |line: &str| {
+            let spec = parsed::<Spec>(&format!("--kontiki /bin/echo --etcd /bin/echo {line}"))
+                .expect("well-formed");
+            spec.cluster().err().map(|error| error.to_string())
+        };
+        assert_eq!(refused(""), None);
+        let whole = "--program etcd --heartbeat 50ms --election 250ms --in-flight 1000 --keys 100000 --value-size 256 \
+                     --stress 2 --duration 1h --elections-max 0";
+        assert_eq!(refused(whole), None);
+        for line in [
+            "--members 2",
+            "--members 10",
+            "--in-flight 0",
+            "--in-flight 10001",
+            "--keys 0",
+            "--keys 10000001",
+            "--value-size 15",
+            "--stress 257",
+            "--duration 0s",
+            "--duration 8.1m --compact-every 99ms",
+            "--heartbeat 0ms --election 1s",
+        ] {
+            let said = refused(line).unwrap_or_default();
+            let flag = line.split(' ').find(|word| said.starts_with(word));
+            let other = line.contains("--compact-every") && said.starts_with("--compact-every");
+            assert!(flag.is_some() || other, "{line}: {said}");
+        }
+        assert!(refused("--duration 200h").is_some());
+    }
+
+    /// Goal: one of the two times alone is a wrong command line.
+    #[test]
+    fn both_times_or_none() {
+        assert!(parsed::<Spec>("--heartbeat 50ms").is_err());
+        assert!(parsed::<Spec>("--election 250ms").is_err());
+        assert!(parsed::<Spec>("--elections-max -1").is_err());
+    }
 
     /// Goal: elections fail a run only above the requested limit, wrong responses always do, and unanswered puts never.
     #[test]
@@ -334,9 +394,9 @@ mod tests {
         };
         check(None, "timeout", &[]);
         check(Some(1), "timeout", &[]);
-        let above = "1 elections without a cause, above 0";
+        let above = "1 spurious elections, above 0";
         check(Some(0), "timeout", &[above]);
-        let wrong = "4 wrong answers, the first: why";
+        let wrong = "4 wrong responses, the first: why";
         check(None, WRONG_ANSWER, &[wrong]);
     }
 }

@@ -1,160 +1,110 @@
-//! Report on elections without a cause.
+//! Report and CSV file about spurious elections.
 
-use std::time::Duration;
+use serde_json::json;
 
-use super::{Elections, KEPT_MAX, Seen};
-use crate::experiment::Outcome;
-use crate::report::{Block, Report, Table, Unit, number};
-use crate::report::{goals, origin};
+use super::count::KEPT_MAX;
+use super::{Compactions, Count, Elections, Seen};
+use crate::report::number::{time, whole};
+use crate::report::{Block, Facts, Report, Table, Unit, csv};
+use crate::result::sum;
 
-pub fn report(outcome: &Outcome<Elections>) -> Report {
-    let mut report = origin::begin(outcome, Vec::new(), Vec::new(), Vec::new());
-    let Elections {
-        seen,
-        elections_max,
-    } = &outcome.found;
+pub(super) fn show(found: &Elections, report: &mut Report) {
+    let seen = &found.seen;
     report.push(
-        "What was seen",
-        vec![Block::Facts(facts(seen, *elections_max))],
+        "Summary",
+        vec![Block::Facts(facts(seen, found.elections_max))],
     );
-    let time = Duration::from_nanos(seen.duration_ns);
-    let judged = goals::steady(seen.count.elections(), time);
-    let program = &outcome.origin.target.program;
-    report.push("Goals", goals::reached(program, vec![judged]));
-    if !seen.count.kept.is_empty() {
-        report.push("Elections", elections(seen));
+    let kept = &seen.count.kept;
+    if !kept.is_empty() {
+        let table = Table::of(kept)
+            .number("seen at", |election| seconds(election.at_ns))
+            .count("term", |election| election.term)
+            .count("terms", |election| election.terms)
+            .number("leader", |election| member(election.leader))
+            .number("leader seen at", |election| {
+                election.led_at_ns.map_or("-".to_owned(), seconds)
+            });
+        let cut =
+            (kept.len() == KEPT_MAX).then(|| format!("Only the first {KEPT_MAX} are listed."));
+        let blocks = [table.block()].into_iter().chain(cut.map(Block::Text));
+        report.push("Elections", blocks.collect());
     }
-    if !seen.puts.failed.is_empty() {
-        report.push(
-            "Puts without an acknowledgement",
-            vec![Block::Table(failed(seen))],
-        );
+    let failed: Vec<_> = seen.puts.failed.iter().collect();
+    if !failed.is_empty() {
+        let table = Table::of(&failed)
+            .name("code", |(code, _)| code.as_str())
+            .name("first message", |(_, (_, first))| first.as_str())
+            .count("puts", |(_, (count, _))| *count);
+        report.push("Failed puts", vec![table.block()]);
     }
-    report
 }
 
-fn facts(seen: &Seen, elections_max: Option<u64>) -> Vec<(String, String)> {
+/// Formats one row for each election.
+pub(super) fn csv(seen: &Seen) -> String {
+    let rows = seen.count.kept.iter().map(|election| json!(election));
+    csv::of_objects("at_ns,term,terms,leader,led_at_ns", rows)
+}
+
+fn facts(seen: &Seen, elections_max: Option<u64>) -> Facts {
     let (count, puts) = (&seen.count, &seen.puts);
-    let fact = |name: &str, value: String| (name.to_owned(), value);
-    let time = |ns: u64| Unit::Nanoseconds.format(ns as f64);
-    let each = |values: Vec<String>| values.join(", ");
+    let mut facts = Facts::default();
+
     let allowed = elections_max.map_or_else(String::new, |max| format!(", {max} allowed"));
-    let failed: u64 = puts.failed.values().map(|(count, _)| count).sum();
-    let first_failure = seen.compactions.first_failure.as_ref();
-    vec![
-        fact(
-            "elections",
-            format!(
-                "{} in {:.1} s{allowed}",
-                count.elections(),
-                seen.duration_ns as f64 / 1e9
-            ),
-        ),
-        fact("terms", format!("{} -> {}", count.first_term, count.term)),
-        fact(
-            "leader",
-            format!(
-                "member {} -> {}, {} changes",
-                member(count.first_leader),
-                member(count.leader),
-                count.leader_changes
-            ),
-        ),
-        fact(
-            "looks",
-            format!(
-                "{}, at most {} apart; {} without a leader, {} answers missing",
-                count.looks,
-                time(count.longest_between_ns),
-                count.leaderless,
-                count.unanswered
-            ),
-        ),
-        fact(
-            "puts",
-            format!(
-                "{} acknowledged, {}/s, {failed} not",
-                number::whole(puts.acknowledged),
-                number::whole(puts.per_second as u64)
-            ),
-        ),
-        fact(
-            "latency",
-            format!(
-                "p50 {}, p99 {}, max {}",
-                time(puts.p50_ns),
-                time(puts.p99_ns),
-                time(puts.max_ns)
-            ),
-        ),
-        fact(
-            "longest gap",
-            format!(
-                "{} without an acknowledged put, from {:.1} s on",
-                time(puts.longest_gap_ns),
-                puts.longest_gap_at_ns as f64 / 1e9
-            ),
-        ),
-        fact(
-            "compactions",
-            format!(
-                "{}, the last at revision {}; {} failed{}",
-                seen.compactions.done,
-                seen.compactions.revision,
-                seen.compactions.failed,
-                first_failure.map_or_else(String::new, |why| format!(", the first: {why}"))
-            ),
-        ),
-        fact("CPU time of the stress", time(seen.stress_cpu_ns)),
-        fact(
-            "highest RSS of each member",
-            each(
-                seen.rss
-                    .iter()
-                    .map(|rss| Unit::Bytes.format(*rss as f64))
-                    .collect(),
-            ),
-        ),
-        fact(
-            "slow syncs in each log",
-            each(seen.slow_syncs.iter().map(u64::to_string).collect()),
-        ),
-    ]
-}
-
-fn elections(seen: &Seen) -> Vec<Block> {
-    let mut table = Table::new(
-        &[],
-        &["seen at", "term", "terms", "leader", "leader seen at"],
+    let (elections, duration) = (count.elections(), seconds(seen.duration_ns));
+    facts.add("elections", format!("{elections} in {duration}{allowed}"));
+    facts.add("terms", format!("{} -> {}", count.first_term, count.term));
+    let [first, last] = [count.first_leader, count.leader].map(member);
+    let leader = format!("member {first} -> {last}, {} changes", count.leader_changes);
+    facts.add("leader", leader);
+    let Count {
+        looks,
+        leaderless,
+        unanswered,
+        ..
+    } = count;
+    let apart = time(count.longest_between_ns);
+    let looks = format!(
+        "{looks}, at most {apart} apart; {leaderless} without a leader, {unanswered} responses missing"
     );
-    let at = |ns: u64| format!("{:.1} s", ns as f64 / 1e9);
-    for election in &seen.count.kept {
-        table.push(vec![
-            at(election.at_ns).into(),
-            election.term.to_string().into(),
-            election.terms.to_string().into(),
-            member(election.leader).into(),
-            election.led_at_ns.map_or_else(|| "-".to_owned(), at).into(),
-        ]);
-    }
-    let mut blocks = vec![Block::Table(table)];
-    if seen.count.kept.len() == KEPT_MAX {
-        let text = format!("The first {KEPT_MAX} alone are kept.");
-        blocks.push(Block::Text(text));
-    }
-    blocks
+    facts.add("status requests", looks);
+
+    let [acknowledged, rate] = [puts.acknowledged, puts.per_second as u64].map(whole);
+    let failed = sum(puts.failed.values().map(|(count, _)| *count));
+    facts.add(
+        "puts",
+        format!("{acknowledged} acknowledged, {rate}/s, {failed} failed"),
+    );
+    let [p50, p99, max] = [puts.p50_ns, puts.p99_ns, puts.max_ns].map(time);
+    facts.add("latency", format!("p50 {p50}, p99 {p99}, max {max}"));
+    let (gap, at) = (time(puts.longest_gap_ns), seconds(puts.longest_gap_at_ns));
+    let gap = format!("{gap} without an acknowledged put, from {at} on");
+    facts.add("longest gap", gap);
+
+    let Compactions {
+        done,
+        revision,
+        failed,
+        first_failure,
+    } = &seen.compactions;
+    let compactions = format!("{done}, the last at revision {revision}; {failed} failed");
+    facts.add("compactions", compactions);
+    facts.add(
+        "first compaction error",
+        first_failure.as_deref().unwrap_or(""),
+    );
+    facts.add("CPU time of the stress", time(seen.stress_cpu_ns));
+    let rss = seen.rss.iter().map(|rss| Unit::Bytes.format(*rss as f64));
+    facts.add(
+        "highest RSS of each member",
+        rss.collect::<Vec<_>>().join(", "),
+    );
+    let slow_syncs: Vec<_> = seen.slow_syncs.iter().map(u64::to_string).collect();
+    facts.add("slow syncs in each log", slow_syncs.join(", "));
+    facts
 }
 
-fn failed(seen: &Seen) -> Table {
-    let mut table = Table::new(&["code", "the first"], &["puts"]);
-    for (code, (count, first)) in &seen.puts.failed {
-        table.push(vec![
-            code.as_str().into(),
-            first.as_str().into(),
-            number::whole(*count).into(),
-        ]);
-    }
-    table
+fn seconds(ns: u64) -> String {
+    format!("{:.1} s", ns as f64 / 1e9)
 }
 
 /// Formats the number of a member, counted from one.
@@ -164,8 +114,9 @@ fn member(member: Option<usize>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Count, Election};
+    use super::super::Election;
     use super::*;
+    use crate::experiment::Outcome;
 
     /// Goal: results are read back from JSON as they were, and shown with every election and every kind of failure.
     #[test]
@@ -202,7 +153,7 @@ mod tests {
         let written = serde_json::to_string(&found).expect("text");
         let read: Outcome<Elections> = serde_json::from_str(&written).expect("an outcome");
         assert_eq!(read, found);
-        let text = report(&found).to_text();
+        let text = found.report().to_text();
         for expected in [
             "2 in 20.0 s, 0 allowed",
             "member 1 -> 3, 1 changes",

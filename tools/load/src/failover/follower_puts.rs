@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::stream::{Failed, Link, Sender, Shared, Stream};
+use super::stream::{Failed, Link, Shared, Stream};
 use crate::run::whole_ns;
 
 /// Moments of the puts, in milliseconds after the fault.
@@ -97,7 +97,7 @@ async fn run(
 
 async fn put(shared: Arc<Shared>, link: Rc<Link>, member: usize, after_ms: u64) -> FollowerPut {
     let sent = Instant::now();
-    let ended = shared.put(&link, Sender::Follower, ANSWER_TIME_MAX).await;
+    let ended = shared.put(&link, ANSWER_TIME_MAX).await;
     FollowerPut {
         after_ms,
         member,

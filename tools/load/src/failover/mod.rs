@@ -6,40 +6,54 @@
 //! timeout of a client for that of the cluster: see `stream`. Runs on the calling thread; probe, load and proxies have
 //! threads of their own.
 
+mod check;
 mod follower_puts;
-mod history_recorder;
-mod kept;
+mod history;
 mod outcome;
-mod pages;
-pub mod report;
+mod read_back;
+mod report;
 mod stream;
 mod sweep;
 mod trial;
 mod upgrade;
-mod verify;
 mod victim;
 
-pub use follower_puts::{FollowerPut, MOMENTS_MS};
-pub use history_recorder::{History, HistoryError, HistorySpec};
-pub use outcome::{Cell, Failovers, Time, Times, Trial};
-pub use sweep::{Phases, sweep};
-pub use trial::{FailoverError, Spec, failover};
-pub use upgrade::{Change, upgrade_trials};
-pub use verify::EXAMPLES_MAX;
-pub use victim::Victim;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::{ClusterOptions, Timing};
+use crate::experiment::{Experiment, Setup};
+use crate::flags::{Failure, at_least, duration, within};
+use crate::report::Facts;
+use crate::run::whole_ns;
+
+pub use follower_puts::{FollowerPut, MOMENTS_MS};
+pub use history::History;
+pub use outcome::{Cell, Failovers, Trial};
+pub use upgrade::Change;
+
+use trial::Trials;
+use victim::Victim;
+
 /// Limit of trials in one run, or in one cell of a sweep.
-pub const TRIALS_MAX: u32 = 10_000;
+const TRIALS_MAX: u32 = 10_000;
 /// Limit of cells in a sweep.
-pub const CELLS_MAX: usize = 400;
+const CELLS_MAX: usize = 400;
+/// Limit of values, because they are all read back in pages.
+const VALUE_BYTES_MAX: usize = 4_096;
+/// Limit of described violations. Further ones are only counted.
+const EXAMPLES_MAX: usize = 10;
 
 /// Fault of a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
     /// SIGKILL: the connections of the member close at once.
+    #[default]
     Kill,
     /// SIGSTOP: the member keeps its connections, and does not respond.
     Stop,
@@ -57,5 +71,183 @@ impl Fault {
             Fault::Isolate => "isolate",
             Fault::Terminate => "terminate",
         }
+    }
+}
+
+/// Command line of `kontiki-load failover`.
+#[derive(Clone, Debug, clap::Args)]
+#[command(
+    mut_arg("heartbeat", |heartbeat| heartbeat.conflicts_with("sweep")),
+    mut_arg("election", |election| election.conflicts_with("sweep"))
+)]
+pub struct Spec {
+    /// Faults, used in turn.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "kill")]
+    fault: Vec<Fault>,
+    /// Member that fails.
+    #[arg(long, value_enum, default_value = "leader")]
+    victim: Victim,
+    /// Number of trials; with --sweep, for each pair of settings [default: 10; with --upgrade-to as many as it takes].
+    #[arg(long)]
+    trials: Option<u32>,
+    /// Tests a rolling upgrade to this newer build. Upgrades all members but one and downgrades them again, three times,
+    /// and then upgrades all. Needs --fault kill, terminate, or both.
+    #[arg(long, value_name = "PATH", conflicts_with = "sweep")]
+    upgrade_to: Option<PathBuf>,
+    /// Sends puts through each surviving member 0, 5, 20 and 100 ms after the leader was killed, and reports their
+    /// response times. A trial then takes up to 15 s longer.
+    #[arg(long)]
+    follower_puts: bool,
+    /// Interval of probes at each endpoint, which is the resolution of all times.
+    #[arg(long, value_parser = duration, default_value = "5ms")]
+    interval: Duration,
+    /// Time limit of one operation.
+    #[arg(long, value_parser = duration, default_value = "2s")]
+    timeout: Duration,
+    /// Puts in flight beside the probes [default: 16; with --history 0].
+    #[arg(long)]
+    in_flight: Option<usize>,
+    /// Time under load before each fault. The actual time is random, up to twice as long.
+    #[arg(long, value_parser = duration, default_value = "1s")]
+    before: Duration,
+    /// Time under load between the recovery and the end of the fault.
+    #[arg(long, value_parser = duration, default_value = "500ms")]
+    after: Duration,
+    /// Longest time until an acknowledged put. After it a trial has failed.
+    #[arg(long, value_parser = duration, default_value = "30s")]
+    recovery_max: Duration,
+    /// Records a load of puts, reads, swaps and deletions beside the trials in this directory, with the operations of
+    /// the trials. At the end the whole history is checked as by `kontiki-load check`.
+    #[arg(
+        long,
+        value_name = "DIRECTORY",
+        conflicts_with = "sweep",
+        help_heading = "History"
+    )]
+    history: Option<PathBuf>,
+    /// Operations in flight of the recorded load.
+    #[arg(long, default_value_t = 6, help_heading = "History")]
+    history_in_flight: usize,
+    /// Number of keys of the recorded load. With few keys, operations conflict more often.
+    #[arg(long, default_value_t = 300, help_heading = "History")]
+    history_keys: u64,
+    /// Runs the trials for each pair of --heartbeats and --elections, and counts spurious elections.
+    #[arg(long, help_heading = "Sweep")]
+    sweep: bool,
+    /// Heartbeat intervals of a sweep.
+    #[arg(long, value_parser = duration, value_delimiter = ',', default_value = "10ms,25ms,50ms,100ms", help_heading = "Sweep")]
+    heartbeats: Vec<Duration>,
+    /// Election timeouts of a sweep.
+    #[arg(long, value_parser = duration, value_delimiter = ',', default_value = "100ms,250ms,500ms,1s", help_heading = "Sweep")]
+    elections: Vec<Duration>,
+    /// Time for counting elections without load.
+    #[arg(long, value_parser = duration, default_value = "10s", help_heading = "Sweep")]
+    quiet_phase: Duration,
+    /// Time for counting elections under load.
+    #[arg(long, value_parser = duration, default_value = "10s", help_heading = "Sweep")]
+    loaded_phase: Duration,
+    #[command(flatten)]
+    setup: Setup,
+    #[command(flatten)]
+    timing: Timing,
+}
+
+impl Spec {
+    fn trials(&self) -> u32 {
+        self.trials.unwrap_or_else(|| match self.upgrade_to {
+            None => 10,
+            Some(_) => upgrade::changes(self.setup.servers.members).len() as u32,
+        })
+    }
+
+    /// Returns the puts in flight beside the probes. The load of a recorded history replaces them.
+    fn in_flight(&self) -> usize {
+        self.in_flight
+            .unwrap_or(if self.history.is_some() { 0 } else { 16 })
+    }
+}
+
+impl Experiment for Spec {
+    type Found = Failovers;
+
+    fn setup(&self) -> &Setup {
+        &self.setup
+    }
+
+    fn cluster(&self) -> Result<ClusterOptions, Failure> {
+        let mut options = self.setup.cluster()?;
+        within("--trials", self.trials(), 1..=TRIALS_MAX)?;
+        within("--value-size", self.setup.value_size, 0..=VALUE_BYTES_MAX)?;
+        within("--in-flight", self.in_flight(), 0..=10_000)?;
+        within("--history-in-flight", self.history_in_flight, 1..=10_000)?;
+        within("--history-keys", self.history_keys, 1..=1_000_000)?;
+        at_least("--interval", self.interval, Duration::from_millis(1))?;
+        let kills_leaders = self.fault.contains(&Fault::Kill) && self.victim != Victim::Follower;
+        if self.follower_puts && !kills_leaders {
+            return Err(
+                "--follower-puts needs --fault kill, and a --victim that can be the leader".into(),
+            );
+        }
+        let ends_members = |fault: &Fault| matches!(fault, Fault::Kill | Fault::Terminate);
+        if self.upgrade_to.is_some() && !self.fault.iter().all(ends_members) {
+            return Err("--upgrade-to needs --fault kill, terminate, or both".into());
+        }
+        if self.upgrade_to.as_ref() == Some(&options.program.path) {
+            return Err("--upgrade-to names the program that the cluster starts with".into());
+        }
+        if self.sweep && self.heartbeats.len() * self.elections.len() > CELLS_MAX {
+            return Err(format!("a sweep has at most {CELLS_MAX} pairs of settings").into());
+        }
+        options.settings = self.timing.settings();
+        options.proxied = self.fault.contains(&Fault::Isolate);
+        Ok(options)
+    }
+
+    fn run(
+        &self,
+        options: &ClusterOptions,
+        _: Option<&Path>,
+        found: &mut Failovers,
+        stop: &Arc<AtomicBool>,
+    ) -> Result<(), Failure> {
+        found.recovery_max_ns = whole_ns(self.recovery_max);
+        if self.sweep {
+            return sweep::sweep(self, options, &mut found.cells, stop);
+        }
+        let mut trials = Trials::start(self, options, stop)?;
+        let cell = found.cells.push_mut(Cell::of(options.settings));
+        match &self.history {
+            None => trials.run(&mut cell.trials),
+            Some(directory) => history::run_recorded(trials, directory, cell),
+        }
+    }
+
+    fn describe(&self, _: &Failovers, parameters: &mut Facts) {
+        let ms = |time: Duration| format!("{} ms", time.as_secs_f64() * 1e3);
+        let [quiet, loaded] = [self.quiet_phase, self.loaded_phase].map(ms);
+        let timing = match self.sweep {
+            true => format!(
+                "of each cell; elections counted for {quiet} without load and {loaded} under load"
+            ),
+            false => self.timing.describe(),
+        };
+        parameters.add("heartbeat interval, election timeout", timing);
+        parameters.add("between probes of one endpoint", ms(self.interval));
+        parameters.add("patience with one operation", ms(self.timeout));
+        parameters.add("puts in flight beside the probes", self.in_flight());
+        parameters.add("value size", format!("{} B", self.setup.value_size));
+        let before = format!("{} to {}", ms(self.before), ms(self.before * 2));
+        parameters.add("load before each fault", before);
+        parameters.add("hurt", self.victim.name());
+        let newer = self.upgrade_to.clone().unwrap_or_default();
+        parameters.add("upgraded to", newer.display());
+        let (keys, in_flight) = (self.history_keys, self.history_in_flight);
+        let recorded = match self.history {
+            None => String::new(),
+            Some(_) => format!(
+                "puts, reads, swaps, deletions and ranges of {keys} keys, {in_flight} in flight"
+            ),
+        };
+        parameters.add("recorded beside the trials", recorded);
     }
 }

@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Fault, FollowerPut, History};
+use super::{Change, Fault, FollowerPut, History, report};
 use crate::cluster::Settings;
 use crate::experiment::Found;
+use crate::report::Report;
+use crate::result::sum;
 
 /// Findings of a run or a sweep.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -37,7 +39,7 @@ pub struct Cell {
 }
 
 /// Trial of one failover. Times count from the fault.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Trial {
     /// Trial, counted from one.
     pub number: u32,
@@ -75,7 +77,7 @@ pub struct Trial {
     pub reads: u64,
     /// Acknowledged puts that are missing or changed.
     pub lost: u64,
-    /// Responses that are older than an earlier one.
+    /// Violations among the responses, such as one that is older than an earlier one.
     pub stale: u64,
     /// First violations, in words.
     pub examples: Vec<String>,
@@ -85,37 +87,12 @@ pub struct Trial {
 }
 
 impl Cell {
-    /// Returns a figure of all trials.
-    pub fn times(&self, of: fn(&Trial) -> Option<u64>) -> Times {
-        Times::new(self.trials.iter().map(of))
-    }
-
-    /// Returns the number of trials without an acknowledged put in time.
-    pub fn without_recovery(&self) -> usize {
-        self.trials
-            .iter()
-            .filter(|trial| trial.first_put_ns.is_none())
-            .count()
-    }
-
-    /// Returns the number of other trials in which an endpoint of a healthy member did not recover in time.
-    pub fn half_recovered(&self) -> usize {
-        self.trials
-            .iter()
-            .filter(|trial| trial.first_put_ns.is_some() && !trial.recovered())
-            .count()
-    }
-
-    pub fn lost_or_stale(&self) -> u64 {
-        self.trials
-            .iter()
-            .map(|trial| trial.lost + trial.stale)
-            .sum()
-    }
-
-    /// Returns whether the members' logs are needed to explain a failure.
-    pub fn is_wrong(&self) -> bool {
-        self.violations() > 0 || self.gaps().next().is_some()
+    /// Creates a cell without trials.
+    pub(super) fn of(settings: Option<Settings>) -> Cell {
+        Cell {
+            settings,
+            ..Cell::default()
+        }
     }
 
     /// Returns the reasons why the check of the history covers less than it should.
@@ -125,9 +102,21 @@ impl Cell {
 
     /// Returns the number of lost or stale results, with those of the recorded history.
     pub fn violations(&self) -> u64 {
-        let history = self.history.as_ref();
-        let history = history.map_or(0, |history| history.violations + history.wrong_answers);
-        self.lost_or_stale() + history
+        let of_trials = self
+            .trials
+            .iter()
+            .flat_map(|trial| [trial.lost, trial.stale]);
+        let of_history = self
+            .history
+            .iter()
+            .flat_map(|history| [history.violations, history.wrong_answers]);
+        sum(of_trials.chain(of_history))
+    }
+}
+
+impl Failovers {
+    pub(super) fn trials(&self) -> impl Iterator<Item = &Trial> + Clone {
+        self.cells.iter().flat_map(|cell| &cell.trials)
     }
 }
 
@@ -160,21 +149,25 @@ impl Found for Failovers {
         self.cells.iter().all(is_empty)
     }
 
+    fn show(&self, report: &mut Report) {
+        report::show(self, report);
+    }
+
+    fn csv(&self) -> String {
+        report::csv(self)
+    }
+
     fn failures(&self) -> Vec<String> {
-        let violations: u64 = self.cells.iter().map(Cell::lost_or_stale).sum();
-        let history: u64 = self.cells.iter().map(Cell::violations).sum::<u64>() - violations;
-        let stuck: usize = self.cells.iter().map(Cell::without_recovery).sum();
-        let half: usize = self.cells.iter().map(Cell::half_recovered).sum();
+        let violations = sum(self.trials().flat_map(|trial| [trial.lost, trial.stale]));
+        let history = sum(self.cells.iter().map(Cell::violations)) - violations;
+        let count = |fails: fn(&&Trial) -> bool| self.trials().filter(fails).count();
+        let stuck = count(|trial| trial.first_put_ns.is_none());
+        let half = count(|trial| !trial.recovered()) - stuck;
         let failed = || self.cells.iter().filter_map(|cell| cell.failed.as_ref());
         let cells = self.cells.len();
         let reasons = [
             (violations > 0).then(|| format!("{violations} lost or stale results")),
             (history > 0).then(|| format!("{history} violations in the recorded history")),
-            self.cells
-                .iter()
-                .flat_map(Cell::gaps)
-                .next()
-                .map(|gap| format!("the recorded history is not enough: {gap}")),
             (stuck > 0).then(|| format!("{stuck} trials without an acknowledged put in time")),
             (half > 0)
                 .then(|| format!("{half} trials in which not every other endpoint served in time")),
@@ -183,73 +176,9 @@ impl Found for Failovers {
                 format!("{count} of {cells} cells failed, the first one: {first}")
             }),
         ];
-        reasons.into_iter().flatten().collect()
-    }
-}
-
-/// Times of several trials. A trial that never got there counts as longer than all others. Without it, a cluster that
-/// sometimes never recovers would look faster than one that always does.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Times {
-    /// Reached times, ascending.
-    came_ns: Vec<u64>,
-    /// Number of trials that never got there.
-    never: usize,
-}
-
-/// One time of [`Times`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Time {
-    /// Reached after this time.
-    After(u64),
-    /// Not reached within the trial.
-    Never,
-}
-
-impl Times {
-    /// Collects the times of trials; `None` if never reached.
-    pub fn new(trials: impl Iterator<Item = Option<u64>>) -> Times {
-        let (mut came_ns, mut never) = (Vec::new(), 0);
-        for figure in trials {
-            match figure {
-                Some(ns) => came_ns.push(ns),
-                None => never += 1,
-            }
-        }
-        came_ns.sort_unstable();
-        Times { came_ns, never }
-    }
-
-    pub fn count(&self) -> usize {
-        self.came_ns.len() + self.never
-    }
-
-    /// Returns the number of trials that never got there.
-    pub fn never(&self) -> usize {
-        self.never
-    }
-
-    /// Returns the reached times in nanoseconds, ascending.
-    pub fn came_ns(&self) -> &[u64] {
-        &self.came_ns
-    }
-
-    /// Returns the smallest time that at least the share `quantile` of all trials do not exceed; `None` without trials.
-    pub fn quantile(&self, quantile: f64) -> Option<Time> {
-        let place = self.rank(quantile).checked_sub(1)?;
-        let came = self.came_ns.get(place);
-        Some(came.map_or(Time::Never, |ns| Time::After(*ns)))
-    }
-
-    /// Returns whether this quantile is only the maximum, because there are too few trials.
-    pub fn is_maximum(&self, quantile: f64) -> bool {
-        self.rank(quantile) == self.count()
-    }
-
-    /// Returns the rank of a quantile, counted from one; zero without trials.
-    fn rank(&self, quantile: f64) -> usize {
-        let rank = (quantile * self.count() as f64).ceil() as usize;
-        rank.max(1).min(self.count())
+        let gaps = self.cells.iter().flat_map(Cell::gaps);
+        let gaps = gaps.map(|gap| format!("the recorded history is incomplete: {gap}"));
+        reasons.into_iter().flatten().chain(gaps).collect()
     }
 }
 
@@ -281,33 +210,5 @@ mod tests {
             vec![refused, whole, failed("no leader"), failed("no start")],
             Some("2 of 4 cells failed, the first one: no leader"),
         );
-    }
-
-    /// Goal: percentiles by nearest rank: values that occurred, also of few trials; those that never came are above all.
-    #[test]
-    fn percentiles_of_few() {
-        use Time::{After, Never};
-        let check = |values: &[Option<u64>], quantile, expected: Option<Time>, maximum: bool| {
-            let times = Times::new(values.iter().copied());
-            let found = (times.quantile(quantile), times.is_maximum(quantile));
-            assert_eq!(found, (expected, maximum), "{values:?} at {quantile}");
-        };
-        check(&[], 0.5, None, true);
-        check(&[Some(7)], 0.0, Some(After(7)), true);
-        check(&[Some(7)], 0.99, Some(After(7)), true);
-        check(&[Some(3), Some(1), Some(2)], 0.5, Some(After(2)), false);
-        check(
-            &[Some(4), Some(3), Some(1), Some(2)],
-            0.5,
-            Some(After(2)),
-            false,
-        );
-        check(&[None, Some(1), Some(2)], 0.5, Some(After(2)), false);
-        check(&[None, Some(1), Some(2)], 0.9, Some(Never), true);
-        check(&[None, Some(1), None], 0.5, Some(Never), false);
-        let hundred: Vec<Option<u64>> = (1..=100).map(Some).collect();
-        check(&hundred, 0.99, Some(After(99)), false);
-        check(&hundred[..99], 0.99, Some(After(99)), true);
-        check(&hundred, 1.0, Some(After(100)), true);
     }
 }

@@ -1,553 +1,395 @@
 //! Report and CSV file about failovers.
 
-use super::outcome::{Cell, Failovers, Time, Times, Trial};
-use super::verify::EXAMPLES_MAX;
-use super::{CELLS_MAX, Fault, FollowerPut, History, MOMENTS_MS};
-use crate::experiment::Outcome;
-use crate::report::chart::{Axis, HeatCell, HeatMap, Scale, Strip, StripChart};
-use crate::report::goals::{self, Reached, TimeGoal};
-use crate::report::origin;
-use crate::report::{Block, Chart, Report, Table, Unit, number};
+use std::collections::BTreeSet;
 
-struct Figure {
-    name: &'static str,
-    /// Whether it is in the chart, which has only the most important ones.
-    charted: bool,
-    of: fn(&Trial) -> Option<u64>,
-}
+use clap::ValueEnum as _;
+use serde_json::json;
+
+use super::{CELLS_MAX, Cell, EXAMPLES_MAX, Failovers, Fault, FollowerPut, MOMENTS_MS, Trial};
+use crate::cluster::Settings;
+use crate::report::chart::{Axis, HeatCell, HeatMap, Scale, Strip, StripChart};
+use crate::report::number::{time, whole};
+use crate::report::{Block, Chart, Columns, Facts, Report, Table, Unit, csv};
+use crate::result::sum;
+
+const METHOD: &str = "Every endpoint gets a put and a linearizable read at a fixed interval, without waiting for earlier \
+    responses. So a gap is that of the cluster, up to one interval, and not the timeout of a client. Times begin right \
+    after the fault, and end with the first acknowledgement of a request that was sent after it. The longest gap ends with \
+    any acknowledged put, and is the figure for a planned stop. A lost put was acknowledged, and is missing or changed \
+    afterwards. A stale result contradicts a response from before its request.";
+const HISTORY: &str = "History: a mixed load ran beside all trials. Its operations and those of the trials were checked \
+    together, as the whole history of the store. A violation is a response that no linearizable store can give, such as \
+    a read that lacks an acknowledged write.";
+const FOLLOWER_PUTS: &str = "Time from a put to its response. After an error a put may or may not have taken effect. An \
+    unanswered put had no response within 15 s, and counts as slower than all others.";
+
+/// Time of a trial: its name, whether it is in the chart, and its value; `None` if it was never reached.
+type Figure = (&'static str, bool, fn(&Trial) -> Option<u64>);
 
 /// Reported times, the most important first.
 const FIGURES: [Figure; 5] = [
-    Figure {
-        name: "first put",
-        charted: true,
-        of: |trial| trial.first_put_ns,
-    },
-    Figure {
-        name: "first linearizable read",
-        charted: false,
-        of: |trial| trial.first_read_ns,
-    },
-    Figure {
-        name: "all other endpoints",
-        charted: false,
-        of: |trial| trial.all_endpoints_ns,
-    },
-    Figure {
-        name: "longest gap",
-        charted: true,
-        of: |trial| trial.longest_gap_ns,
-    },
-    Figure {
-        name: "whole again after healing",
-        charted: false,
-        of: |trial| Some(trial.heal_ns),
-    },
+    ("first put", true, |trial| trial.first_put_ns),
+    ("first linearizable read", false, |trial| {
+        trial.first_read_ns
+    }),
+    ("all other endpoints", false, |trial| trial.all_endpoints_ns),
+    ("longest gap", true, |trial| trial.longest_gap_ns),
+    ("rejoin after the fault", false, |trial| Some(trial.heal_ns)),
 ];
 
-/// Faults in the order of the report.
-const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Stop, Fault::Isolate, Fault::Terminate];
-
-/// Creates the report of trials, or of a sweep if there is more than one cell.
-pub fn report(outcome: &Outcome<Failovers>) -> Report {
-    let mut report = about(outcome);
-    match &outcome.found.cells[..] {
-        [cell] => trials(&mut report, cell, outcome),
-        cells => grid(&mut report, cells, outcome.found.recovery_max_ns),
-    }
-    report
+/// Adds the sections of trials, or of a sweep if there is more than one cell.
+pub(super) fn show(found: &Failovers, report: &mut Report) {
+    report.push("Summary", summary(found));
+    let percentiles = Block::Text(format!(
+        "Percentiles are values that occurred. \"= max\" means too few trials to tell one from the maximum. \
+         \"never\" means not within the trial, for puts within {}; it ranks above all times.",
+        time(found.recovery_max_ns)
+    ));
+    let [cell] = &found.cells[..] else {
+        let blocks = [vec![percentiles], grid(found)].concat();
+        return report.push("Heartbeat interval and election timeout", blocks);
+    };
+    report.push(
+        "Failover",
+        [vec![percentiles], times_by_fault(cell)].concat(),
+    );
+    report.push(
+        "Puts through the followers of a killed leader",
+        follower_puts(cell),
+    );
+    let trials = Table::of(&cell.trials)
+        .name("trial", |trial| trial.number.to_string())
+        .name("fault", fault_of)
+        .name("victim", |trial| {
+            format!("member {}, {}", trial.member + 1, trial.role())
+        })
+        .name("terms", |trial| {
+            format!("{} -> {}", trial.term_before, trial.term_after)
+        })
+        .time("first put", |trial| trial.first_put_ns)
+        .time("first read", |trial| trial.first_read_ns)
+        .time("all others", |trial| trial.all_endpoints_ns)
+        .time("longest gap", |trial| trial.longest_gap_ns)
+        .count("puts", |trial| trial.acknowledged)
+        .count("unanswered", |trial| trial.unanswered)
+        .count("lost", |trial| trial.lost)
+        .count("stale", |trial| trial.stale);
+    report.push("Trials", vec![trials.block()]);
 }
 
 /// Formats one row for each trial.
-pub fn csv(found: &Failovers) -> String {
-    let mut text = "heartbeat_ms,election_ms,trial,fault,member,led,term_before,term_after,first_put_ns,first_read_ns,\
-                    all_endpoints_ns,longest_gap_ns,heal_ns,acknowledged,unanswered,took_effect,reads,lost,stale,change\n"
-        .to_owned();
-    let optional = |value: Option<u64>| value.map_or_else(String::new, |value| value.to_string());
-    for cell in &found.cells {
-        for trial in &cell.trials {
-            let row = [
-                optional(cell.settings.map(|settings| settings.heartbeat_ms)),
-                optional(cell.settings.map(|settings| settings.election_ms)),
-                trial.number.to_string(),
-                trial.fault.name().to_owned(),
-                trial.member.to_string(),
-                trial.led.to_string(),
-                trial.term_before.to_string(),
-                trial.term_after.to_string(),
-                optional(trial.first_put_ns),
-                optional(trial.first_read_ns),
-                optional(trial.all_endpoints_ns),
-                optional(trial.longest_gap_ns),
-                trial.heal_ns.to_string(),
-                trial.acknowledged.to_string(),
-                trial.unanswered.to_string(),
-                trial.took_effect.to_string(),
-                trial.reads.to_string(),
-                trial.lost.to_string(),
-                trial.stale.to_string(),
-                trial
-                    .change
-                    .map_or_else(String::new, |change| change.name().to_owned()),
-            ];
-            text.push_str(&row.join(","));
-            text.push('\n');
-        }
-    }
-    text
-}
-
-fn about(outcome: &Outcome<Failovers>) -> Report {
-    let cells = &outcome.found.cells;
-    let mut warnings = Vec::new();
-    let all = || cells.iter().flat_map(|cell| &cell.trials);
-    let stuck = all().filter(|trial| trial.first_put_ns.is_none()).count();
-    if stuck > 0 {
-        warnings.push(format!(
-            "in {stuck} trials no put was acknowledged in time; their times count as longer than all others"
-        ));
-    }
-    let half: usize = cells.iter().map(Cell::half_recovered).sum();
-    if half > 0 {
-        warnings.push(format!(
-            "in {half} trials not every endpoint but that of the hurt member acknowledged a put in time"
-        ));
-    }
-    let history = cells.iter().find_map(|cell| cell.history.as_ref());
-    let gaps = cells.iter().flat_map(Cell::gaps);
-    warnings.extend(gaps.map(|gap| format!("the recorded history is not enough: {gap}")));
-    let of_history = history.iter().flat_map(|history| &history.examples);
-    let of_trials = all().flat_map(|trial| &trial.examples).take(EXAMPLES_MAX);
-    warnings.extend(of_trials.chain(of_history).cloned());
-    let fact = |name: &str, value: String| (name.to_owned(), value);
-    let sum = |of: fn(&Trial) -> u64| number::whole(all().map(of).sum());
-    let mut facts = vec![
-        fact("trials", all().count().to_string()),
-        fact("faults", faults(all())),
-        fact("acknowledged puts", sum(|trial| trial.acknowledged)),
-        fact("of them lost", sum(|trial| trial.lost)),
-        fact("answered reads", sum(|trial| trial.reads)),
-        fact("stale results", sum(|trial| trial.stale)),
-        fact("unanswered puts", sum(|trial| trial.unanswered)),
-        fact("of them in effect", sum(|trial| trial.took_effect)),
-    ];
-    facts.extend(history.into_iter().flat_map(history_facts));
-    let mut texts = vec![Block::Text(
-        "Every endpoint gets a put and a linearizable read at a fixed interval, whether earlier ones are answered or not, \
-         so that a gap is the cluster's and not a client's, up to one interval. Times begin right after the fault and end \
-         with the first acknowledgement of what was sent after it; the longest gap ends with any acknowledged put, and \
-         is the figure of a planned stop. Lost: acknowledged and afterwards not there as \
-         acknowledged. Stale: an answer older than what was acknowledged before it was asked for."
-            .to_owned(),
-    )];
-    if history.is_some() {
-        texts.push(Block::Text(
-            "History: a mixed load beside all trials wrote down every operation, and so did the trials with their puts and what \
-             they read back; the checker judged them together as the whole history of the store. A violation is an answer that \
-             no linearizable store can have given, an acknowledged write that is gone among them."
-                .to_owned(),
-        ));
-    }
-    origin::begin(outcome, warnings, facts, texts)
-}
-
-/// Describes the number of faults by kind, of leaders and of followers.
-fn faults<'a>(trials: impl Iterator<Item = &'a Trial> + Clone) -> String {
-    let count = |fault: Fault, led: bool| {
-        let alike = |trial: &&Trial| (trial.fault, trial.led) == (fault, led);
-        trials.clone().filter(alike).count()
-    };
-    let words = FAULTS.into_iter().filter_map(|fault| {
-        let name = fault.name();
-        match (count(fault, true), count(fault, false)) {
-            (0, 0) => None,
-            (leaders, 0) => Some(format!("{name} {leaders} (leaders)")),
-            (0, followers) => Some(format!("{name} {followers} (followers)")),
-            (leaders, followers) => Some(format!(
-                "{name} {} ({leaders} leaders, {followers} followers)",
-                leaders + followers
-            )),
-        }
+pub(super) fn csv(found: &Failovers) -> String {
+    let columns = "heartbeat_ms,election_ms,trial,fault,member,led,term_before,term_after,first_put_ns,first_read_ns,\
+                   all_endpoints_ns,longest_gap_ns,heal_ns,acknowledged,unanswered,took_effect,reads,lost,stale,change";
+    let rows = found.cells.iter().flat_map(|cell| {
+        cell.trials.iter().map(|trial| {
+            let mut row = json!(trial);
+            row["trial"] = json!(trial.number);
+            row["heartbeat_ms"] = json!(cell.settings.map(|both| both.heartbeat_ms));
+            row["election_ms"] = json!(cell.settings.map(|both| both.election_ms));
+            row
+        })
     });
-    words.collect::<Vec<_>>().join(", ")
+    csv::of_objects(columns, rows)
 }
 
-fn history_facts(history: &History) -> [(String, String); 7] {
-    let fact = |name: &str, value: u64| (name.to_owned(), number::whole(value));
-    [
-        fact("history: operations checked", history.operations),
-        fact("history: acknowledged writes", history.writes),
-        fact("history: violations", history.violations),
-        fact("history: wrong answers while it ran", history.wrong_answers),
-        (
-            "history: unanswered writes".to_owned(),
-            format!(
-                "{}, {} of them found in effect",
-                number::whole(history.unanswered),
-                number::whole(history.settled)
-            ),
-        ),
-        fact(
-            "history: revisions of one of several unanswered writes",
-            history.unsettled_revisions,
-        ),
-        fact("history: judgements left open by these", history.unjudged),
-    ]
-}
-
-fn trials(report: &mut Report, cell: &Cell, outcome: &Outcome<Failovers>) {
-    let mut blocks = Vec::new();
-    if let Some(why) = &cell.failed {
-        blocks.push(Block::Warning(why.clone()));
-    }
-    let mut table = Table::new(
-        &["fault", "time to"],
-        &["trials", "never", "min", "p50", "p90", "p99", "max"],
-    );
-    let mut strips = Vec::new();
-    let kinds = FAULTS
-        .into_iter()
-        .flat_map(|fault| [(fault, true), (fault, false)]);
-    for (fault, led) in kinds {
-        let of_fault = Cell {
-            trials: cell
-                .trials
-                .iter()
-                .filter(|trial| (trial.fault, trial.led) == (fault, led))
-                .cloned()
-                .collect(),
-            ..Cell::default()
-        };
-        let named = match led {
-            true => fault.name().to_owned(),
-            false => format!("{}, follower", fault.name()),
-        };
-        for Figure { name, charted, of } in FIGURES {
-            let times = of_fault.times(of);
-            if times.count() == 0 {
-                continue;
-            }
-            table.push(vec![
-                named.clone().into(),
-                name.into(),
-                times.count().to_string().into(),
-                times.never().to_string().into(),
-                at(&times, 0.0).into(),
-                at(&times, 0.5).into(),
-                high(&times, 0.9).into(),
-                high(&times, 0.99).into(),
-                at(&times, 1.0).into(),
-            ]);
-            if charted {
-                let never = match times.never() {
-                    0 => String::new(),
-                    count => format!(", {count} never"),
-                };
-                strips.push(Strip {
-                    name: format!("{named}: {name}{never}"),
-                    values: times.came_ns().iter().map(|ns| *ns as f64).collect(),
-                });
-            }
-        }
-    }
-    blocks.push(Block::Text(percentiles(outcome.found.recovery_max_ns)));
-    blocks.push(Block::Table(table));
-    blocks.push(Block::Chart(Chart::Strips(StripChart {
-        title: "Each trial".to_owned(),
-        axis: Axis::new("time", Unit::Nanoseconds, Scale::Log),
-        strips,
-    })));
-    report.push("Failover", blocks);
-    let program = &outcome.origin.target.program;
-    report.push("Goals", goals::reached(program, judged(cell)));
-    if cell
-        .trials
-        .iter()
-        .any(|trial| !trial.follower_puts.is_empty())
-    {
-        report.push(
-            "Puts through the followers of a killed leader",
-            follower_puts(cell),
-        );
-    }
-    report.push("Trials", vec![Block::Table(each_trial(cell))]);
-}
-
-/// Response times of the puts at each moment, and of all.
-fn follower_puts(cell: &Cell) -> Vec<Block> {
-    let mut table = Table::new(
-        &["sent after the kill"],
-        &[
-            "puts",
-            "acknowledged",
-            "errors",
-            "unanswered",
-            "p50",
-            "p90",
-            "p99",
-            "slowest",
-        ],
-    );
-    let all: Vec<&FollowerPut> = cell
-        .trials
-        .iter()
-        .flat_map(|trial| &trial.follower_puts)
-        .collect();
-    let mut row = |name: String, puts: Vec<&FollowerPut>| {
-        let times = Times::new(puts.iter().map(|put| put.answer_ns));
-        let acknowledged = puts.iter().filter(|put| put.acknowledged).count();
-        let errors = times.came_ns().len() - acknowledged;
-        table.push(vec![
-            name.into(),
-            times.count().to_string().into(),
-            acknowledged.to_string().into(),
-            errors.to_string().into(),
-            times.never().to_string().into(),
-            at(&times, 0.5).into(),
-            high(&times, 0.9).into(),
-            high(&times, 0.99).into(),
-            at(&times, 1.0).into(),
-        ]);
-    };
-    for after_ms in MOMENTS_MS {
-        let sent = all.iter().copied().filter(|put| put.after_ms == after_ms);
-        row(format!("{after_ms} ms"), sent.collect());
-    }
-    row("all".to_owned(), all.clone());
-    let text = "From the sending of a put to its answer. After an error a put may have taken effect or not; an unanswered one \
-                had none within 15 s, and counts as slower than all others.";
-    vec![Block::Text(text.to_owned()), Block::Table(table)]
-}
-
-/// Judges the figures that have a goal.
-fn judged(cell: &Cell) -> Vec<Reached> {
-    let of = |faults: &[Fault], of: fn(&Trial) -> Option<u64>| {
-        let leaders = cell.trials.iter().filter(|trial| trial.led);
-        Times::new(
-            leaders
-                .filter(|trial| faults.contains(&trial.fault))
-                .map(of),
-        )
-    };
-    let killed = of(&[Fault::Kill], |trial| trial.first_put_ns);
-    let quick = cell.settings.is_some_and(|settings| {
-        (settings.heartbeat_ms, settings.election_ms) == goals::SILENT_FAULT_SETTINGS_MS
-    });
-    let silent: &[Fault] = if quick {
-        &[Fault::Stop, Fault::Isolate]
-    } else {
-        &[]
-    };
-    let silent = of(silent, |trial| trial.first_put_ns);
-    let planned = of(&[Fault::Terminate], |trial| trial.longest_gap_ns);
-    let slowest = cell.trials.iter().filter_map(Trial::slowest_follower_put);
-    let slowest = Times::new(slowest);
-    let figures = [
-        (&goals::KILLED_P50, &killed, 0.5),
-        (&goals::KILLED_P99, &killed, 0.99),
-        (&goals::SILENT_FAULT, &silent, 0.99),
-        (&goals::PLANNED_STOP, &planned, 0.99),
-        (&goals::FOLLOWER_PUT, &slowest, 0.99),
-    ];
-    let judge = |(goal, times, quantile): (&TimeGoal, &Times, f64)| {
-        Some(goal.judge(match times.quantile(quantile)? {
-            Time::After(ns) => Some(ns),
-            Time::Never => None,
-        }))
-    };
-    figures.into_iter().filter_map(judge).collect()
-}
-
-fn each_trial(cell: &Cell) -> Table {
-    let mut table = Table::new(
-        &["trial", "fault", "hurt", "terms"],
-        &[
-            "first put",
-            "first read",
-            "all others",
-            "longest gap",
-            "puts",
-            "unanswered",
-            "lost",
-            "stale",
-        ],
-    );
-    for trial in &cell.trials {
-        let fault = match trial.change {
-            Some(change) => format!("{}, {}", trial.fault.name(), change.name()),
-            None => trial.fault.name().to_owned(),
-        };
-        table.push(vec![
-            trial.number.to_string().into(),
-            fault.into(),
-            format!("member {}, {}", trial.member + 1, trial.role()).into(),
-            format!("{} -> {}", trial.term_before, trial.term_after).into(),
-            time(trial.first_put_ns).into(),
-            time(trial.first_read_ns).into(),
-            time(trial.all_endpoints_ns).into(),
-            time(trial.longest_gap_ns).into(),
-            number::whole(trial.acknowledged).into(),
-            number::whole(trial.unanswered).into(),
-            trial.lost.to_string().into(),
-            trial.stale.to_string().into(),
-        ]);
-    }
-    table
-}
-
-fn percentiles(recovery_max_ns: u64) -> String {
+/// Formats the line of progress after a trial.
+pub(super) fn progress(trial: &Trial, trials: u32) -> String {
+    let Trial {
+        number,
+        term_before,
+        term_after,
+        acknowledged,
+        unanswered,
+        lost,
+        stale,
+        ..
+    } = trial;
+    let shown = |ns: Option<u64>| ns.map_or("never".to_owned(), time);
+    let [put, read, all, gap, _] = FIGURES.map(|(.., of)| shown(of(trial)));
+    let follower = trial.slowest_follower_put().map(shown);
+    let follower = follower.map(|slowest| format!(", slowest put through a follower {slowest}"));
+    let (fault, member, role) = (fault_of(trial), trial.member + 1, trial.role());
     format!(
-        "Percentiles are values that occurred, over all trials; with so few trials that one is the maximum, it says so. \
-         Never: not within the trial, for puts {}; such a trial is above all others.",
-        time(Some(recovery_max_ns))
+        "trial {number} of {trials}, {fault} member {member} ({role}): put {put}, read {read}, all endpoints {all}, \
+         longest gap {gap}{}, term {term_before} -> {term_after}, {acknowledged} puts, {unanswered} unanswered, \
+         {lost} lost, {stale} stale",
+        follower.unwrap_or_default()
     )
 }
 
-/// Formats a quantile.
-fn at(times: &Times, quantile: f64) -> String {
-    match times.quantile(quantile) {
-        None => time(None),
-        Some(Time::After(ns)) => time(Some(ns)),
-        Some(Time::Never) => "never".to_owned(),
+fn fault_of(trial: &Trial) -> String {
+    match trial.change {
+        Some(change) => format!("{}, {}", trial.fault.name(), change.name()),
+        None => trial.fault.name().to_owned(),
     }
 }
 
-/// Formats a high quantile; says so if it is only the maximum.
-fn high(times: &Times, quantile: f64) -> String {
-    match times.count() > 0 && times.is_maximum(quantile) {
-        true => "= max".to_owned(),
-        false => at(times, quantile),
+/// Violations, totals, and the method.
+fn summary(found: &Failovers) -> Vec<Block> {
+    let history = found.cells.iter().find_map(|cell| cell.history.as_ref());
+    let of_trials = found.trials().flat_map(|trial| &trial.examples);
+    let examples = of_trials
+        .take(EXAMPLES_MAX)
+        .chain(history.iter().flat_map(|history| &history.examples));
+    let lines = examples.flat_map(|example| example.lines());
+    let mut blocks: Vec<Block> = lines.map(|line| Block::Warning(line.to_owned())).collect();
+    let total = |of: fn(&Trial) -> u64| whole(sum(found.trials().map(of)));
+    let faults = by_fault(found.trials()).map(|(name, trials)| format!("{name}: {}", trials.len()));
+    let mut facts = Facts::default();
+    facts.add("trials", total(|_| 1));
+    facts.add("faults", faults.collect::<Vec<_>>().join("; "));
+    facts.add("acknowledged puts", total(|trial| trial.acknowledged));
+    facts.add("of them lost", total(|trial| trial.lost));
+    facts.add("answered reads", total(|trial| trial.reads));
+    facts.add("stale results", total(|trial| trial.stale));
+    facts.add("unanswered puts", total(|trial| trial.unanswered));
+    facts.add("of them in effect", total(|trial| trial.took_effect));
+    if let Some(history) = history {
+        let mut add = |name, count| facts.add(&format!("history: {name}"), whole(count));
+        add("operations checked", history.operations);
+        add("acknowledged writes", history.writes);
+        add("violations", history.violations);
+        add("wrong responses during the load", history.wrong_answers);
+        add("unanswered writes", history.unanswered);
+        add("of them in effect", history.settled);
+        add(
+            "revisions of an unknown writer",
+            history.unsettled_revisions,
+        );
+        add("checks skipped because of these", history.unjudged);
     }
+    blocks.extend([Block::Facts(facts), Block::Text(METHOD.to_owned())]);
+    blocks.extend(history.map(|_| Block::Text(HISTORY.to_owned())));
+    blocks
 }
 
-fn grid(report: &mut Report, cells: &[Cell], recovery_max_ns: u64) {
-    let mut table = Table::new(
-        &["heartbeat", "election timeout"],
-        &[
-            "trials",
-            "never",
-            "first put p50",
-            "p99",
-            "max",
-            "needless elections, quiet",
-            "loaded",
-            "lost or stale",
-        ],
-    );
-    let mut blocks = Vec::new();
-    for cell in cells.iter().take(CELLS_MAX) {
-        let Some(settings) = cell.settings else {
-            continue;
-        };
-        let times = cell.times(|trial| trial.first_put_ns);
-        let count = |elections: Option<u64>| {
-            elections.map_or_else(|| "-".to_owned(), |count| count.to_string())
-        };
-        table.push(vec![
-            format!("{} ms", settings.heartbeat_ms).into(),
-            format!("{} ms", settings.election_ms).into(),
-            times.count().to_string().into(),
-            times.never().to_string().into(),
-            at(&times, 0.5).into(),
-            high(&times, 0.99).into(),
-            at(&times, 1.0).into(),
-            count(cell.elections_quiet).into(),
-            count(cell.elections_loaded).into(),
-            cell.violations().to_string().into(),
-        ]);
+/// Groups trials by their fault, and by the role of the victim.
+fn by_fault<'a>(
+    trials: impl Iterator<Item = &'a Trial> + Clone,
+) -> impl Iterator<Item = (String, Vec<&'a Trial>)> {
+    let faults = Fault::value_variants().iter();
+    let kinds = faults.flat_map(|fault| [(*fault, true), (*fault, false)]);
+    kinds.filter_map(move |(fault, led)| {
+        let alike = |trial: &&Trial| (trial.fault, trial.led) == (fault, led);
+        let alike: Vec<&Trial> = trials.clone().filter(alike).collect();
+        let role = if led { "" } else { ", follower" };
+        (!alike.is_empty()).then(|| (format!("{}{role}", fault.name()), alike))
+    })
+}
+
+fn times_by_fault(cell: &Cell) -> Vec<Block> {
+    let (mut rows, mut strips) = (Vec::new(), Vec::new());
+    for (fault, trials) in by_fault(cell.trials.iter()) {
+        for (name, charted, of) in FIGURES {
+            let times = Times::new(trials.iter().copied().map(of));
+            let never = match times.never {
+                0 => String::new(),
+                count => format!(", {count} never"),
+            };
+            strips.extend(charted.then(|| Strip {
+                name: format!("{fault}: {name}{never}"),
+                values: times.reached_ns.iter().map(|ns| *ns as f64).collect(),
+            }));
+            rows.push(((fault.clone(), name), times));
+        }
+    }
+    let table = Table::of(&rows)
+        .name("fault", |((fault, _), _)| fault.as_str())
+        .name("time to", |((_, name), _)| *name)
+        .count("trials", |(_, times)| times.count())
+        .count("never", |(_, times)| times.never)
+        .number("min", |(_, times)| times.at(0.0));
+    let chart = StripChart {
+        title: "Each trial".to_owned(),
+        axis: Axis::new("time", Unit::Nanoseconds, Scale::Log),
+        strips,
+    };
+    vec![quantiles(table).block(), Block::Chart(Chart::Strips(chart))]
+}
+
+/// Response times of the puts at each moment, and of all; empty without such puts.
+fn follower_puts(cell: &Cell) -> Vec<Block> {
+    let all = cell.trials.iter().flat_map(|trial| &trial.follower_puts);
+    if all.clone().next().is_none() {
+        return Vec::new();
+    }
+    let row = |moment: Option<u64>| {
+        let then = |put: &&FollowerPut| moment.is_none_or(|ms| ms == put.after_ms);
+        let puts = all.clone().filter(then);
+        let name = moment.map_or("all".to_owned(), |ms| format!("{ms} ms"));
+        let acknowledged = puts.clone().filter(|put| put.acknowledged).count() as u64;
+        (
+            (name, acknowledged),
+            Times::new(puts.map(|put| put.answer_ns)),
+        )
+    };
+    let moments = MOMENTS_MS.into_iter().map(Some).chain([None]);
+    let rows: Vec<_> = moments.map(row).collect();
+    let table = Table::of(&rows)
+        .name("sent after the kill", |((name, _), _)| name.as_str())
+        .count("puts", |(_, times)| times.count())
+        .count("acknowledged", |((_, acknowledged), _)| *acknowledged)
+        .count("errors", |((_, good), times)| {
+            times.count().checked_sub(times.never + good)
+        })
+        .count("unanswered", |(_, times)| times.never);
+    vec![
+        Block::Text(FOLLOWER_PUTS.to_owned()),
+        quantiles(table).block(),
+    ]
+}
+
+/// Table and charts of the time to the first put, for each pair of settings.
+fn grid(found: &Failovers) -> Vec<Block> {
+    let rows = found.cells.iter().take(CELLS_MAX).filter_map(|cell| {
+        let times = Times::new(cell.trials.iter().map(|trial| trial.first_put_ns));
+        Some(((cell.settings?, cell), times))
+    });
+    let rows: Vec<_> = rows.collect();
+    let table = Table::of(&rows)
+        .name("heartbeat", |((both, _), _)| {
+            format!("{} ms", both.heartbeat_ms)
+        })
+        .name("election timeout", |((both, _), _)| {
+            format!("{} ms", both.election_ms)
+        })
+        .count("trials", |(_, times)| times.count())
+        .count("never", |(_, times)| times.never);
+    let table = quantiles(table)
+        .count("spurious elections, quiet", |((_, cell), _)| {
+            cell.elections_quiet
+        })
+        .count("loaded", |((_, cell), _)| cell.elections_loaded)
+        .count("lost or stale", |((_, cell), _)| cell.violations());
+    let text = Block::Text("Times are those to the first put.".to_owned());
+    let mut blocks = vec![text, table.block()];
+    for ((both, cell), _) in &rows {
         let named = format!(
             "heartbeat {} ms, election timeout {} ms",
-            settings.heartbeat_ms, settings.election_ms
+            both.heartbeat_ms, both.election_ms
         );
-        if let Some(why) = &cell.refused {
-            blocks.push(Block::Text(format!("{named}: {why}")));
-        }
-        if let Some(why) = &cell.failed {
-            blocks.push(Block::Warning(format!("{named} failed: {why}")));
-        }
+        let (refused, failed) = (cell.refused.iter(), cell.failed.iter());
+        blocks.extend(refused.map(|why| Block::Text(format!("{named}: {why}"))));
+        blocks.extend(failed.map(|why| Block::Warning(format!("{named} failed: {why}"))));
     }
-    blocks.insert(0, Block::Text(percentiles(recovery_max_ns)));
-    blocks.insert(1, Block::Table(table));
-    let few = cells
-        .iter()
-        .all(|cell| cell.times(|trial| trial.first_put_ns).is_maximum(0.99));
+    let few = rows.iter().all(|(_, times)| times.is_maximum(0.99));
     let highest = if few { ("maximum", 1.0) } else { ("p99", 0.99) };
-    for (name, quantile) in [("p50", 0.5), highest] {
-        let map = heat(cells, name, quantile, recovery_max_ns);
+    for quantile in [("p50", 0.5), highest] {
+        let map = heat(&rows, quantile, found.recovery_max_ns);
         blocks.push(Block::Chart(Chart::Heat(map)));
     }
-    report.push("Heartbeat interval and election timeout", blocks);
+    blocks
 }
 
-/// Chart of the time to the first put over both settings; at least `recovery_max_ns` if it was never reached. The
-/// second line of a cell has the elections without a cause.
-fn heat(cells: &[Cell], name: &str, quantile: f64, recovery_max_ns: u64) -> HeatMap {
-    let settings: Vec<_> = cells.iter().filter_map(|cell| cell.settings).collect();
-    let sorted = |mut values: Vec<u64>| {
-        values.sort_unstable();
-        values.dedup();
-        values
-    };
-    let heartbeats = sorted(
-        settings
-            .iter()
-            .map(|settings| settings.heartbeat_ms)
-            .collect(),
-    );
-    let elections = sorted(
-        settings
-            .iter()
-            .map(|settings| settings.election_ms)
-            .collect(),
-    );
-    let cell_of = |heartbeat_ms: u64, election_ms: u64| {
-        let cell = cells.iter().find(|cell| {
-            cell.settings.is_some_and(|found| {
-                (found.heartbeat_ms, found.election_ms) == (heartbeat_ms, election_ms)
-            })
-        })?;
-        let times = cell.times(|trial| trial.first_put_ns);
-        let (ns, never) = match times.quantile(quantile)? {
-            Time::After(ns) => (ns, None),
-            Time::Never => (recovery_max_ns, Some("never".to_owned())),
+/// Chart of the time to the first put over both settings; `recovery_max_ns` if it was never reached. The second line of
+/// a cell has the spurious elections.
+fn heat(
+    rows: &[((Settings, &Cell), Times)],
+    (name, quantile): (&str, f64),
+    recovery_max_ns: u64,
+) -> HeatMap {
+    let settings = rows.iter().map(|((both, _), _)| both);
+    let heartbeats: BTreeSet<u64> = settings.clone().map(|both| both.heartbeat_ms).collect();
+    let elections: BTreeSet<u64> = settings.map(|both| both.election_ms).collect();
+    let cell_of = |heartbeat_ms, election_ms| {
+        let wanted = Settings {
+            heartbeat_ms,
+            election_ms,
         };
-        let needless = cell.elections_quiet.zip(cell.elections_loaded);
-        let needless = needless.map(|(quiet, loaded)| format!("{quiet} + {loaded} needless"));
-        let notes: Vec<String> = never.into_iter().chain(needless).collect();
+        let ((_, cell), times) = rows.iter().find(|((both, _), _)| *both == wanted)?;
+        let ns = times.quantile(quantile)?;
+        let never = ns.is_none().then(|| "never".to_owned());
+        let spurious = cell.elections_quiet.zip(cell.elections_loaded);
+        let spurious = spurious.map(|(quiet, loaded)| format!("{quiet} + {loaded} spurious"));
+        let notes: Vec<String> = never.into_iter().chain(spurious).collect();
         Some(HeatCell {
-            value: ns as f64,
+            value: ns.unwrap_or(recovery_max_ns) as f64,
             note: notes.join(", "),
         })
     };
-    let milliseconds = |values: &[u64]| values.iter().map(|value| format!("{value} ms")).collect();
+    let names = |values: &BTreeSet<u64>| values.iter().map(|ms| format!("{ms} ms")).collect();
+    let row = |election: &u64| {
+        heartbeats
+            .iter()
+            .map(|ms| cell_of(*ms, *election))
+            .collect()
+    };
     HeatMap {
         title: format!(
-            "Time to the first put, {name}; needless elections without load + under load"
+            "Time to the first put, {name}; spurious elections without load + under load"
         ),
-        x: ("heartbeat interval".to_owned(), milliseconds(&heartbeats)),
-        y: ("election timeout".to_owned(), milliseconds(&elections)),
+        x: ("heartbeat interval".to_owned(), names(&heartbeats)),
+        y: ("election timeout".to_owned(), names(&elections)),
         unit: Unit::Nanoseconds,
-        cells: elections
-            .iter()
-            .map(|election| {
-                heartbeats
-                    .iter()
-                    .map(|heartbeat| cell_of(*heartbeat, *election))
-                    .collect()
-            })
-            .collect(),
+        cells: elections.iter().map(row).collect(),
     }
 }
 
-fn time(ns: Option<u64>) -> String {
-    ns.map_or_else(|| "-".to_owned(), |ns| Unit::Nanoseconds.format(ns as f64))
+/// Adds the columns of the percentiles.
+fn quantiles<T>(table: Columns<'_, (T, Times)>) -> Columns<'_, (T, Times)> {
+    let high = |times: &Times, quantile| match times.count() > 0 && times.is_maximum(quantile) {
+        true => "= max".to_owned(),
+        false => times.at(quantile),
+    };
+    table
+        .number("p50", |(_, times)| times.at(0.5))
+        .number("p90", |(_, times)| high(times, 0.9))
+        .number("p99", |(_, times)| high(times, 0.99))
+        .number("max", |(_, times)| times.at(1.0))
+}
+
+/// Times of several trials. A trial that never got there counts as longer than all others. Without it, a cluster that
+/// sometimes never recovers would look faster than one that always does.
+struct Times {
+    /// Reached times, ascending.
+    reached_ns: Vec<u64>,
+    /// Number of trials that never got there.
+    never: u64,
+}
+
+impl Times {
+    fn new(trials: impl Iterator<Item = Option<u64>> + Clone) -> Times {
+        let never = trials.clone().filter(Option::is_none).count() as u64;
+        let mut reached_ns: Vec<u64> = trials.flatten().collect();
+        reached_ns.sort_unstable();
+        Times { reached_ns, never }
+    }
+
+    fn count(&self) -> u64 {
+        self.reached_ns.len() as u64 + self.never
+    }
+
+    /// Returns the smallest time that at least the share `quantile` of all trials do not exceed; `Some(None)` if it was
+    /// never reached, `None` without trials.
+    fn quantile(&self, quantile: f64) -> Option<Option<u64>> {
+        let place = self.rank(quantile).checked_sub(1)?;
+        Some(self.reached_ns.get(place as usize).copied())
+    }
+
+    /// Formats a quantile.
+    fn at(&self, quantile: f64) -> String {
+        let shown = |ns: Option<u64>| ns.map_or("never".to_owned(), time);
+        self.quantile(quantile).map_or("-".to_owned(), shown)
+    }
+
+    /// Returns whether this quantile is only the maximum, because there are too few trials.
+    fn is_maximum(&self, quantile: f64) -> bool {
+        self.rank(quantile) == self.count()
+    }
+
+    /// Returns the rank of a quantile, counted from one; zero without trials.
+    fn rank(&self, quantile: f64) -> u64 {
+        let rank = (quantile * self.count() as f64).ceil() as u64;
+        rank.max(1).min(self.count())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Settings;
-    use crate::failover::Change;
+    use crate::experiment::Outcome;
+    use crate::failover::{Change, History};
 
     fn outcome(cells: Vec<Cell>) -> Outcome<Failovers> {
         Outcome {
@@ -584,8 +426,7 @@ mod tests {
         }
     }
 
-    /// Goal: puts through followers are shown for each moment, one without an answer as slower than all, and the goal is
-    /// judged by the slowest put of each trial.
+    /// Goal: puts through followers are shown for each moment, one without an answer as slower than all.
     #[test]
     fn follower_puts_are_shown() {
         let put = |after_ms, answer_ns, acknowledged| FollowerPut {
@@ -600,12 +441,11 @@ mod tests {
             put(5, Some(40_000_000), false),
         ];
         let shown = |trials: &[Trial]| {
-            let mut outcome = outcome(vec![Cell {
+            let outcome = outcome(vec![Cell {
                 trials: trials.to_vec(),
                 ..Cell::default()
             }]);
-            outcome.origin.target.program = "kontiki".to_owned();
-            let text = report(&outcome).to_text();
+            let text = outcome.report().to_text();
             let lines = text
                 .lines()
                 .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
@@ -619,17 +459,9 @@ mod tests {
         has(&lines, "5 ms 1 0 1 0 40 ms = max = max 40 ms");
         has(&lines, "20 ms 0 0 0 0 - - - -");
         has(&lines, "all 2 1 1 0 40 ms = max = max 60 ms");
-        has(
-            &lines,
-            "G28 slowest put through a follower of a killed leader, p99 must 60 ms <= 100 ms <= 50 ms <= 20 ms",
-        );
         trials[1].follower_puts = vec![put(0, None, false)];
         let lines = shown(&trials);
         has(&lines, "0 ms 2 1 0 1 60 ms = max = max never");
-        has(
-            &lines,
-            "G28 slowest put through a follower of a killed leader, p99 not met never <= 100 ms <= 50 ms <= 20 ms",
-        );
     }
 
     /// Goal: trials are read back from JSON as they were, and shown in table, page and CSV.
@@ -650,7 +482,7 @@ mod tests {
             outcome.failure().as_deref(),
             Some("1 lost or stale results; 1 trials without an acknowledged put in time")
         );
-        let shown = report(&outcome);
+        let shown = outcome.report();
         let text = shown.to_text();
         // The trial that never recovered is the slowest of the two; with two, high percentiles are the maximum.
         let row = text
@@ -664,7 +496,7 @@ mod tests {
         for expected in [
             "1.50 ms",
             "put 7 is <lost>",
-            "in 1 trials no put",
+            "!! 1 trials without an acknowledged put",
             "2 -> 3",
             "kill, upgrade",
         ] {
@@ -698,9 +530,9 @@ mod tests {
             outcome.failure().as_deref(),
             Some("1 violations in the recorded history")
         );
-        let text = report(&outcome).to_text();
+        let text = outcome.report().to_text();
         for expected in [
-            "kill 2 (1 leaders, 1 followers)",
+            "kill: 1; kill, follower: 1",
             "kill, follower",
             "member 2, follower",
             "1,234,567",
@@ -722,9 +554,9 @@ mod tests {
             history: Some(history),
             ..Cell::default()
         }]);
-        let expected = "the recorded history is not enough: the load ended by itself";
+        let expected = "the recorded history is incomplete: the load ended by itself";
         assert_eq!(outcome.failure().as_deref(), Some(expected));
-        assert!(report(&outcome).to_text().contains(expected));
+        assert!(outcome.report().to_text().contains(expected));
     }
 
     /// Goal: a trial in which one of the others never serves, or serves no more once the old leader is gone, is a failure
@@ -741,8 +573,34 @@ mod tests {
         }]);
         let expected = "1 trials in which not every other endpoint served in time";
         assert_eq!(outcome.failure().as_deref(), Some(expected));
-        let text = report(&outcome).to_text();
-        assert!(text.contains("in 1 trials not every endpoint"), "{text}");
+        let text = outcome.report().to_text();
+        assert!(text.contains(expected), "{text}");
+    }
+
+    /// Goal: percentiles by nearest rank: values that occurred, also of few trials; those that never came are above all.
+    #[test]
+    fn percentiles_of_few() {
+        let check = |values: &[Option<u64>], quantile, expected: &str, maximum: bool| {
+            let times = Times::new(values.iter().copied());
+            assert_eq!(times.at(quantile), expected, "{values:?} at {quantile}");
+            assert_eq!(
+                times.is_maximum(quantile),
+                maximum,
+                "{values:?} at {quantile}"
+            );
+        };
+        check(&[], 0.5, "-", true);
+        check(&[Some(7)], 0.0, "7 ns", true);
+        check(&[Some(7)], 0.99, "7 ns", true);
+        check(&[Some(3), Some(1), Some(2)], 0.5, "2 ns", false);
+        check(&[Some(4), Some(3), Some(1), Some(2)], 0.5, "2 ns", false);
+        check(&[None, Some(1), Some(2)], 0.5, "2 ns", false);
+        check(&[None, Some(1), Some(2)], 0.9, "never", true);
+        check(&[None, Some(1), None], 0.5, "never", false);
+        let hundred: Vec<Option<u64>> = (1..=100).map(Some).collect();
+        check(&hundred, 0.99, "99 ns", false);
+        check(&hundred[..99], 0.99, "99 ns", true);
+        check(&hundred, 1.0, "100 ns", true);
     }
 
     /// Goal: a sweep is a grid with a hole where servers refuse the settings.
@@ -769,7 +627,17 @@ mod tests {
             cell(10, 500, Some(2)),
             cell(100, 500, Some(3)),
         ];
-        let map = heat(&cells, "p50", 0.5, 9);
+        let chart = |cells: &[Cell], from_end: usize| {
+            let blocks = grid(&Failovers {
+                recovery_max_ns: 9,
+                cells: cells.to_vec(),
+            });
+            match &blocks[blocks.len() - from_end] {
+                Block::Chart(Chart::Heat(map)) => map.clone(),
+                other => panic!("{other:?}"),
+            }
+        };
+        let map = chart(&cells, 2);
         let values: Vec<Vec<Option<u64>>> = map
             .cells
             .iter()
@@ -782,13 +650,13 @@ mod tests {
         assert_eq!(values, [[Some(1), None], [Some(2), Some(3)]]);
         let mut stuck = cells.clone();
         stuck[0].trials.push(trial(2, None));
-        let cell = heat(&stuck, "maximum", 1.0, 9).cells[0][0].clone();
+        let cell = chart(&stuck, 1).cells[0][0].clone();
         let cell = cell.expect("measured");
         assert_eq!(
             (cell.value as u64, cell.note.as_str()),
-            (9, "never, 0 + 2 needless")
+            (9, "never, 0 + 2 spurious")
         );
-        let text = report(&outcome(cells)).to_text();
+        let text = outcome(cells).report().to_text();
         assert!(
             text.contains("heartbeat 100 ms, election timeout 100 ms: refused"),
             "{text}"

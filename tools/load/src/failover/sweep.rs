@@ -4,9 +4,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::outcome::Cell;
-use super::trial::{FailoverError, Spec, run_trials, start, start_stream};
-use crate::cluster::{AGREE_TIME_MAX, Cluster, Settings};
+use super::trial::Trials;
+use super::{Cell, Spec};
+use crate::cluster::{Cluster, ClusterOptions, Settings};
+use crate::experiment::check_stop;
+use crate::flags::Failure;
 use crate::output::note;
 
 /// Shortest election timeout in heartbeats. etcd refuses a shorter one.
@@ -14,53 +16,36 @@ const HEARTBEATS_MIN: u64 = 5;
 /// Interval of checks for `stop`.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Times for counting elections before the trials of each cell.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Phases {
-    /// Without load.
-    pub quiet: Duration,
-    /// Under the load of the trials.
-    pub loaded: Duration,
-}
-
-/// Runs the trials of `spec` for every pair of settings, each on a new cluster. A pair that servers refuse, or that
-/// fails, becomes a cell with the reason, and the sweep goes on.
-pub fn sweep(
+/// Runs the trials for every pair of settings, each on a new cluster. A pair that servers refuse, or that fails, becomes
+/// a cell with the reason, and the sweep goes on.
+pub(super) fn sweep(
     spec: &Spec,
-    heartbeats_ms: &[u64],
-    elections_ms: &[u64],
-    phases: Phases,
+    options: &ClusterOptions,
     cells: &mut Vec<Cell>,
     stop: &AtomicBool,
-) -> Result<(), FailoverError> {
-    for election_ms in elections_ms {
-        for heartbeat_ms in heartbeats_ms {
-            let settings = Settings {
-                heartbeat_ms: *heartbeat_ms,
-                election_ms: *election_ms,
-            };
-            let mut cell = Cell {
-                settings: Some(settings),
-                ..Cell::default()
-            };
-            if election_ms / HEARTBEATS_MIN < *heartbeat_ms {
-                cell.refused = Some(format!(
-                    "the election timeout is below {HEARTBEATS_MIN} heartbeats"
-                ));
-                cells.push(cell);
+) -> Result<(), Failure> {
+    let ms = |time: &Duration| time.as_millis() as u64;
+    for election_ms in spec.elections.iter().map(ms) {
+        for heartbeat_ms in spec.heartbeats.iter().map(ms) {
+            let mut options = options.clone();
+            options.settings = Some(Settings {
+                heartbeat_ms,
+                election_ms,
+            });
+            let cell = cells.push_mut(Cell::of(options.settings));
+            if election_ms / HEARTBEATS_MIN < heartbeat_ms {
+                let why = format!("the election timeout is below {HEARTBEATS_MIN} heartbeats");
+                cell.refused = Some(why);
                 continue;
             }
-            if spec.progress {
+            if !spec.setup.quiet {
                 note(format_args!(
                     "heartbeat {heartbeat_ms} ms, election timeout {election_ms} ms"
                 ));
             }
-            let error = run_cell(spec, phases, stop, &mut cell).err();
-            cell.failed = error.as_ref().map(ToString::to_string);
-            cells.push(cell);
-            if stop.load(Ordering::Relaxed) {
-                return Err(FailoverError::Interrupted);
-            }
+            let error = run_cell(spec, &options, stop, cell).err();
+            cell.failed = error.map(|error| error.to_string());
+            check_stop(stop)?;
         }
     }
     Ok(())
@@ -68,37 +53,31 @@ pub fn sweep(
 
 fn run_cell(
     spec: &Spec,
-    phases: Phases,
+    options: &ClusterOptions,
     stop: &AtomicBool,
     cell: &mut Cell,
-) -> Result<(), FailoverError> {
-    let mut spec = spec.clone();
-    spec.cluster.settings = cell.settings;
-    let mut cluster = start(&spec)?;
-    cell.elections_quiet = Some(elections(&cluster, phases.quiet, stop)?);
-    let load = start_stream(&spec, &cluster, "elections")?;
-    let counted = elections(&cluster, phases.loaded, stop);
+) -> Result<(), Failure> {
+    let mut trials = Trials::start(spec, options, stop)?;
+    let quiet = elections(&trials.cluster, spec.quiet_phase, stop)?;
+    cell.elections_quiet = Some(quiet);
+    let load = trials.start_stream("kontiki-load/failover/elections/")?;
+    let loaded = elections(&trials.cluster, spec.loaded_phase, stop)?;
+    cell.elections_loaded = Some(loaded);
     drop(load);
-    cell.elections_loaded = Some(counted?);
-    if spec.progress {
+    if !spec.setup.quiet {
         note(format_args!(
-            "  needless elections: {} in {:?} without load, {} in {:?} under load",
-            cell.elections_quiet.unwrap_or(0),
-            phases.quiet,
-            cell.elections_loaded.unwrap_or(0),
-            phases.loaded
+            "  spurious elections: {quiet} without load, {loaded} under load"
         ));
     }
-    run_trials(&spec, &mut cluster, stop, &mut cell.trials, None)
+    trials.run(&mut cell.trials)
 }
 
 /// Counts the elections within `time`.
-fn elections(cluster: &Cluster, time: Duration, stop: &AtomicBool) -> Result<u64, FailoverError> {
-    let before = cluster.wait_agreed(AGREE_TIME_MAX)?.term();
+fn elections(cluster: &Cluster, time: Duration, stop: &AtomicBool) -> Result<u64, Failure> {
+    let before = cluster.wait_agreed()?.term();
     let begin = Instant::now();
     while begin.elapsed() < time && !stop.load(Ordering::Relaxed) {
         std::thread::sleep(LOOK_INTERVAL.min(time));
     }
-    let after = cluster.wait_agreed(AGREE_TIME_MAX)?.term();
-    Ok(after.saturating_sub(before))
+    Ok(cluster.wait_agreed()?.term().saturating_sub(before))
 }

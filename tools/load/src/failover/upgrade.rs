@@ -5,8 +5,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Program;
-
 /// Number of times that all members but one are upgraded and taken back, before the whole upgrade.
 const RETURNS: usize = 3;
 
@@ -29,35 +27,8 @@ impl Change {
     }
 }
 
-/// Restart of one member with another build.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Replacement<'a> {
-    pub(super) change: Change,
-    pub(super) program: &'a Program,
-}
-
-/// Returns the number of trials of a whole upgrade.
-pub fn upgrade_trials(members: usize) -> u32 {
-    u32::try_from(changes(members).len()).unwrap_or(u32::MAX)
-}
-
-/// Returns all replacements of an upgrade, one for each trial.
-pub(super) fn replacements<'a>(
-    older: &'a Program,
-    newer: &'a Program,
-    members: usize,
-) -> Vec<Replacement<'a>> {
-    let replacement = |change| Replacement {
-        change,
-        program: match change {
-            Change::Upgrade => newer,
-            Change::Downgrade => older,
-        },
-    };
-    changes(members).into_iter().map(replacement).collect()
-}
-
-fn changes(members: usize) -> Vec<Change> {
+/// Returns the replacements of a whole upgrade, one for each trial.
+pub(super) fn changes(members: usize) -> Vec<Change> {
     let there = vec![Change::Upgrade; members - 1];
     let back = vec![Change::Downgrade; members - 1];
     let mut changes = [there, back].concat().repeat(RETURNS);
@@ -84,7 +55,6 @@ mod tests {
             }
             let whole = counts.iter().position(|count| *count == members);
             assert_eq!(whole, Some(counts.len() - 1), "{counts:?}");
-            assert_eq!(upgrade_trials(members) as usize, counts.len());
         }
     }
 }

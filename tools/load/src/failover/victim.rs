@@ -1,13 +1,9 @@
 //! Choice of the failing member.
 
-use serde::{Deserialize, Serialize};
-
 /// Members that may fail.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
-pub enum Victim {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Victim {
     /// The leader.
-    #[default]
     Leader,
     /// A random follower.
     Follower,
@@ -15,16 +11,8 @@ pub enum Victim {
     Any,
 }
 
-/// Choice of a member before the leader is known.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Choice {
-    victim: Victim,
-    /// Uniform in [0, 1).
-    random: f64,
-}
-
 impl Victim {
-    pub fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Victim::Leader => "the leader",
             Victim::Follower => "a follower, at random",
@@ -32,20 +20,14 @@ impl Victim {
         }
     }
 
-    /// Chooses for one trial.
-    pub(super) fn choose(self, random: &mut fastrand::Rng) -> Choice {
-        Choice {
-            victim: self,
-            random: random.f64(),
-        }
-    }
-}
-
-impl Choice {
-    /// Returns the chosen one of `candidates`, if `leader` leads. Any of them is chosen if there is none of the wanted
-    /// kind.
-    pub(super) fn member(self, leader: usize, candidates: &[usize]) -> usize {
-        let is_wanted = |member: &usize| match self.victim {
+    /// Chooses one of `candidates`, if `leader` leads. Any of them is chosen if there is none of the wanted kind.
+    pub(super) fn choose(
+        self,
+        leader: usize,
+        candidates: &[usize],
+        random: &mut fastrand::Rng,
+    ) -> usize {
+        let is_wanted = |member: &usize| match self {
             Victim::Leader => *member == leader,
             Victim::Follower => *member != leader,
             Victim::Any => true,
@@ -55,7 +37,7 @@ impl Choice {
             true => candidates,
             false => &wanted,
         };
-        choices[(self.random * choices.len() as f64) as usize]
+        choices[(random.f64() * choices.len() as f64) as usize]
     }
 }
 
@@ -69,7 +51,7 @@ mod tests {
         let check = |victim: Victim, candidates: &[usize], expected: &[usize]| {
             let mut random = fastrand::Rng::with_seed(1);
             let mut found: Vec<usize> = (0..100)
-                .map(|_| victim.choose(&mut random).member(1, candidates))
+                .map(|_| victim.choose(1, candidates, &mut random))
                 .collect();
             found.sort_unstable();
             found.dedup();

@@ -6,16 +6,17 @@ use std::path::Path;
 
 use kontiki_harness::cpu::CpuTime;
 
-use crate::result::{CpuCost, ServerCost};
+use crate::result::machine::{field, kibibytes};
+use crate::result::{CpuCost, RunResult, ServerCost};
 
-/// Unit of memory sizes in /proc.
-const KIB: u64 = 1024;
-
-/// Watched processes. An ended one keeps its last values.
+/// Watched servers and this process. An ended server keeps its last values.
 #[derive(Debug)]
-pub(crate) struct Watched(Vec<Process>);
+pub(crate) struct Watched {
+    servers: Vec<Process>,
+    generator: Process,
+}
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Process {
     pid: u32,
     name: String,
@@ -28,79 +29,77 @@ struct Process {
 impl Watched {
     /// Reads each process for the first time. A missing one is an error.
     pub(crate) fn new(pids: &[u32]) -> io::Result<Watched> {
-        let process = |pid: &u32| {
-            let cpu = CpuTime::of_process(*pid).map_err(|error| {
-                io::Error::new(
-                    error.kind(),
-                    format!("no server with process id {pid}: {error}"),
-                )
-            })?;
-            Ok(Process {
-                pid: *pid,
-                name: name_of(*pid),
-                begin: cpu,
-                last: cpu,
-                rss_bytes: 0,
-                gone: false,
-            })
-        };
-        Ok(Watched(
-            pids.iter().map(process).collect::<io::Result<_>>()?,
-        ))
+        let servers: Vec<Process> = pids.iter().copied().map(Process::new).collect();
+        if let Some(Process { pid, .. }) = servers.iter().find(|server| server.gone) {
+            return Err(io::Error::other(format!("no server with process id {pid}")));
+        }
+        let generator = Process::new(std::process::id());
+        Ok(Watched { servers, generator })
     }
 
+    /// Begins the measured part.
     pub(crate) fn begin(&mut self) {
-        self.look();
-        for process in &mut self.0 {
-            process.begin = process.last;
-            process.rss_bytes = 0;
+        for process in self.servers.iter_mut().chain([&mut self.generator]) {
+            process.begin();
         }
-        self.look();
     }
 
     /// Reads the current values. Called about once a second, to find the highest memory.
     pub(crate) fn look(&mut self) {
-        for process in &mut self.0 {
-            match CpuTime::of_process(process.pid) {
-                Ok(cpu) => process.last = cpu,
-                Err(_) => process.gone = true,
+        self.servers.iter_mut().for_each(Process::look);
+        self.generator.look();
+    }
+
+    /// Adds the costs of the measured part to a result, which is partial if a server has exited.
+    pub(crate) fn finish(self, result: &mut RunResult) {
+        result.generator = self.generator.used();
+        for server in self.servers {
+            if server.gone {
+                result.end_early(format!(
+                    "the server with process id {} has exited",
+                    server.pid
+                ));
             }
-            process.rss_bytes = process.rss_bytes.max(rss_bytes(process.pid));
+            result.servers.push(ServerCost {
+                pid: server.pid,
+                cpu: server.used(),
+                rss_bytes: server.rss_bytes,
+                name: server.name,
+            });
         }
     }
+}
 
-    /// Returns the processes that have ended.
-    pub(crate) fn gone(&self) -> Vec<u32> {
-        self.0
-            .iter()
-            .filter(|process| process.gone)
-            .map(|process| process.pid)
-            .collect()
-    }
-
-    /// Returns the costs since the beginning of the measured part.
-    pub(crate) fn costs(&self) -> Vec<ServerCost> {
-        let cost = |process: &Process| ServerCost {
-            pid: process.pid,
-            name: process.name.clone(),
-            cpu: used(process.begin, process.last),
-            rss_bytes: process.rss_bytes,
+impl Process {
+    fn new(pid: u32) -> Process {
+        let mut process = Process {
+            pid,
+            name: name_of(pid),
+            ..Process::default()
         };
-        self.0.iter().map(cost).collect()
+        process.begin();
+        process
     }
-}
 
-/// Returns the CPU time of this process.
-pub(crate) fn own_cpu() -> CpuTime {
-    // Without /proc the cost stays zero, and the other figures are still valid.
-    CpuTime::of_process(std::process::id()).unwrap_or_default()
-}
+    fn begin(&mut self) {
+        self.rss_bytes = 0;
+        self.look();
+        self.begin = self.last;
+    }
 
-/// Returns the CPU time between two readings.
-pub(crate) fn used(from: CpuTime, to: CpuTime) -> CpuCost {
-    CpuCost {
-        user: to.user.saturating_sub(from.user),
-        system: to.system.saturating_sub(from.system),
+    fn look(&mut self) {
+        match CpuTime::of_process(self.pid) {
+            Ok(cpu) => self.last = cpu,
+            Err(_) => self.gone = true,
+        }
+        self.rss_bytes = self.rss_bytes.max(rss_bytes(self.pid));
+    }
+
+    fn used(&self) -> CpuCost {
+        CpuCost {
+            user: self.last.user.saturating_sub(self.begin.user),
+            system: self.last.system.saturating_sub(self.begin.system),
+        }
     }
 }
 
@@ -118,12 +117,7 @@ fn name_of(pid: u32) -> String {
 /// Returns the resident memory of a process; zero if it has ended.
 pub(crate) fn rss_bytes(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let number = line.and_then(|line| line.split_whitespace().next());
-    number
-        .and_then(|number| number.parse::<u64>().ok())
-        .unwrap_or(0)
-        * KIB
+    kibibytes(&field(&status, "VmRSS"))
 }
 
 #[cfg(test)]
@@ -136,9 +130,11 @@ mod tests {
         let mut watched = Watched::new(&[std::process::id()]).expect("this process");
         watched.begin();
         watched.look();
-        let costs = watched.costs();
-        assert!(costs[0].rss_bytes > KIB && costs[0].name.starts_with("kontiki_load"));
-        assert!(watched.gone().is_empty());
+        let mut result = RunResult::begin("");
+        watched.finish(&mut result);
+        let costs = &result.servers;
+        assert!(costs[0].rss_bytes > 1024 && costs[0].name.starts_with("kontiki_load"));
+        assert!(result.partial.is_none());
         assert!(Watched::new(&[u32::MAX / 2]).is_err());
     }
 }

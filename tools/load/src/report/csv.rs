@@ -3,9 +3,9 @@
 //! For programs: plain numbers, with the unit in the name of the column, and the same columns for every workload.
 //! Fields from outside are quoted as in RFC 4180.
 
-use std::fmt::Write as _;
+use serde_json::Value;
 
-use crate::result::{Interval, OpResult, RunResult, Summary};
+use crate::result::{OpResult, RunResult, Summary};
 
 /// Columns that identify the run of a row.
 const RUN: &str = "run,label,point,side,pair,operation";
@@ -27,17 +27,11 @@ pub fn operations(runs: &[RunResult]) -> String {
             operations => operations,
         };
         for operation in operations {
-            let seconds = run.duration.as_secs_f64();
-            let rate = if seconds > 0.0 {
-                operation.count() as f64 / seconds
-            } else {
-                0.0
-            };
             let fields = [
                 identity(index, run, operation),
                 latency(&operation.latency.summary()),
-                format!("{seconds:.3}"),
-                format!("{rate:.2}"),
+                format!("{:.3}", run.duration.as_secs_f64()),
+                format!("{:.2}", run.per_second(operation.count())),
                 operation.error_count().to_string(),
                 optional(run.server_us_per_operation()),
                 run.server_rss_bytes()
@@ -59,22 +53,30 @@ pub fn intervals(runs: &[RunResult]) -> String {
         for operation in &run.operations {
             let identity = identity(index, run, operation);
             for interval in &operation.series {
-                let Interval {
-                    second,
-                    length,
-                    latency: packed,
-                    errors,
-                } = interval;
                 let fields = [
                     identity.clone(),
-                    second.to_string(),
-                    format!("{:.3}", length.as_secs_f64()),
-                    latency(packed.summary()),
-                    errors.to_string(),
+                    interval.second.to_string(),
+                    format!("{:.3}", interval.length.as_secs_f64()),
+                    latency(interval.latency.summary()),
+                    interval.errors.to_string(),
                 ];
                 push_row(&mut text, &fields);
             }
         }
+    }
+    text
+}
+
+/// Formats the fields of JSON objects that `columns` names, separated by commas. A missing field stays empty.
+pub(crate) fn of_objects(columns: &str, rows: impl IntoIterator<Item = Value>) -> String {
+    let mut text = format!("{columns}\n");
+    for row in rows {
+        let fields = columns.split(',').map(|column| match &row[column] {
+            Value::Null => String::new(),
+            Value::String(text) => quoted(text),
+            other => other.to_string(),
+        });
+        push_row(&mut text, &fields.collect::<Vec<_>>());
     }
     text
 }
@@ -98,22 +100,17 @@ fn identity(index: usize, run: &RunResult, operation: &OpResult) -> String {
     format!("{index},{label},{point},{side},{pair},{name}")
 }
 
-fn latency(summary: &Summary) -> String {
-    let mut text = summary.count.to_string();
-    let Summary {
-        count: _,
-        mean_ns,
-        p50_ns,
-        p90_ns,
-        p99_ns,
-        p999_ns,
-        max_ns,
-    } = *summary;
-    for ns in [mean_ns, p50_ns, p90_ns, p99_ns, p999_ns, max_ns] {
-        let written = write!(text, ",{:.3}", ns as f64 / 1e3);
-        written.expect("a string takes everything");
-    }
-    text
+fn latency(all: &Summary) -> String {
+    let times = [
+        all.mean_ns,
+        all.p50_ns,
+        all.p90_ns,
+        all.p99_ns,
+        all.p999_ns,
+        all.max_ns,
+    ];
+    let times = times.map(|ns| format!("{:.3}", ns as f64 / 1e3));
+    format!("{},{}", all.count, times.join(","))
 }
 
 fn optional(value: Option<f64>) -> String {
@@ -121,7 +118,7 @@ fn optional(value: Option<f64>) -> String {
 }
 
 /// Quotes a field if it needs quotes.
-pub(crate) fn quoted(text: &str) -> String {
+fn quoted(text: &str) -> String {
     if text.contains([',', '"', '\n', '\r']) {
         format!("\"{}\"", text.replace('"', "\"\""))
     } else {

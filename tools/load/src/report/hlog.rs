@@ -23,6 +23,8 @@ pub fn log(run: &RunResult) -> io::Result<Vec<u8>> {
         "[Logged with kontiki-load {}: {}; values in nanoseconds, maxima in milliseconds]",
         run.generator_version, run.label
     );
+    // Line ends would end a comment.
+    let printable = |text: &str| text.replace(char::is_control, " ");
     let mut builder = IntervalLogWriterBuilder::new();
     builder
         // The Java tools recognise the format by this line.
@@ -43,7 +45,10 @@ pub fn log(run: &RunResult) -> io::Result<Vec<u8>> {
         .operations
         .iter()
         .flat_map(|operation| {
-            let name = tag(&operation.name);
+            // Commas and blanks end a tag.
+            let name = operation
+                .name
+                .replace(|c: char| c == ',' || c == ' ' || c.is_control(), "-");
             operation
                 .series
                 .iter()
@@ -63,22 +68,4 @@ pub fn log(run: &RunResult) -> io::Result<Vec<u8>> {
             .map_err(|error| io::Error::other(format!("{error:?}")))?;
     }
     Ok(text)
-}
-
-/// Replaces commas and blanks, which end a tag.
-fn tag(name: &str) -> String {
-    name.chars()
-        .map(|c| match c {
-            ',' | ' ' => '-',
-            c if c.is_control() => '-',
-            c => c,
-        })
-        .collect()
-}
-
-/// Removes line ends, which end a comment.
-fn printable(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .collect()
 }

@@ -20,7 +20,7 @@ pub(super) fn page(report: &Report) -> String {
                 .attribute("content", "default-src 'none'; style-src 'unsafe-inline'"),
         )
         .child(Element::new("title").text(&report.title))
-        .child(Element::new("style").literal(STYLE));
+        .child(Element::new("style").markup(STYLE));
     let main = Element::new("main")
         .child(Element::new("h1").text(&report.title))
         .children(report.sections.iter().map(section));
@@ -50,8 +50,7 @@ fn block(block: &Block) -> Element {
             .attribute("role", "alert")
             .text(text),
         Block::Facts(facts) => {
-            let facts = facts.iter().filter(|(_, value)| !value.is_empty());
-            Element::new("dl").children(facts.flat_map(|(name, value)| {
+            Element::new("dl").children(facts.shown().flat_map(|(name, value)| {
                 [
                     Element::new("dt").text(name),
                     Element::new("dd").text(value),

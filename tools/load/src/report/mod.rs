@@ -6,23 +6,19 @@
 
 pub mod chart;
 pub mod csv;
-pub mod goals;
 pub mod hlog;
 mod html;
 mod markup;
 pub mod number;
-pub mod origin;
 pub mod pairs;
 pub mod runs;
 pub mod table;
 
-use std::path::Path;
-
-use crate::result::{ResultError, write_whole};
+use std::fmt::Display;
 
 pub use chart::Chart;
 pub use number::Unit;
-pub use table::{Cell, Table};
+pub use table::{Cell, Columns, Table};
 
 /// Result for people, rendered as text or as a page.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,11 +40,30 @@ pub enum Block {
     Text(String),
     /// Reason for doubt about the figures: a partial result, a failed check.
     Warning(String),
-    /// Names and values; empty values are left out.
-    Facts(Vec<(String, String)>),
+    Facts(Facts),
     Table(Table),
     /// Chart; left out in text.
     Chart(Chart),
+}
+
+/// Names and values, in order. Empty values are not shown.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Facts(pub Vec<(String, String)>);
+
+impl Facts {
+    pub fn add(&mut self, name: &str, value: impl Display) {
+        self.0.push((name.to_owned(), value.to_string()));
+    }
+
+    pub fn add_all<'a>(&mut self, facts: impl IntoIterator<Item = (&'a String, &'a String)>) {
+        for (name, value) in facts {
+            self.add(name, value);
+        }
+    }
+
+    fn shown(&self) -> impl Iterator<Item = &(String, String)> {
+        self.0.iter().filter(|(_, value)| !value.is_empty())
+    }
 }
 
 impl Report {
@@ -72,22 +87,15 @@ impl Report {
 
     /// Renders text for a terminal, without charts: their figures are in tables.
     pub fn to_text(&self) -> String {
-        let mut text = String::new();
-        push_line(&mut text, &self.title);
+        let mut text = line(&self.title);
         for section in &self.sections {
-            let shown = |block: &&Block| !matches!(block, Block::Chart(_));
-            let blocks: Vec<String> = section
-                .blocks
-                .iter()
-                .filter(shown)
-                .map(block_text)
-                .collect();
+            let blocks: Vec<String> = section.blocks.iter().filter_map(block_text).collect();
             if blocks.is_empty() {
                 continue;
             }
             text.push('\n');
             if !section.heading.is_empty() {
-                push_line(&mut text, &section.heading);
+                text.push_str(&line(&section.heading));
             }
             text.push_str(&blocks.join("\n"));
         }
@@ -98,38 +106,27 @@ impl Report {
     pub fn to_html(&self) -> String {
         html::page(self)
     }
-
-    pub fn write_html(&self, path: &Path) -> Result<(), ResultError> {
-        write_whole(path, self.to_html().as_bytes())
-    }
 }
 
-fn block_text(block: &Block) -> String {
-    let mut text = String::new();
-    match block {
-        Block::Text(paragraph) => push_line(&mut text, paragraph),
-        Block::Warning(warning) => push_line(&mut text, &format!("!! {warning}")),
+/// Renders a block as text; `None` for a chart.
+fn block_text(block: &Block) -> Option<String> {
+    Some(match block {
+        Block::Text(paragraph) => line(paragraph),
+        Block::Warning(warning) => line(&format!("!! {warning}")),
         Block::Facts(facts) => {
-            let facts = facts.iter().filter(|(_, value)| !value.is_empty());
-            let width = facts.clone().map(|(name, _)| name.chars().count()).max();
+            let width = facts.shown().map(|(name, _)| name.chars().count()).max();
             let width = width.unwrap_or(0);
-            for (name, value) in facts {
-                push_line(&mut text, &format!("{name:width$}  {value}"));
-            }
+            let fact = |(name, value): &(String, String)| line(&format!("{name:width$}  {value}"));
+            facts.shown().map(fact).collect()
         }
-        Block::Table(table) => text = table.to_text(),
-        Block::Chart(chart) => push_line(&mut text, chart.title()),
-    }
-    text
+        Block::Table(table) => table.to_text(),
+        Block::Chart(_) => return None,
+    })
 }
 
-/// Appends one line. Control characters of a server's message must not reach the terminal.
-fn push_line(text: &mut String, line: &str) {
-    text.extend(
-        line.chars()
-            .map(|c| if c.is_control() { '\u{fffd}' } else { c }),
-    );
-    text.push('\n');
+/// Returns `text` as one line. Control characters of a server's message must not reach the terminal.
+fn line(text: &str) -> String {
+    text.replace(char::is_control, "\u{fffd}") + "\n"
 }
 
 #[cfg(test)]

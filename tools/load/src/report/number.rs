@@ -10,8 +10,6 @@ pub enum Unit {
     Seconds,
     /// CPU microseconds for each operation: `9.43 us`.
     Microseconds,
-    /// Things: `1,234`.
-    Count,
     /// Things per second: `104,305/s`.
     PerSecond,
     /// Memory or disk: `12.5 MiB`.
@@ -29,7 +27,6 @@ impl Unit {
             Unit::Nanoseconds => "ns",
             Unit::Seconds => "s",
             Unit::Microseconds => "us",
-            Unit::Count => "count",
             Unit::PerSecond => "per_second",
             Unit::Bytes => "bytes",
             Unit::Ratio => "ratio",
@@ -43,10 +40,9 @@ impl Unit {
             return "-".to_owned();
         }
         match self {
-            Unit::Nanoseconds => time(value),
-            Unit::Seconds => time(value * 1e9),
+            Unit::Nanoseconds => scaled_time(value),
+            Unit::Seconds => scaled_time(value * 1e9),
             Unit::Microseconds => format!("{} us", digits(value)),
-            Unit::Count => digits(value),
             Unit::PerSecond => format!("{}/s", digits(value)),
             Unit::Bytes => bytes(value),
             Unit::Ratio => digits(value),
@@ -67,6 +63,11 @@ impl Unit {
         let number = number.trim_end_matches('0').trim_end_matches('.');
         format!("{number}{unit}")
     }
+}
+
+/// Formats nanoseconds: `1.25 ms`.
+pub fn time(ns: u64) -> String {
+    scaled_time(ns as f64)
 }
 
 /// Formats a whole number with separators: `1,234,567`.
@@ -111,7 +112,7 @@ fn digits(value: f64) -> String {
     }
 }
 
-fn time(ns: f64) -> String {
+fn scaled_time(ns: f64) -> String {
     let size = ns.abs();
     if size == 0.0 {
         return "0".to_owned();
@@ -159,7 +160,6 @@ mod tests {
         check(Unit::Nanoseconds, 600e9, "600 s");
         check(Unit::Seconds, 30.0, "30 s");
         check(Unit::Microseconds, 9.4321, "9.43 us");
-        check(Unit::Count, 1_234_567.0, "1,234,567");
         check(Unit::PerSecond, 104_305.35, "104,305/s");
         check(Unit::PerSecond, 5.0, "5/s");
         check(Unit::Bytes, 500.0, "500 B");

@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 use jiff::Timestamp;
 
 use super::chart::{Axis, Bar, BarChart, Line, LineChart, Scale, Stroke};
-use super::{Block, Cell, Chart, Report, Table, Unit, goals, number, pairs};
-use crate::result::{CpuCost, RunResult};
+use super::{Block, Chart, Columns, Facts, Report, Table, Unit, pairs};
+use crate::result::{CpuCost, Machine, OpResult, RampStep, RunResult, Summary, us_per};
 
 /// Limit of runs in one report.
 pub const RUNS_MAX: usize = 1_000;
@@ -36,19 +36,16 @@ pub fn report(runs: &[RunResult]) -> Report {
     }
     match runs {
         [run] => head.push(Block::Facts(facts(run))),
-        _ => head.push(Block::Table(overview(&shown))),
+        _ => head.push(overview(&shown)),
     }
     report.push("", head);
-    report.push("Goals", goals::blocks(runs));
     for comparison in pairs::compare(runs) {
         let heading = format!("Compared: {}", comparison.point);
         report.push(heading, pairs::blocks(&comparison));
     }
-    let mut operations = vec![Block::Table(operations(&shown))];
-    operations.extend(errors(&shown).map(Block::Table));
-    report.push("Operations", operations);
+    report.push("Operations", operations(&shown));
     report.push("Cost", cost(&shown));
-    report.push("Highest bearable rate", steps(&shown));
+    report.push("Highest sustained rate", steps(&shown));
     report.push("Latency by percentile", curves::percentiles(&shown));
     report.push("Over time", curves::over_time(&shown));
     if let [_, _, ..] = runs {
@@ -112,26 +109,44 @@ impl<'a> Shown<'a> {
     fn single(&self) -> bool {
         self.runs.len() == 1
     }
+
+    /// Returns the items of all runs, each beside its run.
+    fn rows<I: IntoIterator>(&self, of: impl Fn(&'a RunResult) -> I) -> Vec<(&Run<'a>, I::Item)> {
+        let items = |run: &Run<'a>| of(run.result).into_iter();
+        let rows = self
+            .runs
+            .iter()
+            .flat_map(|run| items(run).map(move |item| (run, item)));
+        rows.collect()
+    }
+
+    /// Begins a table with the name and the point of each row's run, unless there is only one run or no point.
+    fn table<'r, T>(&self, rows: &'r [(&'r Run<'r>, T)]) -> Columns<'r, (&'r Run<'r>, T)> {
+        let mut table = Table::of(rows);
+        if !self.single() {
+            table = table.name("run", |(run, _)| run.name.as_str());
+        }
+        if self.runs.iter().any(|run| !run.point().is_empty()) {
+            table = table.name("point", |(run, _)| run.point());
+        }
+        table
+    }
 }
 
 impl Run<'_> {
-    /// Returns the point of a paired run, or the workload of any other.
+    /// Returns the point of a paired run; empty for any other.
     fn point(&self) -> &str {
-        match &self.result.pairing {
-            Some(pairing) => &pairing.point,
-            None => "",
-        }
+        let pairing = self.result.pairing.as_ref();
+        pairing.map_or("", |pairing| &pairing.point)
     }
 }
 
 fn warnings(shown: &Shown<'_>) -> Vec<Block> {
     let mut warnings = Vec::new();
     for run in &shown.runs {
-        let name = if shown.single() { "" } else { &run.name };
-        let name = if name.is_empty() {
-            String::new()
-        } else {
-            format!("{name}: ")
+        let name = match shown.single() {
+            true => String::new(),
+            false => format!("{}: ", run.name),
         };
         if let Some(reason) = &run.result.partial {
             warnings.push(Block::Warning(format!(
@@ -142,7 +157,7 @@ fn warnings(shown: &Shown<'_>) -> Vec<Block> {
         for note in &run.result.notes {
             warnings.push(Block::Warning(format!("{name}{note}")));
         }
-        let dropped = |operation: &crate::result::OpResult| operation.intervals_dropped > 0;
+        let dropped = |operation: &OpResult| operation.intervals_dropped > 0;
         if run.result.operations.iter().any(dropped) {
             warnings.push(Block::Warning(format!(
                 "{name}the time series ends before the run; the totals are complete"
@@ -152,36 +167,30 @@ fn warnings(shown: &Shown<'_>) -> Vec<Block> {
     warnings
 }
 
-type Facts = Vec<(String, String)>;
-
 fn facts(run: &RunResult) -> Facts {
-    let mut facts = Vec::new();
-    let mut add = |name: &str, value: String| facts.push((name.to_owned(), value));
-    add("target", target(run));
-    for (name, value) in &run.target.details {
-        add(name, value.clone());
-    }
-    add("endpoints", run.endpoints.join(" "));
-    add("workload", run.workload.summary.clone());
-    for (name, value) in &run.workload.parameters {
-        add(name, value.clone());
-    }
-    add("started", stamp(run.started));
-    add(
-        "measured",
-        format!(
-            "{} after {} of warm-up",
-            seconds(run.duration),
-            seconds(run.warmup)
-        ),
+    let mut facts = Facts::default();
+    facts.add("target", target(run));
+    facts.add_all(&run.target.details);
+    facts.add("endpoints", run.endpoints.join(" "));
+    facts.add("workload", &run.workload.summary);
+    facts.add_all(&run.workload.parameters);
+    facts.add("started", stamp(run.started));
+    let (measured, warm_up) = (seconds(run.duration), seconds(run.warmup));
+    facts.add("measured", format!("{measured} after {warm_up} of warm-up"));
+    add_origin(
+        &mut facts,
+        &run.machine,
+        &run.generator_version,
+        &run.command,
     );
-    add("machine", machine(run));
-    add(
-        "generator",
-        format!("kontiki-load {}", run.generator_version),
-    );
-    add("command", command(&run.command));
     facts
+}
+
+/// Adds the machine, the generator and the command of a result.
+pub(crate) fn add_origin(facts: &mut Facts, on: &Machine, version: &str, arguments: &[String]) {
+    facts.add("machine", machine(on));
+    facts.add("generator", format!("kontiki-load {version}"));
+    facts.add("command", command(arguments));
 }
 
 fn target(run: &RunResult) -> String {
@@ -196,8 +205,7 @@ fn target(run: &RunResult) -> String {
         .to_owned()
 }
 
-fn machine(run: &RunResult) -> String {
-    let machine = &run.machine;
+fn machine(machine: &Machine) -> String {
     let parts = [
         (machine.cpus > 0).then(|| format!("{} CPUs", machine.cpus)),
         (!machine.cpu.is_empty()).then(|| machine.cpu.clone()),
@@ -233,178 +241,111 @@ fn seconds(duration: Duration) -> String {
 }
 
 /// One row for each run, or for all runs of one side at one point.
-fn overview(shown: &Shown<'_>) -> Table {
-    struct Row {
-        names: Vec<Cell>,
-        runs: usize,
-        partial: usize,
-        started: SystemTime,
-        measured: Duration,
-    }
-    let mut rows: Vec<Row> = Vec::new();
-    for run in &shown.runs {
+fn overview(shown: &Shown<'_>) -> Block {
+    let names = |run: &Run<'_>| {
         let result = run.result;
-        let names: Vec<Cell> = vec![
-            run.group.as_str().into(),
-            target(result).into(),
-            result.workload.summary.as_str().into(),
-        ];
-        let at = match rows.iter().position(|row| row.names == names) {
-            Some(at) => at,
-            None => {
-                rows.push(Row {
-                    names,
-                    runs: 0,
-                    partial: 0,
-                    started: result.started,
-                    measured: Duration::ZERO,
-                });
-                rows.len() - 1
-            }
-        };
-        let row = &mut rows[at];
-        row.runs += 1;
-        row.partial += usize::from(result.partial.is_some());
-        row.started = row.started.min(result.started);
-        row.measured += result.duration;
-    }
-    let names = ["run", "target", "workload", "started"];
-    let mut table = Table::new(&names, &["runs", "partial", "measured"]);
-    for row in rows {
-        let mut cells = row.names;
-        cells.push(stamp(row.started).into());
-        cells.push(row.runs.to_string().into());
-        cells.push(row.partial.to_string().into());
-        cells.push(seconds(row.measured).into());
-        table.push(cells);
-    }
-    table
+        [
+            run.group.clone(),
+            target(result),
+            result.workload.summary.clone(),
+        ]
+    };
+    let group = |wanted: [String; 3]| {
+        let runs = shown.runs.iter().filter(|run| names(run) == wanted);
+        let runs: Vec<&RunResult> = runs.map(|run| run.result).collect();
+        (wanted, runs)
+    };
+    let rows = pairs::distinct(shown.runs.iter().map(names));
+    let rows: Vec<_> = rows.into_iter().map(group).collect();
+    Table::of(&rows)
+        .name("run", |([name, ..], _)| name.as_str())
+        .name("target", |([_, target, _], _)| target.as_str())
+        .name("workload", |([.., workload], _)| workload.as_str())
+        .name("started", |(_, runs)| {
+            let first = runs.iter().map(|run| run.started).min();
+            first.map_or_else(String::new, stamp)
+        })
+        .count("runs", |(_, runs)| runs.len() as u64)
+        .count("partial", |(_, runs)| {
+            runs.iter().filter(|run| run.partial.is_some()).count() as u64
+        })
+        .number("measured", |(_, runs)| {
+            seconds(runs.iter().map(|run| run.duration).sum())
+        })
+        .block()
 }
 
-/// Columns of names. A report about one run does not repeat its name.
-fn names<'a>(shown: &Shown<'_>, own: &[&'a str]) -> Vec<&'a str> {
-    let mut names = Vec::new();
-    if !shown.single() {
-        names.push("run");
+/// Tables of the operations, and of their errors if there are any.
+fn operations(shown: &Shown<'_>) -> Vec<Block> {
+    let rows = shown.rows(|run| {
+        run.operations
+            .iter()
+            .map(|done| (done, done.latency.summary()))
+    });
+    // Without a success there is no latency; zero would be wrong.
+    let latency = |of: fn(&Summary) -> u64| {
+        move |(_, (_, all)): &(&Run<'_>, (&OpResult, Summary))| (all.count > 0).then(|| of(all))
+    };
+    let table = shown
+        .table(&rows)
+        .name("operation", |(_, (done, _))| done.name.as_str())
+        .count("count", |(_, (done, _))| done.count())
+        .figure("rate", Unit::PerSecond, |(run, (done, _))| {
+            run.result.per_second(done.count())
+        })
+        .time("mean", latency(|all| all.mean_ns))
+        .time("p50", latency(|all| all.p50_ns))
+        .time("p90", latency(|all| all.p90_ns))
+        .time("p99", latency(|all| all.p99_ns))
+        .time("p99.9", latency(|all| all.p999_ns))
+        .time("max", latency(|all| all.max_ns))
+        .count("errors", |(_, (done, _))| done.error_count());
+    let mut blocks = vec![table.block()];
+    let errors = shown.rows(RunResult::each_error);
+    if !errors.is_empty() {
+        let table = shown
+            .table(&errors)
+            .name("operation", |(_, (name, ..))| *name)
+            .name("error", |(_, (_, code, _))| *code)
+            .name("first message", |(_, (.., error))| error.first.as_str())
+            .count("count", |(_, (.., error))| error.count);
+        blocks.push(table.block());
     }
-    if shown.runs.iter().any(|run| !run.point().is_empty()) {
-        names.push("point");
-    }
-    names.extend(own);
-    names
-}
-
-/// The cells below [`names`].
-fn name_cells(shown: &Shown<'_>, run: &Run<'_>, own: &[&str]) -> Vec<Cell> {
-    let columns = names(shown, &[]);
-    let mut cells: Vec<Cell> = Vec::new();
-    for column in columns {
-        cells.push(if column == "run" {
-            run.name.as_str().into()
-        } else {
-            run.point().into()
-        });
-    }
-    cells.extend(own.iter().map(|name| Cell::from(*name)));
-    cells
-}
-
-fn operations(shown: &Shown<'_>) -> Table {
-    let numbers = [
-        "count", "rate", "mean", "p50", "p90", "p99", "p99.9", "max", "errors",
-    ];
-    let mut table = Table::new(&names(shown, &["operation"]), &numbers);
-    for run in &shown.runs {
-        for operation in &run.result.operations {
-            let mut row = name_cells(shown, run, &[&operation.name]);
-            let summary = operation.latency.summary();
-            let seconds = run.result.duration.as_secs_f64();
-            let rate = if seconds > 0.0 {
-                summary.count as f64 / seconds
-            } else {
-                0.0
-            };
-            row.push(number::whole(summary.count).into());
-            row.push(Unit::PerSecond.format(rate).into());
-            let latencies = [
-                summary.mean_ns,
-                summary.p50_ns,
-                summary.p90_ns,
-                summary.p99_ns,
-                summary.p999_ns,
-                summary.max_ns,
-            ];
-            for ns in latencies {
-                // Without a success there is no latency; zero would be wrong.
-                row.push(if summary.count == 0 {
-                    "-".into()
-                } else {
-                    Unit::Nanoseconds.format(ns as f64).into()
-                });
-            }
-            row.push(number::whole(operation.error_count()).into());
-            table.push(row);
-        }
-    }
-    table
-}
-
-fn errors(shown: &Shown<'_>) -> Option<Table> {
-    let mut table = Table::new(
-        &names(shown, &["operation", "error", "first message"]),
-        &["count"],
-    );
-    for run in &shown.runs {
-        for operation in &run.result.operations {
-            for (code, error) in &operation.errors {
-                let mut row = name_cells(shown, run, &[&operation.name, code, &error.first]);
-                row.push(number::whole(error.count).into());
-                table.push(row);
-            }
-        }
-    }
-    (!table.rows.is_empty()).then_some(table)
+    blocks
 }
 
 fn cost(shown: &Shown<'_>) -> Vec<Block> {
-    let numbers = ["CPU per op", "user", "system", "CPU", "memory"];
-    let mut table = Table::new(&names(shown, &["process"]), &numbers);
-    let mut bars = Vec::new();
-    for run in &shown.runs {
-        let result = run.result;
-        for (name, cpu, rss_bytes) in processes(result, shown.single()) {
-            let per_operation = |time: Duration| {
-                let cost = CpuCost {
-                    user: time,
-                    system: Duration::ZERO,
-                };
-                cost.us_per(result.count()).unwrap_or(f64::NAN)
-            };
-            let costs = [cpu.total(), cpu.user, cpu.system].map(per_operation);
-            let mut row = name_cells(shown, run, &[&name]);
-            row.extend(costs.map(|cost| Unit::Microseconds.format(cost).into()));
-            let busy = cpu.total().as_secs_f64() / result.duration.as_secs_f64();
-            row.push(Unit::Share.format(busy).into());
-            let memory = rss_bytes.map_or(f64::NAN, |bytes| bytes as f64);
-            row.push(Unit::Bytes.format(memory).into());
-            table.push(row);
-            let name = match shown.single() {
-                true => name,
+    let rows = shown.rows(|run| processes(run, shown.single()));
+    let each = |run: &Run<'_>, time| us_per(time, run.result.count()).unwrap_or(f64::NAN);
+    let us = Unit::Microseconds;
+    let table = shown
+        .table(&rows)
+        .name("process", |(_, (name, ..))| name.as_str())
+        .figure("CPU per op", us, |(run, (_, cpu, _))| {
+            each(run, cpu.total())
+        })
+        .figure("user", us, |(run, (_, cpu, _))| each(run, cpu.user))
+        .figure("system", us, |(run, (_, cpu, _))| each(run, cpu.system))
+        .figure("CPU", Unit::Share, |(run, (_, cpu, _))| {
+            cpu.total().div_duration_f64(run.result.duration)
+        })
+        .figure("memory", Unit::Bytes, |(_, (.., rss))| {
+            rss.map_or(f64::NAN, |bytes| bytes as f64)
+        });
+    let mut blocks = vec![table.block()];
+    if rows.len() <= BARS_MAX {
+        let bars = rows.iter().map(|(run, (name, cpu, _))| Bar {
+            name: match shown.single() {
+                true => name.clone(),
                 false => format!("{}: {name}", run.name),
-            };
-            bars.push(Bar {
-                name,
-                values: costs[1..].to_vec(),
-            });
-        }
-    }
-    let mut blocks = vec![Block::Table(table)];
-    if bars.len() <= BARS_MAX {
+            },
+            values: vec![each(run, cpu.user), each(run, cpu.system)],
+        });
         blocks.push(Block::Chart(Chart::Bars(BarChart {
             title: "CPU per acknowledged operation".to_owned(),
-            unit: Unit::Microseconds,
+            unit: us,
             parts: vec!["user".to_owned(), "system".to_owned()],
-            bars,
+            bars: bars.collect(),
         })));
     }
     blocks
@@ -427,91 +368,70 @@ fn processes(run: &RunResult, each: bool) -> Vec<(String, CpuCost, Option<u64>)>
 }
 
 fn steps(shown: &Shown<'_>) -> Vec<Block> {
-    let numbers = ["offered", "achieved", "p50", "p99", "p99.9", "max"];
-    let mut table = Table::new(&names(shown, &["held"]), &numbers);
-    let mut lines = Vec::new();
-    for run in &shown.runs {
-        let steps = &run.result.steps;
-        for step in steps {
-            let mut row = name_cells(shown, run, &[if step.held { "yes" } else { "no" }]);
-            row.push(Unit::PerSecond.format(step.offered_per_second).into());
-            row.push(Unit::PerSecond.format(step.achieved_per_second).into());
-            let latency = step.latency.summary();
-            for ns in [
-                latency.p50_ns,
-                latency.p99_ns,
-                latency.p999_ns,
-                latency.max_ns,
-            ] {
-                row.push(Unit::Nanoseconds.format(ns as f64).into());
-            }
-            table.push(row);
-        }
-        let mut points: Vec<(f64, f64)> = steps
-            .iter()
-            .map(|step| {
-                (
-                    step.offered_per_second,
-                    step.latency.summary().p99_ns as f64,
-                )
-            })
+    let rows = shown.rows(|run| &run.steps);
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    let table = shown
+        .table(&rows)
+        .name("held", |(_, step)| if step.held { "yes" } else { "no" })
+        .figure("offered", Unit::PerSecond, |(_, step)| {
+            step.offered_per_second
+        })
+        .figure("achieved", Unit::PerSecond, |(_, step)| {
+            step.achieved_per_second
+        })
+        .time("p50", |(_, step)| step.latency.summary().p50_ns)
+        .time("p99", |(_, step)| step.latency.summary().p99_ns)
+        .time("p99.9", |(_, step)| step.latency.summary().p999_ns)
+        .time("max", |(_, step)| step.latency.summary().max_ns);
+    let p99 = |step: &RampStep| step.latency.summary().p99_ns as f64;
+    let lines = shown.runs.iter().filter_map(|run| {
+        let steps = run.result.steps.iter();
+        let mut points: Vec<_> = steps
+            .map(|step| (step.offered_per_second, p99(step)))
             .collect();
         // The search tries rates in any order; a line needs ascending values.
         points.sort_by(|a, b| a.0.total_cmp(&b.0));
-        if !points.is_empty() {
-            lines.push(Line {
-                name: run.group.clone(),
-                colour: run.colour,
-                stroke: Stroke::Solid,
-                points,
-            });
-        }
-    }
-    if lines.is_empty() {
-        return Vec::new();
-    }
-    vec![
-        Block::Table(table),
-        Block::Chart(Chart::Line(LineChart {
-            title: "p99 by offered rate".to_owned(),
-            x: Axis::new("offered rate", Unit::PerSecond, Scale::Linear),
-            y: Axis::new("p99", Unit::Nanoseconds, Scale::Log),
-            lines,
-        })),
-    ]
+        (!points.is_empty()).then(|| Line {
+            name: run.group.clone(),
+            colour: run.colour,
+            stroke: Stroke::Solid,
+            points,
+        })
+    });
+    let chart = LineChart {
+        title: "p99 by offered rate".to_owned(),
+        x: Axis::new("offered rate", Unit::PerSecond, Scale::Linear),
+        y: Axis::new("p99", Unit::Nanoseconds, Scale::Log),
+        lines: lines.collect(),
+    };
+    vec![table.block(), Block::Chart(Chart::Line(chart))]
 }
 
 /// Commands and machines of all runs, without duplicates.
 fn details(shown: &Shown<'_>) -> Vec<Block> {
     let mut seen: Vec<(Vec<&str>, Facts)> = Vec::new();
-    for run in &shown.runs {
-        let result = run.result;
-        let mut facts = vec![
-            ("target".to_owned(), target(result)),
-            ("endpoints".to_owned(), result.endpoints.join(" ")),
-            ("machine".to_owned(), machine(result)),
-            (
-                "generator".to_owned(),
-                format!("kontiki-load {}", result.generator_version),
-            ),
-            ("command".to_owned(), command(&result.command)),
-        ];
-        let details = result.target.details.iter();
-        let parameters = result.workload.parameters.iter();
-        facts.extend(
-            details
-                .chain(parameters)
-                .map(|(name, value)| (name.clone(), value.clone())),
+    for Run { result, name, .. } in &shown.runs {
+        let mut facts = Facts::default();
+        facts.add("target", target(result));
+        facts.add("endpoints", result.endpoints.join(" "));
+        add_origin(
+            &mut facts,
+            &result.machine,
+            &result.generator_version,
+            &result.command,
         );
+        facts.add_all(&result.target.details);
+        facts.add_all(&result.workload.parameters);
         match seen.iter_mut().find(|(_, other)| *other == facts) {
-            Some((names, _)) => names.push(&run.name),
-            None => seen.push((vec![&run.name], facts)),
+            Some((names, _)) => names.push(name),
+            None => seen.push((vec![name], facts)),
         }
     }
-    seen.into_iter()
-        .map(|(names, mut facts)| {
-            facts.insert(0, ("run".to_owned(), names.join(", ")));
-            Block::Facts(facts)
-        })
-        .collect()
+    let blocks = seen.into_iter().map(|(names, mut facts)| {
+        facts.0.insert(0, ("run".to_owned(), names.join(", ")));
+        Block::Facts(facts)
+    });
+    blocks.collect()
 }

@@ -1,147 +1,149 @@
 //! Tables for a terminal and for a page.
 //!
-//! Owns the alignment: names to the left, numbers to the right, columns as wide as their widest cell. Cells are text;
-//! numbers already have their units.
+//! Owns the alignment: names to the left, numbers to the right, columns as wide as their widest cell. A table is built
+//! column by column, so that each heading stands beside its value.
 
 use super::markup::Element;
+use super::{Block, Unit, line, number};
 
 /// Length up to which a cell of a page is never broken into lines.
 const CELL_CHARACTERS_IN_ONE_LINE: usize = 56;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Table {
-    pub columns: Vec<Column>,
-    /// One cell for each column.
-    pub rows: Vec<Vec<Cell>>,
+    headings: Vec<Heading>,
+    /// One cell for each heading.
+    rows: Vec<Vec<Cell>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Column {
-    pub name: String,
-    /// Aligned to the right.
-    pub number: bool,
+struct Heading {
+    name: String,
+    /// Whether the column is aligned to the right.
+    number: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cell {
     pub text: String,
-    /// Emphasis on a page; ignored in text.
-    pub tone: Tone,
+    /// Whether the figure is better than the compared one, if that is known. Colours the cell on a page.
+    pub better: Option<bool>,
 }
 
-/// Quality of a figure, where it can be judged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Tone {
-    #[default]
-    Plain,
-    /// Better than the compared value.
-    Good,
-    Bad,
-}
-
-impl<T: Into<String>> From<T> for Cell {
-    fn from(text: T) -> Cell {
-        Cell {
-            text: text.into(),
-            tone: Tone::Plain,
-        }
+impl From<String> for Cell {
+    fn from(text: String) -> Cell {
+        Cell { text, better: None }
     }
 }
 
-impl Cell {
-    pub fn with_tone(self, tone: Tone) -> Cell {
-        Cell { tone, ..self }
+impl From<&str> for Cell {
+    fn from(text: &str) -> Cell {
+        text.to_owned().into()
+    }
+}
+
+/// Table under construction, with one row for each item.
+pub struct Columns<'a, T> {
+    items: &'a [T],
+    table: Table,
+}
+
+impl<'a, T> Columns<'a, T> {
+    /// Adds a column that is aligned to the left.
+    pub fn name<C: Into<Cell>>(self, name: &str, of: impl Fn(&'a T) -> C) -> Self {
+        self.column(name, false, of)
+    }
+
+    /// Adds a column that is aligned to the right.
+    pub fn number<C: Into<Cell>>(self, name: &str, of: impl Fn(&'a T) -> C) -> Self {
+        self.column(name, true, of)
+    }
+
+    /// Adds a column of whole numbers; `None` is shown as `-`.
+    pub fn count<N: Into<Option<u64>>>(self, name: &str, of: impl Fn(&'a T) -> N) -> Self {
+        self.number(name, |item| {
+            of(item).into().map_or("-".into(), number::whole)
+        })
+    }
+
+    /// Adds a column of nanoseconds; `None` is shown as `-`.
+    pub fn time<N: Into<Option<u64>>>(self, name: &str, of: impl Fn(&'a T) -> N) -> Self {
+        self.number(name, |item| {
+            of(item).into().map_or("-".into(), number::time)
+        })
+    }
+
+    /// Adds a column of figures with a unit; NaN is shown as `-`.
+    pub fn figure(self, name: &str, unit: Unit, of: impl Fn(&'a T) -> f64) -> Self {
+        self.number(name, |item| unit.format(of(item)))
+    }
+
+    pub fn block(self) -> Block {
+        Block::Table(self.table)
+    }
+
+    fn column<C: Into<Cell>>(mut self, name: &str, number: bool, of: impl Fn(&'a T) -> C) -> Self {
+        let name = name.to_owned();
+        self.table.headings.push(Heading { name, number });
+        for (row, item) in self.table.rows.iter_mut().zip(self.items) {
+            row.push(of(item).into());
+        }
+        self
     }
 }
 
 impl Table {
-    /// Creates a table without rows: columns of names, then columns of numbers.
-    pub fn new(names: &[&str], numbers: &[&str]) -> Table {
-        let column = |number: bool| {
-            move |name: &&str| Column {
-                name: (*name).to_owned(),
-                number,
-            }
+    /// Begins a table with one row for each item.
+    pub fn of<T>(items: &[T]) -> Columns<'_, T> {
+        let table = Table {
+            headings: Vec::new(),
+            rows: vec![Vec::new(); items.len()],
         };
-        let names = names.iter().map(column(false));
-        Table {
-            columns: names.chain(numbers.iter().map(column(true))).collect(),
-            rows: Vec::new(),
-        }
-    }
-
-    pub fn push(&mut self, row: Vec<Cell>) {
-        assert_eq!(row.len(), self.columns.len(), "one cell for each column");
-        self.rows.push(row);
+        Columns { items, table }
     }
 
     /// Returns aligned lines, each with a line end.
-    pub fn to_text(&self) -> String {
-        let head = self.columns.iter().map(|column| column.name.as_str());
-        let mut lines: Vec<Vec<String>> = vec![head.map(one_line).collect()];
-        for row in &self.rows {
-            lines.push(row.iter().map(|cell| one_line(&cell.text)).collect());
+    pub(super) fn to_text(&self) -> String {
+        let mut lines = vec![String::new(); self.rows.len() + 1];
+        for (at, heading) in self.headings.iter().enumerate() {
+            let cells = self.rows.iter().map(|row| &row[at].text);
+            let texts = [&heading.name].into_iter().chain(cells);
+            let width = texts.clone().map(|text| text.chars().count()).max();
+            let width = width.unwrap_or(0);
+            for (line, text) in lines.iter_mut().zip(texts) {
+                line.push_str(&match heading.number {
+                    true => format!("{text:>width$}  "),
+                    false => format!("{text:width$}  "),
+                });
+            }
         }
-        let width = |at: usize| lines.iter().map(|line| line[at].chars().count()).max();
-        let widths: Vec<usize> = (0..self.columns.len())
-            .map(|at| width(at).unwrap_or(0))
-            .collect();
-        let mut text = String::new();
-        for line in &lines {
-            let cells = line.iter().zip(&self.columns).zip(&widths);
-            let cells: Vec<String> = cells
-                .map(|((cell, column), width)| match column.number {
-                    true => format!("{cell:>width$}"),
-                    false => format!("{cell:width$}"),
-                })
-                .collect();
-            text.push_str(cells.join("  ").trim_end());
-            text.push('\n');
-        }
-        text
+        lines.iter().map(|text| line(text.trim_end())).collect()
     }
 
     pub(super) fn to_element(&self) -> Element {
-        let align = |column: &Column| if column.number { "number" } else { "name" };
-        let mut head = Element::new("tr");
-        for column in &self.columns {
-            let cell = Element::new("th").attribute("class", align(column));
-            head = head.child(cell.attribute("scope", "col").text(&column.name));
-        }
-        let mut body = Element::new("tbody");
-        for row in &self.rows {
-            let mut line = Element::new("tr");
-            for (cell, column) in row.iter().zip(&self.columns) {
-                let tone = match cell.tone {
-                    Tone::Plain => "",
-                    Tone::Good => " good",
-                    Tone::Bad => " bad",
-                };
-                let long = if cell.text.chars().count() > CELL_CHARACTERS_IN_ONE_LINE {
-                    " long"
-                } else {
-                    ""
-                };
-                let class = format!("{}{tone}{long}", align(column));
-                line = line.child(
-                    Element::new("td")
-                        .attribute("class", class)
-                        .text(&cell.text),
-                );
+        let align = |heading: &Heading| if heading.number { "number" } else { "name" };
+        let heading = |heading: &Heading| {
+            let cell = Element::new("th").attribute("class", align(heading));
+            cell.attribute("scope", "col").text(&heading.name)
+        };
+        let cell = |(cell, heading): (&Cell, &Heading)| {
+            let mut class = align(heading).to_owned();
+            if let Some(better) = cell.better {
+                class += if better { " good" } else { " bad" };
             }
-            body = body.child(line);
-        }
-        let table = Element::new("table").child(Element::new("thead").child(head));
+            if cell.text.chars().count() > CELL_CHARACTERS_IN_ONE_LINE {
+                class += " long";
+            }
+            let element = Element::new("td").attribute("class", class);
+            element.text(&cell.text)
+        };
+        let row =
+            |row: &Vec<Cell>| Element::new("tr").children(row.iter().zip(&self.headings).map(cell));
+        let head = Element::new("tr").children(self.headings.iter().map(heading));
+        let table = Element::new("table")
+            .child(Element::new("thead").child(head))
+            .child(Element::new("tbody").children(self.rows.iter().map(row)));
         // A wide table scrolls inside the page.
-        Element::new("div")
-            .attribute("class", "wide")
-            .child(table.child(body))
+        Element::new("div").attribute("class", "wide").child(table)
     }
-}
-
-/// Replaces line ends and control characters.
-fn one_line(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { '\u{fffd}' } else { c })
-        .collect()
 }

@@ -7,8 +7,8 @@ use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
 
 use super::*;
 use crate::result::{
-    CpuCost, Latency, Machine, Met, OpResult, Optimum, Pairing, RampStep, RunResult, ServerCost,
-    Target, Workload,
+    Better, CpuCost, Latency, Machine, OpResult, Pairing, RampStep, RunResult, ServerCost, Target,
+    Workload,
 };
 
 /// Text that needs escaping in HTML, in CSV and on a terminal.
@@ -164,126 +164,38 @@ fn pairs_as_ratios() {
         ("kontiki", "etcd")
     );
     assert_eq!(comparison.pairs_left_out, 1);
-    let p50 = comparison.rows.iter().find(|row| row.name == "latency p50");
-    let p50 = p50.expect("measured on both sides");
-    assert_eq!(p50.ratios.len(), 2);
-    assert!((p50.ratio() - 0.5).abs() < 0.001, "{}", p50.ratio());
+    let p50 = comparison
+        .rows
+        .iter()
+        .find(|row| row.0.name == "latency p50");
+    let (p50, ..) = p50.expect("measured on both sides");
+    assert_eq!(p50.pairs, 2);
+    assert!((p50.value - 0.5).abs() < 0.001, "{p50:?}");
     let text = runs::report(&runs).to_text();
     assert!(text.contains("Compared: put, 64 in flight"), "{text}");
     assert!(text.contains("1 of the pairs left out"), "{text}");
 }
 
-/// Three pairs of linearizable and as many of serializable gets, ours a tenth slower where it is linearizable.
-fn reads() -> Vec<RunResult> {
-    let mut runs = Vec::new();
-    for (point, ours_ms) in [("get, 256", 4_400), ("get serializable, 256", 4_000)] {
-        for mut run in paired() {
-            let pairing = run.pairing.as_mut().expect("paired");
-            pairing.point = format!("{point} in flight, 10 connections");
-            if pairing.side == "kontiki" {
-                run.duration = Duration::from_millis(ours_ms);
-                run.target.program = "kontiki".to_owned();
-            }
-            runs.push(run);
-        }
-    }
-    runs
-}
-
-// Goal: figures with goals are judged by the median of their pairs where ours runs beside another's, and shown
-// without a judgement where it does not; points without a goal have none.
+// Goal: result files get every compared figure, with its direction.
 #[test]
-fn figures_beside_their_goals() {
-    let check = |runs: &[RunResult], expected: &[(&str, f64, Option<Met>)]| {
-        let found = goals::figures(runs);
-        assert_eq!(found.len(), expected.len(), "{found:?}");
-        for (figure, (goal, value, met)) in found.iter().zip(expected) {
-            assert_eq!(
-                (figure.goal.as_str(), figure.met),
-                (*goal, *met),
-                "{figure:?}"
-            );
-            assert!((figure.value - value).abs() < 0.01, "{figure:?}");
-            assert!(figure.lowest <= figure.value && figure.value <= figure.highest);
-            assert_eq!(figure.pairs, 3);
-        }
+fn figures_for_programs() {
+    let figures = pairs::figures(&paired());
+    let check = |name: &str, unit: &str, value: f64, wanted: Better| {
+        let figure = figures
+            .iter()
+            .find(|figure| figure.name == name)
+            .expect(name);
+        assert_eq!(
+            (figure.unit.as_str(), figure.wanted, figure.pairs),
+            (unit, wanted, 3)
+        );
+        assert!((figure.value - value).abs() < 0.01, "{figure:?}");
+        assert!(figure.lowest <= figure.value && figure.value <= figure.highest);
     };
-    check(&paired(), &[]);
-    let runs = reads();
-    // The same CPU for the same number of gets; a tenth slower is more than must be, and less than the target.
-    let g9 = ("G9", 1.0, Some(Met::Nothing));
-    check(&runs, &[g9, ("G10", 1.0 / 1.1, Some(Met::Must))]);
-    let mut null = runs.clone();
-    for run in &mut null {
-        run.target.program = "etcd".to_owned();
-    }
-    check(&null, &[("G9", 1.0, None), ("G10", 1.0 / 1.1, None)]);
-    check(&runs[..6], &[g9]);
-    let mut rates = paired();
-    for run in &mut rates {
-        let pairing = run.pairing.as_mut().expect("paired");
-        pairing.point = "put, open loop at half of its own highest rate, 10 connections".to_owned();
-        run.target.program.clone_from(&pairing.side);
-    }
-    check(&rates, &[("G7", 2.0, Some(Met::Stretch))]);
-    for run in &mut rates {
-        let pairing = run.pairing.as_mut().expect("paired");
-        pairing.point = "put, open loop at the opponent's highest rate, 10 connections".to_owned();
-    }
-    check(&rates, &[("G6", 0.5, Some(Met::Nothing))]);
-    for run in &mut rates {
-        let pairing = run.pairing.as_mut().expect("paired");
-        pairing.point = "idle, no client".to_owned();
-        run.operations.clear();
-        if pairing.side == "kontiki" {
-            run.duration *= 6;
-        }
-    }
-    let idle = ("G2", 1.0 / 6.0, Some(Met::Stretch));
-    check(&rates, &[idle, ("G26", 1.0, Some(Met::Must))]);
-    // The longest latency counts on one member, over a minute.
-    let judged = |seconds| {
-        let mut runs = paired();
-        for run in &mut runs {
-            run.duration = Duration::from_secs(seconds);
-            let pairing = run.pairing.as_mut().expect("paired");
-            pairing.point = "put, 64 in flight, 10 connections".to_owned();
-        }
-        let figures = goals::figures(&runs);
-        figures.iter().any(|figure| figure.goal == "G27")
-    };
-    assert!(judged(60) && !judged(59));
-    // Puts of 6.5 ms in the median, beside commits that could take 3 ms and 9 ms: the latter cannot be.
-    for (sync_ns, value, met) in [
-        (3_000_000, 0.5, Met::Nothing),
-        (9_000_000, 1.5, Met::Nothing),
-    ] {
-        let mut one = paired();
-        for run in &mut one {
-            let pairing = run.pairing.as_mut().expect("paired");
-            pairing.point = "put, one client at the leader".to_owned();
-            run.target.program.clone_from(&pairing.side);
-            let (mut sync, mut round_trip) = (Latency::new(), Latency::new());
-            sync.record_ns(sync_ns);
-            round_trip.record_ns(1);
-            run.optimum = Some(Optimum {
-                round_trip: round_trip.pack(),
-                sync: sync.pack(),
-                replicated: false,
-            });
-        }
-        let share = one[2].share_of_optimum().expect("measured beside");
-        check(&one, &[("G8", share, (value < 1.0).then_some(met))]);
-        assert_eq!(share > 1.0, value > 1.0, "{share}");
-    }
-    let text = runs::report(&runs).to_text();
-    let row = text.lines().find(|line| line.starts_with("G10"));
-    let row = row.expect("in the table");
-    for part in ["0.909", ">= 0.850", ">= 0.950", ">= 0.980", "must"] {
-        assert!(row.contains(part), "{row}");
-    }
-    assert!(text.contains("The levels were set for 3 members"), "{text}");
-    assert!(parsed(&runs::report(&runs).to_html()).contains(">= 0.850"));
+    check("latency max", "ns", 0.5, Better::Lower);
+    check("latency p99.9 / p50", "ratio", 1.0, Better::Lower);
+    check("operations per second", "per_second", 1.0, Better::Higher);
+    assert_eq!(pairs::figures(&[sample("alone", 1_000)]), []);
 }
 
 // Goal: medians of an even and an odd number of values, and of none.
@@ -325,7 +237,7 @@ fn pages_are_well_formed() {
         run.operations.clear();
     }
     check(&idle, "server CPU while idle, of one CPU");
-    check(&[empty], "Nothing was measured that could be drawn.");
+    check(&[empty], "No data to draw.");
     check(&[], "kontiki-load: 0 runs");
 }
 

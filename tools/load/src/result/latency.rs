@@ -40,7 +40,7 @@ pub struct Packed {
 }
 
 /// Usual figures of a histogram; all zero if it is empty.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Summary {
     pub count: u64,
     pub mean_ns: u64,
@@ -224,13 +224,8 @@ fn decode(encoded: &[u8]) -> Result<Latency, PackedError> {
 /// Histogram in a file: figures for people, and the encoding, from which it is read back.
 #[derive(Serialize)]
 struct Written {
-    count: u64,
-    mean_ns: u64,
-    p50_ns: u64,
-    p90_ns: u64,
-    p99_ns: u64,
-    p999_ns: u64,
-    max_ns: u64,
+    #[serde(flatten)]
+    summary: Summary,
     hdr: String,
 }
 
@@ -242,18 +237,8 @@ struct Readable {
 
 impl Serialize for Packed {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let summary = self.summary;
-        Written {
-            count: summary.count,
-            mean_ns: summary.mean_ns,
-            p50_ns: summary.p50_ns,
-            p90_ns: summary.p90_ns,
-            p99_ns: summary.p99_ns,
-            p999_ns: summary.p999_ns,
-            max_ns: summary.max_ns,
-            hdr: self.to_base64(),
-        }
-        .serialize(to)
+        let (summary, hdr) = (self.summary, self.to_base64());
+        Written { summary, hdr }.serialize(to)
     }
 }
 

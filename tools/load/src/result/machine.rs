@@ -33,7 +33,7 @@ impl Machine {
 }
 
 /// Returns the first value of `name` in lines of `name : value`.
-fn field(text: &str, name: &str) -> String {
+pub(crate) fn field(text: &str, name: &str) -> String {
     text.lines()
         .filter_map(|line| line.split_once(':'))
         .find(|(key, _)| key.trim() == name)
@@ -41,7 +41,7 @@ fn field(text: &str, name: &str) -> String {
 }
 
 /// Returns the bytes of `1234 kB`.
-fn kibibytes(text: &str) -> u64 {
+pub(crate) fn kibibytes(text: &str) -> u64 {
     let number = text.split_whitespace().next().unwrap_or_default();
     number.parse::<u64>().unwrap_or(0).saturating_mul(1024)
 }

@@ -77,7 +77,7 @@ fn files_round_trip() {
     assert_eq!(ResultFile::from_json("a.json", &text).expect("ours"), file);
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("a.json");
-    file.write(&path).expect("written");
+    write_whole(&path, text.as_bytes()).expect("written");
     assert_eq!(ResultFile::read(&path).expect("read"), file);
     let names: Vec<_> = std::fs::read_dir(directory.path())
         .expect("listed")
@@ -99,7 +99,6 @@ fn bad_files_are_refused() {
     };
     check("", "a.json: not a result of kontiki-load");
     check("[]", "not a result");
-    check(r#"{"format": 2, "parameters": {}}"#, "summary.txt");
     check(
         &good.replacen("\"format\": 1", "\"format\": 2", 1),
         "format 2; this version reads up to 1",
@@ -108,7 +107,7 @@ fn bad_files_are_refused() {
         &good.replacen("\"duration_seconds\": 3.0", "\"duration_seconds\": -3.0", 1),
         "-3 is not a time span",
     );
-    check(&good.replacen("2026-", "1926-", 1), "is before all runs");
+    check(&good.replacen("2026-", "1926-", 1), "is before 1970");
     let encoded = run().operations[0].latency.pack().to_base64();
     let hdr = |bad: &str| good.replacen(&encoded, bad, 1);
     check(&hdr("???"), "not base64");

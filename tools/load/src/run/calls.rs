@@ -8,7 +8,7 @@ use foldhash::fast::FixedState;
 
 use crate::measure::Tally;
 use crate::wire::{End, Event};
-use crate::workload::messages::{WatchAnswer, watch_answer};
+use crate::workload::messages::watch_answer;
 use crate::workload::{Kind, RequestGenerator, RequestInfo, stamped_start_ns};
 
 use super::expected::ExpectedEvents;
@@ -141,7 +141,7 @@ impl CallTable {
         renewals.resize_with(links, Renewals::default);
         CallTable {
             requests,
-            tally: Tally::new(),
+            tally: Tally::default(),
             window: Window::default(),
             calls: Vec::new(),
             free: Vec::new(),
@@ -277,8 +277,11 @@ impl CallTable {
     pub(super) fn miss_events(&mut self) {
         let missing = self.missing_events().sum();
         let why = "an acknowledged put was not seen by a watcher of its key";
-        self.tally
-            .failed_times(Kind::Event, "event missing", why, missing);
+        if missing > 0 {
+            self.tally
+                .of(Kind::Event)
+                .add_errors("event missing", why, missing);
+        }
     }
 
     /// Returns whether every watcher was created.
@@ -374,7 +377,12 @@ impl CallTable {
         match (end, verdict) {
             // Deadlines are checked only every few milliseconds, so the call may be late.
             (End::Ok, Some(Ok(()))) if late && !self.filling => {
-                self.failed(kind, start_ns, TIMEOUT, "the answer came too late");
+                self.failed(
+                    kind,
+                    start_ns,
+                    TIMEOUT,
+                    "the response came after the timeout",
+                );
             }
             (End::Ok, Some(Ok(()))) => {
                 self.succeeded += 1;
@@ -489,22 +497,15 @@ impl CallTable {
                 kind,
                 start_ns,
                 TIMEOUT,
-                &format!("no answer within {timeout_ms} ms"),
+                &format!("no response within {timeout_ms} ms"),
             );
         }
     }
 
     fn watch_message(&mut self, token: u64, message: &[u8], now_ns: u64) {
-        let Some(WatchAnswer {
-            watcher,
-            created,
-            cancelled,
-            events,
-            ..
-        }) = watch_answer(message)
-        else {
+        let Some(response) = watch_answer(message) else {
             self.tally
-                .failed(Kind::Event, WRONG_ANSWER, "the watch answer cannot be read");
+                .failed(Kind::Event, WRONG_ANSWER, "malformed watch response");
             return;
         };
         let stream = (token & !WATCH_TOKEN) as usize;
@@ -514,12 +515,12 @@ impl CallTable {
             let asked = watch.asked.get(watch.answered).map(Vec::as_slice);
             recorder.watch_message(stream, asked, message, now_ns);
         }
-        watch.answered += usize::from(created);
-        if let Some(reason) = cancelled {
-            let why = String::from_utf8_lossy(reason).into_owned();
+        watch.answered += usize::from(response.created);
+        if response.cancelled {
+            let why = String::from_utf8_lossy(response.reason);
             self.tally.failed(Kind::Event, "watch cancelled", &why);
             // The cancellation was already counted.
-            let place = usize::try_from(watcher).unwrap_or(usize::MAX);
+            let place = usize::try_from(response.watcher).unwrap_or(usize::MAX);
             if let (Some(puts), Some(seen)) =
                 (watch.puts_seen.get_mut(place), watch.seen.get_mut(place))
             {
@@ -527,10 +528,10 @@ impl CallTable {
             }
             return;
         }
-        let Ok(place) = usize::try_from(watcher) else {
+        let Ok(place) = usize::try_from(response.watcher) else {
             return;
         };
-        if created {
+        if response.created {
             watch.created += 1;
         }
         // Watcher ids count from zero in each stream.
@@ -543,14 +544,11 @@ impl CallTable {
         let (Some(seen), Some(puts_seen)) =
             (watch.seen.get_mut(place), watch.puts_seen.get_mut(place))
         else {
-            self.tally.failed(
-                Kind::Event,
-                WRONG_ANSWER,
-                "an event for a watcher that nobody made",
-            );
+            self.tally
+                .failed(Kind::Event, WRONG_ANSWER, "an event for an unknown watcher");
             return;
         };
-        for event in events {
+        for event in response.events {
             // A revision may change several keys, each of them once.
             let now_seen = (event.modified, FixedState::default().hash_one(event.key));
             if event.modified < seen.0 || now_seen == *seen {
@@ -619,8 +617,9 @@ fn code_name(code: u32) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::proto::{put_bytes, put_message, put_number};
     use crate::workload::{KeyOrder, KeySpec, ValueSpec, WorkloadSpec};
+    use kontiki_harness::messages as pb;
+    use prost::Message as _;
 
     const KEYS: u64 = 2;
 
@@ -645,8 +644,10 @@ mod tests {
         calls
     }
 
-    fn header(out: &mut Vec<u8>, revision: u64) {
-        put_message(out, 1, |header| put_number(header, 3, revision));
+    fn acknowledgement(revision: u64) -> Vec<u8> {
+        let mut response = pb::PutResponse::default();
+        response.header.get_or_insert_default().revision = revision as i64;
+        response.encode_to_vec()
     }
 
     /// A put of the next key is asked for, and acknowledged with `revision`.
@@ -654,8 +655,7 @@ mod tests {
         let mut request = Vec::new();
         let asked = calls.requests.next(1, &mut request);
         let token = calls.open(asked, &request, 0, 1, SECOND_NS);
-        let mut answer = Vec::new();
-        header(&mut answer, revision);
+        let answer = acknowledgement(revision);
         calls.handle(0, Event::Message(token, &answer), 2);
         calls.handle(0, Event::Ended(token, End::Ok), 2);
     }
@@ -664,9 +664,12 @@ mod tests {
         let token = calls.open_watch(0, 3);
         for watcher in 0..3 {
             calls.watch_asked(token, watcher, &[]);
-            let mut created = Vec::new();
-            put_number(&mut created, 2, watcher);
-            put_number(&mut created, 3, 1);
+            let created = pb::WatchResponse {
+                watch_id: watcher as i64,
+                created: true,
+                ..Default::default()
+            }
+            .encode_to_vec();
             calls.handle(0, Event::Message(token, &created), 1);
         }
         calls.begin_load();
@@ -674,15 +677,22 @@ mod tests {
     }
 
     fn event(calls: &mut CallTable, token: u64, watcher: u64, revision: u64) {
-        let mut message = Vec::new();
-        put_number(&mut message, 2, watcher);
-        put_message(&mut message, 11, |event| {
-            put_message(event, 2, |pair| {
-                put_bytes(pair, 1, b"k/");
-                put_number(pair, 3, revision);
-                put_bytes(pair, 5, &[0; 16]);
-            });
-        });
+        let kv = pb::KeyValue {
+            key: "k/".into(),
+            mod_revision: revision as i64,
+            value: vec![0; 16].into(),
+            ..Default::default()
+        };
+        let events = vec![pb::Event {
+            kv: Some(kv),
+            ..Default::default()
+        }];
+        let message = pb::WatchResponse {
+            watch_id: watcher as i64,
+            events,
+            ..Default::default()
+        }
+        .encode_to_vec();
         calls.handle(0, Event::Message(token, &message), 3);
     }
 
@@ -702,8 +712,7 @@ mod tests {
             let mut request = Vec::new();
             let asked = calls.requests.next(1, &mut request);
             let token = calls.open(asked, &request, 0, 1, 1_000);
-            let mut answer = Vec::new();
-            header(&mut answer, answered_ns);
+            let answer = acknowledgement(answered_ns);
             calls.handle(0, Event::Message(token, &answer), answered_ns);
             calls.handle(0, Event::Ended(token, End::Ok), answered_ns);
             let sample = calls.tally.hand_over(0);

@@ -16,24 +16,25 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
 use thiserror::Error;
 
 use crate::history::RecordWriter;
-use crate::measure::{Collector, Watched, own_cpu, used};
+use crate::measure::{Collector, Watched};
 use crate::output::note;
-use crate::result::{Latency, Machine, OpResult, RampStep, RunResult, Workload};
+use crate::report::Facts;
+use crate::result::{Latency, OpResult, RampStep, RunResult, Workload};
 use crate::shape::{Ramp, RampSpec, Shape};
 use crate::wire::{CallOptions, Endpoint, EndpointError, TlsError, TlsOptions, client_config};
 use crate::workload::{Kind, WorkloadSpec};
 
 use calls::{SECOND_NS, Window};
 use edges::Edges;
-use expected::ExpectedEvents;
 use link::Destination;
 use record::Recorder;
-use worker::{Ending, Worker, WorkerEvent, WorkerPlan, share};
+use worker::{Ending, Plan, Worker, WorkerEvent};
 
 pub(crate) use calls::WRONG_ANSWER;
 pub use record::{RecordClock, RecordSpec};
@@ -55,8 +56,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug)]
 pub struct RunSpec {
     pub label: String,
-    /// Command line, for the result.
-    pub command: Vec<String>,
     pub endpoints: Vec<Endpoint>,
     pub tls: TlsOptions,
     /// Whether only the leader gets load.
@@ -92,7 +91,6 @@ impl RunSpec {
     pub fn new(endpoints: Vec<Endpoint>, workload: WorkloadSpec, shape: Shape) -> RunSpec {
         RunSpec {
             label: String::new(),
-            command: Vec::new(),
             endpoints,
             tls: TlsOptions::default(),
             leader_only: false,
@@ -119,7 +117,7 @@ impl RunSpec {
 #[derive(Debug, Error)]
 pub enum RunError {
     /// No endpoint responds.
-    #[error("no endpoint answers: {0}")]
+    #[error("no endpoint responds: {0}")]
     NoEndpoint(String),
     #[error("none of the endpoints is the leader")]
     NoLeader,
@@ -135,31 +133,43 @@ pub enum RunError {
     Preparation(String),
 }
 
-/// Quality of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Complete, without errors.
-    Clean,
-    /// With failed operations, wrong responses, or an early end.
-    Marred,
-}
-
-pub fn verdict(result: &RunResult) -> Verdict {
-    if result.partial.is_none() && result.errors() == 0 {
-        Verdict::Clean
-    } else {
-        Verdict::Marred
-    }
-}
-
 /// Runs the load. `stop` ends it early, with a partial result. Only a load that could not begin is an error.
 pub fn run(spec: &RunSpec, stop: &Arc<AtomicBool>) -> Result<RunResult, RunError> {
     run_told(spec, stop, || {})
 }
 
-/// Runs the load like [`run`], and calls `loading` when it begins: every connection is up, and the keys are filled.
-/// From then on servers may fail and return, within [`RunSpec::patience`].
-pub fn run_told(
+/// Run on a thread of its own.
+pub(crate) struct Background(JoinHandle<Result<RunResult, RunError>>);
+
+impl Background {
+    /// Starts a run, and waits until its load begins: every connection is up, and the keys are filled. From then on
+    /// servers may fail and return, within [`RunSpec::patience`].
+    pub(crate) fn start(spec: RunSpec, stop: &Arc<AtomicBool>) -> Result<Background, RunError> {
+        let (loading, begun) = mpsc::sync_channel(1);
+        let stop = Arc::clone(stop);
+        let body = move || {
+            run_told(&spec, &stop, move || {
+                loading.send(()).expect("the starter waits")
+            })
+        };
+        let run = Background(std::thread::Builder::new().spawn(body)?);
+        match begun.recv() {
+            Ok(()) => Ok(run),
+            Err(_) => Err(run.join().expect_err("a run that has not begun has failed")),
+        }
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.0.is_finished()
+    }
+
+    pub(crate) fn join(self) -> Result<RunResult, RunError> {
+        self.0.join().expect("a run does not panic")
+    }
+}
+
+/// Runs the load, and calls `loading` when it begins.
+fn run_told(
     spec: &RunSpec,
     stop: &Arc<AtomicBool>,
     loading: impl FnOnce(),
@@ -175,7 +185,7 @@ pub fn run_told(
         spec.connect_timeout,
     )?;
     for why in &found.down {
-        note(format_args!("kontiki-load: goes on without {why}"));
+        note(format_args!("kontiki-load: skipping an endpoint: {why}"));
     }
     let mut watched = Watched::new(&spec.server_pids)?;
     let mut places = Vec::new();
@@ -194,8 +204,6 @@ pub fn run_told(
             },
         });
     }
-    let connections = spec.connections.max(1);
-    let worker_count = spec.threads.clamp(1, connections);
     let epoch = match (&spec.record, &spec.successes) {
         (Some(record), _) => record.clock.zero,
         (None, Some(successes)) => successes.zero(),
@@ -205,79 +213,38 @@ pub fn run_told(
         Some(record) => Some(record::start(record, spec, &found.up[0], tls.as_ref())?),
         None => None,
     };
-    let workers = Workers::start(
-        spec,
-        &places,
-        (connections, worker_count),
-        epoch,
-        stop,
-        record.as_ref(),
-    )?;
+    let mut result = RunResult::begin(&spec.label);
+    let plan = Arc::new(Plan::new(spec, places, epoch));
+    let workers = Workers::start(&plan, stop, record.as_ref())?;
     if let Some(successes) = &spec.successes {
-        successes.begin(whole_ns(epoch.elapsed()));
+        successes.begin(plan.now_ns());
     }
     loading();
-    let outcome = workers.measure(spec, epoch, stop, &mut watched);
+    result.started = SystemTime::now();
+    result.warmup = spec.warm_up;
+    result.endpoints = spec.endpoints.iter().map(Endpoint::to_string).collect();
+    result.target = found.target;
+    result.workload = describe(&plan);
+    workers.measure(&plan, stop, &mut watched, &mut result);
     if let Some(record) = record {
         record.finish()?;
     }
-    let Measured {
-        collector,
-        succeeded,
-        mut partial,
-        duration,
-        extent,
-        generator,
-        started,
-    } = outcome?;
-    let mut notes = Vec::new();
     for why in found.down {
-        partial.get_or_insert_with(|| why.clone());
-        notes.push(format!("without an endpoint from the beginning: {why}"));
+        result
+            .notes
+            .push(format!("an endpoint was unreachable at the start: {why}"));
+        result.end_early(why);
     }
-    for pid in watched.gone() {
-        partial.get_or_insert_with(|| format!("the server with process id {pid} has ended"));
-    }
-    let operations = collector.finish(extent);
-    let wrong = operations
-        .iter()
-        .filter_map(|operation| operation.errors.get(WRONG_ANSWER));
-    let wrong: u64 = wrong.map(|error| error.count).sum();
+    watched.finish(&mut result);
+    let wrong = result.errors_of(WRONG_ANSWER);
     if wrong > 0 {
-        notes.push(format!("{wrong} answers were wrong"));
+        result.notes.push(format!("{wrong} responses were wrong"));
     }
-    let mut workload = describe(spec, connections, worker_count);
-    workload
-        .parameters
-        .insert(SUCCEEDED_ALL.to_owned(), succeeded.to_string());
-    let mut target = found.target;
-    let servers = watched.costs();
     // The protocol has no name of the program, but its process has one.
-    if let Some(server) = servers.first() {
-        target.program.clone_from(&server.name);
+    if let Some(server) = result.servers.first() {
+        result.target.program.clone_from(&server.name);
     }
-    Ok(RunResult {
-        label: spec.label.clone(),
-        command: spec.command.clone(),
-        generator_version: env!("CARGO_PKG_VERSION").to_owned(),
-        started,
-        warmup: spec.warm_up,
-        duration,
-        endpoints: spec.endpoints.iter().map(Endpoint::to_string).collect(),
-        target,
-        machine: Machine::read(),
-        workload,
-        operations,
-        servers,
-        generator,
-        steps: Vec::new(),
-        pairing: None,
-        optimum: None,
-        baseline: None,
-        watch_memory: None,
-        notes,
-        partial,
-    })
+    Ok(result)
 }
 
 /// Searches for the highest rate that holds. Returns the result of the best step, with all steps.
@@ -296,10 +263,7 @@ pub fn ramp(spec: &RunSpec, ramp: RampSpec, stop: &Arc<AtomicBool>) -> Result<Ru
         let result = run(&step, stop)?;
         let (count, latency) = step_figures(&result.operations);
         let p99 = Duration::from_nanos(latency.quantile_ns(0.99));
-        let achieved = match result.duration.as_secs_f64() {
-            seconds if seconds > 0.0 => count as f64 / seconds,
-            _ => 0.0,
-        };
+        let achieved = result.per_second(count);
         let in_time = achieved * tail_factor(&result, spec.duration, ramp.p99_max);
         let held = search.tried(rate, in_time, p99, result.errors());
         if spec.progress {
@@ -327,16 +291,16 @@ pub fn ramp(spec: &RunSpec, ramp: RampSpec, stop: &Arc<AtomicBool>) -> Result<Ru
         (Some(best), _) => best,
         (None, Some(mut last)) => {
             last.notes.push("no rate held".into());
-            last.partial.get_or_insert_with(|| "no rate held".into());
+            last.end_early("no rate held");
             last
         }
         (None, None) => return Err(RunError::Preparation("no rate was tried".into())),
     };
     if stop.load(Ordering::Relaxed) {
-        result.partial.get_or_insert_with(|| "interrupted".into());
+        result.end_early("interrupted");
     }
     result.workload.summary = format!(
-        "{}; the knee below a p99 of {:?}",
+        "{}; the highest rate with a p99 below {:?}",
         result.workload.summary, ramp.p99_max
     );
     result.steps = steps;
@@ -375,83 +339,35 @@ fn tail_factor(result: &RunResult, asked: Duration, p99_max: Duration) -> f64 {
 
 struct Workers {
     notes: Receiver<WorkerEvent>,
-    edges: Arc<Edges>,
     go: Vec<SyncSender<(u64, Window)>>,
-    threads: Vec<std::thread::JoinHandle<()>>,
-}
-
-struct Measured {
-    collector: Collector,
-    /// Successful operations, with fill and warm-up.
-    succeeded: u64,
-    partial: Option<String>,
-    /// Time basis of rates and costs.
-    duration: Duration,
-    /// Length of the series of seconds, from the planned begin of the measured part.
-    extent: Duration,
-    generator: crate::result::CpuCost,
-    started: SystemTime,
+    threads: Vec<JoinHandle<()>>,
 }
 
 impl Workers {
     /// Starts the threads, and waits until each is connected, has filled its keys and created its watchers.
     fn start(
-        spec: &RunSpec,
-        places: &[Destination],
-        (connections, worker_count): (usize, usize),
-        epoch: Instant,
+        plan: &Arc<Plan>,
         stop: &Arc<AtomicBool>,
         record: Option<&RecordWriter<File>>,
     ) -> Result<Workers, RunError> {
         let (notes_in, notes) = mpsc::sync_channel(NOTES_MAX);
         let mut workers = Workers {
             notes,
-            edges: Arc::new(Edges::new()),
             go: Vec::new(),
             threads: Vec::new(),
         };
-        let expected = Arc::new(ExpectedEvents::new(
-            spec.workload.watched_keys,
-            worker_count,
-        ));
-        let mut number = 0;
-        for worker in 0..worker_count {
-            let own = share(connections, worker, worker_count);
-            let plan = WorkerPlan {
-                worker,
-                worker_count,
-                places: (number..number + own)
-                    .map(|link| places[link % places.len()].clone())
-                    .collect(),
-                workload: spec.workload.clone(),
-                shape: spec.shape,
-                operations_max: spec.operations_max.map_or(u64::MAX, |all| {
-                    let (worker, worker_count) = (worker as u64, worker_count as u64);
-                    all / worker_count + u64::from(worker < all % worker_count)
-                }),
-                timeout: spec.timeout,
-                patience: spec.patience,
-                epoch,
-                successes: spec.successes.clone(),
-                edges: Arc::clone(&workers.edges),
-                expected: Arc::clone(&expected),
-            };
-            number += own;
+        for number in 0..plan.worker_count {
             let (go_in, go) = mpsc::sync_channel(1);
             workers.go.push(go_in);
-            let (notes, stop, time_max) =
-                (notes_in.clone(), Arc::clone(stop), spec.connect_timeout);
-            let first_client = (number - own) as u32;
+            let first_client = plan.links_of(number).start as u32;
             let recorder = record.map(|record| Recorder::new(record.recorder(), first_client));
-            let body = move || work(plan, recorder, time_max, &go, &stop, &notes);
-            workers.threads.push(
-                std::thread::Builder::new()
-                    .name(format!("worker-{worker}"))
-                    .spawn(body)?,
-            );
+            let (plan, notes, stop) = (Arc::clone(plan), notes_in.clone(), Arc::clone(stop));
+            let body = move || work(Worker::new(plan, number, recorder), &go, &stop, &notes);
+            let thread = std::thread::Builder::new().name(format!("worker-{number}"));
+            workers.threads.push(thread.spawn(body)?);
         }
         let mut ready = 0;
-        while ready < worker_count {
+        while ready < plan.worker_count {
             match workers.notes.recv() {
                 Ok(WorkerEvent::Ready) => ready += 1,
                 Ok(WorkerEvent::Failed(why)) => {
@@ -459,11 +375,7 @@ impl Workers {
                     return Err(RunError::Preparation(why));
                 }
                 Ok(_) => {}
-                Err(_) => {
-                    return Err(RunError::Preparation(
-                        "a thread ended without a word".into(),
-                    ));
-                }
+                Err(_) => return Err(RunError::Preparation("a thread panicked".into())),
             }
         }
         Ok(workers)
@@ -479,88 +391,49 @@ impl Workers {
         }
     }
 
-    /// Starts the load, and collects the counts.
+    /// Starts the load, and collects the counts in `result`.
     fn measure(
         self,
-        spec: &RunSpec,
-        epoch: Instant,
+        plan: &Plan,
         stop: &AtomicBool,
         watched: &mut Watched,
-    ) -> Result<Measured, RunError> {
-        let started = SystemTime::now();
-        let begin = epoch.elapsed() + START_DELAY;
-        let from = begin + spec.warm_up;
-        let window = Window {
-            from_ns: from.as_nanos() as u64,
-            until_ns: (from + spec.duration).as_nanos() as u64,
-        };
+        result: &mut RunResult,
+    ) {
+        let begin_ns = plan.now_ns() + whole_ns(START_DELAY);
+        let from_ns = begin_ns + whole_ns(plan.spec.warm_up);
+        let until_ns = from_ns + whole_ns(plan.spec.duration);
+        let window = Window { from_ns, until_ns };
         for go in &self.go {
             // Ignore errors: a missing thread shows in `collect`.
-            let _ = go.send((begin.as_nanos() as u64, window));
+            let _ = go.send((begin_ns, window));
         }
-        let edges = match spec.shape {
-            Shape::Closed { .. } => None,
-            Shape::Open { .. } => Some(Arc::clone(&self.edges)),
+        let mut coordinator = Coordinator {
+            plan,
+            window,
+            edges: matches!(plan.spec.shape, Shape::Open { .. }).then_some(&plan.edges),
+            begin_ns: from_ns,
+            done_ns: 0,
+            handed_over: BTreeMap::new(),
+            collector: Collector::default(),
+            endings: Vec::new(),
+            result,
+            stopped_ns: None,
         };
-        let mut coordinator =
-            Coordinator::new(epoch, window, edges, spec.progress, self.threads.len());
         coordinator.collect(&self.notes, stop, watched);
         self.dismiss();
-        let end_ns = coordinator.window_end_ns();
-        let span =
-            |from_ns| Duration::from_nanos(coordinator.measured_end_ns().saturating_sub(from_ns));
-        let (duration, extent) = (span(coordinator.begin_ns), span(window.from_ns));
-        let mut partial = coordinator.partial.take();
-        if stop.load(Ordering::Relaxed) {
-            partial.get_or_insert_with(|| "interrupted".into());
-        }
-        for why in coordinator.endings.iter().flat_map(|ending| &ending.down) {
-            partial.get_or_insert_with(|| format!("a connection is down at the end: {why}"));
-        }
-        let last_ns = coordinator
-            .endings
-            .iter()
-            .map(|ending| ending.last_success_ns)
-            .max()
-            .unwrap_or(0);
-        if end_ns.saturating_sub(last_ns) > SILENCE_MAX.as_nanos() as u64
-            && spec.operations_max.is_none()
-        {
-            let silent =
-                (end_ns.saturating_sub(last_ns.max(window.from_ns))) as f64 / SECOND_NS as f64;
-            partial
-                .get_or_insert_with(|| format!("no operation succeeded in the last {silent:.1} s"));
-        }
-        let succeeded = coordinator
-            .endings
-            .iter()
-            .map(|ending| ending.succeeded)
-            .sum();
-        Ok(Measured {
-            collector: coordinator.collector,
-            succeeded,
-            partial,
-            duration,
-            extent,
-            generator: used(coordinator.cpu_begin, coordinator.cpu_end),
-            started,
-        })
+        coordinator.finish(stop);
     }
 }
 
 fn work(
-    plan: WorkerPlan,
-    recorder: Option<Recorder>,
-    time_max: Duration,
+    worker: io::Result<Worker>,
     go: &Receiver<(u64, Window)>,
     stop: &AtomicBool,
     notes: &SyncSender<WorkerEvent>,
 ) {
-    let prepared = Worker::new(plan, recorder)
-        .map_err(|error| error.to_string())
-        .and_then(|mut worker| worker.prepare(time_max, stop).map(|()| worker));
+    let worker = worker.map_err(|error| error.to_string());
     // Ignore errors: the main thread has given up.
-    match prepared {
+    match worker.and_then(|mut worker| worker.prepare(stop).map(|()| worker)) {
         Err(why) => {
             let _ = notes.send(WorkerEvent::Failed(why));
         }
@@ -575,82 +448,67 @@ fn work(
 }
 
 /// State of the main thread during the load.
-struct Coordinator {
-    epoch: Instant,
+struct Coordinator<'a> {
+    plan: &'a Plan,
     window: Window,
     /// Edges of an open loop; `None` for a closed one.
-    edges: Option<Arc<Edges>>,
+    edges: Option<&'a Edges>,
     begin_ns: u64,
     /// Last success that is covered by the measured costs.
     done_ns: u64,
-    progress: bool,
-    worker_count: usize,
     /// Number of threads that have handed over each second; complete seconds are removed.
     handed_over: BTreeMap<u32, usize>,
     collector: Collector,
     endings: Vec<Ending>,
-    partial: Option<String>,
-    cpu_begin: kontiki_harness::cpu::CpuTime,
-    cpu_end: kontiki_harness::cpu::CpuTime,
+    result: &'a mut RunResult,
     /// Time of an early end.
     stopped_ns: Option<u64>,
 }
 
-impl Coordinator {
-    fn new(
-        epoch: Instant,
-        window: Window,
-        edges: Option<Arc<Edges>>,
-        progress: bool,
-        worker_count: usize,
-    ) -> Coordinator {
-        Coordinator {
-            epoch,
-            window,
-            edges,
-            begin_ns: window.from_ns,
-            done_ns: 0,
-            progress,
-            worker_count,
-            handed_over: BTreeMap::new(),
-            collector: Collector::default(),
-            endings: Vec::new(),
-            partial: None,
-            cpu_begin: own_cpu(),
-            cpu_end: own_cpu(),
-            stopped_ns: None,
+impl Coordinator<'_> {
+    /// Completes the result after the end of all threads.
+    fn finish(self, stop: &AtomicBool) {
+        let (result, window) = (self.result, self.window);
+        let end_ns = self.stopped_ns.unwrap_or(u64::MAX).min(window.until_ns);
+        // If the servers fall behind an open loop, the measured part ends with the last success.
+        let span = |from_ns| Duration::from_nanos(end_ns.max(self.done_ns).saturating_sub(from_ns));
+        result.duration = span(self.begin_ns);
+        result.operations = self.collector.finish(span(window.from_ns));
+        if stop.load(Ordering::Relaxed) {
+            result.end_early("interrupted");
         }
-    }
-
-    fn now_ns(&self) -> u64 {
-        self.epoch.elapsed().as_nanos() as u64
-    }
-
-    fn window_end_ns(&self) -> u64 {
-        self.stopped_ns
-            .unwrap_or(self.window.until_ns)
-            .min(self.window.until_ns)
-    }
-
-    /// Returns the end of the measured part. Behind an open loop it is the last success.
-    fn measured_end_ns(&self) -> u64 {
-        self.window_end_ns().max(self.done_ns)
+        let endings = self.endings.iter();
+        for why in endings.clone().flat_map(|ending| &ending.down) {
+            result.end_early(format!("a connection is down at the end: {why}"));
+        }
+        let last_ns = endings
+            .clone()
+            .map(|ending| ending.last_success_ns)
+            .max()
+            .unwrap_or(0);
+        if end_ns.saturating_sub(last_ns) > whole_ns(SILENCE_MAX)
+            && self.plan.spec.operations_max.is_none()
+        {
+            let silent = end_ns.saturating_sub(last_ns.max(window.from_ns)) as f64 / 1e9;
+            result.end_early(format!("no operation succeeded in the last {silent:.1} s"));
+        }
+        let succeeded: u64 = endings.map(|ending| ending.succeeded).sum();
+        let parameters = &mut result.workload.parameters;
+        parameters.insert(SUCCEEDED_ALL.to_owned(), succeeded.to_string());
     }
 
     /// Returns the begin of the measured part, never before the planned one.
     fn begins_ns(&self) -> u64 {
-        self.edges.as_ref().map_or(self.window.from_ns, |edges| {
-            edges.begin_ns().max(self.window.from_ns)
-        })
+        let observed_ns = self.edges.map_or(0, Edges::begin_ns);
+        observed_ns.max(self.window.from_ns)
     }
 
     /// Measures the costs again after a new last success.
     fn follow_end(&mut self, watched: &mut Watched) {
-        let end_ns = self.edges.as_ref().map_or(0, |edges| edges.end_ns());
+        let end_ns = self.edges.map_or(0, Edges::end_ns);
         if end_ns > self.done_ns {
             self.done_ns = end_ns;
             watched.look();
-            self.cpu_end = own_cpu();
         }
     }
 
@@ -659,19 +517,17 @@ impl Coordinator {
         let mut begun = false;
         let mut ended = false;
         let mut next_look_ns = 0;
-        while self.endings.len() < self.worker_count {
-            let now_ns = self.now_ns();
+        while self.endings.len() < self.plan.worker_count {
+            let now_ns = self.plan.now_ns();
             if !begun && now_ns >= self.begins_ns() {
                 begun = true;
                 self.begin_ns = self.begins_ns();
                 watched.begin();
-                self.cpu_begin = own_cpu();
                 next_look_ns = self.begin_ns + SECOND_NS;
             }
             if begun && !ended && now_ns >= self.window.until_ns {
                 ended = true;
                 watched.look();
-                self.cpu_end = own_cpu();
             }
             if begun && !ended && now_ns >= next_look_ns {
                 watched.look();
@@ -701,10 +557,8 @@ impl Coordinator {
             self.follow_end(watched);
         } else {
             // All operations are done, or all threads have ended.
-            self.stopped_ns
-                .get_or_insert(self.epoch.elapsed().as_nanos() as u64);
+            self.stopped_ns.get_or_insert(self.plan.now_ns());
             watched.look();
-            self.cpu_end = own_cpu();
         }
     }
 
@@ -715,16 +569,16 @@ impl Coordinator {
                 self.collector.add(sample);
                 let handed_over = self.handed_over.entry(second).or_default();
                 *handed_over += 1;
-                if *handed_over == self.worker_count {
+                if *handed_over == self.plan.worker_count {
                     self.handed_over.remove(&second);
-                    if self.progress {
+                    if self.plan.spec.progress {
                         self.print(second);
                     }
                 }
             }
             WorkerEvent::Lost(why) => {
-                self.partial
-                    .get_or_insert_with(|| format!("the servers are gone: {why}"));
+                self.result
+                    .end_early(format!("the servers are gone: {why}"));
                 // With a thread missing, the others would measure less load than requested.
                 stop.store(true, Ordering::Relaxed);
             }
@@ -736,9 +590,9 @@ impl Coordinator {
     /// Prints one line about a complete second.
     fn print(&self, second: u32) {
         let mut line = format!("{:>5} s", second + 1);
-        for (kind, count, p50_ns, p99_ns) in self.collector.second(second) {
-            let (p50, p99) = (Duration::from_nanos(p50_ns), Duration::from_nanos(p99_ns));
-            line += &format!("  {kind} {count}/s p50 {p50:.1?} p99 {p99:.1?}");
+        for (kind, all) in self.collector.second(second) {
+            let [p50, p99] = [all.p50_ns, all.p99_ns].map(Duration::from_nanos);
+            line += &format!("  {kind} {}/s p50 {p50:.1?} p99 {p99:.1?}", all.count);
         }
         match self.collector.errors() {
             0 => {}
@@ -748,68 +602,47 @@ impl Coordinator {
     }
 }
 
-fn describe(spec: &RunSpec, connections: usize, worker_count: usize) -> Workload {
+fn describe(plan: &Plan) -> Workload {
+    let (spec, workload) = (&plan.spec, &plan.spec.workload);
     let shape = match spec.shape {
         Shape::Closed { in_flight } => format!("{in_flight} in flight"),
-        Shape::Open {
-            rate,
-            poisson: false,
-            ..
-        } => format!("{rate:.0}/s at equal intervals"),
-        Shape::Open {
-            rate,
-            poisson: true,
-            ..
-        } => format!("{rate:.0}/s at random intervals"),
+        Shape::Open { rate, poisson, .. } => {
+            let intervals = if poisson { "random" } else { "equal" };
+            format!("{rate:.0}/s at {intervals} intervals")
+        }
     };
-    let mut workload = Workload {
+    let (connections, values) = (plan.connections, workload.values);
+    let to = match spec.leader_only {
+        true => "the leader",
+        false => "all endpoints",
+    };
+    let mut facts = Facts::default();
+    facts.add("shape", &shape);
+    facts.add("connections", connections);
+    facts.add("threads of the generator", plan.worker_count);
+    facts.add("keys", workload.keys.count);
+    facts.add("bytes of a key", workload.keys.size_bytes);
+    facts.add(
+        "bytes of a value",
+        format!("{} to {}", values.size_min, values.size_max),
+    );
+    facts.add("filled first", workload.fill);
+    facts.add("load goes to", to);
+    facts.add("patience with one operation", format!("{:?}", spec.timeout));
+    facts.add("seed", workload.seed);
+    if workload.does(Kind::Range) {
+        facts.add("keys of a range", workload.range_keys);
+    }
+    if workload.watchers > 0 {
+        facts.add("watchers", workload.watchers);
+    }
+    Workload {
         summary: format!(
             "{}, {shape} over {connections} connections",
-            spec.workload.summary()
+            workload.summary()
         ),
-        ..Workload::default()
-    };
-    let parameters = [
-        ("shape", shape),
-        ("connections", connections.to_string()),
-        ("threads of the generator", worker_count.to_string()),
-        ("keys", spec.workload.keys.count.to_string()),
-        ("bytes of a key", spec.workload.keys.size_bytes.to_string()),
-        (
-            "bytes of a value",
-            format!(
-                "{} to {}",
-                spec.workload.values.size_min, spec.workload.values.size_max
-            ),
-        ),
-        ("filled first", spec.workload.fill.to_string()),
-        (
-            "load goes to",
-            if spec.leader_only {
-                "the leader"
-            } else {
-                "all endpoints"
-            }
-            .to_owned(),
-        ),
-        ("patience with one operation", format!("{:?}", spec.timeout)),
-        ("seed", spec.workload.seed.to_string()),
-    ];
-    for (name, value) in parameters {
-        workload.parameters.insert(name.to_owned(), value);
+        parameters: facts.0.into_iter().collect(),
     }
-    if spec.workload.does(Kind::Range) {
-        workload.parameters.insert(
-            "keys of a range".into(),
-            spec.workload.range_keys.to_string(),
-        );
-    }
-    if spec.workload.watchers > 0 {
-        workload
-            .parameters
-            .insert("watchers".into(), spec.workload.watchers.to_string());
-    }
-    workload
 }
 
 #[cfg(test)]

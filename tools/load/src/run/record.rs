@@ -48,6 +48,11 @@ impl RecordClock {
             zero: Instant::now(),
         }
     }
+
+    /// Returns the current time of the clock.
+    pub fn now_ns(&self) -> u64 {
+        super::whole_ns(self.zero.elapsed())
+    }
 }
 
 impl RecordSpec {
@@ -79,13 +84,12 @@ pub(super) fn start(
         ..RangeRequest::default()
     };
     let everything = everything.encode_to_vec();
-    let state = call(endpoint, tls, Method::Range, &everything, spec.timeout).map_err(|error| {
-        RunError::Preparation(format!("while the state before the load is read: {error}"))
-    })?;
+    let state = call(endpoint, tls, Method::Range, &everything, spec.timeout)
+        .map_err(|error| RunError::Preparation(format!("reading the initial state: {error}")))?;
     let state = history::answer(Method::Range.path(), &state[..]);
     let Some((revision, Answer::Range(state))) = state else {
         return Err(RunError::Preparation(
-            "the state before the load cannot be read".into(),
+            "reading the initial state: malformed response".into(),
         ));
     };
     writer.recorder().entry(&Entry::Base(Base {
@@ -96,18 +100,13 @@ pub(super) fn start(
 }
 
 /// Recorder of one thread.
+#[derive(Debug)]
 pub(super) struct Recorder {
     recorder: RecordBuffer<File>,
     /// Number of this thread's first connection among all.
     first_client: u32,
     /// Stream number and id of each open watcher.
     living: BTreeSet<(usize, i64)>,
-}
-
-impl std::fmt::Debug for Recorder {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Recorder").finish_non_exhaustive()
-    }
 }
 
 pub(super) enum CallEnd<'a> {

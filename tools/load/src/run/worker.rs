@@ -4,6 +4,7 @@
 //! connection.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
@@ -15,14 +16,14 @@ use rustix::fd::OwnedFd;
 use crate::measure::Sample;
 use crate::shape::{Schedule, Shape};
 use crate::wire::{Event, Method, READ_BYTES, Started};
-use crate::workload::{Kind, RequestGenerator, RequestInfo, WorkloadSpec};
+use crate::workload::{Kind, RequestGenerator, RequestInfo};
 
+use super::RunSpec;
 use super::calls::{CallTable, SECOND_NS, Window};
 use super::edges::Edges;
 use super::expected::ExpectedEvents;
 use super::link::{Destination, Link};
 use super::record::Recorder;
-use super::successes::SuccessCounter;
 
 /// Limit of sockets handled in one turn.
 const EVENTS_MAX: usize = 256;
@@ -34,28 +35,49 @@ const STARTS_MAX: usize = 4096;
 /// Puts in flight on one connection during the fill.
 const FILL_IN_FLIGHT: usize = 32;
 
-#[derive(Clone, Debug)]
-pub(super) struct WorkerPlan {
-    pub(super) worker: usize,
+/// Plan and state that all threads of a run share.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) spec: RunSpec,
+    /// Connections of all threads together.
+    pub(super) connections: usize,
     pub(super) worker_count: usize,
-    /// Destination of each connection.
-    pub(super) places: Vec<Destination>,
-    pub(super) workload: WorkloadSpec,
-    pub(super) shape: Shape,
-    /// Limit of operations of this thread.
-    pub(super) operations_max: u64,
-    /// Time limit of one operation.
-    pub(super) timeout: Duration,
-    /// Longest time without any connection.
-    pub(super) patience: Duration,
+    /// Destinations, which the connections take in turn.
+    places: Vec<Destination>,
     /// Zero of all times of the run.
-    pub(super) epoch: Instant,
-    /// Counter of every success of the load, read by other threads.
-    pub(super) successes: Option<Arc<SuccessCounter>>,
+    epoch: Instant,
     /// Observed edges of an open loop's measured part.
-    pub(super) edges: Arc<Edges>,
+    pub(super) edges: Edges,
     /// Events that the watchers of all threads must still see.
-    pub(super) expected: Arc<ExpectedEvents>,
+    expected: Arc<ExpectedEvents>,
+}
+
+impl Plan {
+    pub(super) fn new(spec: &RunSpec, places: Vec<Destination>, epoch: Instant) -> Plan {
+        let connections = spec.connections.max(1);
+        let worker_count = spec.threads.clamp(1, connections);
+        let expected = ExpectedEvents::new(spec.workload.watched_keys, worker_count);
+        Plan {
+            spec: spec.clone(),
+            connections,
+            worker_count,
+            places,
+            epoch,
+            edges: Edges::new(),
+            expected: Arc::new(expected),
+        }
+    }
+
+    pub(super) fn now_ns(&self) -> u64 {
+        self.epoch.elapsed().as_nanos() as u64
+    }
+
+    /// Returns the numbers of a thread's connections among all.
+    pub(super) fn links_of(&self, worker: usize) -> Range<usize> {
+        let own = |worker| share(self.connections, worker, self.worker_count);
+        let first = (0..worker).map(own).sum();
+        first..first + own(worker)
+    }
 }
 
 /// Message of a thread to the main thread.
@@ -82,7 +104,11 @@ pub(super) struct Ending {
 }
 
 pub(super) struct Worker {
-    plan: WorkerPlan,
+    plan: Arc<Plan>,
+    /// Number of this thread.
+    number: usize,
+    /// Number of operations that this thread may still start.
+    operations_left: usize,
     poller: OwnedFd,
     links: Vec<Link>,
     calls: CallTable,
@@ -119,21 +145,31 @@ enum Phase {
 }
 
 impl Worker {
-    pub(super) fn new(plan: WorkerPlan, recorder: Option<Recorder>) -> io::Result<Worker> {
-        let in_flight = match plan.shape {
-            Shape::Closed { in_flight } => share(in_flight, plan.worker, plan.worker_count),
+    pub(super) fn new(
+        plan: Arc<Plan>,
+        number: usize,
+        recorder: Option<Recorder>,
+    ) -> io::Result<Worker> {
+        let spec = &plan.spec;
+        let own = |whole| share(whole, number, plan.worker_count);
+        let in_flight = match spec.shape {
+            Shape::Closed { in_flight } => own(in_flight),
             Shape::Open { .. } => 0,
         };
-        let count = plan.places.len();
-        let place = |(number, place): (usize, &Destination)| {
-            Link::new(number, place.clone(), share(in_flight, number, count))
-        };
-        let links: Vec<Link> = plan.places.iter().enumerate().map(place).collect();
+        let links = plan.links_of(number).enumerate().map(|(link, of_all)| {
+            let place = plan.places[of_all % plan.places.len()].clone();
+            Link::new(link, place, share(in_flight, link, own(plan.connections)))
+        });
+        let links: Vec<Link> = links.collect();
         let requests =
-            RequestGenerator::new(&plan.workload, plan.worker as u64, plan.worker_count as u64);
+            RequestGenerator::new(&spec.workload, number as u64, plan.worker_count as u64);
         let mut calls = CallTable::new(requests, links.len(), Arc::clone(&plan.expected), recorder);
-        calls.successes.clone_from(&plan.successes);
+        calls.successes.clone_from(&spec.successes);
         Ok(Worker {
+            number,
+            operations_left: spec
+                .operations_max
+                .map_or(usize::MAX, |all| own(all as usize)),
             poller: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             calls,
             touched: (0..links.len()).collect(),
@@ -152,30 +188,27 @@ impl Worker {
         })
     }
 
-    fn now_ns(&self) -> u64 {
-        self.plan.epoch.elapsed().as_nanos() as u64
-    }
-
     /// Connects, fills the keys, and creates the watchers.
-    pub(super) fn prepare(&mut self, time_max: Duration, stop: &AtomicBool) -> Result<(), String> {
+    pub(super) fn prepare(&mut self, stop: &AtomicBool) -> Result<(), String> {
+        let time_max = self.plan.spec.connect_timeout;
         self.drive_until(Phase::Connect, time_max, stop, |worker| {
             worker.links.iter().all(Link::is_up)
         })?;
-        if self.plan.workload.fill {
+        if self.plan.spec.workload.fill {
             self.calls.filling = true;
             let filled = |worker: &Worker| worker.filled && worker.calls.open_count == 0;
             let outcome = self.drive_until(Phase::Fill, Duration::MAX, stop, filled);
             self.calls.filling = false;
-            outcome.map_err(|why| format!("while the keys are filled: {why}"))?;
+            outcome.map_err(|why| format!("filling the keys: {why}"))?;
         }
-        if self.plan.workload.watchers > 0 {
+        if self.plan.spec.workload.watchers > 0 {
             for link in 0..self.links.len() {
                 self.open_watches(link);
             }
             self.drive_until(Phase::Watch, time_max, stop, |worker| {
                 worker.calls.all_watch()
             })
-            .map_err(|why| format!("while the watchers are made: {why}"))?;
+            .map_err(|why| format!("creating the watchers: {why}"))?;
         }
         Ok(())
     }
@@ -188,7 +221,7 @@ impl Worker {
         stop: &AtomicBool,
         done: impl Fn(&Worker) -> bool,
     ) -> Result<(), String> {
-        let begin_ns = self.now_ns();
+        let begin_ns = self.plan.now_ns();
         self.touched = (0..self.links.len()).collect();
         loop {
             self.turn(&mut phase, u64::MAX)
@@ -202,7 +235,7 @@ impl Worker {
             if stop.load(Ordering::Relaxed) {
                 return Err("interrupted".into());
             }
-            let now_ns = self.now_ns();
+            let now_ns = self.plan.now_ns();
             let patience = match phase {
                 Phase::Fill => self.lost(now_ns),
                 _ => u128::from(now_ns - begin_ns) > time_max.as_nanos(),
@@ -218,9 +251,7 @@ impl Worker {
                 return Err(why);
             }
             if patience {
-                return Err(self
-                    .why_down()
-                    .unwrap_or_else(|| "no answer in time".into()));
+                return Err(self.why_down().unwrap_or_else(|| "timed out".into()));
             }
         }
     }
@@ -236,20 +267,19 @@ impl Worker {
         self.calls.window = window;
         self.begin_ns = begin_ns;
         self.touched = (0..self.links.len()).collect();
-        let schedule = match self.plan.shape {
+        let schedule = match self.plan.spec.shape {
             Shape::Closed { .. } => None,
             Shape::Open { rate, poisson, .. } => {
-                let (worker, worker_count) =
-                    (self.plan.worker as u64, self.plan.worker_count as u64);
+                let (worker, worker_count) = (self.number as u64, self.plan.worker_count as u64);
                 Some(Schedule::new(rate, poisson, worker, worker_count, begin_ns))
             }
         };
         let mut phase = Phase::Load(schedule);
         let mut until_ns = window.until_ns;
-        let timeout_ns = self.plan.timeout.as_nanos() as u64;
+        let timeout_ns = self.plan.spec.timeout.as_nanos() as u64;
         // Time since which all threads have no operation in flight, and watchers have received no event.
         let mut complete_ns = None;
-        if let Some(successes) = &self.plan.successes {
+        if let Some(successes) = &self.plan.spec.successes {
             successes.end(window.until_ns);
         }
         self.calls.begin_load();
@@ -262,7 +292,7 @@ impl Worker {
             if self.calls.last_counted_ns > 0 {
                 self.plan.edges.done(self.calls.last_counted_ns);
             }
-            let now_ns = self.now_ns();
+            let now_ns = self.plan.now_ns();
             let second = window.second(now_ns);
             if second > self.second {
                 // The main thread has given up.
@@ -272,7 +302,7 @@ impl Worker {
             if stop.load(Ordering::Relaxed) {
                 // No operation starts any more, not even a late one.
                 until_ns = 0;
-                if let Some(successes) = &self.plan.successes {
+                if let Some(successes) = &self.plan.spec.successes {
                     successes.end(now_ns);
                 }
             }
@@ -288,14 +318,14 @@ impl Worker {
             };
             // Every call ends with its response or its timeout.
             let all_ended =
-                (all_started || self.plan.operations_max == 0) && self.calls.open_count == 0;
+                (all_started || self.operations_left == 0) && self.calls.open_count == 0;
             // Leases may end after the last operation.
             let patient = now_ns < until_ns.saturating_add(timeout_ns);
             if !all_ended || (patient && self.calls.awaits_ends()) {
                 continue;
             }
             self.tell_end();
-            if stop.load(Ordering::Relaxed) || self.plan.workload.watchers == 0 {
+            if stop.load(Ordering::Relaxed) || self.plan.spec.workload.watchers == 0 {
                 break;
             }
             if !self.plan.expected.is_complete() {
@@ -311,7 +341,7 @@ impl Worker {
                 break;
             }
         }
-        self.calls.give_up(self.now_ns());
+        self.calls.give_up(self.plan.now_ns());
         let _ = notes.send(WorkerEvent::Sample(self.calls.tally.hand_over(self.second)));
         Ending {
             succeeded: self.calls.succeeded,
@@ -333,7 +363,7 @@ impl Worker {
     }
 
     fn turn(&mut self, phase: &mut Phase, until_ns: u64) -> io::Result<()> {
-        let now_ns = self.now_ns();
+        let now_ns = self.plan.now_ns();
         if now_ns >= self.next_tick_ns {
             self.tick(now_ns);
         }
@@ -346,7 +376,9 @@ impl Worker {
             }
         }
         self.flush();
-        let wait_ns = next_ns.min(self.next_tick_ns).saturating_sub(self.now_ns());
+        let wait_ns = next_ns
+            .min(self.next_tick_ns)
+            .saturating_sub(self.plan.now_ns());
         let timeout = Timespec {
             tv_sec: (wait_ns / SECOND_NS) as i64,
             tv_nsec: (wait_ns % SECOND_NS) as i64,
@@ -360,9 +392,8 @@ impl Worker {
         self.touched.clear();
         for place in 0..self.events.len() {
             let number = self.events[place].data.u64() as usize;
-            let epoch = self.plan.epoch;
             let calls = &mut self.calls;
-            let clock = move || epoch.elapsed().as_nanos() as u64;
+            let clock = || self.plan.now_ns();
             let mut sink = |event: Event<'_>, at_ns| calls.handle(number, event, at_ns);
             self.links[number].ready(&self.poller, &clock, &mut self.buffer, &mut sink);
             self.touched.push(number);
@@ -378,7 +409,7 @@ impl Worker {
         let links = &mut self.links;
         let mut cancel = |link: usize, stream| links[link].connection.cancel(stream);
         self.calls
-            .expire(now_ns, self.plan.timeout.as_millis(), &mut cancel);
+            .expire(now_ns, self.plan.spec.timeout.as_millis(), &mut cancel);
         let links = &self.links;
         for link in self.calls.take_lost_watches(|link| links[link].is_up()) {
             self.open_watches(link);
@@ -427,34 +458,37 @@ impl Worker {
         for place in 0..self.touched.len() {
             let number = self.touched[place];
             while self.calls.busy[number] < self.links[number].quota
-                && self.plan.operations_max > 0
+                && self.operations_left > 0
                 && self.can_start(number)
             {
-                let start_ns = self.now_ns();
+                let start_ns = self.plan.now_ns();
                 self.begin(number, start_ns, start_ns);
             }
         }
     }
 
     fn start_open(&mut self, schedule: &mut Schedule, now_ns: u64, until_ns: u64) -> u64 {
-        let Shape::Open { in_flight_max, .. } = self.plan.shape else {
+        let Shape::Open { in_flight_max, .. } = self.plan.spec.shape else {
             return u64::MAX;
         };
-        let in_flight_max = share(in_flight_max, self.plan.worker, self.plan.worker_count);
+        let in_flight_max = share(in_flight_max, self.number, self.plan.worker_count);
         for _ in 0..STARTS_MAX {
             let start_ns = schedule.next_ns();
-            if start_ns >= until_ns || self.plan.operations_max == 0 {
+            if start_ns >= until_ns || self.operations_left == 0 {
                 return until_ns.max(now_ns + TICK_NS);
             }
             if start_ns > now_ns {
                 return start_ns;
             }
-            if now_ns - start_ns > self.plan.timeout.as_nanos() as u64 {
+            if now_ns - start_ns > self.plan.spec.timeout.as_nanos() as u64 {
                 // The operation expired before it could be sent.
-                self.plan.operations_max -= 1;
+                self.operations_left -= 1;
                 let kind = self.calls.requests.unsent();
-                self.calls
-                    .never_sent(kind, start_ns, "the servers were too slow to take it");
+                self.calls.never_sent(
+                    kind,
+                    start_ns,
+                    "the servers were too slow to accept it before the timeout",
+                );
                 schedule.advance();
                 continue;
             }
@@ -483,7 +517,7 @@ impl Worker {
 
     /// Starts the next operation on a connection. Its planned start was `start_ns`.
     fn begin(&mut self, number: usize, start_ns: u64, now_ns: u64) {
-        self.plan.operations_max -= 1;
+        self.operations_left -= 1;
         let asked = self.calls.requests.next(start_ns, &mut self.request);
         self.submit(number, asked, start_ns, now_ns);
     }
@@ -491,7 +525,7 @@ impl Worker {
     /// Sends a request. The timeout begins now and not at `start_ns`: otherwise every operation of a long backlog would
     /// expire at once, and none would succeed. The latency counts from `start_ns`.
     fn submit(&mut self, number: usize, asked: RequestInfo, start_ns: u64, now_ns: u64) {
-        let expires_ns = now_ns.saturating_add(self.plan.timeout.as_nanos() as u64);
+        let expires_ns = now_ns.saturating_add(self.plan.spec.timeout.as_nanos() as u64);
         let token = self
             .calls
             .open(asked, &self.request, number, start_ns, expires_ns);
@@ -521,10 +555,9 @@ impl Worker {
     fn flush(&mut self) {
         for place in 0..self.touched.len() {
             let number = self.touched[place];
-            let epoch = self.plan.epoch;
             let calls = &mut self.calls;
             // Only a failed send needs the time.
-            let clock = move || epoch.elapsed().as_nanos() as u64;
+            let clock = || self.plan.now_ns();
             let mut sink = |event: Event<'_>, at_ns| calls.handle(number, event, at_ns);
             self.links[number].flush(&self.poller, &clock, &mut sink);
         }
@@ -532,9 +565,9 @@ impl Worker {
 
     /// Creates the watchers of one connection.
     fn open_watches(&mut self, number: usize) {
-        let spec = &self.plan.workload;
+        let spec = &self.plan.spec.workload;
         let links = self.links.len();
-        let (worker, worker_count) = (self.plan.worker, self.plan.worker_count);
+        let (worker, worker_count) = (self.number, self.plan.worker_count);
         let own = share(
             share(spec.watchers as usize, worker, worker_count),
             number,
@@ -570,7 +603,7 @@ impl Worker {
 
     /// Returns whether all connections have been down for too long.
     fn lost(&self, now_ns: u64) -> bool {
-        let patience_ns = self.plan.patience.as_nanos() as u64;
+        let patience_ns = self.plan.spec.patience.as_nanos() as u64;
         self.links.iter().all(|link| {
             link.down
                 .as_ref()
@@ -587,6 +620,6 @@ impl Worker {
 }
 
 /// Returns the size of one of `parts` nearly equal parts of `whole`.
-pub(super) fn share(whole: usize, part: usize, parts: usize) -> usize {
+fn share(whole: usize, part: usize, parts: usize) -> usize {
     whole / parts + usize::from(part < whole % parts)
 }

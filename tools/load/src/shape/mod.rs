@@ -10,6 +10,8 @@ pub use ramp::{Ramp, RampSpec};
 
 /// Highest rate. Starts are further apart than the precision of a float that counts hours in nanoseconds.
 pub const RATE_MAX: f64 = 1e8;
+/// Default limit of operations in flight in an open loop.
+pub const OPEN_IN_FLIGHT_MAX: usize = 10_000;
 
 /// Shape of a load.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -24,6 +26,17 @@ pub enum Shape {
         /// Limit of operations in flight. Later ones wait, and their waiting counts.
         in_flight_max: usize,
     },
+}
+
+impl Shape {
+    /// Returns an open loop at equal intervals.
+    pub fn steady(rate: f64) -> Shape {
+        Shape::Open {
+            rate,
+            poisson: false,
+            in_flight_max: OPEN_IN_FLIGHT_MAX,
+        }
+    }
 }
 
 /// Start times of one thread in an open loop.

@@ -6,25 +6,30 @@
 //! load, because a client of the slow member would measure that member. Must never compare across rounds. Runs on the
 //! calling thread; load and proxies have threads of their own.
 
-pub mod report;
+mod report;
 
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{AGREE_TIME_MAX, Cluster, ClusterError, ClusterOptions, SyncThrottle};
-use crate::experiment::{ExperimentError, Found};
+use crate::cluster::{Cluster, ClusterOptions, SyncThrottle};
+use crate::experiment::{Experiment, Found, Setup, check_stop};
+use crate::flags::{Failure, check_rate, duration, within};
 use crate::measure::rss_bytes;
 use crate::output::note;
-use crate::result::{Latency, RunResult};
-use crate::run::{RunSpec, SUCCEEDED_ALL, run};
+use crate::report::{Facts, Report};
+use crate::run::{RunSpec, SUCCEEDED_ALL, run, whole_ns};
 use crate::shape::Shape;
-use crate::workload::{KeySpec, Kind, ValueSpec, WorkloadSpec};
+use crate::workload::WorkloadSpec;
 
 /// Limit of rounds.
-pub const ROUNDS_MAX: u32 = 1_000;
+const ROUNDS_MAX: u32 = 1_000;
+/// Default phases.
+const PHASES: [Phase; 3] = [Phase::SlowNetwork, Phase::SlowSyncs, Phase::Stopped];
 /// Longest time until a recovered follower has caught up.
 const LEVEL_TIME_MAX: Duration = Duration::from_secs(120);
 /// Time for the kernel to move a process between groups, or for a proxy to deliver bytes in flight.
@@ -62,37 +67,39 @@ impl Phase {
     }
 }
 
-/// Shape of the load.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Load {
-    /// Puts per second.
-    Rate(f64),
-    /// Puts in flight.
-    InFlight(usize),
-}
-
-/// Plan of a run.
-#[derive(Clone, Debug)]
+/// Command line of `kontiki-load slow-follower`.
+#[derive(Clone, Debug, clap::Args)]
 pub struct Spec {
-    /// At least three members. Always with proxies.
-    pub cluster: ClusterOptions,
-    /// Faults of the follower in each round, beside a healthy phase.
-    pub phases: Vec<Phase>,
-    /// At most [`ROUNDS_MAX`].
-    pub rounds: u32,
-    /// Measured part of each phase.
-    pub duration: Duration,
-    /// Load before the measured part.
-    pub warm_up: Duration,
-    pub load: Load,
-    pub value_bytes: usize,
-    /// Delay of the slow network, in each direction.
-    pub network_delay: Duration,
+    /// Faults of the follower in each round, beside a healthy phase. The run fails if this machine cannot
+    /// provide a phase that is named here [default: slow-network,slow-syncs,stopped].
+    #[arg(long, value_enum, value_delimiter = ',')]
+    phases: Option<Vec<Phase>>,
+    /// Number of rounds with all phases.
+    #[arg(long, default_value_t = 5)]
+    rounds: u32,
+    /// Measured time of each phase.
+    #[arg(long, value_parser = duration, default_value = "10s")]
+    duration: Duration,
+    /// Time under load before the measurement.
+    #[arg(long, value_parser = duration, default_value = "2s")]
+    warm_up: Duration,
+    /// Puts per second to the leader.
+    #[arg(long, default_value_t = 2_000.0)]
+    rate: f64,
+    /// Puts in flight, instead of a rate.
+    #[arg(long, value_name = "COUNT", conflicts_with = "rate")]
+    in_flight: Option<usize>,
+    /// Delay of the slow network in each direction.
+    #[arg(long, value_parser = duration, default_value = "100ms")]
+    network_delay: Duration,
     /// Duration of a slow sync.
-    pub sync_time: Duration,
-    pub seed: u64,
-    /// Whether each phase prints a line on stderr.
-    pub progress: bool,
+    #[arg(long, value_parser = duration, default_value = "100ms")]
+    sync_time: Duration,
+    /// Highest median ratio of a phase's p99 to that of the healthy phase. A higher one is a failure.
+    #[arg(long, value_name = "RATIO")]
+    ratio_max: Option<f64>,
+    #[command(flatten)]
+    setup: Setup,
 }
 
 /// Findings of a run.
@@ -150,6 +157,14 @@ impl Found for Slowness {
         self.samples.is_empty()
     }
 
+    fn show(&self, report: &mut Report) {
+        report::show(self, report);
+    }
+
+    fn csv(&self) -> String {
+        report::csv(self)
+    }
+
     fn failures(&self) -> Vec<String> {
         let errors: u64 = self.samples.iter().map(|sample| sample.errors).sum();
         let elections: u64 = self.samples.iter().map(|sample| sample.elections).sum();
@@ -158,7 +173,7 @@ impl Found for Slowness {
             reasons.push(format!("{errors} puts failed"));
         }
         if elections > 0 {
-            reasons.push(format!("{elections} elections without a cause"));
+            reasons.push(format!("{elections} spurious elections"));
         }
         for (phase, why) in &self.left_out {
             if self.required.contains(phase) {
@@ -213,49 +228,73 @@ pub(crate) fn median<T: Copy>(sorted: Vec<T>) -> Option<T> {
     sorted.get(sorted.len() / 2).copied()
 }
 
-/// Runs all rounds on one cluster, until `stop`.
-pub fn slow_follower(
-    spec: &Spec,
-    found: &mut Slowness,
-    stop: &Arc<AtomicBool>,
-) -> Result<(), ExperimentError> {
-    if spec.cluster.members < 3 {
-        let why = "without one of its members a cluster of fewer than 3 cannot serve";
-        return Err(ClusterError::Settings(why.to_owned()).into());
+impl Experiment for Spec {
+    type Found = Slowness;
+
+    fn setup(&self) -> &Setup {
+        &self.setup
     }
-    let mut cluster = Cluster::start(&ClusterOptions {
-        proxied: true,
-        ..spec.cluster.clone()
-    })?;
-    let mut phases = vec![Phase::Healthy];
-    phases.extend(spec.phases.iter().filter(|phase| **phase != Phase::Healthy));
-    let mut throttle = None;
-    if phases.contains(&Phase::SlowSyncs) {
-        match SyncThrottle::new(&spec.cluster.data_dir, spec.sync_time) {
-            Ok(slow) => {
-                found.sync_time = Some(slow.sync_time());
-                throttle = Some(slow);
-            }
-            Err(why) => {
-                note(format_args!("kontiki-load: without slow syncs: {why}"));
-                found.left_out.push((Phase::SlowSyncs, why.to_string()));
-                phases.retain(|phase| *phase != Phase::SlowSyncs);
+
+    fn cluster(&self) -> Result<ClusterOptions, Failure> {
+        within("--rounds", self.rounds, 1..=ROUNDS_MAX)?;
+        within("--in-flight", self.in_flight.unwrap_or(1), 1..=10_000)?;
+        within("--value-size", self.setup.value_size, 16..=1 << 20)?;
+        check_rate(self.rate)?;
+        let mut options = self.setup.cluster()?;
+        options.proxied = true;
+        Ok(options)
+    }
+
+    fn run(
+        &self,
+        options: &ClusterOptions,
+        _: Option<&Path>,
+        found: &mut Slowness,
+        stop: &Arc<AtomicBool>,
+    ) -> Result<(), Failure> {
+        found.required = self.phases.clone().unwrap_or_default();
+        found.ratio_max = self.ratio_max;
+        let mut cluster = Cluster::start(options)?;
+        let faults = self.phases.as_deref().unwrap_or(&PHASES).iter();
+        let mut phases = vec![Phase::Healthy];
+        phases.extend(faults.filter(|phase| **phase != Phase::Healthy));
+        let mut throttle = None;
+        if phases.contains(&Phase::SlowSyncs) {
+            match SyncThrottle::new(&options.data_dir, self.sync_time) {
+                Ok(slow) => throttle = Some(slow),
+                Err(why) => {
+                    note(format_args!("kontiki-load: skipping slow syncs: {why}"));
+                    found.left_out.push((Phase::SlowSyncs, why.to_string()));
+                    phases.retain(|phase| *phase != Phase::SlowSyncs);
+                }
             }
         }
-    }
-    for round in 1..=spec.rounds.min(ROUNDS_MAX) {
-        for phase in order(&phases, round) {
-            let sample = run_phase(spec, &mut cluster, throttle.as_ref(), round, phase, stop)?;
-            if stop.load(Ordering::Relaxed) {
-                return Err(ExperimentError::Interrupted);
+        found.sync_time = throttle.as_ref().map(SyncThrottle::sync_time);
+        for round in 1..=self.rounds {
+            for phase in order(&phases, round) {
+                let sample = self.run_phase(&mut cluster, throttle.as_ref(), round, phase, stop)?;
+                if !self.setup.quiet {
+                    note(report::progress(&sample, self.rounds));
+                }
+                found.samples.push(sample);
             }
-            if spec.progress {
-                note(progress_line(spec, &sample));
-            }
-            found.samples.push(sample);
         }
+        Ok(())
     }
-    Ok(())
+
+    fn describe(&self, found: &Slowness, parameters: &mut Facts) {
+        let ms = |time: Duration| format!("{:.0} ms", time.as_secs_f64() * 1e3);
+        let load = match self.in_flight {
+            None => format!("{:.0} puts/s at equal intervals", self.rate),
+            Some(count) => format!("{count} puts in flight"),
+        };
+        parameters.add("load, to the leader", load);
+        parameters.add("value size", format!("{} B", self.setup.value_size));
+        parameters.add("measured part of a phase", ms(self.duration));
+        parameters.add("slow network, each way", ms(self.network_delay));
+        let sync_time = found.sync_time.map_or_else(String::new, ms);
+        parameters.add("a slow sync, measured alone", sync_time);
+    }
 }
 
 /// Returns the phases in the order of a round, which is counted from one. Each phase is the first one in turn.
@@ -265,120 +304,80 @@ fn order(phases: &[Phase], round: u32) -> Vec<Phase> {
     order
 }
 
-fn run_phase(
-    spec: &Spec,
-    cluster: &mut Cluster,
-    throttle: Option<&SyncThrottle>,
-    round: u32,
-    phase: Phase,
-    stop: &Arc<AtomicBool>,
-) -> Result<Sample, ExperimentError> {
-    let before = cluster.wait_level(LEVEL_TIME_MAX)?;
-    let leader = before.leader().expect("members that agree have a leader");
-    // Another follower in each round.
-    let others = cluster.size() - 1;
-    let follower = (leader + 1 + round as usize % others) % cluster.size();
-    let leader_pid = cluster.pid(leader)?;
-    let follower_pid = cluster.pid(follower)?;
-    let mut held = None;
-    match (phase, throttle) {
-        (Phase::SlowNetwork, _) => cluster.delay(follower, spec.network_delay)?,
-        (Phase::SlowSyncs, Some(throttle)) => held = Some(throttle.hold(follower_pid)?),
-        (Phase::Stopped, _) => drop(cluster.stop(follower)?),
-        (Phase::Healthy | Phase::SlowSyncs, _) => {}
-    }
-    std::thread::sleep(SETTLE_TIME);
-    let rss_before = rss_bytes(leader_pid);
-    let result = run(&run_spec(spec, cluster, leader, leader_pid, round), stop);
-    let rss_after = rss_bytes(leader_pid);
-    let healing = Instant::now();
-    if let Some(held) = held {
-        held.release()?;
-    }
-    cluster.heal(follower)?;
-    let after = match stop.load(Ordering::Relaxed) {
-        true => cluster.wait_agreed(AGREE_TIME_MAX)?,
-        false => cluster.wait_level(LEVEL_TIME_MAX)?,
-    };
-    let level_ns = u64::try_from(healing.elapsed().as_nanos()).unwrap_or(u64::MAX);
-    let result = result?;
-    let latency = latency_of(&result);
-    let all = result.workload.parameters.get(SUCCEEDED_ALL);
-    Ok(Sample {
-        round,
-        phase,
-        rate: result.count() as f64 / result.duration.as_secs_f64().max(1e-9),
-        puts: result.count(),
-        puts_all: all
-            .and_then(|all| all.parse().ok())
-            .unwrap_or(result.count()),
-        p50_ns: latency.quantile_ns(0.5),
-        p99_ns: latency.quantile_ns(0.99),
-        max_ns: latency.max_ns(),
-        errors: result.errors(),
-        rss_before,
-        rss_max: result.servers.first().map_or(0, |server| server.rss_bytes),
-        rss_after,
-        elections: after.term().saturating_sub(before.term()),
-        level_ns,
-    })
-}
-
-fn latency_of(result: &RunResult) -> Latency {
-    let put = result.operations.first();
-    put.map_or_else(Latency::new, |put| put.latency.clone())
-}
-
-fn run_spec(spec: &Spec, cluster: &Cluster, leader: usize, leader_pid: u32, round: u32) -> RunSpec {
-    let (shape, connections) = match spec.load {
-        Load::Rate(rate) => {
-            let shape = Shape::Open {
-                rate,
-                poisson: false,
-                in_flight_max: 10_000,
-            };
-            (shape, CONNECTIONS)
+impl Spec {
+    fn run_phase(
+        &self,
+        cluster: &mut Cluster,
+        throttle: Option<&SyncThrottle>,
+        round: u32,
+        phase: Phase,
+        stop: &Arc<AtomicBool>,
+    ) -> Result<Sample, Failure> {
+        let before = cluster.wait_level(LEVEL_TIME_MAX)?;
+        let leader = before.leader().expect("members that agree have a leader");
+        // Another follower in each round.
+        let follower = (leader + 1 + round as usize % (cluster.size() - 1)) % cluster.size();
+        let leader_pid = cluster.server(leader)?.pid();
+        let server = cluster.server(follower)?;
+        let mut held = None;
+        match (phase, throttle) {
+            (Phase::SlowNetwork, _) => cluster.delay(follower, self.network_delay)?,
+            (Phase::SlowSyncs, Some(throttle)) => held = Some(throttle.hold(server.pid())?),
+            (Phase::Stopped, _) => server.signal(Signal::STOP),
+            (Phase::Healthy | Phase::SlowSyncs, _) => {}
         }
-        Load::InFlight(in_flight) => (Shape::Closed { in_flight }, CONNECTIONS.min(in_flight)),
-    };
-    let workload = WorkloadSpec::new(
-        vec![(Kind::Put, 1)],
-        KeySpec::uniform("kontiki-load/slow/", KEYS),
-        ValueSpec::equal(spec.value_bytes),
-        spec.seed.wrapping_add(u64::from(round)),
-    );
-    let leader = cluster.addresses()[leader];
-    RunSpec {
-        label: spec.cluster.program.kind.to_string(),
-        connections,
-        warm_up: spec.warm_up,
-        duration: spec.duration,
-        timeout: PATIENCE,
-        connect_timeout: PATIENCE,
-        patience: PATIENCE,
-        server_pids: vec![leader_pid],
-        ..RunSpec::new(vec![leader.into()], workload, shape)
+        std::thread::sleep(SETTLE_TIME);
+        let rss_before = rss_bytes(leader_pid);
+        let result = run(&self.load(cluster, leader, round), stop)?;
+        check_stop(stop)?;
+        let rss_after = rss_bytes(leader_pid);
+        let healing = Instant::now();
+        if let Some(held) = held {
+            held.release()?;
+        }
+        cluster.heal(follower)?;
+        let after = cluster.wait_level(LEVEL_TIME_MAX)?;
+        let level_ns = whole_ns(healing.elapsed());
+        let latency = result.latency().summary();
+        let all = result.workload.parameters.get(SUCCEEDED_ALL);
+        Ok(Sample {
+            round,
+            phase,
+            rate: result.rate_per_second(),
+            puts: result.count(),
+            puts_all: all
+                .and_then(|all| all.parse().ok())
+                .unwrap_or(result.count()),
+            p50_ns: latency.p50_ns,
+            p99_ns: latency.p99_ns,
+            max_ns: latency.max_ns,
+            errors: result.errors(),
+            rss_before,
+            rss_max: result.server_rss_bytes().unwrap_or(0),
+            rss_after,
+            elections: after.term().saturating_sub(before.term()),
+            level_ns,
+        })
     }
-}
 
-fn progress_line(spec: &Spec, sample: &Sample) -> String {
-    let ms = |ns: u64| ns as f64 / 1e6;
-    let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-    format!(
-        "round {} of {}, {}: {:.0} puts/s, p50 {:.2} ms, p99 {:.2} ms, max {:.1} ms, {} errors; leader {:.1} -> {:.1} MiB; \
-         level after {:.0} ms",
-        sample.round,
-        spec.rounds,
-        sample.phase.name(),
-        sample.rate,
-        ms(sample.p50_ns),
-        ms(sample.p99_ns),
-        ms(sample.max_ns),
-        sample.errors,
-        mib(sample.rss_before),
-        mib(sample.rss_after),
-        ms(sample.level_ns),
-    )
+    fn load(&self, cluster: &Cluster, leader: usize, round: u32) -> RunSpec {
+        let shape = match self.in_flight {
+            None => Shape::steady(self.rate),
+            Some(in_flight) => Shape::Closed { in_flight },
+        };
+        let seed = self.setup.seed.wrapping_add(u64::from(round));
+        let workload = WorkloadSpec::puts("kontiki-load/slow/", KEYS, self.setup.value_size, seed);
+        RunSpec {
+            connections: CONNECTIONS.min(self.in_flight.unwrap_or(CONNECTIONS)),
+            warm_up: self.warm_up,
+            duration: self.duration,
+            timeout: PATIENCE,
+            connect_timeout: PATIENCE,
+            patience: PATIENCE,
+            server_pids: vec![cluster.pids()[leader]],
+            ..RunSpec::new(vec![cluster.endpoints().remove(leader)], workload, shape)
+        }
+    }
 }
 
 #[cfg(test)]
@@ -461,7 +460,7 @@ mod tests {
         found.ratio_max = None;
         found.samples[1].elections = 1;
         found.samples[0].errors = 2;
-        let expected = ["2 puts failed", "1 elections without a cause"];
+        let expected = ["2 puts failed", "1 spurious elections"];
         assert_eq!(found.failures(), expected);
     }
 }

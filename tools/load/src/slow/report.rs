@@ -1,102 +1,103 @@
 //! Report and CSV file about a slow follower.
 
-use super::{Phase, Sample, Slowness, median};
-use crate::experiment::Outcome;
-use crate::report::origin;
-use crate::report::{Block, Report, Table, Unit, number};
+use serde_json::json;
 
-pub fn report(outcome: &Outcome<Slowness>) -> Report {
-    let mut report = origin::begin(outcome, Vec::new(), Vec::new(), Vec::new());
-    let found = &outcome.found;
-    let mut blocks = vec![
-        Block::Text(
-            "Medians over the rounds. Ratios are of a phase to the healthy one of the same round: median, lowest and highest. \
-             Memory is the leader's; it grows with every put, as versions are kept, so that what counts is its growth for each \
-             put beside that of the healthy phase."
-                .to_owned(),
-        ),
-        Block::Table(summary(found)),
-    ];
+use super::{Phase, Sample, Slowness, median};
+use crate::report::number::time;
+use crate::report::{Block, Report, Table, Unit, csv};
+use crate::result::sum;
+
+const METHOD: &str = "Medians over the rounds. A ratio compares a phase with the healthy phase of the same round: median, \
+    lowest and highest. Memory is the leader's. It grows with every put, so compare its growth per put with that of the \
+    healthy phase.";
+
+pub(super) fn show(found: &Slowness, report: &mut Report) {
+    let mut blocks = vec![Block::Text(METHOD.to_owned()), summary(found)];
     for (phase, why) in &found.left_out {
         blocks.push(Block::Warning(format!("left out: {}: {why}", phase.name())));
     }
     report.push("One follower", blocks);
-    report.push("Rounds", vec![Block::Table(rounds(found))]);
-    report
+    let rounds = Table::of(&found.samples)
+        .name("round", |sample| sample.round.to_string())
+        .name("follower", |sample| sample.phase.name())
+        .count("puts/s", |sample| sample.rate as u64)
+        .time("p50", |sample| sample.p50_ns)
+        .time("p99", |sample| sample.p99_ns)
+        .time("max", |sample| sample.max_ns)
+        .figure("RSS before", Unit::Bytes, |sample| sample.rss_before as f64)
+        .figure("highest", Unit::Bytes, |sample| sample.rss_max as f64)
+        .figure("after", Unit::Bytes, |sample| sample.rss_after as f64)
+        .time("caught up after", |sample| sample.level_ns)
+        .count("errors", |sample| sample.errors)
+        .count("elections", |sample| sample.elections);
+    report.push("Rounds", vec![rounds.block()]);
 }
 
 /// Formats one row for each phase of each round.
-pub fn csv(found: &Slowness) -> String {
-    let mut text = "round,phase,puts_per_second,puts,puts_all,p50_ns,p99_ns,max_ns,errors,rss_before,rss_max,rss_after,elections,\
-                    level_ns\n"
-        .to_owned();
-    for sample in &found.samples {
-        let row = [
-            sample.round.to_string(),
-            sample.phase.name().to_owned(),
-            format!("{:.1}", sample.rate),
-            sample.puts.to_string(),
-            sample.puts_all.to_string(),
-            sample.p50_ns.to_string(),
-            sample.p99_ns.to_string(),
-            sample.max_ns.to_string(),
-            sample.errors.to_string(),
-            sample.rss_before.to_string(),
-            sample.rss_max.to_string(),
-            sample.rss_after.to_string(),
-            sample.elections.to_string(),
-            sample.level_ns.to_string(),
-        ];
-        text.push_str(&row.join(","));
-        text.push('\n');
-    }
-    text
+pub(super) fn csv(found: &Slowness) -> String {
+    let columns = "round,phase,puts_per_second,puts,puts_all,p50_ns,p99_ns,max_ns,errors,rss_before,rss_max,rss_after,\
+                   elections,level_ns";
+    let rows = found.samples.iter().map(|sample| {
+        let mut row = json!(sample);
+        row["phase"] = json!(sample.phase.name());
+        row["puts_per_second"] = json!(format!("{:.1}", sample.rate));
+        row
+    });
+    csv::of_objects(columns, rows)
 }
 
-fn summary(found: &Slowness) -> Table {
-    let mut table = Table::new(
-        &["follower"],
-        &[
-            "rounds",
-            "puts/s",
-            "p50",
-            "p99",
-            "p50 ratio",
-            "p99 ratio",
-            "growth per put",
-            "highest RSS",
-            "level again after",
-            "errors",
-            "elections",
-        ],
+/// Formats the line of progress after a phase.
+pub(super) fn progress(sample: &Sample, rounds: u32) -> String {
+    let Sample {
+        round,
+        rate,
+        errors,
+        ..
+    } = sample;
+    let [p50, p99, max, level] =
+        [sample.p50_ns, sample.p99_ns, sample.max_ns, sample.level_ns].map(time);
+    let [before, after] =
+        [sample.rss_before, sample.rss_after].map(|rss| Unit::Bytes.format(rss as f64));
+    format!(
+        "round {round} of {rounds}, {}: {rate:.0} puts/s, p50 {p50}, p99 {p99}, max {max}, {errors} errors; \
+         leader {before} -> {after}; caught up after {level}",
+        sample.phase.name()
+    )
+}
+
+fn summary(found: &Slowness) -> Block {
+    let sorted = |phase: &Phase, figure: fn(&Sample) -> u64| {
+        let mut values: Vec<u64> = found.of(*phase).map(figure).collect();
+        values.sort_unstable();
+        values
+    };
+    let middle = |figure| move |phase| median(sorted(phase, figure)).unwrap_or(0);
+    let total = |figure| move |phase| sum(sorted(phase, figure).into_iter());
+    let (rss_max, growth) = (
+        |phase| sorted(phase, |sample| sample.rss_max).pop(),
+        middle(growth_per_put),
     );
-    for phase in found.phases() {
-        let of = |figure: fn(&Sample) -> u64| {
-            let mut values: Vec<u64> = found.of(phase).map(figure).collect();
-            values.sort_unstable();
-            values
-        };
-        let middle = |figure| median(of(figure)).unwrap_or(0);
-        let time = |figure| Unit::Nanoseconds.format(middle(figure) as f64);
-        let sum = |figure: fn(&Sample) -> u64| found.of(phase).map(figure).sum::<u64>();
-        table.push(vec![
-            phase.name().into(),
-            found.of(phase).count().to_string().into(),
-            number::whole(middle(|sample| sample.rate as u64)).into(),
-            time(|sample| sample.p50_ns).into(),
-            time(|sample| sample.p99_ns).into(),
-            ratio(found, phase, |sample| sample.p50_ns).into(),
-            ratio(found, phase, |sample| sample.p99_ns).into(),
-            format!("{} B", middle(growth_per_put)).into(),
-            Unit::Bytes
-                .format(of(|sample| sample.rss_max).last().copied().unwrap_or(0) as f64)
-                .into(),
-            time(|sample| sample.level_ns).into(),
-            sum(|sample| sample.errors).to_string().into(),
-            sum(|sample| sample.elections).to_string().into(),
-        ]);
-    }
-    table
+    let phases = found.phases();
+    let table = Table::of(&phases)
+        .name("follower", |phase| phase.name())
+        .count("rounds", total(|_| 1))
+        .count("puts/s", middle(|sample| sample.rate as u64))
+        .time("p50", middle(|sample| sample.p50_ns))
+        .time("p99", middle(|sample| sample.p99_ns))
+        .number("p50 ratio", |phase| {
+            ratio(found, *phase, |sample| sample.p50_ns)
+        })
+        .number("p99 ratio", |phase| {
+            ratio(found, *phase, |sample| sample.p99_ns)
+        })
+        .number("growth per put", |phase| format!("{} B", growth(phase)))
+        .figure("highest RSS", Unit::Bytes, |phase| {
+            rss_max(phase).unwrap_or(0) as f64
+        })
+        .time("caught up after", middle(|sample| sample.level_ns))
+        .count("errors", total(|sample| sample.errors))
+        .count("elections", total(|sample| sample.elections));
+    table.block()
 }
 
 /// Returns the memory of the leader per put of the phase and its warm-up.
@@ -117,47 +118,11 @@ fn ratio(found: &Slowness, phase: Phase, figure: fn(&Sample) -> u64) -> String {
     format!("{middle:.2} ({lowest:.2} to {highest:.2})")
 }
 
-fn rounds(found: &Slowness) -> Table {
-    let mut table = Table::new(
-        &["round", "follower"],
-        &[
-            "puts/s",
-            "p50",
-            "p99",
-            "max",
-            "RSS before",
-            "highest",
-            "after",
-            "level again after",
-            "errors",
-            "elections",
-        ],
-    );
-    let time = |ns: u64| Unit::Nanoseconds.format(ns as f64);
-    let bytes = |bytes: u64| Unit::Bytes.format(bytes as f64);
-    for sample in &found.samples {
-        table.push(vec![
-            sample.round.to_string().into(),
-            sample.phase.name().into(),
-            number::whole(sample.rate as u64).into(),
-            time(sample.p50_ns).into(),
-            time(sample.p99_ns).into(),
-            time(sample.max_ns).into(),
-            bytes(sample.rss_before).into(),
-            bytes(sample.rss_max).into(),
-            bytes(sample.rss_after).into(),
-            time(sample.level_ns).into(),
-            sample.errors.to_string().into(),
-            sample.elections.to_string().into(),
-        ]);
-    }
-    table
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::tests::{found, sample};
     use super::*;
+    use crate::experiment::Outcome;
 
     /// Goal: results are read back from JSON as they were, and shown with ratios, and with what was left out and why.
     #[test]
@@ -176,7 +141,7 @@ mod tests {
         let written = serde_json::to_string(&outcome).expect("text");
         let read: Outcome<Slowness> = serde_json::from_str(&written).expect("an outcome");
         assert_eq!(read, outcome);
-        let text = report(&outcome).to_text();
+        let text = outcome.report().to_text();
         for expected in [
             "1.50 (1.50 to 1.50)",
             "left out: slow syncs: no right to it",

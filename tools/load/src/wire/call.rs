@@ -19,7 +19,7 @@ pub enum CallError {
     Name(#[from] EndpointError),
     #[error("{0}: {1}")]
     Connection(Endpoint, String),
-    #[error("{endpoint}: the server answers with gRPC code {code}: {message}")]
+    #[error("{endpoint}: gRPC code {code}: {message}")]
     Refused {
         endpoint: Endpoint,
         code: u32,
@@ -92,7 +92,7 @@ fn wait(socket: &Socket, flags: PollFlags, deadline: Instant) -> io::Result<()> 
     let left = deadline.saturating_duration_since(Instant::now());
     let timeout = Timespec::try_from(left).map_err(io::Error::other)?;
     match poll(&mut [PollFd::new(socket, flags)], Some(&timeout)) {
-        Ok(0) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")),
+        Ok(0) => Err(io::Error::new(io::ErrorKind::TimedOut, "timed out")),
         Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
         Err(error) => Err(error.into()),
     }

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
+use kontiki_harness::messages as paths;
 use kontiki_http2::{Closed, Event as Http2Event, Field, Head, Rate, Reason, Settings};
 
 use super::UNSENT_BYTES_MAX;
@@ -47,16 +48,16 @@ impl Method {
     /// Returns the path of the request.
     pub fn path(self) -> &'static str {
         match self {
-            Method::Put => "/etcdserverpb.KV/Put",
-            Method::Range => "/etcdserverpb.KV/Range",
-            Method::DeleteRange => "/etcdserverpb.KV/DeleteRange",
-            Method::Txn => "/etcdserverpb.KV/Txn",
-            Method::Watch => "/etcdserverpb.Watch/Watch",
-            Method::LeaseGrant => "/etcdserverpb.Lease/LeaseGrant",
-            Method::LeaseRevoke => "/etcdserverpb.Lease/LeaseRevoke",
-            Method::LeaseKeepAlive => "/etcdserverpb.Lease/LeaseKeepAlive",
-            Method::Status => "/etcdserverpb.Maintenance/Status",
-            Method::MemberList => "/etcdserverpb.Cluster/MemberList",
+            Method::Put => paths::PUT,
+            Method::Range => paths::RANGE,
+            Method::DeleteRange => paths::DELETE_RANGE,
+            Method::Txn => paths::TXN,
+            Method::Watch => paths::WATCH,
+            Method::LeaseGrant => paths::LEASE_GRANT,
+            Method::LeaseRevoke => paths::LEASE_REVOKE,
+            Method::LeaseKeepAlive => paths::LEASE_KEEP_ALIVE,
+            Method::Status => paths::STATUS,
+            Method::MemberList => paths::MEMBER_LIST,
         }
     }
 }
@@ -252,7 +253,7 @@ impl Connection {
             self.send_rest(id);
         }
         if self.http2.unsent_bytes() > 2 * UNSENT_BYTES_MAX {
-            return Err(Fault("the server reads less than it asks for".into()));
+            return Err(Fault("the server does not read the requests".into()));
         }
         self.retire()
     }
@@ -379,5 +380,5 @@ impl Connection {
 }
 
 fn broke(closed: Closed) -> Fault {
-    Fault(format!("the server breaks HTTP/2: {closed}"))
+    Fault(format!("HTTP/2 protocol error by the server: {closed}"))
 }

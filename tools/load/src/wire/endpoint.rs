@@ -19,7 +19,7 @@ pub struct Endpoint {
 
 #[derive(Debug, Error)]
 pub enum EndpointError {
-    #[error("{0:?} is no endpoint: it looks like http://127.0.0.1:2379")]
+    #[error("{0:?} is not an endpoint such as http://127.0.0.1:2379")]
     Form(String),
     #[error("{0}: {1}")]
     Name(Endpoint, io::Error),

@@ -14,14 +14,20 @@ use thiserror::Error;
 /// Name of HTTP/2 in the handshake.
 pub(super) const HTTP2: &[u8] = b"h2";
 
-/// TLS options, named as in etcdctl.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// TLS flags, named as in etcdctl.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct TlsOptions {
-    /// Root certificates; those of the system if absent.
+    /// Root certificates for the servers [default: those of the system].
+    #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
+    /// Certificate of this client.
+    #[arg(long, value_name = "FILE", requires = "key")]
     pub cert: Option<PathBuf>,
+    /// Key of the client certificate.
+    #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// Accepts any certificate.
+    /// Accepts any certificate of a server.
+    #[arg(long)]
     pub insecure_skip_tls_verify: bool,
 }
 
@@ -29,7 +35,7 @@ pub struct TlsOptions {
 pub enum TlsError {
     #[error("{path}: {what}")]
     File { path: PathBuf, what: String },
-    #[error("--cert and --key belong together")]
+    #[error("--cert and --key must be given together")]
     HalfPair,
     #[error("this system has no root certificates; give --cacert")]
     NoRoots,
@@ -88,7 +94,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         .collect::<Result<_, _>>()
         .map_err(|error| file(path, &error))?;
     if certificates.is_empty() {
-        return Err(file(path, &"it holds no certificate"));
+        return Err(file(path, &"no certificate in the file"));
     }
     Ok(certificates)
 }

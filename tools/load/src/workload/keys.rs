@@ -2,14 +2,23 @@
 
 use std::f64::consts::E;
 
+/// Default size of a key.
+pub(crate) const KEY_BYTES: usize = 24;
+
 /// Key space of a run.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, clap::Args)]
 pub struct KeySpec {
+    /// Number of keys.
+    #[arg(long = "keys", default_value_t = 100_000)]
     pub count: u64,
-    /// Bytes of a key; a large number needs more.
+    /// Bytes of a key. A large number of keys may need more.
+    #[arg(long = "key-size", value_name = "BYTES", default_value_t = KEY_BYTES)]
     pub size_bytes: usize,
+    /// Prefix of every key.
+    #[arg(long, default_value = "kontiki-load/")]
     pub prefix: String,
-    /// Order of use.
+    /// Order of keys: sequential, uniform, zipfian, or zipfian:EXPONENT.
+    #[arg(long, value_parser = key_order, default_value = "uniform")]
     pub order: KeyOrder,
 }
 
@@ -18,7 +27,7 @@ impl KeySpec {
     pub fn uniform(prefix: &str, count: u64) -> KeySpec {
         KeySpec {
             count,
-            size_bytes: 24,
+            size_bytes: KEY_BYTES,
             prefix: prefix.to_owned(),
             order: KeyOrder::Uniform,
         }
@@ -38,6 +47,23 @@ pub enum KeyOrder {
         /// Above zero.
         exponent: f64,
     },
+}
+
+fn key_order(text: &str) -> Result<KeyOrder, String> {
+    let exponent = match text {
+        "sequential" => return Ok(KeyOrder::Sequential),
+        "uniform" => return Ok(KeyOrder::Uniform),
+        "zipfian" => "0.99",
+        other => other
+            .strip_prefix("zipfian:")
+            .ok_or("expected sequential, uniform, zipfian or zipfian:EXPONENT")?,
+    };
+    match exponent.parse() {
+        Ok(exponent) if exponent > 0.0 && exponent <= 10.0 => Ok(KeyOrder::Zipfian { exponent }),
+        _ => Err(format!(
+            "{exponent} is not an exponent above 0 and at most 10"
+        )),
+    }
 }
 
 /// Sizes of values, in bytes.
@@ -290,6 +316,16 @@ mod tests {
         }
         seen.sort_unstable_by(|a, b| b.cmp(a));
         seen
+    }
+
+    /// Goal: orders are read as the help says, and nothing else.
+    #[test]
+    fn names_of_orders() {
+        assert_eq!(
+            key_order("zipfian:1.2"),
+            Ok(KeyOrder::Zipfian { exponent: 1.2 })
+        );
+        assert!(key_order("zipfian:0").is_err() && key_order("random").is_err());
     }
 
     /// Goal: each order has the shape that it says.

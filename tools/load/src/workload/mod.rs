@@ -6,14 +6,14 @@
 
 mod keys;
 pub(crate) mod messages;
-pub(crate) mod proto;
+mod proto;
 mod requests;
 
 use std::fmt;
 
 pub use keys::{KeyOrder, KeySpec, ValueSpec};
 
-pub(crate) use keys::stamped_start_ns;
+pub(crate) use keys::{KEY_BYTES, STAMP_BYTES, stamped_start_ns};
 pub(crate) use requests::{RequestGenerator, RequestInfo};
 
 /// Kind of operation. Each is counted on its own.
@@ -127,6 +127,15 @@ impl WorkloadSpec {
             lease_ttl_seconds: 60,
             seed,
         }
+    }
+
+    /// Creates a workload of puts to uniformly chosen keys.
+    pub fn puts(prefix: &str, keys: u64, value_bytes: usize, seed: u64) -> WorkloadSpec {
+        let (keys, values) = (
+            KeySpec::uniform(prefix, keys),
+            ValueSpec::equal(value_bytes),
+        );
+        WorkloadSpec::new(vec![(Kind::Put, 1)], keys, values, seed)
     }
 
     /// Returns whether `kind` is among the operations.

@@ -1,147 +1,61 @@
-//! Protobuf by field number: writer of requests, and iterator over the fields of responses.
+//! Fields of a protobuf message, read in place.
 
-/// Appends a field of bytes.
-pub(crate) fn put_bytes(out: &mut Vec<u8>, number: u32, bytes: &[u8]) {
-    put_varint(out, u64::from(number << 3 | 2));
-    put_varint(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-/// Appends a field with a number. Zero is left out, as protobuf requires.
-pub(crate) fn put_number(out: &mut Vec<u8>, number: u32, value: u64) {
-    if value != 0 {
-        put_varint(out, u64::from(number << 3));
-        put_varint(out, value);
-    }
-}
-
-/// Appends a message, written by `write`.
-pub(crate) fn put_message(out: &mut Vec<u8>, number: u32, write: impl FnOnce(&mut Vec<u8>)) {
-    let mut inner = Vec::new();
-    write(&mut inner);
-    put_bytes(out, number, &inner);
-}
-
-fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
+use prost::encoding::{WireType, decode_key, decode_varint};
 
 /// Content of one field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Content<'a> {
+pub(super) enum Content<'a> {
     /// A varint.
-    Number(u64),
-    /// Bytes, text or message.
+    Number(i64),
+    /// Bytes, text, a message, or a number of fixed size.
     Bytes(&'a [u8]),
-    /// Field of fixed size, which no relevant message has.
-    Fixed,
 }
 
-/// Iterator over the fields of a message. Ends at a malformed field, and sets `broken`.
-#[derive(Clone, Debug)]
-pub(crate) struct Fields<'a> {
-    rest: &'a [u8],
-    /// Set after a malformed field.
-    pub(crate) broken: bool,
-}
-
-impl<'a> Fields<'a> {
-    pub(crate) fn of(message: &'a [u8]) -> Fields<'a> {
-        Fields {
-            rest: message,
-            broken: false,
-        }
-    }
-
-    fn varint(&mut self) -> Option<u64> {
-        let mut value = 0;
-        for shift in (0..64).step_by(7) {
-            let (byte, rest) = self.rest.split_first()?;
-            self.rest = rest;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
-                return Some(value);
+/// Calls `each` with the number and the content of every field. Returns `None` if the message is malformed, or if
+/// `each` does.
+pub(super) fn each_field<'a>(
+    mut message: &'a [u8],
+    mut each: impl FnMut(u32, Content<'a>) -> Option<()>,
+) -> Option<()> {
+    while !message.is_empty() {
+        let (number, wire_type) = decode_key(&mut message).ok()?;
+        let size = match wire_type {
+            WireType::Varint => {
+                let value = decode_varint(&mut message).ok()?;
+                each(number, Content::Number(value.cast_signed()))?;
+                continue;
             }
-        }
-        None
-    }
-
-    fn take(&mut self, size: u64) -> Option<&'a [u8]> {
-        let (taken, rest) = self.rest.split_at_checked(usize::try_from(size).ok()?)?;
-        self.rest = rest;
-        Some(taken)
-    }
-
-    fn field(&mut self) -> Option<(u32, Content<'a>)> {
-        let key = self.varint()?;
-        let content = match key & 7 {
-            0 => Content::Number(self.varint()?),
-            1 => self.take(8).map(|_| Content::Fixed)?,
-            2 => {
-                let size = self.varint()?;
-                Content::Bytes(self.take(size)?)
-            }
-            5 => self.take(4).map(|_| Content::Fixed)?,
-            _ => return None,
+            WireType::LengthDelimited => usize::try_from(decode_varint(&mut message).ok()?).ok()?,
+            WireType::SixtyFourBit => 8,
+            WireType::ThirtyTwoBit => 4,
+            WireType::StartGroup | WireType::EndGroup => return None,
         };
-        Some((u32::try_from(key >> 3).ok()?, content))
+        each(number, Content::Bytes(message.split_off(..size)?))?;
     }
-}
-
-impl<'a> Iterator for Fields<'a> {
-    type Item = (u32, Content<'a>);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.rest.is_empty() {
-            return None;
-        }
-        let field = self.field();
-        if field.is_none() {
-            self.broken = true;
-            self.rest = &[];
-        }
-        field
-    }
+    Some(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Goal: what is written is read again, and cut or foreign bytes end the walk.
+    /// Goal: whole fields are read, and a cut or foreign one is an error.
     #[test]
     fn fields() {
-        let mut message = Vec::new();
-        put_bytes(&mut message, 1, b"key");
-        put_number(&mut message, 3, 300);
-        put_number(&mut message, 4, 0);
-        put_message(&mut message, 16, |inner| put_number(inner, 1, u64::MAX));
-        let mut fields = Fields::of(&message);
-        assert_eq!(fields.next(), Some((1, Content::Bytes(b"key"))));
-        assert_eq!(fields.next(), Some((3, Content::Number(300))));
-        let Some((16, Content::Bytes(inner))) = fields.next() else {
-            panic!("a message");
+        let read = |message| {
+            let mut fields = Vec::new();
+            each_field(message, |number, content| {
+                fields.push((number, content));
+                Some(())
+            })?;
+            Some(fields)
         };
-        assert_eq!(
-            Fields::of(inner).next(),
-            Some((1, Content::Number(u64::MAX)))
-        );
-        assert!(fields.next().is_none() && !fields.broken);
+        let message: &[u8] = b"\x0a\x03key\x18\xac\x02";
+        let expected = vec![(1, Content::Bytes(b"key")), (3, Content::Number(300))];
+        assert_eq!(read(message), Some(expected));
         for cut in 1..message.len() {
-            let mut fields = Fields::of(&message[..cut]);
-            let count = fields.by_ref().count();
-            // After 5 and 8 bytes a field is whole.
-            assert_eq!(
-                fields.broken,
-                ![5, 8].contains(&cut),
-                "{cut}: {count} fields"
-            );
+            assert_eq!(read(&message[..cut]).is_some(), cut == 5, "{cut}");
         }
-        let mut group = Fields::of(&[0x0b]);
-        assert!(group.next().is_none() && group.broken);
+        assert_eq!(read(&[0x0b]), None);
     }
 }

@@ -2,10 +2,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use kontiki_harness::messages::{
+    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
+};
+use prost::Message;
+
 use crate::wire::Method;
 
 use super::keys::{KeyPicker, ValueMaker, write_key};
-use super::messages::{self, Answer, Form};
+use super::messages::{self, Answer, prefix_end};
 use super::{Kind, WorkloadSpec};
 
 /// Number of remembered revisions, to find one that was given twice.
@@ -98,7 +103,7 @@ impl RequestGenerator {
         let key = self.fill;
         self.fill += self.worker_count;
         out.clear();
-        Some(self.put(key, 0, out))
+        Some(self.put(key, 0, 0, out))
     }
 
     /// Writes the next request, planned for `start_ns`.
@@ -113,16 +118,11 @@ impl RequestGenerator {
         }
         let key = self.keys.next(&mut self.random);
         match kind {
-            Kind::Put | Kind::Event => self.put(key, start_ns, out),
             Kind::Get => self.read(key, out),
             Kind::Range => self.range(key, out),
             Kind::Txn => self.swap(key, start_ns, out),
-            Kind::Delete => {
-                write_key(&mut self.key, &self.spec.keys, key);
-                messages::delete(out, &self.key);
-                self.asked(Kind::Delete, Method::DeleteRange, key as i64)
-            }
-            Kind::Grant | Kind::Renew | Kind::Revoke | Kind::Expiry => self.grant(out),
+            Kind::Delete => self.delete(key, out),
+            _ => self.put(key, start_ns, 0, out),
         }
     }
 
@@ -138,16 +138,15 @@ impl RequestGenerator {
 
     /// Writes the request for a watcher, numbered over all threads.
     pub(crate) fn watch(&mut self, watcher: u64, out: &mut Vec<u8>) {
-        match self.spec.watched_keys {
-            0 => {
-                self.write_key_end();
-                messages::watch(out, self.spec.keys.prefix.as_bytes(), &self.key_end);
-            }
+        let prefix = &self.spec.keys.prefix;
+        let request = match self.spec.watched_keys {
+            0 => messages::watch(prefix.as_bytes(), &prefix_end(prefix)),
             keys => {
                 write_key(&mut self.key, &self.spec.keys, watcher % keys);
-                messages::watch(out, &self.key, &[]);
+                messages::watch(&self.key, &[])
             }
-        }
+        };
+        write(out, &request);
     }
 
     fn kind(&mut self) -> Kind {
@@ -173,21 +172,30 @@ impl RequestGenerator {
         }
     }
 
-    fn put(&mut self, key: u64, start_ns: u64, out: &mut Vec<u8>) -> RequestInfo {
+    fn put(&mut self, key: u64, start_ns: u64, lease: i64, out: &mut Vec<u8>) -> RequestInfo {
         write_key(&mut self.key, &self.spec.keys, key);
-        messages::put(
-            out,
-            &self.key,
-            self.values.next(start_ns, &mut self.random),
-            0,
-        );
+        let value = self.values.next(start_ns, &mut self.random);
+        write(out, &messages::put(&self.key, value, lease));
         self.asked(Kind::Put, Method::Put, key as i64)
     }
 
     fn read(&mut self, key: u64, out: &mut Vec<u8>) -> RequestInfo {
         write_key(&mut self.key, &self.spec.keys, key);
-        messages::range(out, &self.key, &[], 0, self.spec.serializable);
+        write(
+            out,
+            &messages::range(&self.key, &[], self.spec.serializable),
+        );
         self.asked(Kind::Get, Method::Range, key as i64)
+    }
+
+    fn delete(&mut self, key: u64, out: &mut Vec<u8>) -> RequestInfo {
+        write_key(&mut self.key, &self.spec.keys, key);
+        let request = DeleteRangeRequest {
+            key: self.key.clone().into(),
+            ..DeleteRangeRequest::default()
+        };
+        write(out, &request);
+        self.asked(Kind::Delete, Method::DeleteRange, key as i64)
     }
 
     /// Writes a read of the keys from `key` on. Near the end of the key space it begins earlier, so that all ranges
@@ -196,32 +204,25 @@ impl RequestGenerator {
         let length = self.spec.range_keys.min(self.spec.keys.count);
         let first = key.min(self.spec.keys.count - length);
         if first + length < self.spec.keys.count {
-            write_key(&mut self.key, &self.spec.keys, first + length);
-            std::mem::swap(&mut self.key, &mut self.key_end);
+            write_key(&mut self.key_end, &self.spec.keys, first + length);
         } else {
-            self.write_key_end();
+            self.key_end = prefix_end(&self.spec.keys.prefix);
         }
         write_key(&mut self.key, &self.spec.keys, first);
-        messages::range(out, &self.key, &self.key_end, 0, self.spec.serializable);
+        write(
+            out,
+            &messages::range(&self.key, &self.key_end, self.spec.serializable),
+        );
         self.asked(Kind::Range, Method::Range, first as i64)
-    }
-
-    /// Writes the end of the key space: the prefix with its last byte incremented. A prefix is text, so that byte is
-    /// never 0xff.
-    fn write_key_end(&mut self) {
-        self.key_end.clear();
-        self.key_end
-            .extend_from_slice(self.spec.keys.prefix.as_bytes());
-        match self.key_end.last_mut() {
-            Some(last) => *last += 1,
-            None => self.key_end.push(0),
-        }
     }
 
     fn swap(&mut self, key: u64, start_ns: u64, out: &mut Vec<u8>) -> RequestInfo {
         write_key(&mut self.key, &self.spec.keys, key);
         let value = self.values.next(start_ns, &mut self.random);
-        messages::swap(out, &self.key, value, self.modified[key as usize]);
+        write(
+            out,
+            &messages::swap(&self.key, value, self.modified[key as usize]),
+        );
         self.asked(Kind::Txn, Method::Txn, key as i64)
     }
 
@@ -230,7 +231,13 @@ impl RequestGenerator {
         if self.leases.len() >= self.leases_max && self.spec.does(Kind::Grant) {
             return self.use_lease(Kind::Revoke, out);
         }
-        messages::grant(out, self.spec.lease_ttl_seconds);
+        self.new_lease(out)
+    }
+
+    /// Grants a lease; the server chooses the id.
+    fn new_lease(&self, out: &mut Vec<u8>) -> RequestInfo {
+        let ttl = self.spec.lease_ttl_seconds;
+        write(out, &LeaseGrantRequest { ttl, id: 0 });
         self.asked(Kind::Grant, Method::LeaseGrant, 0)
     }
 
@@ -251,31 +258,26 @@ impl RequestGenerator {
                 .copied()
         };
         let Some(lease) = lease else {
-            messages::grant(out, self.spec.lease_ttl_seconds);
-            return self.asked(Kind::Grant, Method::LeaseGrant, 0);
+            return self.new_lease(out);
         };
-        messages::lease(out, lease);
-        let method = if kind == Kind::Revoke {
-            Method::LeaseRevoke
-        } else {
-            Method::LeaseKeepAlive
-        };
-        self.asked(kind, method, lease)
+        if kind == Kind::Revoke {
+            write(out, &LeaseRevokeRequest { id: lease });
+            return self.asked(kind, Method::LeaseRevoke, lease);
+        }
+        write(out, &LeaseKeepAliveRequest { id: lease });
+        self.asked(kind, Method::LeaseKeepAlive, lease)
     }
 
     /// Puts a key with a lease, or grants the lease for the next such key.
     fn hang_on_lease(&mut self, start_ns: u64, out: &mut Vec<u8>) -> RequestInfo {
         let Some((lease, end_ns)) = self.unkeyed.pop_front() else {
-            messages::grant(out, self.spec.lease_ttl_seconds);
-            return self.asked(Kind::Grant, Method::LeaseGrant, 0);
+            return self.new_lease(out);
         };
         let key = self.next_ending;
         self.next_ending += self.worker_count;
-        write_key(&mut self.key, &self.spec.keys, key);
-        let value = self.values.next(start_ns, &mut self.random);
-        messages::put(out, &self.key, value, lease);
+        let asked = self.put(key, start_ns, lease, out);
         self.ending.insert(self.key.clone(), end_ns);
-        self.asked(Kind::Put, Method::Put, key as i64)
+        asked
     }
 
     /// Handles a deletion, and returns the promised end if the key had a lease of this thread.
@@ -303,18 +305,7 @@ impl RequestGenerator {
         message: &[u8],
         at_ns: u64,
     ) -> Result<(), String> {
-        let form = match asked.kind {
-            Kind::Put => Form::Put,
-            Kind::Get | Kind::Range => Form::Range,
-            Kind::Txn => Form::Txn,
-            Kind::Delete => Form::Delete,
-            Kind::Grant | Kind::Renew | Kind::Revoke | Kind::Event | Kind::Expiry => Form::Lease,
-        };
-        let answer = match asked.kind {
-            Kind::Renew => messages::answer(message, Form::Lease),
-            _ => messages::answer(message, form),
-        };
-        let answer = answer.ok_or("the answer cannot be read")?;
+        let answer = messages::answer(message, asked.kind).ok_or("malformed response")?;
         self.judged = answer.revision;
         let wrote = match asked.kind {
             Kind::Put => true,
@@ -375,7 +366,7 @@ impl RequestGenerator {
         match asked.kind {
             // A lagging member may not have the fill yet.
             Kind::Get if self.all_there && !self.spec.serializable && answer.count != 1 => Err(
-                format!("a key that was put is not there ({} found)", answer.count),
+                format!("a key that was put is missing ({} found)", answer.count),
             ),
             Kind::Range if self.all_there && !self.spec.serializable => {
                 let expected = self.spec.range_keys.min(self.spec.keys.count);
@@ -410,9 +401,13 @@ impl RequestGenerator {
             )),
             Kind::Renew if answer.ttl_seconds == 0 => {
                 self.leases.retain(|lease| *lease != asked.subject);
-                Err(format!("lease {} is gone before its time", asked.subject))
+                Err(format!("lease {} expired too early", asked.subject))
             }
             _ => Ok(()),
         }
     }
+}
+
+fn write(out: &mut Vec<u8>, request: &impl Message) {
+    request.encode(out).expect("a vector grows");
 }

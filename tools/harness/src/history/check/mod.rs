@@ -32,7 +32,7 @@ use unknown::{LeaseEnds, for_each_kv, for_each_put};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unjudgeable {
     /// No record has the state before the first operation.
-    #[error("no record holds the state before the first operation")]
+    #[error("no record contains the initial state")]
     NoBase,
 }
 
@@ -56,6 +56,8 @@ pub struct Checker {
     sources: Vec<u16>,
     /// Set if a record is open, or if other clients write too.
     shared: bool,
+    /// Set if other clients write, but only keys that the records do not touch.
+    own_keys: bool,
     misshapen: Vec<u32>,
 }
 
@@ -72,6 +74,8 @@ struct History {
     sources: Vec<u16>,
     /// Whether the records contain every write and every compaction.
     exclusive: bool,
+    /// Whether a write outside the records may have changed their keys.
+    wild: bool,
 }
 
 impl History {
@@ -95,6 +99,15 @@ impl Checker {
     /// Creates a checker without records.
     pub fn new() -> Checker {
         Checker::default()
+    }
+
+    /// Creates a checker for records that contain every write of their own keys, while other clients write other keys.
+    /// Revisions without a writer are then no violation, and all else is judged as in an exclusive record.
+    pub fn of_own_keys() -> Checker {
+        Checker {
+            own_keys: true,
+            ..Checker::default()
+        }
     }
 
     /// Adds a record. Panics at the 65,536th.
@@ -247,7 +260,8 @@ impl Checker {
             newest: self.newest,
             clocks: u16::try_from(self.clocks.len()).unwrap_or(u16::MAX),
             sources: self.sources,
-            exclusive: !self.shared,
+            exclusive: !self.shared && !self.own_keys,
+            wild: self.shared,
         };
         history.arena.seal();
         let mut report = Report {

@@ -213,6 +213,7 @@ impl Replay<'_> {
             }
             live.next_if_eq(&key);
             if let Err(what) = self.store.compare(key, kv) {
+                self.report.wrong_keys.insert(kv.key.clone());
                 let rule = if kv.mod_revision > revision {
                     Rule::FutureVersion
                 } else {
@@ -236,6 +237,7 @@ impl Replay<'_> {
         }
         let name = self.history.keys.name(key);
         let written = self.store.key(key).modified;
+        self.report.wrong_keys.insert(name.clone());
         self.complain(
             rule,
             format!("key {name:?}, written at {written}, is missing at revision {revision}"),

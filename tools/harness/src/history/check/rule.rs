@@ -1,6 +1,9 @@
 //! Rules for a history, and the report about violations.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+
+use bytes::Bytes;
 
 /// Rules of a correct store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -86,6 +89,10 @@ pub struct Report {
     pub violations: Vec<Violation>,
     /// Number of all violations, described or not.
     pub violation_count: u64,
+    /// Number of violations of each rule.
+    pub by_rule: BTreeMap<Rule, u64>,
+    /// Keys that a range lacks or shows wrongly, or that have a version without a possible writer.
+    pub wrong_keys: BTreeSet<Bytes>,
     /// Number of operations.
     pub operations: u64,
     /// Number of acknowledged writes.
@@ -114,6 +121,7 @@ impl Report {
 
     pub(super) fn add(&mut self, rule: Rule, what: String, involved: Vec<String>) {
         self.violation_count += 1;
+        *self.by_rule.entry(rule).or_default() += 1;
         if self.violations.len() < VIOLATIONS_KEPT_MAX {
             self.violations.push(Violation {
                 rule,

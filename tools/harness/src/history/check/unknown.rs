@@ -172,11 +172,11 @@ pub(super) fn settle(
     }
     let mut plans = collect_traces(history, gaps, report);
     let mut candidates = Candidates::collect(history, known, ends);
-    let mut wild = !history.exclusive;
+    let mut wild = history.wild;
     let impossible = candidates.settle_by_traces(history, &mut plans, wild, report);
     let done: BTreeSet<i64> = settled(&plans).chain(impossible).collect();
     let open = gaps.without(done.into_iter());
-    if !wild && candidates.settle_the_rest(&open, &mut plans, report) {
+    if history.exclusive && candidates.settle_the_rest(&open, &mut plans, report) {
         // The missing writer was already reported. The effect of the revision is unknown.
         wild = true;
     }
@@ -561,6 +561,11 @@ fn complain(
     free: &[usize],
     report: &mut Report,
 ) {
+    let keys = plan
+        .traces
+        .keys()
+        .map(|key| history.keys.name(*key).clone());
+    report.wrong_keys.extend(keys);
     let shown: Vec<String> = plan
         .traces
         .iter()

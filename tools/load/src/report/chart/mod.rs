@@ -15,7 +15,7 @@ pub use axis::{Axis, Scale};
 pub use bars::{Bar, BarChart};
 pub use heat::{HeatCell, HeatMap};
 pub use line::{Line, LineChart, Stroke};
-pub use ratio::{Better, RatioChart, RatioRow};
+pub use ratio::{RatioChart, RatioRow};
 pub use strip::{Strip, StripChart};
 
 use super::markup::Element;
@@ -65,12 +65,12 @@ impl Chart {
                 Element::new("div")
                     .attribute("role", "img")
                     .attribute("aria-label", self.title())
-                    .svg(&svg),
+                    .markup(&svg),
             ),
             None => figure.child(
                 Element::new("p")
                     .attribute("class", "note")
-                    .text("Nothing was measured that could be drawn."),
+                    .text("No data to draw."),
             ),
         }
     }
@@ -87,7 +87,7 @@ fn legend(entries: &[(&String, usize)]) -> Option<Element> {
         Element::new("span")
             .attribute("class", "key")
             .child(swatch)
-            .text(*name)
+            .text(name)
     };
     Some(
         Element::new("div")

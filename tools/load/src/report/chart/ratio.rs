@@ -4,6 +4,7 @@ use super::axis::{Ruler, bounds};
 use super::canvas::{BAD, Canvas, GOOD, INK, SOFT, plot};
 use super::{Axis, Scale};
 use crate::report::Unit;
+use crate::result::Better;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct RatioChart {
@@ -20,31 +21,6 @@ pub struct RatioRow {
     pub median: f64,
     /// Whether a ratio below or above one is better.
     pub better: Better,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Better {
-    /// Costs and latencies.
-    Lower,
-    /// Rates.
-    Higher,
-}
-
-impl Better {
-    /// Returns whether a ratio is on the better side of one.
-    pub fn is_better(self, ratio: f64) -> bool {
-        match self {
-            Better::Lower => ratio < 1.0,
-            Better::Higher => ratio > 1.0,
-        }
-    }
-
-    /// Returns whether all ratios are on the better side of one, or all on the worse side; `None` if they disagree.
-    pub fn verdict(self, ratios: &[f64]) -> Option<bool> {
-        let first = self.is_better(*ratios.first()?);
-        let agree = |ratio: &f64| *ratio != 1.0 && self.is_better(*ratio) == first;
-        ratios.iter().all(agree).then_some(first)
-    }
 }
 
 impl RatioChart {

@@ -4,6 +4,7 @@ use super::axis::Ruler;
 use super::strip::quantile;
 use super::*;
 use crate::report::Unit;
+use crate::result::Better;
 
 const SCALES: [Scale; 3] = [Scale::Linear, Scale::Log, Scale::Nines];
 
@@ -78,7 +79,7 @@ fn names_sizes_and_colours() {
 fn empty_charts() {
     for values in [&[][..], &[f64::NAN, f64::INFINITY]] {
         for chart in charts("a", Scale::Log, values) {
-            assert!(page(&chart).contains("Nothing was measured"), "{chart:?}");
+            assert!(page(&chart).contains("No data to draw"), "{chart:?}");
         }
     }
 }

@@ -1,0 +1,212 @@
+//! Destinations of results: the table on stdout, and the files.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use crate::experiment::{Found, Outcome};
+use crate::flags::Failure;
+use crate::output::write_to;
+use crate::report::{Report, csv, hlog, pairs, runs};
+use crate::result::{ResultFile, RunResult, write_whole};
+
+/// Flags for the files of every result.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "Results")]
+pub(super) struct Outputs {
+    /// Writes summary.txt, report.html, raw.csv and result.json into this directory. The JSON of failover and
+    /// slow-follower is raw.json.
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(super) out: Option<PathBuf>,
+    /// Writes the result as JSON, for `kontiki-load report`.
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+    /// Writes one self-contained HTML page.
+    #[arg(long, value_name = "FILE")]
+    html: Option<PathBuf>,
+    /// Writes one CSV row for each operation of each run, or for each trial, election or phase.
+    #[arg(long, value_name = "FILE")]
+    csv: Option<PathBuf>,
+}
+
+/// Flags for the files of runs, which have time series.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(super) struct RunOutputs {
+    #[command(flatten)]
+    pub(super) files: Outputs,
+    /// Writes one CSV row for each second of each operation.
+    #[arg(long, value_name = "FILE")]
+    pub(super) csv_intervals: Option<PathBuf>,
+    /// Writes an HdrHistogram interval log. Further runs get -2, -3, ... in the name.
+    #[arg(long, value_name = "FILE")]
+    pub(super) hlog: Option<PathBuf>,
+}
+
+/// Content of a file, made only if it is written.
+type Content<'a> = &'a dyn Fn() -> String;
+
+impl Outputs {
+    /// Creates the directory of `--out`.
+    pub(super) fn make_directory(&self) -> Result<(), Failure> {
+        let Some(directory) = &self.out else {
+            return Ok(());
+        };
+        let made = std::fs::create_dir_all(directory);
+        made.map_err(|error| format!("{}: {error}", directory.display()).into())
+    }
+
+    /// Prints the report of an experiment, and writes the requested files.
+    pub(super) fn deliver<F: Found>(&self, outcome: &Outcome<F>) -> Result<(), Failure> {
+        let json = || serde_json::to_string_pretty(outcome).expect("maps have text keys only");
+        let printed = self.write(
+            io::stdout(),
+            &outcome.report(),
+            (F::JSON_FILE, &json),
+            &|| outcome.found.csv(),
+        )?;
+        Ok(printed?)
+    }
+
+    /// Prints a report, and writes the files even if that fails. The inner result is that of the printing.
+    fn write(
+        &self,
+        mut to: impl Write,
+        report: &Report,
+        (json_file, json): (&str, Content<'_>),
+        csv: Content<'_>,
+    ) -> Result<io::Result<()>, Failure> {
+        let text = report.to_text();
+        let printed = write_to(&mut to, &text);
+        self.make_directory()?;
+        let files: [(&Option<PathBuf>, &str, Content<'_>); 4] = [
+            (&None, "summary.txt", &|| text.clone()),
+            (&self.json, json_file, json),
+            (&self.csv, "raw.csv", csv),
+            (&self.html, "report.html", &|| report.to_html()),
+        ];
+        for (named, name, content) in files {
+            let kept = self.out.as_ref().map(|directory| directory.join(name));
+            for path in named.iter().chain(&kept) {
+                write_whole(path, content().as_bytes())?;
+            }
+        }
+        Ok(printed)
+    }
+}
+
+impl RunOutputs {
+    /// Prints the report of these runs, and writes the requested files.
+    pub(super) fn deliver(&self, runs: Vec<RunResult>) -> Result<(), Failure> {
+        let mut file = ResultFile::new(runs);
+        file.figures = pairs::figures(&file.runs);
+        let (runs, json) = (&file.runs, || file.to_json());
+        let printed = self.files.write(
+            io::stdout(),
+            &runs::report(runs),
+            ("result.json", &json),
+            &|| csv::operations(runs),
+        )?;
+        if let Some(path) = &self.csv_intervals {
+            write_whole(path, csv::intervals(runs).as_bytes())?;
+        }
+        if let Some(path) = &self.hlog {
+            for (index, run) in runs.iter().enumerate() {
+                write_whole(&numbered(path, index), &hlog::log(run)?)?;
+            }
+        }
+        Ok(printed?)
+    }
+}
+
+/// Returns `a.hlog`, `a-2.hlog`, `a-3.hlog`, ...
+fn numbered(path: &Path, index: usize) -> PathBuf {
+    if index == 0 {
+        return path.to_owned();
+    }
+    let mut name = path.file_stem().unwrap_or_default().to_owned();
+    name.push(format!("-{}", index + 1));
+    if let Some(extension) = path.extension() {
+        name.push(".");
+        name.push(extension);
+    }
+    path.with_file_name(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Goal: logs of several runs stand beside each other.
+    #[test]
+    fn numbered_names() {
+        let check = |path: &str, index: usize, expected: &str| {
+            assert_eq!(numbered(Path::new(path), index), Path::new(expected));
+        };
+        check("d/a.hlog", 0, "d/a.hlog");
+        check("d/a.hlog", 1, "d/a-2.hlog");
+        check("a", 9, "a-10");
+    }
+
+    // Goal: a directory of kept results holds what can be read back, and nothing is left half written.
+    #[test]
+    fn kept_results() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let out = directory.path().join("new/one");
+        let files = Outputs {
+            out: Some(out.clone()),
+            html: Some(directory.path().join("page.html")),
+            ..Outputs::default()
+        };
+        let outputs = RunOutputs {
+            files,
+            ..RunOutputs::default()
+        };
+        outputs.deliver(Vec::new()).expect("written");
+        let read = ResultFile::read(&out.join("result.json")).expect("read");
+        assert_eq!(read, ResultFile::new(Vec::new()));
+        let mut names: Vec<_> = std::fs::read_dir(&out)
+            .expect("listed")
+            .map(|entry| entry.expect("an entry").file_name())
+            .collect();
+        names.sort();
+        assert_eq!(
+            names,
+            ["raw.csv", "report.html", "result.json", "summary.txt"]
+        );
+        let page = std::fs::read_to_string(directory.path().join("page.html"));
+        assert!(page.expect("written").starts_with("<!DOCTYPE html>"));
+    }
+
+    // Goal: files are written even without a reader for the output. A missing reader is no failure, but an output that
+    // cannot be written is.
+    #[test]
+    fn kept_though_not_printed() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let json = directory.path().join("named.json");
+        let deliver = |to: &mut dyn Write| {
+            let outputs = Outputs {
+                out: Some(directory.path().to_owned()),
+                json: Some(json.clone()),
+                ..Outputs::default()
+            };
+            let delivered = outputs
+                .write(
+                    to,
+                    &runs::report(&[]),
+                    ("raw.json", &String::new),
+                    &String::new,
+                )
+                .expect("written");
+            for path in [&json, &directory.path().join("summary.txt")] {
+                std::fs::remove_file(path).expect("written");
+            }
+            delivered
+        };
+        deliver(&mut io::sink()).expect("printed");
+        let (reader, mut writer) = io::pipe().expect("a pipe");
+        drop(reader);
+        deliver(&mut writer).expect("no failure");
+        let mut full = std::fs::File::options();
+        let mut full = full.write(true).open("/dev/full").expect("every Linux");
+        deliver(&mut full).expect_err("no space");
+    }
+}

@@ -1,0 +1,165 @@
+//! Read of all keys with a prefix, in pages of one revision, and a digest to compare two such reads.
+//!
+//! Repeats a failed read. Blocks the calling thread.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use kontiki_harness::client::{Client, block_on, framed};
+use kontiki_harness::messages::RANGE;
+
+use super::stream::CLIENTS_FROM;
+use crate::flags::Failure;
+use crate::history::{Answer, Operation, Outcome, RangeAnswer};
+use crate::run::RecordClock;
+use crate::workload::messages::{prefix_end, range};
+
+const PAGE_KEYS: i64 = 5_000;
+/// Limit of attempts, because a member may still be starting.
+const ATTEMPTS_MAX: usize = 10;
+const ATTEMPT_PAUSE: Duration = Duration::from_secs(3);
+
+/// Reads all keys with a prefix by linearizable reads at one revision, through the first of `addresses` that responds
+/// to all of them. Returns at least one page.
+pub(super) fn read_back(
+    addresses: &[SocketAddr],
+    prefix: &str,
+    clock: &RecordClock,
+) -> Result<Vec<Operation>, Failure> {
+    let mut attempt = 0;
+    loop {
+        let address = addresses[attempt % addresses.len()];
+        attempt += 1;
+        match block_on(read_pages(address, prefix, clock)) {
+            Ok(pages) => return Ok(pages),
+            Err(error) if attempt == ATTEMPTS_MAX => {
+                return Err(format!("reading the keys back from {address}: {error}").into());
+            }
+            Err(_) => std::thread::sleep(ATTEMPT_PAUSE),
+        }
+    }
+}
+
+async fn read_pages(
+    address: SocketAddr,
+    prefix: &str,
+    clock: &RecordClock,
+) -> Result<Vec<Operation>, Failure> {
+    let client = Client::connect(address).await?;
+    let mut pages = Vec::new();
+    let mut request = range(prefix.as_bytes(), &prefix_end(prefix), false);
+    request.limit = PAGE_KEYS;
+    loop {
+        let invoked = clock.now_ns();
+        let response = client.send(client.prepare(RANGE), framed(&request)).await?;
+        let times = (invoked, clock.now_ns());
+        let page = Operation::of_call(CLIENTS_FROM - 1, times, RANGE, &request, Ok(response));
+        let answer = answer_of(pages.push_mut(page)).ok_or("malformed response")?;
+        let Some(last) = answer.kvs.last().filter(|_| answer.more) else {
+            return Ok(pages);
+        };
+        request.key = [&last.key[..], &[0]].concat().into();
+        request.revision = pages[0].revision().unwrap_or(0);
+    }
+}
+
+fn answer_of(page: &Operation) -> Option<&RangeAnswer> {
+    match &page.outcome {
+        Outcome::Ok {
+            answer: Answer::Range(answer),
+            ..
+        } => Some(answer),
+        _ => None,
+    }
+}
+
+/// Digest of the keys of a trial, to check at the end of all trials that they are unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Digest {
+    /// Revision of the first read. Later versions are ignored, because an unanswered put may still take effect.
+    revision: i64,
+    count: u64,
+    hash: u64,
+}
+
+impl Digest {
+    /// Creates the digest from the read at the end of the trial.
+    pub(super) fn new(pages: &[Operation]) -> Digest {
+        Digest::up_to(pages[0].revision().unwrap_or(0), pages)
+    }
+
+    /// Compares with a later read. Returns the lowest possible number of missing or changed puts with a description,
+    /// if there are any.
+    pub(super) fn lost(&self, pages: &[Operation]) -> Option<(u64, String)> {
+        let Digest {
+            revision, count, ..
+        } = self;
+        let now = Digest::up_to(*revision, pages);
+        let missing = count.saturating_sub(now.count);
+        (now != *self).then(|| {
+            let what = match missing {
+                0 => "some have changed".to_owned(),
+                _ => format!("{missing} are missing"),
+            };
+            (
+                missing.max(1),
+                format!("of {count} keys at revision {revision}, {what}"),
+            )
+        })
+    }
+
+    fn up_to(revision: i64, pages: &[Operation]) -> Digest {
+        let (mut count, mut hasher) = (0, DefaultHasher::new());
+        let kvs = pages
+            .iter()
+            .filter_map(answer_of)
+            .flat_map(|answer| &answer.kvs);
+        for kv in kvs.filter(|kv| kv.mod_revision <= revision) {
+            count += 1;
+            kv.hash(&mut hasher);
+        }
+        let hash = hasher.finish();
+        Digest {
+            revision,
+            count,
+            hash,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::check::tests::{kv, page};
+    use super::*;
+    use crate::history::{Kv, ValueHash};
+
+    /// Goal: every key of a trial is missed later if it is gone or changed. Later keys and the borders of pages do not
+    /// matter.
+    #[test]
+    fn what_is_gone_later() {
+        let [a, b, c] = [kv("a", 2), kv("b", 4), kv("c", 3)];
+        let all = [a.clone(), b.clone(), c.clone()];
+        let digest = Digest::new(&[page(5, &all)]);
+        let check = |found: &[&[Kv]], expected: Option<u64>| {
+            let pages: Vec<_> = found.iter().map(|kvs| page(9, kvs)).collect();
+            assert_eq!(
+                digest.lost(&pages).map(|lost| lost.0),
+                expected,
+                "{found:?}"
+            );
+        };
+        check(&[&all], None);
+        check(&[&all[..1], &all[1..]], None);
+        check(&[&[a.clone(), b.clone(), kv("bb", 7), c.clone()]], None);
+        check(&[&[a.clone(), c.clone()]], Some(1));
+        check(&[&[]], Some(3));
+        let mut other = all.clone();
+        other[1].value = Some(ValueHash(2));
+        check(&[&other], Some(1));
+        // Put again: it is gone as it was.
+        check(&[&[a, kv("b", 8), c]], Some(1));
+        let (_, words) = digest.lost(&[page(9, &other)]).expect("it is seen");
+        assert_eq!(words, "of 3 keys at revision 5, some have changed");
+    }
+}
