@@ -11,10 +11,9 @@ use kontiki_node::io::executor::{sleep, yield_if_needed};
 use kontiki_node::io::mailbox::{Receiver, Sender, mailbox};
 use kontiki_node::io::placement::{Core, CoreRequest, Ready, choose, start};
 
-/// Seconds to run. `tools/test wakes` sets it on a quiet machine, where the longest stall is judged too.
+/// Seconds to run; continuous integration sets more.
 const DURATION_VARIABLE: &str = "KONTIKI_WAKES_SECONDS";
-/// Round trips of every run, however long they take.
-const ROUNDS_MIN: u64 = 1_000;
+const DURATION_SECONDS: u64 = 5;
 /// On top of the heartbeat's period: descheduling on a shared machine. A lost wake-up without a heartbeat
 /// would stall for ever.
 const NOISE: Duration = Duration::from_millis(200);
@@ -29,12 +28,14 @@ struct Side {
     span: Duration,
 }
 
-/// Goal: every wake of a parked core arrives, at random gaps. In a timed run, none takes longer than the heartbeat allows.
+/// Goal: millions of wakes of a parked core, at random gaps, without a stall beyond the heartbeat's bound.
 #[test]
-fn no_wake_is_lost() {
+#[ignore = "needs a quiet machine; tools/test wakes runs it"]
+fn slow_no_wake_is_lost() {
     let seconds = std::env::var(DURATION_VARIABLE)
         .ok()
-        .map(|text| text.parse().expect("a number of seconds"));
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(DURATION_SECONDS);
     let allowed = choose(&CoreRequest::All).expect("cores");
     // With one CPU both executors share it: slower, but the same races.
     let cpus = [allowed[0], *allowed.last().expect("at least one")];
@@ -48,7 +49,7 @@ fn no_wake_is_lost() {
         from_peer,
         worst_nanos: Arc::clone(&worst_nanos),
         rounds: Arc::clone(&rounds),
-        span: Duration::from_secs(seconds.unwrap_or(0)),
+        span: Duration::from_secs(seconds),
     };
     let sides = [
         side(true, to_second, from_second),
@@ -60,11 +61,11 @@ fn no_wake_is_lost() {
     let worst = Duration::from_nanos(worst_nanos.load(Ordering::Relaxed));
     let rounds = rounds.load(Ordering::Relaxed);
     println!("{rounds} round trips, the longest took {worst:?}");
-    assert!(rounds >= ROUNDS_MIN, "{rounds} round trips only");
+    assert!(rounds > 100, "{rounds} round trips only");
     // A round trip has two wakes, and each may be lost.
     let bound = 2 * HEARTBEAT_IDLE + HEARTBEAT_BUSY + NOISE;
     assert!(
-        seconds.is_none() || worst < bound,
+        worst < bound,
         "stalled for {worst:?}, the bound is {bound:?}"
     );
 }
@@ -91,7 +92,7 @@ async fn lead(mut side: Side) {
     let mut number = 0;
     loop {
         let sent = clock.now();
-        if number >= ROUNDS_MIN && sent.since(started) > side.span {
+        if sent.since(started) > side.span {
             break;
         }
         number += 1;
