@@ -183,6 +183,10 @@ fn trust(
     crl_file: Option<&Path>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Option<Arc<Trust>>, TlsError> {
+    if let (None, Some(crl_file)) = (ca_file, crl_file) {
+        let crl_file = crl_file.display();
+        tracing::warn!("{crl_file}: the revocation list has no effect; set a trusted CA file too");
+    }
     let load = |ca_file| Trust::load(ca_file, crl_file, provider).map(Arc::new);
     ca_file.map(load).transpose()
 }

@@ -18,6 +18,7 @@ use rustls::{
 };
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
+use x509_parser::x509::X509Version;
 
 use super::TlsError;
 use super::expiry::Expiry;
@@ -38,7 +39,9 @@ pub(super) struct Trust {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the trusted CA of the certificate is expired, not yet valid, revoked or marked CA:FALSE")]
+#[error(
+    "the trusted CA of the certificate is expired, not yet valid, revoked, or may not sign certificates"
+)]
 struct InvalidCa;
 
 impl Trust {
@@ -104,14 +107,13 @@ impl Trust {
         if is_revoked(&parse([leaf].into_iter().chain(intermediates))?) {
             return Err(CertificateError::Revoked.into());
         }
+        let revoked = revoked_cas(&cas, |ca| is_revoked(std::slice::from_ref(ca)));
         let is_valid = |(der, ca): &(&CertificateDer<'_>, &X509Certificate<'_>)| {
             let period = ca.validity().not_before.timestamp()..=ca.validity().not_after.timestamp();
-            let is_leaf = matches!(ca.basic_constraints(), Ok(Some(found)) if !found.value.ca);
-            let is_root = ca.subject().as_raw() == ca.issuer().as_raw();
             period.contains(&now.as_secs().cast_signed())
                 // A pinned certificate vouches for itself only.
-                && (!is_leaf || der[..] == leaf[..])
-                && (is_root || !is_revoked(std::slice::from_ref(ca)))
+                && (may_sign(ca) || der[..] == leaf[..])
+                && !revoked.contains(ca)
         };
         let valid = self.cas.iter().zip(&cas).filter(is_valid);
         let valid: Vec<_> = valid.map(|(der, _)| der).collect();
@@ -120,6 +122,35 @@ impl Trust {
         }
         Err(Error::Other(OtherError(Arc::new(InvalidCa))))
     }
+}
+
+/// Returns the trusted CAs that are listed as revoked, and those below them.
+fn revoked_cas<'a, 'b>(
+    cas: &'a [X509Certificate<'b>],
+    is_listed: impl Fn(&X509Certificate<'_>) -> bool,
+) -> Vec<&'a X509Certificate<'b>> {
+    let is_root = |ca: &X509Certificate<'_>| ca.subject() == ca.issuer();
+    let (mut revoked, mut rest): (Vec<_>, Vec<_>) =
+        cas.iter().partition(|ca| !is_root(ca) && is_listed(ca));
+    // A CA stays while another trusted certificate has its issuer's name, such as the issuer's replacement.
+    let has_issuer = |among: &[&X509Certificate<'_>], ca: &X509Certificate<'_>| {
+        among.iter().any(|one| one.subject() == ca.issuer())
+    };
+    while let Some(below) = rest
+        .iter()
+        .position(|ca| has_issuer(&revoked, ca) && !has_issuer(&rest, ca))
+    {
+        revoked.push(rest.remove(below));
+    }
+    revoked
+}
+
+/// Returns whether a certificate may sign others. Version 1 has no extensions to say so.
+fn may_sign(ca: &X509Certificate<'_>) -> bool {
+    let has_usage = ca
+        .key_usage()
+        .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
+    has_usage && (ca.is_ca() || ca.version() == X509Version::V1)
 }
 
 fn roots<'a>(

@@ -261,12 +261,16 @@ fn revoked_intermediate() {
     let [good, presented, trusted] = [("good", 2), ("presented", 3), ("trusted", 4)]
         .map(|(name, serial)| root.issue(ca(name, serial)));
     let lists = [3, 4].map(|serial| root.revoke(named("root"), serial));
-    let member = Member::start(&[&root, &trusted], &lists);
+    let mut below = trusted.issue(ca("below", 5));
+    below.chain.truncate(1);
+    let member = Member::start(&[&root, &trusted, &below], &lists);
     assert_eq!(member.accepts(&good.issue(leaf("ann", 3))), [true; 2]);
     assert_eq!(member.accepts(&presented.issue(leaf("ann", 9))), [false; 2]);
-    let mut alone = trusted.issue(leaf("ann", 9));
-    alone.chain.truncate(1);
-    assert_eq!(member.accepts(&alone), [false; 2]);
+    for issuer in [trusted, below] {
+        let mut alone = issuer.issue(leaf("ann", 9));
+        alone.chain.truncate(1);
+        assert_eq!(member.accepts(&alone), [false; 2]);
+    }
 }
 
 /// Goal: a member does not connect to a peer whose intermediate CA is revoked, or whose root has expired.
@@ -317,17 +321,24 @@ fn peers_that_the_member_dials() {
 fn invalid_cas_in_the_trusted_file() {
     let mut future = ca("future", ROOT_SERIAL);
     future.not_before += now() + DAY;
-    let [root, expired, future, pinned] = [
+    let mut plain = leaf("plain", ROOT_SERIAL);
+    plain.is_ca = IsCa::NoCa;
+    let mut for_lists = ca("for lists", ROOT_SERIAL);
+    for_lists.key_usages = vec![rcgen::KeyUsagePurpose::CrlSign];
+    let [root, expired, future, pinned, plain, for_lists] = [
         ca("root", ROOT_SERIAL),
         until(now() - DAY, ca("expired", ROOT_SERIAL)),
         future,
         leaf("pinned", ROOT_SERIAL),
+        plain,
+        for_lists,
     ]
     .map(Holder::root);
-    let cas = [&root, &expired, &future, &pinned];
+    let cas = [&root, &expired, &future, &pinned, &plain, &for_lists];
     let member = Member::start(&cas, &[]);
     let accepted = cas.map(|ca| member.accepts(&ca.issue(leaf("ann", 2))));
-    assert_eq!(accepted, [[true; 2], [false; 2], [false; 2], [false; 2]]);
+    assert_eq!(accepted[0], [true; 2]);
+    assert_eq!(accepted[1..], [[false; 2]; 5]);
     assert_eq!(member.accepts(&pinned), [true; 2]);
     member.await_log("has expired; replace it");
 }
