@@ -12,7 +12,8 @@ use kontiki_engine::base::limits::{
     ANSWER_VALUE_SHARED_BYTES_MIN, EDGE_PIECE_BYTES, EDGE_PIECE_KEYS_MAX,
 };
 use kontiki_engine::keyspace::request::{
-    DeleteRangeResponse, KeyValue, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+    DeleteRangeResponse, KeyRange, KeyValue, RangeResponse, RequestOp, ResponseOp, TxnRequest,
+    TxnResponse,
 };
 use kontiki_engine::shard::event::{Header, Identity, Response, WriteRequest};
 use prost::Message;
@@ -34,6 +35,8 @@ pub struct Large {
     open: Vec<(usize, u32, usize)>,
     /// Memory that only this response holds, as far as it was measured. Values shared with the keyspace do not count.
     own_bytes: usize,
+    /// Whether no value is shared with the keyspace.
+    owns_values: bool,
     /// Size of the measured part. Once all is measured, size of the part that is left, with the prefix.
     size_bytes: usize,
 }
@@ -66,6 +69,12 @@ impl Large {
         }
         large.own_bytes += large.parts.len() * size_of::<Part>();
         Ok(large)
+    }
+
+    /// Counts all values as memory of this response. A response to a write may be a copy that the leader has sent. Call
+    /// it before [`Large::measure`].
+    pub fn own_values(&mut self) {
+        self.owns_values = true;
     }
 
     fn add_range(&mut self, header: Option<pb::ResponseHeader>, range: RangeResponse) {
@@ -147,7 +156,7 @@ impl Large {
                 Some(Part::Encoded(bytes)) => self.size_bytes += bytes.len(),
                 Some(Part::Keys(_, kvs)) => {
                     if let Some(kv) = kvs.as_slice().get(key) {
-                        self.own_bytes += own_bytes(kv);
+                        self.own_bytes += own_bytes(kv, self.owns_values);
                         self.size_bytes += field_size(convert::key_value_size(kv));
                         self.measured = (place, key + 1);
                     }
@@ -191,7 +200,7 @@ impl Large {
                 Some(Part::Encoded(bytes)) => piece.put_slice(bytes),
                 Some(Part::Keys(tag, kvs)) => {
                     if let Some(kv) = kvs.next() {
-                        self.own_bytes -= own_bytes(&kv);
+                        self.own_bytes -= own_bytes(&kv, self.owns_values);
                         message::encode(*tag, &convert::key_value(kv), &mut piece);
                         continue;
                     }
@@ -210,8 +219,8 @@ impl Large {
 }
 
 /// Returns the bytes that a response has copied for this key, without the fields themselves.
-fn own_bytes(kv: &KeyValue) -> usize {
-    let shared = kv.value.len() >= ANSWER_VALUE_SHARED_BYTES_MIN;
+fn own_bytes(kv: &KeyValue, owns_value: bool) -> usize {
+    let shared = !owns_value && kv.value.len() >= ANSWER_VALUE_SHARED_BYTES_MIN;
     kv.key.len() + if shared { 0 } else { kv.value.len() }
 }
 
@@ -244,23 +253,46 @@ impl Load {
     }
 }
 
-/// Returns whether the response to a write may contain stored values, and so be of any size.
-#[must_use]
-pub fn returns_values(write: &WriteRequest) -> bool {
-    fn in_txn(txn: &TxnRequest) -> bool {
-        let mut operations = txn.success.iter().chain(&txn.failure);
-        operations.any(|operation| match operation {
-            RequestOp::Range(_) => true,
-            RequestOp::Put(put) => put.prev_kv,
-            RequestOp::DeleteRange(deletion) => deletion.prev_kv,
-            RequestOp::Txn(nested) => in_txn(nested),
-        })
+/// Stored values that the response to a write may contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Returned {
+    Nothing,
+    /// One value for each operation at most.
+    SingleKeys,
+    /// Any number of values.
+    Ranges,
+}
+
+impl Returned {
+    #[must_use]
+    pub fn by(write: &WriteRequest) -> Returned {
+        match write {
+            WriteRequest::Put(put) if put.prev_kv => Returned::SingleKeys,
+            WriteRequest::DeleteRange(deletion) if deletion.prev_kv => {
+                Returned::of(&deletion.range)
+            }
+            WriteRequest::Txn(txn) => Returned::by_txn(txn),
+            _ => Returned::Nothing,
+        }
     }
-    match write {
-        WriteRequest::Put(put) => put.prev_kv,
-        WriteRequest::DeleteRange(deletion) => deletion.prev_kv,
-        WriteRequest::Txn(txn) => in_txn(txn),
-        _ => false,
+
+    fn by_txn(txn: &TxnRequest) -> Returned {
+        let operations = txn.success.iter().chain(&txn.failure);
+        let returned = operations.map(|operation| match operation {
+            RequestOp::Range(read) => Returned::of(&read.range),
+            RequestOp::Put(put) if put.prev_kv => Returned::SingleKeys,
+            RequestOp::DeleteRange(deletion) if deletion.prev_kv => Returned::of(&deletion.range),
+            RequestOp::Txn(nested) => Returned::by_txn(nested),
+            RequestOp::Put(_) | RequestOp::DeleteRange(_) => Returned::Nothing,
+        });
+        returned.max().unwrap_or(Returned::Nothing)
+    }
+
+    fn of(range: &KeyRange) -> Returned {
+        match range.range_end.is_empty() {
+            true => Returned::SingleKeys,
+            false => Returned::Ranges,
+        }
     }
 }
 

@@ -25,7 +25,7 @@ use kontiki_engine::shard::event::{
     Answer, Caller, LeaseResponse, LocalRequest, Refusal, Request, Response, WriteRequest,
 };
 use kontiki_etcd::api::form;
-use kontiki_etcd::api::large::{self, Large};
+use kontiki_etcd::api::large::{Large, Returned};
 use kontiki_etcd::api::method::{self, Context as CallContext, Method, Shape};
 use kontiki_etcd::api::pb::etcdserverpb::WatchRequest;
 use kontiki_etcd::api::range_stream::Pager;
@@ -474,7 +474,7 @@ impl Calls {
     fn ask(&mut self, slot: u32, question: Question) {
         if let Question::Unary(Request::Write(write)) = &question {
             // The last point at which a write can be rejected for the memory of its response.
-            if !self.has_room(Share::Writes, 0) && large::returns_values(write) {
+            if !self.has_room(Share::Writes, 0) && self.needs_room(write) {
                 return self.refuse(slot, WRITES_FULL);
             }
             self.calls[slot as usize].is_write = true;
@@ -803,6 +803,16 @@ impl Calls {
     fn has_room(&self, share: Share, more: u64) -> bool {
         self.held_bytes[share as usize] + more <= EDGE_CONNECTION_HELD_BYTES_MAX
             && self.edge.has_room(share, more)
+    }
+
+    /// Returns whether a write is rejected while the responses to writes fill their budget. Unread responses of another
+    /// connection do not stop writes of single keys, which is what Kubernetes sends.
+    fn needs_room(&self, write: &WriteRequest) -> bool {
+        match Returned::by(write) {
+            Returned::Nothing => false,
+            Returned::SingleKeys => self.held_bytes[Share::Writes as usize] > 0,
+            Returned::Ranges => true,
+        }
     }
 
     /// Returns whether a request may hold this many bytes more.

@@ -22,6 +22,7 @@ use crate::support::{Core, call, finish, frame, head, run, settle};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const REJECTED: &str = "etcdserver: too many requests";
 const UNKNOWN: &str = "kontiki: outcome unknown";
@@ -232,6 +233,37 @@ fn unread_responses_to_writes() {
         }
         assert!((10..30).contains(&delivered), "{delivered}");
         assert_eq!(core.edge.held_bytes(), 0);
+    });
+}
+
+/// Goal: the values in an unread response to a write count. While they fill the budget, other connections still write
+/// single keys, but no ranges.
+#[test]
+fn writes_beside_an_unread_deletion() {
+    run(async {
+        let core = Core::start(small_budget(), |request| {
+            Some(Ok(match request {
+                Request::Write(WriteRequest::Put(_)) => previous(100),
+                _ => Response::DeleteRange(DeleteRangeResponse {
+                    deleted: 200,
+                    prev_kvs: kvs(200, 10_000),
+                }),
+            }))
+        });
+        let deletion = pb::DeleteRangeRequest {
+            key: "a".into(),
+            range_end: "z".into(),
+            prev_kv: true,
+        };
+        let slow = slow_client(&core).await;
+        let _unread = send(&slow, DELETE_RANGE, &deletion).await;
+        assert!(core.edge.held_bytes() > 1_500_000);
+        let (other, _server) = core.client().await;
+        assert_eq!(call(&other, PUT, &put(true)).await.code, 0);
+        assert_eq!(
+            call(&other, DELETE_RANGE, &deletion).await.message,
+            REJECTED
+        );
     });
 }
 

@@ -51,7 +51,10 @@ impl Calls {
         }
     }
 
-    pub(super) fn begin_measuring(&mut self, slot: u32, large: Large) {
+    pub(super) fn begin_measuring(&mut self, slot: u32, mut large: Large) {
+        if self.calls[slot as usize].is_write {
+            large.own_values();
+        }
         if !self.hold_large(slot, large.held_bytes() as u64) {
             return;
         }
