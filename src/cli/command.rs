@@ -92,7 +92,8 @@ pub(crate) fn tree() -> clap::Command {
         .args_override_self(true)
         .args(help::member_flags())
         .mut_subcommands(|command| match command.get_name() {
-            "ctl" | "backup" => ctl::with_etcdctl_rules(command),
+            "ctl" => ctl::with_examples(ctl::with_etcdctl_rules(command)),
+            "backup" => ctl::with_etcdctl_rules(command),
             "local-cluster" | "read-mode" | "restore" => command.mut_args(syntax::with_go_values),
             "inspect" | "verify" | "recover" => command.args(help::directory_flags()),
             _ => command,

@@ -10,6 +10,7 @@
 //! ```
 
 mod commands;
+mod examples;
 mod flags;
 
 mod calls;
@@ -28,6 +29,7 @@ use std::process::ExitCode;
 use clap::Args;
 use clap::error::ErrorKind;
 
+pub(crate) use self::examples::with_examples;
 use self::failure::{Failure, Outcome};
 pub(crate) use self::flags::with_etcdctl_rules;
 
