@@ -48,7 +48,7 @@ const CONNECTIONS_PER_MEMBER: usize = 4;
 /// Time limit of one put, and longest time without any connection.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Messages of kontiki and etcd about a slow sync.
-const SLOW_SYNCS: [&str; 2] = ["has not completed a sync of the log", "slow fdatasync"];
+const SLOW_SYNCS: [&str; 2] = ["slow disk: ", "slow fdatasync"];
 
 /// Command line of `kontiki-load elections`.
 #[derive(Clone, Debug, clap::Args)]

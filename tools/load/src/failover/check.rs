@@ -18,7 +18,17 @@ pub(super) fn check(operations: &[Operation], pages: &[Operation], trial: &mut T
     if all.is_clean() {
         return;
     }
-    let stored = judge(operations.iter().filter(is_put).chain(pages));
+    let mut stored = judge(operations.iter().filter(is_put).chain(pages));
+    // The checker judges the pages at their own revision. A put above it was rolled back.
+    let last = pages.first().and_then(Operation::revision);
+    for operation in operations {
+        if let Request::Put(put) = &operation.request
+            && last.is_some()
+            && operation.revision() > last
+        {
+            stored.wrong_keys.insert(put.key.clone());
+        }
+    }
     trial.lost = stored.wrong_keys.len() as u64;
     let during = judge(operations.iter());
     // A wrong count only repeats a missing key.
@@ -165,6 +175,7 @@ pub(super) mod tests {
             put("c", (0, 0), None),
         ];
         expect(&puts, &[], (2, 0));
+        expect(&[put("a", (0, 2), Some(60))], &[], (1, 0));
         let (a, value) = (kv("a", 2), Some(ValueHash(2)));
         expect(&puts, &[kv("b", 5)], (1, 0));
         for changed in [

@@ -84,6 +84,22 @@ const METRICS: [Metric; 16] = [
     ),
 ];
 
+/// Names under which scripts find figures in result files of released versions: alias, figure, prefix of the point.
+#[rustfmt::skip]
+const ALIASES: [(&str, &str, &str); 11] = [
+    ("CPU per put, all members", "server CPU per operation", "put, "),
+    ("CPU per linearizable get, all members", "server CPU per operation", "get, "),
+    ("CPU per lease renewal, all members", "server CPU per operation", "lease renew, "),
+    ("CPU per delivered event, all members", "server CPU per watch event", "watch events, "),
+    ("CPU of idle members", "server CPU while idle, of one CPU", "idle, "),
+    ("puts per second", "operations per second", "put, "),
+    ("put p99", "latency p99", "put, "),
+    ("longest latency of a put", "latency max", "put, "),
+    ("memory of idle, empty members", "server memory", "idle, no client"),
+    ("memory per idle watch stream", "server memory per idle watch stream", "idle watches"),
+    ("memory per further watch", "server memory per further idle watch", "idle watches"),
+];
+
 /// The only figure beside the rates that is better when higher.
 const OPTIMUM: &str = "share of the physical optimum";
 
@@ -122,7 +138,16 @@ pub fn compare(runs: &[RunResult]) -> Vec<Comparison> {
 /// Returns the figures of all points, for a result file.
 pub fn figures(runs: &[RunResult]) -> Vec<Figure> {
     let rows = compare(runs).into_iter().flat_map(|point| point.rows);
-    rows.map(|(figure, ..)| figure).collect()
+    let mut figures: Vec<_> = rows.map(|(figure, ..)| figure).collect();
+    for (alias, name, point) in ALIASES {
+        let is_meant = |figure: &&Figure| figure.name == name && figure.point.starts_with(point);
+        let meant: Vec<_> = figures.iter().filter(is_meant).cloned().collect();
+        figures.extend(meant.into_iter().map(|figure| Figure {
+            name: alias.to_owned(),
+            ..figure
+        }));
+    }
+    figures
 }
 
 pub(super) fn blocks(comparison: &Comparison) -> Vec<Block> {
