@@ -17,7 +17,7 @@ use kontiki_engine::wal::{SegmentHeader, SegmentSequence};
 use serde::{Deserialize, Serialize};
 
 use super::checked::{self, CheckedError};
-use super::directory::{DataDirectory, DirectoryError, files_in, replace_file};
+use super::directory::{DataDirectory, DirectoryError, files_in, permission, replace_file};
 pub use crate::io::random::{random_u64, random_u128};
 
 /// Newest format that this version reads. Format 1 had no first members.
@@ -148,7 +148,10 @@ fn read(path: PathBuf) -> Result<Option<Identity>, IdentityError> {
     match std::fs::read(&path) {
         Ok(bytes) => parse(&path, &bytes).map(Some),
         Err(source) if source.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(IdentityError::Io { path, source }),
+        Err(source) => Err(IdentityError::Io {
+            source: permission::explain(&path, source),
+            path,
+        }),
     }
 }
 
@@ -227,7 +230,12 @@ pub fn check_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(),
         Ok(text) if text.trim_ascii_end() == incarnation.to_string().as_bytes() => return Ok(()),
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(source) => return Err(IdentityError::Io { path, source }),
+        Err(source) => {
+            return Err(IdentityError::Io {
+                source: permission::explain(&path, source),
+                path,
+            });
+        }
     }
     if !has_segment_of(log_directory, incarnation)? {
         return Err(IdentityError::LogMissing {

@@ -21,7 +21,7 @@ use kontiki_engine::shard::event::KnownMembers;
 use serde::{Deserialize, Serialize};
 
 use super::checked::{self, CheckedError};
-use super::directory::{DirectoryError, replace_file};
+use super::directory::{DirectoryError, permission, replace_file};
 
 /// Newest format that this version reads and writes.
 const FORMAT_VERSION: u32 = 1;
@@ -94,7 +94,10 @@ pub fn load(log_directory: &Path) -> Result<Option<KnownMembers>, KnownError> {
     match std::fs::read(&path) {
         Ok(bytes) => parse(&path, &bytes).map(Some),
         Err(source) if source.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(KnownError::Io { path, source }),
+        Err(source) => Err(KnownError::Io {
+            source: permission::explain(&path, source),
+            path,
+        }),
     }
 }
 

@@ -14,7 +14,7 @@ use kontiki_engine::base::limits::{MIB, PAGE_SIZE_BYTES};
 use kontiki_engine::frame::PageBuffer;
 use rustix::fs::{Advice, fadvise};
 
-use super::directory::DirectoryError;
+use super::directory::{DirectoryError, permission};
 use super::pace;
 use crate::io::background::spawn_background;
 
@@ -26,11 +26,10 @@ const PIECES_AHEAD_MAX: usize = 4;
 
 /// Returns the error of a call on a file. It does not blame the directory for a missing permission.
 pub(crate) fn failed(path: &Path, action: &'static str, source: io::Error) -> DirectoryError {
-    let path = path.to_owned();
     DirectoryError::Io {
-        path,
+        path: path.to_owned(),
         action,
-        source,
+        source: permission::explain(path, source),
     }
 }
 
