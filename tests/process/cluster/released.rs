@@ -3,7 +3,7 @@
 //! An archive is named for the commit that wrote it. A new one comes with each release whose format differs.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use kontiki_harness::client::{CallError, block_on};
 use kontiki_harness::messages::{RANGE, RangeRequest, RangeResponse};
@@ -18,17 +18,7 @@ type Members<'a> = &'a [(&'a str, &'a str, u16)];
 fn unpack(archive: &str, count: usize, flags: &[&str]) -> Group {
     let group = Group::prepare("released", count, flags);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/process/cluster/released");
-    let packed = std::fs::read(path.join(archive)).expect("the archive");
-    let mut tar = Command::new("tar")
-        .args(["--extract", "--file=-", "--directory"])
-        .arg(group.home())
-        .stdin(Stdio::piped())
-        .spawn()
-        .expect("tar is installed");
-    let mut input = tar.stdin.take().expect("a pipe");
-    lzma_rs::xz_decompress(&mut packed.as_slice(), &mut input).expect("an xz file");
-    drop(input);
-    assert!(tar.wait().expect("tar ends").success(), "{archive}");
+    kontiki_harness::archive::unpack(&path.join(archive), group.home()).expect(archive);
     group
 }
 

@@ -6,6 +6,7 @@
 //! client     gRPC client for many concurrent calls; `messages` has etcd's messages and paths
 //! history    recorded operations, and the checker that judges them: the model of a store for all tests
 //! segments   log files of a data directory, seen from outside
+//! archive    data directories of released versions
 //! cpu        CPU time of processes, and binding to CPUs
 //! ```
 //!
@@ -18,6 +19,7 @@
     reason = "real clocks, sockets and processes are what this crate is about"
 )]
 
+pub mod archive;
 pub mod client;
 pub mod cluster;
 pub mod cpu;
