@@ -91,7 +91,7 @@ fn help_of_each_command() {
 /// Goal: every way to request the version prints the line that tools read, and `-v` starts no member.
 #[test]
 fn version() {
-    for word in ["version", "--version", "-version", "-v", "-V"] {
+    for word in ["version", "--version", "-version", "-v", "--v", "-V"] {
         assert!(
             printed(&[word]).contains("\netcd Version: 3.7.4\n"),
             "{word}"

@@ -390,7 +390,7 @@ pub fn parse(
     let configures = |(name, value): &(String, String)| {
         !value.is_empty() && flags::find_variable(name).is_some()
     };
-    let is_lone_v = matches!(words, [word] if word == "-v" || word == "-V")
+    let is_lone_v = matches!(words, [word] if ["-v", "--v", "-V"].contains(&word.as_str()))
         && file.is_none()
         && !environment.iter().any(configures);
     if is_lone_v || line.errors.is_empty() && is_asked("version") {

@@ -1,4 +1,4 @@
-//! Connections to the other members, behind the trait that the shard's core defines, because the runtime must not name
+//! Connections to the other members, behind the trait that the shard's core defines, because the driver must not name
 //! the transport.
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::io::clock::Clock;
 use crate::io::mailbox::{Receiver, Sender};
 use crate::io::net::Listener;
 use crate::tls::Tls;
-use crate::transport::{Arrival, Transport, TransportConfig, TransportEvent, TransportStats};
+use crate::transport::{Arrival, Transport, TransportConfig, TransportStats};
 
 /// A shard's part of the peer port. Only the root shard has listeners.
 pub(super) struct PeerPort {
@@ -140,19 +140,6 @@ impl Peers for Connections {
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<PeerEvent> {
-        self.transport.poll_event(cx).map(|event| match event {
-            TransportEvent::Received {
-                from,
-                incarnation,
-                level,
-                message,
-            } => PeerEvent::Received {
-                from,
-                incarnation,
-                level,
-                message,
-            },
-            TransportEvent::Disconnected(peer) => PeerEvent::Disconnected(peer),
-        })
+        self.transport.poll_event(cx)
     }
 }

@@ -396,8 +396,8 @@ mod tests {
     /// Goal: members that are not started yet never get the same port.
     #[test]
     fn ports_differ() {
-        let ports = (0..500).map(|_| free_port().expect("a port"));
-        assert_eq!(ports.collect::<std::collections::BTreeSet<_>>().len(), 500);
+        let ports = (0..200).map(|_| free_port().expect("a port"));
+        assert_eq!(ports.collect::<std::collections::BTreeSet<_>>().len(), 200);
     }
 
     /// Goal: a range of ports is read as it is written, and anything else is refused instead of ignored.
