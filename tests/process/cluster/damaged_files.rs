@@ -182,7 +182,7 @@ fn starts(
         }
         Err(error) => {
             let said = error.to_string();
-            assert!(said.contains("ended before it was ready"), "{said}");
+            assert!(said.contains("exited before it was ready"), "{said}");
             Some(false)
         }
     }
@@ -191,7 +191,8 @@ fn starts(
 /// Goal: no damage to a single file loses a key without a word, a member of a group is rebuilt from the others, and the page about
 /// backups says what happens.
 #[test]
-fn the_table_is_current() {
+#[ignore = "takes long; tools/test slow runs it"]
+fn slow_the_table_is_current() {
     let (mut lone, old, whole) = filled(1);
     let (mut group, group_old, group_whole) = filled(3);
     let foreign = group.options[0].data_dir.clone();
@@ -204,7 +205,7 @@ fn the_table_is_current() {
         let cells = (0..DAMAGE.len()).map(|column| {
             match starts(&mut lone, (&old, &whole), &foreign, number, column) {
                 None => "",
-                Some(true) => "goes on",
+                Some(true) => "starts",
                 Some(false) => {
                     let places = (group_old.as_path(), group_whole.as_path());
                     match starts(&mut group, places, &foreign, number, column) {

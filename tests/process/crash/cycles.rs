@@ -26,6 +26,8 @@ use crate::crash::{Scratch, program, report};
 
 /// Cycles of a test, unless `KONTIKI_CRASH_CYCLES` is set. `tools/test` runs more.
 const CYCLES_DEFAULT: usize = 10;
+/// Limit of cycles of a run that waits for its first checkpoint.
+const CYCLES_UNTIL_CHECKPOINT_MAX: usize = 60;
 /// Interval of cycles whose kill is aimed at a change of segments.
 const AIMED_EVERY: usize = 25;
 /// Puts of one cycle.
@@ -144,7 +146,7 @@ fn kill_nine_amid_checkpoints() {
     ));
     let scratch = Scratch::new("crash-checkpoints");
     let mut options = ServerOptions::new(&program(), scratch.path()).expect("free ports");
-    options.extra = vec![format!("--checkpoint-payload-bytes={}", 1 << 19)];
+    options.extra = vec![format!("--checkpoint-payload-bytes={}", 1 << 20)];
     let tally = block_on(run(&options, seed, cycles, Aim::Checkpoints));
     report(&format!("crash amid checkpoints: {cycles} cycles: {tally}"));
     assert!(
@@ -181,7 +183,11 @@ async fn run(options: &ServerOptions, seed: u64, cycles: usize, aim: Aim) -> Tal
     let mut whole = Duration::from_millis(200);
     let mut checkpoint = None;
     let mut compacted = 0;
-    for cycle in 0..cycles {
+    for cycle in 0..cycles.max(CYCLES_UNTIL_CHECKPOINT_MAX) {
+        // Early kills may leave a short run without enough writes for a checkpoint.
+        if cycle >= cycles && (aim == Aim::Segments || tally.checkpoints > 0) {
+            break;
+        }
         let aimed = aim == Aim::Segments && cycle % AIMED_EVERY == AIMED_EVERY - 1;
         tally.aimed += usize::from(aimed);
         if aimed {
