@@ -16,7 +16,7 @@ PREFIX = b"python/"
 # Calls of each kind.
 CALLS = 20
 
-sys.path.append(str(pathlib.Path(__file__).parents[3] / "proto"))
+sys.path.append(str(pathlib.Path(__file__).parents[4] / "proto"))
 messages, services = grpc.protos_and_services("rpc.proto")
 
 
