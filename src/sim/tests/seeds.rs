@@ -163,7 +163,7 @@ fn three_shards() {
 #[test]
 #[ignore = "takes long; tools/test slow runs it"]
 fn slow_three_shards() {
-    let all = sharded((4..7).chain(KEPT_OF_SHARDS.iter().copied()));
+    let all = sharded((1..7).chain(KEPT_OF_SHARDS.iter().copied()));
     assert!(
         all.crashes > 100 && all.compactions > 100 && all.membership_changes > 0,
         "{all:?}"

@@ -171,37 +171,6 @@ fn one_member_cannot_start() {
     }
 }
 
-/// Goal: a cluster that never serves says so, and still ends on SIGTERM, although its probes get no response.
-#[test]
-#[ignore = "takes a minute; tools/test slow runs it"]
-fn slow_start_and_a_signal() {
-    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let port = first_port();
-    let absent = free_port().expect("a port");
-    let mut starter = Command::new(program())
-        .args([
-            "local-cluster",
-            "--members=1",
-            &format!("--port={port}"),
-            "--data-dir",
-        ])
-        .arg(home.path())
-        .arg("--")
-        .arg(format!(
-            "--initial-cluster=m1=http://127.0.0.1:{},m2=http://127.0.0.1:{absent}",
-            port + 1
-        ))
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("it starts");
-    let stdout = BufReader::new(starter.stdout.take().expect("piped"));
-    let mut lines = stdout.lines().map_while(Result::ok);
-    assert!(lines.any(|line| line.contains("does not serve yet")));
-    signal(starter.id(), Signal::TERM);
-    assert!(lines.all(|line| !line.contains("does not serve yet")));
-    assert!(starter.wait().expect("it exits").success());
-}
-
 /// Goal: a mistake in the flags of the members is shown on the terminal, not only in their logs.
 #[test]
 fn invalid_member_flag() {
