@@ -325,9 +325,10 @@ pub fn free_listener() -> io::Result<TcpListener> {
         Err(_) => PORTS,
     };
     // Ports are tried in turn, so that this process does not give out a port again before its first user has bound it.
+    // Every other port is left out, because a local cluster also takes the port after its first one.
     static NEXT: LazyLock<AtomicUsize> = LazyLock::new(|| AtomicUsize::new(fastrand::usize(..)));
     let attempt = || {
-        let offset = NEXT.fetch_add(1, Ordering::Relaxed) % ports.len();
+        let offset = NEXT.fetch_add(2, Ordering::Relaxed) % ports.len();
         TcpListener::bind(("127.0.0.1", ports.start() + offset as u16))
     };
     (0..PORT_ATTEMPTS_MAX)
