@@ -1,280 +1,146 @@
-// Command go-client compares kontiki with etcd as the official Go client loads them: CPU time of the server and latency for
-// each operation, in alternating runs.
+// Command go-client compares kontiki with etcd, and with variants of itself, as the official Go client loads them: CPU time
+// of the servers and latency for each operation. In each round, every side runs in turn on a fresh cluster.
 //
-//	cd benches/go-client && go run . -kontiki ../../target/dist/kontiki -etcd ../../target/etcd/newest/etcd
+//	cd benches/go-client && go run . -members 3 -kontiki ../../target/dist/kontiki -etcd ../../target/etcd/newest/etcd
 //
-// The server runs on the first CPU, the client on the others. The operations:
+// The members of a cluster have default flags and are not pinned. Each client has all endpoints. All -keys keys exist
+// before the first shape, and puts choose among them at random. The default shapes of a cluster:
+//
+//	paced        200 puts of 1 KiB a second from one client, open loop; latency counts from the intended send time
+//	put1, get1   one caller; puts of 256 B, linearizable gets of one key
+//	get200       200 callers over 20 clients; linearizable gets of one key
+//	put8         8 callers with a client each; puts of 1 KiB
+//	put200       200 callers over 20 clients; puts of 256 B
+//
+// A single member runs on the first CPU; use taskset to run this program on the others. Its default shapes:
 //
 //	put, get     200 callers over 20 connections, -keys keys that all exist
 //	txn-mixed    the same callers; half of the transactions put a key and half read one
 //	range        1,000 keys with their values; one caller for each connection
 //	watch        a put until its event has reached 10 streams of 100 watches; the CPU time is that for one event
 //	keep-alive   200 callers renew a lease each, with a stream for each renewal, as in etcd's benchmark
-//	first page   500 keys and the total of -listed keys, as Kubernetes lists them; 4 callers
-//	next page    the same behind the first page and at its revision, while 1,000 keys a second are written
+//	lists        "first page": 500 keys and the total of -listed keys, as Kubernetes lists them; 4 callers
+//	             "next page": the same behind the first page and at its revision, while 1,000 keys a second are written
 package main
 
 import (
-	"context"
-	"crypto/tls"
+	"cmp"
+	"errors"
 	"flag"
-	"fmt"
 	"log"
-	"math/rand/v2"
 	"os"
 	"os/exec"
-	"path/filepath"
+	"os/signal"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
-
-	clientv3 "go.etcd.io/etcd/client/v3"
-)
-
-const (
-	valueBytes = 256
-	pageKeys   = 500
-	fillKeys   = 100
 )
 
 var (
 	kontiki     = flag.String("kontiki", "", "path of kontiki")
-	etcd        = flag.String("etcd", "", "path of etcd")
+	etcd        = flag.String("etcd", "", "path of etcd; empty: no comparison with etcd")
+	members     = flag.Int("members", 1, "members of each cluster")
+	shapeNames  = flag.String("shapes", "", "shapes to run, separated by commas; the default depends on -members")
+	csvPath     = flag.String("csv", "", "file for a row of each round, side and shape")
+	warmUp      = flag.Duration("warm-up", 500*time.Millisecond, "time of load before each measurement")
 	dataDir     = flag.String("data-dir", os.TempDir(), "directory on a disk for the servers' data")
-	pairs       = flag.Int("pairs", 5, "runs of each server")
+	pairs       = flag.Int("pairs", 5, "rounds; each side runs once in a round")
 	duration    = flag.Duration("duration", 3*time.Second, "time of each measurement")
-	connections = flag.Int("connections", 20, "clients")
-	callers     = flag.Int("callers", 200, "calls in flight")
+	connections = flag.Int("connections", 20, "clients, unless the shape sets their number")
+	callers     = flag.Int("callers", 200, "calls in flight, unless the shape sets their number")
 	keys        = flag.Int("keys", 100_000, "keys for puts, gets and ranges; at least 1,000")
 	secure      = flag.Bool("tls", false, "connect with TLS")
 	listed      = flag.Int("listed", 1_000_000, "keys for the lists; 0: no lists")
 )
 
-// cost is what one operation takes.
-type cost struct {
-	cpu, p50, p99 time.Duration
-}
-
-type operation struct {
-	name    string
-	callers int
-	call    func(ctx context.Context, client *clientv3.Client) error
+// side is a server program with its additional flags.
+type side struct {
+	name, program string
+	flags         []string
 }
 
 func main() {
-	flag.Parse()
-	log.SetFlags(0)
-	if *keys < rangeKeys {
-		log.Fatalf("-keys must be at least %d", rangeKeys)
-	}
-	found := map[string][2][]cost{}
-	var names []string
-	for pair := range *pairs {
-		for side, program := range []string{*kontiki, *etcd} {
-			run(program, func(name string, cost cost) {
-				log.Printf("pair %d, %s, %s: %v of server CPU, p50 %v, p99 %v", pair+1, filepath.Base(program), name, cost.cpu, cost.p50, cost.p99)
-				if !slices.Contains(names, name) {
-					names = append(names, name)
-				}
-				sides := found[name]
-				sides[side] = append(sides[side], cost)
-				found[name] = sides
-			})
-		}
-	}
-	fmt.Printf("%-12s %24s %24s %24s\n", "kontiki/etcd", "server CPU", "p50", "p99")
-	for _, name := range names {
-		fmt.Printf("%-12s", name)
-		for _, figure := range []func(cost) time.Duration{
-			func(cost cost) time.Duration { return cost.cpu },
-			func(cost cost) time.Duration { return cost.p50 },
-			func(cost cost) time.Duration { return cost.p99 },
-		} {
-			var ratios []float64
-			for pair := range *pairs {
-				ratios = append(ratios, float64(figure(found[name][0][pair]))/float64(figure(found[name][1][pair])))
-			}
-			slices.Sort(ratios)
-			fmt.Printf("    %.3f (%.3f to %.3f)", ratios[len(ratios)/2], ratios[0], ratios[len(ratios)-1])
-		}
-		fmt.Println()
-	}
-}
-
-// run starts a server on empty data, and reports the cost of each operation.
-func run(program string, report func(string, cost)) {
-	data, err := os.MkdirTemp(*dataDir, "go-client-")
-	check(err)
-	defer os.RemoveAll(data)
-	address, encryption := "http://127.0.0.1:23797", (*tls.Config)(nil)
-	if *secure {
-		// The server signs its own certificate.
-		address, encryption = "https://127.0.0.1:23797", &tls.Config{InsecureSkipVerify: true}
-	}
-	server := exec.Command("taskset", "-c", "0", program, "--data-dir", data, "--log-level", "error",
-		"--listen-client-urls", address, "--advertise-client-urls", address, "--listen-peer-urls", "http://127.0.0.1:23798",
-		"--initial-advertise-peer-urls", "http://127.0.0.1:23798", "--initial-cluster", "default=http://127.0.0.1:23798",
-		"--quota-backend-bytes", "8000000000", fmt.Sprint("--auto-tls=", *secure))
-	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	// The signal comes when the thread that started the process ends.
+	// Members get their parent-death signal when the thread that started them exits.
 	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	check(server.Start())
-	defer func() {
-		check(server.Process.Signal(syscall.SIGTERM))
-		_ = server.Wait()
-	}()
-	var clients []*clientv3.Client
-	for range *connections {
-		client, err := clientv3.New(clientv3.Config{Endpoints: []string{address}, TLS: encryption, DialTimeout: 10 * time.Second})
-		check(err)
-		defer client.Close()
-		clients = append(clients, client)
-	}
-	value := strings.Repeat("v", valueBytes)
-	put := func(ctx context.Context, client *clientv3.Client) error {
-		_, err := client.Put(ctx, key(rand.IntN(*keys)), value)
-		return err
-	}
-	for {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		err := put(ctx, clients[0])
-		cancel()
-		if err == nil {
-			break
+	log.SetFlags(0)
+	sides := parseFlags()
+	shapes := selectShapes()
+	interrupts := make(chan os.Signal, 1)
+	signal.Notify(interrupts, os.Interrupt, syscall.SIGTERM)
+	go func() { fatalf("%v", <-interrupts) }()
+
+	results := newResults(*csvPath)
+	for round := range *pairs {
+		for _, side := range sides {
+			cluster := start(side, func(shape string, cost cost) { results.add(round+1, side.name, shape, cost) })
+			fill(cluster.clients, *keys, key, value)
+			cluster.settle()
+			for _, shape := range shapes {
+				shape(cluster)
+			}
+			cluster.stop()
 		}
 	}
-	fill(clients, *keys, key, value)
-	pid := server.Process.Pid
-	report("put", measure(pid, clients, operation{"put", *callers, put}))
-	report("get", measure(pid, clients, operation{"get", *callers, func(ctx context.Context, client *clientv3.Client) error {
-		_, err := client.Get(ctx, key(rand.IntN(*keys)))
-		return err
-	}}))
-	report("txn-mixed", mixedTransactions(pid, clients, value))
-	report("range", ranges(pid, clients))
-	report("watch", watches(pid, clients, value))
-	report("keep-alive", keepAlives(pid, clients))
-	if *listed > 0 {
-		lists(pid, clients, report)
-	}
+	results.print(sides)
 }
 
-func key(number int) string {
-	return fmt.Sprintf("key/%08d", number)
-}
-
-// fill puts a value to the keys with numbers below a count.
-func fill(clients []*clientv3.Client, count int, name func(int) string, value string) {
-	ctx := context.Background()
-	var next atomic.Int64
-	var wait sync.WaitGroup
-	for caller := range 2 * len(clients) {
-		wait.Go(func() {
-			for {
-				first := int(next.Add(fillKeys)) - fillKeys
-				if first >= count {
-					return
-				}
-				var puts []clientv3.Op
-				for number := first; number < min(first+fillKeys, count); number++ {
-					puts = append(puts, clientv3.OpPut(name(number), value))
-				}
-				_, err := clients[caller%len(clients)].Txn(ctx).Then(puts...).Commit()
-				check(err)
-			}
-		})
-	}
-	wait.Wait()
-}
-
-func lists(pid int, clients []*clientv3.Client, report func(string, cost)) {
-	ctx := context.Background()
-	value := strings.Repeat("v", 32)
-	fill(clients, *listed, func(number int) string { return fmt.Sprintf("list/%08d", number) }, value)
-	end := clientv3.GetPrefixRangeEnd("list/")
-	page := func(from string, revision int64) func(context.Context, *clientv3.Client) error {
-		return func(ctx context.Context, client *clientv3.Client) error {
-			response, err := client.Get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(pageKeys), clientv3.WithRev(revision))
-			if err != nil {
-				return err
-			}
-			if len(response.Kvs) != pageKeys || !response.More || int(response.Count) < *listed-pageKeys {
-				return fmt.Errorf("a page of %d keys, %d in all", len(response.Kvs), response.Count)
-			}
-			return nil
+// parseFlags validates the command line and returns the sides: kontiki, etcd and the variants.
+func parseFlags() []side {
+	var variants []side
+	flag.Func("variant", "a further side, as `'name=[program] [flags]'`; the default program is -kontiki; repeatable", func(text string) error {
+		name, command, found := strings.Cut(text, "=")
+		if !found || name == "" || name == "kontiki" || name == "etcd" || slices.ContainsFunc(variants, func(other side) bool { return other.name == name }) {
+			return errors.New("expected a unique name and '=', as in written=--wal-write=written")
 		}
-	}
-	first := page("list/", 0)
-	report("first page", measure(pid, clients, operation{"first page", 4, first}))
-
-	response, err := clients[0].Get(ctx, "list/", clientv3.WithRange(end), clientv3.WithLimit(pageKeys))
-	check(err)
-	behind := string(response.Kvs[len(response.Kvs)-1].Key) + "\x00"
-	writing, stop := context.WithCancel(ctx)
-	var wait sync.WaitGroup
-	wait.Go(func() {
-		ticks := time.NewTicker(time.Millisecond)
-		defer ticks.Stop()
-		for number := 0; writing.Err() == nil; number++ {
-			<-ticks.C
-			// New keys and changed ones among those that are listed.
-			_, err := clients[0].Put(ctx, fmt.Sprintf("list/%08d/%d", rand.IntN(*listed), number%2), value)
-			check(err)
+		variant := side{name: name, flags: strings.Fields(command)}
+		if len(variant.flags) > 0 && !strings.HasPrefix(variant.flags[0], "-") {
+			variant.program, variant.flags = variant.flags[0], variant.flags[1:]
 		}
+		variants = append(variants, variant)
+		return nil
 	})
-	report("next page", measure(pid, clients, operation{"next page", 4, page(behind, response.Header.Revision)}))
-	stop()
-	wait.Wait()
-}
-
-// measure calls an operation for a while.
-func measure(pid int, clients []*clientv3.Client, operation operation) cost {
-	latencies := make([][]time.Duration, operation.callers)
-	var wait sync.WaitGroup
-	before, end := cpuTime(pid), time.Now().Add(*duration)
-	for caller := range operation.callers {
-		wait.Go(func() {
-			client := clients[caller%len(clients)]
-			for begun := time.Now(); begun.Before(end); begun = time.Now() {
-				if err := operation.call(context.Background(), client); err != nil {
-					log.Fatalf("%s: %v", operation.name, err)
-				}
-				latencies[caller] = append(latencies[caller], time.Since(begun))
-			}
-		})
+	flag.Parse()
+	switch {
+	case flag.NArg() > 0:
+		fatalf("unexpected argument %q; quote a -variant that has several words", flag.Arg(0))
+	case *kontiki == "":
+		fatalf("-kontiki is required")
+	case *keys < rangeKeys:
+		fatalf("-keys must be at least %d", rangeKeys)
+	case min(*members, *pairs, *connections, *callers) < 1 || *duration < 10*time.Millisecond:
+		fatalf("-members, -pairs, -connections and -callers must be at least 1, and -duration at least 10ms")
 	}
-	wait.Wait()
-	used := cpuTime(pid) - before
-	all := slices.Concat(latencies...)
-	slices.Sort(all)
-	return cost{cpu: used / time.Duration(len(all)), p50: all[len(all)/2], p99: all[len(all)*99/100]}
-}
-
-// cpuTime is the time that all threads of a process have run. The counters of the whole process are only sampled.
-func cpuTime(pid int) time.Duration {
-	files, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", pid))
-	check(err)
-	var total int64
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			continue // The thread has ended.
-		}
-		time, err := strconv.ParseInt(strings.Fields(string(text))[0], 10, 64)
+	sides := []side{{name: "kontiki"}}
+	if *etcd != "" {
+		sides = append(sides, side{name: "etcd", program: *etcd})
+	}
+	sides = append(sides, variants...)
+	for index := range sides {
+		program, err := exec.LookPath(cmp.Or(sides[index].program, *kontiki))
 		check(err)
-		total += time
+		sides[index].program = program
 	}
-	return time.Duration(total)
+	return sides
 }
 
 func check(err error) {
 	if err != nil {
-		log.Fatal(err)
+		fatalf("%v", err)
 	}
+}
+
+// exiting is never unlocked, so that only the first error is printed.
+var exiting sync.Mutex
+
+// fatalf prints an error, removes the running cluster and exits.
+func fatalf(format string, arguments ...any) {
+	exiting.Lock()
+	log.Printf(format, arguments...)
+	if cluster := running.Load(); cluster != nil {
+		cluster.remove()
+	}
+	os.Exit(1)
 }

@@ -3,8 +3,11 @@ package main
 import (
 	"context"
 	"fmt"
-	"log"
+	"maps"
 	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -12,14 +15,84 @@ import (
 )
 
 const (
+	valueBytes       = 256
+	largeValueBytes  = 1_024
+	pageKeys         = 500
+	fillKeys         = 100
 	rangeKeys        = 1_000
 	watchStreams     = 10
 	watchesPerStream = 100
 	leaseSeconds     = 3_600
 )
 
-func mixedTransactions(pid int, clients []*clientv3.Client, value string) cost {
-	return measure(pid, clients, operation{"txn-mixed", *callers, func(ctx context.Context, client *clientv3.Client) error {
+var value = strings.Repeat("v", valueBytes)
+
+// everyday has the default shapes of a cluster. The light loads come first, so that they inherit no background work.
+var everyday = []load{
+	{name: "paced", clients: 1, perSecond: 200, call: put(largeValueBytes)},
+	{name: "put1", clients: 1, callers: 1, call: put(valueBytes)},
+	{name: "get1", clients: 1, callers: 1, call: get(1)},
+	{name: "get200", clients: 20, callers: 200, call: get(1)},
+	{name: "put8", clients: 8, callers: 8, call: put(largeValueBytes)},
+	{name: "put200", clients: 20, callers: 200, call: put(valueBytes)},
+}
+
+// shape prepares and measures one or more loads.
+type shape func(*cluster)
+
+// selectShapes returns the shapes of -shapes, in the order given.
+func selectShapes() []shape {
+	known := map[string]shape{
+		"put":        func(c *cluster) { c.measure(load{name: "put", callers: *callers, call: put(valueBytes)}) },
+		"get":        func(c *cluster) { c.measure(load{name: "get", callers: *callers, call: get(*keys)}) },
+		"txn-mixed":  mixedTransactions,
+		"range":      ranges,
+		"watch":      watches,
+		"keep-alive": keepAlives,
+		"lists":      lists,
+	}
+	var names []string
+	for _, load := range everyday {
+		known[load.name] = func(c *cluster) { c.measure(load) }
+		names = append(names, load.name)
+	}
+	if *shapeNames != "" {
+		names = strings.Split(*shapeNames, ",")
+	} else if *members == 1 {
+		names = []string{"put", "get", "txn-mixed", "range", "watch", "keep-alive", "lists"}
+	}
+	var selected []shape
+	for index, name := range names {
+		if known[name] == nil || slices.Contains(names[:index], name) {
+			fatalf("unknown or repeated shape %q; choose from %v", name, slices.Sorted(maps.Keys(known)))
+		}
+		selected = append(selected, known[name])
+	}
+	return selected
+}
+
+// put writes a value of a size to a random key.
+func put(size int) operation {
+	value := strings.Repeat("v", size)
+	return func(ctx context.Context, client *clientv3.Client) error {
+		_, err := client.Put(ctx, key(rand.IntN(*keys)), value)
+		return err
+	}
+}
+
+// get reads a random key with a number below count. The read is linearizable.
+func get(count int) operation {
+	return func(ctx context.Context, client *clientv3.Client) error {
+		response, err := client.Get(ctx, key(rand.IntN(count)))
+		if err == nil && len(response.Kvs) != 1 {
+			return fmt.Errorf("%d keys", len(response.Kvs))
+		}
+		return err
+	}
+}
+
+func mixedTransactions(c *cluster) {
+	c.measure(load{name: "txn-mixed", callers: *callers, call: func(ctx context.Context, client *clientv3.Client) error {
 		name := key(rand.IntN(*keys))
 		step := clientv3.OpGet(name)
 		if rand.IntN(2) == 0 {
@@ -30,8 +103,8 @@ func mixedTransactions(pid int, clients []*clientv3.Client, value string) cost {
 	}})
 }
 
-func ranges(pid int, clients []*clientv3.Client) cost {
-	return measure(pid, clients, operation{"range", len(clients), func(ctx context.Context, client *clientv3.Client) error {
+func ranges(c *cluster) {
+	c.measure(load{name: "range", callers: *connections, call: func(ctx context.Context, client *clientv3.Client) error {
 		first := rand.IntN(*keys - rangeKeys + 1)
 		response, err := client.Get(ctx, key(first), clientv3.WithRange(key(first+rangeKeys)))
 		if err == nil && len(response.Kvs) != rangeKeys {
@@ -41,21 +114,21 @@ func ranges(pid int, clients []*clientv3.Client) cost {
 	}})
 }
 
-// watches returns the CPU time for one event, and the time from a put until all watches have its event.
-func watches(pid int, clients []*clientv3.Client, value string) cost {
+// watches measures the CPU time for one event, and the time from a put until all watches have its event.
+func watches(c *cluster) {
 	var all []clientv3.WatchChan
 	for stream := range watchStreams {
-		watcher := clientv3.NewWatcher(clients[stream%len(clients)])
+		watcher := clientv3.NewWatcher(c.clients[stream%*connections])
 		defer watcher.Close()
 		for range watchesPerStream {
 			watch := watcher.Watch(context.Background(), "watched", clientv3.WithCreatedNotify())
 			if response := <-watch; !response.Created {
-				log.Fatalf("a watch was not created: %v", response.Err())
+				fatalf("a watch was not created: %v", response.Err())
 			}
 			all = append(all, watch)
 		}
 	}
-	found := measure(pid, clients, operation{"watch", 1, func(ctx context.Context, client *clientv3.Client) error {
+	c.measure(load{name: "watch", callers: 1, events: len(all), call: func(ctx context.Context, client *clientv3.Client) error {
 		put, err := client.Put(ctx, "watched", value)
 		if err != nil {
 			return err
@@ -67,20 +140,90 @@ func watches(pid int, clients []*clientv3.Client, value string) cost {
 		}
 		return nil
 	}})
-	found.cpu /= time.Duration(len(all))
-	return found
 }
 
-func keepAlives(pid int, clients []*clientv3.Client) cost {
+func keepAlives(c *cluster) {
 	var leases []clientv3.LeaseID
 	for range *callers {
-		lease, err := clients[0].Grant(context.Background(), leaseSeconds)
+		lease, err := c.clients[0].Grant(context.Background(), leaseSeconds)
 		check(err)
 		leases = append(leases, lease.ID)
 	}
 	var next atomic.Int64
-	return measure(pid, clients, operation{"keep-alive", *callers, func(ctx context.Context, client *clientv3.Client) error {
+	c.measure(load{name: "keep-alive", callers: *callers, call: func(ctx context.Context, client *clientv3.Client) error {
 		_, err := client.KeepAliveOnce(ctx, leases[int(next.Add(1))%len(leases)])
 		return err
 	}})
+}
+
+func key(number int) string {
+	return fmt.Sprintf("key/%08d", number)
+}
+
+// fill puts a value to the keys with numbers below a count.
+func fill(clients []*clientv3.Client, count int, name func(int) string, value string) {
+	ctx := context.Background()
+	var next atomic.Int64
+	var wait sync.WaitGroup
+	for caller := range 2 * len(clients) {
+		wait.Go(func() {
+			for {
+				first := int(next.Add(fillKeys)) - fillKeys
+				if first >= count {
+					return
+				}
+				var puts []clientv3.Op
+				for number := first; number < min(first+fillKeys, count); number++ {
+					puts = append(puts, clientv3.OpPut(name(number), value))
+				}
+				_, err := clients[caller%len(clients)].Txn(ctx).Then(puts...).Commit()
+				check(err)
+			}
+		})
+	}
+	wait.Wait()
+}
+
+func lists(c *cluster) {
+	if *listed == 0 {
+		return
+	}
+	clients := c.clients[:*connections]
+	ctx := context.Background()
+	value := strings.Repeat("v", 32)
+	fill(clients, *listed, func(number int) string { return fmt.Sprintf("list/%08d", number) }, value)
+	end := clientv3.GetPrefixRangeEnd("list/")
+	page := func(from string, revision int64) operation {
+		return func(ctx context.Context, client *clientv3.Client) error {
+			response, err := client.Get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(pageKeys), clientv3.WithRev(revision))
+			if err != nil {
+				return err
+			}
+			if len(response.Kvs) != pageKeys || !response.More || int(response.Count) < *listed-pageKeys {
+				return fmt.Errorf("a page of %d keys, %d in all", len(response.Kvs), response.Count)
+			}
+			return nil
+		}
+	}
+	first := page("list/", 0)
+	c.measure(load{name: "first page", callers: 4, call: first})
+
+	response, err := clients[0].Get(ctx, "list/", clientv3.WithRange(end), clientv3.WithLimit(pageKeys))
+	check(err)
+	behind := string(response.Kvs[len(response.Kvs)-1].Key) + "\x00"
+	writing, stop := context.WithCancel(ctx)
+	var wait sync.WaitGroup
+	wait.Go(func() {
+		ticks := time.NewTicker(time.Millisecond)
+		defer ticks.Stop()
+		for number := 0; writing.Err() == nil; number++ {
+			<-ticks.C
+			// New keys and changed ones among those that are listed.
+			_, err := clients[0].Put(ctx, fmt.Sprintf("list/%08d/%d", rand.IntN(*listed), number%2), value)
+			check(err)
+		}
+	})
+	c.measure(load{name: "next page", callers: 4, call: page(behind, response.Header.Revision)})
+	stop()
+	wait.Wait()
 }
