@@ -6,23 +6,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use kontiki_harness::client::{Client, block_on};
-use kontiki_harness::server::free_port;
+use kontiki_harness::server::{free_local_cluster_ports, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::group::{get, program, put};
 
 /// A port from which on those of three members are free.
 fn first_port() -> u16 {
-    let free = |first: &u16| {
-        (0..3).all(|member| {
-            let client = first + 10_000 * member;
-            [client, client + 1]
-                .iter()
-                .all(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        })
-    };
-    let mut tries = (0..100).filter_map(|_| free_port().ok());
-    tries.find(free).expect("free ports")
+    free_local_cluster_ports().expect("free ports")[0]
 }
 
 /// Goal: it prints how to use the cluster when that serves; a member that dies is named and the others go on; one
@@ -169,6 +160,37 @@ fn one_member_cannot_start() {
         let line = std::fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
         assert!(!line.contains(directory), "still runs: {line}");
     }
+}
+
+/// Goal: a cluster that never serves says so, and still ends on SIGTERM, although its probes get no response.
+#[test]
+#[ignore = "takes a minute; tools/test slow runs it"]
+fn slow_start_and_a_signal() {
+    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let port = first_port();
+    let absent = free_port().expect("a port");
+    let mut starter = Command::new(program())
+        .args([
+            "local-cluster",
+            "--members=1",
+            &format!("--port={port}"),
+            "--data-dir",
+        ])
+        .arg(home.path())
+        .arg("--")
+        .arg(format!(
+            "--initial-cluster=m1=http://127.0.0.1:{},m2=http://127.0.0.1:{absent}",
+            port + 1
+        ))
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("it starts");
+    let stdout = BufReader::new(starter.stdout.take().expect("piped"));
+    let mut lines = stdout.lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.contains("does not serve yet")));
+    signal(starter.id(), Signal::TERM);
+    assert!(lines.all(|line| !line.contains("does not serve yet")));
+    assert!(starter.wait().expect("it exits").success());
 }
 
 /// Goal: a mistake in the flags of the members is shown on the terminal, not only in their logs.

@@ -6,14 +6,13 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use kontiki_harness::server::free_port;
+use kontiki_harness::server::free_local_cluster_ports;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -37,7 +36,9 @@ impl Terminal {
         let release = home.path().join("target/release");
         fs::create_dir_all(&release).expect("created");
         symlink(env!("CARGO_BIN_EXE_kontiki"), release.join("kontiki")).expect("linked");
-        let ports = SHOWN_PORTS.into_iter().zip(free_ports());
+        let ports = SHOWN_PORTS
+            .into_iter()
+            .zip(free_local_cluster_ports().expect("free ports"));
         let real = ports.map(|(shown, real)| (shown.to_string(), real.to_string()));
         let terminal = Terminal {
             running: Vec::new(),
@@ -141,17 +142,6 @@ impl Drop for Terminal {
             self.interrupt();
         }
     }
-}
-
-/// Returns free ports at the same distances from each other as [`SHOWN_PORTS`].
-fn free_ports() -> [u16; 6] {
-    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    (0..100)
-        .filter_map(|_| free_port().ok())
-        .filter(|first| first.checked_add(SHOWN_PORTS[5]).is_some())
-        .map(|first| SHOWN_PORTS.map(|shown| first + (shown - SHOWN_PORTS[0])))
-        .find(|ports| ports.iter().all(is_free))
-        .expect("free ports")
 }
 
 /// Splits a text into runs of letters and digits, and single other characters.

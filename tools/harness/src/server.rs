@@ -318,7 +318,18 @@ pub fn free_port() -> io::Result<u16> {
     Ok(free_listener()?.local_addr()?.port())
 }
 
-/// Listens on such a port.
+/// Returns the free ports of a local cluster of three: the client port and the peer port of each member in turn.
+pub fn free_local_cluster_ports() -> io::Result<[u16; 6]> {
+    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    (0..PORT_ATTEMPTS_MAX)
+        .filter_map(|_| free_port().ok())
+        .filter(|first| first.checked_add(20_001).is_some())
+        .map(|first| [0, 1, 10_000, 10_001, 20_000, 20_001].map(|distance| first + distance))
+        .find(|ports| ports.iter().all(is_free))
+        .ok_or_else(|| io::Error::other("no free ports"))
+}
+
+/// Listens on a port as of [`free_port`].
 pub fn free_listener() -> io::Result<TcpListener> {
     let ports = match std::env::var(PORTS_VARIABLE) {
         Ok(text) => parse_ports(&text)?,
