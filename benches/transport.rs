@@ -134,9 +134,7 @@ fn thread_cpu_nanos() -> u64 {
 
 /// Sends so many bytes in appends to a thread that throws them away; nanoseconds of CPU for each record.
 fn to_the_kernel(cpu: usize, copied_bytes_max: usize, value_bytes: usize, bytes: usize) -> f64 {
-    let listener = open(loopback(), 1, Sharing::Exclusive)
-        .expect("a port")
-        .remove(0);
+    let listener = open(loopback(), Sharing::Exclusive).expect("a port");
     let address = listener.local_addr();
     let (result, mut results) = mailbox(1);
     let work = move |_core: Core, (): (), ready: Ready| {
@@ -203,7 +201,9 @@ fn to_the_kernel(cpu: usize, copied_bytes_max: usize, value_bytes: usize, bytes:
         })
         .expect("a ring");
     });
-    start(vec![(cpu, ())], None, work).expect("a core").join();
+    start(vec![(cpu, Default::default(), ())], Duration::ZERO, work)
+        .expect("a core")
+        .join();
     reader.join().expect("all was read");
     results.try_receive().expect("a result")
 }
@@ -234,11 +234,7 @@ struct Found {
 /// each append in us.
 fn round_trips(cpus: [usize; 2], window: usize, records: usize, count: usize) -> [f64; 4] {
     let (found, mut all) = mailbox(2);
-    let [first, second] = [1, 2].map(|_| {
-        open(loopback(), 1, Sharing::Exclusive)
-            .expect("a port")
-            .remove(0)
-    });
+    let [first, second] = [1, 2].map(|_| open(loopback(), Sharing::Exclusive).expect("a port"));
     let url = |listener: &Listener| vec![format!("http://{}", listener.local_addr())];
     let side = |leads, listener, peer| Side {
         leads,
@@ -254,8 +250,11 @@ fn round_trips(cpus: [usize; 2], window: usize, records: usize, count: usize) ->
         side(true, first, (MemberId(2), to_second)),
         side(false, second, (MemberId(1), to_first)),
     ];
-    let places = cpus.into_iter().zip(sides).collect();
-    start(places, None, play).expect("two cores").join();
+    let places = cpus.into_iter().zip(sides);
+    let places = places.map(|(cpu, side)| (cpu, Default::default(), side));
+    start(places.collect(), Duration::ZERO, play)
+        .expect("two cores")
+        .join();
     let mut found = [all.try_receive(), all.try_receive()].map(|found| found.expect("both"));
     let cpu: u64 = found.iter().map(|found| found.cpu).sum();
     let lead = found

@@ -16,7 +16,7 @@ use kontiki::runtime::active::LogBytes;
 use kontiki::runtime::clock::Clock;
 use kontiki::runtime::disk::log::{LogDone, LogJob, LogWriter, WriteMode};
 use kontiki::runtime::disk::segments::{DiskResponse, DiskSettings, DiskThread};
-use kontiki::runtime::disk::{identity, segments, workers};
+use kontiki::runtime::disk::{identity, segments};
 use kontiki::runtime::mmap::MappedSegment;
 use kontiki::runtime::placement::{CoreRequest, choose, start};
 use kontiki::runtime::{executor, mailbox, preflight};
@@ -79,7 +79,6 @@ impl Log {
             directory: directory.to_owned(),
             segment_size_bytes: geometry.segment_size_bytes(),
             mode,
-            core_thread: (mode == WriteMode::Written).then(workers::current_thread),
         };
         let log = Log {
             appender: Appender::new(geometry, log_identity),
@@ -214,11 +213,10 @@ fn run(cpu: usize, base: &Path, mode: WriteMode, scale: Scale) -> Figures {
     let (sender, receiver) = std::sync::mpsc::channel();
     let base = base.to_owned();
     start(
-        vec![(cpu, (sender, base))],
-        None,
-        move |core, (sender, base), ready| async move {
+        vec![(cpu, Default::default(), (sender, base))],
+        Duration::ZERO,
+        move |_, (sender, base), ready| async move {
             ready.succeed();
-            core.stats.set_busy(true);
             let figures = measure(&base, mode, scale).await;
             sender.send(figures).expect("main waits");
         },
@@ -318,7 +316,7 @@ struct Bursts {
     single: Vec<Duration>,
     idle: Vec<Duration>,
     syncing: Vec<Duration>,
-    /// Bursts in which the core's thread lost its CPU, mostly to the kernel's worker that submits the sync and
+    /// Bursts in which the core's thread lost its CPU, mostly to the log's thread, which submits the sync and
     /// shares it: counted apart, because no way of appending makes them shorter.
     shared: Vec<Duration>,
 }
@@ -357,7 +355,8 @@ async fn bursts(log: &mut Log, clock: Clock, scale: Scale) -> Bursts {
         log.stage(BURST);
         bursts.idle.push(clock.now() - began);
         log.submit().await;
-        // Lets the core submit the sync, which then takes some tens of microseconds more.
+        log.writer.flush();
+        // Lets the thread begin the sync, which then takes some tens of microseconds more.
         executor::sleep(Duration::from_micros(5)).await;
         let times = scheduled.count();
         let burst = clock.now();
@@ -402,7 +401,6 @@ impl BlockingPage {
             directory: directory.to_owned(),
             segment_size_bytes: scale.segment_size_bytes,
             mode: WriteMode::Mapped,
-            core_thread: None,
         };
         let disk = DiskThread::start(settings, sender).expect("a thread");
         disk.prepare(1, path.clone()).expect("taken");

@@ -55,11 +55,8 @@ const IMPURE: &[&str] = &[
 /// Dependencies that only some places of their crate may name.
 const OWNERS: &[(&str, &str, &[&str])] = &[
     ("engine", "fastrand", &["base/"]),
-    (
-        "node",
-        "glommio",
-        &["io/", "datadir/", "transport/peer_socket.rs"],
-    ),
+    ("node", "glommio", &["io/scheduler.rs"]),
+    ("node", "io_uring", &["io/reactor/ring.rs", "io/backend.rs"]),
     ("node", "hyper", &["rpc/"]),
     ("node", "kontiki_http2", &["rpc/"]),
 ];

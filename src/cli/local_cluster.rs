@@ -106,7 +106,7 @@ fn check_ports(plan: &LocalMember) -> Result<(), ListenError> {
     let urls = config.urls.listen_client.iter();
     urls.chain(&config.urls.listen_peer)
         .filter(|url| url.socket_file().is_none() && !config.reuse_port)
-        .try_for_each(|url| net::open(url.socket_address(), 1, Sharing::Exclusive).map(drop))
+        .try_for_each(|url| net::open(url.socket_address(), Sharing::Exclusive).map(drop))
 }
 
 /// Waits until all members serve. Returns false if a signal stops the cluster first.

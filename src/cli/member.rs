@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use kontiki_node::config::{
@@ -56,6 +57,13 @@ fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
     // Otherwise freed memory returns to the kernel only when more is asked for.
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
         tracing::warn!("cannot start the thread that returns freed memory to the kernel: {error}");
+    }
+    if !config.placement.busy_poll.is_zero() && has_cpu_quota() {
+        // Spinning would use up the quota, and the kernel would then pause the member.
+        config.placement.busy_poll = Duration::ZERO;
+        tracing::warn!(
+            "--busy-poll has no effect under a CPU quota; remove the CPU limit of the container or service"
+        );
     }
     let memory = plan_memory(&config);
     let memory_budget_bytes = memory.budget_bytes;
@@ -122,14 +130,8 @@ pub(crate) fn read_configuration(words: &[String]) -> Result<Invocation, ConfigE
 
 /// Computes the memory budget from the limits of this machine and of this process's control groups.
 fn plan_memory(config: &Config) -> MemoryPlan {
-    let read = |path: &Path| std::fs::read_to_string(path).ok();
-    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
-    let limits: Vec<String> = groups
-        .lines()
-        .flat_map(memory_limit_files)
-        .filter_map(|path| read(&path))
-        .collect();
-    let meminfo = read(Path::new("/proc/meminfo"));
+    let limits = read_limits("memory", ["memory.max", "memory.limit_in_bytes"]);
+    let meminfo = std::fs::read_to_string("/proc/meminfo").ok();
     let limit = config::memory_limit(meminfo.as_deref(), limits.iter().map(String::as_str));
     let core_count = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
     let fixed =
@@ -137,23 +139,46 @@ fn plan_memory(config: &Config) -> MemoryPlan {
     MemoryPlan::new(limit, fixed, config.memory_budget_bytes)
 }
 
-/// Returns the files with the memory limits of one line of `/proc/self/cgroup` (`id:controllers:path`), from the group
+/// Returns whether a control group of this process limits its CPU time.
+pub(crate) fn has_cpu_quota() -> bool {
+    let limits = read_limits("cpu", ["cpu.max", "cpu.cfs_quota_us"]);
+    // Without a limit, the files begin with "max" or "-1".
+    limits
+        .iter()
+        .any(|text| text.starts_with(|first: char| first.is_ascii_digit()))
+}
+
+/// Returns the texts of a limit in all control groups of this process. `names` are its files in cgroup v2 and v1.
+fn read_limits(controller: &str, names: [&str; 2]) -> Vec<String> {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let files = groups
+        .lines()
+        .flat_map(|group| limit_files(group, controller, names));
+    files
+        .filter_map(|path| std::fs::read_to_string(path).ok())
+        .collect()
+}
+
+/// Returns the files with the limits of one line of `/proc/self/cgroup` (`id:controllers:path`), from the group
 /// up to the root. In a container the path may be the host's; then only the root's file exists.
-fn memory_limit_files(group: &str) -> Vec<PathBuf> {
+fn limit_files(group: &str, controller: &str, names: [&str; 2]) -> Vec<PathBuf> {
     let mut parts = group.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
         return Vec::new();
     };
     let (root, file) = match controllers {
-        "" => ("/sys/fs/cgroup", "memory.max"),
-        v1 if v1.split(',').any(|name| name == "memory") => {
-            ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
-        }
+        "" => ("", names[0]),
+        v1 if v1.split(',').any(|name| name == controller) => (controller, names[1]),
         _ => return Vec::new(),
     };
     let group = Path::new(path.trim_start_matches('/'));
     group
         .ancestors()
-        .map(|ancestor| Path::new(root).join(ancestor).join(file))
+        .map(|ancestor| {
+            Path::new("/sys/fs/cgroup")
+                .join(root)
+                .join(ancestor)
+                .join(file)
+        })
         .collect()
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{SEAL_IDLE_MICROS, TICK_MILLIS};
+use kontiki_engine::base::limits::TICK_MILLIS;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::event::{Event, Notice};
 
@@ -17,6 +17,8 @@ use super::watchers::WATCH_CORE;
 
 /// Delay of timers: clocks are not exact, and a late member is not called again within one moment.
 const TICK_LATE: Duration = Duration::from_micros(50);
+/// Idle time before a seal. Shorter than a server's, so that busy runs have seals too.
+const SEAL_IDLE: Duration = Duration::from_millis(1);
 /// Turns within one moment after which a shard counts as hung.
 const TURNS_PER_MOMENT_MAX: u32 = 1_000_000;
 /// Interval, in events, between comparisons of the accepted directories: each one takes long.
@@ -230,8 +232,7 @@ impl Cluster {
             self.schedule.plan(tick_at, Next::Tick(number, life));
         }
         if seal {
-            let idle = Duration::from_micros(SEAL_IDLE_MICROS);
-            self.plan_in(idle, Next::Seal(number, life));
+            self.plan_in(SEAL_IDLE, Next::Seal(number, life));
         }
         if turn {
             self.plan_in(Duration::from_micros(1), Next::Turn(number, life));
@@ -244,7 +245,7 @@ impl Cluster {
             return Ok(());
         };
         process.seal_planned = false;
-        if now.since(process.last_write) >= Duration::from_micros(SEAL_IDLE_MICROS) {
+        if now.since(process.last_write) >= SEAL_IDLE {
             return self.hand_in(number, Event::LogIdle);
         }
         self.plan_more(number);

@@ -1,7 +1,7 @@
 //! Measurement of sync latency.
 //!
-//! Writes as the log does: in sequence, with `O_DSYNC`, into a file that was filled beforehand. Concurrent writers
-//! share a commit there, so 64 writers are one write of 64 records.
+//! Like the log, syncs each write, in sequence, in a file that was filled beforehand. Concurrent writers share a
+//! commit there, so 64 writers are one write of 64 records.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use super::finding::{Finding, Verdict};
 use super::machine::Machine;
 
-const KERNEL_MIN: (u32, u32) = (5, 15);
 const KERNEL_ADVISED: (u32, u32) = (6, 6);
 /// Descriptors that the unit grants. Each connection takes one.
 const DESCRIPTORS_ADVISED: u64 = 65_536;
@@ -37,9 +36,16 @@ pub(super) fn check(machine: &Machine) -> Vec<Finding> {
 
 /// Runs the checks of a starting member in this process.
 pub(super) fn io_uring() -> Finding {
-    match kontiki_node::io::preflight::check() {
-        Ok(_) => Finding::good("io_uring", "has all operations, and enough locked memory"),
-        Err(error) => Finding::new("io_uring", Verdict::Failure, error.to_string()),
+    if let Err(error) = kontiki_node::io::preflight::check() {
+        return Finding::new("io_uring", Verdict::Failure, error.to_string());
+    }
+    match kontiki_node::io::backend::probe() {
+        Ok(()) => Finding::good("io_uring", "is available"),
+        Err(error) => Finding::new(
+            "io_uring",
+            Verdict::Warning,
+            format!("a member will use epoll: {error}"),
+        ),
     }
 }
 
@@ -47,18 +53,18 @@ fn kernel(topic: &'static str, machine: &Machine) -> Option<Finding> {
     let release = machine.read("/proc/sys/kernel/osrelease")?;
     let mut numbers = release.split(['.', '-']).map(|part| part.parse().ok());
     let version = (numbers.next()??, numbers.next()??);
-    let install = |(major, minor)| format!("install Linux {major}.{minor} or newer");
+    let (major, minor) = KERNEL_ADVISED;
+    let install = format!("install Linux {major}.{minor} or newer");
     // Root passes the check of io_uring at level 1, but the member's user does not.
     let is_restricted = machine
         .read("/proc/sys/kernel/io_uring_disabled")
         .is_some_and(|level| level != "0");
     let finding = Finding::good(topic, &release)
-        .warn_if(version < KERNEL_ADVISED, &install(KERNEL_ADVISED))
+        .warn_if(version < KERNEL_ADVISED, &install)
         .warn_if(
             is_restricted,
             "allow io_uring to the member's user: sysctl -w kernel.io_uring_disabled=0",
-        )
-        .fail_if(version < KERNEL_MIN, &install(KERNEL_MIN));
+        );
     Some(finding)
 }
 

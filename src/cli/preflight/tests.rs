@@ -91,7 +91,7 @@ fn safe_settings_are_fixed() {
 /// Goal: all other faults are found, and left to the operator.
 #[test]
 fn other_faults_stay() {
-    check("osrelease", "5.4.0", "kernel", Failure);
+    check("osrelease", "5.14.0-427.el9", "kernel", Warning);
     check("osrelease", "6.1.0-9", "kernel", Warning);
     check("osrelease", "six", "kernel", Unknown);
     check("io_uring_disabled", "1", "kernel", Warning);

@@ -58,8 +58,9 @@ pub const SLICE_RECLAIM_STEPS: usize = SLICE_STEPS_MAX / 8;
 pub const TICK_MILLIS: u64 = 100;
 /// Age at which a shard without commits measures the memory of the process again. That costs more than an idle tick.
 pub const MEMORY_MEASURE_IDLE: Duration = Duration::from_secs(1);
-/// Idle time before a log seals its last commit, in microseconds.
-pub const SEAL_IDLE_MICROS: u64 = 1_000;
+/// Idle time after which the next tick seals the last commit of a log. A seal costs a sync, so writes at everyday rates
+/// must follow each other within this time.
+pub const SEAL_IDLE: Duration = Duration::from_millis(50);
 
 /// Bytes of the newest entries that a shard keeps in memory for its followers.
 pub const RECENT_ENTRIES_BYTES_MAX: usize = 16 * MIB as usize;
@@ -95,17 +96,11 @@ pub const LISTEN_BACKLOG: i32 = 1_024;
 pub const ACCEPTS_PER_TURN_MAX: usize = 64;
 /// The longest turn of a core's loop that is not counted as a stall.
 pub const TURN_MAX: Duration = Duration::from_millis(1);
-/// A task that never has to wait works for so long before the others of its core run.
-pub const TASK_BUDGET_MAX: Duration = TURN_MAX;
-/// Longest time between two heartbeats of an idle core: what a lost wake-up costs at most. Longer than a late tick.
-pub const HEARTBEAT_IDLE: Duration = Duration::from_millis(TICK_MILLIS + 10);
-/// Between two heartbeats of a core that had requests in flight at the first.
-pub const HEARTBEAT_BUSY: Duration = Duration::from_millis(2);
-/// A core without a heartbeat for this long is counted and logged.
+/// Time for which a core runs ready tasks before it polls for I/O again.
+pub const SLICE_TIME_MAX: Duration = Duration::from_micros(500);
+/// A core without progress for this long is counted as frozen.
 pub const CORE_FROZEN: Duration = Duration::from_millis(330);
-// One look without a beat is normal: a beat may come just before one and the next just after another.
-const _: () = assert!(CORE_FROZEN.as_millis() >= 3 * HEARTBEAT_IDLE.as_millis());
-/// A core without a heartbeat for this long ends the process: it holds leadership and connections hostage.
+/// A core without progress for this long ends the process, because it holds leadership and connections.
 pub const CORE_STUCK: Duration = Duration::from_secs(30);
 /// Requests to one log's disk thread that have not been worked on: one spare and what is being recycled.
 pub const DISK_REQUESTS_MAX: usize = 1_024;

@@ -61,7 +61,7 @@ pub enum Event<'a> {
         bytes: Vec<u8>,
     },
     /// Time passed: about every [`crate::base::limits::TICK_MILLIS`], and not later than
-    /// [`crate::shard::Shard::next_deadline`].
+    /// [`crate::shard::Shard::next_deadline`]. Less often while [`crate::shard::Shard::is_dormant`].
     Tick {
         /// Memory the process has allocated, in bytes.
         memory_used_bytes: u64,

@@ -96,10 +96,19 @@ impl Shard {
         at_rest && !self.storage.log.in_flight()
     }
 
-    /// Requests that are being worked on or waited for.
+    /// Returns whether nothing depends on prompt ticks: a lone leader without requests, leases or periodic work.
     #[must_use]
-    pub fn is_busy(&self) -> bool {
-        self.storage.log.in_flight() || !self.is_answered() || self.has_work()
+    pub fn is_dormant(&self) -> bool {
+        let settings = &self.settings;
+        self.state.cluster.members_at_head().count() == 1
+            && self.raft.role() == Role::Leader
+            && self.state.keyspace.lease_count() == 0
+            && self.is_at_rest()
+            && self.is_answered()
+            && !self.has_work()
+            && settings.prefixes.is_empty()
+            && settings.auto_compaction.is_none()
+            && !settings.adapts_timeouts
     }
 
     /// Returns whether requests can be answered: this member leads and has committed an entry of its term, or it knows

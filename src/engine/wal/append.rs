@@ -293,7 +293,7 @@ impl Appender {
     }
 
     /// Whether the last commit is durable and nothing on disk says so yet. The caller stages a seal when
-    /// this stays true for about a millisecond, and before it stops.
+    /// this stays true for a while, and before it stops.
     #[must_use]
     pub fn needs_seal(&self) -> bool {
         !self.sealed

@@ -40,6 +40,7 @@ pub use value::{Kind, Value, ValueError};
 pub use version::{ETCD_VERSION, KONTIKI_VERSION, version};
 
 pub use crate::datadir::log::WriteMode as WalWrite;
+pub use crate::io::backend::Backend as IoBackend;
 pub use crate::io::placement::CoreRequest as Cores;
 pub use crate::tls::access::{ClientAccess, Login};
 pub use crate::tls::{TlsSettings, TlsVersion};
@@ -322,8 +323,12 @@ pub struct Placement {
     pub cores: Cores,
     /// Prefixes of the shards of a new cluster.
     pub prefixes: Prefixes,
-    /// Method of log writes.
-    pub wal_write: WalWrite,
+    /// Kernel interface in which the cores wait. `None`: the best that this machine allows.
+    pub io_backend: Option<IoBackend>,
+    /// Time for which an idle core polls before it sleeps.
+    pub busy_poll: Duration,
+    /// Method of log writes. `None`: the best for the file system.
+    pub wal_write: Option<WalWrite>,
     /// Size of log entries after which a checkpoint is taken.
     pub checkpoint_payload_bytes: u64,
     /// Size of log files at which a checkpoint is taken.

@@ -20,9 +20,9 @@ use super::founding::{self, InitialMembers};
 use super::report::Report;
 use super::sources::Settings;
 use super::{
-    AllowList, AutoCompaction, ClusterState, Config, Cores, InitialCluster, Keepalive, Kind,
-    Limits, ListenUrl, LogFormat, LogLevel, LogOutput, LogSettings, MembershipSettings, Notice,
-    Placement, RaftSettings, Url, UrlFault, Urls, Value, WalWrite, flags,
+    AllowList, AutoCompaction, ClusterState, Config, Cores, InitialCluster, IoBackend, Keepalive,
+    Kind, Limits, ListenUrl, LogFormat, LogLevel, LogOutput, LogSettings, MembershipSettings,
+    Notice, Placement, RaftSettings, Url, UrlFault, Urls, Value, WalWrite, flags,
 };
 
 type UrlParser = fn(&str) -> Result<Url, UrlFault>;
@@ -33,6 +33,8 @@ const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 const WATCH_NOTIFY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Shortest history that automatic compaction keeps.
 const AUTO_COMPACTION_MIN: Duration = Duration::from_secs(1);
+/// Longest `--busy-poll-time`. With heartbeats in between, a core never sleeps then.
+const BUSY_POLL_MAX: Duration = Duration::from_secs(1);
 /// An election timeout is at least this many heartbeats.
 const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
 /// Above this a quota is worth a warning.
@@ -470,11 +472,30 @@ impl Checker<'_> {
             checkpoint_log_bytes: self.at_least("checkpoint-log-bytes", 4 * SEGMENT_SIZE_BYTES),
             cores: self.choose("cores", cores, Cores::parse),
             prefixes,
-            wal_write: self.choose("wal-write", "mapped, written", |word| match word {
-                "mapped" => Some(WalWrite::Mapped),
-                "written" => Some(WalWrite::Written),
+            io_backend: self.choose("io-backend", "auto, io_uring, epoll", |word| match word {
+                "auto" => Some(None),
+                "io_uring" => Some(Some(IoBackend::IoUring)),
+                "epoll" => Some(Some(IoBackend::Epoll)),
                 _ => None,
             }),
+            busy_poll: self.busy_poll(),
+            wal_write: self.choose("wal-write", "auto, mapped, written", |word| match word {
+                "auto" => Some(None),
+                "mapped" => Some(Some(WalWrite::Mapped)),
+                "written" => Some(Some(WalWrite::Written)),
+                _ => None,
+            }),
+        }
+    }
+
+    fn busy_poll(&mut self) -> Duration {
+        let time = self.span("busy-poll-time");
+        if time > BUSY_POLL_MAX {
+            self.out_of_range("busy-poll-time", "at most 1s");
+        }
+        match self.settings.bool("busy-poll") {
+            true => time,
+            false => Duration::ZERO,
         }
     }
 

@@ -1,42 +1,24 @@
 //! Write path of a log: commits become durable, in order, one sync at a time.
 //!
-//! Owns all I/O on the segment in use, in one task on the shard's core. The task is detached and never cancelled,
-//! because the outcome of a cancelled sync is unknown. Its owner passes prepared segments and commits, and gets
-//! completions. A failed write or sync ends the process. A sync must never be retried, because after a failed one the
-//! kernel forgets the pages that it could not write. Only a write for which there is no room is done again, as a whole.
-//!
-//! ```text
-//! written   one write through the ring on a file opened O_DSYNC
-//! mapped    a thread beside the core copies into the mapped segment, and syncs it
-//! ```
+//! Owns the log's thread, which does all I/O on the segment in use, so that the shard's core never waits for a file
+//! system. The core passes prepared segments and commits, and gets completions. The thread shares the core's CPU,
+//! because a wake on the same CPU is cheaper, and has a better priority.
 
-use std::cell::RefCell;
-use std::collections::VecDeque;
-use std::fmt::Display;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::cell::{Cell, RefCell};
+use std::task::{Context, Poll};
 
-use glommio::io::{BufferedFile, OpenOptions};
 use kontiki_engine::base::limits::LOG_JOBS_MAX;
+use rustix::process::setpriority_process;
 
-use super::directory::is_out_of_space;
-use super::mapped::MappedLog;
+use super::log_file::LogFile;
+pub use super::log_file::WriteMode;
 use super::pace;
-use super::segments::{PreparedSegment, SPACE_RETRY};
-use crate::io::executor::{self, Queue};
+use super::segments::PreparedSegment;
 use crate::io::fatal::fatal;
+use crate::io::mailbox::{Receiver, SendError, Sender, mailbox};
 
-/// Method of writing commits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum WriteMode {
-    /// One synchronous write.
-    #[default]
-    Written,
-    /// Copies into the mapped segment and fdatasync, on a thread beside the core.
-    Mapped,
-}
+/// Priority of the log's thread. When all CPUs are busy, a sync would otherwise wait for milliseconds behind requests.
+const NICE: i32 = -10;
 
 /// Job for the log.
 #[derive(Debug)]
@@ -49,7 +31,7 @@ pub enum LogJob<B> {
         tag: u64,
         /// Offset in the segment, in bytes.
         offset: u64,
-        /// Second offset for the same bytes, under the same sync: a segment has a copy of its header at its end.
+        /// Second offset for the same bytes: a segment has a copy of its header at its end.
         also_at: Option<u64>,
         /// The staged bytes. Returned with the completion.
         bytes: B,
@@ -73,240 +55,115 @@ pub enum LogDone<B> {
     },
 }
 
-struct Shared<B> {
-    jobs: VecDeque<LogJob<B>>,
-    done: VecDeque<LogDone<B>>,
-    /// Jobs that the task works on: zero or one.
-    in_flight: usize,
-    writer: Option<Waker>,
-    owner: Option<Waker>,
-    closed: bool,
-}
-
-/// Handle of the write path.
+/// Handle of the write path. When it is dropped, the thread ends after the submitted jobs.
 pub struct LogWriter<B> {
-    shared: Rc<RefCell<Shared<B>>>,
+    jobs: Sender<LogJob<B>>,
+    done: RefCell<Receiver<LogDone<B>>>,
+    /// Jobs whose completion was not taken.
+    pending_count: Cell<usize>,
 }
 
 impl<B: AsRef<[u8]> + Send + 'static> LogWriter<B> {
-    /// Starts the writing task on this core.
+    /// Starts the thread, on the CPU of this core.
     #[must_use]
     pub fn start(mode: WriteMode) -> LogWriter<B> {
-        let shared = Rc::new(RefCell::new(Shared {
-            jobs: VecDeque::with_capacity(LOG_JOBS_MAX),
-            done: VecDeque::with_capacity(LOG_JOBS_MAX),
-            in_flight: 0,
-            writer: None,
-            owner: None,
-            closed: false,
-        }));
-        let task = WriterTask {
-            shared: Rc::clone(&shared),
-            target: match mode {
-                WriteMode::Mapped => Target::Mapped(MappedLog::start()),
-                WriteMode::Written => Target::Written(None),
-            },
-        };
-        executor::spawn_local(Queue::Shard, task.run()).detach();
-        LogWriter { shared }
+        let (jobs, submitted) = mailbox(LOG_JOBS_MAX);
+        let (completed, done) = mailbox(LOG_JOBS_MAX);
+        let thread = std::thread::Builder::new().name("log".into());
+        if let Err(error) = thread.spawn(move || write(mode, submitted, &completed)) {
+            fatal(format_args!("cannot start a thread: {error}"));
+        }
+        LogWriter {
+            jobs,
+            done: RefCell::new(done),
+            pending_count: Cell::new(0),
+        }
     }
 
-    /// Submits a job. Jobs run one after the other.
+    /// Submits a job. Jobs run one after the other, at the latest after [`LogWriter::flush`].
     ///
     /// # Errors
     /// The job, if [`LOG_JOBS_MAX`] jobs are in the queue or wait for [`LogWriter::poll_done`].
     pub fn submit(&self, job: LogJob<B>) -> Result<(), LogJob<B>> {
-        let mut shared = self.shared.borrow_mut();
-        if shared.jobs.len() + shared.in_flight + shared.done.len() >= LOG_JOBS_MAX {
+        if self.pending_count.get() >= LOG_JOBS_MAX {
             return Err(job);
         }
-        shared.jobs.push_back(job);
-        if let Some(writer) = shared.writer.take() {
-            writer.wake();
+        self.pending_count.update(|count| count + 1);
+        self.jobs.post(job).map_err(SendError::into_batch)
+    }
+
+    /// Wakes the thread if it has jobs. It then takes the CPU, so the core sends its messages first.
+    pub fn flush(&self) {
+        if self.pending_count.get() > 0 {
+            self.jobs.ring();
         }
-        Ok(())
     }
 
     /// Returns the next completed job.
     pub fn poll_done(&self, cx: &mut Context<'_>) -> Poll<LogDone<B>> {
-        let mut shared = self.shared.borrow_mut();
-        if let Some(done) = shared.done.pop_front() {
-            return Poll::Ready(done);
-        }
-        shared.owner = Some(cx.waker().clone());
-        Poll::Pending
+        self.done.borrow_mut().poll_receive(cx).map(|done| {
+            self.pending_count.update(|count| count - 1);
+            done.expect("the thread works until this is dropped")
+        })
     }
 
-    /// Waits for the next completed job. Dropping the future loses nothing.
+    /// Flushes, and waits for the next completed job. Dropping the future loses nothing.
     pub async fn done(&self) -> LogDone<B> {
+        self.flush();
         std::future::poll_fn(|cx| self.poll_done(cx)).await
     }
 }
 
-impl<B> Drop for LogWriter<B> {
-    /// The task ends after the submitted jobs.
-    fn drop(&mut self) {
-        let mut shared = self.shared.borrow_mut();
-        shared.closed = true;
-        if let Some(writer) = shared.writer.take() {
-            writer.wake();
-        }
+fn write<B: AsRef<[u8]>>(
+    mode: WriteMode,
+    mut jobs: Receiver<LogJob<B>>,
+    done: &Sender<LogDone<B>>,
+) {
+    // None is the calling thread here, and not its whole process.
+    match setpriority_process(None, NICE) {
+        Ok(()) => tracing::info!(
+            nice = NICE,
+            "raised the priority of the thread that writes the log"
+        ),
+        Err(error) => tracing::warn!(
+            %error,
+            "cannot raise the priority of the thread that writes the log: syncs may wait behind other work on \
+             saturated CPUs (LimitNICE=-10 or CAP_SYS_NICE allows it)"
+        ),
     }
-}
-
-/// What the task writes to.
-enum Target<B> {
-    /// The segment in use, none before the first one.
-    Written(Option<OpenSegment>),
-    Mapped(MappedLog<B>),
-}
-
-struct OpenSegment {
-    path: PathBuf,
-    file: BufferedFile,
-}
-
-struct WriterTask<B> {
-    shared: Rc<RefCell<Shared<B>>>,
-    target: Target<B>,
-}
-
-impl<B: AsRef<[u8]> + Send + 'static> WriterTask<B> {
-    async fn run(mut self) {
-        while let Some(job) = self.next_job().await {
-            let done = match job {
-                LogJob::Open(segment) => {
-                    let sequence = segment.sequence;
-                    self.open(segment).await;
-                    LogDone::Opened { sequence }
+    let mut file = None;
+    while let Some(job) = futures_lite::future::block_on(jobs.receive()) {
+        let completed = match job {
+            LogJob::Open(PreparedSegment { sequence, path, .. }) => {
+                file = Some(LogFile::open(path, mode));
+                LogDone::Opened { sequence }
+            }
+            LogJob::Commit {
+                tag,
+                offset,
+                also_at,
+                bytes,
+            } => {
+                let file = file.as_mut().expect("opened before the first commit");
+                pace::count_commit(bytes.as_ref().len());
+                for offset in std::iter::once(offset).chain(also_at) {
+                    file.commit(offset, bytes.as_ref());
                 }
-                LogJob::Commit {
-                    tag,
-                    offset,
-                    also_at,
-                    bytes,
-                } => LogDone::Durable {
-                    tag,
-                    bytes: self.commit(offset, also_at, bytes).await,
-                },
-            };
-            let mut shared = self.shared.borrow_mut();
-            shared.in_flight = 0;
-            shared.done.push_back(done);
-            if let Some(owner) = shared.owner.take() {
-                owner.wake();
+                LogDone::Durable { tag, bytes }
             }
-        }
-    }
-
-    async fn next_job(&self) -> Option<LogJob<B>> {
-        std::future::poll_fn(|cx| {
-            let mut shared = self.shared.borrow_mut();
-            if let Some(job) = shared.jobs.pop_front() {
-                shared.in_flight = 1;
-                return Poll::Ready(Some(job));
-            }
-            if shared.closed {
-                return Poll::Ready(None);
-            }
-            shared.writer = Some(cx.waker().clone());
-            Poll::Pending
-        })
-        .await
-    }
-
-    async fn open(&mut self, segment: PreparedSegment) {
-        let in_use = match &mut self.target {
-            Target::Mapped(log) => return log.open(segment).await,
-            Target::Written(in_use) => in_use,
         };
-        let opened = OpenOptions::new()
-            .write(true)
-            .custom_flags(libc::O_DSYNC)
-            .buffered_open(&segment.path)
-            .await;
-        let path = segment.path;
-        match opened {
-            Ok(file) => {
-                if let Some(previous) = in_use.replace(OpenSegment { path, file }) {
-                    // An error does not matter, because every commit was synced.
-                    let _ = previous.file.close().await;
-                }
-            }
-            Err(error) => stop(&path, "open", &error),
-        }
+        // There is room for every pending job. Without a receiver nobody waits any more.
+        let _sent = done.send(completed);
     }
-
-    /// Returns the bytes once they are durable.
-    async fn commit(&mut self, offset: u64, also_at: Option<u64>, bytes: B) -> B {
-        pace::count_commit(bytes.as_ref().len());
-        let in_use = match &mut self.target {
-            Target::Mapped(log) => return log.commit(offset, also_at, bytes).await,
-            Target::Written(in_use) => in_use,
-        };
-        let segment = in_use.as_ref().expect("opened before the first commit");
-        for offset in std::iter::once(offset).chain(also_at) {
-            segment.write(offset, bytes.as_ref()).await;
-        }
-        bytes
-    }
-}
-
-impl OpenSegment {
-    /// Writes the bytes. Waits as long as the disk has no room: file systems that share blocks between copies of a file
-    /// need new ones for the first write to each. Meanwhile the shard sees a disk that hangs, and the member leads no more.
-    async fn write(&self, offset: u64, bytes: &[u8]) {
-        let mut is_full = false;
-        loop {
-            match write_all(&self.file, offset, bytes).await {
-                Ok(()) => break,
-                Err(error) if is_out_of_space(&error) => {
-                    if !is_full {
-                        tracing::error!(
-                            "{}: cannot write the log because the disk is full; retrying until space is freed: {error}",
-                            self.path.display()
-                        );
-                    }
-                    is_full = true;
-                    executor::sleep(SPACE_RETRY).await;
-                }
-                Err(error) => stop(&self.path, "write", &error),
-            }
-        }
-        if is_full {
-            tracing::info!(
-                "{}: the disk has free space again; log writes have resumed",
-                self.path.display()
-            );
-        }
-    }
-}
-
-/// Writes all bytes, usually with one call. A signal or a quota may shorten a write.
-async fn write_all(file: &BufferedFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
-    let mut written = 0;
-    while written < bytes.len() {
-        // The ring needs a buffer of its own, so the staged bytes are copied.
-        let rest = bytes[written..].to_vec();
-        match file.write_at(rest, offset + written as u64).await? {
-            0 => return Err(io::ErrorKind::WriteZero.into()),
-            count => written += count,
-        }
-    }
-    Ok(())
-}
-
-pub(super) fn stop(path: &Path, action: &str, error: &dyn Display) -> ! {
-    fatal(format_args!(
-        "{}: cannot {action} the log: {error}. Acknowledged writes are safe; others may be lost",
-        path.display()
-    ))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
     use crate::datadir::read::{read_from_disk, sync_files};
+    use crate::io::executor;
 
     const SIZE: u64 = 64 << 10;
     const PAGE: usize = 4_096;

@@ -46,7 +46,7 @@ pub(super) fn count_commit(size_bytes: usize) {
 }
 
 /// Returns the bytes of all commits of this process.
-pub(super) fn logged_bytes() -> u64 {
+fn logged_bytes() -> u64 {
     LOGGED_BYTES.load(Ordering::Relaxed)
 }
 

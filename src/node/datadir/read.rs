@@ -1,8 +1,7 @@
 //! Reads of segments and checkpoints, and the syncs that end a recovery.
 //!
 //! Everything here blocks: call it on background threads only. Recovery and the scrub must read the disk and not the
-//! page cache, because after a failed sync the cache shows bytes that never reached the disk. The io_uring library's
-//! direct files are not used. They panic on some partitions, and when a file is renamed while it is opened.
+//! page cache, because after a failed sync the cache shows bytes that never reached the disk.
 
 use std::fs::File;
 use std::io;
@@ -17,6 +16,7 @@ use rustix::fs::{Advice, fadvise};
 use super::directory::{DirectoryError, permission};
 use super::pace;
 use crate::io::background::spawn_background;
+use crate::io::mmap;
 
 /// Size of one read: large enough for the full speed of a disk.
 const READ_BYTES: usize = MIB as usize;
@@ -136,13 +136,20 @@ fn read_once(file: &File, piece: &mut [u8], offset: u64) -> io::Result<usize> {
     }
 }
 
-/// Reads `size` bytes at `offset` through the page cache, fewer where the file ends: for followers, which need what was
-/// written lately.
+/// Reads `size` bytes at `offset` from a mapping, fewer where the file ends: for followers, which need what was written
+/// lately.
 ///
 /// # Errors
 /// [`DirectoryError`].
 pub fn read_part(path: &Path, offset: u64, size: usize) -> Result<Vec<u8>, DirectoryError> {
     let file = File::open(path).map_err(|source| failed(path, "open the file", source))?;
+    // The segment may be recycled meanwhile. Its lock keeps it from shrinking under the mapping.
+    if file.try_lock_shared().is_ok()
+        && let Ok(bytes) = mmap::copy_out(&file, offset, size)
+    {
+        return Ok(bytes);
+    }
+    // A mapping reports no cause of an error.
     let mut bytes = vec![0; size];
     let mut length = 0;
     while length < size {

@@ -111,6 +111,13 @@ impl Recycled {
         self.removed.take().is_some()
     }
 
+    /// Returns whether [`Self::free_step`] has nothing to do, now or later, until another segment is added.
+    pub(super) fn is_settled(&self) -> bool {
+        self.kept.len() <= SEGMENTS_RECYCLED_MIN
+            && self.removed.is_none()
+            && self.leaving.is_empty()
+    }
+
     /// Frees a part of a surplus file. Returns the pause before the next step, or `None` if no file is surplus.
     pub(super) fn free_step(&mut self, now: Instant) -> Option<Duration> {
         self.rename_leaving(now);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use kontiki_engine::base::limits::{DISK_REQUESTS_MAX, PAGE_SIZE_BYTES};
 use kontiki_engine::frame::PageBuffer;
-use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fstatvfs};
 use rustix::param::page_size;
 use rustix::process::geteuid;
 
@@ -23,15 +23,12 @@ use super::directory::{DirectoryError, explain, sync_directory};
 use super::log::WriteMode;
 use super::pace;
 use super::recycled::Recycled;
-use super::workers;
 use crate::io::background::{NotTaken, RequestThread};
 use crate::io::clock::Clock;
 use crate::io::mailbox;
 
 /// Pause between two attempts to make or write a segment on a full disk.
 pub(super) const SPACE_RETRY: Duration = Duration::from_secs(1);
-/// Pause between two looks for new I/O workers of the kernel.
-const WORKERS_LOOK: Duration = Duration::from_secs(1);
 /// Free blocks that ext4 keeps for itself, even from root.
 const INTERNAL_BLOCKS_MAX: u64 = 4_096;
 /// File name of a segment that is being filled.
@@ -106,8 +103,6 @@ pub struct DiskSettings {
     pub segment_size_bytes: u64,
     /// Method by which commits will be written to the segments.
     pub mode: WriteMode,
-    /// Core thread whose I/O workers get a better priority, from [`workers::current_thread`]. None if they write no log.
-    pub core_thread: Option<i32>,
 }
 
 /// Handle of a disk thread. Dropping it ends the thread after the queued requests.
@@ -128,7 +123,6 @@ impl DiskThread {
                 recycled: Recycled::find(&settings.directory, Clock::new().now()),
                 settings,
                 answers,
-                workers: workers::Reported::default(),
             };
             worker.run(requests);
         });
@@ -158,7 +152,6 @@ struct Worker {
     settings: DiskSettings,
     answers: mailbox::Sender<DiskResponse>,
     recycled: Recycled,
-    workers: workers::Reported,
 }
 
 impl Worker {
@@ -166,19 +159,19 @@ impl Worker {
         let _ = std::fs::remove_file(self.settings.directory.join(UNFINISHED));
         loop {
             let pause = self.recycled.free_step(Clock::new().now());
-            match requests.recv_timeout(pause.unwrap_or(WORKERS_LOOK)) {
+            let look = match self.recycled.is_settled() {
+                true => Duration::MAX,
+                false => SPACE_RETRY,
+            };
+            match requests.recv_timeout(pause.unwrap_or(look)) {
                 Ok(Request::Prepare { sequence, path }) => {
                     if !self.prepare(sequence, path, requests) {
                         return;
                     }
                 }
                 Ok(Request::Recycle { path }) => self.recycled.add(path, Clock::new().now()),
-                Err(RecvTimeoutError::Timeout) if pause.is_some() => continue,
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
-            }
-            if let Some(thread) = self.settings.core_thread {
-                self.workers.raise_priority(thread);
             }
         }
     }
@@ -222,6 +215,9 @@ impl Worker {
     }
 
     fn make(&mut self, sequence: u64, path: &Path) -> Result<PreparedSegment, SegmentError> {
+        if let Ok(file) = File::open(path) {
+            drop_cached_pages(&file);
+        }
         let recycled = path.exists() || self.reuse(path)?;
         if !recycled {
             self.create(path)?;
@@ -276,6 +272,7 @@ impl Worker {
             bulk::disable_copy_on_write(&file);
             let size = self.settings.segment_size_bytes;
             allocate(&file, size)?;
+            drop_cached_pages(&file);
             write_zeros(&file, size, self.settings.mode)?;
             file.sync_all()?;
             std::fs::rename(&unfinished, path)
@@ -289,9 +286,15 @@ impl Worker {
     }
 }
 
+/// Drops what an earlier run or a backup has left in the page cache. That may be in large units, and a small commit to
+/// a mapping would write a whole unit. Ignores errors: only speed depends on it.
+fn drop_cached_pages(file: &File) {
+    let _ = fadvise(file, 0, None, Advice::DontNeed);
+}
+
 /// Fills a file in synced steps. A single sync of a whole segment would delay a commit by tens of milliseconds.
 fn write_zeros(file: &File, size_bytes: u64, mode: WriteMode) -> io::Result<()> {
-    // A write of whole pages of the kernel does not read them first, so they need not be in the cache.
+    // A store reads its page first. A write of whole pages of the kernel does not, so they need not be in the cache.
     let is_cached = mode == WriteMode::Mapped || page_size() as u64 > PAGE_SIZE_BYTES;
     let mut zeros = PageBuffer::new();
     let mut offset = 0;
@@ -358,7 +361,6 @@ mod tests {
             directory: directory.to_owned(),
             segment_size_bytes: SIZE,
             mode: WriteMode::Written,
-            core_thread: Some(workers::current_thread()),
         };
         (
             DiskThread::start(settings, answers).expect("a thread"),

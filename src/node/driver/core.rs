@@ -1,20 +1,19 @@
 //! Turns of a shard's core: gather events, hand them to the shard, perform its effects.
 //!
 //! One task per shard, on the shard's core. A turn reads the clock once. Commits go to the log's writer, responses to
-//! the connections of this core or by mail to other cores. Must never wait inside a turn, and never yield in a busy
-//! loop: a shard with work left gets its next turn after a timer, so that I/O proceeds in between.
+//! the connections of this core or by mail to other cores. Must never wait inside a turn. A shard with work left
+//! gets its next turn after a timer, so that I/O proceeds in between.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{
-    FEED_STEPS, MEMORY_MEASURE_IDLE, SEAL_IDLE_MICROS, STOP_SECONDS_MAX,
-};
+use kontiki_engine::base::limits::{FEED_STEPS, MEMORY_MEASURE_IDLE, SEAL_IDLE, STOP_SECONDS_MAX};
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::Shard;
@@ -31,24 +30,21 @@ use super::fence::Fence;
 use super::group::{Group, Peers};
 use super::router::{Doorbell, Outbound, Router, Session};
 use super::scrub::Scrubbed;
+use super::tick::Tick;
 use super::timing::Timing;
 use crate::datadir::checkpoint::{CheckpointResponse, CheckpointThread};
 use crate::datadir::log::{LogDone, LogJob, LogWriter};
 use crate::datadir::removed;
 use crate::datadir::segments::{DiskResponse, DiskThread, PreparedSegment};
 use crate::io::clock::Clock;
-use crate::io::executor::{TaskBudget, Timer, poll_timer, sleep};
+use crate::io::executor::{Sleep, poll_timer, sleep, yield_if_needed};
 use crate::io::fatal::fatal;
-use crate::io::heartbeat::{self, Tick};
 use crate::io::mailbox::{Receiver, SendError, Sender};
 use crate::io::random::random_u64;
 use crate::io::signals::Signal;
 use crate::io::stats::CoreStats;
 
-/// Shortest pause before the next turn of a shard with work left.
-const SLICE_PAUSE: Duration = Duration::from_micros(1);
-/// Pause of background work during a commit. The kernel's threads that write the log share the core's CPU. The core does not sleep in
-/// a shorter pause, so each of them could wait for a tick of the scheduler.
+/// Pause of background work during a commit. The log's thread shares the core's CPU, and may have no better priority.
 const COMMIT_PAUSE: Duration = Duration::from_micros(100);
 /// Age of a turn up to which it begins further slices. A slice in cached memory is much shorter than the pause after it.
 const SLICES_TIME: Duration = Duration::from_micros(150);
@@ -60,7 +56,7 @@ pub enum Mail {
     Answers(Vec<Answer>),
     /// Committed changes, for watches of the receiving core.
     Changes(Arc<Batch>),
-    /// All shards serve, so the core may accept connections.
+    /// All shards serve, so the first core may accept connections.
     Serve,
 }
 
@@ -132,7 +128,6 @@ struct Gathered {
     checkpoint: VecDeque<CheckpointResponse>,
     /// Set when the shard's deadline has passed between two ticks.
     deadline: bool,
-    sealing: bool,
     more: bool,
 }
 
@@ -149,10 +144,8 @@ pub struct Turns {
     /// Segments to recycle that the disk thread has not accepted yet, oldest first.
     needless: VecDeque<PathBuf>,
     tick: Tick,
-    /// Set while the log is idle and not sealed. The next commit cancels it, which saves a wake.
-    seal: Option<Timer>,
     last_write: Instant,
-    pause: Option<Timer>,
+    pause: Option<Sleep>,
     /// Responses for other cores, gathered over a turn.
     outgoing: Vec<Vec<Answer>>,
     reserve: CheckpointReserve,
@@ -183,8 +176,7 @@ impl Turns {
             spare: None,
             session: core.router.open(),
             needless: VecDeque::new(),
-            tick: Tick::new(),
-            seal: None,
+            tick: Tick::default(),
             last_write: Instant::default(),
             pause: None,
             outgoing,
@@ -214,18 +206,17 @@ impl Turns {
     /// with etcd, the member list shows its name by then.
     pub async fn until_serving(&mut self) {
         self.turn();
-        let mut budget = TaskBudget::new(self.core.clock);
         while !(self.core.shard.is_serving() && self.core.shard.is_listed()
             || self.group.is_removed())
         {
-            self.next_turn(&mut budget).await;
+            self.next_turn().await;
         }
     }
 
-    /// Waits for events and runs a turn. Other cores may send faster than this core turns; the budget lets its other
-    /// tasks run.
-    async fn next_turn(&mut self, budget: &mut TaskBudget) {
-        budget.wait(|cx| self.poll_gather(cx)).await;
+    /// Waits for events and runs a turn. Other cores may send faster than this core turns.
+    async fn next_turn(&mut self) {
+        yield_if_needed().await;
+        poll_fn(|cx| self.poll_gather(cx)).await;
         self.turn();
     }
 
@@ -233,9 +224,8 @@ impl Turns {
     /// other members get a limited time, because these may be gone. A removed member then ends the process.
     pub async fn run(mut self) {
         self.serving = true;
-        let mut budget = TaskBudget::new(self.core.clock);
         while !self.is_done() {
-            self.next_turn(&mut budget).await;
+            self.next_turn().await;
         }
         if self.has_left_cluster() {
             removed::end(&self.core.log_directory);
@@ -305,10 +295,6 @@ impl Turns {
             gathered.deadline = true;
             ready = true;
         }
-        if poll_timer(&mut self.seal, cx) {
-            gathered.sealing = true;
-            ready = true;
-        }
         if poll_timer(&mut self.pause, cx) {
             gathered.more = true;
             ready = true;
@@ -322,7 +308,6 @@ impl Turns {
 
     fn turn(&mut self) {
         let now = self.core.clock.now();
-        heartbeat::share_wake(now);
         let tick = self.tick.take(now);
         if self.fence.is_some() {
             return self.fenced_turn(now);
@@ -425,10 +410,8 @@ impl Turns {
             self.stopped_at = Some(now);
             self.hand_in(Event::Stop, now, steps);
         }
-        let idle = now.since(self.last_write) >= Duration::from_micros(SEAL_IDLE_MICROS);
-        if std::mem::take(&mut self.gathered.sealing) && idle
-            || self.stopped_at.is_some() && self.core.shard.needs_seal()
-        {
+        let is_idle = tick && now.since(self.last_write) >= SEAL_IDLE;
+        if (is_idle || self.stopped_at.is_some()) && self.core.shard.needs_seal() {
             self.hand_in(Event::LogIdle, now, steps);
         }
         if std::mem::take(&mut self.gathered.more) {
@@ -440,7 +423,10 @@ impl Turns {
         self.give_up_segments();
         self.mail_answers();
         self.mail_changes();
-        self.group.end_turn(&self.core.shard, now);
+        let is_dormant = self.core.shard.is_dormant();
+        self.tick.set_dormant(is_dormant, now);
+        self.group.end_turn(&self.core.shard, is_dormant, now);
+        self.core.writer.flush();
         if self.has_left_cluster() {
             self.leave_group();
         }
@@ -448,21 +434,16 @@ impl Turns {
             let handing_over = self.core.shard.is_handing_over();
             self.core.ending.handing_over.set(handing_over);
         }
-        if !self.core.shard.needs_seal() {
-            self.seal = None;
-        } else if self.seal.is_none() {
-            self.seal = Some(Box::pin(sleep(Duration::from_micros(SEAL_IDLE_MICROS))));
-        }
         if self.pause.is_none() && (self.core.shard.has_work() || self.feed.has_more) {
             let may_sleep = self.core.shard.waits_for_commit_only() && !self.feed.has_more;
-            let pause = if may_sleep { COMMIT_PAUSE } else { SLICE_PAUSE };
-            self.pause = Some(Box::pin(sleep(pause)));
+            let pause = if may_sleep {
+                COMMIT_PAUSE
+            } else {
+                Duration::ZERO
+            };
+            self.pause = Some(sleep(pause));
         }
         self.timing.end_turn(&self.core.shard, now);
-        self.core.stats.set_busy(self.core.router.is_waiting());
-        self.core
-            .stats
-            .set_shard_busy(self.core.shard.id(), self.core.shard.is_busy());
         self.core.stats.turn_end(self.core.clock.now());
     }
 

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use super::spare_followers::SpareFollowers;
 use crate::datadir::known::{self, KnownError};
 use crate::io::background::spawn_background;
 use crate::io::clock::Clock;
-use crate::io::executor::{Timer, poll_timer, sleep};
+use crate::io::executor::{Sleep, poll_timer, sleep};
 use crate::io::fatal::fatal;
 use crate::io::mailbox::{Receiver, Sender, mailbox};
 
@@ -83,11 +84,11 @@ pub(super) struct Group {
     /// Peer URLs as last handed to `peers`.
     others: Vec<(MemberId, Vec<String>)>,
     /// Timer that fires at the shard's next deadline or earlier.
-    deadline: Option<(Instant, Timer)>,
+    deadline: Option<(Instant, Sleep)>,
     notices: CommitNotices,
     spares: SpareFollowers,
     /// Timer for the notices and batches that are held.
-    held_due: Option<Timer>,
+    held_due: Option<Sleep>,
     announcer: Announcer,
     /// Whether this member was removed.
     removed: bool,
@@ -141,7 +142,7 @@ impl Group {
     /// Returns whether the shard's deadline has passed.
     pub(super) fn poll_deadline(&mut self, cx: &mut Context<'_>) -> bool {
         self.deadline
-            .take_if(|(_, timer)| timer.as_mut().poll(cx).is_ready())
+            .take_if(|(_, timer)| Pin::new(timer).poll(cx).is_ready())
             .is_some()
     }
 
@@ -209,11 +210,11 @@ impl Group {
     }
 
     /// Ends a turn: sends the messages, arms the timer, and logs changes.
-    pub(super) fn end_turn(&mut self, shard: &Shard, now: Instant) {
+    pub(super) fn end_turn(&mut self, shard: &Shard, is_dormant: bool, now: Instant) {
         let due = self.release_held(shard.raft(), now);
-        self.held_due = due.map(|due| Box::pin(sleep(due.since(self.clock.now()))) as Timer);
+        self.held_due = due.map(|due| sleep(due.since(self.clock.now())));
         self.peers.flush();
-        self.arm(shard.next_deadline(), now);
+        self.arm(shard.next_deadline().filter(|_| !is_dormant), now);
         // A removed member knows no leader any more, and needs none.
         if !self.removed {
             self.announcer.observe(shard, now);
@@ -281,7 +282,7 @@ impl Group {
         }
         // The turn took a while since `now`.
         let span = due.since(self.clock.now().max(now)).max(DEADLINE_PAUSE);
-        self.deadline = Some((due, Box::pin(sleep(span))));
+        self.deadline = Some((due, sleep(span)));
     }
 
     /// Stores the file about members on a background thread, because that waits for the disk twice.

@@ -16,4 +16,5 @@ pub mod recovery;
 pub mod router;
 pub mod scrub;
 mod spare_followers;
+mod tick;
 mod timing;

@@ -88,6 +88,12 @@ impl Router {
         })
     }
 
+    /// Returns the core of this router.
+    #[must_use]
+    pub fn core(&self) -> CoreId {
+        self.core
+    }
+
     /// Opens a slot for a connection.
     #[must_use]
     pub fn open(self: &Rc<Self>) -> Session {
@@ -158,12 +164,6 @@ impl Router {
                 outbound.doorbell.ring();
             }
         }
-    }
-
-    /// Returns whether a request waits for its response.
-    #[must_use]
-    pub fn is_waiting(&self) -> bool {
-        self.waiting.get() > 0
     }
 
     /// Returns the number of open connections.

@@ -55,6 +55,16 @@ fn since_boot() -> Duration {
         .expect("the kernel counts from its start, forwards")
 }
 
+/// Returns the CPU time of the calling thread. Costs a system call.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the one place that reads the clock"
+)]
+pub(crate) fn thread_cpu_time() -> Duration {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    time.try_into().expect("the kernel counts forwards")
+}
+
 /// Wall time since the Unix epoch, for log lines and file stamps. Zero on a clock set before 1970.
 #[must_use]
 #[expect(

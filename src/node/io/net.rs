@@ -1,22 +1,24 @@
 //! Sockets of one core: listening, accepting, streams.
 //!
-//! Does not use the library's listener, because of its hazards. Sockets are created here, so that a taken port is an
-//! error and not a silent second server. Connections are accepted by plain `accept4` calls once the ring reports the
-//! listening descriptor as readable, so that a cancelled task leaks nothing. An accepted connection owns its descriptor
-//! and may be sent to another core. Streams have no timeouts; callers keep their own deadlines.
+//! A taken port is an error, and never a silent second server. Reads, writes and accepts are plain system calls, so a
+//! cancelled task leaks nothing. Streams have no timeouts; callers keep their own deadlines.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::FileTypeExt as _;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::limits::{ACCEPTS_PER_TURN_MAX, LISTEN_BACKLOG};
+use rustix::buffer::spare_capacity;
+use rustix::net::{RecvFlags, SendFlags, SocketFlags};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use super::executor;
+use super::reactor::{Direction, Watched};
 
 /// Pause before a core accepts again after the kernel had no descriptor or memory.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -65,68 +67,51 @@ pub enum ListenError {
     },
 }
 
-/// Listening socket of one core. Made by [`open`] on any thread.
+/// Listening socket. Made by [`open`] on any thread, and served by one core.
 #[derive(Debug)]
 pub struct Listener {
-    socket: Socket,
+    socket: Watched<Socket>,
     local: SocketAddr,
 }
 
 /// Other processes that may listen on the same port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sharing {
-    /// None. An address that another process listens on is refused. The kernel alone would allow that, because the
-    /// cores of this process share the port.
+    /// None.
     Exclusive,
     /// Processes of the same user that share the port too (`--socket-reuse-port`). The kernel spreads connections over
     /// all of them.
     Shared,
 }
 
-/// Opens `count` listening sockets on one address, one for each core that accepts. The kernel spreads connections over
-/// them. Connections queue in the backlog from here on. Port zero selects a free port, the same for all.
+/// Opens a listening socket. Connections queue in the backlog from here on. Port zero selects a free port.
 ///
 /// # Errors
 /// [`ListenError`] with the cause.
-pub fn open(
-    address: SocketAddr,
-    count: usize,
-    sharing: Sharing,
-) -> Result<Vec<Listener>, ListenError> {
-    assert!(count > 0, "a listener without a core");
+pub fn open(address: SocketAddr, sharing: Sharing) -> Result<Listener, ListenError> {
     let explain = |source: io::Error| match source.kind() {
         io::ErrorKind::AddrInUse => ListenError::InUse { address },
         io::ErrorKind::AddrNotAvailable => ListenError::NotLocal { address },
         io::ErrorKind::PermissionDenied => ListenError::Denied { address },
         _ => ListenError::Other { address, source },
     };
-    match sharing {
-        Sharing::Exclusive => open_exclusive(address, count),
-        Sharing::Shared => open_shared(address, count),
-    }
-    .map_err(explain)
+    let open = || {
+        let socket = once_free(|| bound(address, sharing == Sharing::Shared))?;
+        let local = local_address(&socket)?;
+        Listener::new(socket, local)
+    };
+    open().map_err(explain)
 }
 
 /// Address that stands for both ends of a Unix socket.
 const THIS_MACHINE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// Opens a Unix socket with a listener for each of `count` cores. The core that wakes first takes a connection.
+/// Opens a listening Unix socket.
 ///
 /// # Errors
 /// Another process listens there, the file is no socket, or it cannot be made.
-pub fn open_file(path: &str, count: usize) -> Result<Vec<Listener>, ListenError> {
-    let open = || {
-        let socket = once_free(|| bound_to_file(path))?;
-        socket.listen(LISTEN_BACKLOG)?;
-        (0..count)
-            .map(|_| {
-                Ok(Listener {
-                    socket: socket.try_clone()?,
-                    local: THIS_MACHINE,
-                })
-            })
-            .collect::<io::Result<_>>()
-    };
+pub fn open_file(path: &str) -> Result<Listener, ListenError> {
+    let open = || Listener::new(once_free(|| bound_to_file(path))?, THIS_MACHINE);
     open().map_err(|source| ListenError::File {
         path: path.to_owned(),
         source,
@@ -157,34 +142,6 @@ fn bound_to_file(path: &str) -> io::Result<Socket> {
 const BIND_RETRY: Duration = Duration::from_millis(20);
 /// Attempts to bind a port, for two seconds in all.
 const BIND_ATTEMPTS: u32 = 100;
-
-fn open_exclusive(address: SocketAddr, count: usize) -> io::Result<Vec<Listener>> {
-    // Bound without SO_REUSEPORT: that fails if any socket listens there, with or without it.
-    let probe = once_free(|| bound(address, false))?;
-    let local = local_address(&probe)?;
-    if count == 1 {
-        probe.listen(LISTEN_BACKLOG)?;
-        return Ok(vec![Listener {
-            socket: probe,
-            local,
-        }]);
-    }
-    drop(probe);
-    open_shared(local, count)
-}
-
-fn open_shared(address: SocketAddr, count: usize) -> io::Result<Vec<Listener>> {
-    let mut listeners: Vec<Listener> = Vec::with_capacity(count);
-    for _ in 0..count {
-        // The kernel may choose the port of the first socket. The others get the same.
-        let address = listeners.first().map_or(address, Listener::local_addr);
-        let socket = bound(address, true)?;
-        let local = local_address(&socket)?;
-        socket.listen(LISTEN_BACKLOG)?;
-        listeners.push(Listener { socket, local });
-    }
-    Ok(listeners)
-}
 
 /// Binds a socket, and waits for a process that has just exited. The kernel closes the listening socket of such a
 /// process only when it has released its io_uring.
@@ -247,6 +204,12 @@ fn local_address(socket: &Socket) -> io::Result<SocketAddr> {
 }
 
 impl Listener {
+    fn new(socket: Socket, local: SocketAddr) -> io::Result<Listener> {
+        socket.listen(LISTEN_BACKLOG)?;
+        let socket = Watched::new(socket);
+        Ok(Listener { socket, local })
+    }
+
     /// Returns the address in use, with the port that the kernel chose for zero.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
@@ -280,7 +243,9 @@ impl Listener {
     /// Waits for connections and accepts a bounded number of them.
     async fn accept_ready(&self, on_connection: &mut impl FnMut(Accepted)) -> io::Result<()> {
         for _ in 0..ACCEPTS_PER_TURN_MAX {
-            match self.socket.accept() {
+            let flags = (SocketFlags::NONBLOCK | SocketFlags::CLOEXEC).bits() as i32;
+            let accept = |socket: &Socket| socket.accept4(flags);
+            match poll_fn(|cx| self.socket.poll(Direction::Read, cx, accept)).await {
                 Ok((socket, peer)) => {
                     let Some(peer) = peer.as_socket() else {
                         on_connection(Accepted {
@@ -298,9 +263,8 @@ impl Listener {
                     }
                 }
                 Err(error) => match error.kind() {
-                    io::ErrorKind::WouldBlock => return readable(&self.socket).await,
-                    // The peer has closed the connection already, or a signal arrived.
-                    io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted => {}
+                    // The peer has closed the connection already.
+                    io::ErrorKind::ConnectionAborted => {}
                     _ if is_network_error(&error) => {}
                     _ => return Err(error),
                 },
@@ -329,23 +293,6 @@ fn is_network_error(error: &io::Error) -> bool {
     )
 }
 
-/// Waits until `socket` is readable or has failed.
-///
-/// The library cannot wait for a plain descriptor, but each of its streams polls its descriptor once when it is made.
-/// So a duplicate of the listening descriptor becomes a stream for one wait. Its read fails with "not connected" after
-/// the poll has fired, and that error does not matter.
-async fn readable(socket: &Socket) -> io::Result<()> {
-    let duplicate: std::net::TcpStream = socket.try_clone()?.into();
-    let mut waiter = glommio::net::TcpStream::from(glommio_socket2::Socket::from(duplicate));
-    let mut nothing = [0u8; 1];
-    std::future::poll_fn(|cx| {
-        Pin::new(&mut waiter)
-            .poll_read(cx, &mut nothing)
-            .map(|_| Ok(()))
-    })
-    .await
-}
-
 /// Accepted connection that belongs to no core yet. It may be sent to another core, and dropping it closes it.
 #[derive(Debug)]
 pub struct Accepted {
@@ -360,26 +307,21 @@ impl Accepted {
         self.peer
     }
 
-    pub(crate) fn into_socket(self) -> Socket {
-        self.socket
-    }
-
-    /// Binds the connection to this core for good.
+    /// Returns the connection as a stream.
     #[must_use]
     pub fn into_stream(self) -> TcpStream {
-        let stream: std::net::TcpStream = self.socket.into();
         TcpStream {
-            stream: glommio_socket2::Socket::from(stream).into(),
+            socket: Watched::new(self.socket),
             peer: self.peer,
         }
     }
 }
 
-/// TCP connection of this core. Each read or write is one system call, so callers combine small ones. Dropping the
-/// connection, or a pending read or write, leaks nothing.
+/// Connection of the core that uses it. Each read or write is one system call, so callers combine small ones. Dropping
+/// the connection, or a pending read or write, leaks nothing.
 #[derive(Debug)]
 pub struct TcpStream {
-    stream: glommio::net::TcpStream,
+    socket: Watched<Socket>,
     peer: SocketAddr,
 }
 
@@ -389,14 +331,68 @@ impl TcpStream {
     /// # Errors
     /// The kernel's error.
     pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-        let stream = glommio::net::TcpStream::connect(address)
-            .await
-            .map_err(io::Error::from)?;
-        stream.set_nodelay(true).map_err(io::Error::from)?;
+        let kind = Type::STREAM.nonblocking().cloexec();
+        let socket = Socket::new(Domain::for_address(address), kind, Some(Protocol::TCP))?;
+        socket.set_tcp_nodelay(true)?;
+        let socket = Watched::new(socket);
+        // A repeated call tells how the attempt has ended.
+        let connect = |socket: &Socket| match socket.connect(&address.into()) {
+            Err(error) => match error.raw_os_error() {
+                Some(libc::EINPROGRESS | libc::EALREADY) => Err(io::ErrorKind::WouldBlock.into()),
+                Some(libc::EISCONN) => Ok(()),
+                _ => Err(error),
+            },
+            connected => connected,
+        };
+        poll_fn(|cx| socket.poll(Direction::Write, cx, connect)).await?;
         Ok(TcpStream {
-            stream,
+            socket,
             peer: address,
         })
+    }
+
+    /// Releases the connection from this core. Must be called before it is sent to another one.
+    pub fn leave_core(&self) {
+        self.socket.leave_core();
+    }
+
+    /// Returns the socket, for options and for calls that do not wait.
+    pub(crate) fn socket(&self) -> &Socket {
+        self.socket.get()
+    }
+
+    /// Appends received bytes to `buffer`, which must have spare capacity. Zero is the end of the stream.
+    pub(crate) fn poll_receive(
+        &self,
+        cx: &mut Context<'_>,
+        buffer: &mut Vec<u8>,
+    ) -> Poll<io::Result<usize>> {
+        self.poll_recv(cx, buffer.capacity() - buffer.len(), |socket| {
+            rustix::net::recv(socket, spare_capacity(buffer), RecvFlags::empty())
+        })
+    }
+
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        room: usize,
+        mut recv: impl FnMut(&Socket) -> rustix::io::Result<(usize, usize)>,
+    ) -> Poll<io::Result<usize>> {
+        let recv = |socket: &Socket| Ok(recv(socket)?.0);
+        let count = ready!(self.socket.poll(Direction::Read, cx, recv))?;
+        if (1..room).contains(&count) {
+            self.socket.note_short_read();
+        }
+        Poll::Ready(Ok(count))
+    }
+
+    /// Repeats `send` until the kernel has room.
+    pub(crate) fn poll_send(
+        &self,
+        cx: &mut Context<'_>,
+        send: impl FnMut(&Socket) -> io::Result<usize>,
+    ) -> Poll<io::Result<usize>> {
+        self.socket.poll(Direction::Write, cx, send)
     }
 
     /// Returns the address of the other side.
@@ -410,27 +406,31 @@ impl TcpStream {
     /// # Errors
     /// The kernel's error.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.stream.local_addr().map_err(io::Error::from)
+        local_address(self.socket())
     }
 }
 
 impl AsyncRead for TcpStream {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        self.poll_recv(cx, buffer.len(), |socket| {
+            rustix::net::recv(socket, &mut *buffer, RecvFlags::empty())
+        })
     }
 }
 
 impl AsyncWrite for TcpStream {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        self.poll_send(cx, |socket| {
+            Ok(rustix::net::send(socket, bytes, SendFlags::NOSIGNAL)?)
+        })
     }
 
     /// Does nothing, because writes go to the kernel at once.
@@ -439,8 +439,8 @@ impl AsyncWrite for TcpStream {
     }
 
     /// Closes the sending half. The peer reads the end of the stream.
-    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_close(cx)
+    fn poll_close(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.socket().shutdown(std::net::Shutdown::Write))
     }
 }
 
@@ -451,47 +451,25 @@ mod tests {
     use futures_lite::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::io::executor::{Queue, run, spawn_local, timeout};
+    use crate::io::executor::{Queue, on_each_backend, spawn_local, timeout};
 
     const LOOPBACK: SocketAddr =
         SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
-    fn on_new_thread<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
-        std::thread::spawn(move || run(test()).expect("a ring"))
-            .join()
-            .expect("the test passes");
-    }
-
-    /// Goal: a port in use is refused, shared or not, and is free again once the listener is dropped.
+    /// Goal: a port in use is refused unless both listeners share it, and is free again once they are dropped.
     #[test]
     fn taken_port() {
-        for (first, second) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
-            let held = open(LOOPBACK, first, Sharing::Exclusive).expect("a free port");
-            assert_eq!(held.len(), first);
-            let address = held[0].local_addr();
-            assert!(held.iter().all(|listener| listener.local_addr() == address));
-            for sharing in [Sharing::Exclusive, Sharing::Shared] {
-                if sharing == Sharing::Exclusive || first == 1 {
-                    let refused = open(address, second, sharing).expect_err("the port is taken");
-                    assert!(matches!(refused, ListenError::InUse { .. }), "{refused}");
-                }
+        use Sharing::{Exclusive, Shared};
+        for (first, second) in [(Exclusive, Shared), (Shared, Exclusive), (Shared, Shared)] {
+            let held = open(LOOPBACK, first).expect("a free port");
+            let address = held.local_addr();
+            match open(address, second) {
+                Ok(beside) => assert_eq!((first, beside.local_addr()), (second, address)),
+                Err(ListenError::InUse { .. }) => assert_ne!(first, second),
+                Err(other) => panic!("{other}"),
             }
             drop(held);
-            open(address, second, Sharing::Exclusive).expect("the port is free again");
-        }
-    }
-
-    /// Goal: listeners that both share a port get it, and an exclusive one does not.
-    #[test]
-    fn shared_port() {
-        for (first, second) in [(1, 1), (2, 2)] {
-            let held = open(LOOPBACK, first, Sharing::Shared).expect("a free port");
-            let address = held[0].local_addr();
-            assert!(held.iter().all(|listener| listener.local_addr() == address));
-            let beside = open(address, second, Sharing::Shared).expect("the port is shared");
-            assert_eq!((beside.len(), beside[0].local_addr()), (second, address));
-            let refused = open(address, 1, Sharing::Exclusive).expect_err("the port is taken");
-            assert!(matches!(refused, ListenError::InUse { .. }), "{refused}");
+            open(address, Exclusive).expect("the port is free again");
         }
     }
 
@@ -499,16 +477,14 @@ mod tests {
     #[test]
     fn both_families() {
         let loopbacks = [LOOPBACK.ip(), Ipv6Addr::LOCALHOST.into()];
-        let there = loopbacks.map(|ip| open((ip, 0).into(), 1, Sharing::Exclusive).is_ok());
+        let there = loopbacks.map(|ip| open((ip, 0).into(), Sharing::Exclusive).is_ok());
         let wildcards = ["0.0.0.0:0", "[::]:0"].map(|address| address.parse().expect("one"));
         for (wildcard, _) in wildcards.into_iter().zip(there).filter(|(_, there)| *there) {
-            for count in [1, 2] {
-                let held = open(wildcard, count, Sharing::Exclusive).expect("a free port");
-                let port = held[0].local_addr().port();
-                for (ip, _) in loopbacks.into_iter().zip(there).filter(|(_, there)| *there) {
-                    let connected = std::net::TcpStream::connect((ip, port));
-                    assert!(connected.is_ok(), "{ip} to {wildcard}: {connected:?}");
-                }
+            let held = open(wildcard, Sharing::Exclusive).expect("a free port");
+            let port = held.local_addr().port();
+            for (ip, _) in loopbacks.into_iter().zip(there).filter(|(_, there)| *there) {
+                let connected = std::net::TcpStream::connect((ip, port));
+                assert!(connected.is_ok(), "{ip} to {wildcard}: {connected:?}");
             }
         }
     }
@@ -516,10 +492,8 @@ mod tests {
     /// Goal: connections before and after the first wait are accepted, carry bytes both ways, end on close.
     #[test]
     fn accept_and_echo() {
-        on_new_thread(|| async {
-            let listener = open(LOOPBACK, 1, Sharing::Exclusive)
-                .expect("a free port")
-                .remove(0);
+        on_each_backend(async || {
+            let listener = open(LOOPBACK, Sharing::Exclusive).expect("a free port");
             let address = listener.local_addr();
             let serve = spawn_local(
                 Queue::Connections,
@@ -562,10 +536,8 @@ mod tests {
     /// Goal: a connection that was accepted elsewhere works, and a cancelled read loses no bytes.
     #[test]
     fn dropped_read_loses_nothing() {
-        on_new_thread(|| async {
-            let listener = open(LOOPBACK, 1, Sharing::Exclusive)
-                .expect("a free port")
-                .remove(0);
+        on_each_backend(async || {
+            let listener = open(LOOPBACK, Sharing::Exclusive).expect("a free port");
             let address = listener.local_addr();
             let (sender, receiver) = std::sync::mpsc::channel();
             spawn_local(

@@ -1,20 +1,19 @@
 //! Choice of the CPUs, and one pinned executor on each.
 //!
-//! Owns the start of the cores, their heartbeat and the watchdog. Without the heartbeat, a wake-up that the executor
-//! loses would be lost for good. CPUs are chosen from the affinity mask (containers, taskset), which the library
-//! ignores.
+//! Owns the start of the cores and of the watchdog. CPUs are chosen from the affinity mask (containers, taskset).
 
 use std::error::Error;
 use std::fmt::Write;
 use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
-use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
 use kontiki_engine::base::CoreId;
 
-use super::executor::{self, IO_MEMORY_BYTES, Queue};
+use super::backend::Backend;
+use super::executor::{Queue, spawn_local};
 use super::fatal::fatal;
-use super::heartbeat;
+use super::scheduler::{Executor, Settings};
 use super::stats::CoreStats;
 use super::watchdog::Watchdog;
 
@@ -189,15 +188,15 @@ impl Ready {
 /// A core did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The executor could not be built; see [`super::preflight`] for the usual causes.
-    #[error("core {core} (CPU {cpu}): cannot start an io_uring executor: {cause}")]
+    /// The executor could not be built.
+    #[error("core {core} (CPU {cpu}): cannot start an executor: {cause}")]
     Executor {
         /// The core.
         core: CoreId,
         /// CPU of the core.
         cpu: usize,
-        /// The library's error.
-        cause: String,
+        /// The kernel's error.
+        cause: std::io::Error,
     },
     /// The work of the core reported a failure.
     #[error("{source}")]
@@ -221,19 +220,18 @@ pub enum StartError {
 /// Running cores.
 #[derive(Debug)]
 pub struct Cores {
-    handles: Vec<(CoreId, ExecutorJoinHandle<()>)>,
-    stats: Vec<Arc<CoreStats>>,
+    handles: Vec<(CoreId, JoinHandle<std::io::Result<()>>)>,
     watchdog: Watchdog,
 }
 
-/// Starts one pinned executor for each CPU in `places`, with the input of its work, and waits until every core has
-/// reported. `spin` makes an idle core poll that long before it sleeps, for CPUs that no other process uses.
+/// Starts one pinned executor for each CPU in `places`, with its counters and the input of its work, and waits until every core has
+/// reported. `busy_poll` makes an idle core poll that long before it sleeps, for CPUs that no other process uses.
 ///
 /// # Errors
 /// The first failure. Cores that have started keep running, so the caller must end the process.
 pub fn start<I, W, F>(
-    places: Vec<(usize, I)>,
-    spin: Option<Duration>,
+    places: Vec<(usize, Arc<CoreStats>, I)>,
+    busy_poll: Duration,
     work: W,
 ) -> Result<Cores, StartError>
 where
@@ -242,8 +240,7 @@ where
     F: Future<Output = ()> + 'static,
 {
     let mut starting = Vec::with_capacity(places.len());
-    for (id, (cpu, input)) in (0..).map(CoreId).zip(places) {
-        let stats = Arc::new(CoreStats::default());
+    for (id, (cpu, stats, input)) in (0..).map(CoreId).zip(places) {
         let core = Core {
             id,
             cpu,
@@ -251,21 +248,24 @@ where
         };
         let (report, reported) = mpsc::sync_channel(1);
         let work = work.clone();
-        let handle = LocalExecutorBuilder::new(Placement::Fixed(cpu))
-            .name("core")
-            .io_memory(IO_MEMORY_BYTES)
-            .spin_before_park(spin.unwrap_or_default())
-            .spawn(move || async move {
-                let stats = Arc::clone(&core.stats);
-                executor::spawn_local(Queue::Shard, heartbeat::beat(Arc::clone(&stats))).detach();
-                executor::spawn_local(Queue::Shard, work(core, input, Ready(report))).await;
-                stats.end();
-            })
-            .map_err(|error| StartError::Executor {
-                core: id,
-                cpu,
-                cause: error.to_string(),
-            })?;
+        let settings = Settings {
+            backend: Backend::current(),
+            busy_poll,
+            stats: Arc::clone(&stats),
+        };
+        let thread = std::thread::Builder::new().name(format!("core-{id}"));
+        let handle = thread.spawn(move || {
+            if !core_affinity::set_for_current(core_affinity::CoreId { id: cpu }) {
+                tracing::warn!(cpu, "cannot pin a core to its CPU; it runs on any");
+            }
+            let stats = Arc::clone(&core.stats);
+            stats.set_thread(rustix::thread::gettid());
+            Executor::start(settings)?.run(async move {
+                spawn_local(Queue::Shard, work(core, input, Ready(report))).await;
+            });
+            stats.end();
+            Ok(())
+        })?;
         starting.push((id, cpu, stats, handle, reported));
     }
     let mut handles = Vec::with_capacity(starting.len());
@@ -276,38 +276,24 @@ where
             Ok(Err(source)) => return Err(StartError::Work { core, source }),
             Err(mpsc::RecvError) => {
                 return Err(match handle.join() {
-                    Ok(()) => StartError::Ended { core },
-                    Err(error) => StartError::Executor {
-                        core,
-                        cpu,
-                        cause: error.to_string(),
-                    },
+                    Ok(Err(cause)) => StartError::Executor { core, cpu, cause },
+                    Ok(Ok(())) | Err(_) => StartError::Ended { core },
                 });
             }
         }
         handles.push((core, handle));
         all_stats.push(stats);
     }
-    let watchdog = Watchdog::start(all_stats.clone())?;
-    Ok(Cores {
-        handles,
-        stats: all_stats,
-        watchdog,
-    })
+    let watchdog = Watchdog::start(all_stats)?;
+    Ok(Cores { handles, watchdog })
 }
 
 impl Cores {
-    /// Returns the counters of all cores, by [`CoreId`].
-    #[must_use]
-    pub fn stats(&self) -> &[Arc<CoreStats>] {
-        &self.stats
-    }
-
     /// Waits until the work of every core has ended.
     pub fn join(self) {
         for (core, handle) in self.handles {
-            if let Err(error) = handle.join() {
-                fatal(format_args!("core {core} failed: {error}"));
+            if handle.join().is_err() {
+                fatal(format_args!("core {core} has panicked"));
             }
         }
         self.watchdog.stop();
@@ -316,7 +302,7 @@ impl Cores {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_engine::base::limits::HEARTBEAT_IDLE;
+    use kontiki_engine::base::limits::CORE_FROZEN;
 
     use super::*;
 
@@ -355,57 +341,58 @@ mod tests {
         assert!(parse_cpu_list("x-3").is_empty());
     }
 
-    /// Goal: each core runs its work with its input, has a heartbeat and ends. A failure is reported unchanged.
+    /// Goal: each core runs its work with its input, on its CPU, and ends. A failure is reported unchanged.
     #[test]
     fn cores_start_and_report() {
         let cpu = choose(&CoreRequest::Count(1)).expect("one core")[0];
         let cores = start(
-            vec![(cpu, 5), (cpu, 6)],
-            None,
+            vec![(cpu, Arc::default(), 5), (cpu, Arc::default(), 6)],
+            Duration::ZERO,
             |core, input, ready| async move {
                 assert_eq!(core.id.0 + 5, input);
                 ready.succeed();
-                executor::sleep(HEARTBEAT_IDLE * 4).await;
-                assert!(core.stats.heartbeats() > 2, "the heartbeat beats");
+                assert_eq!(choose(&CoreRequest::All), Ok(vec![core.cpu]));
             },
         )
         .expect("both come up");
-        assert_eq!(cores.stats().len(), 2);
         cores.join();
 
-        let failed = start(vec![(cpu, ())], None, |_, (), ready| async move {
-            ready.fail("the disk is on fire");
-        });
+        let failed = start(
+            vec![(cpu, Arc::default(), ())],
+            Duration::ZERO,
+            |_, (), ready| async move {
+                ready.fail("the disk is on fire");
+            },
+        );
         assert_eq!(
             failed.expect_err("it failed").to_string(),
             "the disk is on fire"
         );
         let silent = start(
-            vec![(cpu, ())],
-            None,
+            vec![(cpu, Arc::default(), ())],
+            Duration::ZERO,
             |_, (), ready| async move { drop(ready) },
         );
         assert!(matches!(silent, Err(StartError::Ended { .. })));
     }
 
-    /// Goal: a core that blocks is counted as frozen and recovers.
+    /// Goal: a core that blocks is counted as frozen.
     #[test]
     fn frozen_core_is_counted() {
         let cpu = choose(&CoreRequest::Count(1)).expect("one core")[0];
-        let (go, wait) = mpsc::channel::<()>();
-        let cores = start(vec![(cpu, wait)], None, |_, wait, ready| async move {
+        let work = |core: Core, (), ready: Ready| async move {
             ready.succeed();
-            // Blocks the executor until the test has seen the freeze.
-            wait.recv().expect("released");
-            executor::sleep(HEARTBEAT_IDLE).await;
-        })
-        .expect("it comes up");
-        let stats = Arc::clone(&cores.stats()[0]);
-        while stats.read().freezes == 0 {
-            std::thread::yield_now();
-        }
-        go.send(()).expect("it waits");
-        cores.join();
-        assert!(stats.read().freezes >= 1);
+            let clock = crate::io::clock::Clock::new();
+            let end = clock.now() + CORE_FROZEN;
+            while clock.now() < end {
+                std::thread::park_timeout(CORE_FROZEN);
+            }
+            crate::io::executor::yield_to_io().await;
+            assert!(core.stats.read().freezes >= 1);
+            assert!(core.stats.take_freeze() >= Some(CORE_FROZEN));
+        };
+        start(vec![(cpu, Arc::default(), ())], Duration::ZERO, work)
+            .expect("it comes up")
+            .join();
     }
 }

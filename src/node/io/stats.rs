@@ -8,27 +8,30 @@ use std::time::Duration;
 
 use crossbeam::utils::CachePadded;
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::TURN_MAX;
+use kontiki_engine::base::limits::{CORE_FROZEN, TURN_MAX};
 use rustix::process::Pid;
+
+/// Flag in `OwnCounters::idle_nanos`.
+const IS_IDLE: u64 = 1 << 63;
 
 /// Counters of one core. Only the core itself may call `turn_begin` and `turn_end`.
 #[derive(Debug, Default)]
 pub struct CoreStats {
     /// Counters that the core writes each turn. They share a cache line.
     own: CachePadded<OwnCounters>,
-    /// Times that the watchdog found the core without progress. Written by the watchdog.
-    freezes: CachePadded<AtomicU64>,
+    /// Longest freeze that the watchdog has not taken yet, in nanoseconds.
+    untaken_freeze: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct OwnCounters {
     /// Kernel's id of the core's thread; zero before it runs.
     thread: AtomicI32,
-    heartbeats: AtomicU64,
-    busy: AtomicBool,
-    /// A bit for each shard of this core that has work.
-    busy_shards: AtomicU64,
+    /// Times that the core has polled for I/O.
+    polls: AtomicU64,
+    /// While the core works, its idle time so far. While it is idle, `IS_IDLE` and its working time so far.
+    idle_nanos: AtomicU64,
+    freezes: AtomicU64,
     ended: AtomicBool,
     turn_began: AtomicU64,
     turns: AtomicU64,
@@ -48,7 +51,7 @@ pub struct Reading {
     pub stalls: u64,
     /// The longest turn since the start.
     pub longest_turn: Duration,
-    /// Times that the watchdog found the core without progress.
+    /// Times that the core made no progress for [`CORE_FROZEN`].
     pub freezes: u64,
 }
 
@@ -74,20 +77,6 @@ impl CoreStats {
         length
     }
 
-    /// Sets whether requests are in flight. The heartbeat is faster then, so that a wake-up that the executor loses
-    /// costs little.
-    pub fn set_busy(&self, busy: bool) {
-        self.own.busy.store(busy, Ordering::Relaxed);
-    }
-
-    /// Sets whether a shard of this core has work, with the same effect.
-    pub fn set_shard_busy(&self, shard: ShardId, busy: bool) {
-        let others = self.own.busy_shards.load(Ordering::Relaxed) & !(1 << shard.0);
-        self.own
-            .busy_shards
-            .store(others | u64::from(busy) << shard.0, Ordering::Relaxed);
-    }
-
     /// Counts a batch from another core.
     pub fn count_mail(&self) {
         bump(&self.own.mail);
@@ -102,7 +91,7 @@ impl CoreStats {
             mail: own.mail.load(Ordering::Relaxed),
             stalls: own.stalls.load(Ordering::Relaxed),
             longest_turn: Duration::from_nanos(own.longest_turn_nanos.load(Ordering::Relaxed)),
-            freezes: self.freezes.load(Ordering::Relaxed),
+            freezes: own.freezes.load(Ordering::Relaxed),
         }
     }
 
@@ -117,30 +106,54 @@ impl CoreStats {
         Pid::from_raw(self.own.thread.load(Ordering::Relaxed))
     }
 
-    pub(super) fn is_busy(&self) -> bool {
-        self.own.busy.load(Ordering::Relaxed) || self.own.busy_shards.load(Ordering::Relaxed) != 0
+    /// Notes that the core polls for I/O, `gap` after it last could.
+    pub(super) fn note_progress(&self, gap: Duration) {
+        bump(&self.own.polls);
+        if gap >= CORE_FROZEN {
+            bump(&self.own.freezes);
+            let nanos = u64::try_from(gap.as_nanos()).unwrap_or(u64::MAX);
+            self.untaken_freeze.fetch_max(nanos, Ordering::Relaxed);
+        }
     }
 
-    /// Counts a heartbeat of the executor.
-    pub(super) fn heartbeat(&self) {
-        bump(&self.own.heartbeats);
+    /// Returns a number that changes while the core makes progress. `None` while it has no work.
+    pub(super) fn progress(&self) -> Option<u64> {
+        let is_idle = self.own.idle_nanos.load(Ordering::Relaxed) & IS_IDLE != 0;
+        (!is_idle && !self.own.ended.load(Ordering::Acquire))
+            .then(|| self.own.polls.load(Ordering::Relaxed))
     }
 
-    pub(super) fn heartbeats(&self) -> u64 {
-        self.own.heartbeats.load(Ordering::Relaxed)
+    /// Returns the longest freeze since the last call.
+    pub(super) fn take_freeze(&self) -> Option<Duration> {
+        let nanos = self.untaken_freeze.swap(0, Ordering::Relaxed);
+        (nanos > 0).then(|| Duration::from_nanos(nanos))
+    }
+
+    /// Notes that the core begins to wait for work.
+    pub(super) fn fall_idle(&self, now: Instant) {
+        let worked = now.0.saturating_sub(self.idle_nanos(now));
+        self.own
+            .idle_nanos
+            .store(IS_IDLE | worked, Ordering::Relaxed);
+    }
+
+    pub(super) fn end_idle(&self, now: Instant) {
+        let idle = self.idle_nanos(now);
+        self.own.idle_nanos.store(idle, Ordering::Relaxed);
+    }
+
+    /// Returns the time up to `now` in which the core has waited for work, in nanoseconds.
+    #[must_use]
+    pub fn idle_nanos(&self, now: Instant) -> u64 {
+        match self.own.idle_nanos.load(Ordering::Relaxed) {
+            idle if idle & IS_IDLE == 0 => idle,
+            worked => now.0.saturating_sub(worked & !IS_IDLE),
+        }
     }
 
     /// Notes that the core's work has ended, so that it makes no more progress.
     pub(super) fn end(&self) {
         self.own.ended.store(true, Ordering::Release);
-    }
-
-    pub(super) fn is_ended(&self) -> bool {
-        self.own.ended.load(Ordering::Acquire)
-    }
-
-    pub(super) fn count_freeze(&self) {
-        self.freezes.fetch_add(1, Ordering::Relaxed);
     }
 }
 

@@ -205,33 +205,33 @@ impl Notifier {
     }
 }
 
-/// Cores and when each was last seen to beat.
+/// Cores and when each was last seen to make progress.
 #[derive(Default)]
 struct Cores(Vec<WatchedCore>);
 
 struct WatchedCore {
     stats: Arc<CoreStats>,
-    heartbeats: u64,
+    progress: Option<u64>,
     seen_at: Instant,
 }
 
 impl Cores {
     fn add(&mut self, stats: Arc<CoreStats>, now: Instant) {
         self.0.push(WatchedCore {
-            heartbeats: stats.heartbeats(),
+            progress: stats.progress(),
             stats,
             seen_at: now,
         });
     }
 
-    /// Whether no core was silent for `interval`. An interval shorter than a few heartbeats says nothing, so the time
+    /// Whether no core was silent for `interval`. A very short interval says nothing, so the time
     /// after which a core counts as frozen is the least.
     fn make_progress(&mut self, now: Instant, interval: Duration) -> bool {
         let silence_max = interval.max(CORE_FROZEN);
         for core in &mut self.0 {
-            let heartbeats = core.stats.heartbeats();
-            if heartbeats != core.heartbeats || core.stats.is_ended() {
-                core.heartbeats = heartbeats;
+            let progress = core.stats.progress();
+            if progress.is_none() || progress != core.progress {
+                core.progress = progress;
                 core.seen_at = now;
             }
         }
@@ -244,7 +244,7 @@ impl Cores {
 mod tests {
     use super::*;
 
-    /// Goal: one core that stands still withholds the watchdog message, until it beats again or has ended.
+    /// Goal: one core that stands still withholds the watchdog message, until it makes progress, is idle or has ended.
     #[test]
     fn a_frozen_core_withholds_the_watchdog_message() {
         let interval = Duration::from_secs(1);
@@ -256,7 +256,7 @@ mod tests {
         }
         let mut look = |beating: &[usize]| {
             for &core in beating {
-                stats[core].heartbeat();
+                stats[core].note_progress(Duration::ZERO);
             }
             now = now + interval;
             cores.make_progress(now, interval)
@@ -265,11 +265,14 @@ mod tests {
         assert!(!look(&[0]));
         assert!(!look(&[0]));
         assert!(look(&[0, 1]));
+        stats[1].fall_idle(Instant(1));
+        assert!(look(&[0]));
+        stats[1].end_idle(Instant(2));
         stats[1].end();
         assert!(look(&[0]));
     }
 
-    /// Goal: a core between two heartbeats is not frozen, however short the interval.
+    /// Goal: a core in a short turn is not frozen, however short the interval.
     #[test]
     fn a_short_watchdog_interval_is_no_freeze() {
         let now = Instant::default() + Duration::from_secs(1);

@@ -1,11 +1,11 @@
-//! Watchdog of the cores: a thread that looks at their heartbeats.
+//! Watchdog of the cores: a thread that looks at their progress.
 //!
-//! A core without heartbeats is counted as frozen at once. It is logged only after a freeze that was long enough to
-//! matter, with cause and remedy, and at most once in [`REPORT_INTERVAL`]. A core that stays frozen ends the process,
-//! because it holds leadership and connections.
+//! A core counts its own freezes. They are logged here if they were long enough to matter, with cause and remedy, and
+//! at most once in [`REPORT_INTERVAL`]. A core that stays frozen ends the process, because it holds leadership and
+//! connections.
 //!
 //! Time is counted in looks and not by a clock. Otherwise a process that was stopped as a whole, by a debugger or a
-//! paused machine, would look frozen.
+//! paused machine, would look stuck.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,19 +13,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, park_timeout};
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{CORE_FROZEN, CORE_STUCK, HEARTBEAT_IDLE};
+use kontiki_engine::base::limits::CORE_STUCK;
 
 use super::fatal::fatal;
 use super::stats::CoreStats;
 
 /// Pause between two looks.
-const LOOK: Duration = HEARTBEAT_IDLE;
+const LOOK: Duration = Duration::from_secs(2);
 /// Shortest freeze that is worth a report: half the usual election timeout.
 const REPORTED_FREEZE_MIN: Duration = Duration::from_millis(500);
 /// Shortest time between two reports about one core.
 const REPORT_INTERVAL: Duration = Duration::from_mins(10);
 
-const FROZEN_LOOKS: u32 = looks(CORE_FROZEN);
 const STUCK_LOOKS: u32 = looks(CORE_STUCK);
 
 const fn looks(span: Duration) -> u32 {
@@ -73,9 +72,9 @@ impl Watchdog {
 /// State of one core.
 struct Watched {
     stats: Arc<CoreStats>,
-    heartbeats: u64,
+    progress: Option<u64>,
     looks_without: u32,
-    /// Time that the core had waited for its CPU at its last heartbeat.
+    /// Time that the core had waited for its CPU at the last look before a freeze.
     cpu_wait: Option<Duration>,
     freezes: Freezes,
 }
@@ -83,41 +82,38 @@ struct Watched {
 impl Watched {
     fn new(stats: Arc<CoreStats>) -> Watched {
         Watched {
-            heartbeats: stats.heartbeats(),
-            stats,
+            progress: stats.progress(),
             looks_without: 0,
-            cpu_wait: None,
+            cpu_wait: cpu_wait(&stats),
+            stats,
             freezes: Freezes::default(),
         }
     }
 
     fn look(&mut self, core: usize) {
         self.freezes.looks_since_report = self.freezes.looks_since_report.saturating_add(1);
-        let heartbeats = self.stats.heartbeats();
-        if heartbeats != self.heartbeats || self.stats.is_ended() {
-            if self.looks_without >= FROZEN_LOOKS {
-                let waited = self.cpu_wait.zip(cpu_wait(&self.stats));
-                let waited = waited.map(|(before, now)| now.saturating_sub(before));
-                if let Some(report) = self.freezes.ended(LOOK * self.looks_without, waited) {
-                    tracing::warn!("core {core} {report}");
-                }
-            }
-            self.heartbeats = heartbeats;
-            self.looks_without = 0;
-            return;
+        let progress = self.stats.progress();
+        if progress.is_none() || progress != self.progress {
+            (self.progress, self.looks_without) = (progress, 0);
+            return self.report_freeze(core);
         }
         self.looks_without += 1;
-        if self.looks_without == 1 {
-            self.cpu_wait = cpu_wait(&self.stats);
-        }
-        if self.looks_without == FROZEN_LOOKS {
-            self.stats.count_freeze();
-        }
         if self.looks_without >= STUCK_LOOKS {
             fatal(format_args!(
                 "core {core} has stalled for {CORE_STUCK:?}: exiting, so that another member can become leader. Look \
                  for a disk or a file system that does not respond"
             ));
+        }
+    }
+
+    fn report_freeze(&mut self, core: usize) {
+        let before = std::mem::replace(&mut self.cpu_wait, cpu_wait(&self.stats));
+        let waited = before.zip(self.cpu_wait);
+        let waited = waited.map(|(before, now)| now.saturating_sub(before));
+        if let Some(length) = self.stats.take_freeze()
+            && let Some(report) = self.freezes.ended(length, waited)
+        {
+            tracing::warn!("core {core} {report}");
         }
     }
 }

@@ -22,7 +22,7 @@ use super::recipes::Handle;
 use crate::io::mailbox::Receiver;
 
 /// Call from the head of its request to the end of its response.
-pub(super) struct Call {
+pub(super) struct Call<S = State> {
     /// Tells successive calls in one slot apart.
     pub(super) generation: u16,
     /// Stream of the connection.
@@ -32,7 +32,7 @@ pub(super) struct Call {
     pub(super) caller: Caller,
     /// Token of a watch stream. It may expire before a later watch is created.
     pub(super) token: Option<Token>,
-    pub(super) state: State,
+    pub(super) state: S,
     /// Shard that the client names for a snapshot, a hash or a compaction.
     pub(super) shard: ShardId,
     /// Set if the call is to fail while there is no leader.
@@ -74,6 +74,30 @@ impl Call {
             touched: now,
             held: (Share::Calls, 0),
             in_line: false,
+        }
+    }
+}
+
+impl<S> Call<S> {
+    /// Returns the same call with another form of its state.
+    pub(super) fn map_state<T>(self, map: impl FnOnce(S) -> T) -> Call<T> {
+        Call {
+            generation: self.generation,
+            stream: self.stream,
+            method: self.method,
+            shard: self.shard,
+            caller: self.caller,
+            token: self.token,
+            state: map(self.state),
+            needs_leader: self.needs_leader,
+            is_write: self.is_write,
+            content_type: self.content_type,
+            has_begun: self.has_begun,
+            deadline: self.deadline,
+            began: self.began,
+            touched: self.touched,
+            held: self.held,
+            in_line: self.in_line,
         }
     }
 }

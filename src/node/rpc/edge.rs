@@ -20,7 +20,7 @@ use kontiki_engine::base::limits::{
     GRPC_OVERHEAD_BYTES, REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT,
 };
 use kontiki_engine::base::prng::Prng;
-use kontiki_engine::base::{Instant, ShardId};
+use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::event::{Caller, ClientRequest, Identity, Refusal, Request};
 use kontiki_etcd::api::form::FormLimits;
@@ -33,6 +33,7 @@ use super::callers::{CheckedTokens, SignedTokens};
 use super::counters::{EdgeCounters, Stages, count};
 use super::metrics::Metrics;
 use super::recipes::Recipes;
+use super::spread::{Loads, Spread};
 use super::watches::Watches;
 use crate::driver::demand::Demand;
 use crate::driver::router::{Router, Session};
@@ -102,8 +103,10 @@ pub struct EdgeConfig {
     pub request_timeout: Duration,
     /// `--max-concurrent-streams`, at most `EDGE_STREAMS_MAX`.
     pub streams_per_connection_max: u32,
-    /// Client connections of this core.
+    /// Client connections of all cores.
     pub connections_max: usize,
+    /// Loads of all cores.
+    pub loads: Arc<Loads>,
     /// Bytes of requests and answers that this core's connections hold.
     pub held_bytes_max: u64,
     /// `--grpc-keepalive-min-time`: clients that ping more often than this are sent away.
@@ -148,6 +151,7 @@ impl Default for EdgeConfig {
             request_timeout: Duration::from_secs(7),
             streams_per_connection_max: EDGE_STREAMS_DEFAULT,
             connections_max: EDGE_CONNECTIONS_DEFAULT,
+            loads: Arc::default(),
             held_bytes_max: EDGE_CORE_HELD_BYTES_DEFAULT,
             keepalive_min_time: Duration::from_secs(5),
             keepalive_interval: Duration::from_secs(2 * 60 * 60),
@@ -180,6 +184,7 @@ pub struct Edge {
     held_bytes: [Cell<u64>; Share::COUNT],
     pub(super) watches: Watches,
     pub(super) recipes: Recipes,
+    pub(super) spread: Spread,
     pub(super) checked_tokens: CheckedTokens,
     counters: Arc<EdgeCounters>,
     slow: RareLog,
@@ -217,6 +222,7 @@ impl Edge {
                 seed,
             ),
             recipes: Recipes::default(),
+            spread: Spread::default(),
             checked_tokens: CheckedTokens::default(),
             rejections: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             failed_logins: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
@@ -343,6 +349,13 @@ impl Edge {
     pub(super) fn account(&self, share: Share, before: u64, now: u64) {
         let held = &self.held_bytes[share as usize];
         held.set(held.get() - before + now);
+        // The other shares hold their bytes for a moment only.
+        if share == Share::Watches {
+            let is_crowded = held.get() > self.bytes_max(share) / 2;
+            self.config
+                .loads
+                .set_crowded(self.router.core(), is_crowded);
+        }
     }
 
     /// Counts a call that was refused for want of room, and logs the reason now and then.
@@ -360,12 +373,24 @@ impl Edge {
         }
     }
 
-    /// Returns the number of further connections that this core takes.
+    /// Returns the number of further connections that the member takes.
     #[must_use]
     pub fn connections_free(&self) -> usize {
-        self.config
-            .connections_max
-            .saturating_sub(self.connection_count())
+        let open = self.config.loads.connections.load(Ordering::Relaxed);
+        self.config.connections_max.saturating_sub(open)
+    }
+
+    /// Returns the core that is to serve a new connection, if not this one.
+    #[must_use]
+    pub fn core_for_new_connection(&self) -> Option<CoreId> {
+        self.spread_round(self.clock.now());
+        self.spread.count_busy(|| true)
+    }
+
+    /// Returns the start of the present round of [`Spread`].
+    pub(super) fn spread_round(&self, now: Instant) -> Instant {
+        self.spread
+            .round(&self.config.loads, self.router.core(), now)
     }
 
     /// Counts a connection that ended before its first request, and logs the reason at a limited rate.
@@ -468,10 +493,17 @@ impl Edge {
             return None;
         }
         count(&self.counters.accepted);
+        Some(self.admit_moved())
+    }
+
+    /// Counts a connection that another core had admitted.
+    pub(super) fn admit_moved(self: &Rc<Self>) -> Admission {
         count(&self.counters.connections);
+        let all = &self.config.loads.connections;
+        all.fetch_add(1, Ordering::Relaxed);
         let mut admission = self.admit_in_memory();
         admission.has_socket = true;
-        Some(admission)
+        admission
     }
 
     /// Takes a connection of the gateway. It has no descriptor, and its memory is counted.
@@ -587,6 +619,10 @@ pub(super) struct Admission {
 }
 
 impl Admission {
+    pub(super) fn has_socket(&self) -> bool {
+        self.has_socket
+    }
+
     /// Whether the core is stopping; if not, `waker` is woken when it does.
     pub(super) fn is_stopping(&self, waker: &Waker) -> bool {
         if self.edge.is_stopping() {
@@ -606,6 +642,8 @@ impl Drop for Admission {
         self.edge.connections.borrow_mut().remove(self.slot);
         let open = &self.edge.counters.connections;
         open.set(open.get() - u64::from(self.has_socket));
+        let all = &self.edge.config.loads.connections;
+        all.fetch_sub(self.has_socket.into(), Ordering::Relaxed);
     }
 }
 

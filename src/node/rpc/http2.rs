@@ -1,6 +1,6 @@
 //! One HTTP/2 connection: reads all that has come, passes requests on as one batch, sends responses with one write.
 //!
-//! Runs on the core that accepted the connection, as one task; no call has a task of its own. Must never wait for one call
+//! Runs as one task, on one core at a time; no call has a task of its own. Must never wait for one call
 //! while others could go on, and never hold more than its budgets: a client that floods, stalls or breaks the protocol
 //! loses its connection or its call, and other clients do not notice.
 
@@ -13,20 +13,25 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
-use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{
     EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_OUTPUT_BYTES_MAX, EDGE_PIECE_PAUSE,
     EDGE_STALL_MS_MAX, EDGE_TICK_MS, EDGE_TURN_PASSES_MAX, EDGE_TURN_PIECES,
 };
+use kontiki_engine::base::{CoreId, Instant};
 use kontiki_http2::FRAME_BYTES_MAX;
 
-use self::calls::Calls;
+use self::calls::{Calls, MovingCalls};
 use super::Client;
 use super::counters::count;
 use super::edge::{Admission, Edge};
 use super::wire::Wire;
 
-/// Connection that speaks HTTP/2. Completes when it is over.
+/// Longest time for which a connection reads nothing, so that its calls end and it can move to another core.
+const MOVE_WAIT_MAX: Duration = Duration::from_millis(50);
+/// Time after a move that has failed before the next one may hold up the connection.
+const MOVE_RETRY: Duration = Duration::from_secs(5);
+
+/// Connection that speaks HTTP/2. Completes when it is over, or ready to move.
 pub(super) struct Http2<IO> {
     edge: Rc<Edge>,
     admission: Admission,
@@ -50,6 +55,40 @@ pub(super) struct Http2<IO> {
     counted: (u64, u64),
     /// End of the shutdown, once it has begun.
     drain_until: Option<Instant>,
+    /// Start of the last round of `spread` in which this connection has run.
+    round: Instant,
+    /// Core that the connection is to move to, and the end of its wait for that.
+    leaving: Option<(CoreId, Instant)>,
+    stays_until: Instant,
+}
+
+/// A connection between two cores.
+pub struct Moving<IO> {
+    to: CoreId,
+    wire: (IO, Vec<u8>),
+    calls: MovingCalls,
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> Moving<IO> {
+    /// Returns the core that is to serve it.
+    pub fn destination(&self) -> CoreId {
+        self.to
+    }
+
+    /// Returns its socket.
+    pub fn stream(&self) -> &IO {
+        &self.wire.0
+    }
+
+    /// Serves the connection on this core, as [`super::serve_connection`] does.
+    pub async fn resume(self, edge: Rc<Edge>) -> Option<Moving<IO>> {
+        let calls = Calls::unpack(Rc::clone(&edge), self.calls, edge.clock.now());
+        let wire = Wire::resume(self.wire, Rc::clone(&edge));
+        let admission = edge.admit_moved();
+        Http2::with_calls(wire, edge, admission, calls)
+            .serve()
+            .await
+    }
 }
 
 type Sleep = Pin<Box<dyn Future<Output = ()>>>;
@@ -65,9 +104,17 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         admission: Admission,
         client: Client,
     ) -> Http2<IO> {
+        let calls = Calls::new(Rc::clone(&edge), client, edge.clock.now());
+        Http2::with_calls(wire, edge, admission, calls)
+    }
+
+    fn with_calls(wire: Wire<IO>, edge: Rc<Edge>, admission: Admission, calls: Calls) -> Self {
         let now = edge.clock.now();
         Http2 {
-            calls: Calls::new(Rc::clone(&edge), client, now),
+            round: edge.spread_round(now),
+            leaving: None,
+            stays_until: now,
+            calls,
             edge,
             admission,
             wire,
@@ -82,6 +129,40 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             drain_until: None,
             counted: (0, 0),
         }
+    }
+
+    /// Serves the connection until it is over, or is to move.
+    pub(super) async fn serve(mut self) -> Option<Moving<IO>> {
+        (&mut self).await;
+        Some(Moving {
+            to: self.leaving?.0,
+            calls: self.calls.pack(),
+            wire: self.wire.into_parts(),
+        })
+    }
+
+    /// Begins a move if this core wants one, and gives up one that takes too long.
+    fn plan_move(&mut self) {
+        let may_move = self.drain_until.is_none() && !self.closing;
+        if self
+            .leaving
+            .take_if(|(_, end)| *end <= self.now || !may_move)
+            .is_some()
+        {
+            self.stays_until = self.now + MOVE_RETRY;
+        }
+        let round = self.edge.spread_round(self.now);
+        if std::mem::replace(&mut self.round, round) == round || !self.admission.has_socket() {
+            return;
+        }
+        let to = self.edge.spread.count_busy(|| {
+            may_move
+                && self.leaving.is_none()
+                && self.stays_until <= self.now
+                && self.calls.connection.is_ready()
+                && self.calls.can_move_soon()
+        });
+        self.leaving = self.leaving.or(to.map(|to| (to, self.now + MOVE_WAIT_MAX)));
     }
 
     /// Returns whether a call of this connection may have changed the store.
@@ -108,6 +189,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             self.drain_until = Some(self.now + Duration::from_millis(EDGE_DRAIN_MS_MAX));
             self.calls.finish();
         }
+        self.plan_move();
     }
 
     fn count_bytes(&mut self) {
@@ -128,7 +210,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
                 return Poll::Ready(Ok(()));
             }
             let mut progressed = false;
-            if self.calls.is_held_back() {
+            if self.calls.is_held_back() || self.leaving.is_some() {
                 // Back-pressure: further requests wait in the socket.
             } else if self.wire.unread().len() >= FRAME_BYTES_MAX {
                 // Whole frames, read before the protocol was known.
@@ -195,12 +277,19 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             }
             self.timer = None;
             self.now = self.edge.clock.now();
+            if self.leaving.is_some() {
+                // The next turn gives the move up, and reads again.
+                cx.waker().wake_by_ref();
+            }
             self.look()?;
         }
     }
 
     /// Returns the time of the next deadline.
     fn next_look(&mut self) -> Instant {
+        if let Some((_, end)) = self.leaving.filter(|(_, end)| self.now < *end) {
+            return end;
+        }
         if !self.calls.connection.is_ready() {
             return self.began + Duration::from_millis(EDGE_FIRST_BYTES_MS_MAX);
         }
@@ -242,8 +331,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         Ok(())
     }
 
-    /// Has a timer begin the next turn for what is left of large responses. Never a wake at once: a task that is always
-    /// ready keeps the core from looking at its sockets.
+    /// Has a timer begin the next turn for what is left of large responses. The core looks at its sockets meanwhile.
     fn pause_for_pieces(&mut self, cx: &mut Context<'_>) {
         if !self.calls.waits_for_piece() || self.pause.is_some() {
             return;
@@ -279,7 +367,16 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
         }
         this.pause_for_pieces(cx);
         this.count_bytes();
+        if result.is_pending()
+            && this.leaving.is_some()
+            && !this.closing
+            && this.unsent_bytes() == 0
+            && this.calls.can_move_now()
+        {
+            return Poll::Ready(());
+        }
         let result = ready!(result);
+        this.leaving = None;
         if result.is_err() {
             count(&this.edge.counters().expelled);
         }

@@ -23,6 +23,7 @@ use prometheus::{HistogramOpts, HistogramVec, TextEncoder};
 use self::calls::CallSeries;
 pub(super) use self::rare::RARE;
 use super::counters::{Counter, EdgeCounters};
+use crate::io::backend::Backend;
 use crate::io::meters::{METERS, register};
 use crate::io::stats::CoreStats;
 
@@ -115,6 +116,7 @@ impl Metrics {
                 .trim_end_matches(".0"),
             ),
             ("kontiki_version", "version", env!("CARGO_PKG_VERSION")),
+            ("kontiki_io_backend", "backend", Backend::current().name()),
         ] {
             sheet.add(
                 GAUGE,
@@ -210,7 +212,7 @@ fn core_rows(clients: &EdgeCounters, turns: &CoreStats) -> Vec<Row> {
     vec![
         (COUNTER, "kontiki_core_turns_total", "Turns of a shard on this core.", turns.turns),
         (COUNTER, "kontiki_core_long_turns_total", "Turns that took longer than they should.", turns.stalls),
-        (COUNTER, "kontiki_core_freezes_total", "Times that the watchdog saw no progress.", turns.freezes),
+        (COUNTER, "kontiki_core_freezes_total", "Times that the core made no progress for 330 ms.", turns.freezes),
         (COUNTER, "kontiki_core_mail_total", "Batches received from other cores.", turns.mail),
         (GAUGE, "kontiki_connections", "Open client connections.", clients.connections.get()),
         (COUNTER, "kontiki_connections_refused_total", "Connections refused, failed handshakes included.", clients.refused.get()),

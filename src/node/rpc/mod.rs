@@ -1,7 +1,7 @@
 //! The client edge: HTTP/2 with gRPC, and HTTP/1.1 for people and probes, on one port.
 //!
-//! One task per connection, on the core that accepted it, for life. `api` decodes and checks requests; here
-//! they are mailed to the shard, and its responses are sent. Must never change state.
+//! One task per connection, on the core that `spread` chooses. `api` decodes and checks requests; here
+//! they are passed to the shard, and its responses are sent. Must never change state.
 //!
 //! ```text
 //! serve  -> wire     the socket behind buffers; one send per turn
@@ -29,6 +29,7 @@ mod metrics;
 mod pages;
 mod recipes;
 mod serve;
+mod spread;
 mod watches;
 mod wire;
 
@@ -38,7 +39,9 @@ pub use backups::Backups;
 pub use callers::SignedTokens;
 pub use counters::{EdgeCounters, EdgeReading};
 pub use edge::{Allowed, Clock, CoreClock, Edge, EdgeConfig};
+pub use http2::Moving;
 pub use metrics::Metrics;
 pub use recipes::serve_recipes;
 pub use serve::{Client, Offer, serve_connection};
+pub use spread::Loads;
 pub use watches::serve_watches;

@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -15,7 +14,7 @@ use kontiki_http2::PREFACE;
 use super::counters::count;
 use super::edge::Edge;
 use super::http1;
-use super::http2::Http2;
+use super::http2::{Http2, Moving};
 use super::wire::Wire;
 
 /// Facts about a connection that its listener and its handshake have decided.
@@ -52,14 +51,13 @@ enum Protocol {
 /// Serves one client until the connection is over.
 ///
 /// `io` is an accepted socket; the connection owns it and closes it. Completes when the client has gone,
-/// broke a limit, or the core has been stopped and the calls have ended.
-pub async fn serve_connection<IO>(io: IO, edge: Rc<Edge>, client: Client)
+/// broke a limit, or the core has been stopped and the calls have ended. Returns the connection if it is to move to
+/// another core instead.
+pub async fn serve_connection<IO>(io: IO, edge: Rc<Edge>, client: Client) -> Option<Moving<IO>>
 where
     IO: AsyncRead + AsyncWrite + Unpin + 'static,
 {
-    let Some(admission) = edge.admit() else {
-        return;
-    };
+    let admission = edge.admit()?;
     let mut wire = Wire::new(io, Rc::clone(&edge));
     let mut patience = edge
         .clock
@@ -81,10 +79,11 @@ where
         edge.note_rejected(client.address, reason);
     }
     match protocol {
-        Some(Protocol::Http2) => pin!(Http2::new(wire, edge, admission, client)).await,
+        Some(Protocol::Http2) => return Http2::new(wire, edge, admission, client).serve().await,
         Some(Protocol::Http1) => http1::serve(wire, edge, admission, client.offer).await,
         None => count(&edge.counters().expelled),
     }
+    None
 }
 
 /// Reads until the protocol is clear; none when the client has gone.

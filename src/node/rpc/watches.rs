@@ -8,6 +8,7 @@
 mod backlog;
 mod hub;
 mod index;
+mod moving;
 mod numbers;
 mod serve;
 mod stream;
@@ -38,11 +39,12 @@ use kontiki_etcd::api::watch::{self, WatchRefusal};
 use self::backlog::Backlog;
 use self::hub::{Hub, Source, Watch};
 use self::index::Index;
+pub(super) use self::moving::MovingStream;
 pub use self::serve::serve_watches;
 use self::stream::{Encoded, Stream, Unread};
 use super::edge::{Edge, Share};
 use crate::driver::demand::Demand;
-use crate::driver::router::{Router, Session};
+use crate::driver::router::{Doorbell, Router, Session};
 
 /// Time that a question of a watch may take. There is always an answer before.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -91,6 +93,8 @@ pub(super) struct Watches {
     backlog: Backlog,
     demand: Arc<Demand>,
     session: Session,
+    /// Rung when a stream opens. Without streams, the task of the watches has no timer.
+    opened: Doorbell,
 }
 
 impl Watches {
@@ -110,6 +114,7 @@ impl Watches {
             backlog: Backlog::default(),
             demand,
             session: router.open(),
+            opened: Doorbell::default(),
         }
     }
 
@@ -147,6 +152,7 @@ impl Watches {
             end: None,
         };
         hub.streams.insert(number, stream);
+        self.opened.ring();
         number
     }
 
@@ -181,19 +187,19 @@ impl Watches {
     }
 
     /// Removes a watch that its stream does not know any more.
-    fn forget(&self, hub: &mut Hub, number: u32) {
+    fn forget(&self, hub: &mut Hub, number: u32) -> Option<Box<Watch>> {
         hub.refusals.remove(&number);
-        if let Some(watch) = hub.watches.remove(&number) {
-            self.demand.remove(watch.shard, watch.wanted.with_previous);
-            if let Some(stream) = hub.streams.get_mut(&watch.stream) {
-                stream.watch_bytes -= watch.size_bytes();
-            }
-            if watch.cursor.state() == State::Live {
-                hub.index.remove(number, &watch.wanted.range);
-            } else {
-                hub.queued.remove(number, &watch.wanted.range);
-            }
+        let watch = hub.watches.remove(&number)?;
+        self.demand.remove(watch.shard, watch.wanted.with_previous);
+        if let Some(stream) = hub.streams.get_mut(&watch.stream) {
+            stream.watch_bytes -= watch.size_bytes();
         }
+        if watch.cursor.state() == State::Live {
+            hub.index.remove(number, &watch.wanted.range);
+        } else {
+            hub.queued.remove(number, &watch.wanted.range);
+        }
+        Some(watch)
     }
 
     /// Returns the next frame of a stream, and lets its watches go on once there is room.
@@ -612,8 +618,8 @@ impl Watches {
         }
     }
 
-    /// Asks again what the shard has refused, and whether there is a leader.
-    fn look(&self, edge: &Edge) {
+    /// Asks again what the shard has refused, and whether there is a leader. Returns whether any stream is open.
+    fn look(&self, edge: &Edge) -> bool {
         let mut hub = self.hub.borrow_mut();
         let hub = &mut *hub;
         hub.publish(edge.counters());
@@ -640,5 +646,6 @@ impl Watches {
                 hub.sources[shard.place()].leaderless_looks = 0;
             }
         }
+        !hub.streams.is_empty()
     }
 }

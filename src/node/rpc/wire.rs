@@ -56,6 +56,20 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
         }
     }
 
+    /// Returns the socket and the unread bytes, for [`Wire::resume`] on another core. Nothing must wait to be sent.
+    pub(super) fn into_parts(self) -> (IO, Vec<u8>) {
+        let unread = self.unread().to_vec();
+        (self.io, unread)
+    }
+
+    pub(super) fn resume((io, unread): (IO, Vec<u8>), edge: Rc<Edge>) -> Wire<IO> {
+        let mut wire = Wire::new(io, edge);
+        wire.input = wire.edge.buffers.take_input();
+        wire.input[..unread.len()].copy_from_slice(&unread);
+        wire.filled = unread.len();
+        wire
+    }
+
     /// Begins a turn: the socket may be read again, up to the limit of a turn.
     pub(super) fn begin_turn(&mut self) {
         self.turn_read = 0;

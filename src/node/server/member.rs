@@ -10,8 +10,8 @@ use kontiki_engine::base::limits::{CONNECTION_DRAIN_SECONDS_MAX, HAND_OVER_SECON
 use kontiki_engine::shard::event::{self, Identity};
 
 use super::ClientListener;
+use super::clients::{Arrival, Clients};
 use super::shards::{self, Line, OpenShard, Requests};
-use super::tls::Handshakes;
 use crate::datadir::identity::FirstMember;
 use crate::datadir::log::WriteMode;
 use crate::driver::core::Mail;
@@ -23,8 +23,8 @@ use crate::io::placement::{Core, Ready};
 use crate::io::signals::Signal;
 use crate::io::stats::CoreStats;
 use crate::io::systemd::Systemd;
-use crate::rpc::{self, Client, CoreClock, Edge, EdgeConfig, EdgeReading};
-use crate::tls::{Tls, common_name};
+use crate::rpc::{self, CoreClock, Edge, EdgeConfig, EdgeReading};
+use crate::tls::Tls;
 
 /// Time between two looks at the progress of a start or a shutdown.
 const DRAIN_LOOK: Duration = Duration::from_millis(5);
@@ -42,13 +42,13 @@ pub(super) struct Shared {
     pub(super) requests: Vec<Requests>,
     /// Mailboxes of the cores, by id.
     pub(super) mail: Vec<Sender<Mail>>,
+    pub(super) arrivals: Vec<Sender<Arrival>>,
     pub(super) stop: Vec<Sender<Signal>>,
     /// Counts the root shard alone.
     pub(super) root_recovering: Countdown,
     pub(super) starting: Countdown,
     pub(super) handing_over: Countdown,
     pub(super) draining: Countdown,
-    pub(super) sealing: Countdown,
     pub(super) systemd: Systemd,
 }
 
@@ -80,7 +80,9 @@ impl Countdown {
 /// Input of a core.
 pub(super) struct Part {
     pub(super) shared: Arc<Shared>,
+    /// Only the first core has any.
     pub(super) listeners: Vec<ClientListener>,
+    pub(super) arrivals: Receiver<Arrival>,
     pub(super) mail: Receiver<Mail>,
     pub(super) stopped: Receiver<Signal>,
     /// Counters of the core's client connections, once they have ended.
@@ -100,6 +102,7 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
     let Part {
         shared,
         listeners,
+        arrivals,
         mail,
         mut stopped,
         clients,
@@ -123,10 +126,13 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
         .add_core(core.id, edge.counters(), &core.stats);
     spawn_local(Queue::Connections, rpc::serve_watches(Rc::clone(&edge))).detach();
     spawn_local(Queue::Connections, rpc::serve_recipes(Rc::clone(&edge))).detach();
-    let answers = Answers {
-        router: Rc::clone(&router),
-        stats: Arc::clone(&core.stats),
-    };
+    let connections = Rc::new(Clients {
+        edge: Rc::clone(&edge),
+        cores: shared.arrivals.clone(),
+        handshakes: Default::default(),
+    });
+    let arrivals = Rc::clone(&connections).take_arrivals(arrivals);
+    spawn_local(Queue::Connections, arrivals).detach();
     let mut own = Vec::new();
     for (place, line) in lines.into_iter().enumerate() {
         if shards
@@ -137,16 +143,19 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
         } else {
             spawn_local(
                 Queue::Shard,
-                forward(line, shared.requests[place].clone(), answers.clone()),
+                forward(line, shared.requests[place].clone(), Rc::clone(&router)),
             )
             .detach();
         }
     }
-    spawn_local(
-        Queue::Shard,
-        receive_mail(mail, answers, listeners, Rc::clone(&edge)),
-    )
-    .detach();
+    let serve = move || {
+        for listener in listeners {
+            let accept = Rc::clone(&connections).accept(listener);
+            spawn_local(Queue::Connections, accept).detach();
+        }
+    };
+    let mail = receive_mail(mail, Rc::clone(&router), Arc::clone(&core.stats), serve);
+    spawn_local(Queue::Shard, mail).detach();
 
     let starts = shards.into_iter().zip(&own).map(|(shard, line)| {
         shards::start(&core, &shared, shard, line.clone(), Rc::clone(&router))
@@ -161,10 +170,8 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
         Err(error) => return ready.fail(error),
     };
     if shared.starting.complete() {
-        for core in &shared.mail {
-            // Without clients the mailboxes are nearly empty.
-            let _sent = core.send(Mail::Serve);
-        }
+        // Without clients the mailbox is nearly empty.
+        let _sent = shared.mail[0].send(Mail::Serve);
     }
     ready.succeed();
 
@@ -182,8 +189,6 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
         line.doorbell.ring();
     }
     join_all(tasks).await;
-    // This core may relay the TLS of shards on other cores.
-    shared.sealing.complete_and_wait().await;
     clients.get_or_init(|| edge.counters().read());
 }
 
@@ -205,42 +210,6 @@ async fn hand_over(line: &Line) {
     }
 }
 
-/// Accepts clients on every socket of this core, for as long as the process lives.
-fn accept(listeners: Vec<ClientListener>, edge: &Rc<Edge>) {
-    let handshakes = Rc::new(Handshakes::default());
-    for ClientListener {
-        socket,
-        tls,
-        offer,
-        names_users,
-    } in listeners
-    {
-        let edge = Rc::clone(edge);
-        let handshakes = Rc::clone(&handshakes);
-        let serve = socket.serve(move |accepted| {
-            let edge = Rc::clone(&edge);
-            let handshakes = Rc::clone(&handshakes);
-            let tls = tls.clone();
-            let connection = async move {
-                let mut client = Client {
-                    offer,
-                    address: Some(accepted.peer_addr()),
-                    ..Client::default()
-                };
-                let Some(tls) = tls else {
-                    return rpc::serve_connection(accepted.into_stream(), edge, client).await;
-                };
-                if let Some(stream) = handshakes.accept(&tls, accepted, &edge).await {
-                    client.common_name = common_name(stream.get_ref().1).filter(|_| names_users);
-                    rpc::serve_connection(stream, edge, client).await;
-                }
-            };
-            spawn_local(Queue::Connections, connection).detach();
-        });
-        spawn_local(Queue::Connections, serve).detach();
-    }
-}
-
 /// Takes no new calls, and waits for the end of those of this core's connections, a limited time.
 async fn drain_edge(edge: &Rc<Edge>) {
     edge.stop();
@@ -253,38 +222,18 @@ async fn drain_edge(edge: &Rc<Edge>) {
     }
 }
 
-/// Responses of shards on other cores.
-#[derive(Clone)]
-struct Answers {
-    router: Rc<Router>,
-    stats: Arc<CoreStats>,
-}
-
-impl Answers {
-    fn deliver(&self, answers: impl IntoIterator<Item = event::Answer>) {
-        self.router.deliver(answers);
-        self.tell_busy();
-    }
-
-    /// A wake-up that comes from another core is one that may be lost.
-    fn tell_busy(&self) {
-        self.stats.set_busy(self.router.is_waiting());
-    }
-}
-
 /// Mails this core's requests to the shard's core, a batch per turn.
-async fn forward(line: Line, requests: Requests, answers: Answers) {
+async fn forward(line: Line, requests: Requests, router: Rc<Router>) {
     loop {
         line.doorbell.wait().await;
         let mut batch = Vec::new();
         line.outbound.take_into(&mut batch);
-        answers.tell_busy();
         if batch.is_empty() {
             continue;
         }
         if let Err(refused) = requests.send(batch) {
             let refused = refused.into_batch();
-            answers.deliver(refused.into_iter().map(|request| {
+            router.deliver(refused.into_iter().map(|request| {
                 event::Answer::refused(request.ticket, event::Refusal::TooManyRequests)
             }));
         }
@@ -294,17 +243,17 @@ async fn forward(line: Line, requests: Requests, answers: Answers) {
 /// Takes the mail of other cores.
 async fn receive_mail(
     mut mail: Receiver<Mail>,
-    own: Answers,
-    listeners: Vec<ClientListener>,
-    edge: Rc<Edge>,
+    router: Rc<Router>,
+    stats: Arc<CoreStats>,
+    serve: impl FnOnce(),
 ) {
-    let mut listeners = Some(listeners);
+    let mut serve = Some(serve);
     while let Some(received) = mail.receive().await {
-        own.stats.count_mail();
+        stats.count_mail();
         match received {
-            Mail::Answers(answers) => own.deliver(answers),
-            Mail::Changes(changes) => own.router.deliver_changes(changes),
-            Mail::Serve => accept(listeners.take().unwrap_or_default(), &edge),
+            Mail::Answers(answers) => router.deliver(answers),
+            Mail::Changes(changes) => router.deliver_changes(changes),
+            Mail::Serve => serve.take().into_iter().for_each(|serve| serve()),
         }
     }
 }

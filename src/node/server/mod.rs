@@ -8,6 +8,7 @@
 
 mod accept_cut;
 mod birth;
+mod clients;
 mod discovery;
 mod force;
 mod inspect;
@@ -32,20 +33,24 @@ use kontiki_engine::base::{ClusterId, MemberId, ShardId};
 use kontiki_engine::shard::Prefixes;
 use kontiki_etcd::api::jwt::KeyError;
 
+use self::clients::ARRIVALS_MAX;
 use self::member::{Countdown, Part, Shared, StoppedEarly, core_main};
 use crate::config::{Config, ConfigError, ListenUrl};
 use crate::datadir::device::DeviceReport;
 use crate::datadir::directory::{DataDirectory, DirectoryError};
 use crate::datadir::identity::{self, IdentityError};
 use crate::datadir::known::KnownError;
+use crate::datadir::log::WriteMode;
 use crate::datadir::removed;
 use crate::driver::core::Mail;
+use crate::io::backend::{self, Backend, RingRefused};
 use crate::io::clock::Clock;
 use crate::io::mailbox::mailbox;
 use crate::io::net::{self, ListenError, Listener, Sharing};
 use crate::io::placement::{self, CoreRequest, PlacementError, StartError};
 use crate::io::preflight::{self, PreflightError};
 use crate::io::signals::{self, Signal};
+use crate::io::stats::CoreStats;
 use crate::io::systemd::Systemd;
 use crate::io::{background, fatal, mmap};
 use crate::rpc::{EdgeReading, Offer, client};
@@ -59,6 +64,8 @@ const CLUSTER_VERSION: (u32, u32) = (3, 7);
 pub enum ServerError {
     #[error(transparent)]
     Preflight(#[from] PreflightError),
+    #[error("--io-backend=io_uring: {0}. Without the flag, this member uses epoll")]
+    Ring(#[from] RingRefused),
     #[error(transparent)]
     Placement(#[from] PlacementError),
     #[error(transparent)]
@@ -139,6 +146,7 @@ pub fn prefixes_of(config: &Config) -> Prefixes {
 pub fn run(config: Config) -> Result<(), ServerError> {
     fatal::install_panic_hook();
     let process = preflight::check()?;
+    backend::choose(config.placement.io_backend)?;
     if config.memory_mlock
         && let Err(refused) = preflight::lock_memory(&process)
     {
@@ -184,11 +192,11 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     mend::prepare(&directory, &identity, logs)?;
     mmap::install_sigbus_handler(logs.path()).map_err(system("handle SIGBUS"))?;
     let client_tls = config.client_tls.clone().map(Tls::start).transpose()?;
-    let mut sockets = Sockets::open(&config, cpus.len(), client_tls)?;
+    let mut sockets = Sockets::open(&config, client_tls)?;
     let addresses = sockets.addresses.join(", ");
     let peer_listeners = &mut shards[0].port.listeners;
     for url in &config.urls.listen_peer {
-        peer_listeners.append(&mut open_sockets(url, 1, config.reuse_port)?);
+        peer_listeners.push(open_socket(url, config.reuse_port)?);
     }
     let peer_addresses: Vec<_> = peer_listeners.iter().map(Listener::local_addr).collect();
     report_device(&log_directory)?;
@@ -198,6 +206,10 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         .map(|_| mailbox::<Mail>(MAILBOX_BATCHES_MAX * shards.len()))
         .unzip();
     let (stop, stopped): (Vec<_>, Vec<_>) = cpus.iter().map(|_| mailbox::<Signal>(1)).unzip();
+    let (arrivals, arrived): (Vec<_>, Vec<_>) = cpus.iter().map(|_| mailbox(ARRIVALS_MAX)).unzip();
+    let stats: Vec<Arc<CoreStats>> = cpus.iter().map(|_| Arc::default()).collect();
+    let mode = config.placement.wal_write;
+    let mode = mode.unwrap_or_else(|| WriteMode::best_for(&log_directory));
     let checkpoints = shards
         .iter()
         .map(|shard| shard.paths.checkpoints.clone())
@@ -210,28 +222,30 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         edge: settings::edge_config(
             &config,
             process.descriptors,
-            cpus.len(),
+            &stats,
             &identity.prefixes,
             checkpoints,
             signed_tokens,
         ),
-        mode: config.placement.wal_write,
+        mode,
         requests,
         mail,
+        arrivals,
         stop: stop.clone(),
         root_recovering: Countdown::new(1),
         starting: Countdown::new(cpus.len()),
         handing_over: Countdown::new(cpus.len()),
         draining: Countdown::new(cpus.len()),
-        sealing: Countdown::new(cpus.len()),
         systemd: systemd.clone(),
     });
     let mut places = Vec::new();
     let mut fared: Vec<Arc<OnceLock<EdgeReading>>> = Vec::new();
-    for (core, (mail, stopped)) in received.into_iter().zip(stopped).enumerate() {
+    let mailboxes = received.into_iter().zip(arrived).zip(stopped);
+    for (core, ((mail, arrivals), stopped)) in mailboxes.enumerate() {
         let part = Part {
             shared: Arc::clone(&shared),
-            listeners: sockets.for_core(),
+            listeners: std::mem::take(&mut sockets.listeners),
+            arrivals,
             mail,
             stopped,
             clients: Arc::default(),
@@ -242,17 +256,16 @@ pub fn run(config: Config) -> Result<(), ServerError> {
                 .collect(),
         };
         fared.push(Arc::clone(&part.clients));
-        places.push((cpus[core], part));
+        places.push((cpus[core], Arc::clone(&stats[core]), part));
     }
     signals::watch(stop).map_err(system("watch signals"))?;
-    let cores = match placement::start(places, None, core_main) {
+    let cores = match placement::start(places, config.placement.busy_poll, core_main) {
         Err(StartError::Work { source, .. }) if source.is::<StoppedEarly>() => {
             tracing::info!("stopped during startup");
             return Ok(());
         }
         started => started?,
     };
-    let stats = cores.stats().to_vec();
     for address in &sockets.addresses {
         tracing::info!(address, "serving client traffic");
     }
@@ -262,6 +275,8 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         client_addresses = %format_args!("[{addresses}]"),
         peer_addresses = ?peer_addresses,
         cpus = ?cpus,
+        io_backend = Backend::current().name(),
+        wal_write = mode.name(),
         "ready to serve client requests"
     );
     systemd.serving(format!(
@@ -308,7 +323,7 @@ fn report_device(log_directory: &Path) -> Result<(), ServerError> {
         .map_err(system("start a thread"))
 }
 
-/// Socket for clients of one core.
+/// Socket for clients.
 struct ClientListener {
     socket: Listener,
     /// None for plain text.
@@ -318,20 +333,15 @@ struct ClientListener {
     names_users: bool,
 }
 
-/// Listening sockets of all cores.
+/// Listening sockets for clients.
 struct Sockets {
     /// Addresses and files at which calls are served.
     addresses: Vec<String>,
-    /// For each address, one listener for each core.
-    listeners: Vec<Vec<ClientListener>>,
+    listeners: Vec<ClientListener>,
 }
 
 impl Sockets {
-    fn open(
-        config: &Config,
-        core_count: usize,
-        tls: Option<Arc<Tls>>,
-    ) -> Result<Sockets, ListenError> {
+    fn open(config: &Config, tls: Option<Arc<Tls>>) -> Result<Sockets, ListenError> {
         let mut sockets = Sockets {
             addresses: Vec::new(),
             listeners: Vec::new(),
@@ -351,43 +361,33 @@ impl Sockets {
             .iter()
             .flat_map(|(urls, offer)| urls.iter().map(|url| (url, *offer)))
         {
-            let listeners = open_sockets(url, core_count, config.reuse_port)?;
+            let socket = open_socket(url, config.reuse_port)?;
             if offer == for_clients {
                 let file = url.socket_file().map(str::to_owned);
                 sockets
                     .addresses
-                    .push(file.unwrap_or_else(|| listeners[0].local_addr().to_string()));
+                    .push(file.unwrap_or_else(|| socket.local_addr().to_string()));
             }
             let tls = tls.as_ref().filter(|_| url.is_secure());
-            let listeners = listeners.into_iter().map(|socket| ClientListener {
+            sockets.listeners.push(ClientListener {
                 socket,
                 tls: tls.cloned(),
                 offer,
                 names_users: config.auth.certificates_name_users,
             });
-            sockets.listeners.push(listeners.collect());
         }
         Ok(sockets)
     }
-
-    fn for_core(&mut self) -> Vec<ClientListener> {
-        self.listeners.iter_mut().filter_map(Vec::pop).collect()
-    }
 }
 
-/// Opens a listener for each of `count` cores.
-fn open_sockets(
-    url: &ListenUrl,
-    count: usize,
-    reuse_port: bool,
-) -> Result<Vec<Listener>, ListenError> {
+fn open_socket(url: &ListenUrl, reuse_port: bool) -> Result<Listener, ListenError> {
     if let Some(path) = url.socket_file() {
-        return net::open_file(path, count);
+        return net::open_file(path);
     }
     let sharing = if reuse_port {
         Sharing::Shared
     } else {
         Sharing::Exclusive
     };
-    net::open(url.socket_address(), count, sharing)
+    net::open(url.socket_address(), sharing)
 }

@@ -25,7 +25,8 @@ use crate::config::{AllowList, Config, JwtSettings};
 use crate::datadir::directory::permission;
 use crate::datadir::identity::Identity;
 use crate::io::clock;
-use crate::rpc::{Allowed, Backups, EdgeConfig, Metrics, SignedTokens};
+use crate::io::stats::CoreStats;
+use crate::rpc::{Allowed, Backups, EdgeConfig, Loads, Metrics, SignedTokens};
 
 /// The shard's settings; `seed` decides its random choices, `known` is what is stored beside its log, and `contacts`
 /// are the members that an empty log gets its first entries from.
@@ -94,7 +95,7 @@ pub(super) fn shard_settings(
     }
 }
 
-/// Client connections of one core, so that the log never lacks a descriptor because of them.
+/// Client connections of all cores, so that the log never lacks a descriptor because of them.
 fn connections_max(descriptors: Option<u64>, core_count: usize, shard_count: usize) -> usize {
     let for_clients =
         descriptors.map_or(usize::MAX, |descriptors| {
@@ -103,21 +104,21 @@ fn connections_max(descriptors: Option<u64>, core_count: usize, shard_count: usi
             ))
             .unwrap_or(usize::MAX)
         });
-    EDGE_CONNECTIONS_DEFAULT
-        .min(for_clients / core_count)
-        .max(1)
+    for_clients.clamp(1, EDGE_CONNECTIONS_DEFAULT * core_count)
 }
 
 pub(super) fn edge_config(
     config: &Config,
     descriptors: Option<u64>,
-    core_count: usize,
+    cores: &[Arc<CoreStats>],
     prefixes: &Prefixes,
     checkpoints: Vec<PathBuf>,
     signed_tokens: Option<SignedTokens>,
 ) -> EdgeConfig {
     const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
+    let core_count = cores.len();
     EdgeConfig {
+        loads: Arc::new(Loads::new(cores)),
         request_size_bytes_max: config.limits.request_size_bytes_max,
         transaction_operations_max: usize::try_from(config.limits.txn_operations_max)
             .unwrap_or(usize::MAX),

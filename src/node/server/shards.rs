@@ -20,10 +20,10 @@ use super::{ServerError, birth, mend, settings};
 use crate::config::Config;
 use crate::datadir::checkpoint::CheckpointThread;
 use crate::datadir::directory::DataDirectory;
+use crate::datadir::diverged;
 use crate::datadir::identity::{self, Identity};
-use crate::datadir::log::{LogWriter, WriteMode};
+use crate::datadir::log::LogWriter;
 use crate::datadir::segments::{DiskSettings, DiskThread};
-use crate::datadir::{diverged, workers};
 use crate::driver::active::open_active;
 use crate::driver::core::{Ending, ShardCore, Turns};
 use crate::driver::recovery::{self, GroupRecord, RecoveryError, ShardPaths, recover};
@@ -197,7 +197,6 @@ async fn recover_shard(
             directory: directory.clone(),
             segment_size_bytes: SEGMENT_SIZE_BYTES,
             mode: shared.mode,
-            core_thread: (shared.mode == WriteMode::Written).then(workers::current_thread),
         },
         answers,
     )?;

@@ -43,7 +43,6 @@ fn room_comes_later() {
                 directory: path.clone(),
                 segment_size_bytes: SIZE,
                 mode: WriteMode::Written,
-                core_thread: None,
             };
             let disk = DiskThread::start(settings, sender).expect("a thread");
             let ballast = path.join("ballast");

@@ -6,6 +6,8 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
+use kontiki_node::io::backend::{self, Backend};
+use kontiki_node::io::executor;
 use kontiki_node::io::fatal::{EXIT_CODE_FATAL, fatal, install_panic_hook};
 use kontiki_node::io::mmap::{MappedSegment, install_sigbus_handler};
 use kontiki_node::io::preflight;
@@ -46,8 +48,10 @@ fn lost_mapping() {
             .expect("opened");
         let mut map = MappedSegment::map(&file).expect("mapped");
         file.set_len(0).expect("truncated");
-        map.copy_in(4_096, b"x");
-        unreachable!("stored to a page that is gone");
+        // An older kernel raises the signal here. A newer one only if the page goes in the midst of a copy.
+        map.copy_in(4_096, b"x").expect_err("the page is gone");
+        signal_hook::low_level::raise(libc::SIGBUS).expect("raised");
+        unreachable!("the handler has returned");
     }
     let root = tempfile::tempdir().expect("a directory");
     let path = root.path().join("1.wal");
@@ -96,7 +100,7 @@ fn panic_anywhere() {
     check(&child("panic_anywhere"), None, "an index went backwards");
 }
 
-/// Goal: too little lockable memory is said before any executor is built, with the cure.
+/// Goal: too little lockable memory is found before any executor is built, with the remedy. epoll works then.
 #[test]
 fn little_memlock() {
     if is_child() {
@@ -105,9 +109,13 @@ fn little_memlock() {
             maximum: Some(64 << 10),
         };
         rustix::process::setrlimit(rustix::process::Resource::Memlock, limit).expect("lowered");
-        let error = preflight::check().expect_err("refused");
-        eprintln!("{error}");
+        preflight::check().expect("enough descriptors");
+        eprintln!("{}", backend::probe().expect_err("refused"));
+        assert_eq!(Backend::current(), Backend::Epoll);
+        executor::run(async {}).expect("an executor");
         return;
     }
-    check(&child("little_memlock"), Some(0), "LimitMEMLOCK=infinity");
+    // A machine may refuse io_uring for another reason already.
+    let remedy = backend::probe().map_or("io_uring", |()| "LimitMEMLOCK=infinity");
+    check(&child("little_memlock"), Some(0), remedy);
 }

@@ -152,7 +152,9 @@ impl Server {
             driver,
             outbound,
             router,
-            connection: Box::pin(serve_connection(socket, edge, Client::default())),
+            connection: Box::pin(async {
+                serve_connection(socket, edge, Client::default()).await;
+            }),
         }
     }
 }

@@ -16,11 +16,11 @@ use kontiki_engine::wal::{
     SegmentFile, SegmentSequence,
 };
 use kontiki_node::datadir::directory::files_in;
+use kontiki_node::datadir::identity;
 use kontiki_node::datadir::log::{LogDone, LogJob, LogWriter, WriteMode};
 use kontiki_node::datadir::read::{read_from_disk, sync_files};
 use kontiki_node::datadir::segments::{DiskResponse, DiskSettings, DiskThread};
 use kontiki_node::datadir::survey::survey;
-use kontiki_node::datadir::{identity, workers};
 use kontiki_node::driver::active::LogBytes;
 use kontiki_node::driver::recovery::{self, GroupRecord, ShardPaths, Turns};
 use kontiki_node::io::clock::Clock;
@@ -109,7 +109,6 @@ impl Log {
             directory: directory.to_owned(),
             segment_size_bytes: SEGMENT_SIZE_BYTES,
             mode,
-            core_thread: Some(workers::current_thread()),
         };
         Log {
             appender,

@@ -1,118 +1,87 @@
-//! Cross-core wakes under stress: the executor may lose one, the heartbeat must find it.
+//! Wakes between threads under stress, on each back end. No timer runs, so a lost wake would hang for ever.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
+use std::thread;
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{HEARTBEAT_BUSY, HEARTBEAT_IDLE};
 use kontiki_engine::base::prng::Prng;
-use kontiki_node::io::clock::Clock;
-use kontiki_node::io::executor::{sleep, yield_if_needed};
-use kontiki_node::io::mailbox::{Receiver, Sender, mailbox};
-use kontiki_node::io::placement::{Core, CoreRequest, Ready, choose, start};
+use kontiki_node::io::backend::Backend;
+use kontiki_node::io::executor::{Queue, run_on, spawn_local};
+use kontiki_node::io::mailbox::mailbox;
 
-/// Seconds to run; continuous integration sets more.
-const DURATION_VARIABLE: &str = "KONTIKI_WAKES_SECONDS";
-const DURATION_SECONDS: u64 = 5;
-/// On top of the heartbeat's period: descheduling on a shared machine. A lost wake-up without a heartbeat
-/// would stall for ever.
-const NOISE: Duration = Duration::from_millis(200);
+/// Number of wakes on each back end; `tools/test` sets more.
+const WAKES_VARIABLE: &str = "KONTIKI_WAKES";
+const WAKES: u64 = 200_000;
+/// Tasks on each side.
+const PAIRS: u64 = 64;
+/// Time without a single round after which a wake is lost.
+const HANG: Duration = Duration::from_secs(60);
 
-/// What one side of the ping-pong needs.
-struct Side {
-    first: bool,
-    to_peer: Sender<u64>,
-    from_peer: Receiver<u64>,
-    worst_nanos: Arc<AtomicU64>,
-    rounds: Arc<AtomicU64>,
-    span: Duration,
-}
-
-/// Goal: millions of wakes of a parked core, at random gaps, without a stall beyond the heartbeat's bound.
+/// Goal: no wake is lost, whether its core sleeps, is about to, or works.
 #[test]
-#[ignore = "needs a quiet machine; tools/test wakes runs it"]
-fn slow_no_wake_is_lost() {
-    let seconds = std::env::var(DURATION_VARIABLE)
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(DURATION_SECONDS);
-    let allowed = choose(&CoreRequest::All).expect("cores");
-    // With one CPU both executors share it: slower, but the same races.
-    let cpus = [allowed[0], *allowed.last().expect("at least one")];
-    let (to_second, from_first) = mailbox(4);
-    let (to_first, from_second) = mailbox(4);
-    let worst_nanos = Arc::new(AtomicU64::new(0));
-    let rounds = Arc::new(AtomicU64::new(0));
-    let side = |first, to_peer, from_peer| Side {
-        first,
-        to_peer,
-        from_peer,
-        worst_nanos: Arc::clone(&worst_nanos),
-        rounds: Arc::clone(&rounds),
-        span: Duration::from_secs(seconds),
-    };
-    let sides = [
-        side(true, to_second, from_second),
-        side(false, to_first, from_first),
-    ];
-    let places = cpus.into_iter().zip(sides).collect();
-    start(places, None, play).expect("two cores").join();
-
-    let worst = Duration::from_nanos(worst_nanos.load(Ordering::Relaxed));
-    let rounds = rounds.load(Ordering::Relaxed);
-    println!("{rounds} round trips, the longest took {worst:?}");
-    assert!(rounds > 100, "{rounds} round trips only");
-    // A round trip has two wakes, and each may be lost.
-    let bound = 2 * HEARTBEAT_IDLE + HEARTBEAT_BUSY + NOISE;
-    assert!(
-        worst < bound,
-        "stalled for {worst:?}, the bound is {bound:?}"
-    );
-}
-
-async fn play(_core: Core, mut side: Side, ready: Ready) {
-    ready.succeed();
-    if side.first {
-        lead(side).await;
-    } else {
-        while let Some(number) = side.from_peer.receive().await {
-            if side.to_peer.send(number).is_err() {
-                return;
-            }
+fn no_wake_is_lost() {
+    let wanted =
+        std::env::var(WAKES_VARIABLE).map_or(WAKES, |text| text.parse().expect("a number"));
+    for &backend in Backend::available() {
+        let rounds = Arc::new(AtomicU64::new(0));
+        let (running, has_ended) = mpsc::channel::<()>();
+        let counted = Arc::clone(&rounds);
+        let players = thread::spawn(move || {
+            play(backend, wanted, &counted);
+            drop(running);
+        });
+        let mut before = 0;
+        while has_ended.recv_timeout(HANG) == Err(mpsc::RecvTimeoutError::Timeout) {
+            let now = rounds.load(Ordering::Relaxed);
+            assert_ne!(
+                std::mem::replace(&mut before, now),
+                now,
+                "{backend:?} hangs"
+            );
         }
+        players.join().expect("both sides end well");
+        println!("{}: {wanted} wakes in {rounds:?} rounds", backend.name());
     }
 }
 
-/// Sends one message at a time, after a random gap, and takes the time until it is back.
-async fn lead(mut side: Side) {
-    let clock = Clock::new();
-    let mut random = Prng::from_seed(1);
-    let started = clock.now();
-    let mut worst = Duration::ZERO;
-    let mut number = 0;
-    loop {
-        let sent = clock.now();
-        if sent.since(started) > side.span {
-            break;
-        }
-        number += 1;
-        side.to_peer.send(number).expect("one message at a time");
-        assert_eq!(side.from_peer.receive().await, Some(number));
-        worst = worst.max(clock.now().since(sent));
-        match random.below(4) {
-            // At once: the peer has just fallen asleep or is about to.
-            0 => {}
-            // Busy for a moment: the peer sleeps deeply.
-            1 | 2 => {
-                let until = clock.now() + Duration::from_micros(random.below(150));
-                while clock.now() < until {
-                    yield_if_needed().await;
+/// Plays rounds in which some tasks of each thread are woken by the other one. A round ends before the next begins, so no
+/// later wake can make up for a lost one.
+fn play(backend: Backend, wanted: u64, rounds: &AtomicU64) {
+    let (pings, pinged): (Vec<_>, Vec<_>) = (0..PAIRS).map(|_| mailbox::<u64>(1)).unzip();
+    let (pongs, mut ponged): (Vec<_>, Vec<_>) = (0..PAIRS).map(|_| mailbox::<u64>(1)).unzip();
+    let echo = async {
+        let tasks = pinged.into_iter().zip(pongs).map(|(mut pinged, pong)| {
+            spawn_local(Queue::Connections, async move {
+                while let Some(round) = pinged.receive().await {
+                    pong.send(round).expect("one at a time");
                 }
+            })
+        });
+        futures_util::future::join_all(tasks).await;
+    };
+    let lead = async {
+        let mut random = Prng::from_seed(1);
+        let mut wakes = 0;
+        while wakes < wanted {
+            let round = rounds.fetch_add(1, Ordering::Relaxed);
+            // Half of the rounds have a single wake each way.
+            let count = 1 + random.below(2) * random.below(PAIRS);
+            for ping in &pings[..count as usize] {
+                ping.send(round).expect("one at a time");
             }
-            _ => sleep(Duration::from_micros(random.below(300))).await,
+            for ponged in &mut ponged[..count as usize] {
+                assert_eq!(ponged.receive().await, Some(round));
+            }
+            // The pongs of a round may share one wake.
+            wakes += count + 1;
+            // The next round meets the other side at any point on its way to sleep.
+            (0..random.below(64)).for_each(|_| std::hint::spin_loop());
         }
-    }
-    let nanos = u64::try_from(worst.as_nanos()).expect("less than centuries");
-    side.worst_nanos.store(nanos, Ordering::Relaxed);
-    side.rounds.store(number, Ordering::Relaxed);
+        drop(pings);
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| run_on(backend, echo).expect("an executor"));
+        run_on(backend, lead).expect("an executor");
+    });
 }

@@ -212,12 +212,8 @@ pub(super) async fn take_arrivals(shared: Weak<Shared>, mut arrivals: mailbox::R
     }) = arrivals.receive().await
         && let Some(shared) = shared.upgrade()
     {
-        match socket.settle() {
-            Ok(socket) => {
-                spawn_local(Queue::Connections, serve(shared, socket, address, hello)).detach()
-            }
-            Err(error) => complain(&shared, Some(hello.from.member), address, &error.into()),
-        }
+        let serve = serve(shared, socket.settle(), address, hello);
+        spawn_local(Queue::Connections, serve).detach();
     }
 }
 
@@ -242,14 +238,10 @@ async fn welcome(shared: Rc<Shared>, unknown: Unknown, accepted: Accepted) {
         return serve(shared, socket, address, hello).await;
     };
     // Ignore errors: the connection is closed, and the peer tries again.
-    let _passed = socket.release().map(|socket| {
-        other
-            .send(Arrival {
-                socket,
-                address,
-                hello,
-            })
-            .is_ok()
+    let _passed = other.send(Arrival {
+        socket: socket.release(),
+        address,
+        hello,
     });
 }
 

@@ -218,8 +218,7 @@ async fn ask_over(socket: PeerSocket) -> Result<ClusterView, JoinError> {
         mut receiver,
     } = socket;
     let asking = async {
-        let mut sender = sender;
-        write_all(&mut sender, &QUESTION).await?;
+        write_all(&sender, &QUESTION).await?;
         let mut buffer = Vec::new();
         loop {
             if let Some(view) = ClusterView::parse(&buffer)? {
@@ -237,14 +236,14 @@ async fn ask_over(socket: PeerSocket) -> Result<ClusterView, JoinError> {
     Ok(view)
 }
 
-async fn send_all(mut sender: Sender, bytes: &[u8], patience: Duration) -> io::Result<()> {
-    let sending = write_all(&mut sender, bytes);
+async fn send_all(sender: Sender, bytes: &[u8], patience: Duration) -> io::Result<()> {
+    let sending = write_all(&sender, bytes);
     let sent = timeout(patience, sending).await;
     sender.close();
     sent.map_err(|_| io::ErrorKind::TimedOut)?
 }
 
-async fn write_all(sender: &mut Sender, mut bytes: &[u8]) -> io::Result<()> {
+async fn write_all(sender: &Sender, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         let count = poll_fn(|cx| sender.poll_send(cx, bytes)).await?;
         bytes = &bytes[count..];

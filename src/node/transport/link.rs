@@ -121,7 +121,7 @@ pub(super) struct Link {
     /// any program could have made them up.
     pub(super) known: Cell<bool>,
     shares: LinkShares,
-    sender: RefCell<Sender>,
+    sender: Sender,
     unsent: RefCell<Unsent>,
     /// Whether the writing task waits for the kernel.
     blocked: Cell<bool>,
@@ -146,7 +146,7 @@ impl Link {
             in_use: Cell::new(false),
             known: Cell::new(false),
             shares,
-            sender: RefCell::new(sender),
+            sender,
             blocked: Cell::new(false),
             writer: RefCell::new(None),
             closed: Cell::new(false),
@@ -159,7 +159,7 @@ impl Link {
     /// Closes the connection. The reading tasks of both sides end.
     pub(super) fn close(&self) {
         if !self.closed.replace(true) {
-            self.sender.borrow().close();
+            self.sender.close();
         }
     }
 
@@ -195,7 +195,7 @@ impl Link {
             if handed_bytes >= PEER_FLUSH_BYTES_MAX {
                 return Ok(false);
             }
-            let sent = self.sender.borrow().try_send(&unsent.slices())?;
+            let sent = self.sender.try_send(&unsent.slices())?;
             let Some(count) = sent else {
                 return Ok(false);
             };
@@ -242,7 +242,7 @@ impl Link {
             return Poll::Pending;
         }
         let mut unsent = self.unsent.borrow_mut();
-        let sent = self.sender.borrow_mut().poll_send(cx, unsent.first());
+        let sent = self.sender.poll_send(cx, unsent.first());
         sent.map_ok(|count| {
             unsent.sent(count);
             self.shares.sent_bytes.inc_by(count as u64);

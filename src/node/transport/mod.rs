@@ -19,6 +19,7 @@ pub mod join;
 mod link;
 pub mod outgoing;
 pub mod peer_socket;
+mod peer_tls;
 mod table;
 pub mod wire;
 

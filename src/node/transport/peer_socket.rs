@@ -1,33 +1,26 @@
 //! Sockets between members.
 //!
-//! Adds what the library's streams lack: writes that gather several slices, reads into memory that is not zeroed first,
-//! the kernel's timeouts for a silent peer, and names that a background thread resolves. The descriptor is held twice,
-//! by the library's stream for waiting and by a plain socket for the system calls.
+//! Adds to a stream what links need: two halves, writes that gather several slices, reads into memory that is not
+//! zeroed first, TLS, and the kernel's timeouts for a silent peer.
 
-use std::io::{self, IoSlice};
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io::{self, IoSlice, Write};
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_lite::future::or;
-use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use futures_rustls::TlsStream;
 use kontiki_engine::base::url::Url;
-use rustix::buffer::spare_capacity;
-use rustix::io::Errno;
-use rustix::net::RecvFlags;
-use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
+use socket2::{Socket, TcpKeepalive};
 
-use crate::io::executor::{Queue, spawn_local};
-use crate::io::net::Accepted;
+use super::peer_tls::{Gathering, Records};
+use crate::io::net::{Accepted, TcpStream};
 use crate::tls::Tls;
 
-/// Size of the read that waits for bytes. Further bytes are read straight into the buffer.
-const FIRST_READ_BYTES: usize = 4 << 10;
-/// Buffer of a TLS connection for each direction: four records.
-const RELAY_BYTES: usize = 64 << 10;
+/// Least room for one read.
+const READ_BYTES_MIN: usize = 4 << 10;
 /// Keepalive probes without a response after which the kernel closes the connection.
 const KEEPALIVE_PROBES: u32 = 3;
 
@@ -40,31 +33,39 @@ pub struct PeerSocket {
     pub receiver: Receiver,
 }
 
-/// Connection on its way to another core. The task for its TLS stays where it is.
+/// Connection that may be sent to another core.
 #[derive(Debug)]
-pub struct MovingSocket(Socket);
+pub struct MovingSocket {
+    stream: TcpStream,
+    tls: Option<Box<RefCell<Records>>>,
+}
 
 impl MovingSocket {
     /// Binds the connection to this core.
-    pub fn settle(self) -> io::Result<PeerSocket> {
-        PeerSocket::new(self.0)
+    #[must_use]
+    pub fn settle(self) -> PeerSocket {
+        let socket = Rc::new(self);
+        PeerSocket {
+            sender: Sender(Rc::clone(&socket)),
+            receiver: Receiver(socket),
+        }
+    }
+
+    fn send(&self, socket: &Socket, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        match &self.tls {
+            Some(tls) => tls.borrow_mut().send(socket, pieces),
+            None => Gathering(socket).write_vectored(pieces),
+        }
     }
 }
 
 /// Sending half. [`Self::close`] closes both halves.
 #[derive(Debug)]
-pub struct Sender {
-    socket: Rc<Socket>,
-    /// Stream for waiting. Made when the kernel has no room for the first time.
-    waiter: Option<glommio::net::TcpStream>,
-}
+pub struct Sender(Rc<MovingSocket>);
 
 /// Receiving half.
 #[derive(Debug)]
-pub struct Receiver {
-    socket: Rc<Socket>,
-    stream: glommio::net::TcpStream,
-}
+pub struct Receiver(Rc<MovingSocket>);
 
 impl PeerSocket {
     /// Connects to one address of `url`. Wrap in [`crate::io::executor::timeout`] for a bound shorter than the kernel's.
@@ -77,19 +78,19 @@ impl PeerSocket {
         silence: Duration,
         tls: Option<&Tls>,
     ) -> io::Result<PeerSocket> {
-        let socket = connected(address).await?;
-        limit_silence(&socket, silence)?;
+        let stream = TcpStream::connect(address).await?;
+        limit_silence(stream.socket(), silence)?;
         if !url.is_secure() {
-            return PeerSocket::new(socket);
+            return Ok(PeerSocket::plain(stream));
         }
         let tls = tls.ok_or_else(|| {
             io::Error::other("the peer URL uses https, but this member has no peer TLS configured")
         })?;
-        let stream = tls.connect(url.host(), stream_of(&socket)?).await?;
-        PeerSocket::relayed(stream)
+        let stream = tls.connect(url.host(), stream).await?;
+        Ok(PeerSocket::encrypted(stream))
     }
 
-    /// Binds an accepted connection to this core for good. Wrap it in a timeout if there is TLS. TLS comes with the
+    /// Binds an accepted connection to this core. Wrap it in a timeout if there is TLS. TLS comes with the
     /// hosts of the known members.
     ///
     /// # Errors
@@ -100,86 +101,34 @@ impl PeerSocket {
         tls: Option<(&Tls, Vec<String>)>,
     ) -> io::Result<PeerSocket> {
         let address = accepted.peer_addr().ip();
-        let socket = accepted.into_socket();
-        limit_silence(&socket, silence)?;
+        let stream = accepted.into_stream();
+        limit_silence(stream.socket(), silence)?;
         let Some((tls, hosts)) = tls else {
-            return PeerSocket::new(socket);
+            return Ok(PeerSocket::plain(stream));
         };
-        let stream = tls.accept(stream_of(&socket)?).await?;
+        let stream = tls.accept(stream).await?;
         tls.check_host(stream.get_ref().1, address, &hosts).await?;
-        PeerSocket::relayed(stream)
+        Ok(PeerSocket::encrypted(stream))
     }
 
-    /// Returns a socket whose bytes go through a TLS connection. Links gather what they send and read into memory that is not
-    /// zeroed, so they need a socket of the kernel; a task passes its bytes on.
-    fn relayed(stream: TlsStream<glommio::net::TcpStream>) -> io::Result<PeerSocket> {
-        let (own, relay) = Socket::pair(Domain::UNIX, Type::STREAM.nonblocking().cloexec(), None)?;
-        let relay = relay_between(stream, stream_of(&relay)?);
-        spawn_local(Queue::Connections, relay).detach();
-        PeerSocket::new(own)
+    /// Releases the connection from this core.
+    #[must_use]
+    pub fn release(self) -> MovingSocket {
+        drop(self.receiver);
+        let socket = Rc::into_inner(self.sender.0).expect("the halves are of one connection");
+        socket.stream.leave_core();
+        socket
     }
 
-    /// Releases a connection without a read in flight from this core.
-    pub fn release(self) -> io::Result<MovingSocket> {
-        self.sender.socket.try_clone().map(MovingSocket)
+    fn plain(stream: TcpStream) -> PeerSocket {
+        MovingSocket { stream, tls: None }.settle()
     }
 
-    fn new(socket: Socket) -> io::Result<PeerSocket> {
-        let stream = stream_of(&socket)?;
-        let socket = Rc::new(socket);
-        Ok(PeerSocket {
-            sender: Sender {
-                socket: Rc::clone(&socket),
-                waiter: None,
-            },
-            receiver: Receiver { socket, stream },
-        })
+    fn encrypted(stream: TlsStream<TcpStream>) -> PeerSocket {
+        let (stream, records) = Records::split(stream);
+        let tls = Some(Box::new(RefCell::new(records)));
+        MovingSocket { stream, tls }.settle()
     }
-}
-
-/// Passes bytes on in both directions, until one side ends.
-async fn relay_between(tls: TlsStream<glommio::net::TcpStream>, own: glommio::net::TcpStream) {
-    let (from_peer, to_peer) = split(tls);
-    let (from_own, to_own) = split(own);
-    // Whatever the reason, both sides see the end of their connection.
-    let _ended = or(pass_on(from_peer, to_own), pass_on(from_own, to_peer)).await;
-}
-
-async fn pass_on(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-) -> io::Result<()> {
-    let mut buffer = vec![0; RELAY_BYTES];
-    loop {
-        let count = from.read(&mut buffer).await?;
-        if count == 0 {
-            return to.close().await;
-        }
-        to.write_all(&buffer[..count]).await?;
-        to.flush().await?;
-    }
-}
-
-async fn connected(address: SocketAddr) -> io::Result<Socket> {
-    let socket = Socket::new(
-        Domain::for_address(address),
-        Type::STREAM.nonblocking().cloexec(),
-        Some(Protocol::TCP),
-    )?;
-    socket.set_tcp_nodelay(true)?;
-    match socket.connect(&address.into()) {
-        Ok(()) => {}
-        Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => {
-            // A write of no bytes completes when the connection is established or has failed.
-            let mut waiter = stream_of(&socket)?;
-            std::future::poll_fn(|cx| Pin::new(&mut waiter).poll_write(cx, &[])).await?;
-            if let Some(error) = socket.take_error()? {
-                return Err(error);
-            }
-        }
-        Err(error) => return Err(error),
-    }
-    Ok(socket)
 }
 
 /// Makes the kernel end a connection whose other side is silent.
@@ -194,30 +143,16 @@ fn limit_silence(socket: &Socket, silence: Duration) -> io::Result<()> {
     socket.set_tcp_keepalive(&keepalive)
 }
 
-/// Returns a stream of the library on a duplicate of the descriptor.
-fn stream_of(socket: &Socket) -> io::Result<glommio::net::TcpStream> {
-    let duplicate: std::net::TcpStream = socket.try_clone()?.into();
-    Ok(glommio_socket2::Socket::from(duplicate).into())
-}
-
 impl Sender {
-    /// Sends as many bytes as the kernel has room for, with one system call. `None` if there is no room.
+    /// Sends as many bytes as the kernel has room for. `None` if there is no room; the next call must then begin with
+    /// the same bytes.
     ///
     /// # Errors
     /// The connection is gone.
     pub fn try_send(&self, pieces: &[IoSlice<'_>]) -> io::Result<Option<usize>> {
-        loop {
-            match self
-                .socket
-                .send_vectored_with_flags(pieces, libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT)
-            {
-                Ok(count) => return Ok(Some(count)),
-                Err(error) => match error.kind() {
-                    io::ErrorKind::WouldBlock => return Ok(None),
-                    io::ErrorKind::Interrupted => {}
-                    _ => return Err(error),
-                },
-            }
+        match self.0.send(self.0.stream.socket(), pieces) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+            sent => sent.map(Some),
         }
     }
 
@@ -225,44 +160,34 @@ impl Sender {
     ///
     /// # Errors
     /// The connection is gone.
-    pub fn poll_send(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.waiter.is_none() {
-            self.waiter = Some(stream_of(&self.socket)?);
-        }
-        let waiter = self.waiter.as_mut().expect("just made");
-        Pin::new(waiter).poll_write(cx, bytes)
+    pub fn poll_send(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let send = |socket: &Socket| self.0.send(socket, &[IoSlice::new(bytes)]);
+        self.0.stream.poll_send(cx, send)
     }
 
     /// Closes both halves. Pending reads and writes end.
     pub fn close(&self) {
         // An error means that the other side has closed the connection already.
-        let _closed = self.socket.shutdown(std::net::Shutdown::Both);
+        let _closed = self.0.stream.socket().shutdown(std::net::Shutdown::Both);
     }
 }
 
 impl Receiver {
-    /// Waits for bytes and appends them to `buffer`, up to its capacity. Only the first read may exceed that. Zero is
-    /// the end of the stream.
+    /// Waits for bytes and appends them to `buffer`, which grows by little if it lacks room. Zero is the end of the
+    /// stream.
     ///
     /// # Errors
     /// The connection is gone.
     pub async fn receive(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
-        let mut first = [0; FIRST_READ_BYTES];
-        let mut count = self.stream.read(&mut first).await?;
-        buffer.extend_from_slice(&first[..count]);
-        if count < first.len() {
-            return Ok(count);
+        if buffer.len() == buffer.capacity() {
+            buffer.reserve_exact(READ_BYTES_MIN);
         }
-        while buffer.len() < buffer.capacity() {
-            match rustix::net::recv(&*self.socket, spare_capacity(buffer), RecvFlags::DONTWAIT) {
-                // The next call reads the end of the stream again.
-                Ok((_, 0)) | Err(Errno::AGAIN) => break,
-                Ok((_, more)) => count += more,
-                Err(Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(count)
+        let MovingSocket { stream, tls } = &*self.0;
+        poll_fn(|cx| match tls {
+            Some(tls) => tls.borrow_mut().poll_receive(cx, stream, buffer),
+            None => stream.poll_receive(cx, buffer),
+        })
+        .await
     }
 }
 
@@ -270,24 +195,16 @@ impl Receiver {
 mod tests {
     use super::*;
     use crate::io::dns::resolve;
-    use crate::io::executor::{Queue, Task, run, spawn_local, timeout};
+    use crate::io::executor::{Queue, Task, on_each_backend, spawn_local, timeout};
     use crate::io::mailbox::mailbox;
     use crate::io::net::{Sharing, open};
 
     const SILENCE: Duration = Duration::from_secs(3);
 
-    fn on_new_thread<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
-        std::thread::spawn(move || run(test()).expect("a ring"))
-            .join()
-            .expect("the test passes");
-    }
-
     /// Returns the two ends of a connection, and the listener, which must live as long.
     async fn pair(address: &str) -> (PeerSocket, PeerSocket, Task<()>) {
         let address = address.parse().expect("an address");
-        let listener = open(address, 1, Sharing::Exclusive)
-            .expect("a free port")
-            .remove(0);
+        let listener = open(address, Sharing::Exclusive).expect("a free port");
         let address = listener.local_addr();
         let (taken, mut take) = mailbox(1);
         let serving = spawn_local(
@@ -305,7 +222,7 @@ mod tests {
     /// Goal: slices arrive as one sequence of bytes, over both families, and closing ends the stream.
     #[test]
     fn gathered() {
-        on_new_thread(|| async {
+        on_each_backend(async || {
             for address in ["127.0.0.1:0", "[::1]:0"] {
                 let (dialed, mut accepted, _serving) = pair(address).await;
                 let pieces = [IoSlice::new(b"one "), IoSlice::new(b"two")];
@@ -324,12 +241,12 @@ mod tests {
     /// Goal: when the kernel has no room, the sender waits, and no byte is lost or sent twice.
     #[test]
     fn waits_for_room() {
-        on_new_thread(|| async {
-            let (mut dialed, mut accepted, _serving) = pair("127.0.0.1:0").await;
+        on_each_backend(async || {
+            let (dialed, mut accepted, _serving) = pair("127.0.0.1:0").await;
             let bytes: Vec<u8> = (0..16 << 20_u32).map(|n| (n >> 8) as u8).collect();
             let expected = bytes.clone();
             let reading = spawn_local(Queue::Connections, async move {
-                let mut received = Vec::with_capacity(expected.len() + FIRST_READ_BYTES);
+                let mut received = Vec::with_capacity(expected.len());
                 while received.len() < expected.len() {
                     let count = accepted.receiver.receive(&mut received).await;
                     assert_ne!(count.expect("bytes"), 0);
@@ -361,12 +278,11 @@ mod tests {
     /// Goal: a port without a listener is refused at once, and a name is resolved.
     #[test]
     fn refused_and_resolved() {
-        on_new_thread(|| async {
+        on_each_backend(async || {
             let (dialed, accepted, serving) = pair("127.0.0.1:0").await;
-            let address = dialed.sender.socket.peer_addr().expect("connected");
+            let address = dialed.sender.0.stream.peer_addr();
             drop((dialed, accepted));
             serving.cancel().await;
-            let address = address.as_socket().expect("an address");
             let refused = timeout(SILENCE, connect(address)).await;
             let error = refused.expect("at once").expect_err("nobody listens");
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);

@@ -107,6 +107,18 @@ impl Group {
         }
     }
 
+    /// Returns the value of a series, by its name and its labels.
+    pub(crate) fn metric(&self, member: usize, series: &str) -> f64 {
+        let address = self.options[member].client_address();
+        let mut stream = std::net::TcpStream::connect(address).expect("a connection");
+        std::io::Write::write_all(&mut stream, b"GET /metrics HTTP/1.0\r\n\r\n").expect("sent");
+        let page = std::io::read_to_string(stream).expect("a page");
+        let value = page
+            .lines()
+            .find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
+        value.unwrap_or_else(|| panic!("{series} is not in {page}"))
+    }
+
     /// Everything a member has logged.
     pub(crate) fn log(&self, member: usize) -> String {
         read_text(&self.options[member].log)

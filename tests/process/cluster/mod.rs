@@ -3,6 +3,7 @@
 //! `KONTIKI_BIN` names another binary; see `docs/internals/testing.md`.
 
 mod alone;
+mod backends;
 mod birth;
 mod certificates;
 mod damaged_files;
@@ -13,5 +14,6 @@ mod locks;
 mod members;
 mod read_mode;
 mod released;
+mod spread;
 mod tls;
 mod writers;

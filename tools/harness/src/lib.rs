@@ -8,6 +8,7 @@
 //! segments   log files of a data directory, seen from outside
 //! archive    data directories of released versions
 //! cpu        CPU time of processes, and binding to CPUs
+//! sandbox    a machine that refuses io_uring
 //! ```
 //!
 //! Works with kontiki and with etcd, through their common interfaces: flags, the ready line of the log, signals, exit
@@ -25,5 +26,6 @@ pub mod cluster;
 pub mod cpu;
 pub mod history;
 pub mod messages;
+pub mod sandbox;
 pub mod segments;
 pub mod server;

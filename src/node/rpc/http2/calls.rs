@@ -5,6 +5,7 @@
 
 mod backups;
 mod keep_alives;
+mod moving;
 mod pages;
 mod recipes;
 mod sending;
@@ -33,6 +34,7 @@ use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_http2::{Closed, Connection, Event, Head, Reason, Settings};
 use slab::Slab;
 
+pub(super) use self::moving::MovingCalls;
 use crate::driver::router::Session;
 use crate::rpc::call::{Body, Call, Paging, Question, State, Stream};
 use crate::rpc::counters::{Stages, count};

@@ -24,7 +24,7 @@ pub async fn serve_watches(edge: Rc<Edge>) {
     let mut place = 0;
     let mut room = WATCH_SLICE_EVENTS_MAX;
     let mut pause: Option<Pin<Box<dyn Future<Output = ()>>>> = None;
-    let mut look = edge.clock.sleep(WATCH_LEADER_LOOK);
+    let mut look: Option<Pin<Box<dyn Future<Output = ()>>>> = None;
     let mut notify = edge.clock.sleep(edge.config.watch_notify_interval);
     poll_fn(|cx| {
         loop {
@@ -67,9 +67,18 @@ pub async fn serve_watches(edge: Rc<Edge>) {
                 }
                 progressed = true;
             }
-            if look.as_mut().poll(cx).is_ready() {
-                watches.look(&edge);
-                look = edge.clock.sleep(WATCH_LEADER_LOOK);
+            let has_opened = watches.opened.poll_rung(cx).is_ready();
+            // A question that is refused after its stream has closed holds its place until the next look.
+            if look.is_none() && (has_opened || !watches.hub.borrow().refused.is_empty()) {
+                look = Some(edge.clock.sleep(WATCH_LEADER_LOOK));
+            }
+            if look
+                .as_mut()
+                .is_some_and(|look| look.as_mut().poll(cx).is_ready())
+            {
+                look = watches
+                    .look(&edge)
+                    .then(|| edge.clock.sleep(WATCH_LEADER_LOOK));
                 progressed = true;
             }
             if notify.as_mut().poll(cx).is_ready() {

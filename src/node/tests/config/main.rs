@@ -116,7 +116,7 @@ fn defaults() {
     );
     assert_eq!(config.log.outputs, [LogOutput::Stderr]);
     assert_eq!(config.placement.cores, Cores::All);
-    assert_eq!(config.placement.wal_write, WalWrite::Written);
+    assert_eq!(config.placement.wal_write, None);
     assert_eq!(config.memory_budget_bytes, None);
 }
 
@@ -149,7 +149,7 @@ fn flags_reach_the_config() {
     );
     assert_eq!(config.host_whitelist, AllowList::Any);
     assert_eq!(config.placement.cores, Cores::List(vec![0, 2, 3]));
-    assert_eq!(config.placement.wal_write, WalWrite::Mapped);
+    assert_eq!(config.placement.wal_write, Some(WalWrite::Mapped));
     assert_eq!(config.memory_budget_bytes, Some(1_000));
     let outputs = [
         LogOutput::Stdout,

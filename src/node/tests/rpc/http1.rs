@@ -522,9 +522,7 @@ fn no_reset() {
     let (address, told) = mpsc::channel();
     let core = std::thread::spawn(move || {
         let serve = async move {
-            let listener = net::open("127.0.0.1:0".parse().unwrap(), 1, Sharing::Exclusive)
-                .unwrap()
-                .remove(0);
+            let listener = net::open("127.0.0.1:0".parse().unwrap(), Sharing::Exclusive).unwrap();
             address.send(listener.local_addr()).unwrap();
             let outbound = Rc::new(Outbound::new(Rc::new(Doorbell::default())));
             let router = Router::new(CoreId(0), vec![outbound]);

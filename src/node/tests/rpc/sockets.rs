@@ -68,9 +68,7 @@ fn calls_over_tcp() {
     let (stop, mut stopped) = tokio::sync::oneshot::channel();
     let core = std::thread::spawn(move || {
         let served = async move {
-            let listener = net::open("127.0.0.1:0".parse().unwrap(), 1, Sharing::Exclusive)
-                .unwrap()
-                .remove(0);
+            let listener = net::open("127.0.0.1:0".parse().unwrap(), Sharing::Exclusive).unwrap();
             address.send(listener.local_addr()).unwrap();
             let doorbell = Rc::new(Doorbell::default());
             let outbound = Rc::new(Outbound::new(Rc::clone(&doorbell)));

@@ -71,7 +71,7 @@ impl Clock for SharedClock {
     }
 }
 
-/// tokio's in-memory stream with the traits glommio's streams have.
+/// tokio's in-memory stream with the traits of the server's streams.
 pub(crate) struct Socket(pub DuplexStream);
 
 impl futures_lite::AsyncRead for Socket {
@@ -167,11 +167,8 @@ impl Core {
     /// A raw connection: the client's end, and the server's task.
     pub(crate) fn connect(&self, buffer_bytes: usize) -> (DuplexStream, JoinHandle<()>) {
         let (client, server) = tokio::io::duplex(buffer_bytes);
-        let task = tokio::task::spawn_local(serve_connection(
-            Socket(server),
-            Rc::clone(&self.edge),
-            Default::default(),
-        ));
+        let serve = serve_connection(Socket(server), Rc::clone(&self.edge), Default::default());
+        let task = tokio::task::spawn_local(async { drop(serve.await) });
         (client, task)
     }
 

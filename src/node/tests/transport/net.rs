@@ -47,9 +47,7 @@ pub(crate) fn incarnation(id: MemberId) -> Incarnation {
 }
 
 pub(crate) fn listen(address: SocketAddr) -> Listener {
-    open(address, 1, Sharing::Exclusive)
-        .expect("a free port")
-        .remove(0)
+    open(address, Sharing::Exclusive).expect("a free port")
 }
 
 impl Node {

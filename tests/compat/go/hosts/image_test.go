@@ -62,12 +62,14 @@ func (b bundle) command(t *testing.T, profile object) *exec.Cmd {
 }
 
 // TestImageUnderSeccomp: a member in the image serves and recovers under the profile, and makes no call beyond it.
+// Without io_uring in the profile, it uses epoll.
 func TestImageUnderSeccomp(t *testing.T) {
 	run(t, "ip", "link", "set", "lo", "up")
 	image, etcdctl := buildBundle(t), member.Etcdctls(t)[0]
 	profile := func() object { return parse(run(t, "cat", deployTools+"seccomp.json")) }
 	deadly := object{"defaultAction": "SCMP_ACT_KILL_PROCESS", "syscalls": profile()["syscalls"]}
-	for start, profile := range []object{deadly, deadly, profile()} {
+	withoutRings := object{"defaultAction": "SCMP_ACT_ERRNO", "syscalls": profile()["syscalls"].([]any)[1:]}
+	for start, profile := range []object{deadly, deadly, profile(), withoutRings} {
 		container := image.command(t, profile)
 		container.Stderr = t.Output()
 		member.Must(0, container.Start())
@@ -78,14 +80,11 @@ func TestImageUnderSeccomp(t *testing.T) {
 		contains(t, run(t, etcdctl, "get", "0"), "kept")
 		run(t, etcdctl, "snapshot", "save", t.TempDir()+"/snapshot.db")
 		run(t, etcdctl, "user", "add", fmt.Sprint(start, ":password"))
-		run(t, "curl", "--fail", "--noproxy", "*", "http://127.0.0.1:2379/metrics")
+		backend := []string{"io_uring", "io_uring", "io_uring", "epoll"}[start]
+		contains(t, run(t, "curl", "--fail", "--noproxy", "*", "http://127.0.0.1:2379/metrics"), `backend="`+backend)
 		member.Must(0, container.Process.Signal(os.Interrupt))
 		if err := container.Wait(); err != nil {
 			t.Fatal(err)
 		}
 	}
-
-	withoutRings := object{"defaultAction": "SCMP_ACT_ERRNO", "syscalls": profile()["syscalls"].([]any)[1:]}
-	refusal, _ := image.command(t, withoutRings).CombinedOutput()
-	contains(t, string(refusal), "io_uring is not available", "seccomp")
 }

@@ -1,0 +1,124 @@
+//! The segment in use, as the log's thread writes it. Everything here blocks.
+//!
+//! A store to a mapped page, a write and a sync can all wait for the file system: for a thaw, for a journal that another
+//! sync holds, for space. A failed write or sync ends the process. A sync must never be retried, because after a failed
+//! one the kernel forgets the pages that it could not write. Only a commit for which there is no room is done again, as
+//! a whole.
+//!
+//! ```text
+//! mapped    fault the pages in, copy into the mapping, fdatasync
+//! written   one write to the file, which is opened with O_DSYNC
+//! ```
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use super::directory::is_out_of_space;
+use super::segments::SPACE_RETRY;
+use crate::io::fatal::fatal;
+use crate::io::mmap::MappedSegment;
+
+/// Types of file systems that give each write new blocks, from statfs(2): btrfs, ZFS, bcachefs, F2FS, NILFS.
+const COPY_ON_WRITE: [u32; 5] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0xf2f5_2010, 0x3434];
+
+/// Method of writing commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteMode {
+    /// One synchronous write.
+    Written,
+    /// A copy into the mapped segment, and fdatasync.
+    Mapped,
+}
+
+impl WriteMode {
+    /// Returns the mode for a log in `directory`. With copy-on-write, each first store to a page reserves space, which
+    /// costs more than a write. Before Linux 5.14, a full disk under a mapping would end the process.
+    #[must_use]
+    pub fn best_for(directory: &Path) -> WriteMode {
+        let found = rustix::fs::statfs(directory);
+        let is_in_place = found.is_ok_and(|found| !COPY_ON_WRITE.contains(&(found.f_type as u32)));
+        if is_in_place && MappedSegment::reports_errors() {
+            WriteMode::Mapped
+        } else {
+            WriteMode::Written
+        }
+    }
+
+    /// Returns the name in flags and log lines.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            WriteMode::Written => "written",
+            WriteMode::Mapped => "mapped",
+        }
+    }
+}
+
+pub(super) struct LogFile {
+    path: PathBuf,
+    file: File,
+    /// None in the mode `written`.
+    map: Option<MappedSegment>,
+}
+
+impl LogFile {
+    pub(super) fn open(path: PathBuf, mode: WriteMode) -> LogFile {
+        let open = || {
+            let mut options = File::options();
+            let options = options.read(true).write(true).custom_flags(libc::O_DSYNC);
+            let file = options.open(&path)?;
+            let map = (mode == WriteMode::Mapped).then(|| MappedSegment::map(&file));
+            Ok((map.transpose()?, file))
+        };
+        let (map, file) = open().unwrap_or_else(|error| stop(&path, "open", &error));
+        LogFile { path, file, map }
+    }
+
+    /// Returns once the bytes are durable at `offset`.
+    pub(super) fn commit(&mut self, offset: u64, bytes: &[u8]) {
+        // A page that the kernel refuses has no error number. The write below gets it, or waits for space.
+        if let Some(map) = &mut self.map
+            && map.copy_in(offset, bytes).is_ok()
+        {
+            match self.file.sync_data() {
+                Ok(()) => return map.advance(offset + bytes.len() as u64),
+                Err(error) if is_out_of_space(&error) => {}
+                Err(error) => stop(&self.path, "sync", &error),
+            }
+        }
+        self.write(offset, bytes);
+    }
+
+    /// Writes the bytes. Waits as long as the disk has no room: file systems that share blocks between copies of a file
+    /// need new ones for the first write to each. Meanwhile the shard sees a disk that hangs, and the member leads no more.
+    fn write(&self, offset: u64, bytes: &[u8]) {
+        let mut is_full = false;
+        while let Err(error) = self.file.write_all_at(bytes, offset) {
+            if !is_out_of_space(&error) {
+                stop(&self.path, "write", &error);
+            }
+            if !std::mem::replace(&mut is_full, true) {
+                tracing::error!(
+                    "{}: cannot write the log because the disk is full; retrying until space is freed: {error}",
+                    self.path.display()
+                );
+            }
+            std::thread::park_timeout(SPACE_RETRY);
+        }
+        if is_full {
+            tracing::info!(
+                "{}: the disk has free space again; log writes have resumed",
+                self.path.display()
+            );
+        }
+    }
+}
+
+fn stop(path: &Path, action: &str, error: &io::Error) -> ! {
+    fatal(format_args!(
+        "{}: cannot {action} the log: {error}. Acknowledged writes are safe; others may be lost",
+        path.display()
+    ))
+}

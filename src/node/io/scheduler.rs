@@ -1,0 +1,378 @@
+//! The loop of one core: runs the ready tasks, and waits in the reactor when there are none.
+//!
+//! With io_uring, glommio's task queues run the tasks. glommio's own reactor costs nine system calls for each wake and
+//! can lose one, so it must never be entered. glommio enters it only when no task of its own is runnable, or when its
+//! preemption timer fires. So each wake of a task becomes a job in a glommio queue, the loop here is runnable whenever
+//! no job is, and the timer is set to decades. With epoll, three plain queues with the same shares take their place.
+//!
+//! ```text
+//! other thread:  push task, fence, asleep? -> write eventfd       core:  set asleep, fence, no task? -> wait
+//! ```
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use crossbeam::queue::SegQueue;
+use glommio::{Latency, LocalExecutorBuilder, Placement, Shares, TaskQueueHandle};
+use kontiki_engine::base::Instant;
+use kontiki_engine::base::limits::SLICE_TIME_MAX;
+use rustix::event::{EventfdFlags, eventfd};
+
+use super::backend::Backend;
+use super::clock::Clock;
+use super::executor::Queue;
+use super::reactor;
+use super::stats::CoreStats;
+
+/// Interval of glommio's preemption timer.
+const NEVER: Duration = Duration::from_secs(1 << 30);
+/// Registered I/O memory of a glommio executor, which is never used. The default would lock 10 MiB three times.
+const IO_MEMORY_BYTES: usize = 64 << 10;
+
+/// A task that is ready to be polled.
+pub(super) type Runnable = async_task::Runnable<Queue>;
+
+thread_local! {
+    static CURRENT: RefCell<Option<Rc<Scheduler>>> = const { RefCell::new(None) };
+}
+
+/// Settings of an executor.
+#[derive(Clone, Debug)]
+pub(super) struct Settings {
+    pub(super) backend: Backend,
+    /// Time for which an idle core polls before it sleeps.
+    pub(super) busy_poll: Duration,
+    pub(super) stats: Arc<CoreStats>,
+}
+
+/// The part of a core that other threads see. As a waker, it wakes the future of [`Executor::run`].
+pub(super) struct Remote {
+    /// Tasks that other threads have woken. Each task is in it at most once.
+    woken: SegQueue<Runnable>,
+    is_main_woken: AtomicBool,
+    is_asleep: AtomicBool,
+    bell: OwnedFd,
+}
+
+impl Remote {
+    /// Makes a task of this core ready. Works on any thread.
+    pub(super) fn schedule(self: &Arc<Remote>, task: Runnable) {
+        match current().filter(|own| Arc::ptr_eq(&own.remote, self)) {
+            Some(own) => own.push(task),
+            // After the end of the core, the task stays here for ever: it must not be dropped on another thread.
+            None => {
+                self.woken.push(task);
+                self.ring();
+            }
+        }
+    }
+
+    fn ring(&self) {
+        // Either this sees `is_asleep`, or the core's last look sees the wake.
+        fence(Ordering::SeqCst);
+        if self.is_asleep.load(Ordering::Relaxed) && self.is_asleep.swap(false, Ordering::Relaxed) {
+            rustix::io::write(&self.bell, &1_u64.to_ne_bytes()).expect("fewer than 2^64 wakes");
+        }
+    }
+
+    fn has_wakes(&self) -> bool {
+        !self.woken.is_empty() || self.is_main_woken.load(Ordering::Relaxed)
+    }
+}
+
+impl Wake for Remote {
+    fn wake(self: Arc<Self>) {
+        self.is_main_woken.store(true, Ordering::Release);
+        self.ring();
+    }
+}
+
+/// Returns the scheduler of this thread.
+pub(super) fn current() -> Option<Rc<Scheduler>> {
+    CURRENT.try_with(|own| own.borrow().clone()).ok().flatten()
+}
+
+/// Ready tasks of one core.
+pub(super) struct Scheduler {
+    pub(super) remote: Arc<Remote>,
+    clock: Clock,
+    queues: Queues,
+    /// Tasks in the queues, and the one that runs.
+    ready_count: Cell<usize>,
+    /// Time at which the core polls for I/O although tasks are ready.
+    slice_end: Cell<Instant>,
+}
+
+enum Queues {
+    Glommio {
+        handles: [TaskQueueHandle; Queue::ALL.len()],
+        /// glommio's waker of the loop, while that waits for the jobs.
+        looper: Cell<Option<Waker>>,
+    },
+    Plain(RefCell<PlainQueues>),
+}
+
+#[derive(Default)]
+struct PlainQueues {
+    tasks: [VecDeque<Runnable>; Queue::ALL.len()],
+    /// Time that each queue has had, in nanoseconds per share, beyond that of the last queue that ran.
+    used: [u64; Queue::ALL.len()],
+}
+
+impl Scheduler {
+    pub(super) fn is_slice_over(&self) -> bool {
+        self.slice_end.get() <= self.clock.now()
+    }
+
+    fn push(&self, task: Runnable) {
+        self.ready_count.update(|count| count + 1);
+        let queue = *task.metadata() as usize;
+        match &self.queues {
+            Queues::Glommio { handles, .. } => {
+                let job = glommio::spawn_local_into(glommio_job(task), handles[queue]);
+                drop(job.expect("the queues are never removed").detach());
+            }
+            Queues::Plain(queues) => queues.borrow_mut().tasks[queue].push_back(task),
+        }
+    }
+
+    fn run_task(&self, task: Runnable) {
+        task.run();
+        self.ready_count.update(|count| count - 1);
+    }
+
+    fn is_done(&self) -> bool {
+        self.ready_count.get() == 0 || self.is_slice_over()
+    }
+
+    /// Runs tasks until none is ready or the slice is over, and at least one.
+    async fn run_slice(&self) {
+        match &self.queues {
+            _ if self.ready_count.get() == 0 => {}
+            Queues::Glommio { looper, .. } => {
+                let mut has_waited = false;
+                poll_fn(|cx| match std::mem::replace(&mut has_waited, true) {
+                    true => Poll::Ready(()),
+                    false => {
+                        looper.set(Some(cx.waker().clone()));
+                        Poll::Pending
+                    }
+                })
+                .await;
+            }
+            Queues::Plain(queues) => loop {
+                self.run_plain_queue(queues);
+                if self.is_done() {
+                    break;
+                }
+            },
+        }
+    }
+
+    /// Runs the queue that has had the least of its share, until it is empty or the slice is over.
+    fn run_plain_queue(&self, queues: &RefCell<PlainQueues>) {
+        let least = |PlainQueues { tasks, used }: &PlainQueues| {
+            let ready = Queue::ALL.into_iter();
+            let ready = ready.filter(|&queue| !tasks[queue as usize].is_empty());
+            ready.min_by_key(|&queue| used[queue as usize])
+        };
+        let queue = least(&queues.borrow()).expect("a task is ready");
+        let began = self.clock.now();
+        let next = || queues.borrow_mut().tasks[queue as usize].pop_front();
+        while let Some(task) = next() {
+            self.run_task(task);
+            if self.is_slice_over() {
+                break;
+            }
+        }
+        let used = &mut queues.borrow_mut().used;
+        // An empty queue saves up no time.
+        *used = used.map(|other| other.saturating_sub(used[queue as usize]));
+        used[queue as usize] = (self.clock.now().0 - began.0) / queue.shares() as u64;
+    }
+}
+
+/// Polls a task once, in a queue of glommio.
+async fn glommio_job(task: Runnable) {
+    // glommio empties its queues after the loop has ended.
+    let Some(own) = current() else { return };
+    own.run_task(task);
+    if let Queues::Glommio { looper, .. } = &own.queues
+        && own.is_done()
+    {
+        looper.take().into_iter().for_each(Waker::wake);
+        if own.ready_count.get() > 0 {
+            // glommio would stay in this queue until it is empty.
+            glommio::executor().yield_task_queue_now().await;
+        }
+    }
+}
+
+/// Executor of the calling thread, before it runs.
+pub(super) struct Executor {
+    glommio: Option<glommio::LocalExecutor>,
+    waiter: Waiter,
+}
+
+impl Executor {
+    /// Makes the executor of this thread. The back ends are independent, so a core whose rings are refused, such as
+    /// for the limit on locked memory, takes epoll.
+    pub(super) fn start(mut settings: Settings) -> io::Result<Executor> {
+        match Executor::new(settings.clone()) {
+            Err(error) if settings.backend == Backend::IoUring => {
+                tracing::warn!(%error, "a core cannot create its rings and uses epoll; raise LimitMEMLOCK");
+                settings.backend = Backend::Epoll;
+                Executor::new(settings)
+            }
+            result => result,
+        }
+    }
+
+    fn new(settings: Settings) -> io::Result<Executor> {
+        let remote = Arc::new(Remote {
+            woken: SegQueue::new(),
+            is_main_woken: AtomicBool::new(true),
+            is_asleep: AtomicBool::new(false),
+            bell: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
+        });
+        let reactor = reactor::Installed::new(settings.backend, remote.bell.as_fd())?;
+        let glommio = (settings.backend == Backend::IoUring).then(|| {
+            // The thread is pinned already, if at all.
+            LocalExecutorBuilder::new(Placement::Unbound)
+                .io_memory(IO_MEMORY_BYTES)
+                .preempt_timer(NEVER)
+                .make()
+                .map_err(|error| io::Error::other(error.to_string()))
+        });
+        Ok(Executor {
+            glommio: glommio.transpose()?,
+            waiter: Waiter {
+                reactor,
+                remote,
+                clock: Clock::new(),
+                settings,
+            },
+        })
+    }
+
+    /// Runs `future` to its end, and the tasks that it starts meanwhile.
+    pub(super) fn run<T>(mut self, future: impl Future<Output = T>) -> T {
+        let waiter = &mut self.waiter;
+        match &self.glommio {
+            Some(glommio) => glommio.run(async { waiter.drive(glommio_queues(), future).await }),
+            None => {
+                let queues = Queues::Plain(RefCell::default());
+                futures_lite::future::block_on(waiter.drive(queues, future))
+            }
+        }
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the one place, with the default latency only"
+)]
+fn glommio_queues() -> Queues {
+    let handles = Queue::ALL.map(|queue| {
+        let shares = Shares::Static(queue.shares());
+        glommio::executor().create_task_queue(shares, Latency::NotImportant, queue.name())
+    });
+    let looper = Cell::new(None);
+    Queues::Glommio { handles, looper }
+}
+
+/// The side of the loop that waits.
+struct Waiter {
+    reactor: reactor::Installed,
+    remote: Arc<Remote>,
+    clock: Clock,
+    settings: Settings,
+}
+
+impl Waiter {
+    async fn drive<T>(&mut self, queues: Queues, future: impl Future<Output = T>) -> T {
+        let mut woke = self.clock.now();
+        let own = Rc::new(Scheduler {
+            remote: Arc::clone(&self.remote),
+            clock: self.clock,
+            queues,
+            ready_count: Cell::new(0),
+            slice_end: Cell::new(woke + SLICE_TIME_MAX),
+        });
+        CURRENT.set(Some(Rc::clone(&own)));
+        let waker = Waker::from(Arc::clone(&self.remote));
+        let mut future = pin!(future);
+        let output = loop {
+            if self.remote.is_main_woken.load(Ordering::Relaxed)
+                && self.remote.is_main_woken.swap(false, Ordering::Acquire)
+                && let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker))
+            {
+                break output;
+            }
+            own.run_slice().await;
+            woke = self.wait(woke, own.ready_count.get() == 0);
+            own.slice_end.set(woke + SLICE_TIME_MAX);
+            self.reactor.dispatch(woke);
+            while let Some(task) = self.remote.woken.pop() {
+                own.push(task);
+            }
+        };
+        // Drops the futures of cancelled tasks, and so closes their sockets.
+        own.slice_end.set(self.clock.now() + SLICE_TIME_MAX);
+        own.run_slice().await;
+        CURRENT.set(None);
+        output
+    }
+
+    /// Collects I/O after the slice that began at `woke`. An idle core sleeps until there is any. Returns the time.
+    fn wait(&self, woke: Instant, is_idle: bool) -> Instant {
+        let stats = &self.settings.stats;
+        let began = self.clock.now();
+        stats.note_progress(began.since(woke));
+        let deadline = self.reactor.next_deadline();
+        if !is_idle || deadline.is_some_and(|deadline| deadline <= began) {
+            self.reactor.wait(began, Some(began));
+            return began;
+        }
+        stats.fall_idle(began);
+        if let Some(now) = self.spin(began, deadline) {
+            self.remote.is_asleep.store(true, Ordering::Relaxed);
+            fence(Ordering::SeqCst);
+            let has_wakes = self.remote.has_wakes();
+            self.reactor
+                .wait(now, if has_wakes { Some(now) } else { deadline });
+            self.remote.is_asleep.store(false, Ordering::Relaxed);
+        }
+        let now = self.clock.now();
+        stats.end_idle(now);
+        // A late timer shows that the core had no CPU.
+        stats.note_progress(deadline.map_or(Duration::ZERO, |deadline| now.since(deadline)));
+        now
+    }
+
+    /// Polls for the time of `--busy-poll`. Returns the time if nothing has happened, and the core is to sleep.
+    fn spin(&self, mut now: Instant, deadline: Option<Instant>) -> Option<Instant> {
+        let end = now + self.settings.busy_poll;
+        while now < end {
+            if self.reactor.wait(now, Some(now))
+                || self.remote.has_wakes()
+                || deadline.is_some_and(|deadline| deadline <= now)
+            {
+                return None;
+            }
+            // The log's thread shares this CPU.
+            std::thread::yield_now();
+            now = self.clock.now();
+        }
+        Some(now)
+    }
+}

@@ -1,0 +1,106 @@
+//! Calls on the way of their connection to another core.
+//!
+//! Responses of a shard return to the core that has asked. So calls move only while none has a question open, and
+//! nothing waits to be sent. Streams of watches and of renewals move between two messages.
+
+use std::rc::Rc;
+
+use kontiki_engine::base::Instant;
+use kontiki_http2::Connection;
+
+use super::Calls;
+use crate::rpc::Client;
+use crate::rpc::call::{Body, Call, KeepAlives, State, Stream};
+use crate::rpc::edge::Edge;
+use crate::rpc::grpc::{Assembler, RequestFields};
+use crate::rpc::watches::MovingStream;
+
+/// Calls of a connection, without anything of a core.
+pub(in crate::rpc) struct MovingCalls {
+    client: Client,
+    connection: Connection<RequestFields>,
+    calls: Vec<Call<MovingState>>,
+}
+
+enum MovingState {
+    Receiving(Assembler),
+    Stream(Assembler, MovingStream),
+    KeepAlives(Box<KeepAlives>),
+}
+
+impl Calls {
+    /// Returns whether all calls can move, or will once the shard has responded.
+    pub(in crate::rpc) fn can_move_soon(&self) -> bool {
+        self.calls.iter().all(|(_, call)| {
+            matches!(
+                call.state,
+                State::Receiving(_)
+                    | State::Confirming(_)
+                    | State::Waiting
+                    | State::Cancelled
+                    | State::Stream(_)
+                    | State::KeepAlives(_)
+            )
+        })
+    }
+
+    pub(in crate::rpc) fn can_move_now(&self) -> bool {
+        self.calls.iter().all(|(_, call)| match &call.state {
+            _ if call.in_line => false,
+            State::Receiving(_) => true,
+            State::Stream(stream) => {
+                stream.body.frame.is_empty() && self.edge.watches.can_move(stream.number)
+            }
+            State::KeepAlives(stream) => {
+                !stream.is_asking && stream.waiting.is_empty() && stream.body.frame.is_empty()
+            }
+            _ => false,
+        })
+    }
+
+    /// Takes all calls from this core. [`Self::can_move_now`] must hold.
+    pub(in crate::rpc) fn pack(&mut self) -> MovingCalls {
+        let pack = |(_, call): (usize, Call)| {
+            self.edge.account(call.held.0, call.held.1, 0);
+            call.map_state(|state| match state {
+                State::Receiving(assembler) => MovingState::Receiving(assembler),
+                State::Stream(stream) => {
+                    MovingState::Stream(stream.assembler, self.edge.watches.pack(stream.number))
+                }
+                State::KeepAlives(stream) => MovingState::KeepAlives(stream),
+                _ => unreachable!("the caller has checked that all calls can move"),
+            })
+        };
+        let unused = Connection::server(Default::default(), Default::default());
+        MovingCalls {
+            calls: std::mem::take(&mut self.calls)
+                .into_iter()
+                .map(pack)
+                .collect(),
+            client: std::mem::take(&mut self.client),
+            connection: std::mem::replace(&mut self.connection, unused),
+        }
+    }
+
+    /// Continues the calls of another core.
+    pub(in crate::rpc) fn unpack(edge: Rc<Edge>, moving: MovingCalls, now: Instant) -> Calls {
+        let mut own = Calls::new(edge, moving.client, now);
+        own.connection = moving.connection;
+        for call in moving.calls {
+            let slot = super::slot_number(own.calls.vacant_key());
+            let mut call = call.map_state(|state| match state {
+                MovingState::Receiving(assembler) => State::Receiving(assembler),
+                MovingState::Stream(assembler, stream) => State::Stream(Box::new(Stream {
+                    number: own.edge.watches.unpack(&own.edge, &own.inbox, slot, stream),
+                    assembler,
+                    body: Body::default(),
+                })),
+                MovingState::KeepAlives(stream) => State::KeepAlives(stream),
+            });
+            let (share, bytes) = (call.held.0, std::mem::take(&mut call.held.1));
+            own.insert(call);
+            own.account(slot, share, bytes);
+        }
+        own
+    }
+}

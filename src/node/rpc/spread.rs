@@ -1,0 +1,227 @@
+//! Choice of the core for each client connection.
+//!
+//! A request that crosses cores costs two more wakes. So connections begin on the first core, which has the root shard,
+//! and stay there while it has time to spare. A core without any passes half of its busy connections to the core with
+//! the least load. They return when both cores together would keep one less than half busy.
+//!
+//! Loads are sampled when a connection runs anyway, so an idle member has no timer for this.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use kontiki_engine::base::{CoreId, Instant};
+
+use crate::io::clock;
+use crate::io::stats::CoreStats;
+
+/// Shortest time over which loads are measured.
+const ROUND: Duration = Duration::from_millis(100);
+/// Load, in percent, from which a core passes connections on. Its load is the share of its time in which it has work.
+const OVERLOADED: u64 = 80;
+/// The same for a core that other threads keep from its CPU meanwhile. Another CPU may be just as busy.
+const OVERLOADED_IF_PREEMPTED: u64 = 97;
+/// Load from which a core takes no connections of others.
+const BUSY: u64 = 60;
+/// Load of a core and the first one together below which connections return.
+const CALM: u64 = 45;
+/// Time of overload before connections leave. A checkpoint's first slices or a burst take less.
+const OVERLOADED_TIME: Duration = Duration::from_millis(200);
+/// Time of calm before connections return.
+const CALM_TIME: Duration = Duration::from_secs(2);
+
+/// Loads and connections of all cores.
+#[derive(Debug, Default)]
+pub struct Loads {
+    cores: Vec<CoreLoad>,
+    /// Open client connections of all cores.
+    pub(super) connections: AtomicUsize,
+}
+
+#[derive(Debug)]
+struct CoreLoad {
+    stats: Arc<CoreStats>,
+    /// Set while the core's watches hold much of their memory budget. That counts as overload.
+    is_crowded: AtomicBool,
+}
+
+impl Loads {
+    /// Returns the loads of the cores with these counters, by [`CoreId`].
+    #[must_use]
+    pub fn new(stats: &[Arc<CoreStats>]) -> Loads {
+        let cores = stats.iter().map(|stats| CoreLoad {
+            stats: Arc::clone(stats),
+            is_crowded: AtomicBool::new(false),
+        });
+        Loads {
+            cores: cores.collect(),
+            connections: AtomicUsize::new(0),
+        }
+    }
+
+    pub(super) fn set_crowded(&self, core: CoreId, is_crowded: bool) {
+        if let Some(CoreLoad {
+            is_crowded: flag, ..
+        }) = self.cores.get(core.0 as usize)
+            && flag.load(Ordering::Relaxed) != is_crowded
+        {
+            flag.store(is_crowded, Ordering::Relaxed);
+        }
+    }
+}
+
+/// One core's view of the loads.
+#[derive(Default)]
+pub(super) struct Spread {
+    /// Start of the present round.
+    began: Cell<Instant>,
+    /// Idle time of each core then, in nanoseconds.
+    idle_nanos: RefCell<Vec<u64>>,
+    /// CPU time of this core then.
+    cpu_time: Cell<Duration>,
+    /// Connections that have run in this round.
+    busy_count: Cell<usize>,
+    trend: Cell<Trend>,
+    exodus: Cell<Option<Exodus>>,
+}
+
+/// Connections that are to leave in the present round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Exodus {
+    to: usize,
+    count: usize,
+}
+
+/// What a core has measured of itself in one round.
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    length: Duration,
+    /// CPU time, in percent of the length.
+    cpu_share: u64,
+    busy_count: usize,
+}
+
+/// Time for which a core has been overloaded, or calm, without a break.
+#[derive(Clone, Copy, Debug, Default)]
+struct Trend {
+    overloaded: Duration,
+    calm: Duration,
+}
+
+impl Spread {
+    /// Begins the next round if this one is over. Returns the start of the present round.
+    pub(super) fn round(&self, all: &Loads, own: CoreId, now: Instant) -> Instant {
+        let length = now.since(self.began.get());
+        if length < ROUND || all.cores.len() < 2 {
+            return self.began.get();
+        }
+        let own = own.0 as usize;
+        let mut before = self.idle_nanos.borrow_mut();
+        before.resize(all.cores.len(), 0);
+        let load = |(core, before): (&CoreLoad, &mut u64)| {
+            let idle = core.stats.idle_nanos(now);
+            let idle = idle.saturating_sub(std::mem::replace(before, idle));
+            match core.is_crowded.load(Ordering::Relaxed) {
+                true => 100,
+                false => 100_u64.saturating_sub(idle / (length / 100).as_nanos() as u64),
+            }
+        };
+        let loads: Vec<u64> = all.cores.iter().zip(&mut *before).map(load).collect();
+        let mut trend = self.trend.get();
+        let cpu_time = clock::thread_cpu_time();
+        let used = cpu_time.saturating_sub(self.cpu_time.replace(cpu_time));
+        let round = Round {
+            length,
+            cpu_share: (used.as_nanos() * 100 / length.as_nanos()) as u64,
+            busy_count: self.busy_count.take(),
+        };
+        let exodus = trend.decide(own, &loads, round);
+        self.exodus.set(exodus);
+        self.trend.set(trend);
+        self.began.set(now);
+        now
+    }
+
+    /// Counts a connection, at its first turn in a round. Returns the core that it is to move to.
+    pub(super) fn count_busy(&self, can_move: impl FnOnce() -> bool) -> Option<CoreId> {
+        self.busy_count.update(|count| count + 1);
+        let Exodus { to, count } = self.exodus.get()?;
+        (count > 0 && can_move()).then(|| {
+            let count = count - 1;
+            self.exodus.set(Some(Exodus { to, count }));
+            CoreId(to as u32)
+        })
+    }
+}
+
+impl Trend {
+    /// Returns the connections that leave core `own`, after a round with these loads of all cores.
+    fn decide(&mut self, own: usize, loads: &[u64], round: Round) -> Option<Exodus> {
+        let lasted = |before, holds| match holds {
+            true => before + round.length,
+            false => Duration::ZERO,
+        };
+        // With `--busy-poll`, a core uses its CPU without any load.
+        let is_overloaded =
+            loads[own].min(round.cpu_share) >= OVERLOADED || loads[own] >= OVERLOADED_IF_PREEMPTED;
+        self.overloaded = lasted(self.overloaded, is_overloaded);
+        self.calm = lasted(self.calm, own != 0 && loads[own] + loads[0] < CALM);
+        if self.calm >= CALM_TIME {
+            let count = usize::MAX;
+            return Some(Exodus { to: 0, count });
+        }
+        if self.overloaded < OVERLOADED_TIME {
+            return None;
+        }
+        let (to, _) = (0..)
+            .zip(loads)
+            .filter(|&(_, load)| *load < BUSY)
+            .min_by_key(|&(_, load)| load)?;
+        // A single connection gains only by leaving the shard's core.
+        let count = (round.busy_count + usize::from(own == 0)) / 2;
+        Some(Exodus { to, count })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks the destination and the number of connections that leave after `rounds` of the same loads.
+    #[track_caller]
+    fn check(own: usize, loads: &[u64], busy: usize, rounds: u32, expected: (usize, usize)) {
+        let mut trend = Trend::default();
+        let round = Round {
+            length: ROUND,
+            // Other threads take a tenth of the CPU.
+            cpu_share: loads[own] - 10,
+            busy_count: busy,
+        };
+        let last = (0..rounds).map(|_| trend.decide(own, loads, round));
+        let found = last.fold(None, |_, exodus| exodus);
+        let found = found.filter(|exodus| exodus.count > 0);
+        assert_eq!(found.map_or((own, 0), |it| (it.to, it.count)), expected);
+    }
+
+    /// Goal: connections leave a core only after lasting overload, and only for a core with time to spare.
+    #[test]
+    fn leaves_under_load() {
+        check(0, &[89, 0], 10, 50, (0, 0));
+        check(0, &[90, 0], 10, 2, (1, 5));
+        check(0, &[100, 0], 10, 1, (0, 0));
+        check(0, &[100, 30, 5], 10, 2, (2, 5));
+        check(0, &[100, 0], 1, 2, (1, 1));
+        check(0, &[100, 60], 10, 2, (0, 0));
+        check(1, &[70, 100, 0], 4, 2, (2, 2));
+        check(1, &[70, 100, 0], 1, 2, (1, 0));
+    }
+
+    /// Goal: connections return after lasting calm, and not while the first core would have to pass them on again.
+    #[test]
+    fn returns_when_calm() {
+        check(1, &[20, 20], 3, 19, (1, 0));
+        check(1, &[20, 20], 3, 20, (0, usize::MAX));
+        check(1, &[30, 20], 3, 50, (1, 0));
+    }
+}

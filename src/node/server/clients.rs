@@ -1,0 +1,119 @@
+//! Client connections of a member: the first core accepts them, and any core may serve them.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures_lite::{AsyncRead, AsyncWrite};
+use futures_rustls::TlsStream;
+use kontiki_engine::base::CoreId;
+
+use super::ClientListener;
+use super::tls::Handshakes;
+use crate::io::executor::{Queue, spawn_local};
+use crate::io::mailbox::{Receiver, Sender};
+use crate::io::net::{Accepted, TcpStream};
+use crate::rpc::{self, Client, Edge, Moving};
+use crate::tls::{Tls, common_name};
+
+/// Connections on their way to one core. Further ones stay where they are.
+pub(super) const ARRIVALS_MAX: usize = 1_024;
+
+/// A connection on its way to another core, as the function that serves it there.
+pub(super) type Arrival = Box<dyn FnOnce(Rc<Clients>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
+
+/// The client connections of one core.
+pub(super) struct Clients {
+    pub(super) edge: Rc<Edge>,
+    /// Mailboxes of all cores, by id.
+    pub(super) cores: Vec<Sender<Arrival>>,
+    pub(super) handshakes: Handshakes,
+}
+
+/// Stream of a client, with or without TLS.
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
+    fn tcp(&self) -> &TcpStream;
+}
+
+impl Stream for TcpStream {
+    fn tcp(&self) -> &TcpStream {
+        self
+    }
+}
+
+impl Stream for TlsStream<TcpStream> {
+    fn tcp(&self) -> &TcpStream {
+        self.get_ref().0
+    }
+}
+
+impl Clients {
+    /// Accepts clients on a socket, for as long as the process lives.
+    pub(super) async fn accept(self: Rc<Self>, listener: ClientListener) {
+        let ClientListener {
+            socket,
+            tls,
+            offer,
+            names_users,
+        } = listener;
+        let welcome = |accepted: Accepted| {
+            let client = Client {
+                offer,
+                address: Some(accepted.peer_addr()),
+                ..Client::default()
+            };
+            let tls = tls.clone();
+            let arrival: Arrival =
+                Box::new(move |own| Box::pin(own.welcome(accepted, tls, client, names_users)));
+            self.pass(self.edge.core_for_new_connection(), arrival);
+        };
+        socket.serve(welcome).await;
+    }
+
+    /// Serves the connections that other cores pass on.
+    pub(super) async fn take_arrivals(self: Rc<Self>, mut arrivals: Receiver<Arrival>) {
+        while let Some(arrival) = arrivals.receive().await {
+            self.pass(None, arrival);
+        }
+    }
+
+    /// Has a core serve a connection: this one, if there is no other or that has no room.
+    fn pass(self: &Rc<Self>, to: Option<CoreId>, arrival: Arrival) {
+        let staying = match to.map(|to| &self.cores[to.0 as usize]) {
+            Some(core) => core.send(arrival).err().map(|back| back.into_batch()),
+            None => Some(arrival),
+        };
+        if let Some(arrival) = staying {
+            spawn_local(Queue::Connections, arrival(Rc::clone(self))).detach();
+        }
+    }
+
+    async fn welcome(
+        self: Rc<Self>,
+        accepted: Accepted,
+        tls: Option<Arc<Tls>>,
+        mut client: Client,
+        names_users: bool,
+    ) {
+        let edge = Rc::clone(&self.edge);
+        let Some(tls) = tls else {
+            let stream = accepted.into_stream();
+            return self.pass_on(rpc::serve_connection(stream, edge, client).await);
+        };
+        if let Some(stream) = self.handshakes.accept(&tls, accepted, &edge).await {
+            client.common_name = common_name(stream.get_ref().1).filter(|_| names_users);
+            self.pass_on(rpc::serve_connection(stream, edge, client).await);
+        }
+    }
+
+    fn pass_on<S: Stream>(self: &Rc<Self>, moving: Option<Moving<S>>) {
+        let Some(moving) = moving else { return };
+        moving.stream().tcp().leave_core();
+        let to = moving.destination();
+        let resume = async move |own: Rc<Clients>| {
+            let moving = moving.resume(Rc::clone(&own.edge)).await;
+            own.pass_on(moving);
+        };
+        self.pass(Some(to), Box::new(move |own| Box::pin(resume(own))));
+    }
+}

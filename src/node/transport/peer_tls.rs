@@ -1,0 +1,131 @@
+//! Records of a TLS connection between members, encrypted and decrypted on the core that owns the connection.
+
+use std::io::{self, BufRead, IoSlice, Write};
+use std::task::{Context, Poll, ready};
+
+use futures_rustls::TlsStream;
+use rustls::Connection;
+use socket2::Socket;
+
+use crate::io::net::TcpStream;
+
+/// Size of one read from the socket: four records.
+const READ_BYTES: usize = 64 << 10;
+
+/// State of a connection after its handshake.
+#[derive(Debug)]
+pub(super) struct Records {
+    connection: Connection,
+    /// Plain bytes that are encrypted, and that the caller has not been told are sent.
+    unreported_bytes: usize,
+    /// Buffer for reads; empty between them.
+    received: Vec<u8>,
+}
+
+impl Records {
+    pub(super) fn split(stream: TlsStream<TcpStream>) -> (TcpStream, Records) {
+        let (stream, connection) = match stream {
+            TlsStream::Client(stream) => {
+                let (stream, connection) = stream.into_inner();
+                (stream, connection.into())
+            }
+            TlsStream::Server(stream) => {
+                let (stream, connection) = stream.into_inner();
+                (stream, connection.into())
+            }
+        };
+        let records = Records {
+            connection,
+            unreported_bytes: 0,
+            received: Vec::new(),
+        };
+        (stream, records)
+    }
+
+    /// Sends a part of `pieces`, and returns its length once the kernel has all of its records. After `WouldBlock` the
+    /// caller must offer the same bytes again.
+    pub(super) fn send(&mut self, socket: &Socket, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.flush(socket)?;
+        if self.unreported_bytes == 0 {
+            self.unreported_bytes = self.connection.writer().write_vectored(pieces)?;
+            self.flush(socket)?;
+        }
+        let offered = pieces.iter().map(|piece| piece.len()).sum();
+        let count = self.unreported_bytes.min(offered);
+        self.unreported_bytes -= count;
+        Ok(count)
+    }
+
+    fn flush(&mut self, socket: &Socket) -> io::Result<()> {
+        while self.connection.wants_write() {
+            self.connection.write_tls(&mut Gathering(socket))?;
+        }
+        Ok(())
+    }
+
+    /// Appends plain bytes to `buffer`. Zero is the end of the stream. Frames have their own length and checksum, so
+    /// an end without TLS's notice is no error.
+    pub(super) fn poll_receive(
+        &mut self,
+        cx: &mut Context<'_>,
+        stream: &TcpStream,
+        buffer: &mut Vec<u8>,
+    ) -> Poll<io::Result<usize>> {
+        let before = buffer.len();
+        // The handshake may have read further.
+        let mut has_ended = self.take_plain(buffer);
+        while buffer.len() == before && !has_ended {
+            self.received.clear();
+            self.received.reserve_exact(READ_BYTES);
+            has_ended = ready!(stream.poll_receive(cx, &mut self.received))? == 0;
+            let received = std::mem::take(&mut self.received);
+            let mut rest = &received[..];
+            while !rest.is_empty() && !has_ended {
+                self.connection.read_tls(&mut rest)?;
+                let processed = self.connection.process_new_packets();
+                processed.map_err(io::Error::other)?;
+                has_ended = self.take_plain(buffer);
+            }
+            self.received = received;
+        }
+        Poll::Ready(Ok(buffer.len() - before))
+    }
+
+    /// Returns whether the peer has ended the stream.
+    fn take_plain(&mut self, buffer: &mut Vec<u8>) -> bool {
+        let mut reader = self.connection.reader();
+        while let Ok(plain) = reader.fill_buf() {
+            let count = plain.len();
+            if count == 0 {
+                return true;
+            }
+            // A buffer for a long frame must not double for the first bytes of the next one.
+            if buffer.capacity() - buffer.len() < count {
+                buffer.reserve_exact(READ_BYTES);
+            }
+            buffer.extend_from_slice(plain);
+            reader.consume(count);
+        }
+        false
+    }
+}
+
+/// Socket that sends several slices with one system call, and raises no SIGPIPE.
+pub(super) struct Gathering<'a>(pub(super) &'a Socket);
+
+impl Write for Gathering<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.send_with_flags(bytes, libc::MSG_NOSIGNAL)
+    }
+
+    fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        match pieces {
+            [only] => self.write(only),
+            _ => self.0.send_vectored_with_flags(pieces, libc::MSG_NOSIGNAL),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
