@@ -4,7 +4,8 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Asks for huge pages. A put meets keys at random, so it mostly waits for memory, and on a virtual machine a TLB miss
-/// doubles that wait. This saves 6 to 9 % of the CPU per put, for about 20 MiB of resident memory.
+/// doubles that wait. This saves 6 to 9 % of the CPU per put, for about 20 MiB of resident memory. A member gets them
+/// only once its heap is large (`src/node/io/heap.rs`).
 #[expect(unsafe_code, reason = "jemalloc finds its options by a symbol")]
 // SAFETY: jemalloc defines this symbol weakly, as a pointer to a C string, so that a program can replace it. A reference to
 // an array is a thin pointer, and the array ends with a zero.

@@ -45,6 +45,7 @@ pub(crate) fn with_configuration(
 }
 
 fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
+    kontiki_node::io::heap::begin_small();
     let logging = match logging::start(&config.log) {
         Ok(logging) => logging,
         Err(LoggingError::Open { path, source }) => {

@@ -12,6 +12,7 @@ pub mod dns;
 pub mod doorbell;
 pub mod executor;
 pub mod fatal;
+pub mod heap;
 pub mod mailbox;
 pub mod meters;
 #[expect(unsafe_code, reason = "slices of a mapping, and the SIGBUS handler")]

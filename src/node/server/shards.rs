@@ -29,9 +29,13 @@ use crate::driver::core::{Ending, ShardCore, Turns};
 use crate::driver::recovery::{self, GroupRecord, RecoveryError, ShardPaths, recover};
 use crate::driver::router::{Doorbell, Outbound, Router};
 use crate::driver::scrub::{self, Scrubbed};
-use crate::io::executor::{Queue, Task, spawn_local, timeout};
+use crate::io::executor::{Queue, Task, sleep, spawn_local, timeout};
+use crate::io::heap;
 use crate::io::mailbox::{Receiver, Sender, mailbox};
 use crate::io::placement::Core;
+
+/// Time between two measurements of the heap during a recovery.
+const HEAP_LOOK: Duration = Duration::from_millis(20);
 
 /// Mailbox of a shard for the requests of other cores.
 pub(super) type Requests = Sender<Vec<ClientRequest>>;
@@ -175,6 +179,13 @@ async fn recover_shard(
         // A member that joined a cluster is not among the first ones.
         began_in_group: settings.initial_members.len() != 1,
     };
+    // Measuring gives a large state huge pages while it is loaded.
+    let measuring = spawn_local(Queue::Background, async {
+        loop {
+            sleep(HEAP_LOOK).await;
+            heap::allocated_bytes();
+        }
+    });
     let log = match recover(&paths, geometry, log_identity, group, &turns).await {
         Ok(log) => log,
         Err(error @ RecoveryError::Corrupt { .. }) => {
@@ -183,6 +194,7 @@ async fn recover_shard(
         }
         Err(error) => return Err(error.into()),
     };
+    drop(measuring);
     tracing::info!(
         entries = log.entry_count,
         bytes = log.size_bytes,
@@ -265,15 +277,8 @@ async fn recover_shard(
         ending: line.ending,
         stop: shared.stop.clone(),
         scrubbed,
-        memory_used_bytes: allocated_bytes,
+        memory_used_bytes: heap::allocated_bytes,
         demand: Arc::clone(&shared.edge.demand),
     };
     Ok(Turns::new(shard_core, peers))
-}
-
-/// Memory that the allocator has handed out, in bytes.
-fn allocated_bytes() -> u64 {
-    let refreshed = tikv_jemalloc_ctl::epoch::advance();
-    let allocated = refreshed.and_then(|_| tikv_jemalloc_ctl::stats::allocated::read());
-    allocated.map_or(0, |bytes| bytes as u64)
 }

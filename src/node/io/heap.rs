@@ -1,0 +1,36 @@
+//! Size of the heap, and the size of its pages.
+//!
+//! The allocator asks for huge pages, which make a large keyspace faster. Each of its arenas then takes memory in steps
+//! of 2 MiB, which doubles a small member. So the kernel is told to ignore that wish until the heap has grown.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kontiki_engine::base::limits::MIB;
+use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+
+/// Allocated memory from which new memory has huge pages. The kernel converts the older pages over time.
+const HUGE_PAGES_FROM_BYTES: u64 = 96 * MIB;
+
+static IS_SMALL: AtomicBool = AtomicBool::new(false);
+
+/// Turns huge pages off until [`allocated_bytes`] finds a large heap. They stay off if the parent process chose so.
+pub fn begin_small() {
+    if transparent_huge_pages_are_disabled() == Ok(false) {
+        IS_SMALL.store(
+            disable_transparent_huge_pages(true).is_ok(),
+            Ordering::Relaxed,
+        );
+    }
+}
+
+/// Returns the memory that the allocator has handed out, and turns huge pages on if that is much.
+pub fn allocated_bytes() -> u64 {
+    let refreshed = tikv_jemalloc_ctl::epoch::advance();
+    let allocated = refreshed.and_then(|_| tikv_jemalloc_ctl::stats::allocated::read());
+    let bytes = allocated.map_or(0, |bytes| bytes as u64);
+    if bytes >= HUGE_PAGES_FROM_BYTES && IS_SMALL.swap(false, Ordering::Relaxed) {
+        // Ignores errors: only speed depends on it.
+        let _ = disable_transparent_huge_pages(false);
+    }
+    bytes
+}
