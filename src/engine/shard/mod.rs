@@ -141,6 +141,8 @@ pub struct Shard {
     end: Option<EndReason>,
     memory_used_bytes: u64,
     stopping: bool,
+    /// Set while the driver keeps the writes of clients in their queue.
+    holds_writes: bool,
     counts: figures::Counts,
 }
 
@@ -242,6 +244,7 @@ impl Shard {
             end,
             memory_used_bytes: 0,
             stopping: false,
+            holds_writes: false,
             counts: figures::Counts::default(),
         }
     }

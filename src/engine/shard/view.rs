@@ -34,6 +34,20 @@ impl Shard {
         self.storage.log.in_flight() && !self.has_awaited_work()
     }
 
+    /// Returns the number of writes that wait for their evaluation.
+    #[must_use]
+    pub fn queued_write_count(&self) -> usize {
+        self.requests.writes.len()
+    }
+
+    /// Returns whether this member leads others, and has entries that are not committed.
+    #[must_use]
+    pub fn is_replicating(&self) -> bool {
+        self.raft.role() == Role::Leader
+            && self.raft.commit() < self.storage.log.last_index()
+            && self.state.cluster.members_at_head().count() > 1
+    }
+
     pub(super) fn can_read(&self) -> bool {
         self.requests.reads.has_work() && self.has_auth()
     }
@@ -41,7 +55,7 @@ impl Shard {
     fn has_awaited_work(&self) -> bool {
         self.has_job()
             || self.state.applier.has_work()
-            || (!self.requests.writes.is_empty() && self.may_evaluate())
+            || (!self.requests.writes.is_empty() && self.may_evaluate() && !self.holds_writes)
             || self.can_read()
             || self.can_follow_root() && self.may_evaluate()
             || self.can_identify()

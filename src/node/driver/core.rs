@@ -32,6 +32,7 @@ use super::router::{Doorbell, Outbound, Router, Session};
 use super::scrub::Scrubbed;
 use super::tick::Tick;
 use super::timing::Timing;
+use super::write_rounds::WriteRounds;
 use crate::datadir::checkpoint::{CheckpointResponse, CheckpointThread};
 use crate::datadir::log::{LogDone, LogJob, LogWriter};
 use crate::datadir::removed;
@@ -144,6 +145,7 @@ pub struct Turns {
     /// Segments to recycle that the disk thread has not accepted yet, oldest first.
     needless: VecDeque<PathBuf>,
     tick: Tick,
+    rounds: WriteRounds,
     last_write: Instant,
     pause: Option<Sleep>,
     /// Responses for other cores, gathered over a turn.
@@ -177,6 +179,7 @@ impl Turns {
             session: core.router.open(),
             needless: VecDeque::new(),
             tick: Tick::default(),
+            rounds: WriteRounds::default(),
             last_write: Instant::default(),
             pause: None,
             outgoing,
@@ -290,6 +293,7 @@ impl Turns {
             ready = true;
         }
         ready |= self.tick.poll_overdue(cx);
+        ready |= self.rounds.poll_due(cx);
         ready |= self.group.poll_gather(cx);
         if self.group.poll_deadline(cx) {
             gathered.deadline = true;
@@ -322,6 +326,8 @@ impl Turns {
             .shard
             .turn_steps(self.gathered.requests.len() + self.group.event_count());
         let steps = &mut steps;
+        let holds_writes = self.core.shard.is_replicating();
+        self.core.shard.hold_writes(holds_writes);
         let mut requests = std::mem::take(&mut self.gathered.requests);
         if !requests.is_empty() {
             // Before the completion of the last commit, so that the next commit contains them.
@@ -339,6 +345,10 @@ impl Turns {
             } else if let Some(event) = self.core.shard.queue_forward(event, now) {
                 self.hand_in(event, now, steps);
             }
+        }
+        if holds_writes {
+            // Also before it, for the same reason.
+            self.release_writes(now, steps);
         }
         while let Some(done) = self.gathered.done.pop_front() {
             match done {
@@ -420,6 +430,10 @@ impl Turns {
                 self.hand_in(Event::Continue, now, &mut self.core.shard.turn_steps(0));
             }
         }
+        if holds_writes {
+            // The leader's own sync may have committed the entries.
+            self.release_writes(now, steps);
+        }
         self.give_up_segments();
         self.mail_answers();
         self.mail_changes();
@@ -445,6 +459,18 @@ impl Turns {
         }
         self.timing.end_turn(&self.core.shard, now);
         self.core.stats.turn_end(self.core.clock.now());
+    }
+
+    /// Lets the shard evaluate the writes that it holds, unless they are to wait for more.
+    fn release_writes(&mut self, now: Instant, steps: &mut Steps) {
+        let waiting = self.core.shard.queued_write_count();
+        let may_wait = waiting * usize::from(self.core.shard.is_replicating());
+        if !self.rounds.holds(may_wait, self.timing.last_sync, now) {
+            self.core.shard.hold_writes(false);
+            if waiting > 0 {
+                self.hand_in(Event::Continue, now, steps);
+            }
+        }
     }
 
     /// Measures at each tick while the log is in use, because compactions free memory for a while after their commit.

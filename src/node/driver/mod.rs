@@ -18,3 +18,4 @@ pub mod scrub;
 mod spare_followers;
 mod tick;
 mod timing;
+mod write_rounds;

@@ -119,6 +119,11 @@ impl Shard {
             && self.raft.uncommitted_bytes() < SHARD_UNCOMMITTED_BYTES_MAX
     }
 
+    /// Keeps the writes of clients in their queue, or lets them go with the next event. Without effect on a follower.
+    pub fn hold_writes(&mut self, holds: bool) {
+        self.holds_writes = holds;
+    }
+
     /// Applies what the log holds, and evaluates writes in order behind it, for what `steps` allow.
     pub(in crate::shard) fn evaluate_writes(&mut self, steps: &mut Steps) {
         if let Some(job) = self.requests.job.take() {
@@ -143,11 +148,14 @@ impl Shard {
                 break;
             }
             // Writes of clients alternate with the shard's own work.
-            has_done_own = (!has_done_own || self.requests.writes.is_empty())
+            has_done_own = (!has_done_own || self.requests.writes.is_empty() || self.holds_writes)
                 && (self.end_lease(steps) || self.follow_root(steps));
             if has_done_own {
                 steps.take_many(WRITE_STEPS);
                 continue;
+            }
+            if self.holds_writes {
+                break;
             }
             self.requests.writes.prefetch(&self.state.keyspace);
             let Some((write, _)) = self.requests.next_write() else {
