@@ -22,6 +22,8 @@ const ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 /// With fewer samples, the advice comes with a warning.
 const SAMPLES_ADVISED: u64 = 10_000;
+/// Longest commit of which the wakes of sleeping CPUs are a noticeable part.
+const BUSY_POLL_COMMIT_MS_MAX: f64 = 1.0;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -110,7 +112,21 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
             "Rows with fewer than {SAMPLES_ADVISED} samples may miss rare stalls. Run it again after the cluster has served its usual load."
         );
     }
+    say!(
+        "{}",
+        busy_poll_advice(slowest(&links, 0.5) + slowest(&disks, 0.5))
+    );
     arguments.experiment.run(&advice)
+}
+
+/// Says whether `--busy-poll` pays where a round trip and a sync usually take `commit_ms` together.
+fn busy_poll_advice(commit_ms: f64) -> String {
+    let verdict = if commit_ms <= BUSY_POLL_COMMIT_MS_MAX {
+        "can shorten it noticeably, if each member has CPUs of its own"
+    } else {
+        "would not pay: it saves tens of microseconds"
+    };
+    format!("A commit takes up to {commit_ms:.1} ms at the median. --busy-poll {verdict}.")
 }
 
 fn slowest(rows: &[(String, Histogram)], share: f64) -> f64 {
@@ -127,5 +143,17 @@ fn print_table<'a>(rows: impl Iterator<Item = &'a (String, Histogram)>) {
             "{:10}{median:8.1}{usual:8.1}{tail:8.1}  {name}",
             histogram.count()
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: busy polling is advised for quick commits only.
+    #[test]
+    fn busy_polling() {
+        assert!(busy_poll_advice(0.4).contains("CPUs of its own"));
+        assert!(busy_poll_advice(8.0).contains("would not pay"));
     }
 }
