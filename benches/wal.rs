@@ -387,7 +387,7 @@ async fn bursts(log: &mut Log, clock: Clock, scale: Scale) -> Bursts {
 
 /// The yardstick: one page stored through a mapping, then a blocking fdatasync.
 struct BlockingPage {
-    map: MappedSegment,
+    map: Option<MappedSegment>,
     file: File,
     offset: u64,
     size_bytes: u64,
@@ -417,7 +417,7 @@ impl BlockingPage {
             .open(path)
             .expect("opened");
         BlockingPage {
-            map: MappedSegment::map(&file).expect("mapped"),
+            map: MappedSegment::map(&file).ok(),
             file,
             offset: 0,
             size_bytes: scale.segment_size_bytes,
@@ -426,7 +426,8 @@ impl BlockingPage {
 
     fn sync(&mut self) {
         let page = [0x6b; PAGE_SIZE_BYTES as usize];
-        self.map.copy_in(self.offset, &page);
+        let map = self.map.take().expect("mapped");
+        self.map = map.copy_in(self.offset, &page).ok();
         self.offset = (self.offset + PAGE_SIZE_BYTES) % self.size_bytes;
         self.file.sync_data().expect("synced");
     }

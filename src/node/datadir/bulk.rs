@@ -61,8 +61,6 @@ fn directly<T>(file: &File, mut work: impl FnMut() -> io::Result<T>) -> io::Resu
 /// Frees the end of a file, down to `size_bytes` at most. Returns whether more is left. A device that is told to discard
 /// many blocks at once serves no other request meanwhile.
 pub(super) fn shrink_step(file: &File, size_bytes: u64) -> io::Result<bool> {
-    // Waits for a reader that has the file mapped. If the file system has no locks, no reader maps it.
-    let _locked = file.lock();
     let rest = file.metadata()?.len().saturating_sub(FREED_BYTES_PER_STEP);
     file.set_len(rest.max(size_bytes))?;
     Ok(rest > size_bytes)

@@ -6,7 +6,7 @@
 //! a whole.
 //!
 //! ```text
-//! mapped    fault the pages in, copy into the mapping, fdatasync
+//! mapped    copy into the mapping, fdatasync
 //! written   one write to the file, which is opened with O_DSYNC
 //! ```
 
@@ -14,6 +14,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 
 use super::directory::is_out_of_space;
 use super::segments::SPACE_RETRY;
@@ -34,12 +36,12 @@ pub enum WriteMode {
 
 impl WriteMode {
     /// Returns the mode for a log in `directory`. With copy-on-write, each first store to a page reserves space, which
-    /// costs more than a write. Before Linux 5.14, a full disk under a mapping would end the process.
+    /// costs more than a write. With pages above 4 KiB, each sync would write earlier commits again.
     #[must_use]
     pub fn best_for(directory: &Path) -> WriteMode {
         let found = rustix::fs::statfs(directory);
         let is_in_place = found.is_ok_and(|found| !COPY_ON_WRITE.contains(&(found.f_type as u32)));
-        if is_in_place && MappedSegment::reports_errors() {
+        if is_in_place && rustix::param::page_size() as u64 == PAGE_SIZE_BYTES {
             WriteMode::Mapped
         } else {
             WriteMode::Written
@@ -59,33 +61,36 @@ impl WriteMode {
 pub(super) struct LogFile {
     path: PathBuf,
     file: File,
-    /// None in the mode `written`.
+    /// None in the mode `written`, and once the kernel has refused the mapping or a page of it.
     map: Option<MappedSegment>,
 }
 
 impl LogFile {
     pub(super) fn open(path: PathBuf, mode: WriteMode) -> LogFile {
-        let open = || {
-            let mut options = File::options();
-            let options = options.read(true).write(true).custom_flags(libc::O_DSYNC);
-            let file = options.open(&path)?;
-            let map = (mode == WriteMode::Mapped).then(|| MappedSegment::map(&file));
-            Ok((map.transpose()?, file))
-        };
-        let (map, file) = open().unwrap_or_else(|error| stop(&path, "open", &error));
+        let mut options = File::options();
+        let options = options.read(true).write(true).custom_flags(libc::O_DSYNC);
+        let file = options
+            .open(&path)
+            .unwrap_or_else(|error| stop(&path, "open", &error));
+        let map = (mode == WriteMode::Mapped).then(|| MappedSegment::map(&file));
+        let map = map.and_then(|map| map.inspect_err(|error| note_unmapped(&path, error)).ok());
         LogFile { path, file, map }
     }
 
     /// Returns once the bytes are durable at `offset`.
     pub(super) fn commit(&mut self, offset: u64, bytes: &[u8]) {
-        // A page that the kernel refuses has no error number. The write below gets it, or waits for space.
-        if let Some(map) = &mut self.map
-            && map.copy_in(offset, bytes).is_ok()
-        {
-            match self.file.sync_data() {
-                Ok(()) => return map.advance(offset + bytes.len() as u64),
-                Err(error) if is_out_of_space(&error) => {}
-                Err(error) => stop(&self.path, "sync", &error),
+        if let Some(map) = self.map.take() {
+            // An empty write waits for a frozen file system. Before Linux 6.7, a store would wait with a lock that the
+            // cores need too.
+            let _thawed = self.file.write_at(&[], offset);
+            match map.copy_in(offset, bytes) {
+                Ok(map) => match self.file.sync_data() {
+                    Ok(()) => return self.map.insert(map).advance(offset + bytes.len() as u64),
+                    Err(error) if is_out_of_space(&error) => note_unmapped(&self.path, &error),
+                    Err(error) => stop(&self.path, "sync", &error),
+                },
+                // The write gets the cause, or waits for space.
+                Err(error) => note_unmapped(&self.path, &error),
             }
         }
         self.write(offset, bytes);
@@ -114,6 +119,13 @@ impl LogFile {
             );
         }
     }
+}
+
+fn note_unmapped(path: &Path, error: &io::Error) {
+    tracing::warn!(
+        "{}: cannot use a mapping of this log segment, so it is written instead: {error}",
+        path.display()
+    );
 }
 
 fn stop(path: &Path, action: &str, error: &io::Error) -> ! {

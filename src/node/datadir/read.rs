@@ -143,10 +143,7 @@ fn read_once(file: &File, piece: &mut [u8], offset: u64) -> io::Result<usize> {
 /// [`DirectoryError`].
 pub fn read_part(path: &Path, offset: u64, size: usize) -> Result<Vec<u8>, DirectoryError> {
     let file = File::open(path).map_err(|source| failed(path, "open the file", source))?;
-    // The segment may be recycled meanwhile. Its lock keeps it from shrinking under the mapping.
-    if file.try_lock_shared().is_ok()
-        && let Ok(bytes) = mmap::copy_out(&file, offset, size)
-    {
+    if let Ok(bytes) = mmap::copy_out(&file, offset, size) {
         return Ok(bytes);
     }
     // A mapping reports no cause of an error.

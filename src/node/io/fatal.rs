@@ -1,6 +1,6 @@
 //! End of a process that must not go on.
 //!
-//! Ends the member after a failed sync, a lost mapping, a stuck core or a panic. The message is written to standard
+//! Ends the member after a failed sync, a stuck core or a panic. The message is written to standard
 //! error directly, because log lines go through another thread. Nothing is retried or flushed, and no destructor runs:
 //! every acknowledged write is on disk already.
 

@@ -1,22 +1,32 @@
-//! Log segments mapped into memory, and the end of the process when their disk fails.
+//! Log segments mapped into memory.
 //!
 //! Owns the unsafe side of the mapped log. Each mapping has one owner: the thread that writes the log, or the one that
-//! reads it for followers. Touching a page that the disk cannot provide raises SIGBUS. So pages are faulted in by a call
-//! that returns an error instead. For the rest, a handler reports the signal and ends the process.
+//! reads it for followers. Touching a page that the disk cannot provide raises SIGBUS. The handler here turns that into
+//! an error of the copy.
+//!
+//! `MADV_POPULATE_WRITE` would report such a page too, and costs less than faults. But it holds the lock of the whole
+//! address space while it waits for the file system. A frozen disk would then stop each core whose heap grows. A fault
+//! locks only its own mapping, since Linux 6.7.
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::path::Path;
-use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
+use std::sync::Once;
+use std::sync::atomic::{Ordering, compiler_fence};
 
-use kontiki_engine::base::limits::MIB;
-use memmap2::{Advice, MmapMut, MmapOptions, MmapRaw, UncheckedAdvice};
+use kontiki_engine::base::limits::{KIB, MIB};
+use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
 /// Bytes after which written pages leave the mapping, and further ones are requested from the disk.
 const WINDOW_BYTES: usize = MIB as usize;
-/// Windows ahead of the last commit that are kept in the page cache.
-const WINDOWS_AHEAD: usize = 4;
+/// Bytes that one request reads ahead. The kernel cuts a larger one to the device's setting, whose default this is.
+const READ_AHEAD_BYTES: usize = 128 * KIB as usize;
+
+thread_local! {
+    /// Address and length of the mapping that this thread copies to or from. The handler of SIGBUS clears it.
+    static COPYING: Cell<Option<(usize, usize)>> = const { Cell::new(None) };
+}
 
 /// One segment, mapped shared and writable.
 #[derive(Debug)]
@@ -34,55 +44,42 @@ impl MappedSegment {
     /// The kernel's error.
     pub fn map(file: &File) -> io::Result<MappedSegment> {
         let map = MmapOptions::new().map_raw(file)?;
-        // Read-ahead of a fault would delay a commit by a whole window.
+        // Ordinary read-ahead would make large units of page cache, and a small commit would write a whole unit.
         map.advise(Advice::Random)?;
         Ok(MappedSegment { map, window: None })
     }
 
-    /// Returns whether this kernel can report a page that it cannot provide as an error. Linux 5.14 and newer can.
-    #[must_use]
-    pub fn reports_errors() -> bool {
-        MmapMut::map_anon(1).is_ok_and(|page| page.advise(Advice::PopulateWrite).is_ok())
-    }
-
-    /// Copies `bytes` to `offset`. The caller makes sure that no sync of this segment is in flight and that no page is
-    /// written twice.
+    /// Copies `bytes` to `offset`, and returns the mapping. The caller makes sure that no sync of this segment is in
+    /// flight and that no page is written twice.
     ///
     /// # Errors
-    /// The kernel cannot provide the pages. Nothing was copied.
-    pub fn copy_in(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    /// The kernel cannot provide a page. A part of the bytes may be in the file.
+    pub fn copy_in(self, offset: u64, bytes: &[u8]) -> io::Result<MappedSegment> {
         let range = self.checked(offset, bytes.len());
-        // One call costs half as much as a fault for each page.
-        match self
-            .map
-            .advise_range(Advice::PopulateWrite, range.start, range.len())
-        {
-            // An older kernel leaves it to the stores.
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
-            populated => populated?,
-        }
         // SAFETY: `checked` puts the range inside the mapping, which lives as long as `self`. `bytes` is
         // ordinary memory and cannot overlap it, because no slice of the mapping is ever handed out.
-        unsafe {
+        guarded(&self.map, || unsafe {
             let destination = self.map.as_mut_ptr().add(range.start);
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), destination, bytes.len());
-        }
-        Ok(())
+        })?;
+        Ok(self)
     }
 
     /// Notes that all bytes before `end` are durable. They leave the resident memory of the process. Pages ahead are
-    /// read now if the cache has lost them, so that no commit waits for a read.
+    /// read now if the cache has lost them, so that the next commits need not wait for that.
     pub fn advance(&mut self, end: u64) {
         let end = self.checked(end, 0).start;
         let window = end - end % WINDOW_BYTES;
         if self.window.replace(window) == Some(window) {
             return;
         }
-        // Ignores errors: only speed and memory depend on these calls.
         // SAFETY: the mapping is shared, so the file keeps the contents, and there is no reference into it.
-        let _ = unsafe { self.map.unchecked_advise(UncheckedAdvice::DontNeed) };
-        let ahead = (WINDOWS_AHEAD * WINDOW_BYTES).min(self.map.len() - end);
-        let _ = self.map.advise_range(Advice::WillNeed, end, ahead);
+        let _only_memory_depends_on_it =
+            unsafe { self.map.unchecked_advise(UncheckedAdvice::DontNeed) };
+        read_ahead(
+            &self.map,
+            end..self.map.len().min(window + 2 * WINDOW_BYTES),
+        );
     }
 
     fn checked(&self, offset: u64, length: usize) -> Range<usize> {
@@ -96,75 +93,85 @@ impl MappedSegment {
     }
 }
 
-/// Copies `size` bytes at `offset` of `file` out of a mapping, fewer where the file ends. The caller makes sure that the
-/// file does not shrink meanwhile.
+/// Copies `size` bytes at `offset` of `file` out of a mapping, fewer where the file ends.
 ///
 /// # Errors
-/// The kernel cannot provide the pages.
+/// The kernel cannot provide a page, such as of a file that has shrunk meanwhile.
 pub fn copy_out(file: &File, offset: u64, size: usize) -> io::Result<Vec<u8>> {
+    // A mapping begins at a page.
+    let skipped = offset as usize % rustix::param::page_size();
     let rest = file.metadata()?.len().saturating_sub(offset);
-    let size = size.min(usize::try_from(rest).unwrap_or(usize::MAX));
-    if size == 0 {
-        return Ok(Vec::new());
+    let mut bytes = vec![0; size.min(usize::try_from(rest).unwrap_or(usize::MAX))];
+    if bytes.is_empty() {
+        return Ok(bytes);
     }
-    let map = MmapOptions::new()
-        .offset(offset)
-        .len(size)
-        .map_raw_read_only(file)?;
-    // Ordinary read-ahead would make large units of page cache. A later commit would write a whole unit.
+    let mut options = MmapOptions::new();
+    let options = options
+        .offset(offset - skipped as u64)
+        .len(skipped + bytes.len());
+    let map = options.map_raw_read_only(file)?;
     map.advise(Advice::Random)?;
-    map.advise(Advice::WillNeed)?;
-    map.advise(Advice::PopulateRead)?;
-    let mut bytes = vec![0; size];
-    // SAFETY: both sides have `size` bytes and do not overlap. The log's thread may store to the file meanwhile. So no
+    read_ahead(&map, 0..map.len());
+    // SAFETY: both sides have that many bytes and do not overlap. The log's thread may store to the file meanwhile. So no
     // reference to the mapping is made, and the caller checks the copy like any bytes from a disk.
-    unsafe { std::ptr::copy_nonoverlapping(map.as_ptr(), bytes.as_mut_ptr(), size) };
+    guarded(&map, || unsafe {
+        std::ptr::copy_nonoverlapping(map.as_ptr().add(skipped), bytes.as_mut_ptr(), bytes.len());
+    })?;
     Ok(bytes)
 }
 
-/// Text for the signal handler, which must not allocate.
-static SIGBUS_TEXT: AtomicPtr<u8> = AtomicPtr::new(std::ptr::null_mut());
-static SIGBUS_TEXT_LENGTH: AtomicUsize = AtomicUsize::new(0);
-
-/// Makes a failed page of a mapped file under `log_directory` end the process with a clear message instead of "Bus
-/// error". Called once, at the start.
-///
-/// # Errors
-/// The kernel's error.
-pub fn install_sigbus_handler(log_directory: &Path) -> io::Result<()> {
-    let text = format!(
-        "kontiki: fatal: SIGBUS: a mapped log file under {} could not be read or written: the disk failed, is full, or \
-         the file was truncated; all acknowledged writes had been synced\n",
-        log_directory.display()
-    );
-    // Never freed: the handler may run until the process is gone.
-    let text: &'static mut [u8] = Box::leak(text.into_bytes().into_boxed_slice());
-    SIGBUS_TEXT_LENGTH.store(text.len(), Ordering::Relaxed);
-    SIGBUS_TEXT.store(text.as_mut_ptr(), Ordering::Release);
-    // SAFETY: a zeroed `sigaction` is valid (no flags, empty mask after `sigemptyset`); the handler is an
-    // `extern "C"` function of the right signature that calls only async-signal-safe functions.
-    let result = unsafe {
-        let mut action: libc::sigaction = std::mem::zeroed();
-        let handler: extern "C" fn(libc::c_int) = on_sigbus;
-        action.sa_sigaction = handler as libc::sighandler_t;
-        libc::sigemptyset(&raw mut action.sa_mask);
-        libc::sigaction(libc::SIGBUS, &raw const action, std::ptr::null_mut())
-    };
-    if result == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
+/// Has the kernel read the pages that are not in its cache. Ignores errors: only speed depends on it.
+fn read_ahead(map: &MmapRaw, range: Range<usize>) {
+    for start in range.clone().step_by(READ_AHEAD_BYTES) {
+        let _ = map.advise_range(
+            Advice::WillNeed,
+            start,
+            READ_AHEAD_BYTES.min(range.end - start),
+        );
     }
 }
 
-extern "C" fn on_sigbus(_signal: libc::c_int) {
-    let text = SIGBUS_TEXT.load(Ordering::Acquire);
-    let length = SIGBUS_TEXT_LENGTH.load(Ordering::Relaxed);
-    // SAFETY: `write` and `_exit` are async-signal-safe. The text was leaked before the handler was
-    // installed and its length stored before its pointer, so pointer and length name valid memory.
+/// Runs `copy`, which touches `map`. After an error, `map` no longer shows its file.
+fn guarded(map: &MmapRaw, copy: impl FnOnce()) -> io::Result<()> {
+    static HANDLER: Once = Once::new();
+    HANDLER.call_once(|| {
+        let handler: extern "C" fn(_, _, _) = on_sigbus;
+        // SAFETY: a zeroed `sigaction` is valid, with an empty mask. The handler has the signature for `SA_SIGINFO`.
+        let result = unsafe {
+            let mut action: libc::sigaction = std::mem::zeroed();
+            action.sa_sigaction = handler as libc::sighandler_t;
+            action.sa_flags = libc::SA_SIGINFO;
+            libc::sigaction(libc::SIGBUS, &raw const action, std::ptr::null_mut())
+        };
+        assert_eq!(result, 0, "every process may handle SIGBUS");
+    });
+    COPYING.set(Some((map.as_ptr() as usize, map.len())));
+    compiler_fence(Ordering::SeqCst);
+    copy();
+    compiler_fence(Ordering::SeqCst);
+    let refused = || io::Error::other("the kernel cannot provide a page of the file");
+    COPYING.take().map(drop).ok_or_else(refused)
+}
+
+/// Puts anonymous memory in the place of the mapping that this thread copies, so that the copy ends without effect. Any
+/// other SIGBUS ends the process.
+extern "C" fn on_sigbus(_signal: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
+    // SAFETY: the kernel passes a valid `info`. The calls are plain system calls, and `COPYING` has no initialiser or
+    // destructor. The replaced range is a whole mapping of this thread, to which there is no reference.
     unsafe {
-        libc::write(libc::STDERR_FILENO, text.cast(), length);
-        libc::_exit(super::fatal::EXIT_CODE_FATAL);
+        let address = (*info).si_addr() as usize;
+        if let Some((start, length)) = COPYING.take()
+            && (start..start + length).contains(&address)
+        {
+            let access = libc::PROT_READ | libc::PROT_WRITE;
+            let flags =
+                libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED | libc::MAP_NORESERVE;
+            if libc::mmap(start as *mut _, length, access, flags, -1, 0) != libc::MAP_FAILED {
+                return;
+            }
+        }
+        libc::signal(libc::SIGBUS, libc::SIG_DFL);
+        libc::raise(libc::SIGBUS);
     }
 }
 
@@ -189,10 +196,10 @@ mod tests {
     /// Goal: what is copied in is in the file.
     #[test]
     fn copies_are_shared() {
-        let (file, mut map) = segment();
-        map.copy_in(4_096, b"commit").expect("room");
+        let (file, map) = segment();
+        let mut map = map.copy_in(4_096, b"commit").expect("room");
         map.advance(8_192);
-        map.copy_in(SIZE - 1, b"x").expect("room");
+        let map = map.copy_in(SIZE - 1, b"x").expect("room");
         map.copy_in(SIZE, b"").expect("room");
         assert_eq!(copy_out(file.as_file(), 4_097, 3).expect("read"), b"omm");
         let on_file = std::fs::read(file.path()).expect("read");
@@ -200,12 +207,14 @@ mod tests {
         assert_eq!(on_file[SIZE as usize - 1], b'x');
     }
 
-    /// Goal: a page that the file lacks is an error, and no SIGBUS.
+    /// Goal: a page that the file lacks is an error, each time, and does not end the process.
     #[test]
     fn missing_page() {
-        let (file, mut map) = segment();
-        file.as_file().set_len(4_096).expect("cut");
-        assert!(!MappedSegment::reports_errors() || map.copy_in(8_192, b"x").is_err());
+        for _ in 0..2 {
+            let (file, map) = segment();
+            file.as_file().set_len(0).expect("cut");
+            assert!(map.copy_in(100, &[1; 9_000]).is_err());
+        }
     }
 
     /// Goal: a store past the end is caught before it happens, also when the sum would overflow.
@@ -218,7 +227,7 @@ mod tests {
             (0, SIZE as usize + 1),
         ] {
             let outcome = std::panic::catch_unwind(|| {
-                let (_file, mut map) = segment();
+                let (_file, map) = segment();
                 let _ = map.copy_in(offset, &vec![0; length]);
             });
             assert!(outcome.is_err(), "{length} bytes at {offset}");

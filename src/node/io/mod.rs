@@ -15,7 +15,7 @@ pub mod fatal;
 pub mod heap;
 pub mod mailbox;
 pub mod meters;
-#[expect(unsafe_code, reason = "slices of a mapping, and the SIGBUS handler")]
+#[expect(unsafe_code, reason = "copies of a mapping, and the SIGBUS handler")]
 pub mod mmap;
 pub mod net;
 pub mod placement;

@@ -52,7 +52,7 @@ use crate::io::preflight::{self, PreflightError};
 use crate::io::signals::{self, Signal};
 use crate::io::stats::CoreStats;
 use crate::io::systemd::Systemd;
-use crate::io::{background, fatal, mmap};
+use crate::io::{background, fatal};
 use crate::rpc::{EdgeReading, Offer, client};
 use crate::tls::{Tls, TlsError};
 
@@ -190,7 +190,6 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     let (mut shards, requests) =
         shards::open(&config, &directory, apart.as_ref(), &identity, &contacts)?;
     mend::prepare(&directory, &identity, logs)?;
-    mmap::install_sigbus_handler(logs.path()).map_err(system("handle SIGBUS"))?;
     let client_tls = config.client_tls.clone().map(Tls::start).transpose()?;
     let mut sockets = Sockets::open(&config, client_tls)?;
     let addresses = sockets.addresses.join(", ");
@@ -208,8 +207,12 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     let (stop, stopped): (Vec<_>, Vec<_>) = cpus.iter().map(|_| mailbox::<Signal>(1)).unzip();
     let (arrivals, arrived): (Vec<_>, Vec<_>) = cpus.iter().map(|_| mailbox(ARRIVALS_MAX)).unzip();
     let stats: Vec<Arc<CoreStats>> = cpus.iter().map(|_| Arc::default()).collect();
-    let mode = config.placement.wal_write;
-    let mode = mode.unwrap_or_else(|| WriteMode::best_for(&log_directory));
+    let mode = match config.placement.wal_write {
+        Some(mode) => mode,
+        // Each mapped segment would be locked as a whole.
+        None if config.memory_mlock => WriteMode::Written,
+        None => WriteMode::best_for(&log_directory),
+    };
     let checkpoints = shards
         .iter()
         .map(|shard| shard.paths.checkpoints.clone())

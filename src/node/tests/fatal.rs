@@ -2,19 +2,15 @@
 //!
 //! Each case runs this very test again as a child, which then does the one thing that ends it.
 
-use std::fs::File;
-use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use kontiki_node::io::backend::{self, Backend};
 use kontiki_node::io::executor;
 use kontiki_node::io::fatal::{EXIT_CODE_FATAL, fatal, install_panic_hook};
-use kontiki_node::io::mmap::{MappedSegment, install_sigbus_handler};
 use kontiki_node::io::preflight;
 
 /// Set in the child: what it is to do.
 const CASE: &str = "KONTIKI_TEST_CASE";
-const SIZE: u64 = 64 << 10;
 
 /// Runs the test `name` as a child in which `CASE` is set.
 fn child(name: &str) -> Output {
@@ -33,45 +29,6 @@ fn check(output: &Output, code: Option<i32>, expected: &str) {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), code, "{stderr}");
     assert!(stderr.contains(expected), "{stderr:?} lacks {expected:?}");
-}
-
-/// Goal: a mapped log file that loses its pages ends the process with a line that names the log.
-#[test]
-fn lost_mapping() {
-    if is_child() {
-        let path = PathBuf::from(std::env::var_os("KONTIKI_TEST_FILE").expect("set"));
-        install_sigbus_handler(path.parent().expect("a directory")).expect("installed");
-        let file = File::options()
-            .read(true)
-            .write(true)
-            .open(&path)
-            .expect("opened");
-        let mut map = MappedSegment::map(&file).expect("mapped");
-        file.set_len(0).expect("truncated");
-        // An older kernel raises the signal here. A newer one only if the page goes in the midst of a copy.
-        map.copy_in(4_096, b"x").expect_err("the page is gone");
-        signal_hook::low_level::raise(libc::SIGBUS).expect("raised");
-        unreachable!("the handler has returned");
-    }
-    let root = tempfile::tempdir().expect("a directory");
-    let path = root.path().join("1.wal");
-    std::fs::write(&path, vec![0; usize::try_from(SIZE).expect("small")]).expect("written");
-    let output = Command::new(std::env::current_exe().expect("this test"))
-        .args(["--exact", "lost_mapping", "--nocapture", "--test-threads=1"])
-        .env(CASE, "1")
-        .env("KONTIKI_TEST_FILE", &path)
-        .output()
-        .expect("started");
-    check(
-        &output,
-        Some(EXIT_CODE_FATAL),
-        "SIGBUS: a mapped log file under",
-    );
-    check(
-        &output,
-        Some(EXIT_CODE_FATAL),
-        &root.path().display().to_string(),
-    );
 }
 
 /// Goal: a fatal error ends the process with its code and its message.

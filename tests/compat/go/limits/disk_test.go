@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -148,6 +149,8 @@ func TestFrozenDisk(t *testing.T) {
 		<-pace.C
 		// They time out, or wait for the thaw.
 		writes.Go(func() { _ = l.batch(0, 1) })
+		// The member's heap has to grow, which needs the lock of its address space.
+		writes.Go(func() { _, _ = l.Put(l.soon(), "large", strings.Repeat("v", 200<<10)) })
 		begun := time.Now()
 		l.check(l.Get(l.soon(), "k/000000001"))
 		response := member.Must(http.Get(m.URL() + "/health"))
