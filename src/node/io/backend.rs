@@ -121,6 +121,9 @@ impl fmt::Display for RingRefused {
             (Some(libc::ENOMEM), _) => {
                 write!(f, "This user's locked memory is used up. {MORE_LOCKED_MEMORY}")
             }
+            (Some(libc::EMFILE | libc::ENFILE), _) => {
+                f.write_str("To allow io_uring, raise LimitNOFILE (systemd) or --ulimit nofile (Docker)")
+            }
             _ => f.write_str("io_uring needs Linux 6.1 or newer"),
         }
     }
@@ -146,9 +149,8 @@ pub fn probe() -> Result<(), RingRefused> {
     let mut operations = Probe::new();
     let probed = ring.submitter().register_probe(&mut operations);
     probed.map_err(failed("io_uring_register"))?;
-    // A sandbox may offer a ring with a few operations only. The executor's library insists on these too.
-    let needed = [opcode::PollAdd::CODE, opcode::Splice::CODE];
-    if !needed.into_iter().all(|code| operations.is_supported(code)) {
+    // A sandbox may offer a ring with a few operations only. The executor's library insists on most of these.
+    if !(opcode::Nop::CODE..=opcode::Recv::CODE).all(|code| operations.is_supported(code)) {
         let source = io::ErrorKind::Unsupported.into();
         return Err(failed("io_uring_register")(source));
     }

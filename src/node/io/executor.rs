@@ -230,7 +230,7 @@ mod tests {
                 assert_eq!(ran_in.await, queue as usize + 1);
             }
             let stats = glommio::executor().executor_stats();
-            assert!(stats.tasks_executed() > 0);
+            assert!(stats.scheduler_runs() > 0);
             assert_eq!(stats.total_runtime(), Duration::ZERO);
         };
         run_on(Backend::IoUring, test).expect("an executor");

@@ -1,9 +1,10 @@
 //! The loop of one core: runs the ready tasks, and waits in the reactor when there are none.
 //!
-//! With io_uring, glommio's task queues run the tasks. glommio's own reactor costs nine system calls for each wake and
-//! can lose one, so it must never be entered. glommio enters it only when no task of its own is runnable, or when its
-//! preemption timer fires. So each wake of a task becomes a job in a glommio queue, the loop here is runnable whenever
-//! no job is, and the timer is set to decades. With epoll, three plain queues with the same shares take their place.
+//! With io_uring, glommio divides the core's time among the task queues: each has a worker in a glommio queue, which
+//! polls its ready tasks. glommio's own reactor costs nine system calls for each wake and can lose one, so it must never
+//! be entered. glommio enters it only when none of its tasks is runnable, or when its preemption timer fires. So the
+//! loop here is runnable whenever no worker is, and the timer is set to decades. With epoll, the loop divides the time
+//! itself, by the same shares.
 //!
 //! ```text
 //! other thread:  push task, fence, asleep? -> write eventfd       core:  set asleep, fence, no task? -> wait
@@ -22,7 +23,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use crossbeam::queue::SegQueue;
-use glommio::{Latency, LocalExecutorBuilder, Placement, Shares, TaskQueueHandle};
+use glommio::{Latency, LocalExecutorBuilder, Placement, Shares};
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::SLICE_TIME_MAX;
 use rustix::event::{EventfdFlags, eventfd};
@@ -105,27 +106,23 @@ pub(super) fn current() -> Option<Rc<Scheduler>> {
 pub(super) struct Scheduler {
     pub(super) remote: Arc<Remote>,
     clock: Clock,
-    queues: Queues,
-    /// Tasks in the queues, and the one that runs.
-    ready_count: Cell<usize>,
+    tasks: [RefCell<VecDeque<Runnable>>; Queue::ALL.len()],
+    /// glommio's wakers of the workers that wait for a task.
+    workers: [Cell<Option<Waker>>; Queue::ALL.len()],
+    /// glommio's waker of the loop, while that waits for the workers.
+    looper: Cell<Option<Waker>>,
     /// Time at which the core polls for I/O although tasks are ready.
     slice_end: Cell<Instant>,
 }
 
-enum Queues {
+/// Method by which the queues share the time of a slice.
+enum Sharing {
+    /// The workers end when these are dropped.
     Glommio {
-        handles: [TaskQueueHandle; Queue::ALL.len()],
-        /// glommio's waker of the loop, while that waits for the jobs.
-        looper: Cell<Option<Waker>>,
+        _workers: [glommio::Task<()>; Queue::ALL.len()],
     },
-    Plain(RefCell<PlainQueues>),
-}
-
-#[derive(Default)]
-struct PlainQueues {
-    tasks: [VecDeque<Runnable>; Queue::ALL.len()],
     /// Time that each queue has had, in nanoseconds per share, beyond that of the last queue that ran.
-    used: [u64; Queue::ALL.len()],
+    Plain { used: [u64; Queue::ALL.len()] },
 }
 
 impl Scheduler {
@@ -134,87 +131,95 @@ impl Scheduler {
     }
 
     fn push(&self, task: Runnable) {
-        self.ready_count.update(|count| count + 1);
         let queue = *task.metadata() as usize;
-        match &self.queues {
-            Queues::Glommio { handles, .. } => {
-                let job = glommio::spawn_local_into(glommio_job(task), handles[queue]);
-                drop(job.expect("the queues are never removed").detach());
+        self.tasks[queue].borrow_mut().push_back(task);
+        self.workers[queue].take().into_iter().for_each(Waker::wake);
+    }
+
+    fn has_tasks(&self, queue: Queue) -> bool {
+        !self.tasks[queue as usize].borrow().is_empty()
+    }
+
+    fn is_idle(&self) -> bool {
+        !Queue::ALL.into_iter().any(|queue| self.has_tasks(queue))
+    }
+
+    /// Runs a queue until it is empty or the slice is over, and at least one task. Returns whether the loop is to go on.
+    fn run_queue(&self, queue: Queue) -> bool {
+        let next = || self.tasks[queue as usize].borrow_mut().pop_front();
+        while let Some(task) = next() {
+            task.run();
+            if self.is_slice_over() {
+                return true;
             }
-            Queues::Plain(queues) => queues.borrow_mut().tasks[queue].push_back(task),
         }
+        self.is_idle()
     }
 
-    fn run_task(&self, task: Runnable) {
-        task.run();
-        self.ready_count.update(|count| count - 1);
-    }
-
-    fn is_done(&self) -> bool {
-        self.ready_count.get() == 0 || self.is_slice_over()
-    }
-
-    /// Runs tasks until none is ready or the slice is over, and at least one.
-    async fn run_slice(&self) {
-        match &self.queues {
-            _ if self.ready_count.get() == 0 => {}
-            Queues::Glommio { looper, .. } => {
-                let mut has_waited = false;
-                poll_fn(|cx| match std::mem::replace(&mut has_waited, true) {
-                    true => Poll::Ready(()),
-                    false => {
-                        looper.set(Some(cx.waker().clone()));
-                        Poll::Pending
-                    }
-                })
-                .await;
-            }
-            Queues::Plain(queues) => loop {
-                self.run_plain_queue(queues);
-                if self.is_done() {
+    /// Runs tasks until none is ready or the slice is over.
+    async fn run_slice(&self, sharing: &mut Sharing) {
+        match sharing {
+            _ if self.is_idle() => {}
+            Sharing::Glommio { .. } => park(&self.looper).await,
+            Sharing::Plain { used } => loop {
+                let ready = Queue::ALL
+                    .into_iter()
+                    .filter(|&queue| self.has_tasks(queue));
+                let least = ready.min_by_key(|&queue| used[queue as usize]);
+                let (queue, began) = (least.expect("a task is ready"), self.clock.now());
+                let is_done = self.run_queue(queue);
+                // An empty queue saves up no time.
+                *used = used.map(|other| other.saturating_sub(used[queue as usize]));
+                used[queue as usize] =
+                    self.clock.now().0.saturating_sub(began.0) / queue.shares() as u64;
+                if is_done {
                     break;
                 }
             },
         }
     }
 
-    /// Runs the queue that has had the least of its share, until it is empty or the slice is over.
-    fn run_plain_queue(&self, queues: &RefCell<PlainQueues>) {
-        let least = |PlainQueues { tasks, used }: &PlainQueues| {
-            let ready = Queue::ALL.into_iter();
-            let ready = ready.filter(|&queue| !tasks[queue as usize].is_empty());
-            ready.min_by_key(|&queue| used[queue as usize])
-        };
-        let queue = least(&queues.borrow()).expect("a task is ready");
-        let began = self.clock.now();
-        let next = || queues.borrow_mut().tasks[queue as usize].pop_front();
-        while let Some(task) = next() {
-            self.run_task(task);
-            if self.is_slice_over() {
-                break;
+    /// Polls the tasks of a queue whenever glommio gives it the core.
+    async fn work(self: Rc<Self>, queue: Queue) {
+        loop {
+            if self.run_queue(queue) {
+                self.looper.take().into_iter().for_each(Waker::wake);
+            }
+            if self.has_tasks(queue) {
+                glommio::executor().yield_task_queue_now().await;
+            } else {
+                park(&self.workers[queue as usize]).await;
             }
         }
-        let used = &mut queues.borrow_mut().used;
-        // An empty queue saves up no time.
-        *used = used.map(|other| other.saturating_sub(used[queue as usize]));
-        used[queue as usize] = (self.clock.now().0 - began.0) / queue.shares() as u64;
+    }
+
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the one place, with the default latency only"
+    )]
+    fn start_workers(self: &Rc<Self>) -> Sharing {
+        let _workers = Queue::ALL.map(|queue| {
+            let shares = Shares::Static(queue.shares());
+            let handle =
+                glommio::executor().create_task_queue(shares, Latency::NotImportant, queue.name());
+            let worker = glommio::spawn_local_into(Rc::clone(self).work(queue), handle);
+            worker.expect("the queue was just made")
+        });
+        Sharing::Glommio { _workers }
     }
 }
 
-/// Polls a task once, in a queue of glommio.
-async fn glommio_job(task: Runnable) {
-    // glommio empties its queues after the loop has ended.
-    let Some(own) = current() else { return };
-    own.run_task(task);
-    if let Queues::Glommio { looper, .. } = &own.queues
-        && own.is_done()
-    {
-        looper.take().into_iter().for_each(Waker::wake);
-        if own.ready_count.get() > 0 {
-            // glommio would stay in this queue until it is empty.
-            glommio::executor().yield_task_queue_now().await;
+/// Waits until the waker that this leaves in `slot` is used.
+async fn park(slot: &Cell<Option<Waker>>) {
+    let mut has_waited = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
         }
-    }
+        slot.set(Some(cx.waker().clone()));
+        Poll::Pending
+    })
+    .await;
 }
 
 /// Executor of the calling thread, before it runs.
@@ -266,28 +271,12 @@ impl Executor {
 
     /// Runs `future` to its end, and the tasks that it starts meanwhile.
     pub(super) fn run<T>(mut self, future: impl Future<Output = T>) -> T {
-        let waiter = &mut self.waiter;
+        let driving = self.waiter.drive(future);
         match &self.glommio {
-            Some(glommio) => glommio.run(async { waiter.drive(glommio_queues(), future).await }),
-            None => {
-                let queues = Queues::Plain(RefCell::default());
-                futures_lite::future::block_on(waiter.drive(queues, future))
-            }
+            Some(glommio) => glommio.run(driving),
+            None => futures_lite::future::block_on(driving),
         }
     }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the one place, with the default latency only"
-)]
-fn glommio_queues() -> Queues {
-    let handles = Queue::ALL.map(|queue| {
-        let shares = Shares::Static(queue.shares());
-        glommio::executor().create_task_queue(shares, Latency::NotImportant, queue.name())
-    });
-    let looper = Cell::new(None);
-    Queues::Glommio { handles, looper }
 }
 
 /// The side of the loop that waits.
@@ -299,15 +288,22 @@ struct Waiter {
 }
 
 impl Waiter {
-    async fn drive<T>(&mut self, queues: Queues, future: impl Future<Output = T>) -> T {
+    async fn drive<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut woke = self.clock.now();
         let own = Rc::new(Scheduler {
             remote: Arc::clone(&self.remote),
             clock: self.clock,
-            queues,
-            ready_count: Cell::new(0),
+            tasks: Default::default(),
+            workers: Default::default(),
+            looper: Cell::new(None),
             slice_end: Cell::new(woke + SLICE_TIME_MAX),
         });
+        let mut sharing = match self.settings.backend {
+            Backend::IoUring => own.start_workers(),
+            Backend::Epoll => Sharing::Plain {
+                used: Default::default(),
+            },
+        };
         CURRENT.set(Some(Rc::clone(&own)));
         let waker = Waker::from(Arc::clone(&self.remote));
         let mut future = pin!(future);
@@ -318,8 +314,8 @@ impl Waiter {
             {
                 break output;
             }
-            own.run_slice().await;
-            woke = self.wait(woke, own.ready_count.get() == 0);
+            own.run_slice(&mut sharing).await;
+            woke = self.wait(woke, own.is_idle());
             own.slice_end.set(woke + SLICE_TIME_MAX);
             self.reactor.dispatch(woke);
             while let Some(task) = self.remote.woken.pop() {
@@ -328,7 +324,7 @@ impl Waiter {
         };
         // Drops the futures of cancelled tasks, and so closes their sockets.
         own.slice_end.set(self.clock.now() + SLICE_TIME_MAX);
-        own.run_slice().await;
+        own.run_slice(&mut sharing).await;
         CURRENT.set(None);
         output
     }
@@ -343,7 +339,7 @@ impl Waiter {
             self.reactor.wait(began, Some(began));
             return began;
         }
-        stats.fall_idle(began);
+        stats.fall_idle(began, deadline);
         if let Some(now) = self.spin(began, deadline) {
             self.remote.is_asleep.store(true, Ordering::Relaxed);
             fence(Ordering::SeqCst);

@@ -31,6 +31,8 @@ struct OwnCounters {
     polls: AtomicU64,
     /// While the core works, its idle time so far. While it is idle, `IS_IDLE` and its working time so far.
     idle_nanos: AtomicU64,
+    /// Time at which the last wait of the core was to end.
+    wait_end: AtomicU64,
     freezes: AtomicU64,
     ended: AtomicBool,
     turn_began: AtomicU64,
@@ -116,9 +118,11 @@ impl CoreStats {
         }
     }
 
-    /// Returns a number that changes while the core makes progress. `None` while it has no work.
-    pub(super) fn progress(&self) -> Option<u64> {
-        let is_idle = self.own.idle_nanos.load(Ordering::Relaxed) & IS_IDLE != 0;
+    /// Returns a number that changes while the core makes progress. `None` while it has no work at `now`.
+    pub(super) fn progress(&self, now: Instant) -> Option<u64> {
+        // A core that gets no CPU oversleeps its timer.
+        let is_idle = self.own.idle_nanos.load(Ordering::Relaxed) & IS_IDLE != 0
+            && now.0 < self.own.wait_end.load(Ordering::Relaxed);
         (!is_idle && !self.own.ended.load(Ordering::Acquire))
             .then(|| self.own.polls.load(Ordering::Relaxed))
     }
@@ -129,8 +133,10 @@ impl CoreStats {
         (nanos > 0).then(|| Duration::from_nanos(nanos))
     }
 
-    /// Notes that the core begins to wait for work.
-    pub(super) fn fall_idle(&self, now: Instant) {
+    /// Notes that the core begins to wait for work, or for `deadline`.
+    pub(super) fn fall_idle(&self, now: Instant, deadline: Option<Instant>) {
+        let end = deadline.map_or(u64::MAX, |deadline| deadline.0);
+        self.own.wait_end.store(end, Ordering::Relaxed);
         let worked = now.0.saturating_sub(self.idle_nanos(now));
         self.own
             .idle_nanos

@@ -218,7 +218,7 @@ struct WatchedCore {
 impl Cores {
     fn add(&mut self, stats: Arc<CoreStats>, now: Instant) {
         self.0.push(WatchedCore {
-            progress: stats.progress(),
+            progress: stats.progress(now),
             stats,
             seen_at: now,
         });
@@ -229,7 +229,7 @@ impl Cores {
     fn make_progress(&mut self, now: Instant, interval: Duration) -> bool {
         let silence_max = interval.max(CORE_FROZEN);
         for core in &mut self.0 {
-            let progress = core.stats.progress();
+            let progress = core.stats.progress(now);
             if progress.is_none() || progress != core.progress {
                 core.progress = progress;
                 core.seen_at = now;
@@ -265,8 +265,12 @@ mod tests {
         assert!(!look(&[0]));
         assert!(!look(&[0]));
         assert!(look(&[0, 1]));
-        stats[1].fall_idle(Instant(1));
+        stats[1].fall_idle(Instant(1), None);
         assert!(look(&[0]));
+        stats[1].end_idle(Instant(1));
+        stats[1].fall_idle(Instant(1), Some(Instant(2)));
+        look(&[0]);
+        assert!(!look(&[0]), "it oversleeps its timer");
         stats[1].end_idle(Instant(2));
         stats[1].end();
         assert!(look(&[0]));

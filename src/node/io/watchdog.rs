@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::limits::CORE_STUCK;
 
+use super::clock::Clock;
 use super::fatal::fatal;
 use super::stats::CoreStats;
 
@@ -82,7 +83,7 @@ struct Watched {
 impl Watched {
     fn new(stats: Arc<CoreStats>) -> Watched {
         Watched {
-            progress: stats.progress(),
+            progress: stats.progress(Clock::new().now()),
             looks_without: 0,
             cpu_wait: cpu_wait(&stats),
             stats,
@@ -92,7 +93,7 @@ impl Watched {
 
     fn look(&mut self, core: usize) {
         self.freezes.looks_since_report = self.freezes.looks_since_report.saturating_add(1);
-        let progress = self.stats.progress();
+        let progress = self.stats.progress(Clock::new().now());
         if progress.is_none() || progress != self.progress {
             (self.progress, self.looks_without) = (progress, 0);
             return self.report_freeze(core);

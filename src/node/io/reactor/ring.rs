@@ -8,7 +8,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
 use io_uring::types::{Fd, SubmitArgs, Timespec};
-use io_uring::{IoUring, cqueue, opcode, squeue};
+use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
 use super::{Event, HUNG_UP, READABLE, Token, WRITABLE};
 
@@ -16,6 +16,8 @@ use super::{Event, HUNG_UP, READABLE, Token, WRITABLE};
 const SUBMISSIONS_MAX: u32 = 128;
 /// Events of one wait. A poll that finds no room ends, and is registered again.
 const COMPLETIONS_MAX: u32 = 4_096;
+/// Further calls of one wait. Newer kernels complete 20 deferred polls in each.
+const PASSES_MAX: usize = 64;
 /// Token of the poll for the bell.
 const BELL: u64 = Token::NONE - 1;
 
@@ -54,7 +56,8 @@ impl Ring {
     pub(super) fn remove(&mut self, token: u64) -> io::Result<()> {
         let cancel = opcode::AsyncCancel::new(token).build();
         self.push(&cancel.user_data(Token::NONE))?;
-        self.enter(Some(Duration::ZERO))
+        self.submit()?;
+        self.complete_deferred()
     }
 
     pub(super) fn wait(
@@ -63,11 +66,14 @@ impl Ring {
         events: &mut Vec<Event>,
     ) -> io::Result<()> {
         let queue = self.ring.submission();
-        let has_work = !queue.is_empty() || queue.taskrun() || queue.cq_overflow();
+        let has_work = !queue.is_empty() || queue.cq_overflow();
         drop(queue);
-        if has_work || span != Some(Duration::ZERO) {
-            self.enter(span)?;
+        if span != Some(Duration::ZERO) {
+            self.sleep(span)?;
+        } else if has_work {
+            self.submit()?;
         }
+        self.complete_deferred()?;
         let mut has_lost_bell = false;
         for completion in self.ring.completion() {
             let event = Event {
@@ -93,26 +99,49 @@ impl Ring {
         // SAFETY: polls and their cancellations name no memory. A descriptor stays open until its entry is submitted,
         // because `remove` submits before its socket is closed.
         while unsafe { self.ring.submission().push(entry) }.is_err() {
-            self.enter(Some(Duration::ZERO))?;
+            self.submit()?;
+        }
+        Ok(())
+    }
+
+    /// Submits without waiting, and completes some deferred polls.
+    fn submit(&mut self) -> io::Result<()> {
+        let submitter = self.ring.submitter();
+        retried_later(submitter.submit_with_args(0, &SubmitArgs::new()))
+    }
+
+    fn complete_deferred(&mut self) -> io::Result<()> {
+        for _ in 0..PASSES_MAX {
+            if !self.ring.submission().taskrun() {
+                break;
+            }
+            self.submit()?;
         }
         Ok(())
     }
 
     /// Submits, and waits for a completion for at most `span`.
-    fn enter(&mut self, span: Option<Duration>) -> io::Result<()> {
-        let entered = match span {
-            None => self.ring.submit_and_wait(1),
-            Some(span) => {
-                let timeout = Timespec::from(span);
-                let arguments = SubmitArgs::new().timespec(&timeout);
-                // A wait for nothing would leave deferred completions where they are.
-                self.ring.submitter().submit_with_args(1, &arguments)
-            }
+    fn sleep(&mut self, span: Option<Duration>) -> io::Result<()> {
+        let timeout = span.map(Timespec::from);
+        let arguments = match &timeout {
+            Some(timeout) => SubmitArgs::new().timespec(timeout),
+            None => SubmitArgs::new(),
         };
-        match entered.as_ref().map_err(io::Error::raw_os_error) {
-            // The last two: the kernel is short of memory or of room for completions, and the next call retries.
-            Err(Some(libc::ETIME | libc::EINTR | libc::EAGAIN | libc::EBUSY)) => Ok(()),
-            _ => entered.map(drop),
-        }
+        // Otherwise an idle core would count as one that waits for a disk.
+        let mut flags = EnterFlags::empty();
+        flags.set(
+            EnterFlags::NO_IOWAIT,
+            self.ring.params().is_feature_no_iowait(),
+        );
+        let submitter = self.ring.submitter();
+        retried_later(submitter.submit_with_args_and_flags(1, &arguments, flags))
+    }
+}
+
+/// Drops the errors after which the next call goes on: a timeout, a signal, and a lack of memory or of room for completions.
+fn retried_later(entered: io::Result<usize>) -> io::Result<()> {
+    match entered.as_ref().map_err(io::Error::raw_os_error) {
+        Err(Some(libc::ETIME | libc::EINTR | libc::EAGAIN | libc::EBUSY)) => Ok(()),
+        _ => entered.map(drop),
     }
 }
