@@ -84,8 +84,8 @@ impl Shard {
         )
     }
 
-    /// Whether the last commit is durable and nothing on disk says so yet: a seal is due after about a
-    /// millisecond of idleness.
+    /// Whether the last commit is durable and nothing on disk says so yet: a seal is due after
+    /// [`crate::base::limits::SEAL_IDLE`].
     #[must_use]
     pub fn needs_seal(&self) -> bool {
         self.storage.log.needs_seal()

@@ -321,13 +321,14 @@ impl Turns {
             &self.core.shard,
             self.core.demand.has_watches(self.core.shard.id()),
         );
+        let waiting = self.core.shard.queued_write_count();
+        let holds_writes = self.rounds.may_hold(waiting) && self.core.shard.is_replicating();
+        self.core.shard.hold_writes(holds_writes);
         let mut steps = self
             .core
             .shard
             .turn_steps(self.gathered.requests.len() + self.group.event_count());
         let steps = &mut steps;
-        let holds_writes = self.core.shard.is_replicating();
-        self.core.shard.hold_writes(holds_writes);
         let mut requests = std::mem::take(&mut self.gathered.requests);
         if !requests.is_empty() {
             // Before the completion of the last commit, so that the next commit contains them.
@@ -346,10 +347,8 @@ impl Turns {
                 self.hand_in(event, now, steps);
             }
         }
-        if holds_writes {
-            // Also before it, for the same reason.
-            self.release_writes(now, steps);
-        }
+        // Also before it, for the same reason.
+        let holds_writes = holds_writes && !self.release_writes(now);
         while let Some(done) = self.gathered.done.pop_front() {
             match done {
                 LogDone::Durable {
@@ -432,12 +431,15 @@ impl Turns {
         }
         if holds_writes {
             // The leader's own sync may have committed the entries.
-            self.release_writes(now, steps);
+            self.release_writes(now);
         }
         self.give_up_segments();
         self.mail_answers();
         self.mail_changes();
-        let is_dormant = self.core.shard.is_dormant();
+        let has_retries = self.feed.was_lost
+            || !self.needless.is_empty()
+            || self.outgoing.iter().any(|answers| !answers.is_empty());
+        let is_dormant = self.core.shard.is_dormant() && !has_retries;
         self.tick.set_dormant(is_dormant, now);
         self.group.end_turn(&self.core.shard, is_dormant, now);
         self.core.writer.flush();
@@ -461,16 +463,21 @@ impl Turns {
         self.core.stats.turn_end(self.core.clock.now());
     }
 
-    /// Lets the shard evaluate the writes that it holds, unless they are to wait for more.
-    fn release_writes(&mut self, now: Instant, steps: &mut Steps) {
-        let waiting = self.core.shard.queued_write_count();
-        let may_wait = waiting * usize::from(self.core.shard.is_replicating());
-        if !self.rounds.holds(may_wait, self.timing.last_sync, now) {
-            self.core.shard.hold_writes(false);
-            if waiting > 0 {
-                self.hand_in(Event::Continue, now, steps);
-            }
+    /// Lets the shard evaluate the writes that it holds, unless they are to wait for more. Returns whether it does.
+    fn release_writes(&mut self, now: Instant) -> bool {
+        let shard = &mut self.core.shard;
+        let waiting = shard.queued_write_count();
+        let may_wait = waiting * usize::from(shard.is_replicating());
+        if self.rounds.holds(may_wait, self.timing.last_sync, now) {
+            return false;
         }
+        shard.hold_writes(false);
+        if waiting > 0 {
+            // Other work may have used the steps of this turn while the writes were held.
+            let mut steps = shard.turn_steps(waiting);
+            self.hand_in(Event::Continue, now, &mut steps);
+        }
+        true
     }
 
     /// Measures at each tick while the log is in use, because compactions free memory for a while after their commit.

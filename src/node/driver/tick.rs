@@ -78,14 +78,12 @@ mod tests {
             assert!(!tick.take(start + INTERVAL / 2));
             let now = start + (INTERVAL - SLACK);
             assert!(tick.take(now));
-            let left = |tick: &Tick| {
-                let timer = tick.timer.as_ref().expect("armed");
-                timer.deadline().since(Clock::new().now())
-            };
+            let deadline = |tick: &Tick| tick.timer.as_ref().expect("armed").deadline();
+            let before = Clock::new().now();
             tick.set_dormant(true, now);
-            let dormant = left(&tick);
+            assert!(deadline(&tick) >= before + DORMANT_INTERVAL);
             tick.set_dormant(false, now);
-            assert!(left(&tick) <= INTERVAL + SLACK && dormant <= DORMANT_INTERVAL);
+            assert!(deadline(&tick) <= Clock::new().now() + INTERVAL + SLACK);
             poll_fn(|cx| match tick.poll_overdue(cx) {
                 true => Poll::Ready(()),
                 false => Poll::Pending,

@@ -22,12 +22,20 @@ pub(super) struct WriteRounds {
     /// End of the hold of the oldest waiting write.
     due: Option<Instant>,
     timer: Option<Sleep>,
+    /// Set from a release until the queue is empty. No write is held twice.
+    is_draining: bool,
 }
 
 impl WriteRounds {
     /// Returns whether the hold has ended by its time.
     pub(super) fn poll_due(&mut self, cx: &mut Context<'_>) -> bool {
         poll_timer(&mut self.timer, cx)
+    }
+
+    /// Returns whether writes may be held in the next turn, with `waiting` of them in the queue.
+    pub(super) fn may_hold(&mut self, waiting: usize) -> bool {
+        self.is_draining &= waiting > 0;
+        !self.is_draining
     }
 
     /// Returns whether `waiting` writes stay in the queue after the turn at `now`. `sync` is the time of the last sync.
@@ -37,7 +45,7 @@ impl WriteRounds {
         if holds {
             self.timer.get_or_insert_with(|| sleep(due.since(now)));
         } else {
-            *self = WriteRounds::default();
+            (self.due, self.timer, self.is_draining) = (None, None, true);
         }
         holds
     }
@@ -48,6 +56,7 @@ mod tests {
     use super::*;
 
     /// Goal: writes wait for two syncs from the first of them on, never beyond the limit, and not once they are many.
+    /// Released writes are not held again.
     #[test]
     fn hold_is_bounded() {
         let (start, sync) = (Instant(1), HOLD_MAX / 10);
@@ -56,6 +65,7 @@ mod tests {
         assert!(rounds.holds(1, sync, start + sync) && rounds.timer.is_some());
         assert!(rounds.holds(2, sync, start + 2 * sync));
         assert!(!rounds.holds(2, sync, start + 3 * sync));
+        assert!(!rounds.may_hold(1) && rounds.may_hold(0) && rounds.may_hold(1));
         assert!(rounds.holds(1, 100 * sync, start));
         assert!(!rounds.holds(1, 100 * sync, start + HOLD_MAX));
         assert!(!rounds.holds(WRITES_MAX, sync, start));

@@ -253,6 +253,27 @@ fn old_leader_follows() {
     group.assert_same();
 }
 
+/// Goal: held writes make no entry and no work, delay no read, and leave together with the next event.
+#[test]
+fn held_writes() {
+    let mut group = Group::start(3, 1 << 20);
+    let leader = group.leader();
+    group.member(leader).shard.hold_writes(true);
+    let puts = ["a", "b"].map(|key| group.ask(leader, put(key, "1")));
+    assert_eq!(group.contents(leader), []);
+    let shard = &mut group.member(leader).shard;
+    assert!(!shard.has_work() && !shard.is_replicating() && !shard.is_dormant());
+    assert_eq!(shard.queued_write_count(), 2);
+    shard.hold_writes(false);
+    group.member(leader).hand_in(Event::Continue);
+    assert!(group.member(leader).shard.is_replicating());
+    group.settle();
+    for put in puts {
+        assert!(group.member(leader).take(put).expect("answered").1.is_ok());
+    }
+    group.assert_same();
+}
+
 /// Goal: a leader that is about to stop hands over without waiting for a timeout, and its successor completes pending
 /// requests. Without a successor the attempt ends by itself.
 #[test]
