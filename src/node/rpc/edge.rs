@@ -349,12 +349,15 @@ impl Edge {
     pub(super) fn account(&self, share: Share, before: u64, now: u64) {
         let held = &self.held_bytes[share as usize];
         held.set(held.get() - before + now);
-        // The other shares hold their bytes for a moment only.
-        if share == Share::Watches {
-            let is_crowded = held.get() > self.bytes_max(share) / 2;
-            self.config
-                .loads
-                .set_crowded(self.router.core(), is_crowded);
+        // Most calls are small, and leave it at this share.
+        if share != Share::Calls {
+            let percent = |share: Share| {
+                100 * self.held_bytes[share as usize].get() / self.bytes_max(share).max(1)
+            };
+            let fullest = percent(Share::Watches)
+                .max(percent(Share::Listings))
+                .max(percent(Share::Writes));
+            self.config.loads.set_memory(self.router.core(), fullest);
         }
     }
 

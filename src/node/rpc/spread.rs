@@ -2,13 +2,14 @@
 //!
 //! A request that crosses cores costs two more wakes. So connections begin on the first core, which has the root shard,
 //! and stay there while it has time to spare. A core without any passes half of its busy connections to the core with
-//! the least load. They return when both cores together would keep one less than half busy.
+//! the least load. They return when all cores together would keep one less than half busy. Memory that the
+//! connections of a core hold counts as load too, because each core has a budget of its own.
 //!
 //! Loads are sampled when a connection runs anyway, so an idle member has no timer for this.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kontiki_engine::base::{CoreId, Instant};
@@ -24,7 +25,7 @@ const OVERLOADED: u64 = 80;
 const OVERLOADED_IF_PREEMPTED: u64 = 97;
 /// Load from which a core takes no connections of others.
 const BUSY: u64 = 60;
-/// Load of a core and the first one together below which connections return.
+/// Load of all cores together below which connections return.
 const CALM: u64 = 45;
 /// Time of overload before connections leave. A checkpoint's first slices or a burst take less.
 const OVERLOADED_TIME: Duration = Duration::from_millis(200);
@@ -42,8 +43,8 @@ pub struct Loads {
 #[derive(Debug)]
 struct CoreLoad {
     stats: Arc<CoreStats>,
-    /// Set while the core's watches hold much of their memory budget. That counts as overload.
-    is_crowded: AtomicBool,
+    /// Load that stands for the memory of its connections.
+    memory: AtomicU64,
 }
 
 impl Loads {
@@ -52,7 +53,7 @@ impl Loads {
     pub fn new(stats: &[Arc<CoreStats>]) -> Loads {
         let cores = stats.iter().map(|stats| CoreLoad {
             stats: Arc::clone(stats),
-            is_crowded: AtomicBool::new(false),
+            memory: AtomicU64::new(0),
         });
         Loads {
             cores: cores.collect(),
@@ -60,13 +61,13 @@ impl Loads {
         }
     }
 
-    pub(super) fn set_crowded(&self, core: CoreId, is_crowded: bool) {
-        if let Some(CoreLoad {
-            is_crowded: flag, ..
-        }) = self.cores.get(core.0 as usize)
-            && flag.load(Ordering::Relaxed) != is_crowded
+    /// Notes that the fullest budget of a core is used to `percent`. Half of it counts as a full load.
+    pub(super) fn set_memory(&self, core: CoreId, percent: u64) {
+        let load = (2 * percent).min(100);
+        if let Some(CoreLoad { memory, .. }) = self.cores.get(core.0 as usize)
+            && memory.load(Ordering::Relaxed) != load
         {
-            flag.store(is_crowded, Ordering::Relaxed);
+            memory.store(load, Ordering::Relaxed);
         }
     }
 }
@@ -122,10 +123,8 @@ impl Spread {
         let load = |(core, before): (&CoreLoad, &mut u64)| {
             let idle = core.stats.idle_nanos(now);
             let idle = idle.saturating_sub(std::mem::replace(before, idle));
-            match core.is_crowded.load(Ordering::Relaxed) {
-                true => 100,
-                false => 100_u64.saturating_sub(idle / (length / 100).as_nanos() as u64),
-            }
+            let working = 100_u64.saturating_sub(idle / (length / 100).as_nanos() as u64);
+            working.max(core.memory.load(Ordering::Relaxed))
         };
         let loads: Vec<u64> = all.cores.iter().zip(&mut *before).map(load).collect();
         let mut trend = self.trend.get();
@@ -166,7 +165,7 @@ impl Trend {
         let is_overloaded =
             loads[own].min(round.cpu_share) >= OVERLOADED || loads[own] >= OVERLOADED_IF_PREEMPTED;
         self.overloaded = lasted(self.overloaded, is_overloaded);
-        self.calm = lasted(self.calm, own != 0 && loads[own] + loads[0] < CALM);
+        self.calm = lasted(self.calm, own != 0 && loads.iter().sum::<u64>() < CALM);
         if self.calm >= CALM_TIME {
             let count = usize::MAX;
             return Some(Exodus { to: 0, count });
@@ -223,5 +222,6 @@ mod tests {
         check(1, &[20, 20], 3, 19, (1, 0));
         check(1, &[20, 20], 3, 20, (0, usize::MAX));
         check(1, &[30, 20], 3, 50, (1, 0));
+        check(1, &[20, 20, 20], 3, 50, (1, 0));
     }
 }

@@ -41,7 +41,7 @@ use self::hub::{Hub, Source, Watch};
 use self::index::Index;
 pub(super) use self::moving::MovingStream;
 pub use self::serve::serve_watches;
-use self::stream::{Encoded, Stream, Unread};
+use self::stream::{Encoded, Progress, Stream, Unread};
 use super::edge::{Edge, Share};
 use crate::driver::demand::Demand;
 use crate::driver::router::{Doorbell, Router, Session};
@@ -150,6 +150,7 @@ impl Watches {
             needs_leader,
             caller,
             end: None,
+            progress: Progress::Dropped,
         };
         hub.streams.insert(number, stream);
         self.opened.ring();
@@ -443,6 +444,13 @@ impl Watches {
             }
             // Two for each response, so that all watches of a stream with room soon queue for the core.
             hub.resume(edge, stream, 2);
+            if hub
+                .streams
+                .get(&stream)
+                .is_some_and(|stream| stream.progress == Progress::Owed)
+            {
+                hub.report_progress(edge, stream);
+            }
         }
         self.go_on_asking(edge, hub);
     }

@@ -12,6 +12,7 @@ use kontiki_engine::shard::event::{self, Identity};
 use super::ClientListener;
 use super::clients::{Arrival, Clients};
 use super::shards::{self, Line, OpenShard, Requests};
+use super::tls::Handshakes;
 use crate::datadir::identity::FirstMember;
 use crate::datadir::log::WriteMode;
 use crate::driver::core::Mail;
@@ -129,7 +130,7 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
     let connections = Rc::new(Clients {
         edge: Rc::clone(&edge),
         cores: shared.arrivals.clone(),
-        handshakes: Default::default(),
+        handshakes: Handshakes::new(if core.id.0 == 0 { shared.mail.len() } else { 1 }),
     });
     let arrivals = Rc::clone(&connections).take_arrivals(arrivals);
     spawn_local(Queue::Connections, arrivals).detach();

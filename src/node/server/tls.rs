@@ -14,13 +14,22 @@ use crate::rpc::Edge;
 use crate::tls::Tls;
 
 /// Handshakes of one core that are under way.
-#[derive(Default)]
 pub(super) struct Handshakes {
+    count_max: usize,
     count: Cell<usize>,
     by_source: RefCell<BTreeMap<IpAddr, usize>>,
 }
 
 impl Handshakes {
+    /// Returns the handshakes of a core that accepts connections for this many cores.
+    pub(super) fn new(core_count: usize) -> Handshakes {
+        Handshakes {
+            count_max: core_count * HANDSHAKES_MAX,
+            count: Cell::new(0),
+            by_source: RefCell::default(),
+        }
+    }
+
     /// Does the handshake of a connection. Returns none if the client fails or takes too long, or while there are too many others.
     pub(super) async fn accept(
         &self,
@@ -30,7 +39,7 @@ impl Handshakes {
     ) -> Option<TlsStream<TcpStream>> {
         let peer = accepted.peer_addr();
         // A handshake holds a descriptor, as a connection does.
-        if !self.begin(peer.ip(), HANDSHAKES_MAX.min(edge.connections_free())) {
+        if !self.begin(peer.ip(), self.count_max.min(edge.connections_free())) {
             edge.note_rejected(Some(peer), "too many connections or handshakes at a time");
             return None;
         }

@@ -9,15 +9,35 @@ use kontiki_harness::messages::*;
 use crate::cluster::group::{Group, TIME_MAX, put};
 
 /// Watches that hold more than half of their share of a budget of 128 MiB.
-const CROWD: i64 = 8_000;
+const CROWD: usize = 5_000;
+/// Watches that keep a connection on its core.
+const ANCHOR: usize = 300;
+const RENEWAL: LeaseKeepAliveRequest = LeaseKeepAliveRequest { id: 7 };
+
+fn request(request: RequestUnion) -> WatchRequest {
+    let request_union = Some(request);
+    WatchRequest { request_union }
+}
 
 fn create(key: &'static str) -> WatchRequest {
-    WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-            key: key.into(),
-            ..WatchCreateRequest::default()
-        })),
+    request(RequestUnion::CreateRequest(WatchCreateRequest {
+        key: key.into(),
+        ..WatchCreateRequest::default()
+    }))
+}
+
+/// Opens a stream with some watches of a key that never changes.
+async fn quiet_watches(client: &Client, count: usize) -> CallStream {
+    let mut stream = client
+        .stream(WATCH, &create("quiet"))
+        .await
+        .expect("a stream");
+    (1..count).for_each(|_| stream.send(&create("quiet")).expect("sent"));
+    for _ in 0..count {
+        let created: WatchResponse = stream.next().await.expect("an open stream");
+        assert!(created.created && !created.canceled, "{created:?}");
     }
+    stream
 }
 
 /// A connection with a watch, a stream of renewals and puts.
@@ -25,45 +45,53 @@ struct Busy {
     client: Client,
     watch: CallStream,
     renewals: CallStream,
+    /// Revision of the last event.
     revision: i64,
 }
 
 impl Busy {
-    /// Uses all calls until the connection is on `core`, and a few times more. Each put must have one event.
+    /// Returns the next response of the watch stream that has no events. Each revision before it must have one event.
+    async fn next_without_events(&mut self) -> WatchResponse {
+        loop {
+            let response: WatchResponse = self.watch.next().await.expect("an open stream");
+            if response.events.is_empty() {
+                return response;
+            }
+            for event in response.events {
+                self.revision += 1;
+                assert_eq!(event.kv.expect("a key").mod_revision, self.revision);
+            }
+        }
+    }
+
+    /// Uses all calls until the connection is on `core`, and a few times more.
     async fn work_until_on(&mut self, group: &Group, core: usize) {
         let start = Instant::now();
-        let (mut rounds_there, mut calls) = (0, None);
+        let calls_on_second = || group.metric(0, r#"kontiki_calls_total{core="1"}"#);
+        let (mut rounds_there, mut calls) = (0, calls_on_second());
         while rounds_there < 3 {
             assert!(
                 start.elapsed() < TIME_MAX,
                 "it has not moved to core {core}"
             );
-            let put = || put(&self.client, "key", "value");
-            let (first, second) = tokio::join!(put(), put());
-            let last = first.expect("a put").max(second.expect("a put"));
-            while self.revision < last {
-                let response: WatchResponse = self.watch.next().await.expect("an open stream");
-                for event in response.events {
-                    self.revision += 1;
-                    assert_eq!(event.kv.expect("a key").mod_revision, self.revision);
-                }
-            }
-            let renewed: LeaseKeepAliveResponse =
-                self.renewals.next().await.expect("an open stream");
-            assert!(renewed.ttl > 0);
-            self.renewals
-                .send(&LeaseKeepAliveRequest { id: 7 })
-                .expect("sent");
-            // The requests for metrics are no calls.
-            let now = group.metric(0, &format!("kontiki_calls_total{{core=\"{core}\"}}"));
-            rounds_there += usize::from(calls.replace(now).is_some_and(|before| before < now));
+            let progress = request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+            self.watch.send(&progress).expect("sent");
+            let header = self.next_without_events().await.header;
+            assert_eq!(header.expect("a header").revision, self.revision);
+            put(&self.client, "key", "value").await.expect("a put");
+            let renewed = self.renewals.next::<LeaseKeepAliveResponse>().await;
+            assert!(renewed.expect("an open stream").ttl > 0);
+            self.renewals.send(&RENEWAL).expect("sent");
+            let is_on_second = std::mem::replace(&mut calls, calls_on_second()) < calls;
+            rounds_there += usize::from(is_on_second == (core == 1));
             // The load of a calm member.
-            tokio::time::sleep(Duration::from_millis(30)).await;
+            tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
 }
 
-/// Goal: a connection moves with its open streams, there and back, and loses or repeats no event.
+/// Goal: a connection moves with its open streams, there and back, while another one writes. It loses or repeats no
+/// event, and no request for progress.
 #[test]
 fn connection_moves() {
     if std::thread::available_parallelism().map_or(1, usize::from) < 2 {
@@ -76,41 +104,41 @@ fn connection_moves() {
     );
     group.options[0].cpu = None;
     group.start_missing();
-    block_on(async {
-        let client = group.client(0).await;
+    let test = async {
+        let (client, staying) = (group.client(0).await, group.client(0).await);
+        let _anchor = quiet_watches(&staying, ANCHOR).await;
         let grant = LeaseGrantRequest { id: 7, ttl: 3_600 };
         let granted = client.call::<LeaseGrantResponse>(LEASE_GRANT, &grant).await;
-        let revision = granted.expect("a lease").header.expect("a header").revision;
-        let renewal = LeaseKeepAliveRequest { id: 7 };
         let mut busy = Busy {
+            revision: granted.expect("a lease").header.expect("a header").revision,
             watch: client
                 .stream(WATCH, &create("key"))
                 .await
                 .expect("a stream"),
             renewals: client
-                .stream(LEASE_KEEP_ALIVE, &renewal)
+                .stream(LEASE_KEEP_ALIVE, &RENEWAL)
                 .await
                 .expect("a stream"),
             client,
-            revision,
         };
+        assert!(busy.next_without_events().await.created);
+        let writer = staying.clone();
+        let writing = tokio::spawn(async move {
+            loop {
+                put(&writer, "key", "value").await.expect("a put");
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        });
         busy.work_until_on(&group, 0).await;
 
-        let mut crowd = busy
-            .client
-            .stream(WATCH, &create("other"))
-            .await
-            .expect("a stream");
-        for _ in 0..CROWD {
-            crowd.send(&create("other")).expect("sent");
-            let created: WatchResponse = crowd.next().await.expect("an open stream");
-            assert!(created.created && !created.canceled, "{created:?}");
-        }
+        let crowd = quiet_watches(&staying, CROWD).await;
         busy.work_until_on(&group, 1).await;
-        let last: WatchResponse = crowd.next().await.expect("an open stream");
-        assert_eq!(last.watch_id, CROWD, "ids go on after a move");
-
         drop(crowd);
         busy.work_until_on(&group, 0).await;
-    });
+
+        busy.watch.send(&create("quiet")).expect("sent");
+        assert_eq!(busy.next_without_events().await.watch_id, 1, "ids go on");
+        assert!(!writing.is_finished());
+    };
+    block_on(async { tokio::time::timeout(4 * TIME_MAX, test).await }).expect("no call hangs");
 }

@@ -17,7 +17,7 @@ use kontiki_etcd::api::watch::{self, Frames, Wanted, WatchRefusal};
 
 use super::index::Index;
 use super::numbers::ByNumber;
-use super::stream::{Stream, Unread};
+use super::stream::{Progress, Stream, Unread};
 use super::{LEADER_QUESTION, LEADERLESS_LOOKS_MAX};
 use crate::rpc::counters::EdgeCounters;
 use crate::rpc::edge::Edge;
@@ -312,9 +312,12 @@ impl Hub {
 
     /// Responds to a request for progress, if all watches of the stream have caught up. Otherwise the client asks again.
     pub(super) fn report_progress(&mut self, edge: &Edge, number: u32) {
-        let Some(stream) = self.streams.get(&number) else {
+        let Some(stream) = self.streams.get_mut(&number) else {
             return;
         };
+        if stream.progress == Progress::Arriving {
+            stream.progress = Progress::Owed;
+        }
         if stream.is_full(edge) {
             return;
         }
@@ -332,6 +335,7 @@ impl Hub {
         else {
             return;
         };
+        stream.progress = Progress::Dropped;
         if progress.iter().all(|(other, ..)| *other == shard) {
             return self.respond_progress(&edge.identity, number, -1, oldest);
         }

@@ -1,15 +1,18 @@
 //! Streams of watches on the way of their connection to another core.
 //!
-//! A watch takes its position along. On the new core it asks the shard for the changes since, like any watch that has
-//! fallen behind. So no event is lost or repeated.
+//! A watch takes its position along. If the new core is further, the watch asks the shard for the changes since, like
+//! any watch that has fallen behind. So no event is lost or repeated.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use kontiki_engine::shard::event::{Caller, Header};
 use kontiki_engine::shard::watch::State;
 
 use super::hub::Watch;
+use super::stream::Progress;
 use super::{Inbox, Watches};
+use crate::driver::demand::Demand;
 use crate::rpc::edge::Edge;
 
 /// A stream without anything of a core.
@@ -19,30 +22,50 @@ pub(in crate::rpc) struct MovingStream {
     next_id: i64,
     needs_leader: bool,
     caller: Caller,
+    /// Counts the watches on their way, so that the shard goes on sending changes.
+    demand: Arc<Demand>,
+}
+
+impl Drop for MovingStream {
+    fn drop(&mut self) {
+        for (watch, _) in &self.watches {
+            self.demand.remove(watch.shard, watch.wanted.with_previous);
+        }
+    }
 }
 
 impl Watches {
-    /// Returns whether all watches of a stream are live, and the connection has taken all their responses.
-    pub(in crate::rpc) fn can_move(&self, stream: u32) -> bool {
+    /// Returns whether a stream has at most `room` watches, all of them live. Subtracts them from `room`.
+    pub(in crate::rpc) fn fits_a_move(&self, stream: u32, room: &mut usize) -> bool {
         let hub = self.hub.borrow();
         let is_live = |number| {
             let watch = hub.watches.get(number);
             watch.is_some_and(|watch| watch.cursor.state() == State::Live)
         };
         hub.streams.get(&stream).is_some_and(|stream| {
-            stream.unread.responses == 0
-                && stream.end.is_none()
+            let fits = stream.watches.len() <= *room;
+            *room = room.saturating_sub(stream.watches.len());
+            fits && stream.end.is_none()
                 && stream.beginning.1 == 0
                 && stream.deferred.is_empty()
                 && stream.watches.values().all(is_live)
         })
     }
 
-    /// Takes a stream from this core. [`Self::can_move`] must hold.
+    /// Returns whether the connection has taken all responses of a stream.
+    pub(in crate::rpc) fn is_taken(&self, stream: u32) -> bool {
+        let hub = self.hub.borrow();
+        let stream = hub.streams.get(&stream);
+        stream.is_some_and(|stream| stream.unread.responses == 0)
+    }
+
+    /// Takes a stream from this core. [`Self::fits_a_move`] and [`Self::is_taken`] must hold.
     pub(in crate::rpc) fn pack(&self, stream: u32) -> MovingStream {
         let hub = &mut *self.hub.borrow_mut();
         let stream = hub.streams.remove(&stream).expect("it can move");
         let pack = |number: u32| {
+            let live = hub.watches.get(&number).expect("it is live");
+            self.demand.add(live.shard, live.wanted.with_previous);
             let mut watch = self.forget(hub, number).expect("it is live");
             let source = &hub.sources[watch.shard.place()];
             watch.cursor.leave(source.position);
@@ -53,6 +76,7 @@ impl Watches {
             next_id: stream.next_id,
             needs_leader: stream.needs_leader,
             caller: stream.caller,
+            demand: Arc::clone(&self.demand),
         }
     }
 
@@ -62,25 +86,24 @@ impl Watches {
         edge: &Edge,
         inbox: &Rc<Inbox>,
         slot: u32,
-        moving: MovingStream,
+        mut moving: MovingStream,
     ) -> u32 {
-        let stream = self.open(inbox, slot, moving.needs_leader, moving.caller);
+        let stream = self.open(inbox, slot, moving.needs_leader, moving.caller.clone());
         let hub = &mut *self.hub.borrow_mut();
-        let mut opened = hub.streams.remove(&stream).expect("just opened");
-        opened.next_id = moving.next_id;
-        for (mut watch, header) in moving.watches {
+        for (mut watch, header) in std::mem::take(&mut moving.watches) {
             let number = hub.next_number();
             hub.note_header(watch.shard, header);
-            // Before the question, as for a new watch.
-            self.demand.add(watch.shard, watch.wanted.with_previous);
+            let opened = hub.streams.get_mut(&stream).expect("just opened");
             opened.watches.insert(watch.id, number);
             opened.watch_bytes += watch.size_bytes();
-            (watch.stream, watch.was_live) = (stream, false);
+            watch.stream = stream;
+            let known = watch.cursor.question() - 1;
             hub.watches.insert(number, Box::new(watch));
-            hub.enqueue(number);
+            self.go_on(edge, hub, number, known);
         }
-        hub.streams.insert(stream, opened);
-        self.go_on_asking(edge, hub);
+        let opened = hub.streams.get_mut(&stream).expect("just opened");
+        opened.next_id = moving.next_id;
+        opened.progress = Progress::Arriving;
         stream
     }
 }

@@ -40,6 +40,18 @@ pub(super) struct Stream {
     pub(super) needs_leader: bool,
     pub(super) caller: Caller,
     pub(super) end: Option<Status>,
+    pub(super) progress: Progress,
+}
+
+/// Treatment of requests for progress while watches of the stream are not live.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// They get no response, as in etcd.
+    Dropped,
+    /// The stream comes from another core. Its client was up to date, and expects a response.
+    Arriving,
+    /// The same, and a request waits.
+    Owed,
 }
 
 impl Stream {

@@ -15,6 +15,10 @@ use crate::rpc::edge::Edge;
 use crate::rpc::grpc::{Assembler, RequestFields};
 use crate::rpc::watches::MovingStream;
 
+/// Watches of a connection that can move. Each may have to read the changes that it has missed, and thousands of them
+/// would not catch up under load.
+const WATCHES_MAX: usize = 256;
+
 /// Calls of a connection, without anything of a core.
 pub(in crate::rpc) struct MovingCalls {
     client: Client,
@@ -31,31 +35,27 @@ enum MovingState {
 impl Calls {
     /// Returns whether all calls can move, or will once the shard has responded.
     pub(in crate::rpc) fn can_move_soon(&self) -> bool {
-        self.calls.iter().all(|(_, call)| {
-            matches!(
-                call.state,
-                State::Receiving(_)
-                    | State::Confirming(_)
-                    | State::Waiting
-                    | State::Cancelled
-                    | State::Stream(_)
-                    | State::KeepAlives(_)
-            )
+        let mut room = WATCHES_MAX;
+        self.calls.iter().all(|(_, call)| match &call.state {
+            State::Receiving(_) | State::Confirming(_) | State::Waiting | State::Cancelled => true,
+            State::Stream(stream) => {
+                stream.body.frame.is_empty()
+                    && self.edge.watches.fits_a_move(stream.number, &mut room)
+            }
+            State::KeepAlives(stream) => stream.body.frame.is_empty(),
+            _ => false,
         })
     }
 
     pub(in crate::rpc) fn can_move_now(&self) -> bool {
-        self.calls.iter().all(|(_, call)| match &call.state {
+        let is_at_rest = |(_, call): (usize, &Call)| match &call.state {
             _ if call.in_line => false,
             State::Receiving(_) => true,
-            State::Stream(stream) => {
-                stream.body.frame.is_empty() && self.edge.watches.can_move(stream.number)
-            }
-            State::KeepAlives(stream) => {
-                !stream.is_asking && stream.waiting.is_empty() && stream.body.frame.is_empty()
-            }
+            State::Stream(stream) => self.edge.watches.is_taken(stream.number),
+            State::KeepAlives(stream) => !stream.is_asking && stream.waiting.is_empty(),
             _ => false,
-        })
+        };
+        self.calls.iter().all(is_at_rest) && self.can_move_soon()
     }
 
     /// Takes all calls from this core. [`Self::can_move_now`] must hold.
