@@ -4,6 +4,7 @@
 //! tasks, so no buffer is lent to the kernel and a dropped future loses nothing. Readiness is edge-triggered on both
 //! back ends. A socket is registered when it first has to wait.
 
+#[expect(unsafe_code, reason = "the call that waits")]
 mod epoll;
 #[expect(unsafe_code, reason = "entries for the submission queue")]
 mod ring;

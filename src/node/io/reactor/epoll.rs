@@ -3,13 +3,11 @@
 //! `epoll_wait` counts in milliseconds, so a timer descriptor ends the short waits.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
-use rustix::io::Errno;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
@@ -21,7 +19,7 @@ use super::{Event, Token};
 const EVENTS_MAX: usize = 1_024;
 /// Shortest wait that may end a millisecond late.
 const COARSE_MIN: Duration = Duration::from_millis(10);
-/// Longest wait. Older kernels take no more than a 32-bit number of milliseconds.
+/// Longest wait. The call takes a 32-bit number of milliseconds.
 const WAIT_MAX: Duration = Duration::from_hours(1);
 
 pub(super) struct Epoll {
@@ -29,7 +27,7 @@ pub(super) struct Epoll {
     timer: OwnedFd,
     /// Deadline that `timer` was last set to.
     armed: Option<Instant>,
-    events: Vec<epoll::Event>,
+    events: Vec<libc::epoll_event>,
 }
 
 impl Epoll {
@@ -45,7 +43,7 @@ impl Epoll {
             epoll,
             timer,
             armed: None,
-            events: Vec::with_capacity(EVENTS_MAX),
+            events: vec![libc::epoll_event { events: 0, u64: 0 }; EVENTS_MAX],
         })
     }
 
@@ -75,25 +73,29 @@ impl Epoll {
         if !span.is_zero() && span < COARSE_MIN && !is_armed {
             let once = Itimerspec {
                 it_interval: Timespec::default(),
-                it_value: timespec(span),
+                it_value: span.try_into().expect("milliseconds"),
             };
             timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &once)?;
             self.armed = deadline;
         }
-        let found = spare_capacity(&mut self.events);
-        match epoll::wait(&self.epoll, found, Some(&timespec(span))) {
-            Ok(_) | Err(Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
-        }
-        events.extend(self.events.drain(..).map(|event| Event {
-            token: event.data.u64(),
-            flags: { event.flags }.bits(),
+        let millis = span.as_nanos().div_ceil(1_000_000) as i32;
+        let (epoll, found) = (self.epoll.as_raw_fd(), self.events.as_mut_ptr());
+        // Not through rustix: if any crate of the build asks for it, that calls `epoll_pwait2`, which older kernels and
+        // seccomp profiles refuse.
+        // SAFETY: the kernel writes at most `EVENTS_MAX` events, during the call, and `self.events` has that length.
+        let count = unsafe { libc::epoll_wait(epoll, found, EVENTS_MAX as i32, millis) };
+        let Ok(count) = usize::try_from(count) else {
+            let error = io::Error::last_os_error();
+            return match error.kind() {
+                io::ErrorKind::Interrupted => Ok(()),
+                _ => Err(error),
+            };
+        };
+        events.extend(self.events[..count].iter().map(|event| Event {
+            token: event.u64,
+            flags: event.events,
             is_last: false,
         }));
         Ok(())
     }
-}
-
-fn timespec(span: Duration) -> Timespec {
-    span.try_into().expect("at most an hour")
 }
