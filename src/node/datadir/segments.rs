@@ -6,6 +6,7 @@
 
 use std::fs::File;
 use std::io;
+use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,6 +27,7 @@ use super::recycled::Recycled;
 use crate::io::background::{NotTaken, RequestThread};
 use crate::io::clock::Clock;
 use crate::io::mailbox;
+use crate::io::mmap::READ_AHEAD_BYTES;
 
 /// Pause between two attempts to make or write a segment on a full disk.
 pub(super) const SPACE_RETRY: Duration = Duration::from_secs(1);
@@ -267,7 +269,11 @@ impl Worker {
         let fill = || -> io::Result<()> {
             // It may be a recycled file, which keeps its blocks.
             let mut options = File::options();
-            let file = options.write(true).create(true).open(&unfinished)?;
+            let file = options
+                .read(true)
+                .write(true)
+                .create(true)
+                .open(&unfinished)?;
             // Otherwise each commit on btrfs would need new space, and the log has its own checksums.
             bulk::disable_copy_on_write(&file);
             let size = self.settings.segment_size_bytes;
@@ -294,8 +300,8 @@ fn drop_cached_pages(file: &File) {
 
 /// Fills a file in synced steps. A single sync of a whole segment would delay a commit by tens of milliseconds.
 fn write_zeros(file: &File, size_bytes: u64, mode: WriteMode) -> io::Result<()> {
-    // A store reads its page first. A write of whole pages of the kernel does not, so they need not be in the cache.
-    let is_cached = mode == WriteMode::Mapped || page_size() as u64 > PAGE_SIZE_BYTES;
+    // A write of whole pages of the kernel does not read them first, so they need not be in the cache.
+    let is_cached = page_size() as u64 > PAGE_SIZE_BYTES;
     let mut zeros = PageBuffer::new();
     let mut offset = 0;
     while offset < size_bytes {
@@ -312,6 +318,13 @@ fn write_zeros(file: &File, size_bytes: u64, mode: WriteMode) -> io::Result<()> 
             }
             file.sync_data()
         })?;
+        if mode == WriteMode::Mapped {
+            // A store needs its page in the cache. Reading it back takes a quarter of the CPU of writing it there.
+            for start in (offset..end).step_by(READ_AHEAD_BYTES) {
+                let length = NonZeroU64::new(READ_AHEAD_BYTES.min((end - start) as usize) as u64);
+                let _only_speed_depends_on_it = fadvise(file, start, length, Advice::WillNeed);
+            }
+        }
         offset = end;
     }
     Ok(())

@@ -18,10 +18,10 @@ use std::sync::atomic::{Ordering, compiler_fence};
 use kontiki_engine::base::limits::{KIB, MIB};
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
-/// Bytes after which written pages leave the mapping, and further ones are requested from the disk.
+/// Bytes after which further pages are requested from the disk.
 const WINDOW_BYTES: usize = MIB as usize;
 /// Bytes that one request reads ahead. The kernel cuts a larger one to the device's setting, whose default this is.
-const READ_AHEAD_BYTES: usize = 128 * KIB as usize;
+pub const READ_AHEAD_BYTES: usize = 128 * KIB as usize;
 
 thread_local! {
     /// Address and length of the mapping that this thread copies to or from. The handler of SIGBUS clears it.
@@ -62,20 +62,23 @@ impl MappedSegment {
             let destination = self.map.as_mut_ptr().add(range.start);
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), destination, bytes.len());
         })?;
+        // Otherwise the sync would protect the pages one by one, and interrupt the other CPUs for each.
+        // SAFETY: the mapping is shared, so the pages stay dirty in the file's cache. There is no reference into it.
+        let _only_speed_depends_on_it = unsafe {
+            self.map
+                .unchecked_advise_range(UncheckedAdvice::DontNeed, range.start, range.len())
+        };
         Ok(self)
     }
 
-    /// Notes that all bytes before `end` are durable. They leave the resident memory of the process. Pages ahead are
-    /// read now if the cache has lost them, so that the next commits need not wait for that.
+    /// Notes that the log ends at `end`. Pages ahead are read now if the cache has lost them, so that the next commits
+    /// need not wait for that.
     pub fn advance(&mut self, end: u64) {
         let end = self.checked(end, 0).start;
         let window = end - end % WINDOW_BYTES;
         if self.window.replace(window) == Some(window) {
             return;
         }
-        // SAFETY: the mapping is shared, so the file keeps the contents, and there is no reference into it.
-        let _only_memory_depends_on_it =
-            unsafe { self.map.unchecked_advise(UncheckedAdvice::DontNeed) };
         read_ahead(
             &self.map,
             end..self.map.len().min(window + 2 * WINDOW_BYTES),
