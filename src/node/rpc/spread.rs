@@ -5,6 +5,8 @@
 //! the least load. They return when all cores together would keep one less than half busy. Memory that the
 //! connections of a core hold counts as load too, because each core has a budget of its own.
 //!
+//! A core also passes connections on if other processes fill its CPU, while that of another core is mostly idle.
+//!
 //! Loads are sampled when a connection runs anyway, so an idle member has no timer for this.
 
 use std::cell::{Cell, RefCell};
@@ -14,15 +16,18 @@ use std::time::Duration;
 
 use kontiki_engine::base::{CoreId, Instant};
 
-use crate::io::clock;
 use crate::io::stats::CoreStats;
+use crate::io::{clock, cpu_idle};
 
 /// Shortest time over which loads are measured.
 const ROUND: Duration = Duration::from_millis(100);
 /// Load, in percent, from which a core passes connections on. Its load is the share of its time in which it has work.
 const OVERLOADED: u64 = 80;
-/// The same for a core that other threads keep from its CPU meanwhile. Another CPU may be just as busy.
-const OVERLOADED_IF_PREEMPTED: u64 = 97;
+/// Load from which a core looks at the idle time of the CPUs.
+const NOTICEABLE: u64 = 20;
+/// Idle time of a CPU, in percent, up to which it is full, and from which it is free.
+const CPU_FULL: u64 = 10;
+const CPU_FREE: u64 = 60;
 /// Load from which a core takes no connections of others.
 const BUSY: u64 = 60;
 /// Load of all cores together below which connections return.
@@ -36,6 +41,8 @@ const CALM_TIME: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub struct Loads {
     cores: Vec<CoreLoad>,
+    /// CPU of each core.
+    cpus: Vec<usize>,
     /// Open client connections of all cores.
     pub(super) connections: AtomicUsize,
 }
@@ -48,17 +55,23 @@ struct CoreLoad {
 }
 
 impl Loads {
-    /// Returns the loads of the cores with these counters, by [`CoreId`].
+    /// Returns the loads of the cores with these counters and CPUs, by [`CoreId`].
     #[must_use]
-    pub fn new(stats: &[Arc<CoreStats>]) -> Loads {
+    pub fn new(stats: &[Arc<CoreStats>], cpus: &[usize]) -> Loads {
         let cores = stats.iter().map(|stats| CoreLoad {
             stats: Arc::clone(stats),
             memory: AtomicU64::new(0),
         });
         Loads {
             cores: cores.collect(),
+            cpus: cpus.to_vec(),
             connections: AtomicUsize::new(0),
         }
+    }
+
+    #[must_use]
+    pub fn core_count(&self) -> usize {
+        self.cores.len()
     }
 
     /// Notes that the fullest budget of a core is used to `percent`. Half of it counts as a full load.
@@ -81,6 +94,8 @@ pub(super) struct Spread {
     idle_nanos: RefCell<Vec<u64>>,
     /// CPU time of this core then.
     cpu_time: Cell<Duration>,
+    /// Idle time of the CPU of each core then, if this core has looked.
+    cpu_idle: Cell<Option<Vec<Duration>>>,
     /// Connections that have run in this round.
     busy_count: Cell<usize>,
     trend: Cell<Trend>,
@@ -94,12 +109,14 @@ struct Exodus {
     count: usize,
 }
 
-/// What a core has measured of itself in one round.
-#[derive(Clone, Copy, Debug)]
+/// What a core has measured in one round.
+#[derive(Clone, Debug)]
 struct Round {
     length: Duration,
-    /// CPU time, in percent of the length.
+    /// Its CPU time in percent of the length, or the load of its memory if that is higher.
     cpu_share: u64,
+    /// Idle time of the CPU of each core, in percent. Empty if it is unknown.
+    cpu_idle: Vec<u64>,
     busy_count: usize,
 }
 
@@ -130,9 +147,20 @@ impl Spread {
         let mut trend = self.trend.get();
         let cpu_time = clock::thread_cpu_time();
         let used = cpu_time.saturating_sub(self.cpu_time.replace(cpu_time));
+        let percent = |time: Duration| (time.as_nanos() * 100 / length.as_nanos()) as u64;
+        let looks = loads[own] >= NOTICEABLE;
+        let cpu_idle = looks.then(|| cpu_idle::idle_times(&all.cpus)).flatten();
+        let idle_before = self.cpu_idle.replace(cpu_idle.clone());
+        let cpu_idle = cpu_idle
+            .into_iter()
+            .flatten()
+            .zip(idle_before.into_iter().flatten());
         let round = Round {
             length,
-            cpu_share: (used.as_nanos() * 100 / length.as_nanos()) as u64,
+            cpu_share: percent(used).max(all.cores[own].memory.load(Ordering::Relaxed)),
+            cpu_idle: cpu_idle
+                .map(|(now, before)| percent(now.saturating_sub(before)))
+                .collect(),
             busy_count: self.busy_count.take(),
         };
         let exodus = trend.decide(own, &loads, round);
@@ -161,22 +189,32 @@ impl Trend {
             true => before + round.length,
             false => Duration::ZERO,
         };
+        let is_full = |core: usize| {
+            round
+                .cpu_idle
+                .get(core)
+                .is_some_and(|idle| *idle <= CPU_FULL)
+        };
+        let is_free = |core: usize| {
+            round
+                .cpu_idle
+                .get(core)
+                .is_some_and(|idle| *idle >= CPU_FREE)
+        };
         // With `--busy-poll`, a core uses its CPU without any load.
-        let is_overloaded =
-            loads[own].min(round.cpu_share) >= OVERLOADED || loads[own] >= OVERLOADED_IF_PREEMPTED;
-        self.overloaded = lasted(self.overloaded, is_overloaded);
-        self.calm = lasted(self.calm, own != 0 && loads.iter().sum::<u64>() < CALM);
+        let is_overloaded = loads[own].min(round.cpu_share) >= OVERLOADED;
+        let is_displaced = is_full(own) && round.cpu_share < OVERLOADED;
+        let to = (0..loads.len())
+            .filter(|&to| loads[to] < BUSY && (is_overloaded || is_displaced && is_free(to)))
+            .min_by_key(|&to| loads[to]);
+        self.overloaded = lasted(self.overloaded, to.is_some());
+        let is_calm = own != 0 && loads.iter().sum::<u64>() < CALM && !is_full(0);
+        self.calm = lasted(self.calm, is_calm);
         if self.calm >= CALM_TIME {
             let count = usize::MAX;
             return Some(Exodus { to: 0, count });
         }
-        if self.overloaded < OVERLOADED_TIME {
-            return None;
-        }
-        let (to, _) = (0..)
-            .zip(loads)
-            .filter(|&(_, load)| *load < BUSY)
-            .min_by_key(|&(_, load)| load)?;
+        let to = to.filter(|_| self.overloaded >= OVERLOADED_TIME)?;
         // A single connection gains only by leaving the shard's core.
         let count = (round.busy_count + usize::from(own == 0)) / 2;
         Some(Exodus { to, count })
@@ -195,9 +233,10 @@ mod tests {
             length: ROUND,
             // Other threads take a tenth of the CPU.
             cpu_share: loads[own] - 10,
+            cpu_idle: Vec::new(),
             busy_count: busy,
         };
-        let last = (0..rounds).map(|_| trend.decide(own, loads, round));
+        let last = (0..rounds).map(|_| trend.decide(own, loads, round.clone()));
         let found = last.fold(None, |_, exodus| exodus);
         let found = found.filter(|exodus| exodus.count > 0);
         assert_eq!(found.map_or((own, 0), |it| (it.to, it.count)), expected);
@@ -214,6 +253,24 @@ mod tests {
         check(0, &[100, 60], 10, 2, (0, 0));
         check(1, &[70, 100, 0], 4, 2, (2, 2));
         check(1, &[70, 100, 0], 1, 2, (1, 0));
+    }
+
+    /// Goal: a core on a CPU that other processes fill passes connections to a free CPU only, and gets none back.
+    #[test]
+    fn shared_cpu() {
+        let decide = |own, cpu_idle: [u64; 2]| {
+            let round = Round {
+                length: CALM_TIME,
+                cpu_share: 20,
+                cpu_idle: cpu_idle.into(),
+                busy_count: 4,
+            };
+            let exodus = Trend::default().decide(own, &[20, 20], round);
+            exodus.map(|exodus| exodus.to)
+        };
+        assert_eq!(decide(0, [0, 70]), Some(1));
+        assert_eq!([decide(0, [0, 30]), decide(0, [30, 70])], [None; 2]);
+        assert_eq!([decide(1, [0, 70]), decide(1, [70, 70])], [None, Some(0)]);
     }
 
     /// Goal: connections return after lasting calm, and not while the first core would have to pass them on again.

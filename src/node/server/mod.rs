@@ -53,7 +53,7 @@ use crate::io::signals::{self, Signal};
 use crate::io::stats::CoreStats;
 use crate::io::systemd::Systemd;
 use crate::io::{background, fatal};
-use crate::rpc::{EdgeReading, Offer, client};
+use crate::rpc::{EdgeReading, Loads, Offer, client};
 use crate::tls::{Tls, TlsError};
 
 /// Version of the API that the members agree on.
@@ -225,7 +225,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         edge: settings::edge_config(
             &config,
             process.descriptors,
-            &stats,
+            Loads::new(&stats, &cpus),
             &identity.prefixes,
             checkpoints,
             signed_tokens,

@@ -25,7 +25,6 @@ use crate::config::{AllowList, Config, JwtSettings};
 use crate::datadir::directory::permission;
 use crate::datadir::identity::Identity;
 use crate::io::clock;
-use crate::io::stats::CoreStats;
 use crate::rpc::{Allowed, Backups, EdgeConfig, Loads, Metrics, SignedTokens};
 
 /// The shard's settings; `seed` decides its random choices, `known` is what is stored beside its log, and `contacts`
@@ -110,15 +109,15 @@ fn connections_max(descriptors: Option<u64>, core_count: usize, shard_count: usi
 pub(super) fn edge_config(
     config: &Config,
     descriptors: Option<u64>,
-    cores: &[Arc<CoreStats>],
+    loads: Loads,
     prefixes: &Prefixes,
     checkpoints: Vec<PathBuf>,
     signed_tokens: Option<SignedTokens>,
 ) -> EdgeConfig {
     const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
-    let core_count = cores.len();
+    let core_count = loads.core_count();
     EdgeConfig {
-        loads: Arc::new(Loads::new(cores)),
+        loads: Arc::new(loads),
         request_size_bytes_max: config.limits.request_size_bytes_max,
         transaction_operations_max: usize::try_from(config.limits.txn_operations_max)
             .unwrap_or(usize::MAX),
