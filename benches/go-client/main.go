@@ -74,7 +74,9 @@ func main() {
 
 	results := newResults(*csvPath)
 	for round := range *pairs {
-		for _, side := range sides {
+		for turn := range sides {
+			// Each round begins with another side, because the place in a round affects the result.
+			side := sides[(round+turn)%len(sides)]
 			cluster := start(side, func(shape string, cost cost) { results.add(round+1, side.name, shape, cost) })
 			fill(cluster.clients, *keys, key, value)
 			cluster.settle()
