@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::decoder::Decoder;
 use super::encoder::Encoder;
 use super::fields::Fields;
-use super::frame::{self, PREFACE, Reason, kind, setting};
+use super::frame::{self, PREFACE, Reason, flag, kind, setting};
 use super::patience::{Allowance, PingRule, Rate};
 use super::stream::{Stream, Streams};
 
@@ -186,6 +186,8 @@ pub struct Connection<F> {
     pub(crate) ping_rule: PingRule,
     /// Set if a stream was sent something since the last ping of the peer.
     pub(crate) responded: bool,
+    /// The same for the time before that ping.
+    pub(crate) had_responded: bool,
     pub(crate) resets_left: Allowance,
     pub(crate) errors_left: Allowance,
     pub(crate) idle_frames_left: Allowance,
@@ -265,6 +267,7 @@ impl<F: Fields> Connection<F> {
             farewell: None,
             ping_rule: PingRule::default(),
             responded: false,
+            had_responded: false,
             resets_left: Allowance::new(settings.resets, now),
             errors_left: Allowance::new(settings.errors, now),
             idle_frames_left: Allowance::new(settings.idle_frames, now),
@@ -329,6 +332,15 @@ impl<F: Fields> Connection<F> {
     pub fn is_finished(&self) -> bool {
         let is_done = |stream: &Stream| self.is_server && stream.sent_end;
         self.phase >= Phase::Finished && self.streams.open.values().all(is_done)
+    }
+
+    /// Returns whether the output is nothing but the response to a ping that has followed data. gRPC's clients measure
+    /// the bandwidth with such pings, and do not wait for them.
+    #[must_use]
+    pub fn has_only_a_measuring_pong(&self) -> bool {
+        self.had_responded
+            && self.out.len() == frame::HEADER_BYTES + 8
+            && self.out[3..5] == [kind::PING, flag::ACK]
     }
 
     /// Sends a ping. Any received byte shows that the peer is there, so its response is not reported.

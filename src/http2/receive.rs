@@ -506,6 +506,7 @@ impl<F: Fields> Connection<F> {
             return Ok(());
         }
         let responded = std::mem::take(&mut self.responded);
+        self.had_responded = responded;
         let has_streams = !self.streams.open.is_empty();
         let interval_min = self.settings.ping_interval_min;
         if self.is_server

@@ -31,6 +31,9 @@ const MOVE_WAIT_MAX: Duration = Duration::from_millis(50);
 /// Time after a move that has failed before the next one may hold up the connection.
 const MOVE_RETRY: Duration = Duration::from_secs(5);
 
+/// Longest time for which the response to a ping waits for other output. The Go client pings after nearly each response.
+const PONG_WAIT_MAX: Duration = Duration::from_millis(20);
+
 /// Connection that speaks HTTP/2. Completes when it is over, or ready to move.
 pub(super) struct Http2<IO> {
     edge: Rc<Edge>,
@@ -43,6 +46,10 @@ pub(super) struct Http2<IO> {
     timer: Option<(Instant, Sleep)>,
     /// Begin of the next turn for pieces of large responses.
     pause: Option<Sleep>,
+    /// End of the wait of a response to a ping.
+    pong: Option<Sleep>,
+    /// Time of the last ping whose response could wait.
+    last_ping: Instant,
     now: Instant,
     began: Instant,
     /// Time at which the client was last heard, and the bytes that it had sent then.
@@ -121,6 +128,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             closing: false,
             timer: None,
             pause: None,
+            pong: None,
+            last_ping: Instant::default(),
             now,
             began: now,
             heard: (now, 0),
@@ -244,7 +253,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             if progressed && self.unsent_bytes() < EDGE_OUTPUT_BYTES_MAX {
                 continue;
             }
-            self.wire.append(self.calls.connection.output());
+            if !self.holds_pong(cx) {
+                self.wire.append(self.calls.connection.output());
+            }
             match self.wire.poll_send(cx) {
                 Poll::Ready(Err(_)) => return Poll::Ready(Ok(())),
                 Poll::Ready(Ok(())) if self.calls.connection.is_finished() => self.closing = true,
@@ -254,11 +265,29 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         }
         // Others first. What is written leaves now, the rest in the next turn.
         cx.waker().wake_by_ref();
+        self.pong = None;
         self.wire.append(self.calls.connection.output());
         match self.wire.poll_send(cx) {
             Poll::Ready(Err(_)) => Poll::Ready(Ok(())),
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
         }
+    }
+
+    /// Returns whether the output is a response to a ping that can share the system call of the next response.
+    fn holds_pong(&mut self, cx: &mut Context<'_>) -> bool {
+        let may_wait = self.calls.connection.has_only_a_measuring_pong()
+            && self.leaving.is_none()
+            && self.drain_until.is_none();
+        if may_wait && self.pong.is_none() {
+            // On a quiet connection the timer would fire, and cost more than the system call.
+            let gap = self
+                .now
+                .since(std::mem::replace(&mut self.last_ping, self.now));
+            self.pong = (gap < PONG_WAIT_MAX).then(|| self.edge.clock.sleep(PONG_WAIT_MAX));
+        }
+        self.pong
+            .take_if(|timer| !may_wait || timer.as_mut().poll(cx).is_ready());
+        self.pong.is_some()
     }
 
     /// Looks at the clock when it is time to.

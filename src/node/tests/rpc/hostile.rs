@@ -192,6 +192,35 @@ fn too_many_pings() {
     });
 }
 
+/// Goal: on a busy connection, the response to a ping leaves with the next response, or after a short time without one.
+#[test]
+fn pong_shares_a_response() {
+    run(async {
+        let core = Core::start(EdgeConfig::default(), accept);
+        core.clock.advance(Duration::from_secs(1));
+        let (mut client, _server) = core.connect(1 << 20);
+        client.write_all(PREFACE).await.unwrap();
+        let mut exchange = async |bytes: &[u8]| {
+            client.write_all(bytes).await.unwrap();
+            read_some(&mut client).await
+        };
+        let request = |stream| {
+            let head = http2_frame(1, 4, stream, &header_block(PUT));
+            [head, http2_frame(0, 1, stream, &frame(&put()))].concat()
+        };
+        let [ping, pong] = [0, 1].map(|flags| http2_frame(6, flags, 0, &[1; 8]));
+        exchange(&request(1)).await;
+        assert_eq!(exchange(&ping).await, pong, "the connection was quiet");
+        exchange(&request(3)).await;
+        assert!(exchange(&ping).await.is_empty());
+        let both = exchange(&request(5)).await;
+        assert!(both.starts_with(&pong) && both.len() > pong.len());
+        assert!(exchange(&ping).await.is_empty());
+        core.clock.advance(Duration::from_millis(20));
+        assert_eq!(exchange(&[]).await, pong);
+    });
+}
+
 /// Goal: a client that reads a large answer piece by piece may ping beside each piece: that is how gRPC
 /// clients measure the network.
 #[test]
