@@ -1,13 +1,92 @@
 //! Idle time of the machine's CPUs, which tells whether other processes use the CPU of a core.
+//!
+//! The kernel may take milliseconds to tell, so a background thread measures. It sleeps until a core asks.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Returns the time since the machine's start for which each of `cpus` was idle. `None` if the kernel does not tell.
-#[must_use]
-pub fn idle_times(cpus: &[usize]) -> Option<Vec<Duration>> {
-    parse(&std::fs::read_to_string("/proc/stat").ok()?, cpus)
+use crossbeam::channel::{Sender, bounded};
+use kontiki_engine::base::Instant;
+
+use super::background::spawn_background;
+use super::clock::Clock;
+
+/// Time of one measurement. The kernel counts in steps of 10 ms.
+const SPAN: Duration = Duration::from_millis(100);
+/// Time after its end for which a measurement is used.
+const AGE_MAX: Duration = Duration::from_millis(300);
+
+/// Idle time of some CPUs.
+#[derive(Debug, Default)]
+pub struct CpuIdle {
+    measured: Arc<Measured>,
+    requests: OnceLock<Sender<()>>,
 }
 
+#[derive(Debug, Default)]
+struct Measured {
+    cpus: Vec<usize>,
+    percent: Vec<AtomicU64>,
+    ended: AtomicU64,
+}
+
+impl CpuIdle {
+    /// Measures nothing yet.
+    #[must_use]
+    pub fn new(cpus: &[usize]) -> CpuIdle {
+        let measured = Arc::new(Measured {
+            cpus: cpus.to_vec(),
+            percent: cpus.iter().map(|_| AtomicU64::new(0)).collect(),
+            ended: AtomicU64::new(0),
+        });
+        let requests = OnceLock::new();
+        CpuIdle { measured, requests }
+    }
+
+    /// Returns the idle share of each CPU in percent, or nothing without a recent measurement. Asks for the next one.
+    pub fn percent(&self, now: Instant) -> Vec<u64> {
+        let requests = self.requests.get_or_init(|| {
+            let (requests, requested) = bounded(1);
+            let measured = Arc::clone(&self.measured);
+            let measure = move || {
+                requested
+                    .iter()
+                    .for_each(|()| measured.renew().unwrap_or(()))
+            };
+            let _no_measurement_without_it = spawn_background("cpu-idle", measure);
+            requests
+        });
+        let _one_waits_already = requests.try_send(());
+        let Measured { percent, ended, .. } = &*self.measured;
+        let is_recent = now.since(Instant(ended.load(Ordering::Acquire))) < AGE_MAX;
+        let percent = percent.iter().filter(|_| is_recent);
+        percent.map(|idle| idle.load(Ordering::Relaxed)).collect()
+    }
+}
+
+impl Measured {
+    /// Returns `None` if the kernel does not tell.
+    fn renew(&self) -> Option<()> {
+        let read = || {
+            let stat = std::fs::read_to_string("/proc/stat").ok()?;
+            Some((Clock::new().now(), parse(&stat, &self.cpus)?))
+        };
+        let (began, before) = read()?;
+        std::thread::park_timeout(SPAN);
+        let (ended, after) = read()?;
+        let span = ended.since(began).max(SPAN);
+        for ((percent, before), after) in self.percent.iter().zip(before).zip(after) {
+            let idle = after.saturating_sub(before).as_nanos() * 100 / span.as_nanos();
+            percent.store(idle as u64, Ordering::Relaxed);
+        }
+        self.ended.store(ended.0, Ordering::Release);
+        Some(())
+    }
+}
+
+/// Returns the time since the machine's start for which each of `cpus` was idle.
+///
 /// A CPU's line has its name, then the ticks of user, nice, system, idle and iowait.
 fn parse(stat: &str, cpus: &[usize]) -> Option<Vec<Duration>> {
     let tick =
@@ -28,6 +107,19 @@ fn parse(stat: &str, cpus: &[usize]) -> Option<Vec<Duration>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Goal: there is no measurement before a core asks, one after it, and none that is old.
+    #[test]
+    fn measures_on_request() {
+        let (idle, clock) = (CpuIdle::new(&[0]), Clock::new());
+        assert!(idle.percent(clock.now()).is_empty());
+        let mut attempts = 0..1_000;
+        while idle.percent(clock.now()).is_empty() {
+            attempts.next().expect("a measurement");
+            std::thread::park_timeout(SPAN / 2);
+        }
+        assert!(idle.percent(clock.now() + 100 * AGE_MAX).is_empty());
+    }
 
     /// Goal: idle and iowait count, each CPU has its own line, and a missing one is no time of zero.
     #[test]

@@ -69,7 +69,7 @@ const WRITABLE: u32 = libc::POLLOUT as u32;
 const HUNG_UP: u32 = (libc::POLLRDHUP | libc::POLLHUP | libc::POLLERR) as u32;
 
 enum Poller {
-    Ring(Ring),
+    Ring(Box<Ring>),
     Epoll(Epoll),
 }
 
@@ -125,7 +125,7 @@ impl Installed {
     /// Makes the reactor of this thread. A write to the event descriptor `bell` ends a wait.
     pub(super) fn new(backend: Backend, bell: BorrowedFd<'_>) -> io::Result<Installed> {
         let poller = match backend {
-            Backend::IoUring => Poller::Ring(Ring::new(bell)?),
+            Backend::IoUring => Poller::Ring(Box::new(Ring::new(bell)?)),
             Backend::Epoll => Poller::Epoll(Epoll::new(bell)?),
         };
         let before = REACTOR.replace(Some(Reactor {

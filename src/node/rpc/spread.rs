@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use kontiki_engine::base::{CoreId, Instant};
 
+use crate::io::clock;
+use crate::io::cpu_idle::CpuIdle;
 use crate::io::stats::CoreStats;
-use crate::io::{clock, cpu_idle};
 
 /// Shortest time over which loads are measured.
 const ROUND: Duration = Duration::from_millis(100);
@@ -41,8 +42,7 @@ const CALM_TIME: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub struct Loads {
     cores: Vec<CoreLoad>,
-    /// CPU of each core.
-    cpus: Vec<usize>,
+    cpu_idle: CpuIdle,
     /// Open client connections of all cores.
     pub(super) connections: AtomicUsize,
 }
@@ -64,7 +64,7 @@ impl Loads {
         });
         Loads {
             cores: cores.collect(),
-            cpus: cpus.to_vec(),
+            cpu_idle: CpuIdle::new(cpus),
             connections: AtomicUsize::new(0),
         }
     }
@@ -94,8 +94,6 @@ pub(super) struct Spread {
     idle_nanos: RefCell<Vec<u64>>,
     /// CPU time of this core then.
     cpu_time: Cell<Duration>,
-    /// Idle time of the CPU of each core then, if this core has looked.
-    cpu_idle: Cell<Option<Vec<Duration>>>,
     /// Connections that have run in this round.
     busy_count: Cell<usize>,
     trend: Cell<Trend>,
@@ -135,32 +133,28 @@ impl Spread {
             return self.began.get();
         }
         let own = own.0 as usize;
+        let percent = |time: Duration| (time.as_nanos() * 100 / length.as_nanos()) as u64;
         let mut before = self.idle_nanos.borrow_mut();
         before.resize(all.cores.len(), 0);
         let load = |(core, before): (&CoreLoad, &mut u64)| {
             let idle = core.stats.idle_nanos(now);
             let idle = idle.saturating_sub(std::mem::replace(before, idle));
-            let working = 100_u64.saturating_sub(idle / (length / 100).as_nanos() as u64);
+            let working = percent(length.saturating_sub(Duration::from_nanos(idle)));
             working.max(core.memory.load(Ordering::Relaxed))
         };
         let loads: Vec<u64> = all.cores.iter().zip(&mut *before).map(load).collect();
         let mut trend = self.trend.get();
         let cpu_time = clock::thread_cpu_time();
         let used = cpu_time.saturating_sub(self.cpu_time.replace(cpu_time));
-        let percent = |time: Duration| (time.as_nanos() * 100 / length.as_nanos()) as u64;
-        let looks = loads[own] >= NOTICEABLE;
-        let cpu_idle = looks.then(|| cpu_idle::idle_times(&all.cpus)).flatten();
-        let idle_before = self.cpu_idle.replace(cpu_idle.clone());
-        let cpu_idle = cpu_idle
-            .into_iter()
-            .flatten()
-            .zip(idle_before.into_iter().flatten());
+        let may_return = self.trend.get().calm >= CALM_TIME / 2;
+        let looks = loads[own] >= NOTICEABLE || may_return;
         let round = Round {
             length,
             cpu_share: percent(used).max(all.cores[own].memory.load(Ordering::Relaxed)),
-            cpu_idle: cpu_idle
-                .map(|(now, before)| percent(now.saturating_sub(before)))
-                .collect(),
+            cpu_idle: match looks {
+                true => all.cpu_idle.percent(now),
+                false => Vec::new(),
+            },
             busy_count: self.busy_count.take(),
         };
         let exodus = trend.decide(own, &loads, round);
