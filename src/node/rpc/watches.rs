@@ -281,6 +281,7 @@ impl Watches {
                 ..pb::WatchResponse::default()
             };
             hub.respond(&edge.identity, header, stream, response);
+            hub.report_owed_progress(edge, stream);
         }
     }
 
@@ -444,13 +445,7 @@ impl Watches {
             }
             // Two for each response, so that all watches of a stream with room soon queue for the core.
             hub.resume(edge, stream, 2);
-            if hub
-                .streams
-                .get(&stream)
-                .is_some_and(|stream| stream.progress == Progress::Owed)
-            {
-                hub.report_progress(edge, stream);
-            }
+            hub.report_owed_progress(edge, stream);
         }
         self.go_on_asking(edge, hub);
     }

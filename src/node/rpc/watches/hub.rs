@@ -310,7 +310,15 @@ impl Hub {
         self.send(stream, watch::response(identity, &header, response));
     }
 
-    /// Responds to a request for progress, if all watches of the stream have caught up. Otherwise the client asks again.
+    /// Responds to a request for progress that has waited for the watches of a moved stream.
+    pub(super) fn report_owed_progress(&mut self, edge: &Edge, number: u32) {
+        let stream = self.streams.get(&number);
+        if stream.is_some_and(|stream| stream.progress == Progress::Owed) {
+            self.report_progress(edge, number);
+        }
+    }
+
+    /// Responds to a request for progress, if all watches of the stream have caught up. Otherwise see [`Progress`].
     pub(super) fn report_progress(&mut self, edge: &Edge, number: u32) {
         let Some(stream) = self.streams.get_mut(&number) else {
             return;

@@ -46,6 +46,7 @@ impl Watches {
             let fits = stream.watches.len() <= *room;
             *room = room.saturating_sub(stream.watches.len());
             fits && stream.end.is_none()
+                && stream.progress != Progress::Owed
                 && stream.beginning.1 == 0
                 && stream.deferred.is_empty()
                 && stream.watches.values().all(is_live)
