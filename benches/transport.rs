@@ -145,7 +145,7 @@ fn to_the_kernel(cpu: usize, copied_bytes_max: usize, value_bytes: usize, bytes:
             let socket = PeerSocket::connect(&url, address, SILENCE, None)
                 .await
                 .expect("open");
-            let mut sender = socket.sender;
+            let sender = socket.sender;
             let count = (APPEND_BYTES / (value_bytes + 48)).max(1);
             let message = append(value_bytes, count, 1);
             let mut unsent = Unsent::copying(1, SHARD, copied_bytes_max);
