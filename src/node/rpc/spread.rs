@@ -202,7 +202,9 @@ impl Trend {
             .filter(|&to| loads[to] < BUSY && (is_overloaded || is_displaced && is_free(to)))
             .min_by_key(|&to| loads[to]);
         self.overloaded = lasted(self.overloaded, to.is_some());
-        let is_calm = own != 0 && loads.iter().sum::<u64>() < CALM && !is_full(0);
+        let total: u64 = loads.iter().sum();
+        let would_be_displaced = total >= NOTICEABLE && is_full(0) && is_free(own);
+        let is_calm = own != 0 && total < CALM && !would_be_displaced;
         self.calm = lasted(self.calm, is_calm);
         if self.calm >= CALM_TIME {
             let count = usize::MAX;
@@ -265,6 +267,7 @@ mod tests {
         assert_eq!(decide(0, [0, 70]), Some(1));
         assert_eq!([decide(0, [0, 30]), decide(0, [30, 70])], [None; 2]);
         assert_eq!([decide(1, [0, 70]), decide(1, [70, 70])], [None, Some(0)]);
+        assert_eq!(decide(1, [0, 0]), Some(0), "both CPUs are full");
     }
 
     /// Goal: connections return after lasting calm, and not while the first core would have to pass them on again.

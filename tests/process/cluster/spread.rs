@@ -69,7 +69,7 @@ impl Busy {
         let start = Instant::now();
         let calls_on_second = || group.metric(0, r#"kontiki_calls_total{core="1"}"#);
         let (mut rounds_there, mut calls) = (0, calls_on_second());
-        while rounds_there < 3 {
+        while rounds_there < 10 {
             assert!(
                 start.elapsed() < TIME_MAX,
                 "it has not moved to core {core}"
@@ -84,13 +84,15 @@ impl Busy {
             self.renewals.send(&RENEWAL).expect("sent");
             let is_on_second = std::mem::replace(&mut calls, calls_on_second()) < calls;
             rounds_there += usize::from(is_on_second == (core == 1));
-            // The load of a calm member.
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            if is_on_second && core == 0 {
+                // On a busy machine, only a member without any load is calm.
+                tokio::time::sleep(Duration::from_secs(3)).await;
+            }
         }
     }
 }
 
-/// Goal: a connection moves with its open streams, there and back, while another one writes. It loses or repeats no
+/// Goal: a connection moves with its open streams, while another one writes, and returns. It loses or repeats no
 /// event, and no request for progress.
 #[test]
 fn connection_moves() {
@@ -122,23 +124,24 @@ fn connection_moves() {
             client,
         };
         assert!(busy.next_without_events().await.created);
+        busy.work_until_on(&group, 0).await;
+
         let writer = staying.clone();
         let writing = tokio::spawn(async move {
             loop {
                 put(&writer, "key", "value").await.expect("a put");
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                tokio::time::sleep(Duration::from_millis(1)).await;
             }
         });
-        busy.work_until_on(&group, 0).await;
-
         let crowd = quiet_watches(&staying, CROWD).await;
         busy.work_until_on(&group, 1).await;
+        assert!(!writing.is_finished());
+        writing.abort();
         drop(crowd);
         busy.work_until_on(&group, 0).await;
 
         busy.watch.send(&create("quiet")).expect("sent");
         assert_eq!(busy.next_without_events().await.watch_id, 1, "ids go on");
-        assert!(!writing.is_finished());
     };
     block_on(async { tokio::time::timeout(4 * TIME_MAX, test).await }).expect("no call hangs");
 }
