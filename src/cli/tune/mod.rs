@@ -22,7 +22,7 @@ const ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 /// With fewer samples, the advice comes with a warning.
 const SAMPLES_ADVISED: u64 = 10_000;
-/// Longest commit of which the wakes of sleeping CPUs are a noticeable part.
+/// Longest commit of which the wakes of sleeping CPUs can be a noticeable part.
 const BUSY_POLL_COMMIT_MS_MAX: f64 = 1.0;
 
 #[derive(clap::Args)]
@@ -122,7 +122,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
 /// Says whether `--busy-poll` pays where a round trip and a sync usually take `commit_ms` together.
 fn busy_poll_advice(commit_ms: f64) -> String {
     let verdict = if commit_ms <= BUSY_POLL_COMMIT_MS_MAX {
-        "can shorten it noticeably, if each member has CPUs of its own"
+        "may shorten it if each member has CPUs of its own; measure with and without"
     } else {
         "would not pay: it saves tens of microseconds"
     };
