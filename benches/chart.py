@@ -13,8 +13,17 @@ from html import escape
 from pathlib import Path
 
 RESULTS = Path(__file__).resolve().parent.parent / "bench-results"
-# Operations of benches/go-client, and their labels.
-GO_OPERATIONS = {
+# Shapes of benches/go-client with three members, and their labels.
+EVERYDAY_SHAPES = {
+    "paced": "200 puts/s",
+    "put1": "put, 1 caller",
+    "put8": "put, 8 callers",
+    "put200": "put, 200 callers",
+    "get1": "get, 1 caller",
+    "get200": "get, 200 callers",
+}
+# The same with one member.
+ONE_MEMBER_SHAPES = {
     "put": "put",
     "get": "get",
     "txn-mixed": "transaction",
@@ -34,12 +43,18 @@ class Group:
     ratios: dict[str, float]
 
 
-def go_client() -> Group:
-    """Reads the ratios at the end of the output, which are the worse of two pairs."""
-    output = (RESULTS / "go-client/output.txt").read_text(encoding="utf-8")
-    found = dict(re.findall(r"^(\S+) +(\d+\.\d+) \(", output, re.MULTILINE))
-    ratios = {label: float(found[name]) for name, label in GO_OPERATIONS.items()}
-    return Group("One member, official Go client, up to 200 callers", ratios)
+def go_client(topic: str, shapes: dict[str, str], title: str) -> Group:
+    """Computes the median ratio of the rounds for each shape."""
+    cpu_us: dict[str, dict[str, dict[str, float]]] = {}
+    with (RESULTS / topic / "raw.csv").open(encoding="utf-8", newline="") as file:
+        for row in csv.DictReader(file):
+            sides = cpu_us.setdefault(row["shape"], {}).setdefault(row["round"], {})
+            sides[row["side"]] = float(row["server_us_per_operation"])
+    return Group(title, {label: median_ratio(cpu_us[shape]) for shape, label in shapes.items()})
+
+
+def median_ratio(pairs: dict[str, dict[str, float]]) -> float:
+    return statistics.median(pair["kontiki"] / pair["etcd"] for pair in pairs.values())
 
 
 def load_generator() -> Group:
@@ -50,10 +65,7 @@ def load_generator() -> Group:
             if point := re.match(r"put, (\d+) in flight", row["point"]):
                 pair = cpu_us.setdefault(int(point[1]), {}).setdefault(row["pair"], {})
                 pair[row["side"]] = float(row["server_us_per_operation"])
-    ratios = {
-        f"put, {count:,} in flight": statistics.median(pair["kontiki"] / pair["etcd"] for pair in pairs.values())
-        for count, pairs in sorted(cpu_us.items())
-    }
+    ratios = {f"put, {count:,} in flight": median_ratio(pairs) for count, pairs in sorted(cpu_us.items())}
     return Group("Three members, kontiki-load (a client that batches its requests)", ratios)
 
 
@@ -99,6 +111,8 @@ def draw(title: str, groups: list[Group]) -> str:
 if __name__ == "__main__":
     heading = f"Kontiki's server CPU per operation, relative to etcd {etcd_version()} (lower is better)"
     try:
-        print(draw(heading, [go_client(), load_generator()]))
+        everyday = go_client("everyday", EVERYDAY_SHAPES, "Three members, official Go client")
+        one_member = go_client("go-client", ONE_MEMBER_SHAPES, "One member, official Go client, up to 200 callers")
+        print(draw(heading, [everyday, one_member, load_generator()]))
     except KeyError as missing:
         sys.exit(f"benches/chart.py: the kept runs lack {missing}")
