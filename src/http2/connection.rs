@@ -186,7 +186,7 @@ pub struct Connection<F> {
     pub(crate) ping_rule: PingRule,
     /// Set if a stream was sent something since the last ping of the peer.
     pub(crate) responded: bool,
-    /// The same for the time before that ping.
+    /// Set if a stream was sent something between the peer's last two pings.
     pub(crate) had_responded: bool,
     pub(crate) resets_left: Allowance,
     pub(crate) errors_left: Allowance,

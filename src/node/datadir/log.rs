@@ -59,7 +59,7 @@ pub enum LogDone<B> {
 pub struct LogWriter<B> {
     jobs: Sender<LogJob<B>>,
     done: RefCell<Receiver<LogDone<B>>>,
-    /// Jobs whose completion was not taken.
+    /// Number of submitted jobs that `poll_done` has not returned yet.
     pending_count: Cell<usize>,
 }
 
@@ -152,7 +152,7 @@ fn write<B: AsRef<[u8]>>(
                 LogDone::Durable { tag, bytes }
             }
         };
-        // There is room for every pending job. Without a receiver nobody waits any more.
+        // There is room for every pending job. An error means that the shard has stopped.
         let _sent = done.send(completed);
     }
 }

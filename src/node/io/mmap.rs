@@ -20,7 +20,7 @@ use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
 /// Bytes after which further pages are requested from the disk.
 const WINDOW_BYTES: usize = MIB as usize;
-/// Bytes that one request reads ahead. The kernel cuts a larger one to the device's setting, whose default this is.
+/// Bytes that one request reads ahead. The kernel limits a request to `read_ahead_kb`, by default 128.
 pub const READ_AHEAD_BYTES: usize = 128 * KIB as usize;
 
 thread_local! {

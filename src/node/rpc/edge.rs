@@ -387,6 +387,7 @@ impl Edge {
     #[must_use]
     pub fn core_for_new_connection(&self) -> Option<CoreId> {
         self.spread_round(self.clock.now());
+        // A new connection has no calls, so it can always move.
         self.spread.count_busy(|| true)
     }
 

@@ -48,7 +48,7 @@ pub(super) struct Http2<IO> {
     pause: Option<Sleep>,
     /// End of the wait of a response to a ping.
     pong: Option<Sleep>,
-    /// Time of the last ping whose response could wait.
+    /// Time of the client's last ping that followed data.
     last_ping: Instant,
     now: Instant,
     began: Instant,

@@ -107,11 +107,11 @@ struct Exodus {
     count: usize,
 }
 
-/// What a core has measured in one round.
+/// Measurements of one core in one round.
 #[derive(Clone, Debug)]
 struct Round {
     length: Duration,
-    /// Its CPU time in percent of the length, or the load of its memory if that is higher.
+    /// CPU time of the core in percent of the length, or the load of its memory if that is higher.
     cpu_share: u64,
     /// Idle time of the CPU of each core, in percent. Empty if it is unknown.
     cpu_idle: Vec<u64>,

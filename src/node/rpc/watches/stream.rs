@@ -46,11 +46,11 @@ pub(super) struct Stream {
 /// Treatment of requests for progress while watches of the stream are not live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// They get no response, as in etcd.
+    /// A request gets no response, as in etcd.
     Dropped,
     /// The stream comes from another core. Its client was up to date, and expects a response.
     Arriving,
-    /// The same, and a request waits.
+    /// A request waits until the watches of the moved stream are live.
     Owed,
 }
 
