@@ -4,7 +4,7 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use kontiki_engine::raft::ReadMode;
-use kontiki_node::config::{ClientAccess, ConfigError, Given, Login, Place, Url};
+use kontiki_node::config::{ClientAccess, ConfigError, Given, Login, Place, Url, tidy_list};
 use kontiki_node::rpc::client::{self, ClientError};
 
 use crate::output::say;
@@ -117,7 +117,8 @@ impl ReadModeCommand {
 
     /// Parses the endpoints, which may lack their scheme.
     fn endpoints(&self, is_secure: bool) -> Result<Vec<Url>, ConfigError> {
-        let count = self.endpoints.split(',').count();
+        let listed = tidy_list(&self.endpoints);
+        let count = listed.split(',').count();
         if count > ENDPOINTS_MAX {
             return Err(ConfigError::OutOfRange {
                 given: Given::flag("endpoints", format!("{count} endpoints")),
@@ -131,7 +132,7 @@ impl ReadModeCommand {
                 fault,
             })
         };
-        self.endpoints.split(',').map(parse).collect()
+        listed.split(',').map(parse).collect()
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Arg, Args, Command, Parser};
-use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError};
+use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError, tidy_list};
 use kontiki_node::io::dns::Resolver;
 use kontiki_node::rpc::client::KeepAlive;
 use kontiki_node::tls::ClientFiles;
@@ -145,7 +145,13 @@ impl Flags {
             shard: self.shard,
         };
         match self.discovery_srv.as_deref() {
-            None | Some("") => Client::new(settings, &self.endpoints),
+            None | Some("") => {
+                let listed = tidy_list(&self.endpoints.join(","));
+                Client::new(
+                    settings,
+                    &Vec::from_iter(listed.split(',').map(str::to_owned)),
+                )
+            }
             Some(domain) => Client::new(settings, &self.discover(domain)?),
         }
     }

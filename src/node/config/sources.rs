@@ -8,7 +8,7 @@ use super::flags::{self, FLAGS, Flag, Support};
 use super::given::{Given, Place, Sources};
 use super::report::Report;
 use super::value::Value;
-use super::{ConfigFile, Notice, file, gates};
+use super::{ConfigFile, Notice, file, gates, lists};
 
 /// Variables with etcd's prefix that are read elsewhere.
 const OTHER_VARIABLES: &[&str] = &["ETCD_CONFIG_FILE", "ETCD_UNSUPPORTED_ARCH"];
@@ -67,6 +67,7 @@ impl Settings {
             settings.take_environment(environment, report);
         }
         settings.rename();
+        settings.tidy_lists(report);
         settings.check_support(report);
         settings
     }
@@ -121,6 +122,16 @@ impl Settings {
                 && let Some(setting) = self.by_flag.remove(flag.name)
             {
                 self.by_flag.entry(newer).or_insert(setting);
+            }
+        }
+    }
+
+    fn tidy_lists(&mut self, report: &mut Report) {
+        for (name, setting) in &mut self.by_flag {
+            if let Value::Text(text) = &mut setting.value
+                && let Some(tidy) = lists::tidy(row(name), text, &setting.given, report)
+            {
+                *text = tidy;
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Configuration from the outside: command line, environment and file in, a checked `Config` or errors out.
 
 mod deployments;
+mod lists;
 mod page;
 
 use std::time::Duration;
@@ -322,8 +323,8 @@ fn unsound_initial_clusters() {
     check(
         "--initial-cluster=default=http://localhost:2380,default=http://localhost:2380 \
          --initial-advertise-peer-urls=http://localhost:2380,http://localhost:2380",
-        "initial cluster default=http://localhost:2380,default=http://localhost:2380 has duplicate url \
-         http://localhost:2380",
+        "--initial-cluster gives this member the peer URLs \"http://localhost:2380,http://localhost:2380\", \
+         --initial-advertise-peer-urls \"http://localhost:2380\": they must match exactly",
     );
     let many: Vec<_> = (0..65).map(|n| format!("m{n}=http://m{n}:1")).collect();
     check(
