@@ -7,7 +7,7 @@ use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
-use kontiki_node::config::{self, ConfigErrors};
+use kontiki_node::config::{self, ConfigErrors, Value};
 use serde::Deserialize;
 
 const CLIENT_PORT: u16 = 2379;
@@ -68,8 +68,8 @@ pub(crate) enum Fault {
     Unreadable(#[from] io::Error),
     #[error("it is larger than {CONFIG_FILE_SIZE_BYTES_MAX} bytes")]
     Large,
-    #[error(transparent)]
-    Form(#[from] Box<serde_saphyr::Error>),
+    #[error("{0}")]
+    Form(String),
     #[error(
         "{0:?} is not a valid name: use up to {NAME_CHARS_MAX} letters, digits, dots and dashes, and begin with a letter or digit"
     )]
@@ -91,11 +91,13 @@ pub(crate) enum Fault {
 impl Inventory {
     /// Reads and checks the file. The path of the package is relative to `path`.
     pub(super) fn read(file: impl Read, path: &Path) -> Result<Inventory, Fault> {
-        let text = io::read_to_string(file.take(CONFIG_FILE_SIZE_BYTES_MAX + 1))?;
-        if text.len() as u64 > CONFIG_FILE_SIZE_BYTES_MAX {
+        let mut bytes = Vec::new();
+        file.take(CONFIG_FILE_SIZE_BYTES_MAX + 1)
+            .read_to_end(&mut bytes)?;
+        if bytes.len() as u64 > CONFIG_FILE_SIZE_BYTES_MAX {
             return Err(Fault::Large);
         }
-        let mut inventory: Inventory = serde_saphyr::from_str(&text).map_err(Box::new)?;
+        let mut inventory: Inventory = config::read_yaml(&bytes).map_err(Fault::Form)?;
         inventory.package = path.with_file_name(&inventory.package);
         inventory.check()?;
         Ok(inventory)
@@ -113,7 +115,7 @@ impl Inventory {
         settings.extend(host.fixed_settings());
         settings
             .iter()
-            .map(|(name, value)| format!("--{name}={value}"))
+            .map(|(name, value)| format!("--{name}={}", flag_value(name, value)))
             .collect()
     }
 
@@ -191,6 +193,19 @@ impl Host {
         ]
         .map(|(name, value)| (name.into(), value.into()))
         .into()
+    }
+}
+
+/// Returns a setting in the syntax of a flag, which lacks YAML's `yes`, `off`, `1_000` and `8e9`.
+fn flag_value(name: &str, text: &str) -> String {
+    let kind = config::flags::find(name).map(|flag| flag.kind);
+    let kind = kind.filter(|kind| Value::parse(*kind, text).is_err());
+    match kind.map(|kind| Value::parse_yaml(kind, text)) {
+        Some(Ok(Value::Bool(value))) => value.to_string(),
+        Some(Ok(Value::Int(number))) => number.to_string(),
+        Some(Ok(Value::Uint(number))) => number.to_string(),
+        // A duration without a unit stays an error: YAML's nanoseconds are never meant.
+        _ => text.to_owned(),
     }
 }
 

@@ -159,6 +159,30 @@ fn inventory_is_read() {
     }
 }
 
+/// Goal: an inventory may be saved as Windows does, and may have YAML's spellings of booleans and numbers.
+#[test]
+fn inventory_in_other_spellings_is_read() {
+    let text = "\u{feff}cluster: test\r\npackage: k.deb\r\nssh-options:\r\nbackup:\r\nhosts:\r\n\
+                - {name: no, address: 127.0.0.1, retired: no, settings: }\r\n\
+                settings: {busy-poll: yes, pre-vote: Off, quota-backend-bytes: 8e9, max-txn-ops: 1_000, cors: no}\r\n";
+    let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    for bytes in [Vec::from(text), little, big] {
+        let inventory = Inventory::read(&bytes[..], Path::new("inventory.yaml")).unwrap();
+        let flags = inventory.flags(&inventory.hosts[0]);
+        for flag in [
+            "--name=no",
+            "--busy-poll=true",
+            "--pre-vote=false",
+            "--quota-backend-bytes=8000000000",
+            "--max-txn-ops=1000",
+            "--cors=no",
+        ] {
+            assert!(flags.contains(&flag.into()), "{flags:?}");
+        }
+    }
+}
+
 /// Goal: each mistake in an inventory is named.
 #[test]
 fn mistakes_are_named() {
@@ -172,6 +196,15 @@ fn mistakes_are_named() {
         ("settings: {force-new-cluster: true}", "reserved"),
         ("settings: {election-timeout: 20}", "--heartbeat-interval"),
         ("settings: {cors: \"a\\nb\"}", "control character"),
+        (
+            "settings:\n  cores:\n",
+            "line 6, \"cores:\": the value is missing",
+        ),
+        ("- {name: , address: 127.0.0.2}", "the value is missing"),
+        ("backup: {schedule: daily, keep: }", "write a whole number"),
+        ("settings: {cors: [a, b]}", "with commas"),
+        ("ssh-options: -v", "write a list"),
+        ("settings: {pre-vote: perhaps}", "not true or false"),
         ("backup: {schedule: daily, keep: 0}", "nonzero"),
     ] {
         let fault = read(&format!("- {{name: a, address: 127.0.0.1}}\n{more}"))

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{
     DuplicateKeyPolicy, Error, MessageFormatter as _, NonFiniteFloatPolicy, Spanned,
     UserMessageFormatter,
@@ -22,6 +22,12 @@ const ADVICE: &[(&str, &str)] = &[
     ),
     ("tab", "indent with spaces, not with tabs"),
     ("quoted scalar", "a quote before it is not closed"),
+    (
+        "expected string scalar",
+        "write one value, with commas between its items",
+    ),
+    ("expected sequence start", "write a list, such as [a, b]"),
+    ("invalid u16", "write a whole number up to 65535"),
 ];
 /// Characters of a line that are shown in a message.
 const SHOWN_CHARACTERS_MAX: usize = 80;
@@ -58,10 +64,29 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Node, String> {
         .map_err(|error| described(&error, &text))
 }
 
+/// Reads another YAML file of an operator, in the encodings of a configuration file.
+///
+/// # Errors
+/// The fault and its line, for the operator.
+pub fn read_yaml<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let text = decode(bytes)?;
+    if text.trim().is_empty() {
+        return Err("the file is empty".to_owned());
+    }
+    let options = serde_saphyr::options! {
+        budget: serde_saphyr::budget! { max_depth: DEPTH_MAX },
+        with_snippet: false,
+    };
+    serde_saphyr::from_str_with_options(&text, options).map_err(|error| described(&error, &text))
+}
+
 /// `error` for an operator, with the line of `source`.
 fn described(error: &Error, source: &str) -> String {
     let mut message = match error {
         Error::MultipleDocuments { .. } => Cow::from("a second document begins here: remove it"),
+        Error::NullIntoString { .. } => {
+            Cow::from("the value is missing: add it, or remove the key. An empty text is \"\"")
+        }
         error => UserMessageFormatter.format_message(error),
     };
     if let Some((_, advice)) = ADVICE.iter().find(|(phrase, _)| message.contains(phrase)) {

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use args::CommandLine;
 pub use cores::CPU_NUMBER_MAX;
+pub use document::read_yaml;
 pub use error::{ConfigError, ConfigErrors, EXIT_SETTINGS, EXIT_USAGE};
 pub use founding::discovered;
 pub use given::{FileLine, Given, Place, Sources};

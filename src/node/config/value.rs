@@ -73,7 +73,7 @@ impl Value {
 
     /// Reads a scalar of a configuration file as etcd does: like a flag, and in YAML 1.1's spellings of numbers and
     /// booleans. A duration may be a number of nanoseconds.
-    pub(super) fn parse_yaml(kind: Kind, text: &str) -> Result<Value, ValueError> {
+    pub fn parse_yaml(kind: Kind, text: &str) -> Result<Value, ValueError> {
         match kind {
             Kind::Text => Value::parse(kind, text),
             Kind::Bool => match text {
