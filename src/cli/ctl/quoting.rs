@@ -36,6 +36,32 @@ pub(super) fn quote(bytes: impl AsRef<[u8]>) -> String {
     text + "\""
 }
 
+/// Escapes the characters of a name that a terminal would obey or hide. Leaves all others, also quotes and backslashes.
+pub(super) fn visible(text: &str) -> String {
+    let mut shown = String::new();
+    for letter in text.chars() {
+        if is_printable(letter) {
+            shown.push(letter);
+        } else {
+            let quoted = quote(letter.to_string());
+            shown += quoted.trim_matches('"');
+        }
+    }
+    shown
+}
+
+/// Like [`visible`] for a key. Leaves bytes that are not UTF-8, and the zero byte, which is the lowest key and which
+/// terminals ignore.
+pub(super) fn visible_bytes(bytes: &[u8]) -> Vec<u8> {
+    let mut shown = Vec::new();
+    for chunk in bytes.utf8_chunks() {
+        let parts: Vec<_> = chunk.valid().split('\0').map(visible).collect();
+        shown.extend(parts.join("\0").bytes());
+        shown.extend(chunk.invalid());
+    }
+    shown
+}
+
 /// Reads the quoted text at the begin of `text`. Returns it and the rest.
 pub(super) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
     let mut rest = text.trim_start().strip_prefix('"')?;

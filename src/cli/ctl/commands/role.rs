@@ -11,6 +11,7 @@ use crate::ctl::client::Client;
 use crate::ctl::failure::Outcome;
 use crate::ctl::keys::{Keys, ZERO, prefix_range};
 use crate::ctl::output::Printer;
+use crate::ctl::quoting::{visible, visible_bytes};
 
 /// Name of the user and of the role with all permissions.
 pub(super) const ROOT: &str = "root";
@@ -102,7 +103,7 @@ pub(super) fn show_role(client: &mut Client, role: &str, out: Printer) -> Outcom
             range_end: ZERO,
         });
     }
-    let mut text = format!("Role {role}\n").into_bytes();
+    let mut text = format!("Role {}\n", visible(role)).into_bytes();
     for (title, excluded) in [("KV Read:\n", Type::Write), ("KV Write:\n", Type::Read)] {
         text.extend(title.bytes());
         for Permission { key, range_end, .. } in permissions
@@ -110,9 +111,9 @@ pub(super) fn show_role(client: &mut Client, role: &str, out: Printer) -> Outcom
             .filter(|permission| permission.perm_type() != excluded)
         {
             text.push(b'\t');
-            text.extend(range_text(key, range_end));
+            text.extend(visible_bytes(&range_text(key, range_end)));
             if !key.is_empty() && prefix_range(key).1 == range_end {
-                text.extend([b" (prefix ", &key[..], b")"].concat());
+                text.extend([b" (prefix ", &visible_bytes(key)[..], b")"].concat());
             }
             text.push(b'\n');
         }
@@ -121,7 +122,7 @@ pub(super) fn show_role(client: &mut Client, role: &str, out: Printer) -> Outcom
 }
 
 pub(super) fn name_lines(names: &[String]) -> String {
-    names.iter().map(|name| format!("{name}\n")).collect()
+    names.iter().map(|name| visible(name) + "\n").collect()
 }
 
 fn access(text: &str) -> Result<Type, &'static str> {

@@ -9,6 +9,7 @@ use super::role::{ROOT, name_lines, show_role};
 use crate::ctl::client::Client;
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::Printer;
+use crate::ctl::quoting::visible;
 use crate::ctl::terminal::{ask_password, print_line, read_until_newline};
 
 #[derive(Subcommand)]
@@ -196,7 +197,7 @@ fn show_user(client: &mut Client, name: &str, has_detail: bool, out: Printer) ->
         let roles: String = response
             .roles
             .iter()
-            .map(|role| format!(" {role}"))
+            .map(|role| format!(" {}", visible(role)))
             .collect();
         return out.show(&response, format!("User: {name}\nRoles:{roles}\n"));
     }

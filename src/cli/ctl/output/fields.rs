@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, ReflectMessage as _, Value};
 
-use crate::ctl::quoting::quote;
+use crate::ctl::quoting::{quote, visible};
 
 /// Returns the lines of a response from an endpoint, or `None` if it has no such form.
 pub(crate) fn response(response: &DynamicMessage, is_hex: bool, endpoint: &str) -> Option<String> {
@@ -123,7 +123,7 @@ impl Writer<'_> {
         let line = match value {
             Value::List(_) if label == "Errors" => line(
                 label,
-                format!("[{}]", texts().collect::<Vec<_>>().join(" ")),
+                format!("[{}]", texts().map(visible).collect::<Vec<_>>().join(" ")),
             ),
             Value::List(_) if label == "Roles" => {
                 texts().fold("\"Roles\" :".to_owned(), |all, role| {

@@ -33,8 +33,10 @@ pub(crate) fn array(items: impl Iterator<Item = String>) -> String {
 pub(crate) fn string(text: &str) -> String {
     let escape =
         |json: String, letter: char| json.replace(letter, &format!("\\u{:04x}", u32::from(letter)));
-    "<>&\u{2028}\u{2029}"
-        .chars()
+    // The library escapes only the control characters below the space.
+    let letters = "<>&\u{2028}\u{2029}".chars().chain('\u{7f}'..='\u{9f}');
+    letters
+        .filter(|letter| text.contains(*letter))
         .fold(serde_json::Value::from(text).to_string(), escape)
 }
 

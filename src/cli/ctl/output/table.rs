@@ -1,5 +1,7 @@
 //! Rows of text: with commas, in a frame, or in bare columns.
 
+use crate::ctl::quoting::visible;
+
 pub(crate) struct Table {
     titles: Vec<String>,
     /// Cells of each row, as many as there are titles.
@@ -7,11 +9,12 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Creates a table. `titles` are separated by commas.
+    /// Creates a table. `titles` are separated by commas. Escapes control characters in the cells.
     pub(crate) fn new(titles: &str, rows: impl IntoIterator<Item = Vec<String>>) -> Table {
+        let escape = |row: Vec<String>| row.iter().map(|cell| visible(cell)).collect();
         Table {
             titles: titles.split(", ").map(str::to_uppercase).collect(),
-            rows: rows.into_iter().collect(),
+            rows: rows.into_iter().map(escape).collect(),
         }
     }
 
