@@ -118,3 +118,13 @@ fn the_status_names_the_reason_of_a_failed_start() {
     let status = format!("STATUS={}", file.display());
     unit.receive_until(&status);
 }
+
+/// Goal: the unit of the package restarts a member without limit, and lets it raise the priority of its log's thread.
+/// systemd ignores these settings in another section.
+#[test]
+fn the_unit_never_gives_up_and_allows_a_priority() {
+    let unit = include_str!("../../tools/deploy/kontiki.service");
+    let (general, service) = unit.split_once("[Service]").expect("a service");
+    assert!(general.contains("\nStartLimitIntervalSec=0\n"));
+    assert!(service.contains("\nLimitNICE=-10\n"));
+}
