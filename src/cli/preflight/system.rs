@@ -154,12 +154,21 @@ fn interrupts(topic: &'static str, machine: &Machine) -> Option<Finding> {
     finding
 }
 
-/// With `always`, a page fault may stall a core until the kernel has compacted memory.
+/// A page fault may stall a core until the kernel has compacted memory. Where huge pages are given on request only, the
+/// allocator marks the heap with `madvise`, so the modes for marked memory stall too.
 fn huge_pages(topic: &'static str, machine: &Machine) -> Option<Finding> {
     let path = "/sys/kernel/mm/transparent_hugepage/defrag";
     let mode = machine.setting(path)?;
-    let finding = Finding::good(topic, format!("compaction at page faults: {mode}"));
-    Some(finding.wants("madvise", (mode == "always").then_some(path)))
+    let enabled = machine.setting("/sys/kernel/mm/transparent_hugepage/enabled")?;
+    let stalls = match enabled.as_str() {
+        "never" => false,
+        "always" => mode == "always",
+        _ => ["always", "madvise", "defer+madvise"].contains(&mode.as_str()),
+    };
+    let effect = if stalls { "may" } else { "does not" };
+    let text =
+        format!("enabled={enabled}, defrag={mode}: a page fault {effect} wait for compaction");
+    Some(Finding::good(topic, text).wants("defer", stalls.then_some(path)))
 }
 
 fn swap(topic: &'static str, machine: &Machine) -> Option<Finding> {

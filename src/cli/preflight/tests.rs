@@ -33,7 +33,8 @@ sys/devices/system/cpu/cpu0/cpuidle/state2/disable=1
 sys/devices/system/node/node0/cpulist=0-7
 sys/devices/system/node/node1/cpulist=8-15
 sys/devices/system/clocksource/clocksource0/current_clocksource=tsc
-sys/kernel/mm/transparent_hugepage/defrag=always [madvise] never
+sys/kernel/mm/transparent_hugepage/defrag=always [defer] madvise never
+sys/kernel/mm/transparent_hugepage/enabled=always [madvise] never
 sys/block/nvme0n1/nvme0n1p1/partition=1
 sys/block/nvme0n1/queue/scheduler=[none] bfq
 sys/block/nvme0n1/queue/rotational=0
@@ -86,6 +87,20 @@ fn safe_settings_are_fixed() {
     check("numa_balancing", "1", "NUMA", Fixed);
     check("defrag", "[always] madvise", "huge pages", Fixed);
     check("scheduler", "none [bfq]", "disk", Fixed);
+}
+
+/// Goal: compaction for marked memory is reported where the allocator marks the heap, and only there.
+#[test]
+fn compaction_stalls_a_marked_heap() {
+    for defrag in ["defer [madvise]", "[defer+madvise] madvise"] {
+        check("defrag", defrag, "huge pages", Fixed);
+        for enabled in ["[always] madvise", "madvise [never]"] {
+            let (_root, machine) = host("defrag", defrag);
+            let path = "/sys/kernel/mm/transparent_hugepage/enabled";
+            machine.write(path, enabled).unwrap();
+            assert!(objections(&machine).is_empty(), "{enabled}, {defrag}");
+        }
+    }
 }
 
 /// Goal: all other faults are found, and left to the operator.
