@@ -17,6 +17,7 @@ pub mod read_mode;
 mod restore;
 mod tune;
 
+mod limits;
 mod metrics;
 mod output;
 mod progress;

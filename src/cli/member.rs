@@ -1,7 +1,7 @@
 //! Runs a member: reads its flags, variables and configuration file, starts logging, and plans its memory.
 
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use kontiki_node::datadir::directory::permission;
 use kontiki_node::logging::{self, LoggingError};
 use kontiki_node::server;
 
-use crate::help;
 use crate::output::{exit, fail, finish, print};
+use crate::{help, limits};
 
 /// Runs a member with these flags until it is told to stop.
 pub(crate) fn run(flags: &[String]) -> ExitCode {
@@ -59,7 +59,7 @@ fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
         tracing::warn!("cannot start the thread that returns freed memory to the kernel: {error}");
     }
-    if !config.placement.busy_poll.is_zero() && has_cpu_quota() {
+    if !config.placement.busy_poll.is_zero() && limits::has_cpu_quota() {
         // Spinning would use up the quota, and the kernel would then pause the member.
         config.placement.busy_poll = Duration::ZERO;
         tracing::warn!(
@@ -131,55 +131,9 @@ pub(crate) fn read_configuration(words: &[String]) -> Result<Invocation, ConfigE
 
 /// Computes the memory budget from the limits of this machine and of this process's control groups.
 fn plan_memory(config: &Config) -> MemoryPlan {
-    let limits = read_limits("memory", ["memory.max", "memory.limit_in_bytes"]);
-    let meminfo = std::fs::read_to_string("/proc/meminfo").ok();
-    let limit = config::memory_limit(meminfo.as_deref(), limits.iter().map(String::as_str));
+    let limit = limits::memory_bytes(Path::new("/"));
     let core_count = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
     let fixed =
         FixedMemory::new(core_count).with_prefixes(server::prefixes_of(config).texts().len());
     MemoryPlan::new(limit, fixed, config.memory_budget_bytes)
-}
-
-/// Returns whether a control group of this process limits its CPU time.
-pub(crate) fn has_cpu_quota() -> bool {
-    let limits = read_limits("cpu", ["cpu.max", "cpu.cfs_quota_us"]);
-    // Without a limit, the files begin with "max" or "-1".
-    limits
-        .iter()
-        .any(|text| text.starts_with(|first: char| first.is_ascii_digit()))
-}
-
-/// Returns the texts of a limit in all control groups of this process. `names` are its files in cgroup v2 and v1.
-fn read_limits(controller: &str, names: [&str; 2]) -> Vec<String> {
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let files = groups
-        .lines()
-        .flat_map(|group| limit_files(group, controller, names));
-    files
-        .filter_map(|path| std::fs::read_to_string(path).ok())
-        .collect()
-}
-
-/// Returns the files with the limits of one line of `/proc/self/cgroup` (`id:controllers:path`), from the group
-/// up to the root. In a container the path may be the host's; then only the root's file exists.
-fn limit_files(group: &str, controller: &str, names: [&str; 2]) -> Vec<PathBuf> {
-    let mut parts = group.splitn(3, ':').skip(1);
-    let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
-        return Vec::new();
-    };
-    let (root, file) = match controllers {
-        "" => ("", names[0]),
-        v1 if v1.split(',').any(|name| name == controller) => (controller, names[1]),
-        _ => return Vec::new(),
-    };
-    let group = Path::new(path.trim_start_matches('/'));
-    group
-        .ancestors()
-        .map(|ancestor| {
-            Path::new("/sys/fs/cgroup")
-                .join(root)
-                .join(ancestor)
-                .join(file)
-        })
-        .collect()
 }

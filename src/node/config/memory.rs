@@ -16,7 +16,7 @@ use kontiki_engine::base::limits::{
 };
 
 /// Returns the memory that `meminfo` (the text of `/proc/meminfo`) and the limits of this process's control groups (texts
-/// of `memory.max` files, from its own group up to the root) allow. Returns `None` if neither text has a limit.
+/// of `memory.max` and `memory.high`, from its own group up to the root) allow. Returns `None` if no text has a limit.
 #[must_use]
 pub fn memory_limit<'a>(
     meminfo: Option<&str>,
