@@ -19,6 +19,8 @@ const PORT: u16 = 53;
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Questions to each server before a lookup fails.
 const ATTEMPTS: usize = 2;
+/// Kind of the error for the response code REFUSED. No socket fails with it.
+const REFUSED: io::ErrorKind = io::ErrorKind::NotFound;
 
 /// Hosts and ports of a service.
 pub type Targets = BTreeSet<(String, u16)>;
@@ -51,6 +53,9 @@ impl Resolver {
     }
 
     /// Returns the targets of a service. They are empty only if a server has said that there are none.
+    ///
+    /// # Errors
+    /// [`is_refusal`] tells an error that every attempt will meet from one that may hide targets.
     pub fn srv(&self, name: &str) -> io::Result<Targets> {
         let search = self.search.iter().filter(|_| !name.ends_with('.'));
         let mut nothing = Ok(Targets::new());
@@ -60,22 +65,39 @@ impl Resolver {
         {
             match self.ask_any(&name) {
                 Ok(found) if !found.is_empty() => return Ok(found),
-                other => nothing = nothing.and(other),
+                Ok(_) => {}
+                Err(error) => nothing = Err(graver(nothing.err(), error)),
             }
         }
         nothing
     }
 
     fn ask_any(&self, name: &str) -> io::Result<Targets> {
-        let mut failure = io::Error::other("no name server is configured");
+        let mut failure = None;
         for server in self.servers.repeat(ATTEMPTS) {
             match ask(server, name) {
                 Ok(found) => return Ok(found),
-                Err(error) => failure = io::Error::other(format!("name server {server}: {error}")),
+                Err(error) => {
+                    let text = format!("name server {server}: {error}");
+                    failure = Some(graver(failure, io::Error::new(error.kind(), text)));
+                }
             }
         }
-        Err(failure)
+        Err(failure.unwrap_or_else(|| io::Error::other("no name server is configured")))
     }
+}
+
+/// Returns whether all failed queries of a lookup were refused. A server without upstream servers refuses unknown names.
+#[must_use]
+pub fn is_refusal(error: &io::Error) -> bool {
+    error.kind() == REFUSED
+}
+
+/// Returns the error to report. A refusal never hides another failure.
+fn graver(earlier: Option<io::Error>, error: io::Error) -> io::Error {
+    earlier
+        .filter(|earlier| !is_refusal(earlier))
+        .unwrap_or(error)
 }
 
 fn ask(server: SocketAddr, name: &str) -> io::Result<Targets> {
@@ -95,6 +117,9 @@ fn ask(server: SocketAddr, name: &str) -> io::Result<Targets> {
     let response = Packet::parse(&bytes).map_err(io::Error::other)?;
     if response.id() != query.id() || !response.has_flags(PacketFlag::RESPONSE) {
         return Err(io::Error::other("the response does not match the query"));
+    }
+    if response.rcode() == RCODE::Refused {
+        return Err(io::Error::new(REFUSED, "the query was refused"));
     }
     if !matches!(response.rcode(), RCODE::NoError | RCODE::NameError) {
         return Err(io::Error::other(format!("{:?}", response.rcode())));

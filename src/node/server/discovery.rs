@@ -1,7 +1,8 @@
 //! Discovery of the first members, at the first start of a member: by SRV records, or at etcd's discovery service.
 //!
 //! All first members must arrive at the same list, because the cluster's id follows from it. So a lookup that fails in part
-//! fails as a whole.
+//! fails as a whole. The exception is a refused query for the scheme that this member does not use: that is the policy of
+//! the name server, and no passing fault.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -15,7 +16,7 @@ use kontiki_etcd::api::status::Code;
 
 use super::birth::texts;
 use crate::config::{self, ClientAccess, Config, ConfigError, Discovery, Founding, Url};
-use crate::io::dns::Resolver;
+use crate::io::dns::{Resolver, is_refusal};
 use crate::rpc::client::{ClientError, Remote};
 
 /// Pause between two looks at the registered members.
@@ -87,21 +88,26 @@ fn by_srv(
     server: Option<SocketAddr>,
     config: &Config,
 ) -> Result<Founding, DiscoveryError> {
+    let advertised = &config.urls.advertise_peer;
     let mut urls = Vec::new();
     for (name, is_secure) in names.iter().zip([true, false]) {
         let failed = |source| DiscoveryError::Lookup {
             name: name.clone(),
             source,
         };
-        for (host, port) in Resolver::new(server)
-            .and_then(|resolver| resolver.srv(name))
-            .map_err(failed)?
-        {
+        let is_used = advertised.iter().any(|own| own.is_secure() == is_secure);
+        let targets = match Resolver::new(server).map_err(failed)?.srv(name) {
+            Err(error) if is_refusal(&error) && !is_used => {
+                tracing::info!(name, %error, "ignoring the SRV name of the scheme that this member does not use");
+                continue;
+            }
+            targets => targets.map_err(failed)?,
+        };
+        for (host, port) in targets {
             let url = Url::parse_endpoint(&format!("{host}:{port}"), is_secure);
             urls.push(url.map_err(|fault| failed(io::Error::other(format!("{host:?}: {fault}"))))?);
         }
     }
-    let advertised = &config.urls.advertise_peer;
     let own = urls.iter().find(|url| advertised.contains(url));
     let own = own.or_else(|| {
         urls.iter()

@@ -24,6 +24,8 @@ func serveDNS(t *testing.T, name string, urls []string, isTruncated bool) string
 		switch asked := message.Questions[0].Name; {
 		case strings.HasSuffix(asked.String(), "broken.test."):
 			message.RCode = dnsmessage.RCodeServerFailure
+		case asked.String() != name && strings.HasSuffix(asked.String(), "refusing.test."):
+			message.RCode = dnsmessage.RCodeRefused
 		case asked.String() != name:
 			message.RCode = dnsmessage.RCodeNameError
 		case isTruncated:
@@ -60,23 +62,25 @@ func serveDNS(t *testing.T, name string, urls []string, isTruncated bool) string
 	return "--discovery-dns-server=" + address
 }
 
-// TestSRV: three members find each other by records, with and without TLS. Errors name what was looked up.
+// TestSRV: three members find each other by records, with and without TLS. The name of the other scheme may be
+// refused. Errors name what was looked up.
 func TestSRV(t *testing.T) {
 	t.Parallel()
 	for _, options := range []member.Options{
 		{Discover: func(urls []string) []string {
-			return []string{serveDNS(t, "_etcd-server._tcp.cluster.test.", urls, false)}
+			return []string{serveDNS(t, "_etcd-server._tcp.refusing.test.", urls, false), "--discovery-srv=refusing.test"}
 		}},
 		{SecurePeers: true, Discover: func(urls []string) []string {
-			return []string{serveDNS(t, "_etcd-server-ssl-b._tcp.cluster.test.", urls, true), "--discovery-srv-name=b", "--peer-auto-tls"}
+			return []string{serveDNS(t, "_etcd-server-ssl-b._tcp.cluster.test.", urls, true), "--discovery-srv=cluster.test",
+				"--discovery-srv-name=b", "--peer-auto-tls"}
 		}},
 	} {
-		options.Flags = []string{"--discovery-srv=cluster.test"}
 		checkOneCluster(t, member.ClusterOf(t, member.Subject(t), 3, options))
 	}
 	server := serveDNS(t, "_etcd-server._tcp.cluster.test.", []string{"http://localhost:1"}, false)
 	checkNoStart(t, "_etcd-server._tcp.cluster.test name [http://localhost:1]", server, "--discovery-srv=cluster.test")
 	checkNoStart(t, "cannot look up the SRV records _etcd-server-ssl._tcp.broken.test", server, "--discovery-srv=broken.test")
+	checkNoStart(t, "cannot look up the SRV records _etcd-server._tcp.refusing.test", server, "--discovery-srv=refusing.test")
 	checkNoStart(t, "choose one of", server, "--discovery-srv=cluster.test", "--initial-cluster=default="+member.FixedPeerURL)
 }
 
