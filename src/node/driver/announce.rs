@@ -25,6 +25,7 @@ pub(super) struct Announcer {
     feature_level: FeatureLevel,
     /// Time of the last line about a voter that has not started.
     missing_voter: Option<Instant>,
+    has_announced_peer: bool,
 }
 
 impl Announcer {
@@ -33,6 +34,7 @@ impl Announcer {
         self.observe_confirmation(shard, now);
         self.observe_rebuild(shard, now);
         self.observe_leader(shard);
+        self.observe_first_peer(shard);
         self.observe_new_voters(shard, now);
         self.observe_read_mode(shard);
         self.observe_feature_level(shard);
@@ -142,6 +144,21 @@ impl Announcer {
                 "no quorum, writes are blocked: a voting member was added and has not started; start it with an empty \
                  data directory, with the flags that `etcdctl member add` printed"
             );
+        }
+    }
+
+    /// Logs etcd's line about a peer stream, once. Start scripts of Helm charts take it as proof that this member still
+    /// belongs to the cluster. A connection does not prove that, because peers accept a removed member to tell it so.
+    fn observe_first_peer(&mut self, shard: &Shard) {
+        if self.has_announced_peer || !shard.is_serving() {
+            return;
+        }
+        let raft = shard.raft();
+        let own = raft.id();
+        let has_peers = |leader: &MemberId| *leader != own || raft.membership().voters.len() > 1;
+        if let Some(leader) = raft.leader().filter(has_peers) {
+            self.has_announced_peer = true;
+            tracing::info!(member_id = %own, %leader, "established TCP streaming connection with remote peer");
         }
     }
 
