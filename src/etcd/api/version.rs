@@ -2,7 +2,7 @@
 
 /// Version of the API, in Status and `/version`.
 pub const SERVER: &str = "3.7.4";
-/// Version of the format of snapshots.
+/// Version of the storage, in the messages of a snapshot. The file itself names no version.
 pub const STORAGE: &str = "3.7.0";
 
 /// Returns the version that all members have agreed on.

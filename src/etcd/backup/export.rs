@@ -2,6 +2,9 @@
 //!
 //! Reads the checkpoint several times instead of holding it. Memory stays below one block, one value, and the places of
 //! [`BACKUP_VERSIONS_MAX`] versions.
+//!
+//! A snapshot has neither `clusterVersion` nor `storageVersion`, because etcd rejects a version above its own. Without
+//! them, etcd takes the file for one of 3.5, whose buckets 3.6 and 3.7 have not changed, and sets both at its start.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -147,7 +150,6 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
         sink.bucket("alarm");
         super::auth::export(&auth, sink)?;
         sink.bucket("cluster");
-        put(sink, "clusterVersion", b"3.7.0")?;
         sink.bucket("key");
         self.versions(parts, &mut |shown| {
             let key = shown.key.to_bytes();
@@ -177,7 +179,6 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
             put(sink, "finishedCompactRev", &floor.to_bytes())?;
             put(sink, "scheduledCompactRev", &floor.to_bytes())?;
         }
-        put(sink, "storageVersion", b"3.7.0")?;
         put(sink, "term", &self.origin.term.0.to_be_bytes())
     }
 

@@ -211,7 +211,7 @@ impl Sink for Buckets {
         _value_bytes: usize,
         value: &mut dyn FnMut(&mut Vec<u8>),
     ) -> Result<(), ExportError> {
-        let varies = [&b"consistent_index"[..], b"storageVersion", b"term"];
+        let varies = [&b"consistent_index"[..], b"term"];
         if self.is_meta && varies.contains(&key) {
             return Ok(());
         }
