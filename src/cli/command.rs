@@ -44,9 +44,10 @@ Example:
     /// Show or change how a cluster confirms linearizable reads
     #[command(after_help = read_mode::NOTES)]
     ReadMode(read_mode::ReadModeCommand),
-    /// Save a snapshot of each shard of a running member in a new directory
-    #[command(after_help = "Example:
-  kontiki backup /backups/monday --endpoints 10.0.0.1:2379")]
+    /// Save a snapshot of each shard of a member in a new directory
+    #[command(after_help = "Examples:
+  kontiki backup /backups/monday --endpoints 10.0.0.1:2379
+  kontiki backup /backups/last --data-dir /var/lib/kontiki/data")]
     Backup(Box<ctl::Backup>),
     /// Create the data directory of a new member from a snapshot or a backup
     #[command(after_help = restore::NOTES)]

@@ -1,9 +1,13 @@
 //! `kontiki restore` and `kontiki ctl snapshot restore`: the flags of `etcdutl snapshot restore`, and their checks.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use kontiki_etcd::backup::bbolt;
+use kontiki_etcd::backup::part::Part;
 use kontiki_node::config::{self, ConfigError, Given, Place, Url};
+use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::server::{self, RestoreCommand, RestoreError};
 
 use crate::output::{fail, report};
@@ -54,7 +58,18 @@ pub(crate) struct Arguments {
 
 /// Restores a snapshot, and shows the progress. Returns a line about the result.
 pub(crate) fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
-    progress::show_io("restoring", || server::restore(command))
+    let line = progress::show_io("restoring", || server::restore(command))?;
+    if let Some(part) = part_of(&command.file) {
+        eprintln!("Warning: {part}");
+    }
+    Ok(line)
+}
+
+/// Returns the mark of a snapshot with only one shard. A directory has all shards, and cannot be read as a snapshot.
+fn part_of(path: &Path) -> Option<Part> {
+    let file = PacedFile(File::open(path).ok()?);
+    let database = bbolt::File::open(&file, file.0.metadata().ok()?.len()).ok()?;
+    Part::of(&database).ok()?
 }
 
 impl Arguments {
@@ -72,12 +87,12 @@ impl Arguments {
                 fault,
             })
         };
-        let urls = self.initial_advertise_peer_urls.split(',');
-        let mut advertised = urls.map(parse).collect::<Result<Vec<_>, _>>()?;
+        let urls = config::tidy_list(&self.initial_advertise_peer_urls);
+        let mut advertised = urls.split(',').map(parse).collect::<Result<Vec<_>, _>>()?;
         advertised.sort();
         let founding = config::discovered(
             "initial-cluster",
-            self.initial_cluster.unwrap_or_default(),
+            config::tidy_list(&self.initial_cluster.unwrap_or_default()),
             &self.name,
             &advertised,
             &self.initial_cluster_token,
@@ -136,7 +151,7 @@ mod tests {
         assert_eq!((alone.founding.members.len(), alone.bump_revision), (1, 0));
         assert!(alone.checks_digest && alone.wal_dir.is_none());
         let one = parse(
-            "--data-dir d --name=b --initial-cluster a=http://x:1,b=http://x:2 f --wal-dir w \
+            "--data-dir d --name=b --initial-cluster a=http://x:1,b=http://x:2, f --wal-dir w \
              --initial-advertise-peer-urls http://x:2 --skip-hash-check --bump-revision 7 --mark-compacted",
         );
         assert_eq!((one.founding.members.len(), one.bump_revision), (2, 7));

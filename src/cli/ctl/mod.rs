@@ -23,7 +23,6 @@ mod output;
 mod quoting;
 mod terminal;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
@@ -43,9 +42,10 @@ pub(crate) struct CommandLine {
 
 // `kontiki backup` is short for `kontiki ctl backup`.
 #[derive(Args)]
+#[group(skip)]
 pub(crate) struct Backup {
-    /// New directory for the snapshots
-    directory: PathBuf,
+    #[command(flatten)]
+    backup: commands::Backup,
     #[command(flatten)]
     flags: flags::Flags,
 }
@@ -58,8 +58,7 @@ impl CommandLine {
 
 impl Backup {
     pub(crate) fn run(self) -> ExitCode {
-        let Backup { directory, flags } = self;
-        finish(commands::Command::Backup { directory }.run(&flags))
+        finish(commands::Command::Backup(self.backup).run(&self.flags))
     }
 }
 

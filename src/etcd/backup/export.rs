@@ -20,6 +20,7 @@ use kontiki_engine::keyspace::state::StateVersion;
 use super::ReadAt;
 use super::bbolt::{Layout, Writer};
 use super::order::{Entry, Lowest};
+use super::part::Part;
 use super::records::{Record, RecordKey, lease_key, lease_record};
 
 /// Function for each part of a checkpoint.
@@ -85,6 +86,7 @@ pub struct Archive<'a, R: ?Sized> {
     file: &'a R,
     size_bytes: u64,
     origin: Origin,
+    shard_count: usize,
     /// Versions put in order at a time.
     pub(super) versions_max: usize,
 }
@@ -102,7 +104,26 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
             file,
             size_bytes,
             origin: read_header(&block)?,
+            shard_count: 1,
             versions_max: BACKUP_VERSIONS_MAX,
+        })
+    }
+
+    /// Records the number of shards of the cluster in the snapshot, so that a restore can report the missing ones.
+    #[must_use]
+    pub fn of_shards(self, shard_count: usize) -> Self {
+        Archive {
+            shard_count,
+            ..self
+        }
+    }
+
+    /// Returns the place of the snapshot among those of its cluster. `None` if there is no other shard.
+    #[must_use]
+    pub fn part(&self) -> Option<Part> {
+        (self.shard_count > 1).then_some(Part {
+            shard: self.origin.shard,
+            shard_count: self.shard_count,
         })
     }
 
@@ -150,6 +171,9 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
         sink.bucket("alarm");
         super::auth::export(&auth, sink)?;
         sink.bucket("cluster");
+        if let Some(part) = self.part() {
+            part.export(sink)?;
+        }
         sink.bucket("key");
         self.versions(parts, &mut |shown| {
             let key = shown.key.to_bytes();

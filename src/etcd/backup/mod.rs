@@ -16,6 +16,7 @@ pub mod export;
 pub mod hash;
 pub mod import;
 mod order;
+pub mod part;
 pub mod records;
 #[cfg(test)]
 mod tests;

@@ -2,6 +2,8 @@
 //!
 //! While a client does not read, its thread waits. So a slow client costs the messages that wait for it, and a thread.
 
+mod hashes;
+
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -21,6 +23,7 @@ use kontiki_etcd::backup::export::{Archive, ExportError};
 use kontiki_etcd::backup::hash::HashError;
 use sha2::{Digest, Sha256};
 
+use self::hashes::KnownHashes;
 use crate::datadir::checkpoint::{PacedFile, open_shared};
 use crate::io::background::spawn_background;
 use crate::io::mailbox::{Receiver, Sender, mailbox};
@@ -34,6 +37,7 @@ pub(super) const BACKUP_HELD_BYTES: u64 =
 pub struct Backups {
     directories: Vec<PathBuf>,
     running: Arc<AtomicUsize>,
+    hashes: Arc<KnownHashes>,
 }
 
 /// Part of a response.
@@ -42,12 +46,25 @@ pub(super) enum Output {
     End(Status),
 }
 
-/// Counts a call among those of all cores.
-pub(super) struct Running(Arc<AtomicUsize>);
+/// Call that is counted among those of all cores.
+pub(super) struct Running {
+    count: Arc<AtomicUsize>,
+    /// Only for a snapshot.
+    pub(super) confirmation: Option<Confirmation>,
+}
+
+/// State of the linearizable read before a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Confirmation {
+    Pending,
+    /// This member has all writes that were acknowledged before the call.
+    Succeeded,
+    Failed,
+}
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        self.count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -58,12 +75,16 @@ impl Backups {
         Backups {
             directories,
             running: Arc::default(),
+            hashes: Arc::default(),
         }
     }
 
     /// Counts a call, unless there are too many.
     pub(super) fn begin(&self) -> Option<Running> {
-        let running = Running(Arc::clone(&self.running));
+        let running = Running {
+            count: Arc::clone(&self.running),
+            confirmation: None,
+        };
         let before = self.running.fetch_add(1, Ordering::Relaxed);
         (before < BACKUPS_MAX).then_some(running)
     }
@@ -84,9 +105,12 @@ impl Backups {
             .get(shard.place())
             .ok_or(io::ErrorKind::NotFound)?
             .clone();
+        let (shard_count, hashes) = (self.directories.len(), Arc::clone(&self.hashes));
         spawn_background("backup", move || {
-            let _running = running;
             let work = Work {
+                running,
+                shard_count,
+                hashes,
                 identity,
                 header,
                 sender,
@@ -159,6 +183,9 @@ impl ReadAt for WhileWanted<'_> {
 
 /// Work of one thread.
 struct Work {
+    running: Running,
+    shard_count: usize,
+    hashes: Arc<KnownHashes>,
     identity: Identity,
     header: Header,
     sender: Sender<Output>,
@@ -181,9 +208,13 @@ impl Work {
         };
         let archive = Archive::open(&file, size_bytes)?;
         let message = match backup {
-            Backup::Snapshot => return self.snapshot(&archive),
+            Backup::Snapshot => {
+                let archive = archive.of_shards(self.shard_count);
+                self.warn_of_missing_data(&archive);
+                return self.snapshot(&archive);
+            }
             Backup::HashKv { revision } => {
-                let hash = archive.hash_history(revision)?;
+                let hash = self.hashes.hash_history(&archive, revision)?;
                 let revisions = (hash.compacted, hash.revision);
                 maintenance::hash_kv_response(&self.identity, &self.header, hash.hash, revisions)
             }
@@ -193,6 +224,21 @@ impl Work {
             }
         };
         self.send(message)
+    }
+
+    fn warn_of_missing_data(&self, archive: &Archive<'_, WhileWanted<'_>>) {
+        let origin = archive.origin();
+        if self.running.confirmation == Some(Confirmation::Failed) {
+            tracing::warn!(
+                shard = %origin.shard,
+                revision = origin.mark.revision,
+                "the snapshot may lack acknowledged writes: no leader has confirmed that this member is up to date. If \
+                 another member has a leader, save the snapshot there"
+            );
+        }
+        if let Some(part) = archive.part().filter(|part| part.shard == ShardId::ROOT) {
+            tracing::warn!("{part}");
+        }
     }
 
     fn snapshot(&self, archive: &Archive<'_, WhileWanted<'_>>) -> Result<(), Failure> {

@@ -1,5 +1,8 @@
 //! Data of a member that does not run, for the commands of operators.
 
+mod backup;
+
+use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -46,6 +49,8 @@ pub enum OfflineError {
     /// The log is not damaged, but this program cannot read it.
     #[error("{0}, so no data is lost: start the version of the program that wrote it")]
     Unreadable(Box<Damage>),
+    #[error("{}: cannot write the snapshot: {source}", path.display())]
+    Snapshot { path: PathBuf, source: io::Error },
 }
 
 /// Damaged part, and the files that must go for the rest to be used.

@@ -22,11 +22,10 @@ mod explain;
 mod shards;
 mod top;
 
-use std::path::PathBuf;
-
 use clap::{Args, Subcommand};
 use kontiki_node::config::{ETCD_VERSION, KONTIKI_VERSION};
 
+pub(super) use self::shards::Backup;
 use super::failure::{Failure, Outcome};
 use super::flags::Flags;
 use super::terminal::print;
@@ -85,7 +84,7 @@ pub(super) enum Command {
     /// Show the shards, as a member sees them
     Shards,
     /// Save a snapshot of each shard in a new directory, for `kontiki restore`
-    Backup { directory: PathBuf },
+    Backup(Backup),
     /// Show the live activity of the members
     Top(top::Top),
     /// Explain why a member is not ready, and what to do
@@ -134,7 +133,7 @@ impl Command {
             Command::Role(command) => command.run(flags.client()?, out),
             Command::Check(command) => command.run(flags.client()?),
             Command::Shards => shards::show(flags.client()?, out),
-            Command::Backup { directory } => shards::back_up(flags, &directory),
+            Command::Backup(backup) => backup.run(flags),
             Command::Top(command) => command.run(flags.client()?, out),
             Command::Explain(command) => command.run(flags.client()?, out),
             Command::Version => {

@@ -1,10 +1,12 @@
 //! `shards` and `backup`. A backup gets its name only when all its files are complete, checked and durable.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use clap::Args;
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
+use kontiki_node::config::{self, Invocation};
 use kontiki_node::server::{Manifest, SavedShard};
 
 use super::snapshot::{download, file_error, publish, require_single_endpoint};
@@ -13,6 +15,19 @@ use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::flags::Flags;
 use crate::ctl::output::{Printer, Table, size};
 use crate::ctl::terminal::print_line;
+use crate::progress;
+
+#[derive(Args)]
+pub(crate) struct Backup {
+    /// New directory for the snapshots
+    directory: PathBuf,
+    /// Read the data directory of a stopped member instead of an endpoint; needs no leader and no login
+    #[arg(long, value_name = "DIRECTORY")]
+    data_dir: Option<String>,
+    /// Directory of that member's log, if it is not inside --data-dir
+    #[arg(long, value_name = "DIRECTORY", requires = "data_dir")]
+    wal_dir: Option<String>,
+}
 
 pub(super) fn show(mut client: Client, out: Printer) -> Outcome {
     let response = client.call(&ShardsRequest {})?;
@@ -33,9 +48,23 @@ pub(super) fn show(mut client: Client, out: Printer) -> Outcome {
     out.show(&response, table.bare())
 }
 
-pub(super) fn back_up(flags: &Flags, directory: &Path) -> Outcome {
-    let mut client = flags.client()?;
-    require_single_endpoint(&mut client)?;
+impl Backup {
+    pub(super) fn run(self, flags: &Flags) -> Outcome {
+        if let Some(data_dir) = &self.data_dir {
+            let wal_dir = self.wal_dir.unwrap_or_default();
+            return back_up(&self.directory, |part| {
+                save_stopped(data_dir, &wal_dir, part)
+            });
+        }
+        let mut client = flags.client()?;
+        require_single_endpoint(&mut client)?;
+        let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
+        back_up(&self.directory, |part| save_running(client, part, due))
+    }
+}
+
+/// Makes a new directory with the snapshots that `save` writes.
+fn back_up(directory: &Path, save: impl FnOnce(&Path) -> Outcome<Manifest>) -> Outcome {
     if directory.exists() {
         return Err(Failure::error(format!(
             "{} exists: choose a new directory",
@@ -50,25 +79,36 @@ pub(super) fn back_up(flags: &Flags, directory: &Path) -> Outcome {
         )));
     }
     fs::create_dir(&part).map_err(file_error(&part))?;
-    let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
+    let saved = save(&part).and_then(|manifest| manifest.store(&part).map_err(Failure::error));
     // Ignore errors of the removal: the first error matters.
-    save_shards(client, &part, due).inspect_err(|_| drop(fs::remove_dir_all(&part)))?;
+    saved.inspect_err(|_| drop(fs::remove_dir_all(&part)))?;
     publish(&part, directory).map_err(file_error(directory))?;
     print_line(format!("Backup saved at {}", directory.display()))
 }
 
-fn save_shards(mut client: Client, directory: &Path, due: Instant) -> Outcome {
+fn save_running(mut client: Client, directory: &Path, due: Instant) -> Outcome<Manifest> {
     let mut shards = Vec::new();
     for Shard { id, prefix, .. } in client.call(&ShardsRequest {})?.shards {
         client.settings.shard = Some(id);
-        let (_, sha256) = download(
-            &mut client,
-            &Manifest::snapshot_path(directory, ShardId(id)),
-            due,
-        )?;
+        let path = Manifest::snapshot_path(directory, ShardId(id));
+        let (_, sha256) = download(&mut client, &path, due)?;
         shards.push(SavedShard { prefix, sha256 });
     }
-    Manifest { shards }.store(directory).map_err(Failure::error)
+    Ok(Manifest { shards })
+}
+
+fn save_stopped(data_dir: &str, wal_dir: &str, directory: &Path) -> Outcome<Manifest> {
+    let flags = [
+        format!("--data-dir={data_dir}"),
+        format!("--wal-dir={wal_dir}"),
+    ];
+    let Invocation::Run(config, _) =
+        config::parse(&flags, &[], None).map_err(Failure::arguments)?
+    else {
+        unreachable!("the flags request neither the help nor the version");
+    };
+    progress::show_io("saving", || Manifest::save_stopped(&config, directory))
+        .map_err(Failure::error)
 }
 
 /// Returns the prefix shard with the keys that begin with `prefix`, if the cluster has such a shard.

@@ -8,9 +8,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use clap::{Args, Subcommand};
-use kontiki_engine::base::Instant;
-use kontiki_etcd::api::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use kontiki_engine::base::{Instant, ShardId};
+use kontiki_etcd::api::pb::etcdserverpb::{self as pb, SnapshotResponse};
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
+use kontiki_etcd::backup::part::Part;
 use kontiki_node::datadir::directory::permission;
 use sha2::{Digest as _, Sha256};
 
@@ -83,13 +84,14 @@ fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
     // Ignore errors: the file may never have been created.
     let version = saved.inspect_err(|_| drop(fs::remove_file(&part)))?;
     print_line(format!("Snapshot saved at {}", path.display()))?;
-    if client
-        .call(&ShardsRequest {})
-        .is_ok_and(|response| response.shards.len() > 1)
+    if let Ok(response) = client.call(&ShardsRequest {})
+        && response.shards.len() > 1
     {
-        eprintln!(
-            "Warning: the snapshot lacks the keys of the other shards; `kontiki backup` saves all shards"
-        );
+        let part = Part {
+            shard: ShardId::ROOT,
+            shard_count: response.shards.len(),
+        };
+        eprintln!("Warning: {part}");
     }
     if !version.is_empty() {
         print_line(format!("Server version {version}"))?;
@@ -97,8 +99,17 @@ fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
     Ok(())
 }
 
+/// Returns whether the member, or the shard in the settings, has no leader.
+fn is_without_leader(client: &mut Client) -> Outcome<bool> {
+    let Some(id) = client.settings.shard else {
+        return Ok(client.call(&pb::StatusRequest {})?.leader == 0);
+    };
+    let mut shards = client.call(&ShardsRequest {})?.shards.into_iter();
+    Ok(shards.any(|shard| shard.id == id && shard.leader == 0))
+}
+
 /// Writes a snapshot, whose last message is the digest of the earlier ones. Returns the version of its storage, and
-/// the digest.
+/// the digest. Warns if the member has no leader.
 pub(super) fn download(
     client: &mut Client,
     path: &Path,
@@ -118,9 +129,10 @@ pub(super) fn download(
         let (received, total) = (received >> 20, received.saturating_add(remaining) >> 20);
         format!("saving a snapshot: {received} of {total} MiB")
     };
-    progress::show(status, || -> Outcome {
-        client.stream(SnapshotRequest::PATH, &[])?;
-        client.send(&SnapshotRequest {}, true)?;
+    let had_no_leader = progress::show(status, || -> Outcome<bool> {
+        let had_no_leader = is_without_leader(client)?;
+        client.stream(pb::SnapshotRequest::PATH, &[])?;
+        client.send(&pb::SnapshotRequest {}, true)?;
         while let Some(message) = client.receive::<SnapshotResponse>(due)? {
             file.write_all(&message.blob).map_err(file_error(path))?;
             received.fetch_add(message.blob.len() as u64, Relaxed);
@@ -128,12 +140,21 @@ pub(super) fn download(
             digest.update(&last.blob);
             last = message;
         }
-        file.sync_all().map_err(file_error(path))
+        file.sync_all().map_err(file_error(path))?;
+        // An isolated member notices the loss of its leader only after an election timeout.
+        Ok(had_no_leader || matches!(is_without_leader(client), Ok(true)))
     })?;
     if digest.finalize()[..] != last.blob[..] {
         return Err(Failure::error(
             "snapshot checksum mismatch: the download is incomplete or corrupt",
         ));
+    }
+    if had_no_leader {
+        eprintln!(
+            "Warning: the snapshot may lack acknowledged writes: {} has no leader. If another member has a leader, \
+             save the snapshot there",
+            client.endpoint()
+        );
     }
     Ok((last.version, format!("{:x}", last.blob)))
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use kontiki_engine::base::checksum::Crc32c;
 use kontiki_etcd::backup::bbolt::{self, FileError};
+use kontiki_etcd::backup::part::Part;
 use kontiki_etcd::backup::records::{Record, RecordKey};
 use kontiki_node::datadir::checkpoint::PacedFile;
 
@@ -59,6 +60,9 @@ pub(super) fn status(path: &Path, out: Printer) -> Outcome {
         ..
     } = Index::read(&database, i64::MAX)?;
     let hash = hash_buckets(&database)?;
+    if let Some(part) = Part::of(&database)? {
+        eprintln!("Warning: {part}");
+    }
     let size_bytes = (database.page_count * database.page_bytes).cast_signed();
     let [number, revision, keys, bytes] =
         [hash.into(), last_revision, live.len() as i64, size_bytes]

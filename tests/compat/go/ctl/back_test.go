@@ -3,7 +3,10 @@ package ctl
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"kontiki/tests/member"
 )
@@ -37,5 +40,31 @@ func TestBackToEtcd(t *testing.T) {
 			etcd.Restart(t)
 			contains(t, ctl(t, "", "--endpoints", etcd.Address, "get", "k"), "k\nv")
 		})
+	}
+}
+
+// TestHashAfterCompaction: the hash of a revision stays after a compaction at that revision, and the newest hash changes.
+func TestHashAfterCompaction(t *testing.T) {
+	var transcripts [][]int64
+	for _, m := range member.Group(t, member.Options{}, subject(t), member.Newest(t)) {
+		client, ctx := connect(t, m)
+		var transcript []int64
+		hash := func(revision int64) {
+			response := member.Must(client.HashKV(ctx, m.URL(), revision))
+			transcript = append(transcript, int64(response.Hash), response.CompactRevision, response.HashRevision)
+		}
+		for _, revision := range []int64{3, 5} {
+			member.Must(client.Put(ctx, "k", "old"))
+			member.Must(client.Put(ctx, "k", "new"))
+			hash(revision)
+			member.Must(client.Compact(ctx, revision, clientv3.WithCompactPhysical()))
+			hash(revision)
+			hash(0)
+			hash(revision)
+		}
+		transcripts = append(transcripts, transcript)
+	}
+	if !slices.Equal(transcripts[0], transcripts[1]) {
+		t.Errorf("kontiki: %v\netcd:    %v", transcripts[0], transcripts[1])
 	}
 }

@@ -117,7 +117,7 @@ func read(t *testing.T, m *member.Member) contents {
 		t.Fatal(err)
 	}
 	found.Compacted = newest.CompactRevision
-	// At the compacted revision itself, etcd repeats a hash from before the compaction until it is restarted.
+	// At the compacted revision itself, a member may repeat a hash from before the compaction until it is restarted.
 	for revision := max(newest.CompactRevision, 0) + 1; revision <= found.Revision; revision += 4 {
 		hash, err := client.HashKV(ctx, m.URL(), revision)
 		if err != nil {

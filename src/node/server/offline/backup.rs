@@ -1,0 +1,100 @@
+//! `kontiki backup --data-dir`: snapshots of a stopped member. They need neither a leader nor a login.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::ops::ControlFlow;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use kontiki_engine::base::limits::SLICE_STEPS_MAX;
+use kontiki_engine::checkpoint::{Origin, Row, TABLE_AUTH, Writer};
+use kontiki_engine::keyspace::state::StateWalk;
+use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::shard::replay::Replayed;
+use kontiki_etcd::backup::export::Archive;
+use sha2::{Digest as _, Sha256};
+
+use super::{Member, OfflineError};
+use crate::config::Config;
+use crate::datadir::checkpoint::PacedFile;
+use crate::server::{Manifest, SavedShard};
+
+impl Manifest {
+    /// Saves each shard of the stopped member of `config` in the empty `directory`, and returns the list of the files.
+    /// The snapshots have all entries of the log: the member may not know that its last ones were committed.
+    ///
+    /// # Errors
+    /// [`OfflineError`]. The caller removes the directory.
+    pub fn save_stopped(config: &Config, directory: &Path) -> Result<Manifest, OfflineError> {
+        let mut shards = Vec::new();
+        for member in Member::open(config)? {
+            let path = Manifest::snapshot_path(directory, member.shard);
+            let saved = save(&member, member.replay()?, &path);
+            shards.push(SavedShard {
+                prefix: member.identity.prefixes.text(member.shard).to_owned(),
+                sha256: saved.map_err(|source| OfflineError::Snapshot { path, source })?,
+            });
+        }
+        Ok(Manifest { shards })
+    }
+}
+
+/// Writes a durable snapshot by way of a temporary checkpoint. Returns its digest in hexadecimal.
+fn save(member: &Member, state: Replayed, path: &Path) -> io::Result<String> {
+    let temporary = path.with_extension("checkpoint");
+    let mut checkpoint = create(&temporary)?;
+    fs::remove_file(temporary)?;
+    write_checkpoint(member, state, &mut checkpoint)?;
+    let size_bytes = checkpoint.metadata()?.len();
+    let checkpoint = PacedFile(checkpoint);
+    let archive = Archive::open(&checkpoint, size_bytes).map_err(io::Error::other)?;
+    let archive = archive.of_shards(member.identity.prefixes.shard_count());
+    let layout = archive.measure().map_err(io::Error::other)?;
+
+    let (mut file, mut digest, mut written) = (create(path)?, Sha256::new(), Ok(()));
+    let exported = archive.write(layout, &mut |ready| {
+        digest.update(&ready);
+        written = file.write_all(ready);
+        ready.clear();
+        match written {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(_) => ControlFlow::Break(()),
+        }
+    });
+    written.and(exported.map_err(io::Error::other))?;
+    let digest = digest.finalize();
+    file.write_all(&digest)?;
+    file.sync_all()?;
+    Ok(format!("{digest:x}"))
+}
+
+/// Writes the parts of a checkpoint that a snapshot is made of: keys, leases, users and roles.
+fn write_checkpoint(member: &Member, mut state: Replayed, file: &mut File) -> io::Result<()> {
+    let auth = state.auth().changes().into_iter().map(|change| Row {
+        table: TABLE_AUTH,
+        bytes: change.encode(),
+    });
+    let (rows, term) = (auth.collect::<Vec<_>>(), state.position().term);
+    let keyspace = state.keyspace_mut();
+    let walk = StateWalk::new(keyspace);
+    let origin = Origin {
+        cluster: member.identity.cluster,
+        shard: member.shard,
+        term,
+        mark: walk.mark(),
+    };
+    let mut writer = Writer::new(origin, walk, &rows);
+    while !writer.is_done() {
+        if let Some(block) = writer.next_block(keyspace, &mut Steps::new(SLICE_STEPS_MAX)) {
+            file.write_all(&block.bytes)?;
+        }
+    }
+    Ok(())
+}
+
+/// Creates a file that only its owner can read, because it gets all values and the hashes of the passwords.
+fn create(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).create_new(true).mode(0o600);
+    options.open(path)
+}
