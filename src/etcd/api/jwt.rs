@@ -1,24 +1,20 @@
 //! Signed tokens: JSON web tokens (RFC 7519) with etcd's claims.
 //!
 //! The operator's flag fixes the method. A token never chooses it, and nothing of a token is parsed before its signature
-//! holds.
+//! is verified.
 
 use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
+use kontiki_keys::{KeyType, PrivateKey, PublicKey, algorithms_of};
 use ring::hmac;
 use ring::rand::SecureRandom;
-use ring::signature::{
-    self as sig, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair, UnparsedPublicKey,
-};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
-use serde::{Deserialize, Serialize};
-use x509_parser::asn1_rs::{Any, BitString, Sequence};
-use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
+use rustls::SignatureScheme as Scheme;
+use serde::Serialize;
+use serde_json::Value;
 
 /// Content of a token. Times are seconds since the Unix epoch.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize)]
 pub struct Claims {
     pub username: String,
     /// Revision of users and roles at the login.
@@ -35,21 +31,38 @@ impl Claims {
     pub fn is_valid_at(&self, wall: Duration) -> bool {
         (self.nbf.unwrap_or(0)..self.exp.unwrap_or(u64::MAX)).contains(&wall.as_secs())
     }
+
+    /// Reads the claims of any issuer. As in etcd, numbers may have fractions, which are dropped.
+    fn parse(claims: &Value) -> Option<Claims> {
+        let time = |name| match claims.get(name) {
+            Some(time) => Some(Some(time.as_f64()? as u64)),
+            None => Some(None),
+        };
+        let revision = claims["revision"].as_f64().filter(|number| *number >= 0.0);
+        Some(Claims {
+            username: claims["username"].as_str()?.to_owned(),
+            revision: revision? as u64,
+            exp: time("exp")?,
+            nbf: time("nbf")?,
+        })
+    }
 }
 
 /// Error in the keys of `--auth-token`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     #[error(
-        "sign-method must be one of HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA"
+        "sign-method must be one of HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, ES512, EdDSA"
     )]
     Method,
+    #[error("priv-key: {0}")]
+    Private(kontiki_keys::KeyError),
+    #[error("pub-key: {0}")]
+    Public(kontiki_keys::KeyError),
     #[error(
-        "priv-key is not a valid key for this sign-method; it must be unencrypted PEM, and an RSA key must have 2048 to 4096 bits"
+        "the key does not fit sign-method: RS and PS need RSA, ES256 P-256, ES384 P-384, ES512 P-521, and EdDSA Ed25519"
     )]
-    Private,
-    #[error("pub-key is neither a public key nor a certificate in PEM")]
-    Public,
+    Type,
     #[error("pub-key does not belong to priv-key")]
     Mismatch,
     #[error("priv-key is missing or empty")]
@@ -59,30 +72,22 @@ pub enum KeyError {
 /// Keys that sign and check tokens.
 #[derive(Debug)]
 pub struct Jwt {
-    /// First part of every token.
-    header: String,
+    method: String,
     keys: Keys,
 }
 
 #[derive(Debug)]
 enum Keys {
     Secret(hmac::Key),
-    /// Without a private key, tokens come from another issuer.
-    Pair(UnparsedPublicKey<Vec<u8>>, Option<Box<Private>>),
+    Pair(Pair),
 }
 
 #[derive(Debug)]
-enum Private {
-    Rsa(RsaKeyPair, &'static dyn sig::RsaEncoding),
-    Ecdsa(EcdsaKeyPair),
-    Ed25519(Ed25519KeyPair),
-}
-
-#[derive(Clone, Copy)]
-enum Family {
-    Rsa(&'static dyn sig::RsaEncoding),
-    Ecdsa(&'static sig::EcdsaSigningAlgorithm),
-    Ed25519,
+struct Pair {
+    scheme: Scheme,
+    public: PublicKey,
+    /// `None` if tokens come from another issuer.
+    private: Option<Box<PrivateKey>>,
 }
 
 impl Jwt {
@@ -100,64 +105,25 @@ impl Jwt {
                 secret.ok_or(KeyError::Missing)?,
             )))
         };
-        let pair = |family, check: &'static dyn sig::VerificationAlgorithm| {
-            let private = private
-                .map(|pem| Private::parse(family, pem, random).ok_or(KeyError::Private))
-                .transpose()?;
-            let given = public
-                .map(|pem| public_key(pem).ok_or(KeyError::Public))
-                .transpose()?;
-            let public = match (given, private.as_ref().map(Private::public_key)) {
-                (Some(given), Some(own)) if given != own => return Err(KeyError::Mismatch),
-                (given, own) => given.or(own).ok_or(KeyError::Missing)?,
-            };
-            Ok(Keys::Pair(
-                UnparsedPublicKey::new(check, public),
-                private.map(Box::new),
-            ))
-        };
+        let pair = |scheme| Pair::new(scheme, private, public, random).map(Keys::Pair);
         let keys = match method {
             "HS256" => secret(hmac::HMAC_SHA256),
             "HS384" => secret(hmac::HMAC_SHA384),
             "HS512" => secret(hmac::HMAC_SHA512),
-            "RS256" => pair(
-                Family::Rsa(&sig::RSA_PKCS1_SHA256),
-                &sig::RSA_PKCS1_2048_8192_SHA256,
-            ),
-            "RS384" => pair(
-                Family::Rsa(&sig::RSA_PKCS1_SHA384),
-                &sig::RSA_PKCS1_2048_8192_SHA384,
-            ),
-            "RS512" => pair(
-                Family::Rsa(&sig::RSA_PKCS1_SHA512),
-                &sig::RSA_PKCS1_2048_8192_SHA512,
-            ),
-            "PS256" => pair(
-                Family::Rsa(&sig::RSA_PSS_SHA256),
-                &sig::RSA_PSS_2048_8192_SHA256,
-            ),
-            "PS384" => pair(
-                Family::Rsa(&sig::RSA_PSS_SHA384),
-                &sig::RSA_PSS_2048_8192_SHA384,
-            ),
-            "PS512" => pair(
-                Family::Rsa(&sig::RSA_PSS_SHA512),
-                &sig::RSA_PSS_2048_8192_SHA512,
-            ),
-            "ES256" => pair(
-                Family::Ecdsa(&sig::ECDSA_P256_SHA256_FIXED_SIGNING),
-                &sig::ECDSA_P256_SHA256_FIXED,
-            ),
-            "ES384" => pair(
-                Family::Ecdsa(&sig::ECDSA_P384_SHA384_FIXED_SIGNING),
-                &sig::ECDSA_P384_SHA384_FIXED,
-            ),
-
-            "EdDSA" => pair(Family::Ed25519, &sig::ED25519),
+            "RS256" => pair(Scheme::RSA_PKCS1_SHA256),
+            "RS384" => pair(Scheme::RSA_PKCS1_SHA384),
+            "RS512" => pair(Scheme::RSA_PKCS1_SHA512),
+            "PS256" => pair(Scheme::RSA_PSS_SHA256),
+            "PS384" => pair(Scheme::RSA_PSS_SHA384),
+            "PS512" => pair(Scheme::RSA_PSS_SHA512),
+            "ES256" => pair(Scheme::ECDSA_NISTP256_SHA256),
+            "ES384" => pair(Scheme::ECDSA_NISTP384_SHA384),
+            "ES512" => pair(Scheme::ECDSA_NISTP521_SHA512),
+            "EdDSA" => pair(Scheme::ED25519),
             _ => Err(KeyError::Method),
         }?;
-        let header = BASE64.encode(format!(r#"{{"alg":"{method}","typ":"JWT"}}"#));
-        Ok(Jwt { header, keys })
+        let method = method.to_owned();
+        Ok(Jwt { method, keys })
     }
 
     /// Returns a token, or `None` without a private key.
@@ -165,12 +131,12 @@ impl Jwt {
     pub fn sign(&self, claims: &Claims, random: &dyn SecureRandom) -> Option<String> {
         let signed = format!(
             "{}.{}",
-            self.header,
+            BASE64.encode(format!(r#"{{"alg":"{}","typ":"JWT"}}"#, self.method)),
             BASE64.encode(serde_json::to_vec(claims).ok()?)
         );
         let signature = match &self.keys {
             Keys::Secret(key) => hmac::sign(key, signed.as_bytes()).as_ref().to_vec(),
-            Keys::Pair(_, private) => private.as_ref()?.sign(signed.as_bytes(), random)?,
+            Keys::Pair(pair) => pair.sign(signed.as_bytes(), random)?,
         };
         Some(format!("{signed}.{}", BASE64.encode(signature)))
     }
@@ -182,75 +148,54 @@ impl Jwt {
         let signature = BASE64.decode(signature).ok()?;
         match &self.keys {
             Keys::Secret(key) => hmac::verify(key, signed.as_bytes(), &signature).ok()?,
-            Keys::Pair(public, _) => public.verify(signed.as_bytes(), &signature).ok()?,
+            Keys::Pair(pair) => pair.verify(signed.as_bytes(), signature)?,
         }
-        let (_, claims) = signed.split_once('.')?;
-        serde_json::from_slice(&BASE64.decode(claims).ok()?).ok()
+        let parse = |part| serde_json::from_slice::<Value>(&BASE64.decode(part).ok()?).ok();
+        let (header, claims) = signed.split_once('.')?;
+        (parse(header)?["alg"] == self.method).then_some(())?;
+        Claims::parse(&parse(claims)?)
     }
 }
 
-impl Private {
-    fn parse(family: Family, pem: &[u8], random: &dyn SecureRandom) -> Option<Private> {
-        let key = PrivateKeyDer::from_pem_slice(pem).ok()?;
-        let der = key.secret_der();
-        Some(match (family, &key) {
-            (Family::Rsa(padding), PrivateKeyDer::Pkcs1(_)) => {
-                Private::Rsa(RsaKeyPair::from_der(der).ok()?, padding)
-            }
-            (Family::Rsa(padding), _) => Private::Rsa(RsaKeyPair::from_pkcs8(der).ok()?, padding),
-            (Family::Ecdsa(curve), PrivateKeyDer::Sec1(_)) => {
-                Private::Ecdsa(sec1_key(curve, der, random)?)
-            }
-            (Family::Ecdsa(curve), _) => {
-                Private::Ecdsa(EcdsaKeyPair::from_pkcs8(curve, der, random).ok()?)
-            }
-            (Family::Ed25519, _) => {
-                Private::Ed25519(Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).ok()?)
-            }
-        })
-    }
-
-    fn public_key(&self) -> Vec<u8> {
-        match self {
-            Private::Rsa(pair, _) => pair.public_key().as_ref().to_vec(),
-            Private::Ecdsa(pair) => pair.public_key().as_ref().to_vec(),
-            Private::Ed25519(pair) => pair.public_key().as_ref().to_vec(),
+impl Pair {
+    fn new(
+        scheme: Scheme,
+        private: Option<&[u8]>,
+        public: Option<&[u8]>,
+        random: &dyn SecureRandom,
+    ) -> Result<Pair, KeyError> {
+        let private = private.map(|pem| PrivateKey::from_pem(pem, random).map(Box::new));
+        let private = private.transpose().map_err(KeyError::Private)?;
+        let given = public.map(PublicKey::from_pem);
+        let given = given.transpose().map_err(KeyError::Public)?;
+        let public = match (given, private.as_ref().map(|key| key.public.clone())) {
+            (Some(given), Some(own)) if given != own => return Err(KeyError::Mismatch),
+            (given, own) => given.or(own).ok_or(KeyError::Missing)?,
+        };
+        if !public.key_type.schemes().contains(&scheme) {
+            return Err(KeyError::Type);
         }
+        Ok(Pair {
+            scheme,
+            public,
+            private,
+        })
     }
 
     fn sign(&self, message: &[u8], random: &dyn SecureRandom) -> Option<Vec<u8>> {
-        Some(match self {
-            Private::Rsa(pair, padding) => {
-                let mut signature = vec![0; pair.public().modulus_len()];
-                pair.sign(*padding, random, message, &mut signature).ok()?;
-                signature
-            }
-            Private::Ecdsa(pair) => pair.sign(random, message).ok()?.as_ref().to_vec(),
-            Private::Ed25519(pair) => pair.sign(message).as_ref().to_vec(),
-        })
+        let signature = self.private.as_ref()?.sign(self.scheme, message, random)?;
+        match self.public.key_type {
+            KeyType::Ecdsa(curve) => curve.signature_to_fixed(&signature),
+            _ => Some(signature),
+        }
     }
-}
 
-/// Parses an `EC PRIVATE KEY` (RFC 5915): version, private key, curve, public key.
-fn sec1_key(
-    curve: &'static sig::EcdsaSigningAlgorithm,
-    der: &[u8],
-    random: &dyn SecureRandom,
-) -> Option<EcdsaKeyPair> {
-    let (_, key) = Sequence::from_der(der).ok()?;
-    let fields: Vec<Any<'_>> = key
-        .der_sequence_of::<_, x509_parser::asn1_rs::Error>()
-        .ok()?;
-    let (_, public) = BitString::from_der(fields.last()?.data).ok()?;
-    EcdsaKeyPair::from_private_key_and_public_key(curve, fields.get(1)?.data, &public.data, random)
-        .ok()
-}
-
-fn public_key(pem: &[u8]) -> Option<Vec<u8>> {
-    let bits = |info: &SubjectPublicKeyInfo<'_>| info.subject_public_key.data.to_vec();
-    if let Ok(der) = SubjectPublicKeyInfoDer::from_pem_slice(pem) {
-        return Some(bits(&SubjectPublicKeyInfo::from_der(&der).ok()?.1));
+    fn verify(&self, message: &[u8], mut signature: Vec<u8>) -> Option<()> {
+        if let KeyType::Ecdsa(curve) = self.public.key_type {
+            signature = curve.signature_to_der(&signature)?;
+        }
+        let algorithms = algorithms_of(self.scheme);
+        let is_valid = self.public.has_signed(algorithms, message, &signature);
+        is_valid.then_some(())
     }
-    let der = CertificateDer::from_pem_slice(pem).ok()?;
-    Some(bits(X509Certificate::from_der(&der).ok()?.1.public_key()))
 }

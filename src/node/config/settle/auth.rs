@@ -45,6 +45,8 @@ impl Checker<'_> {
 fn parse_jwt(text: &str) -> Option<JwtSettings> {
     let options = text.split(',').map(|option| option.split_once('='));
     let mut options: BTreeMap<&str, &str> = options.collect::<Option<_>>()?;
+    // Templates write options without a value, which etcd takes as not set.
+    options.retain(|_, value| !value.is_empty());
     let ttl = match options
         .remove("ttl")
         .map(|ttl| Value::parse(Kind::Duration, ttl))
