@@ -5,9 +5,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use prometheus::IntGaugeVec;
-use rustls::pki_types::CertificateDer;
-use x509_parser::parse_x509_certificate;
 
+use super::certificate::Certificate;
 use crate::io::meters::gauges;
 
 /// Time before its expiry from which a certificate is due for replacement.
@@ -32,15 +31,12 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    pub(super) fn of(file: &Path, certificates: &[CertificateDer<'_>]) -> Option<Expiry> {
-        let parsed = certificates
-            .iter()
-            .flat_map(|der| parse_x509_certificate(der));
-        let (_, first) = parsed.min_by_key(|(_, one)| one.validity().not_after)?;
+    pub(super) fn of(file: &Path, certificates: &[Certificate]) -> Option<Expiry> {
+        let first = certificates.iter().min_by_key(|one| one.not_after)?;
         Some(Expiry {
             file: file.to_owned(),
-            subject: first.subject().to_string(),
-            not_after: first.validity().not_after.timestamp(),
+            subject: first.subject.clone(),
+            not_after: first.not_after,
         })
     }
 

@@ -5,21 +5,15 @@ use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::NoServerSessionStorage;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier, version};
 
-use super::expiry::Expiry;
-use super::trust::{Servers, Trust};
+use super::identity::Identity;
+use super::trust::Trust;
+use super::verifier::{Clients, Servers};
 use super::{Sides, TlsError, TlsSettings, TlsVersion};
-
-/// Places of the system's CAs: Debian's, then Red Hat's.
-const SYSTEM_CAS: [&str; 2] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-];
 
 /// Ciphers by the names of Go.
 pub(super) const CIPHERS: [(&str, rustls::CipherSuite); 8] = {
@@ -77,10 +71,8 @@ impl ClientFiles {
     /// Reads the files. `protocol` is the one to ask servers for.
     pub fn load(&self, protocol: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
         let provider = Arc::new(ring::default_provider());
-        let [first, second] = SYSTEM_CAS.map(Path::new);
-        let system = || if second.exists() { second } else { first };
-        let ca_file = (!self.trusts_all).then(|| self.ca_file.as_deref().unwrap_or_else(system));
-        let trust = trust(ca_file, self.crl_file.as_deref(), &provider)?;
+        let ca_file = self.ca_file.as_deref().filter(|_| !self.trusts_all);
+        let trust = trust(ca_file, !self.trusts_all, self.crl_file.as_deref())?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring has ciphers for all versions");
@@ -91,41 +83,6 @@ impl ClientFiles {
         let mut config = client(builder, trust, own.transpose()?.as_ref());
         config.alpn_protocols = vec![protocol.to_vec()];
         Ok(Arc::new(config))
-    }
-}
-
-/// Certificate chain with its key.
-#[derive(Debug)]
-pub(super) struct Identity {
-    pair: Arc<SingleCertAndKey>,
-    pub(super) expiry: Option<Expiry>,
-}
-
-impl Identity {
-    /// Returns the identities of a port: as a server, and as a client of other members.
-    pub(super) fn of_port(settings: &TlsSettings) -> Result<Arc<[Identity; 2]>, TlsError> {
-        let server = (settings.cert_file.clone(), settings.key_file.clone());
-        let client = settings.client_files.as_ref().unwrap_or(&server);
-        Ok(Arc::new([
-            Identity::load(&server.0, &server.1)?,
-            Identity::load(&client.0, &client.1)?,
-        ]))
-    }
-
-    fn load(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
-        let chain = certificates(cert)?;
-        let expiry = Expiry::of(cert, &chain);
-        let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, &error))?;
-        let pair = CertifiedKey::from_der(chain, secret, &ring::default_provider());
-        let pair = pair.map_err(|source| TlsError::Pair {
-            cert: cert.to_owned(),
-            key: key.to_owned(),
-            source,
-        })?;
-        Ok(Identity {
-            pair: Arc::new(pair.into()),
-            expiry,
-        })
     }
 }
 
@@ -143,23 +100,34 @@ pub(super) fn load(
     .filter(|(version, _)| (settings.version_min..=settings.version_max).contains(version))
     .map(|(_, version)| version)
     .collect();
-    // Between members only `--peer-auto-tls` goes without CAs.
+    let ca_file = settings.trusted_ca_file.as_deref();
     let trust = trust(
-        settings.trusted_ca_file.as_deref(),
+        ca_file,
+        settings.trusts_system,
         settings.crl_file.as_deref(),
-        provider,
     )?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&versions)
         .map_err(|_| TlsError::Ciphers)?;
-    let builder = match trust.clone() {
-        Some(trust) => builder.with_client_cert_verifier(trust),
-        None => builder.with_no_client_auth(),
+    let builder = match trust.clone().filter(|_| settings.verifies_clients) {
+        Some(trust) => {
+            // The system's CAs are too many to name.
+            let named = trust.cas.iter().filter(|_| ca_file.is_some());
+            let hints = named.map(|ca| ca.subject_der.clone().into()).collect();
+            builder.with_client_cert_verifier(Arc::new(Clients { trust, hints }))
+        }
+        None => {
+            assert!(
+                !settings.verifies_clients,
+                "clients are verified without CAs"
+            );
+            builder.with_no_client_auth()
+        }
     };
     let [as_server, as_client] = &*identities;
     let mut server = builder.with_cert_resolver(as_server.pair.clone());
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    if trust.is_some() {
+    if settings.verifies_clients {
         // A resumed session skips the verifier, so it would outlive the client's certificate.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
@@ -178,17 +146,19 @@ pub(super) fn load(
     })
 }
 
+/// Reads the CAs of a file. Without a file, there are the system's CAs or none.
 fn trust(
     ca_file: Option<&Path>,
+    trusts_system: bool,
     crl_file: Option<&Path>,
-    provider: &Arc<CryptoProvider>,
 ) -> Result<Option<Arc<Trust>>, TlsError> {
-    if let (None, Some(crl_file)) = (ca_file, crl_file) {
-        let crl_file = crl_file.display();
+    if ca_file.is_some() || trusts_system {
+        return Ok(Some(Arc::new(Trust::load(ca_file, crl_file)?)));
+    }
+    if let Some(crl_file) = crl_file.map(Path::display) {
         tracing::warn!("{crl_file}: the revocation list has no effect; set a trusted CA file too");
     }
-    let load = |ca_file| Trust::load(ca_file, crl_file, provider).map(Arc::new);
-    ca_file.map(load).transpose()
+    Ok(None)
 }
 
 fn client(
@@ -196,10 +166,9 @@ fn client(
     trust: Option<Arc<Trust>>,
     own: Option<&Identity>,
 ) -> ClientConfig {
-    let algorithms = builder.crypto_provider().signature_verification_algorithms;
     let builder = builder
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Servers { trust, algorithms }));
+        .with_custom_certificate_verifier(Arc::new(Servers(trust)));
     let mut config = match own {
         Some(own) => builder.with_client_cert_resolver(own.pair.clone()),
         None => builder.with_no_client_auth(),
@@ -244,9 +213,17 @@ pub(super) fn file_error(path: &Path, error: &dyn std::fmt::Display) -> TlsError
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found = CertificateDer::pem_file_iter(path)
         .and_then(|certificates| certificates.collect::<Result<Vec<_>, pem::Error>>())
-        .map_err(|error| file_error(path, &error))?;
+        .map_err(|error| match error {
+            pem::Error::Io(error) => file_error(path, &error),
+            _ => file_error(
+                path,
+                &"a PEM block is corrupt or incomplete; restore the file",
+            ),
+        })?;
     if found.is_empty() {
-        return Err(file_error(path, &"the file contains no certificate in PEM"));
+        let reason =
+            "the file contains no certificate in PEM; convert one in DER or PKCS#12 with openssl";
+        return Err(file_error(path, &reason));
     }
     Ok(found)
 }

@@ -6,6 +6,7 @@ use std::ops::DerefMut;
 use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use rustls::ConnectionCommon;
 
+use super::rejection::explain;
 use crate::io::pool::Pool;
 
 /// Size of one read. A hello takes one, and a chain of certificates a few.
@@ -49,7 +50,7 @@ where
 
 fn take<Side>(connection: &mut ConnectionCommon<Side>, mut received: &[u8]) -> io::Result<()> {
     while !received.is_empty() && connection.read_tls(&mut received)? > 0 {
-        connection.process_new_packets().map_err(io::Error::other)?;
+        connection.process_new_packets().map_err(explain)?;
     }
     Ok(())
 }

@@ -4,13 +4,18 @@
 //! previous files stay in force, and it is retried every second.
 
 pub mod access;
+mod certificate;
 mod expiry;
 mod files;
 mod handshake;
+mod identity;
 mod names;
+mod rejection;
 mod revocation;
 mod self_signed;
 mod trust;
+mod verifier;
+mod view;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,9 +31,11 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, CommonState, ServerConfig, ServerConnection};
 
+use self::certificate::Certificate;
 pub use self::files::ClientFiles;
-use self::files::{CIPHERS, Identity, load, provider};
-pub use self::names::common_name;
+use self::files::{CIPHERS, load, provider};
+use self::identity::Identity;
+pub use self::rejection::explain;
 pub use self::self_signed::SelfSigned;
 use self::trust::Trust;
 use crate::io::clock;
@@ -46,8 +53,12 @@ pub struct TlsSettings {
     pub key_file: PathBuf,
     /// Certificate and key of this member as a client of others, if it uses other ones there.
     pub client_files: Option<(PathBuf, PathBuf)>,
-    /// CAs of those on the other side. If there are some, each client needs a certificate.
+    /// CAs of the other side.
     pub trusted_ca_file: Option<PathBuf>,
+    /// Whether the system's CAs stand in for a missing `trusted_ca_file`.
+    pub trusts_system: bool,
+    /// Whether each client needs a certificate. Only set if there are CAs.
+    pub verifies_clients: bool,
     /// Revoked certificates of clients.
     pub crl_file: Option<PathBuf>,
     /// Names of which the certificate of a client must have one; empty for any.
@@ -86,26 +97,29 @@ pub enum TlsError {
         /// The fault.
         reason: String,
     },
-    /// The certificate does not fit its key, or cannot be used.
-    #[error("cannot use the certificate {} with the key {}: {source}", cert.display(), key.display())]
+    /// The key is not that of the certificate.
+    #[error(
+        "the key {} does not belong to the certificate {}; the file must begin with the key's own certificate",
+        key.display(),
+        cert.display()
+    )]
     Pair {
         /// File of the certificate.
         cert: PathBuf,
         /// File of the key.
         key: PathBuf,
-        /// The fault.
-        source: rustls::Error,
     },
-
+    /// No file names CAs, and the system has none.
+    #[error(
+        "found no CA certificates on this system; name a CA file, or check SSL_CERT_FILE and SSL_CERT_DIR"
+    )]
+    NoSystemCas,
     /// None of `--cipher-suites` can be used.
     #[error(
         "--cipher-suites names no supported cipher: use {}",
         CIPHERS.map(|(name, _)| name).join(", ")
     )]
     Ciphers,
-    /// An allowed host name is malformed.
-    #[error("the allowed certificate host name {0:?} is not a valid host name")]
-    HostName(String),
     /// The thread for changed files cannot be started.
     #[error("cannot start the thread that reloads certificates: {0}")]
     Thread(io::Error),
@@ -151,9 +165,6 @@ impl Tls {
     /// # Errors
     /// [`TlsError`].
     pub fn start(settings: TlsSettings) -> Result<Arc<Tls>, TlsError> {
-        for name in &settings.allowed_hostnames {
-            ServerName::try_from(name.as_str()).map_err(|_| TlsError::HostName(name.clone()))?;
-        }
         if let Some(self_signed) = &settings.self_signed {
             self_signed.ensure(&settings.cert_file, &settings.key_file)?;
         }
@@ -241,10 +252,11 @@ impl Tls {
         address: IpAddr,
         hosts: &[String],
     ) -> io::Result<()> {
-        if !self.settings.checks_hosts
-            || hosts.iter().any(|host| names::is_for(connection, host))
-            || names::is_for_address(connection, address).await
-        {
+        if !self.settings.checks_hosts {
+            return Ok(());
+        }
+        let own = leaf(connection).map(|leaf| leaf.hosts).unwrap_or_default();
+        if hosts.iter().any(|host| own.contains(host)) || own.resolve_to(address).await {
             return Ok(());
         }
         Err(io::Error::other(
@@ -258,16 +270,30 @@ impl Tls {
             &self.settings.allowed_hostnames,
             &self.settings.allowed_common_names,
         );
-        let has_host = hosts.is_empty() || hosts.iter().any(|host| names::is_for(connection, host));
-        let has_name = common.is_empty()
-            || common_name(connection).is_some_and(|name| common.iter().any(|one| **one == *name));
-        if has_host && has_name {
+        let is_allowed = |leaf: Certificate| {
+            (hosts.is_empty() || hosts.iter().any(|host| leaf.hosts.contains(host)))
+                && (common.is_empty()
+                    || leaf.common_name.is_some_and(|name| common.contains(&name)))
+        };
+        if hosts.is_empty() && common.is_empty() || leaf(connection).is_some_and(is_allowed) {
             return Ok(());
         }
         Err(io::Error::other(
             "client certificate authentication failed: the certificate has none of the allowed names",
         ))
     }
+}
+
+/// Returns the common name of the other side.
+#[must_use]
+pub fn common_name(connection: &CommonState) -> Option<Arc<str>> {
+    let name = leaf(connection)?.common_name?;
+    (!name.is_empty()).then(|| name.into())
+}
+
+/// Returns the certificate of the other side, which the handshake has verified.
+fn leaf(connection: &CommonState) -> Option<Certificate> {
+    Certificate::parse(connection.peer_certificates()?.first()?).ok()
 }
 
 /// Inode, size and time of the last change of a file. Unlike the time of modification, `cp -p` cannot preserve it.

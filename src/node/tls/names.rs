@@ -1,72 +1,80 @@
-//! Names in the certificate of the other side, which the handshake has verified.
+//! Hosts of a certificate, matched as in Go. The common name is never a host.
 
 use std::net::IpAddr;
-use std::sync::Arc;
-
-use rustls::CommonState;
-use rustls::client::verify_server_name;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
-use x509_parser::extensions::GeneralName;
-use x509_parser::parse_x509_certificate;
 
 use crate::io::dns::resolve;
 
 /// Names of one certificate that are looked up.
 const LOOKUPS_MAX: usize = 8;
+/// Hosts of one certificate in an error text.
+const SHOWN_MAX: usize = 16;
 
-/// Returns the common name of the other side.
-#[must_use]
-pub fn common_name(connection: &CommonState) -> Option<Arc<str>> {
-    let (_, certificate) = parse_x509_certificate(leaf(connection)?).ok()?;
-    // Of several names Go takes the last.
-    let name = certificate
-        .subject()
-        .iter_common_name()
-        .last()?
-        .as_str()
-        .ok()?;
-    (!name.is_empty()).then(|| name.into())
+/// Host names and addresses among the alternative names of a certificate.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Hosts {
+    pub(super) names: Vec<String>,
+    /// IPv4 addresses are never mapped to IPv6 here.
+    pub(super) addresses: Vec<IpAddr>,
 }
 
-/// Returns whether the certificate is valid for a host name or an address.
-pub(super) fn is_for(connection: &CommonState, host: &str) -> bool {
-    let parsed = leaf(connection).and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
-    parsed
-        .zip(ServerName::try_from(host).ok())
-        .is_some_and(|(parsed, host)| verify_server_name(&parsed, &host).is_ok())
-}
-
-/// Returns whether the certificate has an address, or a name that resolves to it.
-pub(super) async fn is_for_address(connection: &CommonState, address: IpAddr) -> bool {
-    if is_for(connection, &address.to_string()) {
-        return true;
-    }
-    for name in host_names(connection).unwrap_or_default() {
-        if resolve(&name, 0)
-            .await
-            .is_ok_and(|found| found.iter().any(|one| one.ip() == address))
-        {
-            return true;
+impl Hosts {
+    /// Returns whether the certificate is valid for a host name or an address.
+    pub(super) fn contains(&self, host: &str) -> bool {
+        let bare = host
+            .strip_prefix('[')
+            .and_then(|host| host.strip_suffix(']'));
+        match bare.unwrap_or(host).parse::<IpAddr>() {
+            Ok(address) => self.addresses.contains(&address.to_canonical()),
+            Err(_) => self.names.iter().any(|name| matches(name, host)),
         }
     }
-    false
+
+    /// Returns whether the certificate has an address, or a name that resolves to it.
+    pub(super) async fn resolve_to(&self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        if self.addresses.contains(&address) {
+            return true;
+        }
+        for name in self
+            .names
+            .iter()
+            .filter(|name| !name.contains('*'))
+            .take(LOOKUPS_MAX)
+        {
+            let found = resolve(name, 0).await;
+            if found.is_ok_and(|found| found.iter().any(|one| one.ip() == address)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    pub(super) fn shown(&self) -> Vec<String> {
+        let addresses = self.addresses.iter().map(ToString::to_string);
+        addresses
+            .chain(self.names.iter().cloned())
+            .take(SHOWN_MAX)
+            .collect()
+    }
 }
 
-fn host_names(connection: &CommonState) -> Option<Vec<String>> {
-    let (_, certificate) = parse_x509_certificate(leaf(connection)?).ok()?;
-    let names = &certificate
-        .subject_alternative_name()
-        .ok()??
-        .value
-        .general_names;
-    let hosts = names.iter().filter_map(|name| match name {
-        GeneralName::DNSName(host) => Some((*host).to_owned()),
-        _ => None,
-    });
-    Some(hosts.take(LOOKUPS_MAX).collect())
+/// A wildcard stands for the whole first label. A text that is no valid host name matches only itself.
+fn matches(name: &str, host: &str) -> bool {
+    let relative = host.strip_suffix('.').unwrap_or(host);
+    let domain = name.strip_prefix("*.");
+    if !is_valid(relative) || !is_valid(domain.unwrap_or(name)) {
+        return !relative.is_empty() && name.eq_ignore_ascii_case(host);
+    }
+    match domain {
+        Some(domain) => relative
+            .split_once('.')
+            .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
+        None => name.eq_ignore_ascii_case(relative),
+    }
 }
 
-fn leaf(connection: &CommonState) -> Option<&CertificateDer<'static>> {
-    connection.peer_certificates()?.first()
+fn is_valid(host: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    host.split('.')
+        .all(|label| !label.is_empty() && !label.starts_with('-') && label.bytes().all(is_allowed))
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rcgen::{CertificateParams, DnType, KeyPair};
 
 use super::TlsError;
+use super::certificate::Certificate;
 use super::expiry::Expiry;
 use super::files::{certificates, file_error};
 use crate::datadir::directory::replace_file;
@@ -25,7 +26,12 @@ pub struct SelfSigned {
 impl SelfSigned {
     /// Writes certificate and key, unless they exist and stay valid. Both files are in one directory, which only the user reads.
     pub fn ensure(&self, cert_file: &Path, key_file: &Path) -> Result<(), TlsError> {
-        let expiry = Expiry::of(cert_file, &certificates(cert_file).unwrap_or_default());
+        let chain = certificates(cert_file).unwrap_or_default();
+        let chain: Vec<_> = chain
+            .iter()
+            .flat_map(|der| Certificate::parse(der))
+            .collect();
+        let expiry = Expiry::of(cert_file, &chain);
         if key_file.exists() && expiry.is_some_and(|expiry| expiry.warning(clock::wall()).is_none())
         {
             return Ok(());

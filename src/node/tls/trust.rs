@@ -1,267 +1,307 @@
-//! Verification of the other side's certificates.
+//! Validation of the other side's chain of certificates.
 //!
-//! rustls validates the chain. It takes a trusted CA as a bare name and key, and it can miss a revocation. The checks here
-//! close those gaps: they only ever reject what rustls has accepted.
+//! webpki finds a path to a trusted CA, and checks its signatures, dates, usages and constraints. It takes a trusted CA as a
+//! bare name and key, and it ignores `keyCertSign`. The checks here close those gaps for each path that it proposes.
 
+use std::cell::Cell;
 use std::path::Path;
-use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
-    SignatureScheme,
-};
-use x509_parser::certificate::X509Certificate;
-use x509_parser::prelude::FromDer;
-use x509_parser::x509::X509Version;
+use kontiki_keys::ALGORITHMS;
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
+use rustls::{CertificateError, Error};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 use super::TlsError;
+use super::certificate::{Certificate, Usage};
 use super::expiry::Expiry;
 use super::files::{certificates, file_error};
-use super::revocation::RevocationList;
+use super::rejection::{Fault, Rejection};
+use super::revocation::Revocations;
+use super::view::{OfOriginals, view};
 
-/// Trusted CAs and revocation lists. Verifies clients.
+/// Trusted CAs and revocation lists.
 #[derive(Debug)]
 pub(super) struct Trust {
-    cas: Vec<CertificateDer<'static>>,
-    lists: Vec<RevocationList>,
-    provider: Arc<CryptoProvider>,
-    clients: Arc<dyn ClientCertVerifier>,
-    servers: Arc<WebPkiServerVerifier>,
+    pub(super) cas: Vec<Certificate>,
+    /// One for each of `cas`, in the same order.
+    anchors: Vec<TrustAnchor<'static>>,
+    revocations: Revocations,
+    /// `None` for the system's CAs.
     pub(super) expiry: Option<Expiry>,
     /// Faults of the files that do not prevent their use.
     pub(super) warnings: Vec<String>,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the trusted CA of the certificate is expired, not yet valid, revoked, or may not sign certificates"
-)]
-struct InvalidCa;
-
 impl Trust {
-    pub(super) fn load(
-        ca_file: &Path,
-        crl_file: Option<&Path>,
-        provider: &Arc<CryptoProvider>,
-    ) -> Result<Trust, TlsError> {
-        let cas = certificates(ca_file)?;
-        let roots = roots(&cas).map_err(|error| file_error(ca_file, &error))?;
-        let parsed = parse(&cas).map_err(|error| file_error(ca_file, &error))?;
-        let lists = crl_file.map_or(Ok(Vec::new()), RevocationList::read)?;
-        let crl_file = crl_file.unwrap_or(ca_file);
-        let foreign = lists
-            .iter()
-            .filter(|list| !parsed.iter().any(|ca| list.is_signed_by(ca)));
-        let warnings = foreign.map(|list| {
-            format!(
-                "{}: the revocation list of {:?} matches no CA in {}; unless an intermediate CA issued it, it revokes nothing",
-                crl_file.display(),
-                list.issuer,
-                ca_file.display()
-            )
-        });
-        let ders = || lists.iter().map(|list| list.der.clone());
-        let list_error = |error| {
-            let reason = format!("{error}; a list must be of version 2, with a CRL number");
-            file_error(crl_file, &reason)
+    /// Reads the CAs of a file, or else those of the system.
+    pub(super) fn load(ca_file: Option<&Path>, crl_file: Option<&Path>) -> Result<Trust, TlsError> {
+        let with_anchor = |der: &CertificateDer<'_>| {
+            let ca = Certificate::parse(der)?;
+            let anchor = anchor(&ca).ok_or(Rejection::Encoding)?;
+            Ok::<_, Rejection>((ca, anchor))
         };
+        let (cas, anchors): (Vec<_>, Vec<_>) = match ca_file {
+            Some(file) => {
+                let cas: Result<_, _> = certificates(file)?.iter().map(with_anchor).collect();
+                cas.map_err(|error| file_error(file, &error))?
+            }
+            None => rustls_native_certs::load_native_certs()
+                .certs
+                .iter()
+                .flat_map(with_anchor)
+                .collect(),
+        };
+        if cas.is_empty() {
+            return Err(TlsError::NoSystemCas);
+        }
+        let revocations = Revocations::read(crl_file, &cas)?;
+        let mut warnings = revocations.warnings.clone();
+        if let Some(file) = ca_file {
+            let unusable = cas
+                .iter()
+                .filter_map(|ca| Some(ca.reject(ca.check_key().err()?)));
+            warnings.extend(unusable.map(|rejection| file_error(file, &rejection).to_string()));
+        }
         Ok(Trust {
-            clients: WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
-                .with_crls(ders())
-                .only_check_end_entity_revocation()
-                .allow_unknown_revocation_status()
-                .build()
-                .map_err(list_error)?,
-            servers: WebPkiServerVerifier::builder_with_provider(roots, provider.clone())
-                .with_crls(ders())
-                .only_check_end_entity_revocation()
-                .allow_unknown_revocation_status()
-                .build()
-                .map_err(list_error)?,
-            provider: Arc::clone(provider),
-            expiry: Expiry::of(ca_file, &cas),
-            warnings: warnings.collect(),
+            expiry: ca_file.and_then(|file| Expiry::of(file, &cas)),
             cas,
-            lists,
+            anchors,
+            revocations,
+            warnings,
         })
     }
 
-    /// Checks a chain that rustls has accepted. If some trusted CAs are invalid, `verify` must accept it without them.
-    fn check(
+    /// Checks the certificates that the other side presents, the leaf first.
+    pub(super) fn verify(
         &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        chain: &[Certificate],
+        usage: Usage,
         now: UnixTime,
-        verify: impl FnOnce(Arc<RootCertStore>, Arc<CryptoProvider>) -> bool,
     ) -> Result<(), Error> {
-        let cas = parse(&self.cas)?;
-        let is_revoked = |chain: &[X509Certificate<'_>]| {
-            self.lists.iter().any(|list| list.revokes_any(chain, &cas))
-        };
-        if is_revoked(&parse([leaf].into_iter().chain(intermediates))?) {
+        let leaf = &chain[0];
+        leaf.check(usage, now).map_err(|fault| match fault {
+            Fault::Expired => CertificateError::Expired.into(),
+            Fault::NotYetValid => CertificateError::NotValidYet.into(),
+            fault => Error::from(leaf.reject(fault)),
+        })?;
+        // A trusted certificate vouches for itself, whoever has signed it.
+        if !self.cas.iter().any(|ca| ca.der == leaf.der) {
+            self.find_path(chain, usage, now)?;
+        }
+        if self.revocations.has_any(chain, &self.cas) || self.revocations.has_trusted(leaf) {
             return Err(CertificateError::Revoked.into());
         }
-        let revoked = revoked_cas(&cas, |ca| is_revoked(std::slice::from_ref(ca)));
-        let is_valid = |(der, ca): &(&CertificateDer<'_>, &X509Certificate<'_>)| {
-            let period = ca.validity().not_before.timestamp()..=ca.validity().not_after.timestamp();
-            period.contains(&now.as_secs().cast_signed())
-                // A pinned certificate vouches for itself only.
-                && (may_sign(ca) || der[..] == leaf[..])
-                && !revoked.contains(ca)
+        Ok(())
+    }
+
+    fn find_path(&self, chain: &[Certificate], usage: Usage, now: UnixTime) -> Result<(), Error> {
+        let views = chain
+            .iter()
+            .enumerate()
+            .map(|(index, one)| view(one, index));
+        let views: Vec<_> = views.collect::<Option<_>>().ok_or(Rejection::Encoding)?;
+        let algorithms = ALGORITHMS.all.iter().map(|&algorithm| OfOriginals {
+            algorithm,
+            originals: chain,
+        });
+        let algorithms: Vec<_> = algorithms.collect();
+        let algorithms = algorithms
+            .iter()
+            .map(|one| one as &dyn SignatureVerificationAlgorithm);
+        let rejection = Cell::new(None);
+        let check = |path: &VerifiedPath<'_>| {
+            let links = self.links(path, chain, &views);
+            self.check_path(&links, usage, now).map_err(|found| {
+                rejection.set(Some(found));
+                // webpki then looks for another path.
+                webpki::Error::UnknownIssuer
+            })
         };
-        let valid = self.cas.iter().zip(&cas).filter(is_valid);
-        let valid: Vec<_> = valid.map(|(der, _)| der).collect();
-        if valid.len() == cas.len() || verify(roots(valid)?, Arc::clone(&self.provider)) {
-            return Ok(());
+        let found = EndEntityCert::try_from(&views[0]).and_then(|leaf| {
+            let usage = match usage {
+                Usage::Client => KeyUsage::client_auth(),
+                Usage::Server => KeyUsage::server_auth(),
+            };
+            let algorithms: Vec<_> = algorithms.collect();
+            leaf.verify_for_usage(
+                &algorithms,
+                &self.anchors,
+                &views[1..],
+                now,
+                usage,
+                None,
+                Some(&check),
+            )
+            .map(drop)
+        });
+        found.map_err(|error| {
+            match rejection
+                .take()
+                .or_else(|| self.find_fault(chain, usage, now))
+            {
+                Some(rejection) => rejection.into(),
+                None => translate(&error, &chain[0]),
+            }
+        })
+    }
+
+    /// Returns the originals of a path, from the leaf to the trusted CA.
+    fn links<'a>(
+        &'a self,
+        path: &VerifiedPath<'_>,
+        chain: &'a [Certificate],
+        views: &[CertificateDer<'_>],
+    ) -> Vec<&'a Certificate> {
+        let mut links = vec![&chain[0]];
+        for intermediate in path.intermediate_certificates() {
+            let index = views.iter().position(|view| **view == *intermediate.der());
+            links.push(&chain[index.expect("a path consists of the views")]);
         }
-        Err(Error::Other(OtherError(Arc::new(InvalidCa))))
+        // Two CAs may have the same name and key, and different dates.
+        let index = self
+            .anchors
+            .iter()
+            .position(|anchor| std::ptr::eq(anchor, path.anchor()));
+        links.push(&self.cas[index.expect("a path ends at one of the anchors")]);
+        links
     }
-}
 
-/// Returns the trusted CAs that are listed as revoked, and those below them.
-fn revoked_cas<'a, 'b>(
-    cas: &'a [X509Certificate<'b>],
-    is_listed: impl Fn(&X509Certificate<'_>) -> bool,
-) -> Vec<&'a X509Certificate<'b>> {
-    let is_root = |ca: &X509Certificate<'_>| ca.subject() == ca.issuer();
-    let (mut revoked, mut rest): (Vec<_>, Vec<_>) =
-        cas.iter().partition(|ca| !is_root(ca) && is_listed(ca));
-    // A CA stays while another trusted certificate has its issuer's name, such as the issuer's replacement.
-    let has_issuer = |among: &[&X509Certificate<'_>], ca: &X509Certificate<'_>| {
-        among.iter().any(|one| one.subject() == ca.issuer())
-    };
-    while let Some(below) = rest
-        .iter()
-        .position(|ca| has_issuer(&revoked, ca) && !has_issuer(&rest, ca))
-    {
-        revoked.push(rest.remove(below));
-    }
-    revoked
-}
-
-/// Returns whether a certificate may sign others. Version 1 has no extensions to say so.
-fn may_sign(ca: &X509Certificate<'_>) -> bool {
-    let has_usage = ca
-        .key_usage()
-        .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
-    has_usage && (ca.is_ca() || ca.version() == X509Version::V1)
-}
-
-fn roots<'a>(
-    cas: impl IntoIterator<Item = &'a CertificateDer<'static>>,
-) -> Result<Arc<RootCertStore>, Error> {
-    let mut roots = RootCertStore::empty();
-    cas.into_iter().try_for_each(|ca| roots.add(ca.clone()))?;
-    Ok(Arc::new(roots))
-}
-
-fn parse<'a>(
-    certificates: impl IntoIterator<Item = &'a CertificateDer<'a>>,
-) -> Result<Vec<X509Certificate<'a>>, Error> {
-    let parse = |der: &'a CertificateDer<'a>| match X509Certificate::from_der(der) {
-        Ok((_, certificate)) => Ok(certificate),
-        Err(_) => Err(CertificateError::BadEncoding.into()),
-    };
-    certificates.into_iter().map(parse).collect()
-}
-
-impl ClientCertVerifier for Trust {
-    fn verify_client_cert(
+    fn check_path(
         &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        links: &[&Certificate],
+        usage: Usage,
         now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let verified = self.clients.verify_client_cert(leaf, intermediates, now)?;
-        self.check(leaf, intermediates, now, |roots, provider| {
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
-            verifier.is_ok_and(|one| one.verify_client_cert(leaf, intermediates, now).is_ok())
-        })?;
-        Ok(verified)
+    ) -> Result<(), Rejection> {
+        for (below_count, ca) in links[1..].iter().enumerate() {
+            let is_trusted = below_count + 2 == links.len();
+            let checked = ca
+                .check(usage, now)
+                .and(ca.check_as_issuer(below_count, is_trusted));
+            checked.map_err(|fault| ca.reject(fault))?;
+        }
+        let (root, below) = links.split_last().expect("a path has a trusted CA");
+        if self.revocations.has_trusted(root) {
+            return Err(root.reject(Fault::Revoked));
+        }
+        for (index, one) in below.iter().enumerate() {
+            let is_constrained = links[index + 1..]
+                .iter()
+                .any(|ca| ca.limits.constrains_names);
+            if one.limits.needs_policies {
+                return Err(one.reject(Fault::Policies));
+            } else if is_constrained && one.limits.has_name_without_domain {
+                return Err(one.reject(Fault::NameConstraints));
+            } else if (&one.subject_der, &one.key, &one.hosts)
+                == (&root.subject_der, &root.key, &root.hosts)
+            {
+                return Err(one.reject(Fault::SameAsCa));
+            }
+        }
+        Ok(())
     }
 
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.clients.root_hint_subjects()
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.clients.verify_tls12_signature(message, cert, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.clients.verify_tls13_signature(message, cert, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.clients.supported_verify_schemes()
+    /// Returns the likely reason why there is no path. The errors of webpki name no certificate.
+    fn find_fault(&self, chain: &[Certificate], usage: Usage, now: UnixTime) -> Option<Rejection> {
+        let mut below = &chain[0];
+        for below_count in 0..chain.len() {
+            if below.subject == below.issuer {
+                break;
+            }
+            let is_issuer = |ca: &&Certificate| ca.subject == below.issuer;
+            let trusted = self.cas.iter().find(is_issuer);
+            let ca = trusted.or_else(|| chain.iter().find(is_issuer))?;
+            let checked = match trusted {
+                Some(_) => ca.check_key(),
+                None => ca
+                    .check(usage, now)
+                    .and(ca.check_as_issuer(below_count, false)),
+            };
+            let checked = checked.map_err(|fault| ca.reject(fault));
+            let signature = below
+                .check_signature_algorithm()
+                .map_err(|fault| below.reject(fault));
+            if checked.is_err() || signature.is_err() || trusted.is_some() {
+                return checked.and(signature).err();
+            }
+            below = ca;
+        }
+        None
     }
 }
 
-/// Verifies servers.
-#[derive(Debug)]
-pub(super) struct Servers {
-    /// `None` accepts every certificate whose key the server has.
-    pub(super) trust: Option<Arc<Trust>>,
-    pub(super) algorithms: WebPkiSupportedAlgorithms,
+fn anchor(ca: &Certificate) -> Option<TrustAnchor<'static>> {
+    let view = view(ca, 0)?;
+    Some(webpki::anchor_from_trusted_cert(&view).ok()?.to_owned())
 }
 
-impl ServerCertVerifier for Servers {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let Some(trust) = &self.trust else {
-            return Ok(ServerCertVerified::assertion());
+fn translate(error: &webpki::Error, leaf: &Certificate) -> Error {
+    use webpki::Error as Found;
+    let fault = match error {
+        Found::InvalidSignatureForPublicKey
+        | Found::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => Fault::Signature,
+        Found::NameConstraintViolation
+        | Found::MalformedNameConstraint
+        | Found::MalformedDnsIdentifier
+        | Found::InvalidNetworkMaskConstraint => Fault::NameConstraints,
+        Found::MaximumPathDepthExceeded
+        | Found::MaximumPathBuildCallsExceeded
+        | Found::MaximumSignatureChecksExceeded
+        | Found::MaximumNameConstraintComparisonsExceeded => Fault::ChainSize,
+        Found::BadDer
+        | Found::BadDerTime
+        | Found::TrailingData(_)
+        | Found::ExtensionValueInvalid
+        | Found::SignatureAlgorithmMismatch => return Rejection::Encoding.into(),
+        _ => return CertificateError::UnknownIssuer.into(),
+    };
+    leaf.reject(fault).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{
+        BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose,
+        IsCa, KeyPair,
+    };
+
+    use super::*;
+    use crate::io::clock;
+
+    /// Goal: a chain with any changed byte is rejected without a panic, also where the views omit that byte.
+    #[test]
+    fn every_byte_of_a_chain_counts() {
+        let params = |name: &str| {
+            let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.not_before = rcgen::date_time_ymd(1960, 1, 1);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any];
+            params
         };
-        let verify =
-            |by: &WebPkiServerVerifier| by.verify_server_cert(leaf, intermediates, name, ocsp, now);
-        let verified = verify(&trust.servers)?;
-        trust.check(leaf, intermediates, now, |roots, provider| {
-            let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
-            verifier.is_ok_and(|one| verify(&one).is_ok())
-        })?;
-        Ok(verified)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(message, cert, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(message, cert, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        let key = || KeyPair::generate().unwrap();
+        let root = CertifiedIssuer::self_signed(params("root"), key()).unwrap();
+        let middle = CertifiedIssuer::signed_by(params("middle"), key(), &root).unwrap();
+        let leaf = params("leaf").signed_by(&key(), &middle).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, root.pem()).unwrap();
+        let trust = Trust::load(Some(file.path()), None).unwrap();
+        let now = UnixTime::since_unix_epoch(clock::wall());
+        let is_accepted = |chain: &[Vec<u8>; 2]| {
+            let chain: Result<Vec<_>, _> =
+                chain.iter().map(|der| Certificate::parse(der)).collect();
+            chain.is_ok_and(|chain| trust.verify(&chain, Usage::Client, now).is_ok())
+        };
+        let chain = [leaf.der().to_vec(), middle.der().to_vec()];
+        assert!(is_accepted(&chain));
+        for (link, der) in chain.iter().enumerate() {
+            for (at, bits) in (0..der.len()).flat_map(|at| [(at, 0x01), (at, 0x20), (at, 0x80)]) {
+                let mut changed = chain.clone();
+                changed[link][at] ^= bits;
+                assert!(
+                    !is_accepted(&changed),
+                    "certificate {link}, byte {at} ^ {bits:#x}"
+                );
+            }
+        }
     }
 }

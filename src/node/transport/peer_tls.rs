@@ -8,6 +8,7 @@ use rustls::Connection;
 use socket2::Socket;
 
 use crate::io::net::TcpStream;
+use crate::tls::explain;
 
 /// Size of one read from the socket: four records.
 const READ_BYTES: usize = 64 << 10;
@@ -83,7 +84,7 @@ impl Records {
             while !rest.is_empty() && !has_ended {
                 self.connection.read_tls(&mut rest)?;
                 let processed = self.connection.process_new_packets();
-                processed.map_err(io::Error::other)?;
+                processed.map_err(explain)?;
                 has_ended = self.take_plain(buffer);
             }
             self.received = received;

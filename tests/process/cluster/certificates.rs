@@ -246,6 +246,16 @@ fn lists_with_other_spellings_of_the_issuer() {
     assert!(!member.group.log(0).contains("matches no CA"));
 }
 
+/// Goal: the list of a CA does not reject all clients of its successor with the same name.
+#[test]
+fn list_of_a_rotated_ca() {
+    let [new, old] = ["root", "root"].map(|name| Holder::root(ca(name, ROOT_SERIAL)));
+    let member = Member::start(&[&new, &old], &[old.revoke(named("root"), 2)]);
+    let accepted = [(&new, 3), (&old, 3), (&old, 2)]
+        .map(|(ca, serial)| member.accepts(&ca.issue(leaf("ann", serial))));
+    assert_eq!(accepted, [[true; 2], [true; 2], [false; 2]]);
+}
+
 /// Goal: a list that no trusted CA has signed is reported.
 #[test]
 fn list_of_an_unknown_ca() {

@@ -20,6 +20,8 @@ struct TlsFlags {
     crl_file: &'static str,
     allowed_hostname: &'static str,
     auto_tls: &'static str,
+    /// Whether the system's CAs stand in for a missing CA file. Not for clients: any public CA could then name a user.
+    may_trust_system: bool,
 }
 
 const CLIENT_TLS: TlsFlags = TlsFlags {
@@ -31,6 +33,7 @@ const CLIENT_TLS: TlsFlags = TlsFlags {
     crl_file: "client-crl-file",
     allowed_hostname: "client-cert-allowed-hostname",
     auto_tls: "auto-tls",
+    may_trust_system: false,
 };
 
 const PEER_TLS: TlsFlags = TlsFlags {
@@ -42,6 +45,7 @@ const PEER_TLS: TlsFlags = TlsFlags {
     crl_file: "peer-crl-file",
     allowed_hostname: "peer-cert-allowed-hostname",
     auto_tls: "peer-auto-tls",
+    may_trust_system: true,
 };
 
 impl Checker<'_> {
@@ -55,8 +59,16 @@ impl Checker<'_> {
             .chain(probes)
             .cloned()
             .collect();
+        let flag = match (&urls.listen_client, &urls.listen_http) {
+            (client, _) if client.iter().any(ListenUrl::is_secure) => CLIENT_TLS.urls,
+            (_, http) if http.iter().any(ListenUrl::is_secure) => "listen-client-http-urls",
+            _ => "listen-metrics-urls",
+        };
         self.tls(
-            &CLIENT_TLS,
+            &TlsFlags {
+                urls: flag,
+                ..CLIENT_TLS
+            },
             &listened,
             &urls.advertise_client,
             &data_dir.join("fixtures/client"),
@@ -76,21 +88,30 @@ impl Checker<'_> {
         }
         tls.client_files = self.key_pair("peer-client-cert-file", "peer-client-key-file");
         tls.allowed_common_names = list(self.settings, ALLOWED_CN);
-        let has_cas = tls.trusted_ca_file.is_some();
         let (has_names, has_hosts) = (
             !tls.allowed_common_names.is_empty(),
             !tls.allowed_hostnames.is_empty(),
         );
-        match (tls.self_signed.is_some(), has_cas) {
-            (false, false) => self.needs(PEER_TLS.cert_file, PEER_TLS.trusted_ca_file),
-            (true, true) => self.needs(PEER_TLS.trusted_ca_file, PEER_TLS.cert_file),
-            (true, false) if has_names => self.needs(ALLOWED_CN, PEER_TLS.trusted_ca_file),
-            _ => {}
+        if tls.self_signed.is_some() && tls.trusted_ca_file.is_some() {
+            self.needs(PEER_TLS.trusted_ca_file, PEER_TLS.cert_file);
+        } else if has_names && !tls.verifies_clients {
+            self.needs(ALLOWED_CN, PEER_TLS.trusted_ca_file);
+        }
+        if tls.trusts_system {
+            let message = match tls.verifies_clients {
+                true => {
+                    "every CA of the system may issue peer certificates; set --peer-trusted-ca-file to trust only yours"
+                }
+                false => {
+                    "the peer port requires no certificate, so it gives full access; set --peer-trusted-ca-file"
+                }
+            };
+            self.report.notices.push(Notice::warning(message, &[]));
         }
         if has_names && has_hosts {
             self.out_of_range(ALLOWED_CN, "empty with --peer-cert-allowed-hostname");
         }
-        tls.checks_hosts = has_cas
+        tls.checks_hosts = tls.verifies_clients
             && !has_names
             && !has_hosts
             && !self.settings.bool("peer-skip-client-san-verification");
@@ -123,15 +144,14 @@ impl Checker<'_> {
         let (trusted_ca_file, crl_file) =
             (self.path(flags.trusted_ca_file), self.path(flags.crl_file));
         let allowed_hostnames = list(self.settings, flags.allowed_hostname);
+        let trusts_system = flags.may_trust_system && given.is_some() && trusted_ca_file.is_none();
+        let verifies_clients = wants_certificates && (trusted_ca_file.is_some() || trusts_system);
         for (flag, is_set) in [
-            (
-                flags.client_cert_auth,
-                self.settings.bool(flags.client_cert_auth),
-            ),
+            (flags.client_cert_auth, wants_certificates),
             (flags.crl_file, crl_file.is_some()),
             (flags.allowed_hostname, !allowed_hostnames.is_empty()),
         ] {
-            if is_set && trusted_ca_file.is_none() {
+            if is_set && !verifies_clients {
                 self.needs(flag, flags.trusted_ca_file);
             }
         }
@@ -163,6 +183,8 @@ impl Checker<'_> {
             key_file,
             client_files: None,
             trusted_ca_file,
+            trusts_system,
+            verifies_clients,
             crl_file,
             allowed_hostnames,
             allowed_common_names: Vec::new(),

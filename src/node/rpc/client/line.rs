@@ -13,6 +13,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::ClientError;
 use crate::io::clock::Clock;
+use crate::tls::explain;
 
 /// Bytes of one read.
 const READ_BYTES_MAX: usize = 64 << 10;
@@ -96,7 +97,7 @@ impl Line {
         let count = tls.read_tls(&mut self.socket)?;
         let ready = tls
             .process_new_packets()
-            .map_err(io::Error::other)?
+            .map_err(explain)?
             .plaintext_bytes_to_read();
         tls.reader().take(ready as u64).read_to_end(into)?;
         Ok(count > 0)

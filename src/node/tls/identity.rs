@@ -1,0 +1,86 @@
+//! This side's certificate chain with its key, which signs handshakes.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kontiki_keys::{KeyType, PrivateKey};
+use ring::rand::SystemRandom;
+use rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
+use rustls::{Error, SignatureAlgorithm, SignatureScheme};
+
+use super::certificate::Certificate;
+use super::expiry::Expiry;
+use super::files::{certificates, file_error};
+use super::{TlsError, TlsSettings};
+
+#[derive(Debug)]
+pub(super) struct Identity {
+    pub(super) pair: Arc<SingleCertAndKey>,
+    pub(super) expiry: Option<Expiry>,
+}
+
+impl Identity {
+    /// Returns the identities of a port: as a server, and as a client of other members.
+    pub(super) fn of_port(settings: &TlsSettings) -> Result<Arc<[Identity; 2]>, TlsError> {
+        let server = (settings.cert_file.clone(), settings.key_file.clone());
+        let client = settings.client_files.as_ref().unwrap_or(&server);
+        Ok(Arc::new([
+            Identity::load(&server.0, &server.1)?,
+            Identity::load(&client.0, &client.1)?,
+        ]))
+    }
+
+    pub(super) fn load(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
+        let chain = certificates(cert)?;
+        let leaf = Certificate::parse(&chain[0]).map_err(|error| file_error(cert, &error))?;
+        let pem = std::fs::read(key).map_err(|error| file_error(key, &error))?;
+        let secret = PrivateKey::from_pem(&pem, &SystemRandom::new());
+        let secret = secret.map_err(|error| file_error(key, &error))?;
+        if leaf.key.as_ref() != Ok(&secret.public) {
+            let (cert, key) = (cert.to_owned(), key.to_owned());
+            return Err(TlsError::Pair { cert, key });
+        }
+        let parsed: Vec<_> = chain
+            .iter()
+            .flat_map(|der| Certificate::parse(der))
+            .collect();
+        let pair = CertifiedKey::new(chain, Arc::new(Key(Arc::new(secret))));
+        Ok(Identity {
+            pair: Arc::new(pair.into()),
+            expiry: Expiry::of(cert, &parsed),
+        })
+    }
+}
+
+#[derive(Debug)]
+struct Key(Arc<PrivateKey>);
+
+#[derive(Debug)]
+struct KeyWithScheme(Arc<PrivateKey>, SignatureScheme);
+
+impl SigningKey for Key {
+    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        let mut own = self.0.public.key_type.schemes().iter();
+        let scheme = own.find(|scheme| offered.contains(scheme))?;
+        Some(Box::new(KeyWithScheme(Arc::clone(&self.0), *scheme)))
+    }
+
+    fn algorithm(&self) -> SignatureAlgorithm {
+        match self.0.public.key_type {
+            KeyType::Rsa => SignatureAlgorithm::RSA,
+            KeyType::Ecdsa(_) => SignatureAlgorithm::ECDSA,
+            KeyType::Ed25519 => SignatureAlgorithm::ED25519,
+        }
+    }
+}
+
+impl Signer for KeyWithScheme {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
+        let signature = self.0.sign(self.1, message, &SystemRandom::new());
+        signature.ok_or_else(|| Error::General("cannot sign the handshake".into()))
+    }
+
+    fn scheme(&self) -> SignatureScheme {
+        self.1
+    }
+}
