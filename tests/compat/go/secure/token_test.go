@@ -5,8 +5,10 @@ import (
 	"crypto/ecdsa"
 	"crypto/ed25519"
 	"crypto/elliptic"
+	"crypto/hmac"
 	"crypto/rand"
 	"crypto/rsa"
+	"crypto/sha256"
 	"crypto/x509"
 	"encoding/base64"
 	"errors"
@@ -20,15 +22,19 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
 	"kontiki/tests/member"
 )
 
-// getWith reads with a token, and without the client's own logins.
+// getWith reads with a token, and without the client's own logins and retries.
 func getWith(t *testing.T, client *clientv3.Client, token string) error {
 	ctx := metadata.AppendToOutgoingContext(patient(t), "authorization", "Bearer "+token)
-	_, err := pb.NewKVClient(client.ActiveConnection()).Range(ctx, &pb.RangeRequest{Key: []byte("a")})
+	connection := member.Must(grpc.NewClient(client.Endpoints()[0], grpc.WithTransportCredentials(insecure.NewCredentials())))
+	defer connection.Close()
+	_, err := pb.NewKVClient(connection).Range(ctx, &pb.RangeRequest{Key: []byte("a")})
 	return rpctypes.Error(err)
 }
 
@@ -46,10 +52,12 @@ func TestSignedTokens(t *testing.T) {
 	certificate := member.NewAuthority(t)
 	for method, keys := range map[string]string{
 		"HS512": certificate.KeyFile,
-		"RS256": member.WritePEM(t, "RSA PRIVATE KEY", x509.MarshalPKCS1PrivateKey(rsaKey)),
+		"RS256": member.WritePEM(t, "RSA PRIVATE KEY", x509.MarshalPKCS1PrivateKey(rsaKey)) +
+			",pub-key=" + member.WritePEM(t, "RSA PUBLIC KEY", x509.MarshalPKCS1PublicKey(&rsaKey.PublicKey)),
 		"PS384": pair(rsaKey),
 		"ES256": certificate.KeyFile + ",pub-key=" + certificate.CertFile,
 		"ES384": pair(member.Must(ecdsa.GenerateKey(elliptic.P384(), rand.Reader))),
+		"ES512": writeFile(t, withoutPublicPart(keyTypes["P-521"]())) + ",pub-key=,ttl=",
 		"EdDSA": pair(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))),
 	} {
 		t.Run(method, func(t *testing.T) {
@@ -81,6 +89,42 @@ func TestSignedTokens(t *testing.T) {
 		})
 	}
 	checkNoStart(t, "does not belong", "--auth-token=jwt,sign-method=ES256,priv-key="+certificate.KeyFile+",pub-key="+member.NewAuthority(t).CertFile)
+	checkNoStart(t, "does not fit sign-method", "--auth-token=jwt,sign-method=ES512,pub-key="+certificate.CertFile)
+	checkNoStart(t, "priv-key: the RSA key has 1024 bits; use", "--auth-token=jwt,sign-method=RS256,priv-key="+writeFile(t, pkcs8(keyTypes["RSA 1024"]())))
+}
+
+// TestTokensOfOtherIssuers: kontiki and etcd read the same headers and claims from a token with a valid signature.
+func TestTokensOfOtherIssuers(t *testing.T) {
+	t.Parallel()
+	secret := []byte("secret")
+	flags := []string{"--auth-token=jwt,sign-method=HS256,priv-key=" + writeFile(t, secret)}
+	for _, m := range member.Group(t, member.Options{Flags: flags}, member.Newest(t), member.Subject(t)) {
+		enableAuth(t, m)
+		client := connect(t, clientv3.Config{}, m.Address)
+		revision := member.Must(connect(t, as("root"), m.Address).AuthStatus(patient(t))).AuthRevision
+		check := func(header, claims string, want bool) {
+			t.Helper()
+			claims = strings.ReplaceAll(claims, "ANN", fmt.Sprint(`"username":"ann","revision":`, revision))
+			encode, signer := base64.RawURLEncoding.EncodeToString, hmac.New(sha256.New, secret)
+			signed := encode([]byte(header)) + "." + encode([]byte(claims))
+			signer.Write([]byte(signed))
+			err := getWith(t, client, signed+"."+encode(signer.Sum(nil)))
+			if want && err != nil || !want && !errors.Is(err, rpctypes.ErrInvalidAuthToken) {
+				t.Errorf("%s: %s %s: %v", m.Kind.Name, header, claims, err)
+			}
+		}
+		for claims, want := range map[string]bool{
+			`{ANN}`: true, `{ANN.0,"exp":9999999999.5}`: true, `{ANN,"exp":1e10,"nbf":1.5,"iat":9999999999,"aud":["a"]}`: true,
+			`{ANN,"nbf":-1}`: true, `{"username":"other",ANN}`: true,
+			`{ANN,"exp":1.5}`: false, `{ANN,"exp":-1}`: false, `{ANN,"exp":null}`: false, `{ANN,"exp":"9999999999"}`: false,
+			`{ANN,"nbf":9999999999.5}`: false, `{ANN,"nbf":null}`: false, `{"username":"ann"}`: false, `["ann",99,null,null]`: false,
+		} {
+			check(`{"kid":"a","alg":"HS256"}`, claims, want)
+		}
+		for _, header := range []string{`{"alg":"none"}`, `{"alg":"HS512"}`, `{}`, `a`} {
+			check(header, `{ANN}`, false)
+		}
+	}
 }
 
 // TestSignedTokenEnds: a token that was accepted is refused after its time.
