@@ -31,7 +31,7 @@ pub struct Settings {
     pub header_list_bytes_max: u32,
     /// Least time between two pings of the peer.
     pub ping_interval_min: Duration,
-    /// Streams that the peer may reset.
+    /// Streams that the peer may reset before their response has begun.
     pub resets: Rate,
     /// Errors of the peer that end only their stream.
     pub errors: Rate,

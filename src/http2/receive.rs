@@ -122,7 +122,7 @@ impl<F: Fields> Connection<F> {
         let end = frame.has(flag::END_STREAM);
         let id = frame.stream;
         let Some(stream) = self.streams.open.get_mut(&id) else {
-            return self.late_frame(id, now);
+            return self.late_data(id, data.is_empty(), now);
         };
         stream.receive_window -= size as i64;
         let error = if stream.received_end {
@@ -174,12 +174,16 @@ impl<F: Fields> Connection<F> {
     }
 
     /// Handles DATA for a stream that is not open.
-    fn late_frame<'a>(&mut self, id: u32, now: Duration) -> Handled<'a, F> {
+    fn late_data<'a>(&mut self, id: u32, is_empty: bool, now: Duration) -> Handled<'a, F> {
         if self.is_idle(id) {
             return Err(Closed::protocol("data on an idle stream"));
         }
-        self.count_idle_frame(now)?;
-        if self.streams.ending(id) != Some(Ending::Reset) {
+        // The peer sends a whole window before it learns of a reset.
+        let was_reset = self.streams.ending(id) == Some(Ending::Reset);
+        if is_empty || !was_reset {
+            self.count_idle_frame(now)?;
+        }
+        if !was_reset {
             frame::put_number(&mut self.out, kind::RST_STREAM, id, Reason::STREAM_CLOSED.0);
         }
         Ok(None)
@@ -363,7 +367,10 @@ impl<F: Fields> Connection<F> {
         if self.is_idle(frame.stream) {
             return Err(Closed::protocol("RST_STREAM on an idle stream"));
         }
-        if self.is_server && !self.resets_left.spend(now) {
+        // A reset after the response has begun is how clients end a stream, such as one for a single lease renewal.
+        let open = self.streams.open.get(&frame.stream);
+        let wastes_work = open.is_some_and(|stream| !stream.sent_head);
+        if self.is_server && wastes_work && !self.resets_left.spend(now) {
             return Err(Closed {
                 reason: Reason::ENHANCE_YOUR_CALM,
                 text: "too_many_resets",
@@ -401,7 +408,8 @@ impl<F: Fields> Connection<F> {
         let Some(stream) = self.streams.open.get_mut(&frame.stream) else {
             return match more {
                 0 => self.fail_stream(frame.stream, Reason::PROTOCOL_ERROR, now),
-                _ => self.count_idle_frame(now).map(|()| None),
+                // The update has crossed the end of its response. It costs no more than one for the connection.
+                _ => Ok(None),
             };
         };
         let was_closed = stream.send_window <= 0;

@@ -59,6 +59,7 @@ impl<F: Fields> Connection<F> {
             body_left: None,
             has_head: false,
             received_end: false,
+            sent_head: false,
             sent_end: false,
             waits: false,
             is_queued: false,
@@ -77,6 +78,7 @@ impl<F: Fields> Connection<F> {
     pub fn send_head(&mut self, id: u32, head: &Head<'_>, end: bool) {
         let stream = self.streams.open.get_mut(&id);
         if let Some(stream) = stream.filter(|stream| !stream.sent_end) {
+            stream.sent_head = true;
             stream.sent_end = end;
             stream.waits &= !end;
             let received_end = stream.received_end;

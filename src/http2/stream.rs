@@ -24,6 +24,8 @@ pub(crate) struct Stream {
     pub(crate) has_head: bool,
     /// Set once the peer has sent its last frame.
     pub(crate) received_end: bool,
+    /// Set once a response has begun.
+    pub(crate) sent_head: bool,
     /// Set once the last frame was sent.
     pub(crate) sent_end: bool,
     /// Set while the program waits for a window.

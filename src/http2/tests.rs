@@ -419,6 +419,31 @@ fn floods() {
     assert!(seen.contains("without effect"), "{seen}");
 }
 
+/// Goal: frames that ordinary clients send for each call are no flood, at any rate. They once ended the connection.
+#[test]
+fn frames_that_cross_the_end_of_a_call() {
+    const HEAD: Head<'_> = Head {
+        fields: &[],
+        number: None,
+    };
+    let check = |serve: fn(&mut Connection<Text>, u32), flags, kind, payload: &[u8]| {
+        let mut pair = Pair::new(Settings::default());
+        for stream in (1..40_000).step_by(2) {
+            pair.sends(&post(stream, flags));
+            serve(&mut pair.server, stream);
+            let seen = pair.sends(&raw(kind, 0, stream, payload));
+            assert!(!seen.contains("closed"), "stream {stream}: {seen}");
+        }
+    };
+    let begin = |server: &mut Connection<Text>, stream| server.send_head(stream, &HEAD, false);
+    let end = |server: &mut Connection<Text>, stream| server.send_head(stream, &HEAD, true);
+    let reset = |server: &mut Connection<Text>, stream| server.reset(stream, Reason::CANCEL);
+    check(end, flag::END_STREAM, kind::WINDOW_UPDATE, &[0, 0, 64, 0]);
+    check(end, flag::END_STREAM, kind::RST_STREAM, &[0, 0, 0, 8]);
+    check(begin, 0, kind::RST_STREAM, &[0, 0, 0, 8]);
+    check(reset, 0, kind::DATA, b"rest");
+}
+
 /// Goal: after an early response the rest of the request is checked, and has no events.
 #[test]
 fn early_response() {

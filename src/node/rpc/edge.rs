@@ -190,6 +190,7 @@ pub struct Edge {
     slow: RareLog,
     failed_logins: RareLog,
     rejections: RareLog,
+    expulsions: RareLog,
     overloads: RareLog,
     /// Source of ids that clients leave to the server.
     random: RefCell<Prng>,
@@ -225,6 +226,7 @@ impl Edge {
             spread: Spread::default(),
             checked_tokens: CheckedTokens::default(),
             rejections: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
+            expulsions: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             failed_logins: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             config,
             router,
@@ -408,6 +410,16 @@ impl Edge {
                 unlogged,
                 "rejected connection on client endpoint"
             );
+        }
+    }
+
+    /// Counts a connection that the server has closed because of its client, and logs the reason at a limited rate.
+    #[cold]
+    pub(super) fn note_expelled(&self, address: Option<SocketAddr>, reason: &str) {
+        count(&self.counters.expelled);
+        if let Some(unlogged) = self.expulsions.may_log(self.clock.now()) {
+            let remote_addr = address.map(tracing::field::display);
+            tracing::warn!(remote_addr, reason, unlogged, "closed a client connection");
         }
     }
 

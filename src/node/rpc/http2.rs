@@ -22,7 +22,6 @@ use kontiki_http2::FRAME_BYTES_MAX;
 
 use self::calls::{Calls, MovingCalls};
 use super::Client;
-use super::counters::count;
 use super::edge::{Admission, Edge};
 use super::wire::Wire;
 
@@ -100,8 +99,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Moving<IO> {
 
 type Sleep = Pin<Box<dyn Future<Output = ()>>>;
 
-/// The client has broken a rule, or used up the server's patience.
-struct Expelled;
+/// Reason why the server closes a connection: the client has violated the protocol, a limit or a timeout.
+struct Expelled(&'static str);
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
     /// Takes over a wire on which the preface lies unread.
@@ -237,12 +236,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
                 self.pinged = None;
             }
             let calls = &mut self.calls;
-            if self.wire.read_with(|input| calls.receive(input)).is_err() {
+            if let Err(closed) = self.wire.read_with(|input| calls.receive(input)) {
                 // The last frame tells the reason. The connection ends whether or not the socket takes it.
                 self.wire.append(self.calls.connection.output());
                 let _ = self.wire.poll_finish(cx);
                 self.wire.discard_input(cx);
-                return Poll::Ready(Err(Expelled));
+                return Poll::Ready(Err(Expelled(closed.text)));
             }
             progressed |= self.calls.take_answers(cx);
             if self.calls.is_sated() {
@@ -335,20 +334,21 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
     /// Ends what has run out of time.
     fn look(&mut self) -> Result<(), Expelled> {
         if !self.calls.connection.is_ready() {
-            return Err(Expelled);
+            return Err(Expelled("the client sent no HTTP/2 settings"));
         }
         if self.unsent_bytes() == 0 || self.wire.sent_total != self.drained.1 {
             self.drained = (self.now, self.wire.sent_total);
         }
-        if self.now.since(self.drained.0) >= Duration::from_millis(EDGE_STALL_MS_MAX)
-            || self.drain_until.is_some_and(|until| until <= self.now)
-        {
-            return Err(Expelled);
+        if self.now.since(self.drained.0) >= Duration::from_millis(EDGE_STALL_MS_MAX) {
+            return Err(Expelled("the client stopped reading"));
+        }
+        if self.drain_until.is_some_and(|until| until <= self.now) {
+            return Err(Expelled("the shutdown timed out"));
         }
         let config = &self.edge.config;
         match self.pinged {
             Some(pinged) if self.now.since(pinged) >= config.keepalive_timeout => {
-                return Err(Expelled);
+                return Err(Expelled("the keepalive ping timed out"));
             }
             None if self.now.since(self.heard.0) >= config.keepalive_interval => {
                 self.calls.connection.ping();
@@ -406,8 +406,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
         }
         let result = ready!(result);
         this.leaving = None;
-        if result.is_err() {
-            count(&this.edge.counters().expelled);
+        if let Err(Expelled(reason)) = result {
+            this.edge.note_expelled(this.calls.client.address, reason);
         }
         Poll::Ready(())
     }

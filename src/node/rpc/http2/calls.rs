@@ -47,7 +47,7 @@ use crate::rpc::{Client, Offer};
 /// The calls of a connection, with the connection as HTTP/2 sees it.
 pub(super) struct Calls {
     edge: Rc<Edge>,
-    client: Client,
+    pub(super) client: Client,
     session: Session,
     pub(super) connection: Connection<RequestFields>,
     calls: Slab<Call>,
