@@ -29,7 +29,8 @@ pub struct Settings {
     pub connection_window_bytes: u32,
     /// Largest list of fields, as HTTP/2 counts it.
     pub header_list_bytes_max: u32,
-    /// Least time between two pings of the peer.
+    /// Least time between two pings of a client, by gRPC's rule. Zero turns the rule off: pings then count as frames
+    /// without effect.
     pub ping_interval_min: Duration,
     /// Streams that the peer may reset before their response has begun.
     pub resets: Rate,

@@ -517,7 +517,11 @@ impl<F: Fields> Connection<F> {
         self.had_responded = responded;
         let has_streams = !self.streams.open.is_empty();
         let interval_min = self.settings.ping_interval_min;
-        if self.is_server
+        if self.is_server && interval_min.is_zero() {
+            if !responded {
+                self.count_idle_frame(now)?;
+            }
+        } else if self.is_server
             && !self
                 .ping_rule
                 .allows(now, interval_min, has_streams, responded)

@@ -414,6 +414,10 @@ fn floods() {
     let malformed = |stream| raw(kind::HEADERS, flag::END_HEADERS, stream, &[0x83]);
     assert_eq!(flood(&malformed).as_deref(), Some("too many errors"));
     let mut pair = Pair::new(Settings::default());
+    let pings = raw(kind::PING, 0, 0, &[0; 8]).repeat(5_000);
+    assert_eq!(pair.sends(&pings), "", "without gRPC's rule");
+    assert!(pair.sends(&pings).contains("without effect"));
+    let mut pair = Pair::new(Settings::default());
     pair.sends(&raw(kind::HEADERS, 0, 1, &POST));
     let seen = pair.sends(&raw(kind::CONTINUATION, 0, 1, &[0; 1]).repeat(10_000));
     assert!(seen.contains("without effect"), "{seen}");

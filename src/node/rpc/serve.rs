@@ -22,6 +22,7 @@ use super::wire::Wire;
 pub struct Client {
     pub offer: Offer,
     pub address: Option<SocketAddr>,
+    pub has_tls: bool,
     /// Name in the verified certificate of the client, if that counts as a user.
     pub common_name: Option<Arc<str>>,
 }

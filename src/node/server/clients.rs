@@ -101,6 +101,7 @@ impl Clients {
             return self.pass_on(rpc::serve_connection(stream, edge, client).await);
         };
         if let Some(stream) = self.handshakes.accept(&tls, accepted, &edge).await {
+            client.has_tls = true;
             client.common_name = common_name(stream.get_ref().1).filter(|_| names_users);
             self.pass_on(rpc::serve_connection(stream, edge, client).await);
         }
