@@ -170,8 +170,9 @@ pub const EDGE_CONNECTION_WINDOW_BYTES: u32 = 4 * MIB as u32;
 pub const EDGE_HEADER_LIST_BYTES_MAX: u32 = 64 * KIB as u32;
 /// Part of a large response that a stream sends before the other streams of its connection.
 pub const EDGE_STREAM_TURN_BYTES: usize = 64 * KIB as usize;
-/// Streams a client may have open on one connection, unless a flag says otherwise.
-pub const EDGE_STREAMS_DEFAULT: u32 = 4_096;
+/// Streams a client may have open on one connection, unless a flag says otherwise. Some clients open one for each watch,
+/// and wait without an error at the limit. The memory budgets bound what the streams hold.
+pub const EDGE_STREAMS_DEFAULT: u32 = EDGE_STREAMS_MAX;
 /// The most that flag may say: calls are numbered in 16 bits, with room for cancelled ones.
 pub const EDGE_STREAMS_MAX: u32 = 32_768;
 /// Pages, such as `/health`, that one HTTP/2 connection asks for at a time.
@@ -258,7 +259,6 @@ pub const RECIPE_LEAVE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The first chunk of a streamed read, in keys.
 pub const RANGE_STREAM_FIRST_KEYS: i64 = 10;
 
-const _: () = assert!(EDGE_STREAMS_DEFAULT <= EDGE_STREAMS_MAX);
 const _: () = assert!(EDGE_HTTP1_LINGER_MS_MAX < CONNECTION_DRAIN_SECONDS_MAX * 1_000);
 const _: () = assert!(EDGE_STREAM_WINDOW_BYTES <= EDGE_CONNECTION_WINDOW_BYTES);
 const _: () = assert!((EDGE_STREAM_WINDOW_BYTES as u64) < EDGE_CONNECTION_HELD_BYTES_MAX);

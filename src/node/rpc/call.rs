@@ -9,7 +9,7 @@ use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::shard::event::{Caller, Request};
 use kontiki_etcd::api::large::Large;
 use kontiki_etcd::api::maintenance::Backup;
-use kontiki_etcd::api::method::{Method, Recipe};
+use kontiki_etcd::api::method::{Method, Recipe, Shape};
 use kontiki_etcd::api::range_stream::Pager;
 
 use super::backups::{Output, Running};
@@ -75,6 +75,12 @@ impl Call {
             held: (Share::Calls, 0),
             in_line: false,
         }
+    }
+
+    /// Returns whether this is a stream of watches or renewals whose first message has not begun. It may stay so for ever.
+    pub(super) fn is_unused_stream(&self) -> bool {
+        matches!(&self.state, State::Receiving(assembler) if assembler.held_bytes() == 0)
+            && self.method.map(Method::shape) == Some(Shape::BothStreams)
     }
 }
 

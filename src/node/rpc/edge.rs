@@ -192,6 +192,7 @@ pub struct Edge {
     rejections: RareLog,
     expulsions: RareLog,
     overloads: RareLog,
+    stream_limits: RareLog,
     /// Source of ids that clients leave to the server.
     random: RefCell<Prng>,
     stopping: Cell<bool>,
@@ -236,6 +237,7 @@ impl Edge {
             counters: Arc::default(),
             slow: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             overloads: RareLog::new(EDGE_OVERLOAD_LOG_INTERVAL),
+            stream_limits: RareLog::new(EDGE_OVERLOAD_LOG_INTERVAL),
             random: RefCell::new(Prng::from_seed(seed ^ identity.member.0)),
             stopping: Cell::new(false),
             connections: RefCell::default(),
@@ -420,6 +422,21 @@ impl Edge {
         if let Some(unlogged) = self.expulsions.may_log(self.clock.now()) {
             let remote_addr = address.map(tracing::field::display);
             tracing::warn!(remote_addr, reason, unlogged, "closed a client connection");
+        }
+    }
+
+    /// Logs that a connection has reached its limit of streams, at a limited rate. Its client gets no error.
+    #[cold]
+    pub(super) fn note_stream_limit(&self, address: Option<SocketAddr>, streams_max: usize) {
+        if let Some(unlogged) = self.stream_limits.may_log(self.clock.now()) {
+            let remote_addr = address.map(tracing::field::display);
+            tracing::warn!(
+                remote_addr,
+                streams_max,
+                unlogged,
+                "a client connection has reached --max-concurrent-streams: its further calls wait until a stream \
+                 ends; put several watches on one stream, or use more connections"
+            );
         }
     }
 

@@ -188,7 +188,7 @@ impl Calls {
             matches!(
                 state,
                 State::Watching(_) | State::Stream(_) | State::KeepAlives(_)
-            )
+            ) || call.is_unused_stream()
         };
         for slot in self.find(is_watch) {
             self.end(slot, &status::STOPPED);
@@ -245,6 +245,11 @@ impl Calls {
     /// Begins a call.
     fn begin(&mut self, stream: u32, fields: &RequestFields, end: bool) {
         count(&self.edge.counters().calls);
+        if 2 * self.connection.stream_count() >= self.calls_max && self.client.address.is_some() {
+            let streams_max = self.calls_max / 2;
+            self.edge
+                .note_stream_limit(self.client.address, streams_max);
+        }
         if let Some(page) = fields.page() {
             return self.begin_page(stream, page.clone(), end);
         }
@@ -715,7 +720,9 @@ impl Calls {
                 State::Backup(_) => {}
                 State::Paging(paging) if !paging.asking && is_stalled => self.abandon(slot),
                 State::Sending(_) if is_late || is_stalled => self.abandon(slot),
-                State::Receiving(_) if !is_late && is_stalled => self.abandon(slot),
+                State::Receiving(_) if !is_late && is_stalled && !call.is_unused_stream() => {
+                    self.abandon(slot);
+                }
                 State::Receiving(_) | State::Paging(_) | State::Watching(_) if is_late => {
                     self.end(slot, &status::DEADLINE_EXCEEDED);
                 }

@@ -592,6 +592,22 @@ fn half_messages() {
     });
 }
 
+/// Goal: a stream that a client opens for later watches stays open, and ends with the server. It once was reset after a minute.
+#[test]
+fn unused_stream_stays_open() {
+    run(async {
+        let core = Core::start(EdgeConfig::default(), accept);
+        let (mut client, _server) = core.client().await;
+        let watch = head("/etcdserverpb.Watch/Watch");
+        let (response, _stream) = client.send_request(watch, false).unwrap();
+        settle().await;
+        core.clock.advance(Duration::from_secs(600));
+        settle().await;
+        core.edge.stop();
+        assert_eq!(response.await.unwrap().headers()["grpc-status"], "14");
+    });
+}
+
 /// Goal: a client's deadline ends a call that still waits for its message.
 #[test]
 fn deadlines_of_clients() {

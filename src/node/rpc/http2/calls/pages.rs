@@ -22,7 +22,9 @@ impl Calls {
             .chain(&fields.origin)
             .chain(&fields.token);
         let size: u64 = texts.map(|text| text.len() as u64).sum();
-        if self.page_count >= EDGE_PAGES_MAX || !self.has_room(Share::Calls, EDGE_CALL_BYTES + size)
+        if self.page_count >= EDGE_PAGES_MAX
+            || self.calls.len() >= self.calls_max
+            || !self.has_room(Share::Calls, EDGE_CALL_BYTES + size)
         {
             self.edge
                 .note_overload("too many concurrent HTTP requests", self.now);
