@@ -85,9 +85,15 @@ pub(super) async fn call(edge: &Rc<Edge>, request: &PageRequest<'_>, body: Reque
         Ok(first) => first.unwrap_or_default(),
         Err(status) => return refuse(status, shape),
     };
+    // Clients such as etcd3gw parse each chunk as one message.
+    let piece_bytes_max = match request.is_chunked && shape != Shape::Unary {
+        true => usize::MAX,
+        false => GATEWAY_PIECE_BYTES,
+    };
+    let next = move |rest| next_piece(rest, piece_bytes_max);
     let pieces = Pieces {
         size_bytes: (shape == Shape::Unary).then_some(first.len() as u64),
-        stream: Box::pin(stream::unfold((first, Some(exchange)), next_piece)),
+        stream: Box::pin(stream::unfold((first, Some(exchange)), next)),
     };
     Reply {
         page: Page {
@@ -121,7 +127,7 @@ async fn open(
 /// Text that the client has not got, and the call unless it has failed.
 type Rest = (Bytes, Option<Box<Exchange>>);
 
-async fn next_piece((mut text, mut exchange): Rest) -> Option<(Bytes, Rest)> {
+async fn next_piece((mut text, mut exchange): Rest, bytes_max: usize) -> Option<(Bytes, Rest)> {
     if text.is_empty() {
         let call = exchange
             .as_mut()
@@ -134,7 +140,7 @@ async fn next_piece((mut text, mut exchange): Rest) -> Option<(Bytes, Rest)> {
             }
         };
     }
-    let piece = text.split_to(text.len().min(GATEWAY_PIECE_BYTES));
+    let piece = text.split_to(text.len().min(bytes_max));
     Some((piece, (text, exchange)))
 }
 

@@ -66,6 +66,8 @@ where
         .half_close(true)
         // Scripts look for headers as etcd writes them.
         .title_case_headers(true)
+        // Otherwise the library copies each chunk, and keeps the room of the largest.
+        .writev(true)
         .max_buf_size(EDGE_HTTP1_HEAD_BYTES_MAX)
         .max_header_size(EDGE_HTTP1_HEAD_BYTES_MAX)
         .max_headers(EDGE_HTTP1_HEADERS_MAX)
@@ -218,6 +220,7 @@ impl Service {
             origin: header("origin"),
             token: header("grpc-metadata-token").or_else(|| header("authorization")),
             needs_leader: header("grpc-metadata-hasleader") == Some("true"),
+            is_chunked: true,
         };
         self.pages.answer(&request, body).await
     }
@@ -234,7 +237,10 @@ fn respond(Reply { page, pieces }: Reply, serving: Serving) -> http::Response<Re
         }
     }
     if let Some(pieces) = pieces {
-        *response.body_mut() = ResponseBody::Pieces(pieces, serving);
+        *response.body_mut() = ResponseBody::Pieces {
+            pieces,
+            _serving: serving,
+        };
     } else if !page.body.is_empty() {
         *response.body_mut() = ResponseBody::Whole(Some(page.body.into()));
     }

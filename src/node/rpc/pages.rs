@@ -36,6 +36,8 @@ pub(super) struct PageRequest<'a> {
     pub(super) needs_leader: bool,
     /// Web page that the request comes from.
     pub(super) origin: Option<&'a str>,
+    /// Set if each piece of a stream becomes a chunk of HTTP/1.1.
+    pub(super) is_chunked: bool,
 }
 
 /// Response to a request for a page.

@@ -16,7 +16,7 @@ use crate::rpc::http::Refusal;
 /// The body of a response.
 pub(super) enum ResponseBody {
     Whole(Option<Bytes>),
-    Pieces(Pieces, Serving),
+    Pieces { pieces: Pieces, _serving: Serving },
 }
 
 impl Body for ResponseBody {
@@ -29,11 +29,7 @@ impl Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = match &mut *self {
             ResponseBody::Whole(bytes) => bytes.take(),
-            ResponseBody::Pieces(pieces, serving) => {
-                let piece = ready!(pieces.stream.as_mut().poll_next(cx));
-                serving.0.pieces.update(|count| count + 1);
-                piece
-            }
+            ResponseBody::Pieces { pieces, .. } => ready!(pieces.stream.as_mut().poll_next(cx)),
         };
         Poll::Ready(next.map(|bytes| Ok(Frame::data(bytes))))
     }
@@ -47,7 +43,7 @@ impl Body for ResponseBody {
             ResponseBody::Whole(bytes) => {
                 SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64))
             }
-            ResponseBody::Pieces(pieces, _) => pieces
+            ResponseBody::Pieces { pieces, .. } => pieces
                 .size_bytes
                 .map(SizeHint::with_exact)
                 .unwrap_or_default(),

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use futures_lite::{AsyncRead, AsyncWrite};
+use kontiki_engine::base::limits::EDGE_OUTPUT_BYTES_MAX;
 
 use super::progress::{Phase, Progress};
 use crate::rpc::wire::Wire;
@@ -20,6 +21,8 @@ pub(super) struct Line<IO> {
     progress: Rc<Progress>,
     /// Responses written to the wire.
     written: u64,
+    /// Set between two parts of a large chunk, so that the core serves other connections.
+    must_yield: bool,
 }
 
 impl<IO> Line<IO> {
@@ -28,6 +31,7 @@ impl<IO> Line<IO> {
             wire,
             progress,
             written: 0,
+            must_yield: false,
         }
     }
 
@@ -62,8 +66,17 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Write for Line<IO> {
         {
             return Poll::Ready(Ok(bytes.len()));
         }
-        let taken = self.wire.poll_append(cx, &[IoSlice::new(bytes)]);
+        if std::mem::take(&mut self.must_yield) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let part = &bytes[..bytes.len().min(EDGE_OUTPUT_BYTES_MAX)];
+        let taken = self.wire.poll_append(cx, &[IoSlice::new(part)]);
         self.progress.is_blocked.set(taken.is_pending());
+        if taken.is_ready() {
+            self.progress.writes.update(|count| count + 1);
+            self.must_yield = part.len() < bytes.len();
+        }
         taken
     }
 

@@ -8,8 +8,8 @@ pub(super) struct Progress {
     pub(super) phase: Cell<Phase>,
     /// Requests whose response the library has taken as a whole.
     pub(super) responses: Cell<u64>,
-    /// Pieces of responses that the library has taken.
-    pub(super) pieces: Cell<u64>,
+    /// Writes that the wire has taken.
+    pub(super) writes: Cell<u64>,
     /// Set while the socket takes no more.
     pub(super) is_blocked: Cell<bool>,
 }
@@ -27,7 +27,7 @@ pub(super) enum Phase {
 impl Progress {
     /// Returns a number that grows while the client reads responses.
     pub(super) fn count(&self) -> u64 {
-        self.responses.get() + self.pieces.get()
+        self.responses.get() + self.writes.get()
     }
 
     pub(super) fn waits_for_server(&self) -> bool {
@@ -36,7 +36,7 @@ impl Progress {
 }
 
 /// Request that is being served, until this is dropped.
-pub(super) struct Serving(pub(super) Rc<Progress>);
+pub(super) struct Serving(Rc<Progress>);
 
 impl Serving {
     pub(super) fn begin(progress: &Rc<Progress>) -> Serving {

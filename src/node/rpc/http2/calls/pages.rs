@@ -160,6 +160,7 @@ async fn answer(pages: Pages, fields: PageFields, body: Option<RequestBody>) -> 
         origin: fields.origin.as_deref(),
         token: fields.token.as_deref(),
         needs_leader: fields.needs_leader,
+        is_chunked: false,
     };
     let mut reply = pages.answer(&request, body).await;
     if fields.verb == "HEAD" {
