@@ -44,4 +44,4 @@ pub use metrics::Metrics;
 pub use recipes::serve_recipes;
 pub use serve::{Client, Offer, serve_connection};
 pub use spread::Loads;
-pub use watches::serve_watches;
+pub use watches::{catch_up, serve_watches};

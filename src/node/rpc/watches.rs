@@ -6,6 +6,7 @@
 //! behind; writers and other watches do not notice. Writers wait only for the core itself (`backlog`).
 
 mod backlog;
+mod catch_up;
 mod hub;
 mod index;
 mod moving;
@@ -37,6 +38,7 @@ use kontiki_etcd::api::status::Status;
 use kontiki_etcd::api::watch::{self, WatchRefusal};
 
 use self::backlog::Backlog;
+pub use self::catch_up::catch_up;
 use self::hub::{Hub, Source, Watch};
 use self::index::Index;
 pub(super) use self::moving::MovingStream;

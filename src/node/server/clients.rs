@@ -56,6 +56,8 @@ impl Clients {
             offer,
             names_users,
         } = listener;
+        let catch_up = rpc::catch_up(Rc::clone(&self.edge));
+        spawn_local(Queue::Connections, catch_up).detach();
         let welcome = |accepted: Accepted| {
             let client = Client {
                 offer,
