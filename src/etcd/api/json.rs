@@ -10,7 +10,7 @@ use prost::encoding::{decode_key, decode_varint};
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor,
 };
-use serde_json::{Deserializer, Value};
+use serde_json::{Deserializer, Number, Value};
 
 use super::convert;
 use super::method::{Method, Shape};
@@ -46,25 +46,59 @@ pub fn requests(method: Method, body: &[u8]) -> Result<Bytes, Status> {
     );
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let is_empty = matches!(body.trim_ascii(), b"" | b"null");
-    let mut text = Deserializer::from_slice(if is_empty && !is_stream { b"{}" } else { body });
+    let text = Deserializer::from_slice(if is_empty && !is_stream { b"{}" } else { body });
+    let invalid = |error: serde_json::Error| {
+        let message = format!("proto: {:.256}", error.to_string());
+        Status::new(Code::InvalidArgument, message)
+    };
     let mut frames = Vec::new();
-    // Not `end`: its error counts the lines before each further object.
-    let mut objects = Deserializer::from_slice(body).into_iter::<serde::de::IgnoredAny>();
-    while if is_stream {
-        objects.next().is_some()
-    } else {
-        frames.is_empty()
-    } {
-        let message = DynamicMessage::deserialize_with_options(input.clone(), &mut text, &options);
-        let message = message.map_err(|error| {
-            Status::new(
-                Code::InvalidArgument,
-                format!("proto: {:.256}", error.to_string()),
-            )
-        })?;
-        frames.extend_from_slice(&convert::frame(&message)?);
+    for object in text
+        .into_iter()
+        .take(if is_stream { usize::MAX } else { 1 })
+    {
+        let mut object = object.map_err(invalid)?;
+        normalize(&Kind::Message(input.clone()), &mut object);
+        let message = DynamicMessage::deserialize_with_options(input.clone(), object, &options);
+        frames.extend_from_slice(&convert::frame(&message.map_err(invalid)?)?);
     }
     Ok(frames.into())
+}
+
+/// Rewrites the values that etcd accepts and the library rejects: base64 with line breaks, and integers with a fraction
+/// or an exponent. The parser has limited the depth.
+fn normalize(kind: &Kind, value: &mut Value) {
+    match (kind, &mut *value) {
+        (_, Value::Array(items)) => items.iter_mut().for_each(|item| normalize(kind, item)),
+        (Kind::Message(message), Value::Object(fields)) => {
+            for (name, value) in fields {
+                let field = message.get_field_by_json_name(name);
+                if let Some(field) = field.or_else(|| message.get_field_by_name(name)) {
+                    normalize(&field.kind(), value);
+                }
+            }
+        }
+        (Kind::Bytes, Value::String(text)) if text.contains('\n') || text.contains('\r') => {
+            text.retain(|letter| !matches!(letter, '\n' | '\r'));
+        }
+        (Kind::Int64 | Kind::Uint64, Value::String(text)) => {
+            if let Some(integer) = text.parse().ok().as_ref().and_then(exact_integer) {
+                *value = integer;
+            }
+        }
+        (Kind::Enum(_), Value::Number(number)) => {
+            if let Some(integer) = exact_integer(number) {
+                *value = integer;
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Returns the integer that a number stands for, if it is small enough that no digit was rounded.
+fn exact_integer(number: &Number) -> Option<Value> {
+    const EXACT_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+    let number = number.as_f64()?;
+    (number.fract() == 0.0 && number.abs() < EXACT_MAX).then(|| (number as i64).into())
 }
 
 /// Turns a message of a response into JSON. That of a stream is a line.
