@@ -3,8 +3,9 @@
 //! Pure: `http1` fetches what a check needs from the shard and comes back with it. Paths, bodies and
 //! headers are etcd's, since probes and dashboards read them.
 
+use kontiki_engine::base::MemberId;
 use kontiki_engine::keyspace::request::{KeyRange, RangeRequest};
-use kontiki_engine::shard::event::{Alarm, AlarmKind};
+use kontiki_engine::shard::event::{Alarm, AlarmKind, Status as ShardStatus};
 use kontiki_etcd::api::status::Status;
 use kontiki_etcd::api::version;
 
@@ -19,6 +20,8 @@ pub(super) enum Route {
     Metrics,
     /// `/version`.
     Version,
+    /// `/debug/vars`.
+    Variables,
     /// `/health`.
     Health {
         /// Alarms that do not count, by name.
@@ -195,6 +198,7 @@ pub(super) fn route(method: &str, path: &str, query: Option<&str>) -> Route {
     match path {
         "/metrics" => Route::Metrics,
         "/version" => get(Route::Version),
+        "/debug/vars" => get(Route::Variables),
         "/health" => get(Route::Health {
             exclude: values(&parameters, "exclude"),
             serializable: values(&parameters, "serializable")
@@ -254,6 +258,30 @@ pub(super) fn version_page(is_downgraded: bool) -> Page {
         200,
         format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{cluster}"}}"#),
     )
+}
+
+/// Returns those of etcd's variables that have a meaning here. The command line is left out: it may hold a password.
+pub(super) fn variables_page(own: MemberId, status: &ShardStatus, descriptors_max: u64) -> Page {
+    let variables = serde_json::json!({
+        "file_descriptor_limit": descriptors_max,
+        "raft.status": {
+            "id": format!("{:x}", own.0),
+            "term": status.raft_term,
+            "commit": status.raft_index,
+            "lead": format!("{:x}", status.leader.0),
+            "raftState": if status.leader == own { "StateLeader" } else { "StateFollower" },
+            "applied": status.raft_applied_index,
+        },
+    });
+    Page {
+        content_type: Some("application/json; charset=utf-8"),
+        ..Page::json(200, format!("{variables:#}\n"))
+    }
+}
+
+/// Returns the response for a page that the shard cannot serve now.
+pub(super) fn unavailable_page(status: &Status) -> Page {
+    Page::plain(503, format!("{}\n", status.message))
 }
 
 /// The read of one key that shows whether reads work.
@@ -378,7 +406,6 @@ fn host_of(authority: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_engine::base::MemberId;
     use kontiki_etcd::api::status;
 
     use super::*;

@@ -9,6 +9,7 @@ use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::shard::event::{AlarmKind, Caller, LocalRequest, Request, Response, Status};
 use kontiki_etcd::api::json;
 use kontiki_etcd::api::status::{self, Status as RpcStatus};
+use rustix::process::{Resource, getrlimit};
 
 use super::Offer;
 use super::ask::ShardClient;
@@ -105,6 +106,14 @@ impl Pages {
                     .await
                     .is_ok_and(|status| status.is_downgraded),
             ),
+            Route::Variables if self.offer == Offer::Probes => Page::not_found(),
+            Route::Variables => match self.status(ShardId::ROOT).await {
+                Ok(status) => {
+                    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+                    http::variables_page(self.edge.identity.member, &status, limit)
+                }
+                Err(status) => http::unavailable_page(&status),
+            },
             Route::Metrics => http::metrics_page(self.metrics().await),
             Route::Health {
                 exclude,
