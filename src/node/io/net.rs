@@ -12,11 +12,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use kontiki_engine::base::limits::{ACCEPTS_PER_TURN_MAX, LISTEN_BACKLOG};
+use kontiki_engine::base::limits::{
+    ACCEPTS_PER_TURN_MAX, EDGE_OVERLOAD_LOG_INTERVAL, LISTEN_BACKLOG,
+};
 use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, SendFlags, SocketFlags};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
+use super::clock::Clock;
 use super::executor;
 use super::reactor::{Direction, Watched};
 
@@ -218,25 +221,23 @@ impl Listener {
 
     /// Accepts connections on this core and passes each to `on_connection`. Never returns; dropping the future closes
     /// the socket and leaks nothing, and the kernel resets connections that were not accepted. A lack of descriptors or
-    /// memory is logged once, and accepting is retried.
+    /// memory is logged at a limited rate, and accepting is retried.
     pub async fn serve(self, mut on_connection: impl FnMut(Accepted)) {
-        let mut failing = false;
+        let clock = Clock::new();
+        let mut next_line = clock.now();
         loop {
-            match self.accept_ready(&mut on_connection).await {
-                Ok(()) => failing = false,
-                Err(error) => {
-                    if !failing {
-                        tracing::warn!(
-                            address = %self.local,
-                            %error,
-                            "cannot accept connections, trying again; if file descriptors have run out, raise \
-                             LimitNOFILE"
-                        );
-                        failing = true;
-                    }
-                    executor::sleep(ACCEPT_RETRY).await;
-                }
+            let Err(error) = self.accept_ready(&mut on_connection).await else {
+                continue;
+            };
+            if clock.now() >= next_line {
+                next_line = clock.now() + EDGE_OVERLOAD_LOG_INTERVAL;
+                tracing::warn!(
+                    address = %self.local,
+                    %error,
+                    "cannot accept connections, trying again; if file descriptors have run out, raise LimitNOFILE"
+                );
             }
+            executor::sleep(ACCEPT_RETRY).await;
         }
     }
 

@@ -520,9 +520,18 @@ impl Edge {
     }
 
     /// Counts a new connection, unless there are too many or the core stops.
-    pub(super) fn admit(self: &Rc<Self>) -> Option<Admission> {
-        if self.is_stopping() || self.connections_free() == 0 {
+    pub(super) fn admit(self: &Rc<Self>, address: Option<SocketAddr>) -> Option<Admission> {
+        if self.is_stopping() {
             count(&self.counters.refused);
+            return None;
+        }
+        if self.connections_free() == 0 {
+            let error = format!(
+                "the limit of {} client connections is reached; it depends on the limit of file descriptors: raise \
+                 LimitNOFILE or ulimit -n, or find the client that leaks connections",
+                self.config.connections_max
+            );
+            self.note_rejected(address, &error);
             return None;
         }
         count(&self.counters.accepted);

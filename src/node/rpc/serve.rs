@@ -58,7 +58,7 @@ pub async fn serve_connection<IO>(io: IO, edge: Rc<Edge>, client: Client) -> Opt
 where
     IO: AsyncRead + AsyncWrite + Unpin + 'static,
 {
-    let admission = edge.admit()?;
+    let admission = edge.admit(client.address)?;
     let mut wire = Wire::new(io, Rc::clone(&edge));
     let mut patience = edge
         .clock
