@@ -4,6 +4,8 @@
 //! certificate names no user here, as in etcd: a browser would send it along with the request of any page.
 
 mod exchange;
+mod socket;
+mod websocket;
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -16,6 +18,7 @@ use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Code, Status};
 
 use self::exchange::Exchange;
+pub(super) use self::websocket::WebSocketCall;
 use super::edge::{Edge, Held, Share};
 use super::http::Page;
 use super::pages::{PageRequest, Reply};
@@ -39,10 +42,9 @@ pub(super) struct RequestBody {
 
 impl RequestBody {
     pub(super) fn new(edge: &Rc<Edge>) -> RequestBody {
-        // base64 and the names of fields make a message larger.
         RequestBody {
             bytes: Ok(Vec::new()),
-            size_bytes_max: 2 * edge.message_size_bytes_max(),
+            size_bytes_max: body_size_bytes_max(edge),
             held: Held::new(edge, Share::Calls),
         }
     }
@@ -67,8 +69,14 @@ impl RequestBody {
     }
 }
 
-pub(super) fn method_of(path: &str) -> Option<Method> {
-    json::method_path(path).and_then(Method::find_json)
+/// Returns the size of the largest request as JSON. base64 and the names of fields make a message larger.
+fn body_size_bytes_max(edge: &Edge) -> u64 {
+    2 * edge.message_size_bytes_max()
+}
+
+pub(super) fn find_method(path: &str) -> Result<Method, Status> {
+    let method = json::method_path(path).and_then(Method::find_json);
+    method.ok_or_else(|| Status::new(Code::NotFound, "Not Found".into()))
 }
 
 /// Responds to a request for a path of the gateway.
@@ -109,8 +117,7 @@ async fn open(
     request: &PageRequest<'_>,
     body: RequestBody,
 ) -> Result<Box<Exchange>, Status> {
-    let method =
-        method_of(request.path).ok_or_else(|| Status::new(Code::NotFound, "Not Found".into()))?;
+    let method = find_method(request.path)?;
     if request.verb != "POST" {
         return Err(Status::new(
             Code::Unimplemented,
@@ -119,9 +126,10 @@ async fn open(
     }
     let text = body.bytes?;
     let frames = convert(text.len(), move || json::requests(method, &text)).await?;
-    Exchange::open(edge, method, request, frames)
-        .map(Box::new)
-        .ok_or(status::TOO_MANY_REQUESTS)
+    let mut exchange = Exchange::open(edge, method, request.token, request.needs_leader)
+        .ok_or(status::TOO_MANY_REQUESTS)?;
+    exchange.send(frames, true);
+    Ok(Box::new(exchange))
 }
 
 /// Text that the client has not got, and the call unless it has failed.

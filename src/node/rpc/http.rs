@@ -140,7 +140,7 @@ impl Page {
         .filter_map(|(name, value)| Some((name, value?)))
     }
 
-    fn plain(status: u16, body: String) -> Page {
+    pub(super) fn plain(status: u16, body: String) -> Page {
         Page {
             status,
             content_type: Some(PLAIN),

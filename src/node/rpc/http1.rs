@@ -2,11 +2,12 @@
 //!
 //! Runs as one task on the core that accepted it, one request at a time. The library has no timers of its own; a
 //! connection that finishes no request within a limit is closed. Requests that no path sees, such as malformed ones, end
-//! their connection with etcd's response.
+//! their connection with etcd's response. After an upgrade, the connection carries one call as a WebSocket.
 
 mod body;
 mod line;
 mod progress;
+mod upgrade;
 
 use std::cell::Cell;
 use std::error::Error;
@@ -33,17 +34,20 @@ use self::progress::{Phase, Progress, Serving};
 use super::Offer;
 use super::counters::count;
 use super::edge::{Admission, Edge};
-use super::gateway::{self, RequestBody};
+use super::gateway::{self, WebSocketCall};
 use super::http::{self as rules, Refusal};
 use super::pages::{PageRequest, Pages, Reply};
 use super::wire::Wire;
 
 /// Requests of one connection.
 struct Service {
+    edge: Rc<Edge>,
     pages: Pages,
     progress: Rc<Progress>,
     /// Set when the body of a request was not read to its end.
     left_body: Cell<bool>,
+    /// Call that follows the response to an upgrade.
+    upgraded: Cell<Option<WebSocketCall>>,
 }
 
 /// Serves a connection that does not speak HTTP/2.
@@ -52,6 +56,8 @@ where
     IO: AsyncRead + AsyncWrite + Unpin + 'static,
 {
     let requests = Rc::new(Service {
+        edge: Rc::clone(&edge),
+        upgraded: Cell::new(None),
         pages: Pages::new(Rc::clone(&edge), offer),
         progress: Rc::default(),
         left_body: Cell::new(false),
@@ -104,11 +110,17 @@ where
         return;
     }
     let parts = connection.into_parts();
-    let wire = parts.io.into_wire();
+    let mut wire = parts.io.into_wire();
+    let upgraded = requests.upgraded.take();
     let is_client_sending = refusal.is_some()
+        || upgraded.is_some()
         || requests.left_body.get()
         || !parts.read_buf.is_empty()
         || !wire.unread().is_empty();
+    if let Some(call) = upgraded {
+        // Boxed, so that other connections do not carry its state.
+        Box::pin(call.serve(&edge, &admission, &mut wire, parts.read_buf.into())).await;
+    }
     let closing = async {
         // Ignore errors: the client closed the connection first.
         let _ = close(wire, refusal, is_client_sending).await;
@@ -186,16 +198,19 @@ impl Service {
                 .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
         let serving = Serving::begin(&self.progress);
         let mut kept = self.pages.body_for(head.method.as_str(), head.uri.path());
+        if kept.is_some() && body.is_end_stream() && upgrade::is_wanted(&head) {
+            return Ok(self.upgrade(&head, serving));
+        }
         let is_read = match &mut kept {
             Some(kept) => body::collect(body, kept).await?,
             None => !is_waiting && body::skip(body).await,
         };
         if kept.is_some()
-            && gateway::method_of(head.uri.path()).is_some_and(|method| method.may_last())
+            && gateway::find_method(head.uri.path()).is_ok_and(|method| method.may_last())
         {
             self.progress.phase.set(Phase::Calling);
         }
-        let mut response = respond(self.answer(&head, kept).await, serving);
+        let mut response = respond(self.pages.answer(&page_request(&head), kept).await, serving);
         if !is_read {
             self.left_body.set(true);
             let close = HeaderValue::from_static("close");
@@ -205,24 +220,46 @@ impl Service {
         Ok(response)
     }
 
-    async fn answer(&self, head: &http::request::Parts, body: Option<RequestBody>) -> Reply {
-        let header = |name: &str| {
-            let value = head.headers.get(name);
-            value.and_then(|value| value.to_str().ok())
+    /// Responds to a request for a WebSocket. If it is accepted, the library ends after the response.
+    fn upgrade(
+        &self,
+        head: &http::request::Parts,
+        serving: Serving,
+    ) -> http::Response<ResponseBody> {
+        let (request, config) = (page_request(head), &self.edge.config);
+        let accepted = match rules::misdirected(&config.hosts, request.authority) {
+            Some(page) => Err(page),
+            None => upgrade::accept(head, &request, &config.origins),
         };
-        // The target counts before the header when it names a host itself.
-        let authority = head.uri.authority().map(http::uri::Authority::as_str);
-        let request = PageRequest {
-            verb: head.method.as_str(),
-            path: head.uri.path(),
-            query: head.uri.query(),
-            authority: authority.or_else(|| header("host")).unwrap_or_default(),
-            origin: header("origin"),
-            token: header("grpc-metadata-token").or_else(|| header("authorization")),
-            needs_leader: header("grpc-metadata-hasleader") == Some("true"),
-            is_chunked: true,
-        };
-        self.pages.answer(&request, body).await
+        match accepted {
+            Ok((call, headers)) => {
+                self.upgraded.set(Some(call));
+                let mut response = http::Response::new(ResponseBody::Whole(None));
+                *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+                *response.headers_mut() = headers;
+                response
+            }
+            Err(page) => respond(page.into(), serving),
+        }
+    }
+}
+
+fn page_request(head: &http::request::Parts) -> PageRequest<'_> {
+    let header = |name: &str| {
+        let value = head.headers.get(name);
+        value.and_then(|value| value.to_str().ok())
+    };
+    // The target counts before the header when it names a host itself.
+    let authority = head.uri.authority().map(http::uri::Authority::as_str);
+    PageRequest {
+        verb: head.method.as_str(),
+        path: head.uri.path(),
+        query: head.uri.query(),
+        authority: authority.or_else(|| header("host")).unwrap_or_default(),
+        origin: header("origin"),
+        token: header("grpc-metadata-token").or_else(|| header("authorization")),
+        needs_leader: header("grpc-metadata-hasleader") == Some("true"),
+        is_chunked: true,
     }
 }
 

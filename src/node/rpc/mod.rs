@@ -9,7 +9,7 @@
 //!        -> http1    one request at a time                    -> pages, http
 //! recipes             locks and elections, with the requests that clients have     -> ask
 //! pages               /health, /livez, /readyz, /version and /metrics over both   -> metrics
-//! gateway             /v3/...: JSON, as a client of `http2` within the core
+//! gateway             /v3/...: JSON and WebSockets, as a client of `http2` within the core
 //! edge               state that the connections of a core share
 //! client             calls to another member, for commands of operators
 //! ```

@@ -23,7 +23,6 @@ use crate::rpc::client::ResponseFields;
 use crate::rpc::edge::{Edge, Held, Share};
 use crate::rpc::grpc::{self, Assembler};
 use crate::rpc::http2::Http2;
-use crate::rpc::pages::PageRequest;
 use crate::rpc::wire::Wire;
 
 pub(super) struct Exchange {
@@ -35,6 +34,10 @@ pub(super) struct Exchange {
     stream: u32,
     /// Messages of the request that wait for a window.
     unsent: Bytes,
+    /// Set if the request ends after them, until that end is sent.
+    must_end: bool,
+    /// Steps since the last pause.
+    steps: usize,
     assembler: Assembler,
     /// Complete messages. The window bounds them, because nothing is read while one waits.
     messages: VecDeque<Bytes>,
@@ -46,12 +49,12 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// Begins a call with these messages. `None` if the core has no room for it.
+    /// Begins a call. `None` if the core has no room for it.
     pub(super) fn open(
         edge: &Rc<Edge>,
         method: Method,
-        request: &PageRequest<'_>,
-        unsent: Bytes,
+        token: Option<&str>,
+        needs_leader: bool,
     ) -> Option<Exchange> {
         let mut held = Held::new(edge, Share::Listings);
         held.set(GATEWAY_CALL_BYTES).then_some(())?;
@@ -62,19 +65,15 @@ impl Exchange {
             edge.admit_in_memory(),
             Client::default(),
         );
-        let mut fields = grpc::request_head(method, false, "gateway", request.token);
-        fields.extend(
-            request
-                .needs_leader
-                .then(|| grpc::field("hasleader", "true", false)),
-        );
+        let mut fields = grpc::request_head(method, false, "gateway", token);
+        fields.extend(needs_leader.then(|| grpc::field("hasleader", "true", false)));
         let mut client = Connection::client(Settings::default(), time(edge));
         let stream = client.open(
             &Head {
                 fields: &fields,
                 number: None,
             },
-            unsent.is_empty(),
+            false,
             0,
         )?;
         Some(Exchange {
@@ -84,7 +83,9 @@ impl Exchange {
             pipe,
             client,
             stream,
-            unsent,
+            unsent: Bytes::new(),
+            must_end: false,
+            steps: 0,
             assembler: Assembler::default(),
             messages: VecDeque::new(),
             end: None,
@@ -93,26 +94,57 @@ impl Exchange {
         })
     }
 
+    /// Sends messages of the request, after [`Exchange::has_sent_all`]. `is_last` ends the request.
+    pub(super) fn send(&mut self, messages: Bytes, is_last: bool) {
+        debug_assert!(self.has_sent_all(), "messages would be lost");
+        (self.unsent, self.must_end) = (messages, is_last);
+    }
+
+    pub(super) fn has_sent_all(&self) -> bool {
+        self.unsent.is_empty() && !self.must_end
+    }
+
+    /// Returns whether [`Exchange::next_message`] completes at once.
+    pub(super) fn has_response(&self) -> bool {
+        !self.messages.is_empty() || self.end.is_some()
+    }
+
     /// Returns the next message of the response, or `None` at its good end.
     pub(super) async fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
-        let mut steps = 0;
         loop {
-            let size = self
-                .messages
-                .front()
-                .map_or(self.assembler.received_bytes(), Bytes::len);
-            self.hold(GATEWAY_RESPONSE_FACTOR * size)?;
+            self.advance().await?;
             match (self.messages.pop_front(), &self.end) {
-                (Some(message), _) => return Ok(Some(message)),
+                (Some(message), _) => {
+                    self.steps = 0;
+                    return Ok(Some(message));
+                }
                 (None, Some(end)) if end.code == Code::Ok => return Ok(None),
                 (None, Some(end)) => return Err(end.clone()),
-                (None, None) => poll_fn(|cx| self.step(cx)).await?,
-            }
-            steps += 1;
-            if steps % GATEWAY_STEPS_PER_TURN == 0 {
-                self.edge.clock.sleep(EDGE_PIECE_PAUSE).await;
+                (None, None) => {}
             }
         }
+    }
+
+    /// Waits until the call has made progress or has a response. Dropping the future loses nothing.
+    pub(super) async fn advance(&mut self) -> Result<(), Status> {
+        self.hold_next()?;
+        if self.has_response() {
+            return Ok(());
+        }
+        if self.steps >= GATEWAY_STEPS_PER_TURN {
+            self.steps = 0;
+            self.edge.clock.sleep(EDGE_PIECE_PAUSE).await;
+        }
+        poll_fn(|cx| self.step(cx)).await?;
+        self.steps += 1;
+        self.hold_next()
+    }
+
+    /// Counts the memory of the next message, or of its received part.
+    fn hold_next(&mut self) -> Result<(), Status> {
+        let received = self.assembler.received_bytes();
+        let size = self.messages.front().map_or(received, Bytes::len);
+        self.hold(GATEWAY_RESPONSE_FACTOR * size)
     }
 
     /// Counts the memory of the present response.
@@ -138,12 +170,16 @@ impl Exchange {
         }
     }
 
-    /// Moves bytes to the server and back. Pending if none came back; the server has the waker then.
+    /// Moves bytes to the server and back. Pending if none came back and the request has not left; the server has the waker then.
     fn step(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        if !self.unsent.is_empty() {
+        let is_sending = !self.has_sent_all();
+        if is_sending {
             self.client.next_writable();
-            let sent = self.client.send_data(self.stream, &self.unsent, true);
+            let sent = self
+                .client
+                .send_data(self.stream, &self.unsent, self.must_end);
             self.unsent = self.unsent.slice(sent..);
+            self.must_end &= !self.unsent.is_empty();
         }
         self.pipe
             .0
@@ -164,7 +200,7 @@ impl Exchange {
         if is_over && self.end.is_none() {
             self.end = Some(self.undelivered(status::STOPPED));
         }
-        if is_over || !received.is_empty() {
+        if is_over || !received.is_empty() || is_sending && self.has_sent_all() {
             Poll::Ready(Ok(()))
         } else {
             Poll::Pending

@@ -11,3 +11,4 @@ mod sockets;
 mod support;
 mod tokens;
 mod watches;
+mod websocket;

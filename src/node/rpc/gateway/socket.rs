@@ -1,0 +1,193 @@
+//! Messages of a WebSocket on a wire. The library parses frames, and responds to pings and to a close.
+
+use std::future::poll_fn;
+use std::io::{self, IoSlice, Read, Write};
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::future::{or, yield_now};
+use futures_lite::{AsyncRead, AsyncWrite};
+use kontiki_engine::base::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STALL_MS_MAX};
+use kontiki_etcd::api::status::{self, Code, Status};
+use tungstenite::protocol::frame::FrameHeader;
+use tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+use tungstenite::protocol::{CloseFrame, Role, WebSocketConfig, WebSocketContext};
+use tungstenite::{Error, Message};
+
+use super::body_size_bytes_max;
+use crate::rpc::edge::{Edge, Held, Share};
+use crate::rpc::wire::Wire;
+
+/// Size of the library's read buffer, until a message needs more.
+const READ_BYTES: usize = 4_096;
+/// Bytes of a client's ping or pong beside its payload.
+const CONTROL_HEADER_BYTES: usize = 6;
+
+/// Reason why a WebSocket carries no further message.
+pub(super) enum End {
+    /// The client has closed it, or does not read.
+    Closed,
+    /// The client gets this error first.
+    Error(Status),
+}
+
+impl From<Status> for End {
+    fn from(status: Status) -> End {
+        End::Error(status)
+    }
+}
+
+pub(super) struct Socket<'a, IO> {
+    edge: Rc<Edge>,
+    wire: &'a mut Wire<IO>,
+    frames: WebSocketContext,
+    /// Bytes that the library has read of an incomplete message.
+    partial_bytes: usize,
+    /// Largest such number so far. The library keeps that much memory.
+    partial_bytes_max: usize,
+    held: Held,
+}
+
+impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
+    /// Takes over a wire after the upgrade. `unread` has followed the request.
+    pub(super) fn new(edge: &Rc<Edge>, wire: &'a mut Wire<IO>, unread: Vec<u8>) -> Self {
+        let size_max = usize::try_from(body_size_bytes_max(edge)).ok();
+        let config = WebSocketConfig::default()
+            .read_buffer_size(READ_BYTES)
+            .max_frame_size(size_max)
+            .max_message_size(size_max);
+        Socket {
+            edge: Rc::clone(edge),
+            wire,
+            partial_bytes: unread.len(),
+            partial_bytes_max: 0,
+            frames: WebSocketContext::from_partially_read(unread, Role::Server, Some(config)),
+            held: Held::new(edge, Share::Watches),
+        }
+    }
+
+    /// Returns the next message of the client, text or binary.
+    pub(super) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, End>> {
+        // A client that does not read its pongs is not read either.
+        match self.wire.poll_send(cx) {
+            Poll::Ready(Err(_)) => return Poll::Ready(Err(End::Closed)),
+            Poll::Pending if self.wire.unsent_bytes() >= EDGE_OUTPUT_BYTES_MAX => {
+                return Poll::Pending;
+            }
+            Poll::Ready(Ok(())) | Poll::Pending => {}
+        }
+        self.wire.begin_turn();
+        let unsent_bytes = self.wire.unsent_bytes();
+        let read = self.frames.read(&mut Stream {
+            wire: self.wire,
+            cx,
+            read_bytes: &mut self.partial_bytes,
+        });
+        if self.wire.unsent_bytes() > unsent_bytes {
+            // The next turn sends the pong.
+            cx.waker().wake_by_ref();
+        }
+        self.partial_bytes_max = self.partial_bytes_max.max(self.partial_bytes);
+        if !self.held.set(READ_BYTES + self.partial_bytes_max) {
+            return Poll::Ready(Err(status::TOO_MANY_REQUESTS.into()));
+        }
+        Poll::Ready(match read {
+            Ok(message @ (Message::Text(_) | Message::Binary(_))) => {
+                self.partial_bytes = 0;
+                Ok(message.into_data())
+            }
+            Ok(Message::Ping(payload) | Message::Pong(payload)) => {
+                let size = CONTROL_HEADER_BYTES + payload.len();
+                self.partial_bytes = self.partial_bytes.saturating_sub(size);
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            Err(Error::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => {
+                return Poll::Pending;
+            }
+            Ok(Message::Close(_) | Message::Frame(_)) | Err(Error::Io(_)) => Err(End::Closed),
+            Err(error) => {
+                let text = format!("invalid WebSocket message: {:.256}", error.to_string());
+                Err(Status::new(Code::InvalidArgument, text).into())
+            }
+        })
+    }
+
+    /// Sends a line of JSON as one frame, without its line break. The library would copy the text, and keep the room.
+    pub(super) async fn send(&mut self, line: &[u8]) -> Result<(), End> {
+        let text = line.trim_ascii_end();
+        let header = FrameHeader {
+            opcode: OpCode::Data(Data::Text),
+            ..FrameHeader::default()
+        };
+        let mut head = Vec::new();
+        let formatted = header.format(text.len() as u64, &mut head);
+        formatted.expect("a vector takes all bytes");
+        self.wire.append(&mut head);
+        for part in text.chunks(EDGE_OUTPUT_BYTES_MAX) {
+            let wire = &mut *self.wire;
+            let sent = async {
+                poll_fn(|cx| wire.poll_append(cx, &[IoSlice::new(part)])).await?;
+                poll_fn(|cx| wire.poll_send(cx)).await
+            };
+            let stalled = async {
+                let stall = Duration::from_millis(EDGE_STALL_MS_MAX);
+                self.edge.clock.sleep(stall).await;
+                Err(io::ErrorKind::TimedOut.into())
+            };
+            or(sent, stalled).await.map_err(|_| End::Closed)?;
+            yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Writes the last frame: a close, or the response to that of the client. The owner of the wire sends it.
+    pub(super) async fn close(mut self) {
+        let frame = CloseFrame {
+            code: CloseCode::Normal,
+            reason: "".into(),
+        };
+        poll_fn(|cx| {
+            let mut stream = Stream {
+                wire: self.wire,
+                cx,
+                read_bytes: &mut 0,
+            };
+            // The library reports a finished closing handshake as an error.
+            let _closed = self.frames.close(&mut stream, Some(frame.clone()));
+            Poll::Ready(())
+        })
+        .await;
+    }
+}
+
+/// The wire as the library reads and writes it. Writes are buffered, and never block.
+struct Stream<'a, 'b, IO> {
+    wire: &'a mut Wire<IO>,
+    cx: &'a mut Context<'b>,
+    read_bytes: &'a mut usize,
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> Read for Stream<'_, '_, IO> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.wire.poll_unread(self.cx)?.is_pending() {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        let count = self.wire.read_with(|unread| unread.read(into))?;
+        *self.read_bytes += count;
+        Ok(count)
+    }
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> Write for Stream<'_, '_, IO> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.wire.append(&mut bytes.to_vec());
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
