@@ -58,6 +58,13 @@ func TestPythonLibrary(t *testing.T) {
 	}
 }
 
+// TestGatewayLibrary: etcd3gw receives an event of 1 MB, and its watch goes on.
+func TestGatewayLibrary(t *testing.T) {
+	for _, m := range member.Group(t, member.Options{}, member.Newest(t), member.Subject(t)) {
+		runAll(t, m.Kind.Name, map[string][]string{"python": {pythonPath, "python/large_event.py"}}, []string{m.Address})
+	}
+}
+
 func runAll(t *testing.T, name string, programs map[string][]string, endpoints []string) {
 	t.Run(name, func(t *testing.T) {
 		for language, command := range programs {

@@ -255,3 +255,22 @@ func TestWatchWithoutLeader(t *testing.T) {
 		})
 	}
 }
+
+// TestFirstWatchWithoutLeader: a member that has served no linearizable read has its history for a watch when the quorum is lost.
+func TestFirstWatchWithoutLeader(t *testing.T) {
+	for _, kind := range []member.Kind{member.Newest(t), member.Subject(t)} {
+		t.Run(kind.Name, func(t *testing.T) {
+			t.Parallel()
+			// The usual wait for /health would be such a read.
+			members := member.ClusterOf(t, kind, 2, member.Options{MayFail: true})
+			members[0].AwaitLog(t, "ready to serve client requests", func() {})
+			client, ctx := dial(t, members[0].Address), deadline(t)
+			for range 10 {
+				member.Await(t, func() error { return answer(client.Put(ctx, "k", "v")).err })
+			}
+			members[1].Kill(t)
+			response := next(t, client.Watch(ctx, "k", clientv3.WithRev(1)))
+			check(t, "first event", response.Events[0].Kv.ModRevision, 2)
+		})
+	}
+}
