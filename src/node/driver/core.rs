@@ -28,6 +28,7 @@ use super::checkpoint_reserve::CheckpointReserve;
 use super::demand::Demand;
 use super::fence::Fence;
 use super::group::{Group, Peers};
+use super::leaders::Leaders;
 use super::router::{Doorbell, Outbound, Router, Session};
 use super::scrub::Scrubbed;
 use super::tick::Tick;
@@ -104,6 +105,8 @@ pub struct ShardCore {
     pub memory_used_bytes: fn() -> u64,
     /// Open watches of all cores.
     pub demand: Arc<Demand>,
+    /// Leaders and term, as the connections of all cores read them.
+    pub leaders: Arc<Leaders>,
 }
 
 /// Steps of a member's shutdown.
@@ -434,6 +437,9 @@ impl Turns {
             self.release_writes(now);
         }
         self.give_up_segments();
+        let (id, raft) = (self.core.shard.id(), self.core.shard.raft());
+        let leaders = &self.core.leaders;
+        leaders.observe(id, raft.term(), raft.leader().is_some(), now);
         self.mail_answers();
         self.mail_changes();
         let has_retries = self.feed.was_lost

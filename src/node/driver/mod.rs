@@ -11,6 +11,7 @@ pub mod core;
 pub mod demand;
 mod fence;
 pub mod group;
+pub mod leaders;
 mod log_reads;
 pub mod recovery;
 pub mod router;

@@ -66,6 +66,7 @@ impl ShardClient {
             Poll::Pending
         })
         .await;
-        answer.result.map(|response| (answer.header, response))
+        let header = self.edge.public_header(answer.header);
+        answer.result.map(|response| (header, response))
     }
 }

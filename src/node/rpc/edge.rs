@@ -22,7 +22,7 @@ use kontiki_engine::base::limits::{
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::shard::Prefixes;
-use kontiki_engine::shard::event::{Caller, ClientRequest, Identity, Refusal, Request};
+use kontiki_engine::shard::event::{Caller, ClientRequest, Header, Identity, Refusal, Request};
 use kontiki_etcd::api::form::FormLimits;
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status::{Code, Status};
@@ -36,6 +36,7 @@ use super::recipes::Recipes;
 use super::spread::{Loads, Spread};
 use super::watches::Watches;
 use crate::driver::demand::Demand;
+use crate::driver::leaders::Leaders;
 use crate::driver::router::{Router, Session};
 
 /// Executions above which etcd's metrics call a write or a read slow.
@@ -125,6 +126,8 @@ pub struct EdgeConfig {
     pub is_learner: Arc<AtomicBool>,
     /// Open watches of all cores. The shard's core reads changes only while there are some.
     pub demand: Arc<Demand>,
+    /// Leaders and term. Set by the cores of the shards.
+    pub leaders: Arc<Leaders>,
     /// `--watch-progress-notify-interval`: time after which a watch that wants it gets an empty response.
     pub watch_notify_interval: Duration,
     /// Division of the keys among the shards.
@@ -161,6 +164,7 @@ impl Default for EdgeConfig {
             hosts: Allowed::Any,
             is_learner: Arc::default(),
             demand: Arc::default(),
+            leaders: Arc::default(),
             watch_notify_interval: Duration::from_secs(10 * 60),
             backups: Backups::default(),
             prefixes: Prefixes::default(),
@@ -264,6 +268,20 @@ impl Edge {
             return session.submit_delayed(shard, request).is_ok();
         }
         session.submit(shard, request).is_ok()
+    }
+
+    /// Returns a shard's header as clients get it: with the present term of the root shard.
+    ///
+    /// Clients such as Patroni take a member for stale if the term is lower than in any earlier response. The terms of two
+    /// shards are unrelated.
+    pub(super) fn public_header(&self, header: Header) -> Header {
+        let root = self.config.leaders.root_term();
+        let term = match self.config.prefixes.is_empty() {
+            // The response may have left its shard before the end of the turn.
+            true => root.max(header.term),
+            false => root,
+        };
+        Header { term, ..header }
     }
 
     /// Returns the status of a refusal, with the prefixes of the shards that it names.

@@ -282,7 +282,7 @@ impl Watches {
                 cancel_reason,
                 ..pb::WatchResponse::default()
             };
-            hub.respond(&edge.identity, header, stream, response);
+            hub.respond(edge, header, stream, response);
             hub.report_owed_progress(edge, stream);
         }
     }
@@ -469,7 +469,7 @@ impl Watches {
             cancel_reason: refusal.map_or_else(String::new, |refusal| refusal.to_string()),
             ..pb::WatchResponse::default()
         };
-        hub.respond(&edge.identity, header, stream, response);
+        hub.respond(edge, header, stream, response);
         hub.admit_deferred(stream);
         if refusal.is_some() {
             self.forget(hub, number);
@@ -522,7 +522,7 @@ impl Watches {
         };
         let header = Header {
             revision: 0,
-            ..header
+            ..edge.public_header(header)
         };
         hub.send(stream, watch::response(&edge.identity, &header, response));
     }
@@ -619,7 +619,7 @@ impl Watches {
         }
         quiet.sort_unstable_by_key(|(number, ..)| *number);
         for (_, stream, watch_id, header) in quiet {
-            hub.respond_progress(&edge.identity, stream, watch_id, header);
+            hub.respond_progress(edge, stream, watch_id, header);
         }
     }
 

@@ -147,6 +147,7 @@ pub(super) fn edge_config(
         hosts: allowed(&config.host_whitelist),
         is_learner: Arc::default(),
         demand: Arc::default(),
+        leaders: Arc::default(),
         has_gateway: config.has_gateway,
         signed_tokens: signed_tokens.map(Arc::new),
         bcrypt_cost: config.auth.bcrypt_cost,

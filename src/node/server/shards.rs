@@ -278,6 +278,7 @@ async fn recover_shard(
         stop: shared.stop.clone(),
         scrubbed,
         memory_used_bytes: heap::allocated_bytes,
+        leaders: Arc::clone(&shared.edge.leaders),
         demand: Arc::clone(&shared.edge.demand),
     };
     Ok(Turns::new(shard_core, peers))

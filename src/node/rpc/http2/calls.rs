@@ -598,7 +598,11 @@ impl Calls {
     }
 
     /// Takes a response to the call it belongs to, if that is still there.
-    fn take_answer(&mut self, answer: Answer) {
+    fn take_answer(&mut self, mut answer: Answer) {
+        // A fresh response of the only shard has the right term.
+        if !self.edge.config.prefixes.is_empty() {
+            answer.header = self.edge.public_header(answer.header);
+        }
         let slot = answer.ticket.request & 0xffff;
         let generation = answer.ticket.request >> 16;
         let Some(call) = self.calls.get_mut(slot as usize) else {

@@ -9,7 +9,7 @@ use kontiki_engine::base::limits::{
     WATCHES_READING_MAX,
 };
 use kontiki_engine::keyspace::auth::AuthError;
-use kontiki_engine::shard::event::{Header, Identity};
+use kontiki_engine::shard::event::Header;
 use kontiki_engine::shard::watch::{State, WatchCursor};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::status;
@@ -278,12 +278,12 @@ impl Hub {
     /// Responds on a stream. Ends the stream if its client asks without end and reads nothing.
     pub(super) fn respond(
         &mut self,
-        identity: &Identity,
+        edge: &Edge,
         header: Header,
         stream: u32,
         response: pb::WatchResponse,
     ) {
-        let frame = watch::response(identity, &header, response);
+        let frame = watch::response(&edge.identity, &edge.public_header(header), response);
         if let Some(stream) = self.streams.get_mut(&stream)
             && stream.unread.responses >= WATCH_STREAM_FRAMES_MAX
         {
@@ -297,7 +297,7 @@ impl Hub {
     /// Responds that everything up to a revision was sent.
     pub(super) fn respond_progress(
         &mut self,
-        identity: &Identity,
+        edge: &Edge,
         stream: u32,
         watch_id: i64,
         header: Header,
@@ -307,7 +307,10 @@ impl Hub {
             ..pb::WatchResponse::default()
         };
 
-        self.send(stream, watch::response(identity, &header, response));
+        self.send(
+            stream,
+            watch::response(&edge.identity, &edge.public_header(header), response),
+        );
     }
 
     /// Responds to a request for progress that has waited for the watches of a moved stream.
@@ -345,11 +348,11 @@ impl Hub {
         };
         stream.progress = Progress::Dropped;
         if progress.iter().all(|(other, ..)| *other == shard) {
-            return self.respond_progress(&edge.identity, number, -1, oldest);
+            return self.respond_progress(edge, number, -1, oldest);
         }
         // No revision holds for the watches of several shards.
         for (_, watch_id, header) in progress {
-            self.respond_progress(&edge.identity, number, watch_id, header);
+            self.respond_progress(edge, number, watch_id, header);
         }
     }
 }

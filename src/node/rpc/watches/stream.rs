@@ -106,7 +106,7 @@ impl Stream {
                 &edge.identity,
                 &Header {
                     revision,
-                    ..*newest
+                    ..edge.public_header(*newest)
                 },
             )
         });

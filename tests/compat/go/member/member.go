@@ -247,6 +247,42 @@ func Await(t testing.TB, check func() error) {
 	}
 }
 
+// SeparateTerms moves the leadership of the root shard until its term is well above those of the prefix shards.
+func SeparateTerms(t testing.TB, members []*Member) {
+	t.Helper()
+	const moves = 6
+	type status struct {
+		Header struct {
+			MemberID string `json:"member_id"`
+		}
+		Leader string
+	}
+	call := func(m *Member, path, body string, into any) error {
+		response, err := http.Post(m.URL()+"/v3/maintenance/"+path, "application/json", strings.NewReader(body))
+		if err != nil {
+			return err
+		}
+		defer response.Body.Close()
+		if response.StatusCode != http.StatusOK {
+			return fmt.Errorf("%s: %s", path, response.Status)
+		}
+		return json.NewDecoder(response.Body).Decode(into)
+	}
+	for move := range moves {
+		Await(t, func() error {
+			var target status
+			if err := call(members[move%len(members)], "status", "", &target); err != nil || target.Leader == target.Header.MemberID {
+				return err
+			}
+			for _, m := range members {
+				// Only the leader accepts it.
+				_ = call(m, "transfer-leadership", `{"targetID":"`+target.Header.MemberID+`"}`, new(any))
+			}
+			return fmt.Errorf("member %s does not become the leader", target.Header.MemberID)
+		})
+	}
+}
+
 // AwaitLog repeats an action until the log has a text. Lines about refusals are written at a limited rate.
 func (m *Member) AwaitLog(t testing.TB, text string, action func()) {
 	t.Helper()

@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"go.uber.org/zap"
 
 	"kontiki/tests/member"
@@ -258,6 +259,36 @@ func TestShardsExceedTheBudget(t *testing.T) {
 		log := member.Start(t, member.Subject(t), member.Options{Flags: flags}).Log()
 		if strings.Contains(log, "the quotas of all shards exceed") != want {
 			t.Errorf("quota %s: want a warning: %v\n%s", quota, want, log)
+		}
+	}
+}
+
+// TestShardsReportOneTerm: responses and events of all shards have the term of the root shard, after the terms have drifted apart.
+func TestShardsReportOneTerm(t *testing.T) {
+	t.Parallel()
+	members := member.ClusterOf(t, member.Subject(t), 2, sharded)
+	member.SeparateTerms(t, members)
+	for _, m := range members {
+		client, ctx := connect(t, m)
+		session := member.Must(concurrency.NewSession(client))
+		// Leaders may still move, and the term with them.
+		term := member.Must(client.Status(ctx, m.Address)).RaftTerm
+		check := func(what string, header *pb.ResponseHeader) {
+			t.Helper()
+			now := member.Must(client.Status(ctx, m.Address)).RaftTerm
+			if header.RaftTerm < term || header.RaftTerm > now {
+				t.Errorf("%s has the term %d, and the root shard %d to %d", what, header.RaftTerm, term, now)
+			}
+			term = header.RaftTerm
+		}
+		for _, key := range shardKeys {
+			watch := client.Watch(ctx, key, clientv3.WithCreatedNotify())
+			check("the new watch of "+key, (<-watch).Header)
+			check("the put of "+key, member.Must(client.Put(ctx, key, "v")).Header)
+			check("the event of "+key, (<-watch).Header)
+			check("the get of "+key, member.Must(client.Get(ctx, key, clientv3.WithSerializable())).Header)
+			lock := &v3lockpb.LockRequest{Name: []byte(key + m.Address), Lease: int64(session.Lease())}
+			check("the lock of "+key, member.Must(v3lockpb.NewLockClient(client.ActiveConnection()).Lock(ctx, lock)).Header)
 		}
 	}
 }

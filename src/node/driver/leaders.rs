@@ -1,0 +1,49 @@
+//! Leaders and term of the shards, for the connections of all cores.
+//!
+//! Each shard's driver writes its part at the end of a turn. A value is written only when it changes.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use kontiki_engine::base::limits::SHARDS_MAX;
+use kontiki_engine::base::{Instant, ShardId, Term};
+
+/// Term of the root shard, and the shards without a leader.
+#[derive(Debug, Default)]
+pub struct Leaders {
+    root_term: AtomicU64,
+    /// Time since which each shard has no leader. Zero, which no clock returns, while it has one.
+    lost_at: [AtomicU64; SHARDS_MAX],
+}
+
+impl Leaders {
+    /// Records the state of a shard. Only its own driver calls this.
+    pub fn observe(&self, shard: ShardId, term: Term, has_leader: bool, now: Instant) {
+        if shard == ShardId::ROOT && term > self.root_term() {
+            self.root_term.store(term.0, Ordering::Release);
+        }
+        if has_leader != self.has_leader(shard) {
+            let lost_at = if has_leader { 0 } else { now.0.max(1) };
+            self.lost_at[shard.place()].store(lost_at, Ordering::Release);
+        }
+    }
+
+    /// Returns the term of the root shard. It never falls.
+    #[must_use]
+    pub fn root_term(&self) -> Term {
+        Term(self.root_term.load(Ordering::Acquire))
+    }
+
+    /// Returns whether this member knows the leader of a shard.
+    #[must_use]
+    pub fn has_leader(&self, shard: ShardId) -> bool {
+        self.lost_at[shard.place()].load(Ordering::Acquire) == 0
+    }
+
+    /// Returns whether a shard has had no leader for at least `span`.
+    #[must_use]
+    pub fn has_lacked_leader(&self, shard: ShardId, span: Duration, now: Instant) -> bool {
+        let lost_at = self.lost_at[shard.place()].load(Ordering::Acquire);
+        lost_at != 0 && now.since(Instant(lost_at)) >= span
+    }
+}
