@@ -118,8 +118,6 @@ pub(super) enum State {
     Pieces(Box<(Pieces, Body)>),
     /// The rest of its message.
     Receiving(Assembler),
-    /// The shard's word that there is a leader, before the question itself.
-    Confirming(Box<Question>),
     /// The shard's response to a unary call.
     Waiting,
     /// Turns, to add up the size of its large response.

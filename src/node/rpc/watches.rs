@@ -22,12 +22,12 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::{SHARDS_MAX, WATCHES_PER_STREAM_MAX, WATCHES_READING_MAX};
+use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::{WATCHES_PER_STREAM_MAX, WATCHES_READING_MAX};
 use kontiki_engine::base::planted::Planted;
-use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::keyspace::events::EventsCompacted;
 use kontiki_engine::shard::event::{
-    Answer, Caller, Changes, ChangesRequest, Header, LocalRequest, Refusal, Request, Response,
+    Answer, Caller, Changes, ChangesRequest, Header, Refusal, Request, Response,
 };
 use kontiki_engine::shard::feed::Batch;
 use kontiki_engine::shard::watch::{State, WatchCursor};
@@ -50,10 +50,6 @@ use crate::driver::router::{Doorbell, Router, Session};
 
 /// Time that a question of a watch may take. There is always an answer before.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Number of the question whether the root shard has a leader; those for the other shards follow. Watches have lower numbers.
-const LEADER_QUESTION: u32 = u32::MAX - SHARDS_MAX as u32;
-/// Looks without a leader after which streams end that want one.
-const LEADERLESS_LOOKS_MAX: u32 = 3;
 
 /// Streams of a connection that have something to send.
 #[derive(Default)]
@@ -374,22 +370,17 @@ impl Watches {
             } else {
                 Caller::Member
             };
-        if !self.submit(edge, watch.shard, number, caller, request.into()) {
+        let deadline = edge.clock.now() + PATIENCE;
+        if !edge.submit(
+            &self.session,
+            watch.shard,
+            number,
+            deadline,
+            caller,
+            request.into(),
+        ) {
             hub.refused.push(number);
         }
-    }
-
-    /// Returns false if the shard's queue is full.
-    fn submit(
-        &self,
-        edge: &Edge,
-        shard: ShardId,
-        question: u32,
-        caller: Caller,
-        request: Request,
-    ) -> bool {
-        let deadline = edge.clock.now() + PATIENCE;
-        edge.submit(&self.session, shard, question, deadline, caller, request)
     }
 
     /// Lets a watch read older changes, now or when fewer others do.
@@ -406,12 +397,6 @@ impl Watches {
         let question = answer.ticket.request;
         let changes = match answer.result {
             Ok(Response::Changes(changes)) => changes,
-            Ok(Response::Status(found)) if question >= LEADER_QUESTION => {
-                return hub.note_leader(
-                    ShardId(question - LEADER_QUESTION),
-                    found.leader != MemberId(0),
-                );
-            }
             Err(Refusal::Auth(error)) => {
                 hub.deny(question, error);
                 Changes::default()
@@ -623,7 +608,7 @@ impl Watches {
         }
     }
 
-    /// Asks again what the shard has refused, and whether there is a leader. Returns whether any stream is open.
+    /// Asks again what the shard has refused, and ends streams that lack a leader. Returns whether any stream is open.
     fn look(&self, edge: &Edge) -> bool {
         let mut hub = self.hub.borrow_mut();
         let hub = &mut *hub;
@@ -636,19 +621,9 @@ impl Watches {
             }
         }
         self.go_on_asking(edge, hub);
-        let needs_leader = hub.streams.values().any(|stream| stream.needs_leader);
         for shard in edge.config.prefixes.shards() {
-            if needs_leader {
-                // Without an answer the next look asks again.
-                let _asked = self.submit(
-                    edge,
-                    shard,
-                    LEADER_QUESTION + shard.0,
-                    Caller::Member,
-                    LocalRequest::Status.into(),
-                );
-            } else {
-                hub.sources[shard.place()].leaderless_looks = 0;
+            if edge.ends_leaderless_streams(shard, edge.clock.now()) {
+                hub.end_leaderless_streams(shard);
             }
         }
         !hub.streams.is_empty()

@@ -121,6 +121,7 @@ pub(super) fn edge_config(
         request_size_bytes_max: config.limits.request_size_bytes_max,
         transaction_operations_max: usize::try_from(config.limits.txn_operations_max)
             .unwrap_or(usize::MAX),
+        election_timeout: config.raft.election_timeout,
         request_timeout: request_time_max(config.raft.election_timeout),
         // etcd's default is no limit at all; every stream costs memory here.
         streams_per_connection_max: match config.limits.concurrent_streams_max {

@@ -21,7 +21,7 @@ use kontiki_engine::base::limits::{
     EDGE_HEADER_LIST_BYTES_MAX, EDGE_STALL_MS_MAX, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAMS_MAX,
     EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
 };
-use kontiki_engine::base::{Instant, MemberId, ShardId};
+use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::event::{
     Answer, Caller, LeaseResponse, LocalRequest, Refusal, Request, Response, WriteRequest,
 };
@@ -307,6 +307,11 @@ impl Calls {
         self.hold(slot, Share::Calls, 0);
         if fields.shard.place() >= self.edge.config.prefixes.shard_count() {
             self.end(slot, &status::NO_SUCH_SHARD);
+        } else if head.needs_leader
+            && head.method.shape() != Shape::Unary
+            && self.edge.rejects_leaderless_stream(self.now)
+        {
+            self.end(slot, &status::NO_LEADER);
         } else if end {
             self.end(slot, &head.method.without_message());
         }
@@ -405,8 +410,7 @@ impl Calls {
         }
     }
 
-    /// Opens a watch stream with its first message. One that wants a leader does not need it yet: clients move here from a
-    /// leader that has just ended, and only read everything again if they are refused. The stream ends if no leader follows.
+    /// Opens a watch stream with its first message.
     fn open_stream(&mut self, slot: u32, request: WatchRequest, assembler: Assembler) {
         let call = &mut self.calls[slot as usize];
         if let Some(token) = &call.token {
@@ -475,9 +479,8 @@ impl Calls {
             }
             Err(status) => return self.end(slot, &status),
         };
-        if call.needs_leader {
-            call.state = State::Confirming(Box::new(question));
-            self.ask_for_leader(slot);
+        if call.needs_leader && !self.has_leader(slot, &question) {
+            self.end(slot, &status::NO_LEADER);
         } else {
             self.ask(slot, question);
         }
@@ -541,21 +544,13 @@ impl Calls {
         }
     }
 
-    /// Asks whether there is a leader. Every caller may know that.
-    fn ask_for_leader(&mut self, slot: u32) {
-        let shard = match &self.calls[slot as usize].state {
-            State::Confirming(question) if let Question::Unary(request) = &**question => {
-                self.shard_of(slot, request).unwrap_or(ShardId::ROOT)
-            }
+    /// Returns whether the shard of a question has a leader.
+    fn has_leader(&self, slot: u32, question: &Question) -> bool {
+        let shard = match question {
+            Question::Unary(request) => self.shard_of(slot, request).unwrap_or(ShardId::ROOT),
             _ => ShardId::ROOT,
         };
-        self.submit(
-            slot,
-            shard,
-            self.edge.config.request_timeout,
-            Caller::Member,
-            LocalRequest::Status.into(),
-        );
+        self.edge.config.leaders.has_leader(shard)
     }
 
     fn submit(
@@ -645,22 +640,6 @@ impl Calls {
                     }
                 }
             }
-            State::Confirming(_) => {
-                let State::Confirming(question) =
-                    std::mem::replace(&mut call.state, State::Waiting)
-                else {
-                    unreachable!("the state was just looked at");
-                };
-                let refused = match answer.result {
-                    Ok(Response::Status(status)) if status.leader != MemberId(0) => {
-                        return self.ask(slot, *question);
-                    }
-                    Ok(Response::Status(_)) => status::NO_LEADER,
-                    Ok(_) => status::WRONG_ANSWER,
-                    Err(refusal) => refusal.into(),
-                };
-                self.end(slot, &refused);
-            }
             State::Paging(paging) if paging.asking => {
                 let step = match answer.result {
                     Ok(Response::Range(page)) => {
@@ -689,17 +668,31 @@ impl Calls {
         }
     }
 
-    /// Ends calls after their deadline, and those with clients that do not go on.
+    /// Ends calls after their deadline, those with stalled clients, and streams that lack the leader that they require.
     pub(super) fn end_late(&mut self, now: Instant) {
         self.now = now;
         let stall = Duration::from_millis(EDGE_STALL_MS_MAX);
+        let is_leaderless = self.edge.ends_leaderless_streams(ShardId::ROOT, now);
         for slot in self.find(|_| true) {
             let call = &self.calls[slot as usize];
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);
             let is_stalled = now.since(call.touched) >= stall;
+            let lacks_leader = is_leaderless
+                && call.needs_leader
+                && call
+                    .method
+                    .is_some_and(|method| method.shape() != Shape::Unary);
             match &call.state {
+                // Watch streams end by the shards of their watches.
+                State::Receiving(_) | State::Watching(_) if lacks_leader => {
+                    self.end(slot, &status::NO_LEADER);
+                }
+                State::KeepAlives(stream) if lacks_leader && stream.body.frame.is_empty() => {
+                    self.end(slot, &status::NO_LEADER);
+                }
+                State::Recipe(call) if lacks_leader => call.recipe.end(status::NO_LEADER),
                 // The shard has the deadline, and responds.
-                State::Page(_) | State::Confirming(_) | State::Waiting | State::Cancelled => {}
+                State::Page(_) | State::Waiting | State::Cancelled => {}
                 State::PageBody(_) if is_stalled => self.abandon(slot),
                 State::Pieces(rest) if !rest.1.frame.is_empty() && is_stalled => self.abandon(slot),
                 State::PageBody(_) | State::Pieces(_) => {}
@@ -775,7 +768,7 @@ impl Calls {
         let call = &mut self.calls[slot as usize];
         let is_asking = match &call.state {
             State::Recipe(_) => return self.cancel_recipe(slot),
-            State::Waiting | State::Confirming(_) => true,
+            State::Waiting => true,
             State::Paging(paging) => paging.asking,
             State::KeepAlives(stream) => stream.is_asking,
             State::Backup(backup) => backup.messages.is_none(),

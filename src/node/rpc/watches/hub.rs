@@ -18,7 +18,6 @@ use kontiki_etcd::api::watch::{self, Frames, Wanted, WatchRefusal};
 use super::index::Index;
 use super::numbers::ByNumber;
 use super::stream::{Progress, Stream, Unread};
-use super::{LEADER_QUESTION, LEADERLESS_LOOKS_MAX};
 use crate::rpc::counters::EdgeCounters;
 use crate::rpc::edge::Edge;
 
@@ -57,8 +56,6 @@ pub(super) struct Source {
     pub(super) position: i64,
     /// Header of the newest response of the shard.
     pub(super) header: Header,
-    /// Looks in a row that have found no leader.
-    pub(super) leaderless_looks: u32,
 }
 
 pub(super) struct Watch {
@@ -137,7 +134,7 @@ impl Hub {
     /// Returns a number that no stream and no watch has.
     pub(super) fn next_number(&mut self) -> u32 {
         loop {
-            self.last_number = (self.last_number + 1) % LEADER_QUESTION;
+            self.last_number = self.last_number.wrapping_add(1);
             let number = self.last_number;
             if !self.streams.contains_key(&number) && !self.watches.contains_key(&number) {
                 return number;
@@ -192,13 +189,8 @@ impl Hub {
         }
     }
 
-    /// Ends streams that want a leader after a shard of their watches had none for a while.
-    pub(super) fn note_leader(&mut self, shard: ShardId, has_leader: bool) {
-        let looks = &mut self.sources[shard.place()].leaderless_looks;
-        *looks = if has_leader { 0 } else { *looks + 1 };
-        if *looks < LEADERLESS_LOOKS_MAX {
-            return;
-        }
+    /// Ends the streams that require a leader, and have a watch of this shard or none at all.
+    pub(super) fn end_leaderless_streams(&mut self, shard: ShardId) {
         let is_there = |watch: &u32| {
             self.watches
                 .get(watch)

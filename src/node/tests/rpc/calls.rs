@@ -1,13 +1,12 @@
 //! Calls through the whole edge, from HTTP/2 frames to the shard and back.
 
 use crate::support::{Core, call, call_raw, finish, frame, head, run, settle};
-use std::cell::Cell;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::EDGE_PIECE_PAUSE;
-use kontiki_engine::base::{LeaseId, MemberId};
+use kontiki_engine::base::{Instant, LeaseId, MemberId, ShardId, Term};
 use kontiki_engine::keyspace::request::{
     KeyValue, KeyspaceError, PutResponse, RangeResponse, ResponseOp, TxnResponse,
 };
@@ -588,14 +587,13 @@ fn health_service() {
 #[test]
 fn leader_wanted() {
     run(async {
-        let leader = Rc::new(Cell::new(MemberId(0)));
-        let known = Rc::clone(&leader);
-        let core = Core::start(EdgeConfig::default(), move |request| {
+        let config = EdgeConfig::default();
+        let leaders = Arc::clone(&config.leaders);
+        let set_leader =
+            |has_leader| leaders.observe(ShardId::ROOT, Term(7), has_leader, Instant(1));
+        set_leader(false);
+        let core = Core::start(config, move |request| {
             Some(Ok(match request {
-                Request::Local(LocalRequest::Status) => Response::Status(Box::new(Status {
-                    leader: known.get(),
-                    ..Status::default()
-                })),
                 Request::Write(WriteRequest::Put(_)) => Response::Put(PutResponse::default()),
                 Request::Read(ReadRequest::Range(_)) => Response::Range(RangeResponse::default()),
                 other => panic!("{other:?}"),
@@ -620,11 +618,47 @@ fn leader_wanted() {
         assert_eq!(ask(PUT, "true", frame(&put("k", 1))).await, no_leader);
         assert_eq!(ask(RANGE_STREAM, "true", range()).await, no_leader);
         assert_eq!(ask(PUT, "false", frame(&put("k", 1))).await, fine);
-        leader.set(MemberId(0xb));
+        set_leader(true);
         assert_eq!(ask(PUT, "true", frame(&put("k", 1))).await, fine);
         assert_eq!(ask(RANGE_STREAM, "true", range()).await, fine);
         assert_eq!(core.edge.held_bytes(), 0);
     });
+}
+
+/// Goal: a stream that wants a leader outlasts an election. Without one it ends, or is rejected, before its first message too.
+#[test]
+fn streams_that_want_a_leader() {
+    const SECOND: Duration = Duration::from_secs(1);
+    for path in ["Watch/Watch", "Lease/LeaseKeepAlive"] {
+        run(async {
+            let config = EdgeConfig::default();
+            let leaders = Arc::clone(&config.leaders);
+            let core = Core::start(config, accept);
+            let (mut client, _server) = core.client().await;
+            let mut open = |wants: &str| {
+                let mut request = head(&format!("/etcdserverpb.{path}"));
+                let headers = request.headers_mut();
+                headers.insert("hasleader", wants.parse().unwrap());
+                let (response, stream) = client.send_request(request, false).unwrap();
+                tokio::task::spawn_local(async {
+                    let _open = stream;
+                    finish(response).await.unwrap().message
+                })
+            };
+            leaders.observe(ShardId::ROOT, Term(7), false, Instant(1));
+            let during_election = open("true");
+            settle().await;
+            core.clock.advance(2 * SECOND);
+            let (later, indifferent) = (open("true"), open("false"));
+            settle().await;
+            assert_eq!(later.await.unwrap(), "etcdserver: no leader");
+            assert!(!during_election.is_finished());
+            core.clock.advance(2 * SECOND);
+            assert_eq!(during_election.await.unwrap(), "etcdserver: no leader");
+            settle().await;
+            assert!(!indifferent.is_finished());
+        });
+    }
 }
 
 /// A shard that answers reads of "large" with that many keys of 1 KiB, and all others with nothing.

@@ -117,8 +117,7 @@ impl Rig {
         }
     }
 
-    /// Opens a stream with some watches, on a connection with HTTP/2's small default windows. It wants a leader, and the shard
-    /// knows none at this moment: a watch begins all the same.
+    /// Opens a stream with some watches, on a connection with HTTP/2's small default windows. It wants a leader.
     async fn watch(&self, start: i64, count: usize) -> Watcher {
         let (stream, _) = self.core.connect(1 << 14);
         let (client, connection) = h2::client::handshake(stream).await.expect("a handshake");

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -240,9 +241,21 @@ func TestWatchWithoutLeader(t *testing.T) {
 			check(t, "created", next(t, requiring).Created, true)
 			waiting := client.Watch(ctx, "k", clientv3.WithCreatedNotify())
 			check(t, "created", next(t, waiting).Created, true)
+			connection, wanting := client.ActiveConnection(), clientv3.WithRequireLeader(ctx)
+			unused := answer(pb.NewWatchClient(connection).Watch(wanting)).or(t)
+			renewals := answer(pb.NewLeaseClient(connection).LeaseKeepAlive(wanting)).or(t)
+			member.Must(0, renewals.Send(&pb.LeaseKeepAliveRequest{ID: 7}))
+			answer(renewals.Recv()).or(t)
 			members[1].Kill(t)
 			members[2].Kill(t)
 			checkError(t, "without a leader", next(t, requiring).Err(), rpctypes.ErrNoLeader)
+			for what, err := range map[string]error{"unused": answer(unused.Recv()).err, "renewals": answer(renewals.Recv()).err} {
+				checkError(t, what, rpctypes.Error(err), rpctypes.ErrNoLeader)
+			}
+			late := answer(pb.NewWatchClient(connection).Watch(wanting)).or(t)
+			// The stream may have ended already.
+			_ = late.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}})
+			checkError(t, "first response", rpctypes.Error(answer(late.Recv()).err), rpctypes.ErrNoLeader)
 			checkError(t, "begun without a leader", next(t, client.Watch(clientv3.WithRequireLeader(ctx), "k")).Err(), rpctypes.ErrNoLeader)
 			members[1].Restart(t)
 			eventually(t, ctx, "a leader", func() bool {

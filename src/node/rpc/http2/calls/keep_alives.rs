@@ -1,7 +1,7 @@
 //! Streams of lease renewals: the messages that came while the shard was asked are its next question.
 
+use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::limits::{KEEP_ALIVES_AT_ONCE, KEEP_ALIVES_WAITING_MAX};
-use kontiki_engine::base::{LeaseId, MemberId};
 use kontiki_engine::shard::event::{Answer, LeaseRequest, LeaseResponse, Refusal, Response};
 use kontiki_etcd::api::lease;
 use kontiki_etcd::api::method::Method;
@@ -17,19 +17,14 @@ impl Calls {
     /// Makes a call a stream of renewals, with its first message.
     pub(super) fn open_keep_alives(&mut self, slot: u32, first: LeaseId, assembler: Assembler) {
         let call = &mut self.calls[slot as usize];
-        let needs_leader = call.needs_leader;
         call.state = State::KeepAlives(Box::new(KeepAlives {
             assembler,
             waiting: vec![first],
-            is_asking: needs_leader,
+            is_asking: false,
             body: Body::default(),
             has_ended: false,
         }));
-        if needs_leader {
-            self.ask_for_leader(slot);
-        } else {
-            self.renew(slot);
-        }
+        self.renew(slot);
     }
 
     /// Takes messages of a stream of renewals.
@@ -89,7 +84,7 @@ impl Calls {
         }
     }
 
-    /// Takes the shard's answer to a question of [`Calls::renew`], or whether there is a leader.
+    /// Takes the shard's answer to a question of [`Calls::renew`].
     pub(super) fn take_renewed(&mut self, slot: u32, answer: Answer) {
         let State::KeepAlives(stream) = &mut self.calls[slot as usize].state else {
             return;
@@ -104,8 +99,6 @@ impl Calls {
                     .add(leases.len());
                 lease::kept_alive(&self.edge.identity, &answer.header, &leases)
             }
-            Ok(Response::Status(found)) if found.leader != MemberId(0) => return self.renew(slot),
-            Ok(Response::Status(_)) => Err(status::NO_LEADER),
             Ok(_) => Err(status::WRONG_ANSWER),
             Err(Refusal::NoLeaderInTime) => Err(status::NO_LEADER),
             Err(refusal) => Err(refusal.into()),

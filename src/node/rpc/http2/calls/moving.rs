@@ -37,7 +37,7 @@ impl Calls {
     pub(in crate::rpc) fn can_move_soon(&self) -> bool {
         let mut room = WATCHES_MAX;
         self.calls.iter().all(|(_, call)| match &call.state {
-            State::Receiving(_) | State::Confirming(_) | State::Waiting | State::Cancelled => true,
+            State::Receiving(_) | State::Waiting | State::Cancelled => true,
             State::Stream(stream) => {
                 stream.body.frame.is_empty()
                     && self.edge.watches.fits_a_move(stream.number, &mut room)
