@@ -130,15 +130,18 @@ impl Checker<'_> {
         }
     }
 
-    /// Returns the distinct addresses of a flag, because a second socket for an address would fail.
+    /// Returns the URLs of a flag without repetitions. An address may occur twice: with and without TLS.
     fn listened(&mut self, flag: &'static str, parse: UrlParser) -> Vec<ListenUrl> {
         let mut urls: Vec<ListenUrl> = Vec::new();
         for url in self.url_list(flag, |text| parse(text).and_then(ListenUrl::new)) {
-            let place = (url.socket_address(), url.socket_file());
-            if urls
-                .iter()
-                .all(|known| (known.socket_address(), known.socket_file()) != place)
-            {
+            let place = (url.socket_address(), url.socket_file(), url.is_secure());
+            if urls.iter().all(|known| {
+                (
+                    known.socket_address(),
+                    known.socket_file(),
+                    known.is_secure(),
+                ) != place
+            }) {
                 urls.push(url);
             }
         }

@@ -308,6 +308,16 @@ impl Accepted {
         self.peer
     }
 
+    /// Waits for the first byte, and leaves it in the socket. `None` if the connection ends before.
+    pub async fn first_byte(&self) -> Option<u8> {
+        let socket = Watched::new(&self.socket);
+        let mut first = [0];
+        let mut peek =
+            |socket: &&Socket| Ok(rustix::net::recv(socket, &mut first, RecvFlags::PEEK)?.0);
+        let count = poll_fn(|cx| socket.poll(Direction::Read, cx, &mut peek)).await;
+        (count.ok()? > 0).then_some(first[0])
+    }
+
     /// Returns the connection as a stream.
     #[must_use]
     pub fn into_stream(self) -> TcpStream {

@@ -562,6 +562,13 @@ impl Edge {
 
     /// Counts a new connection, unless there are too many or the core stops.
     pub(super) fn admit(self: &Rc<Self>, address: Option<SocketAddr>) -> Option<Admission> {
+        let admission = self.reserve(address)?;
+        count(&self.counters.accepted);
+        Some(admission)
+    }
+
+    /// Takes a place among the connections, unless there are too many or the core stops.
+    pub(super) fn reserve(self: &Rc<Self>, address: Option<SocketAddr>) -> Option<Admission> {
         if self.is_stopping() {
             count(&self.counters.refused);
             return None;
@@ -575,7 +582,6 @@ impl Edge {
             self.note_rejected(address, &error);
             return None;
         }
-        count(&self.counters.accepted);
         Some(self.admit_moved())
     }
 

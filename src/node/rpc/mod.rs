@@ -42,6 +42,6 @@ pub use edge::{Allowed, Clock, CoreClock, Edge, EdgeConfig};
 pub use http2::Moving;
 pub use metrics::Metrics;
 pub use recipes::serve_recipes;
-pub use serve::{Client, Offer, serve_connection};
+pub use serve::{Client, Offer, serve_connection, speaks_tls};
 pub use spread::Loads;
 pub use watches::{catch_up, serve_watches};

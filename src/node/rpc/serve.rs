@@ -12,10 +12,14 @@ use kontiki_engine::base::limits::EDGE_FIRST_BYTES_MS_MAX;
 use kontiki_http2::PREFACE;
 
 use super::counters::count;
-use super::edge::Edge;
+use super::edge::{Admission, Edge};
 use super::http1;
 use super::http2::{Http2, Moving};
 use super::wire::Wire;
+use crate::io::net::Accepted;
+
+/// First byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 22;
 
 /// Facts about a connection that its listener and its handshake have decided.
 #[derive(Clone, Debug, Default)]
@@ -60,22 +64,8 @@ where
 {
     let admission = edge.admit(client.address)?;
     let mut wire = Wire::new(io, Rc::clone(&edge));
-    let mut patience = edge
-        .clock
-        .sleep(Duration::from_millis(EDGE_FIRST_BYTES_MS_MAX));
-    let protocol = poll_fn(|cx| {
-        if let Poll::Ready(protocol) = poll_protocol(&mut wire, cx) {
-            return Poll::Ready(protocol);
-        }
-        let over = admission.is_stopping(cx.waker()) || patience.as_mut().poll(cx).is_ready();
-        if over {
-            Poll::Ready(None)
-        } else {
-            Poll::Pending
-        }
-    })
-    .await;
-    drop(patience);
+    let protocol = poll_fn(|cx| poll_protocol(&mut wire, cx));
+    let protocol = first_bytes(&edge, &admission, protocol).await;
     if let Some(reason) = wrong_port(wire.unread()) {
         edge.note_rejected(client.address, reason);
     }
@@ -85,6 +75,29 @@ where
         None => count(&edge.counters().expelled),
     }
     None
+}
+
+/// Returns whether the client of a port with both schemes speaks TLS. `None` if the connection is to be closed.
+pub async fn speaks_tls(accepted: &Accepted, edge: &Rc<Edge>) -> Option<bool> {
+    let admission = edge.reserve(Some(accepted.peer_addr()))?;
+    let first = first_bytes(edge, &admission, accepted.first_byte()).await?;
+    Some(first == TLS_HANDSHAKE)
+}
+
+/// Waits for `read`, for a limited time and until the core stops.
+async fn first_bytes<T>(
+    edge: &Edge,
+    admission: &Admission,
+    read: impl Future<Output = Option<T>>,
+) -> Option<T> {
+    let mut patience = edge
+        .clock
+        .sleep(Duration::from_millis(EDGE_FIRST_BYTES_MS_MAX));
+    let over = poll_fn(|cx| match admission.is_stopping(cx.waker()) {
+        true => Poll::Ready(None),
+        false => patience.as_mut().poll(cx).map(|()| None),
+    });
+    futures_lite::future::or(read, over).await
 }
 
 /// Reads until the protocol is clear; none when the client has gone.
@@ -111,7 +124,9 @@ where
 /// Recognises the first bytes of programs that were given the wrong URL.
 fn wrong_port(first: &[u8]) -> Option<&'static str> {
     match first {
-        [22, 3, ..] => Some("the client sent TLS to a port without it: use an http:// URL"),
+        [TLS_HANDSHAKE, 3, ..] => {
+            Some("the client sent TLS to a port without it: use an http:// URL")
+        }
         [b'K', b'T', b'K', ..] => Some(
             "a member connected to this client port as if it were a peer port: check its --initial-cluster",
         ),

@@ -53,6 +53,7 @@ impl Clients {
         let ClientListener {
             socket,
             tls,
+            has_both_schemes,
             offer,
             names_users,
         } = listener;
@@ -65,8 +66,17 @@ impl Clients {
                 ..Client::default()
             };
             let tls = tls.clone();
-            let arrival: Arrival =
-                Box::new(move |own| Box::pin(own.welcome(accepted, tls, client, names_users)));
+            let serve = async move |own: Rc<Clients>| {
+                let speaks_tls = match has_both_schemes {
+                    true => rpc::speaks_tls(&accepted, &own.edge).await,
+                    false => Some(tls.is_some()),
+                };
+                if let Some(speaks_tls) = speaks_tls {
+                    let tls = tls.filter(|_| speaks_tls);
+                    own.welcome(accepted, tls, client, names_users).await;
+                }
+            };
+            let arrival: Arrival = Box::new(move |own| Box::pin(serve(own)));
             self.pass(self.edge.core_for_new_connection(), arrival);
         };
         socket.serve(welcome).await;

@@ -331,6 +331,8 @@ struct ClientListener {
     socket: Listener,
     /// None for plain text.
     tls: Option<Arc<Tls>>,
+    /// Set if the socket serves plain text beside TLS.
+    has_both_schemes: bool,
     offer: Offer,
     /// Whether the common name in a client's certificate counts as its user.
     names_users: bool,
@@ -360,10 +362,18 @@ impl Sockets {
             (&urls.listen_http, Offer::Http),
             (&urls.listen_metrics, Offer::Probes),
         ];
-        for (url, offer) in lists
+        for (url, list, offer) in lists
             .iter()
-            .flat_map(|(urls, offer)| urls.iter().map(|url| (url, *offer)))
+            .flat_map(|&(list, offer)| list.iter().map(move |url| (url, list, offer)))
         {
+            let place = (url.socket_address(), url.socket_file());
+            let has_both_schemes = list.iter().any(|other| {
+                (other.socket_address(), other.socket_file()) == place
+                    && other.is_secure() != url.is_secure()
+            });
+            if has_both_schemes && !url.is_secure() {
+                continue;
+            }
             let socket = open_socket(url, config.reuse_port)?;
             if offer == for_clients {
                 let file = url.socket_file().map(str::to_owned);
@@ -375,6 +385,7 @@ impl Sockets {
             sockets.listeners.push(ClientListener {
                 socket,
                 tls: tls.cloned(),
+                has_both_schemes,
                 offer,
                 names_users: config.auth.certificates_name_users,
             });

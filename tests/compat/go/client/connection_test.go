@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 	"golang.org/x/net/http2"
 
 	"kontiki/tests/member"
@@ -94,4 +97,28 @@ func TestOutOfDescriptors(t *testing.T) {
 		defer member.Must(net.Dial("tcp", m.Address)).Close()
 	}
 	m.AwaitLog(t, "raise LimitNOFILE", func() {})
+}
+
+// TestBothSchemesOnOnePort: gRPC and HTTP are served with and without TLS, whichever URL comes first, beside a silent client.
+func TestBothSchemesOnOnePort(t *testing.T) {
+	t.Parallel()
+	ca := member.NewAuthority(t)
+	own := ca.Issue("host", "127.0.0.1")
+	for _, kind := range []member.Kind{member.Newest(t), member.Subject(t)} {
+		for _, urls := range []string{"%s,http://%s,https://%[2]s", "%s,https://%s,http://%[2]s"} {
+			address := member.FreeAddress(t)
+			flags := append(ca.Flags("", own), "--listen-client-urls="+fmt.Sprintf(urls, member.OwnURL, address))
+			member.Start(t, kind, member.Options{Flags: flags})
+			defer member.Must(net.Dial("tcp", address)).Close()
+			for scheme, config := range map[string]*tls.Config{"http://": nil, "https://": ca.Client(own)} {
+				client := member.Must(clientv3.New(clientv3.Config{Endpoints: []string{scheme + address}, TLS: config, Logger: zap.NewNop()}))
+				defer client.Close()
+				answer(client.Put(deadline(t), "k", "v")).or(t)
+				web := http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true}}
+				response := answer(web.Get(scheme + address + "/version")).or(t)
+				check(t, kind.Name+" "+scheme, response.StatusCode, http.StatusOK)
+				_ = response.Body.Close()
+			}
+		}
+	}
 }
