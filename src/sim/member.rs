@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use kontiki_engine::base::limits::{PAGE_SIZE_BYTES, RECOVERY_CUTS_MAX};
 use kontiki_engine::base::planted::{Defect, Planted};
 use kontiki_engine::base::{ClusterId, FeatureLevel, Incarnation, Index, Instant, MemberId};
 use kontiki_engine::checkpoint::Source;
 use kontiki_engine::shard::event::{
     Admission, Identity, KnownMembers, LogRead, Member as ShardMember,
 };
+use kontiki_engine::shard::restart::{Restart, repairs};
 use kontiki_engine::shard::{Settings, Shard};
 use kontiki_engine::wal::{
     self, Appender, Commit, Geometry, LogIdentity, Outcome, Recovered, SegmentOpening,
@@ -22,7 +22,7 @@ use super::clock::{Clock, Moment};
 use super::conditions::Conditions;
 use super::dice::Dice;
 use super::disk::{Disk, Tear};
-use super::recovery::{Found, recover};
+use super::recovery::recover;
 use super::trace::StartFailure;
 use super::watchers::Hub;
 use super::writes::CheckpointWrite;
@@ -406,42 +406,35 @@ impl Member {
         let lost = self.disk.has_lost();
         let mut cuts = 0;
         let mut unusable = 0;
-        let Found {
-            recovered,
-            replayer,
-            file,
-            unusable: unneeded,
-            ..
-        } = loop {
+        let mut restart = Restart::new(self.id(), self.known.clone(), self.founders != 1);
+        let (recovered, replayer, file, unneeded) = loop {
             let found = if planted.has(Defect::RecoveredBeforeSync) {
                 let mut cached = self.disk.clone();
                 cached.sync(now);
-                recover(&cached, self.log_identity(), &self.known, planted)?
+                recover(&cached, self.log_identity(), &mut restart, planted)?
             } else {
                 // Everything is synced before the state is used, as in the product's recovery.
                 self.disk.sync(now);
-                recover(&self.disk, self.log_identity(), &self.known, planted)?
+                recover(&self.disk, self.log_identity(), &mut restart, planted)?
             };
-            unusable = found.unusable.len().max(unusable);
-            let Some(loss) = &found.loss else {
-                break found;
+            unusable = found.corrupt.len().max(unusable);
+            let loss = match found.log {
+                Ok(recovered) => break (recovered, found.replayer, found.file, found.corrupt),
+                Err(loss) => loss,
             };
-            if self.founders == 1 || cuts == RECOVERY_CUTS_MAX {
-                return Err((StartFailure::Corrupt, loss.words.clone()));
-            }
             cuts += 1;
-            self.known.note_loss(&found.recovered, found.checkpoint);
+            self.known = restart.known.clone();
             // In the product's order: a crash may come before, between and within the two steps.
             if !interrupted || seed.is_multiple_of(2) {
-                for &name in &loss.unusable {
+                for &name in found.corrupt.iter().filter(|_| loss.removes_checkpoints()) {
                     self.disk.remove_checkpoint(name);
                 }
-                if let Some(cut) = loss.cut {
+                if let Some(cut) = loss.cut() {
                     self.disk.cut(cut, interrupted);
                 }
             }
             if interrupted {
-                return Err((StartFailure::CutInterrupted, loss.words.clone()));
+                return Err((StartFailure::CutInterrupted, loss.cause.to_string()));
             }
         };
         let misread = file.is_some_and(|file| self.disk.is_spoiled(file));
@@ -495,15 +488,12 @@ impl Member {
     }
 
     fn repair(&mut self, recovered: &Recovered) -> Option<(u64, u64)> {
-        for header in &recovered.damaged_headers {
-            self.disk
-                .repair(header.segment, header.offset, &header.page());
+        for (segment, offset, page) in repairs(recovered) {
+            self.disk.repair(segment, offset, &page);
         }
         let Outcome::TornTail { segment, offset } = recovered.outcome else {
             return None;
         };
-        let page = [0; PAGE_SIZE_BYTES as usize];
-        self.disk.repair(segment, offset, &page);
         Some((segment.0, offset))
     }
 

@@ -20,6 +20,7 @@ pub mod event;
 pub mod feed;
 pub mod figures;
 mod request;
+pub mod restart;
 mod view;
 pub mod watch;
 

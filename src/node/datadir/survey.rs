@@ -1,14 +1,12 @@
-//! Survey of a log without its state: to judge damage, and for an operator who accepts a cut.
+//! Reading of a log's directory: its listing, and its segments one at a time, past the page cache.
 //!
-//! Reads files past the page cache, one segment in memory at a time. Blocks, so it runs on background threads or in a
-//! process without clients.
+//! Blocks, so it runs on background threads or in a process without clients.
 
 use std::path::Path;
 
 use kontiki_engine::base::Index;
-use kontiki_engine::raft::Position;
 use kontiki_engine::shard::replay::Piece;
-use kontiki_engine::wal::damage::RefusalReason;
+use kontiki_engine::shard::restart::LogFiles;
 use kontiki_engine::wal::{
     Checkpoint, Geometry, LogIdentity, Recovered, Recovery, Refusal, SegmentFile, SegmentSequence,
 };
@@ -17,7 +15,7 @@ use crate::datadir::begun;
 use crate::datadir::directory::{DirectoryError, files_in};
 use crate::datadir::read::{failed, read_from_disk};
 
-/// Reason why a log cannot be surveyed.
+/// Reason why a log cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SurveyError {
     /// The directory cannot be listed, or a file cannot be read.
@@ -28,62 +26,20 @@ pub enum SurveyError {
     Refused(Refusal),
 }
 
-/// Result of a survey.
-#[derive(Debug)]
-pub struct Survey {
-    /// Content and end of the log.
-    pub found: Recovered,
-    /// First index of the log, if the log begins after the checkpoint's end. The survey then starts there.
-    pub begins_late: Option<Index>,
-}
-
-/// Surveys the log after a checkpoint at `base`; index zero means none. See [`Checkpoint::led_to`] for `led_to` and
-/// [`Recovery::was_cut`] for `was_cut`.
+/// Lists a log's directory.
 ///
 /// # Errors
 /// [`SurveyError`].
-pub fn survey(
+pub fn log_files(
     directory: &Path,
     geometry: Geometry,
     identity: LogIdentity,
-    (base, led_to): (Position, Index),
-    was_cut: bool,
-) -> Result<Survey, SurveyError> {
-    let checkpoint = (base.index > Index(0)).then_some(Checkpoint {
-        term: base.term,
-        led_to,
-    });
-    let mut checked = |piece| drop::<Piece>(piece);
-    let first_index = match read_log(
-        directory,
+) -> Result<LogFiles, SurveyError> {
+    Ok(LogFiles {
         geometry,
         identity,
-        (base.index, checkpoint),
-        was_cut,
-        &mut checked,
-    ) {
-        Err(SurveyError::Refused(Refusal {
-            reason: RefusalReason::BeginsLate { first_index, .. },
-            ..
-        })) => first_index,
-        judged => {
-            return Ok(Survey {
-                found: judged?,
-                begins_late: None,
-            });
-        }
-    };
-    let start = Index(first_index.0.saturating_sub(1));
-    Ok(Survey {
-        found: read_log(
-            directory,
-            geometry,
-            identity,
-            (start, None),
-            was_cut,
-            &mut checked,
-        )?,
-        begins_late: Some(first_index),
+        segments: segment_files(directory)?,
+        has_begun: begun::is_marked(directory)?,
     })
 }
 
@@ -95,33 +51,35 @@ pub fn read_log(
     directory: &Path,
     geometry: Geometry,
     identity: LogIdentity,
-    (start, checkpoint): (Index, Option<Checkpoint>),
+    start: (Index, Option<Checkpoint>),
     was_cut: bool,
     take: &mut dyn FnMut(Piece),
 ) -> Result<Recovered, SurveyError> {
-    let files = segment_files(directory)?;
-    let mut recovery =
-        Recovery::new(geometry, identity, start, &files).map_err(SurveyError::Refused)?;
-    if let Some(checkpoint) = checkpoint {
-        recovery.after_checkpoint(checkpoint);
-    }
-    if was_cut {
-        recovery.was_cut();
-    }
-    if begun::is_marked(directory)? {
-        recovery.has_begun();
-    }
+    let recovery = log_files(directory, geometry, identity)?.reader(start, was_cut);
+    let recovery = recovery.map_err(SurveyError::Refused)?;
+    read_segments(directory, recovery, take)?.map_err(SurveyError::Refused)
+}
+
+/// Feeds the segments to `recovery`, and hands on what they hold. Returns the result of the recovery.
+///
+/// # Errors
+/// A file cannot be read.
+pub fn read_segments(
+    directory: &Path,
+    mut recovery: Recovery,
+    take: &mut dyn FnMut(Piece),
+) -> Result<Result<Recovered, Refusal>, DirectoryError> {
     let mut bytes = Vec::new();
     while let Some(sequence) = recovery.next_file() {
-        let path = directory.join(sequence.file_name());
-        read_from_disk(&path, &mut bytes)?;
-        recovery
-            .segment(&bytes, &mut |found| {
-                Piece::new(found).map(|piece| piece.into_iter().for_each(&mut *take))
-            })
-            .map_err(SurveyError::Refused)?;
+        read_from_disk(&directory.join(sequence.file_name()), &mut bytes)?;
+        let result = recovery.segment(&bytes, &mut |found| {
+            Piece::new(found).map(|piece| piece.into_iter().for_each(&mut *take))
+        });
+        if let Err(refusal) = result {
+            return Ok(Err(refusal));
+        }
     }
-    Ok(recovery.finish())
+    Ok(Ok(recovery.finish()))
 }
 
 /// Returns the files with names of segments, in ascending order.

@@ -1,4 +1,4 @@
-//! Recovery of a shard's state from its checkpoint and its log.
+//! Recovery of a shard's state from its checkpoint and its log: the file operations of a [`Restart`].
 //!
 //! Runs once, on the shard's core, before the shard serves. A background thread reads a segment past the page cache and
 //! checks it, while the core applies its entries in short slices. Repairs are written and synced here, and every file
@@ -10,28 +10,24 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::limits::{
-    PAGE_SIZE_BYTES, RECOVERY_BATCH_PIECES_MAX, RECOVERY_BATCHES_MAX, RECOVERY_CUTS_MAX,
-    SLICE_STEPS_MAX,
+    RECOVERY_BATCH_PIECES_MAX, RECOVERY_BATCHES_MAX, SLICE_STEPS_MAX,
 };
-use kontiki_engine::base::{Index, MemberId};
+use kontiki_engine::checkpoint::Source;
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::raft::{Membership, Position};
-use kontiki_engine::shard::event::KnownMembers;
-use kontiki_engine::shard::event::UnknownRow;
+use kontiki_engine::shard::event::{KnownMembers, UnknownRow};
 use kontiki_engine::shard::replay::{Piece, Replayed, Replayer};
-use kontiki_engine::wal::damage::RefusalReason;
+use kontiki_engine::shard::restart::{Cause, Failure, Loss, Restart, Step, repairs};
 use kontiki_engine::wal::{
-    Appender, Cut, Damage, Geometry, LogIdentity, Outcome, Recovered, Recovery, Refusal,
-    SegmentFile, SegmentSequence,
+    Appender, Damage, Geometry, LogIdentity, Outcome, Recovered, Recovery, Refusal, SegmentFile,
+    SegmentSequence,
 };
 
-use crate::datadir::begun;
 use crate::datadir::checkpoint::{Loaded, Unusable, load_newest};
 use crate::datadir::cut::{cut_log, record_cut, remove_checkpoints, was_ever_cut};
 use crate::datadir::directory::DirectoryError;
 use crate::datadir::known::{self, KnownError};
 use crate::datadir::read::{failed, read_from_disk, sync_files};
-use crate::datadir::survey::{SurveyError, segment_files, survey};
+use crate::datadir::survey::{SurveyError, log_files, read_segments};
 use crate::io::background::{run_background, spawn_background};
 use crate::io::clock::Clock;
 use crate::io::executor::yield_to_io;
@@ -97,7 +93,7 @@ pub enum RecoveryError {
         /// The unknown content.
         damage: Box<Damage>,
     },
-    /// A damaged log could not be surveyed.
+    /// The log's directory could not be listed.
     #[error(transparent)]
     Survey(#[from] SurveyError),
     /// The file about known members could not be stored before a cut.
@@ -178,20 +174,8 @@ pub struct GroupRecord {
     pub began_in_group: bool,
 }
 
-impl GroupRecord {
-    /// Returns whether there is a sign of other members, which could restore lost entries.
-    fn has_others(&self, own: MemberId, membership: &Membership) -> bool {
-        let others = membership.members().any(|id| id != own);
-        others || self.began_in_group || !self.known.incarnations.is_empty()
-    }
-}
-
-/// Loads the newest checkpoint, then reads, checks, applies, repairs and syncs the log after it. An older checkpoint,
-/// or none, replaces a damaged one if the log reaches back that far.
-///
-/// If durable entries are lost, a member of a group cuts the log there and recovers again. Before the cut it stores
-/// that the other members must rebuild it. So a crash cannot make it look like a member with a torn tail, which may
-/// vote. A lone member cannot be rebuilt, and stops.
+/// Loads the newest intact checkpoint, then reads, checks, applies, repairs and syncs the log after it. If durable
+/// entries are lost, a member of a group cuts the log there and recovers again.
 ///
 /// # Errors
 /// [`RecoveryError`] with the file, the offset and the cause. Nothing was changed, unless a cut failed.
@@ -202,261 +186,189 @@ pub async fn recover(
     group: GroupRecord,
     turns: &Turns<'_>,
 ) -> Result<RecoveredLog, RecoveryError> {
-    let mut group = group;
-    let mut cuts = 0;
-    loop {
-        let loss = match attempt(places, geometry, identity, &group, turns).await? {
-            Attempt::Whole(log) => {
-                let known = settle_forgotten(places, identity, group.known, &log.replayed).await?;
-                return Ok(RecoveredLog { known, ..*log });
-            }
-            Attempt::Lost(loss) => *loss,
-        };
-        if cuts == RECOVERY_CUTS_MAX || !group.has_others(identity.member, &loss.membership) {
-            return Err(loss.error);
+    let directory = places.log.as_path();
+    let mut restart = Restart::new(identity.member, group.known, group.began_in_group);
+    'pass: loop {
+        let files = log_files(directory, geometry, identity)?;
+        let loaded = load_checkpoint(&places.checkpoints, identity).await?;
+        let segments = files.segments.clone();
+        let mut step = restart.begin(files, loaded.checkpoints());
+        let Loaded {
+            restored,
+            source,
+            unusable,
+            ..
+        } = loaded;
+        for file in &unusable {
+            tracing::warn!("{file}");
         }
-        cuts += 1;
-        let what = loss.what;
-        tracing::error!(
-            "{what}. Truncating the log there, and rebuilding it from the other members"
-        );
-        group.known.note_loss(&loss.found, loss.checkpoint);
-        let (places, known) = (places.clone(), group.known.clone());
-        on_thread(move || {
-            known::store(&places.log, &known)?;
-            record_cut(
-                &places.log,
-                &format!("cut to be rebuilt from the other members: {what}"),
-            )?;
-            remove_checkpoints(&places.checkpoints, &loss.unusable)?;
-            if let Some(cut) = loss.cut {
-                cut_log(&places.log, geometry, cut)?;
-            }
-            Ok(())
-        })
-        .await?;
+        let checkpoint_bytes = restored.as_ref().map_or(0, |restored| restored.size_bytes);
+        let base = restored.map(|restored| Replayed::from_checkpoint(restored, source));
+        let base = base.transpose().map_err(|source| {
+            let directory = places.checkpoints.clone();
+            RecoveryError::CheckpointUnknown { directory, source }
+        })?;
+        let mut replayer = base.map(Replayer::after).unwrap_or_default();
+        let recovered = loop {
+            let result = match step {
+                Step::Replay(recovery) => {
+                    replay(directory, *recovery, &mut replayer, turns).await?
+                }
+                Step::Survey(recovery) => {
+                    let directory = directory.to_owned();
+                    on_thread(move || Ok(read_segments(&directory, *recovery, &mut drop)?)).await?
+                }
+                Step::Cut(loss) => {
+                    cut(places, geometry, restart.known.clone(), *loss, unusable).await?;
+                    continue 'pass;
+                }
+                Step::Resume(recovered) => break *recovered,
+                Step::Stop(failure) => return Err(error_of(failure, directory, unusable)),
+            };
+            step = restart.read(result, &replayer.membership());
+        };
+        if let Some(damage) = recovered.covered {
+            tracing::warn!(
+                "{}: {damage}. The checkpoint covers the damaged entries, so nothing is lost",
+                directory.display()
+            );
+        }
+        give_up_received(places, unusable).await?;
+        repair(directory, geometry, &recovered, &segments).await?;
+        settle_forgotten(directory, &mut restart, &replayer).await?;
+        return Ok(RecoveredLog {
+            known: restart.known,
+            replayed: replayer.finish(recovered.hard_state),
+            active: recovered.active_segment(),
+            entry_count: recovered.entry_count,
+            checkpoint_bytes,
+            size_bytes: segments.iter().map(|file| file.size_bytes).sum(),
+            torn_at: match recovered.outcome {
+                Outcome::TornTail { segment, offset } => Some((segment, offset)),
+                Outcome::Clean | Outcome::Corrupt(_) => None,
+            },
+            appender: Appender::resume(geometry, identity, recovered),
+        });
     }
 }
 
-/// Decides what a member does whose file about the other members was lost. The only voter of a log that was never cut has
-/// nothing to ask the others. Any other member waits until it has heard from all of them.
-async fn settle_forgotten(
+/// Returns the cause of a loss, after the corrupt checkpoints that it rests on.
+pub(crate) fn describe_loss(loss: &Loss, corrupt: &[Unusable]) -> String {
+    let files = corrupt.iter().filter(|_| loss.removes_checkpoints());
+    let files: String = files.map(|file| format!("{file}; ")).collect();
+    format!("{files}{}", loss.cause)
+}
+
+/// Performs a [`Step::Cut`].
+async fn cut(
     places: &ShardPaths,
-    identity: LogIdentity,
+    geometry: Geometry,
     known: KnownMembers,
-    replayed: &Replayed,
-) -> Result<KnownMembers, RecoveryError> {
-    if known != KnownMembers::forgotten() {
-        return Ok(known);
+    loss: Loss,
+    corrupt: Vec<Unusable>,
+) -> Result<(), RecoveryError> {
+    let what = format!(
+        "{}: {}",
+        places.log.display(),
+        describe_loss(&loss, &corrupt)
+    );
+    tracing::error!("{what}. Truncating the log there, and rebuilding it from the other members");
+    let removed = corrupt.into_iter().filter(|_| loss.removes_checkpoints());
+    let removed: Vec<PathBuf> = removed.map(|file| file.path).collect();
+    let places = places.clone();
+    on_thread(move || {
+        known::store(&places.log, &known)?;
+        record_cut(
+            &places.log,
+            &format!("cut to be rebuilt from the other members: {what}"),
+        )?;
+        remove_checkpoints(&places.checkpoints, &removed)?;
+        if let Some(cut) = loss.cut() {
+            cut_log(&places.log, geometry, cut)?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+fn error_of(failure: Failure, directory: &Path, corrupt: Vec<Unusable>) -> RecoveryError {
+    let directory = directory.to_owned();
+    let cause = match failure {
+        Failure::Lost(loss) => loss.cause,
+        Failure::Unreadable(damage) => {
+            let damage = Box::new(damage);
+            return RecoveryError::Unreadable { directory, damage };
+        }
+        Failure::Foreign(refusal) => {
+            let source = Box::new(refusal);
+            return RecoveryError::Refused { directory, source };
+        }
+    };
+    match (cause, corrupt.into_iter().next()) {
+        (Cause::Corrupt(damage), _) => {
+            let damage = Box::new(damage);
+            RecoveryError::Corrupt { directory, damage }
+        }
+        (Cause::BeginsLate(refusal), None) => {
+            let source = Box::new(refusal);
+            RecoveryError::Refused { directory, source }
+        }
+        (cause, checkpoint) => RecoveryError::CheckpointLost {
+            checkpoint: Box::new(checkpoint.expect("a log ends early only before a checkpoint")),
+            reason: cause.to_string(),
+        },
     }
-    let is_only_voter = replayed.membership().voters.iter().eq([&identity.member]);
-    // A log that was cut may end before other voters joined.
-    if !is_only_voter || was_ever_cut(&places.log) {
+}
+
+/// Stores or reports what follows if the file of known members was lost.
+async fn settle_forgotten(
+    directory: &Path,
+    restart: &mut Restart,
+    replayer: &Replayer,
+) -> Result<(), RecoveryError> {
+    if restart.trust_only_voter(&replayer.membership(), was_ever_cut(directory)) {
+        let (directory, known) = (directory.to_owned(), restart.known.clone());
+        on_thread(move || Ok(known::store(&directory, &known)?)).await?;
+    } else if restart.known == KnownMembers::forgotten() {
         tracing::warn!(
             "{}: this member cannot vote until it has heard from every other voter. If one of them is permanently lost \
              and the rest cannot elect a leader, stop this member and run `kontiki recover --accept-cut`: it then \
              votes with the data it has, although it may have forgotten an earlier vote",
-            places.log.display()
+            directory.display()
         );
-        return Ok(known);
     }
-    let known = KnownMembers {
-        confirmed: true,
-        ..KnownMembers::default()
-    };
-    let (directory, stored) = (places.log.clone(), known.clone());
-    on_thread(move || Ok(known::store(&directory, &stored)?)).await?;
-    Ok(known)
+    Ok(())
 }
 
-/// Result of one pass over checkpoint and log.
-enum Attempt {
-    Whole(Box<RecoveredLog>),
-    Lost(Box<Loss>),
-}
-
-/// Loss of durable entries.
-struct Loss {
-    /// Error for a lone member.
-    error: RecoveryError,
-    /// Log text for a member of a group.
-    what: String,
-    /// Readable part of the log.
-    found: Recovered,
-    /// Position of the newest intact checkpoint; zero for none.
-    checkpoint: Position,
-    /// Damaged checkpoints to remove.
-    unusable: Vec<PathBuf>,
-    /// Part of the log to cut.
-    cut: Option<Cut>,
-    membership: Membership,
-}
-
-async fn attempt(
-    places: &ShardPaths,
-    geometry: Geometry,
-    identity: LogIdentity,
-    group: &GroupRecord,
+/// Performs a [`Step::Replay`].
+async fn replay(
+    directory: &Path,
+    mut recovery: Recovery,
+    replayer: &mut Replayer,
     turns: &Turns<'_>,
-) -> Result<Attempt, RecoveryError> {
-    let directory = places.log.as_path();
-    let refused = |source| RecoveryError::Refused {
-        directory: directory.to_path_buf(),
-        source: Box::new(source),
-    };
-    let files = segment_files(directory)?;
-    let Loaded {
-        restored,
-        source,
-        led_to,
-        unusable,
-    } = load_checkpoint(&places.checkpoints, identity).await?;
-    for file in &unusable {
-        tracing::warn!("{file}");
-    }
-    let unusable_paths: Vec<PathBuf> = unusable.iter().map(|file| file.path.clone()).collect();
-    let checkpoint_bytes = restored.as_ref().map_or(0, |restored| restored.size_bytes);
-    let mut base = Position::default();
-    let mut checkpoint = None;
-    let mut replayer = Replayer::default();
-    if let Some(restored) = restored {
-        let id = restored.origin.id();
-        base = Position {
-            term: id.term,
-            index: id.index,
-        };
-        let replayed = Replayed::from_checkpoint(restored, source).map_err(|source| {
-            let directory = places.checkpoints.clone();
-            RecoveryError::CheckpointUnknown { directory, source }
-        })?;
-        checkpoint = replayed.recovers_after(led_to);
-        replayer = Replayer::after(replayed);
-    }
-    let mut recovery = Recovery::new(geometry, identity, base.index, &files).map_err(refused)?;
-    if let Some(checkpoint) = checkpoint {
-        recovery.after_checkpoint(checkpoint);
-    }
-    let was_cut = group.known.just_cut;
-    if was_cut {
-        recovery.was_cut();
-    }
-    if begun::is_marked(directory)? {
-        recovery.has_begun();
-    }
+) -> Result<Result<Recovered, Refusal>, RecoveryError> {
     let mut bytes = Vec::new();
     while let Some(sequence) = recovery.next_file() {
         let path = directory.join(sequence.file_name());
         let result;
-        (recovery, bytes, result) = walk(path, recovery, bytes, &mut replayer, turns).await?;
-        match result {
-            Ok(()) => {}
-            Err(refusal) if begins_late(&refusal) => {
-                let newest = unusable.into_iter().next();
-                let what = match &newest {
-                    Some(checkpoint) => format!("{checkpoint}; {refusal}"),
-                    None => refusal.to_string(),
-                };
-                let error = match newest {
-                    Some(checkpoint) => lost(checkpoint, refusal.to_string()),
-                    None => refused(refusal),
-                };
-                let found =
-                    survey_beside(places, geometry, identity, (base, led_to), was_cut).await?;
-                return Ok(Attempt::Lost(Box::new(Loss {
-                    error,
-                    what,
-                    found,
-                    checkpoint: base,
-                    unusable: unusable_paths,
-                    cut: Some(Cut::Everything),
-                    membership: replayer.membership(),
-                })));
-            }
-            Err(refusal) => return Err(refused(refusal)),
+        (recovery, bytes, result) = walk(path, recovery, bytes, replayer, turns).await?;
+        if let Err(refusal) = result {
+            return Ok(Err(refusal));
         }
     }
-    let mut recovered = recovery.finish();
-    if let Outcome::Corrupt(damage) = recovered.outcome {
-        let directory = directory.to_path_buf();
-        // A damaged checkpoint that lies beyond the gap explains it: the segments were recycled after it.
-        let leads_beyond =
-            |file: &Unusable| damage.missing_base().is_some_and(|base| file.index >= base);
-        if !damage.is_loss() && !unusable.iter().any(leads_beyond) {
-            let damage = Box::new(damage);
-            return Err(RecoveryError::Unreadable { directory, damage });
-        }
-        let what = format!("{}: {damage}", directory.display());
-        let error = RecoveryError::Corrupt {
-            directory,
-            damage: Box::new(damage),
-        };
-        return Ok(Attempt::Lost(Box::new(Loss {
-            error,
-            what,
-            found: recovered,
-            checkpoint: base,
-            unusable: Vec::new(),
-            cut: Some(damage.cut()),
-            membership: replayer.membership(),
-        })));
-    }
-    let (own, received): (Vec<_>, Vec<_>) = unusable.into_iter().partition(Unusable::was_led_to);
-    let newest = own.into_iter().next();
-    if let Some(checkpoint) = newest.filter(|newest| recovered.last_index < newest.index) {
-        let reason = format!("it ends at index {}", recovered.last_index);
-        recovered.term_lost = true;
-        return Ok(Attempt::Lost(Box::new(Loss {
-            what: format!("{checkpoint}; the log ends before it: {reason}"),
-            error: lost(checkpoint, reason),
-            found: recovered,
-            checkpoint: base,
-            unusable: unusable_paths,
-            cut: None,
-            membership: replayer.membership(),
-        })));
-    }
-    if let Some(damage) = recovered.covered {
-        tracing::warn!(
-            "{}: {damage}. The checkpoint covers the damaged entries, so nothing is lost",
-            directory.display()
-        );
-    }
-    give_up_received(places, received).await?;
-    // A spare that was cut is made anew. Other files get their full length with the copy of the header.
-    let is_cut_spare = |file: &&SegmentFile| {
-        file.size_bytes < geometry.segment_size_bytes() && recovered.spares.contains(&file.sequence)
-    };
-    let (cut_spares, kept): (Vec<_>, Vec<_>) = files.iter().partition(is_cut_spare);
-    let paths = |files: Vec<&SegmentFile>| -> Vec<PathBuf> {
-        let path = |file: &SegmentFile| directory.join(file.sequence.file_name());
-        files.into_iter().map(path).collect()
-    };
-    repair(directory, &recovered, paths(cut_spares)).await?;
-    let paths = paths(kept);
-    on_thread(move || Ok(sync_files(&paths)?)).await?;
-    let torn_at = match recovered.outcome {
-        Outcome::TornTail { segment, offset } => Some((segment, offset)),
-        Outcome::Clean | Outcome::Corrupt(_) => None,
-    };
-    Ok(Attempt::Whole(Box::new(RecoveredLog {
-        known: group.known.clone(),
-        replayed: replayer.finish(recovered.hard_state),
-        active: recovered.active_segment(),
-        entry_count: recovered.entry_count,
-        checkpoint_bytes,
-        size_bytes: files.iter().map(|file| file.size_bytes).sum(),
-        torn_at,
-        appender: Appender::resume(geometry, identity, recovered),
-    })))
+    Ok(Ok(recovery.finish()))
 }
 
 /// Removes damaged checkpoints from other members that the log does not need. The leader sends another one.
 async fn give_up_received(places: &ShardPaths, files: Vec<Unusable>) -> Result<(), RecoveryError> {
-    if files.is_empty() {
+    let received = files
+        .into_iter()
+        .filter(|file| file.origin == Source::Member);
+    let paths: Vec<PathBuf> = received.map(|file| file.path).collect();
+    if paths.is_empty() {
         return Ok(());
     }
     let directory = places.checkpoints.clone();
-    let paths: Vec<PathBuf> = files.into_iter().map(|file| file.path).collect();
     for path in &paths {
         tracing::warn!(
             "{}: removing this damaged checkpoint; the log does not need it",
@@ -464,28 +376,6 @@ async fn give_up_received(places: &ShardPaths, files: Vec<Unusable>) -> Result<(
         );
     }
     on_thread(move || Ok(remove_checkpoints(&directory, &paths)?)).await
-}
-
-async fn survey_beside(
-    places: &ShardPaths,
-    geometry: Geometry,
-    identity: LogIdentity,
-    base: (Position, Index),
-    was_cut: bool,
-) -> Result<Recovered, RecoveryError> {
-    let directory = places.log.clone();
-    on_thread(move || Ok(survey(&directory, geometry, identity, base, was_cut)?.found)).await
-}
-
-fn begins_late(refusal: &Refusal) -> bool {
-    matches!(refusal.reason, RefusalReason::BeginsLate { .. })
-}
-
-fn lost(checkpoint: Unusable, reason: String) -> RecoveryError {
-    RecoveryError::CheckpointLost {
-        checkpoint: Box::new(checkpoint),
-        reason,
-    }
 }
 
 /// Loads the newest checkpoint on a background thread, so that the core does not wait.
@@ -554,33 +444,32 @@ async fn walk(
     }
 }
 
-/// Writes the repairs that recovery has found, on a background thread.
+/// Writes the repairs that recovery has found and syncs all segments, on a background thread.
 async fn repair(
     directory: &Path,
+    geometry: Geometry,
     recovered: &Recovered,
-    to_remove: Vec<PathBuf>,
+    segments: &[SegmentFile],
 ) -> Result<(), RecoveryError> {
-    let mut pages: Vec<(PathBuf, u64, Vec<u8>)> = recovered
-        .damaged_headers
-        .iter()
-        .map(|header| {
-            let path = directory.join(header.segment.file_name());
-            (path, header.offset, header.page().to_vec())
-        })
-        .collect();
-    if let Outcome::TornTail { segment, offset } = recovered.outcome {
-        let page = usize::try_from(PAGE_SIZE_BYTES).expect("a page fits in memory");
-        pages.push((directory.join(segment.file_name()), offset, vec![0; page]));
+    // A spare that was cut is made anew. Other files get their full length with the copy of the header.
+    let (mut cut_spares, mut kept) = (Vec::new(), Vec::new());
+    for file in segments {
+        let is_cut = file.size_bytes < geometry.segment_size_bytes();
+        let path = directory.join(file.sequence.file_name());
+        if is_cut && recovered.spares.contains(&file.sequence) {
+            cut_spares.push(path);
+        } else {
+            kept.push(path);
+        }
     }
-    if pages.is_empty() && to_remove.is_empty() {
-        return Ok(());
-    }
+    let (pages, directory) = (repairs(recovered), directory.to_owned());
     on_thread(move || {
-        for path in to_remove {
+        for path in cut_spares {
             std::fs::remove_file(&path)
                 .map_err(|source| failed(&path, "remove the file", source))?;
         }
-        let write = |(path, offset, page): (PathBuf, u64, Vec<u8>)| {
+        for (segment, offset, page) in pages {
+            let path = directory.join(segment.file_name());
             File::options()
                 .write(true)
                 .open(&path)
@@ -588,9 +477,9 @@ async fn repair(
                     file.write_all_at(&page, offset)
                         .and_then(|()| file.sync_data())
                 })
-                .map_err(|source| failed(&path, "repair the file", source).into())
-        };
-        pages.into_iter().try_for_each(write)
+                .map_err(|source| failed(&path, "repair the file", source))?;
+        }
+        Ok(sync_files(&kept)?)
     })
     .await
 }

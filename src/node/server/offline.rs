@@ -10,9 +10,10 @@ use kontiki_engine::base::limits::{SEGMENT_SIZE_BYTES, SLICE_STEPS_MAX};
 use kontiki_engine::base::{HardState, Index, ShardId};
 use kontiki_engine::checkpoint::Restored;
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::raft::Position;
+use kontiki_engine::raft::{Membership, Position};
 use kontiki_engine::shard::event::{KnownMembers, UnknownRow};
 use kontiki_engine::shard::replay::{Replayed, Replayer};
+use kontiki_engine::shard::restart::{self, Cause, Failure, Restart, Step};
 use kontiki_engine::wal::{Cut, Damage, Geometry, LogIdentity, Outcome, Recovered};
 
 use super::birth;
@@ -20,7 +21,8 @@ use crate::config::Config;
 use crate::datadir::checkpoint::{Unusable, load_newest};
 use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable};
 use crate::datadir::identity::{self, Identity, IdentityError};
-use crate::datadir::survey::{Survey, SurveyError, read_log, survey};
+use crate::datadir::survey::{SurveyError, log_files, read_log, read_segments};
+use crate::driver::recovery::describe_loss;
 
 /// The data of a member cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -202,91 +204,62 @@ impl Member {
     /// Reads everything, and returns what holds and the first loss.
     pub(super) fn look(&self) -> Result<Found, OfflineError> {
         let loaded = load_newest(&self.checkpoints, self.identity.cluster, self.shard)?;
-        let base = loaded
-            .restored
-            .as_ref()
-            .map_or(Position::default(), |restored| {
-                let id = restored.origin.id();
-                Position {
-                    term: id.term,
-                    index: id.index,
+        let checkpoints = loaded.checkpoints();
+        let base = checkpoints.base();
+        let files = log_files(&self.log, self.geometry, self.log_identity())?;
+        let mut restart = Restart::without_cuts(self.identity.member, self.known.clone());
+        let mut step = restart.begin(files, checkpoints);
+        let found = |log: &Recovered| (log.hard_state, log.last_index, log.covered);
+        let ((hard_state, last_index, covered), loss) = loop {
+            match step {
+                Step::Replay(recovery) | Step::Survey(recovery) => {
+                    let result = read_segments(&self.log, *recovery, &mut drop)?;
+                    step = restart.read(result, &Membership::default());
                 }
-            });
-        let surveyed = survey(
-            &self.log,
-            self.geometry,
-            self.log_identity(),
-            (base, loaded.led_to),
-            self.known.just_cut,
-        )?;
-        let log = &surveyed.found;
+                Step::Resume(log) => break (found(&log), None),
+                Step::Cut(loss) | Step::Stop(Failure::Lost(loss)) => {
+                    let log = found(&loss.found);
+                    break (log, Some(Loss::new(*loss, base, &loaded.unusable)));
+                }
+                Step::Stop(Failure::Foreign(refusal)) => {
+                    return Err(SurveyError::Refused(refusal).into());
+                }
+                Step::Stop(Failure::Unreadable(damage)) => {
+                    return Err(OfflineError::Unreadable(Box::new(damage)));
+                }
+            }
+        };
         Ok(Found {
             base,
-            hard_state: log.hard_state,
-            last_index: log.last_index,
-            covered: log.covered,
-            loss: first_loss(base, &loaded.unusable, surveyed)?,
             checkpoint: loaded.restored,
+            hard_state,
+            last_index,
+            covered,
+            loss,
         })
     }
 }
 
-fn first_loss(
-    base: Position,
-    unusable: &[Unusable],
-    surveyed: Survey,
-) -> Result<Option<Loss>, OfflineError> {
-    let Survey {
-        mut found,
-        begins_late,
-    } = surveyed;
-    let own = unusable.iter().find(|file| file.was_led_to());
-    let newest = own.map(|file| file.index);
-    let unusable_paths = unusable.iter().map(|file| file.path.clone()).collect();
-    let checkpoints: Vec<String> = unusable.iter().map(ToString::to_string).collect();
-    let last_known = found.hard_state.commit.max(found.last_index);
-    if let Some(first) = begins_late {
-        let what = format!(
-            "the log begins with index {first}, and no valid checkpoint covers the entries before it: {}",
-            checkpoints.join("; ")
-        );
-        let loss = Loss {
-            what,
-            first_lost: base.index.next(),
-            last_known,
-            found,
-            unusable: unusable_paths,
-            cut: Some(Cut::Everything),
+impl Loss {
+    fn new(loss: restart::Loss, base: Position, corrupt: &[Unusable]) -> Loss {
+        let removed = if loss.removes_checkpoints() {
+            corrupt
+        } else {
+            &[]
         };
-        return Ok(Some(loss));
-    }
-    if let Outcome::Corrupt(damage) = found.outcome {
-        let leads_beyond =
-            |file: &Unusable| damage.missing_base().is_some_and(|base| file.index >= base);
-        if !damage.is_loss() && !unusable.iter().any(leads_beyond) {
-            return Err(OfflineError::Unreadable(Box::new(damage)));
+        let last_known = loss.found.hard_state.commit.max(loss.found.last_index);
+        let (first_lost, last_known) = match loss.cause {
+            Cause::BeginsLate(_) => (base.index.next(), last_known),
+            Cause::Corrupt(damage) => (damage.index.max(base.index.next()), last_known),
+            Cause::EndsEarly { last, checkpoint } => (last.next(), checkpoint),
+        };
+        Loss {
+            what: describe_loss(&loss, corrupt),
+            first_lost,
+            last_known,
+            unusable: removed.iter().map(|file| file.path.clone()).collect(),
+            cut: loss.cut(),
+            found: loss.found,
         }
-        let loss = Loss {
-            what: damage.to_string(),
-            first_lost: damage.index.max(base.index.next()),
-            last_known,
-            found,
-            unusable: Vec::new(),
-            cut: Some(damage.cut()),
-        };
-        return Ok(Some(loss));
     }
-    if let Some(index) = newest.filter(|&newest| found.last_index < newest) {
-        found.term_lost = true;
-        let loss = Loss {
-            what: checkpoints.join("; "),
-            first_lost: found.last_index.next(),
-            last_known: index,
-            found,
-            unusable: unusable_paths,
-            cut: None,
-        };
-        return Ok(Some(loss));
-    }
-    Ok(None)
 }

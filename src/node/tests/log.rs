@@ -9,7 +9,6 @@ use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::apply::ApplyJob;
 use kontiki_engine::keyspace::state::StateWalk;
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::raft::Position;
 use kontiki_engine::shard::event::KnownMembers;
 use kontiki_engine::wal::{
     Appender, CommitStep, Geometry, LogIdentity, Outcome, PreparedSegment, Recovery, Replayed,
@@ -20,7 +19,7 @@ use kontiki_node::datadir::identity;
 use kontiki_node::datadir::log::{LogDone, LogJob, LogWriter, WriteMode};
 use kontiki_node::datadir::read::{read_from_disk, sync_files};
 use kontiki_node::datadir::segments::{DiskResponse, DiskSettings, DiskThread};
-use kontiki_node::datadir::survey::survey;
+use kontiki_node::datadir::survey::read_log;
 use kontiki_node::driver::active::LogBytes;
 use kontiki_node::driver::recovery::{self, GroupRecord, ShardPaths, Turns};
 use kontiki_node::io::clock::Clock;
@@ -251,9 +250,13 @@ fn surveyed_behind_a_checkpoint() {
                 };
                 written(&directory, entries).await;
                 let index = Index(5);
-                let base = (Position { term, index }, index);
-                let judged = survey(&directory, geometry, log_identity(), base, false);
-                let outcome = judged.expect("judged").found.outcome;
+                let led_to = index;
+                let base = (
+                    index,
+                    Some(kontiki_engine::wal::Checkpoint { term, led_to }),
+                );
+                let judged = read_log(&directory, geometry, log_identity(), base, false, &mut drop);
+                let outcome = judged.expect("judged").outcome;
                 assert_eq!(outcome == Outcome::Clean, leads_there, "{outcome:?}");
             })
             .expect("a ring");

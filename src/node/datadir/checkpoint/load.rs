@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
 use kontiki_engine::base::{ClusterId, Index, ShardId};
 use kontiki_engine::checkpoint::{CheckpointError, CheckpointId, Reader, Restored, Source};
+use kontiki_engine::shard::restart::Checkpoints;
 
 use crate::datadir::directory::{DirectoryError, files_in};
 use crate::datadir::read::read_ahead;
@@ -57,16 +58,6 @@ pub struct Unusable {
     pub source: FileError,
 }
 
-impl Unusable {
-    /// Returns whether the log holds, or once held, everything up to this index. A checkpoint of this member's own gets
-    /// its name when the log is durable that far. A received one gets its name before: other members have committed its
-    /// entries, and this member has acknowledged none of them yet.
-    #[must_use]
-    pub fn was_led_to(&self) -> bool {
-        self.origin == Source::Log
-    }
-}
-
 /// Result of [`load_newest`].
 #[derive(Debug, Default)]
 pub struct Loaded {
@@ -79,6 +70,19 @@ pub struct Loaded {
     pub led_to: Index,
     /// Newer checkpoints that cannot be used, the newest first.
     pub unusable: Vec<Unusable>,
+}
+
+impl Loaded {
+    /// Returns what the decisions of a start need to know.
+    #[must_use]
+    pub fn checkpoints(&self) -> Checkpoints {
+        let corrupt = self.unusable.iter();
+        Checkpoints {
+            intact: self.restored.as_ref().map(|restored| restored.origin.id()),
+            led_to: self.led_to,
+            corrupt: corrupt.map(|file| (file.index, file.origin)).collect(),
+        }
+    }
 }
 
 /// Loads the newest intact checkpoint. Blocks while it reads the files.
