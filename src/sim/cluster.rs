@@ -50,6 +50,8 @@ pub(super) enum Next {
     Prepared(usize, u32, SegmentSequence),
     Seal(usize, u32),
     Turn(usize, u32),
+    /// Messages that the member holds are due.
+    Release(usize, u32),
     Deliver(Box<Delivery>),
     /// The first member's connection to the second was closed and made anew.
     Disconnected(usize, usize),
@@ -273,6 +275,10 @@ impl Cluster {
                 process.turn_planned = false;
                 self.hand_in(member, Event::Continue)
             }
+            Next::Release(member, life) if self.members[member].life == life => {
+                self.end_turn(member)
+            }
+            Next::Release(..) => Ok(()),
             Next::Deliver(delivery) => self.deliver(*delivery),
             Next::Disconnected(member, peer) | Next::Broken(member, peer) => {
                 let told = matches!(next, Next::Broken(..)) || !self.network.is_cut(member, peer);
@@ -414,6 +420,7 @@ impl Cluster {
             | Next::Prepared(member, ..)
             | Next::Seal(member, _)
             | Next::Turn(member, _)
+            | Next::Release(member, _)
             | Next::Disconnected(member, _)
             | Next::Broken(member, _)
             | Next::Request(member, ..)

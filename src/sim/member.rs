@@ -117,6 +117,8 @@ pub(super) struct Process {
     pub(super) turn_planned: bool,
     /// Time of the next planned tick; others are stale.
     pub(super) tick_planned: Option<Moment>,
+    /// Time of the last planned release of held messages.
+    pub(super) release_planned: Moment,
     pub(super) watched: Watched,
     /// Connections that it accepts, as its shard said last.
     pub(super) admission: Admission,
@@ -474,6 +476,7 @@ impl Member {
             seal_planned: false,
             turn_planned: false,
             tick_planned: None,
+            release_planned: Moment(0),
             watched,
             admission: Admission::default(),
             hub: Hub::default(),

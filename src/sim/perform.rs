@@ -43,10 +43,30 @@ impl Cluster {
             .handle(event, now, &mut steps, &mut self.effects);
         self.note(number);
         self.observe(number)?;
-        self.perform(number)?;
+        self.end_turn(number)?;
         self.feed_watches(number);
         self.plan_more(number);
         Ok(())
+    }
+
+    /// Ends a member's turn, performs its effects, and plans the release of the messages that it holds.
+    pub(super) fn end_turn(&mut self, number: usize) -> Verdict {
+        let member = &mut self.members[number];
+        let Some(process) = &mut member.process else {
+            return Ok(());
+        };
+        let local = member.clock.read(self.now);
+        if let Some(due) = process.shard.end_turn(local, &mut self.effects) {
+            let at = self
+                .now
+                .after(member.clock.true_time(due.since(local)) + TICK_LATE);
+            if process.release_planned <= self.now || at < process.release_planned {
+                process.release_planned = at;
+                self.statistics.appends_held += 1;
+                self.schedule.plan(at, Next::Release(number, member.life));
+            }
+        }
+        self.perform(number)
     }
 
     /// Traces a member's notices about checkpoints in transfer.

@@ -66,6 +66,8 @@ statistics! {
     leader_changes,
     /// Uncommitted tails that were replaced.
     truncations,
+    /// Times that a leader held appends back.
+    appends_held,
     /// Torn tails that were cut at a start.
     torn_tails,
     /// Damage that a member found when it started.

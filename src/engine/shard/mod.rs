@@ -360,6 +360,13 @@ impl Shard {
         self.upkeep(now, steps, effects);
     }
 
+    /// Ends a turn, which is any number of events: sends the held messages that are due. Returns the time by which the
+    /// driver must end another turn, with or without an event.
+    pub fn end_turn(&mut self, now: Instant, effects: &mut Effects) -> Option<Instant> {
+        self.group
+            .release_held(&self.raft, now, &mut effects.messages)
+    }
+
     fn take_from_client(&mut self, asked: ClientRequest) {
         self.identify(
             Origin::Client(asked.ticket),
@@ -499,7 +506,7 @@ impl Shard {
         self.drive_log(now, effects);
         self.release();
         self.ask_root();
-        self.deliver(effects);
+        self.deliver(now, effects);
     }
 
     /// Starts reads whose round is confirmed and whose index is committed here.
@@ -605,7 +612,7 @@ impl Shard {
     }
 
     /// Hands the responses and messages of this event to the driver.
-    fn deliver(&mut self, effects: &mut Effects) {
+    fn deliver(&mut self, now: Instant, effects: &mut Effects) {
         for response in self.requests.outgoing.drain(..) {
             match response.to {
                 Origin::Client(ticket) if self.sharding.is_spread(ticket) => {
@@ -645,7 +652,9 @@ impl Shard {
             self.group.admission_version = Some(admission_version);
             effects.admission = Some(self.admission());
         }
-        effects.messages.append(&mut self.group.messages);
+        let changes = self.membership_changes();
+        self.group
+            .send(&self.raft, changes, now, &mut effects.messages);
         effects.notices.append(&mut self.notices);
         if self.group.store_known_members && !self.group.storing_known_members {
             self.group.store_known_members = false;

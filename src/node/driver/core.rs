@@ -447,7 +447,8 @@ impl Turns {
             || self.outgoing.iter().any(|answers| !answers.is_empty());
         let is_dormant = self.core.shard.is_dormant() && !has_retries;
         self.tick.set_dormant(is_dormant, now);
-        self.group.end_turn(&self.core.shard, is_dormant, now);
+        self.group
+            .end_turn(&mut self.core.shard, &mut self.effects, is_dormant, now);
         self.core.writer.flush();
         if self.has_left_cluster() {
             self.leave_group();

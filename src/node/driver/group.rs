@@ -12,16 +12,13 @@ use std::time::Duration;
 
 use kontiki_engine::base::limits::PEER_EVENTS_PER_TURN_MAX;
 use kontiki_engine::base::{FeatureLevel, Incarnation, Instant, MemberId};
-use kontiki_engine::raft::Raft;
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{
     Admission, Effects, EndReason, Event, KnownMembers, LogRead, PeerMessage,
 };
 
 use super::announce::{self, Announcer};
-use super::commit_notices::CommitNotices;
 use super::log_reads::LogReads;
-use super::spare_followers::SpareFollowers;
 use crate::datadir::known::{self, KnownError};
 use crate::io::background::spawn_background;
 use crate::io::clock::Clock;
@@ -85,9 +82,7 @@ pub(super) struct Group {
     others: Vec<(MemberId, Vec<String>)>,
     /// Timer that fires at the shard's next deadline or earlier.
     deadline: Option<(Instant, Sleep)>,
-    notices: CommitNotices,
-    spares: SpareFollowers,
-    /// Timer for the notices and batches that are held.
+    /// Timer for the messages that the shard holds.
     held_due: Option<Sleep>,
     announcer: Announcer,
     /// Whether this member was removed.
@@ -110,8 +105,6 @@ impl Group {
             membership_changes: None,
             others: Vec::new(),
             deadline: None,
-            notices: CommitNotices::default(),
-            spares: SpareFollowers::default(),
             held_due: None,
             announcer: Announcer::default(),
             removed: false,
@@ -120,13 +113,9 @@ impl Group {
 
     /// Collects messages of peers and results of background threads. Returns whether there are any.
     pub(super) fn poll_gather(&mut self, cx: &mut Context<'_>) -> bool {
-        let now = std::cell::LazyCell::new(|| self.clock.now());
         while self.events.len() < PEER_EVENTS_PER_TURN_MAX
             && let Poll::Ready(event) = self.peers.poll_event(cx)
         {
-            if let PeerEvent::Received { from, message, .. } = &event {
-                self.notices.received(*from, message, *now);
-            }
             self.events.push_back(event);
         }
         while let Poll::Ready(Some(stored)) = self.stored.poll_receive(cx) {
@@ -182,13 +171,7 @@ impl Group {
             self.peers.set_admission(admission);
         }
         self.follow_membership(shard);
-        let clock = self.clock;
-        let now = std::cell::LazyCell::new(|| clock.now());
-        for (to, message) in effects.messages.drain(..) {
-            if let Some(message) = self.notices.filter(to, message, *now) {
-                self.send(to, message, shard.raft(), *now);
-            }
-        }
+        self.send(effects);
         for read in effects.log_reads.drain(..) {
             self.log_reads.request(read);
         }
@@ -210,8 +193,15 @@ impl Group {
     }
 
     /// Ends a turn: sends the messages, arms the timer, and logs changes.
-    pub(super) fn end_turn(&mut self, shard: &Shard, is_dormant: bool, now: Instant) {
-        let due = self.release_held(shard.raft(), now);
+    pub(super) fn end_turn(
+        &mut self,
+        shard: &mut Shard,
+        effects: &mut Effects,
+        is_dormant: bool,
+        now: Instant,
+    ) {
+        let due = shard.end_turn(now, effects);
+        self.send(effects);
         self.held_due = due.map(|due| sleep(due.since(self.clock.now())));
         self.peers.flush();
         self.arm(shard.next_deadline().filter(|_| !is_dormant), now);
@@ -221,31 +211,10 @@ impl Group {
         }
     }
 
-    /// Queues a message, or adds it to the batch of a spare follower.
-    fn send(&mut self, to: MemberId, message: PeerMessage, raft: &Raft, now: Instant) {
-        let is_spare = |spares: &SpareFollowers| {
-            !self.notices.has_waiting_clients(to, now)
-                && raft.commits_without(|voter| voter == to || spares.holds(voter))
-        };
-        let send = |to, message| self.peers.send(to, message);
-        self.spares.pass(to, message, now, is_spare, send);
-    }
-
-    /// Queues the notices and batches that must not wait any longer. Returns the deadline of the others.
-    fn release_held(&mut self, raft: &Raft, now: Instant) -> Option<Instant> {
-        let mut notices = Vec::new();
-        let notices_due = self
-            .notices
-            .release(now, |to, notice| notices.push((to, notice)));
-        for (to, notice) in notices {
-            self.send(to, notice, raft, now);
+    fn send(&mut self, effects: &mut Effects) {
+        for (to, message) in effects.messages.drain(..) {
+            self.peers.send(to, message);
         }
-        let is_needed = |to| {
-            self.notices.has_waiting_clients(to, now) || !raft.commits_without(|voter| voter == to)
-        };
-        let send = |to, message| self.peers.send(to, message);
-        let batches_due = self.spares.release(raft.commit(), now, is_needed, send);
-        notices_due.into_iter().chain(batches_due).min()
     }
 
     fn follow_membership(&mut self, shard: &Shard) {
@@ -254,10 +223,6 @@ impl Group {
             return;
         }
         self.membership_changes = Some(changes);
-        self.spares
-            .reset(|to, message| self.peers.send(to, message));
-        self.notices
-            .reset(self.clock.now(), |to, notice| self.peers.send(to, notice));
         let own = shard.raft().id();
         let members = shard.members_at_head().into_iter();
         let others: Vec<(MemberId, Vec<String>)> = members

@@ -6,7 +6,6 @@
 pub mod active;
 mod announce;
 mod checkpoint_reserve;
-mod commit_notices;
 pub mod core;
 pub mod demand;
 mod fence;
@@ -16,7 +15,6 @@ mod log_reads;
 pub mod recovery;
 pub mod router;
 pub mod scrub;
-mod spare_followers;
 mod tick;
 mod timing;
 mod write_rounds;

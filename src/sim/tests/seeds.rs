@@ -105,6 +105,7 @@ fn three_members() {
     assert!(all.calm_slow > 0, "{all:?}");
     assert!(all.bad_checkpoints > 5, "{all:?}");
     assert!(all.greetings_refused > 5, "{all:?}");
+    assert!(all.appends_held > 100, "{all:?}");
 }
 
 /// Goal: seeds that failed once still pass.

@@ -1,6 +1,7 @@
 //! The shard's group: consensus, the entries its members exchange, and checkpoints for followers that lag.
 
 pub(crate) mod consensus;
+mod held;
 pub(crate) mod install;
 pub(crate) mod level;
 pub(crate) mod peers;
@@ -10,13 +11,14 @@ pub(crate) mod transfer;
 
 use std::collections::BTreeSet;
 
+use self::held::Held;
 use self::level::AnnouncedLevels;
 use self::peers::Sending;
 use self::recent::Recent;
 use self::transfer::Transfers;
 use super::event::{KnownMembers, PeerMessage};
-use crate::base::{Index, MemberId};
-use crate::raft::{PeerIncarnationsVersion, StateDigest};
+use crate::base::{Index, Instant, MemberId};
+use crate::raft::{PeerIncarnationsVersion, Raft, StateDigest};
 
 /// Knowledge about the other members, and messages to them.
 pub(crate) struct Group {
@@ -39,6 +41,9 @@ pub(crate) struct Group {
     pub(crate) transfers: Transfers,
     /// Messages that leave at the end of this event.
     pub(crate) messages: Vec<(MemberId, PeerMessage)>,
+    held: Held,
+    /// Number of changes of the members when `held` was last reset.
+    held_for: u64,
     /// Digest of the leader, at an index that is not committed here yet.
     pub(crate) compare: Option<StateDigest>,
     /// Members whose refusal the driver has already logged.
@@ -66,7 +71,41 @@ impl Group {
             transfers: Transfers::default(),
             messages: Vec::new(),
             compare: None,
+            held: Held::default(),
+            held_for: 0,
             refused_peers: BTreeSet::new(),
         }
+    }
+
+    /// Sends or holds the messages of this event.
+    pub(crate) fn send(
+        &mut self,
+        raft: &Raft,
+        membership_changes: u64,
+        now: Instant,
+        sent: &mut Vec<(MemberId, PeerMessage)>,
+    ) {
+        if std::mem::replace(&mut self.held_for, membership_changes) != membership_changes {
+            self.held.reset(now, sent);
+        }
+        for message in self.messages.drain(..) {
+            self.held
+                .pass(message, now, |absent| raft.commits_without(absent), sent);
+        }
+    }
+
+    /// Sends the held messages that are due. Returns the deadline of the others.
+    pub(crate) fn release_held(
+        &mut self,
+        raft: &Raft,
+        now: Instant,
+        sent: &mut Vec<(MemberId, PeerMessage)>,
+    ) -> Option<Instant> {
+        self.held.release(
+            raft.commit(),
+            now,
+            |absent| raft.commits_without(absent),
+            sent,
+        )
     }
 }

@@ -227,6 +227,7 @@ impl Shard {
         message: PeerMessage,
         now: Instant,
     ) {
+        self.group.held.received(from, &message, now);
         // Consensus looks for itself, and answers.
         let is_raft = matches!(message, PeerMessage::Raft { .. });
         if !is_raft && !self.accepts_from(from, incarnation) {

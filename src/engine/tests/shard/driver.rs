@@ -315,6 +315,8 @@ impl Driver {
         let mut whole = Steps::new(SLICE_STEPS_MAX);
         let steps = self.steps.as_mut().unwrap_or(&mut whole);
         self.shard.handle(event, self.now, steps, &mut self.effects);
+        // Time stands still between ticks, so no message stays held.
+        self.shard.end_turn(Instant(u64::MAX), &mut self.effects);
         self.answers.append(&mut self.effects.answers);
         self.messages.append(&mut self.effects.messages);
         self.notices.append(&mut self.effects.notices);
