@@ -183,7 +183,7 @@ impl Cluster {
                 let unsettled = (member.adopted || is_mistaken) && !member.log_names_own();
                 ("other directory", member.is_wiped() || unsettled)
             }
-            EndReason::Diverged(_) => ("diverged", false),
+            EndReason::Diverged { .. } => ("diverged", false),
         };
         self.line(number, What::Ended(words));
         if !expected {

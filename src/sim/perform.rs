@@ -77,6 +77,10 @@ impl Cluster {
                     self.line(number, What::Says("sync stalled"));
                     continue;
                 }
+                Notice::Diverged(_) => {
+                    self.line(number, What::Says("diverged"));
+                    continue;
+                }
                 Notice::DiskFull => {
                     self.line(number, What::Says("disk full"));
                     continue;

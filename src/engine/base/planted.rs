@@ -88,6 +88,8 @@ pub enum Defect {
     RenewalUnconfirmed,
     /// A deposed leader keeps its timers, and has the next leader end the leases that are over by them.
     ExpiredByFormerLeader,
+    /// A member that has diverged gives up its data for the next heartbeat of its leader.
+    OutvotedByLeaderAlone,
 }
 
 impl Defect {
@@ -138,6 +140,7 @@ impl Defect {
         Defect::LeasesEndWithTheLeader,
         Defect::RenewalUnconfirmed,
         Defect::ExpiredByFormerLeader,
+        Defect::OutvotedByLeaderAlone,
     ];
 }
 

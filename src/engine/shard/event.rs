@@ -238,6 +238,12 @@ pub enum Notice {
     /// They are accepted again.
     #[error("the disk of the data directory has free space again: this member accepts puts")]
     DiskHasRoom,
+    /// The state at this index differs from the leader's.
+    #[error(
+        "the state at index {0} differs from the leader's. This member has stopped serving requests, and waits to see \
+         whether a majority follows that leader"
+    )]
+    Diverged(Index),
     /// An automatic compaction begins.
     #[error("compacting history up to revision {revision} (--auto-compaction-retention)")]
     Compacting {
@@ -376,9 +382,25 @@ pub enum EndReason {
     OtherDirectory,
     /// Its state at an index differs from the leader's.
     #[error(
-        "the state at index {0} differs from the leader's: the data of this member or of the leader is corrupt"
+        "the state at index {index} differs from the leader's: the data of this member or of the leader is corrupt \
+         (leader {leader})"
     )]
-    Diverged(Index),
+    Diverged {
+        index: Index,
+        leader: MemberId,
+        outcome: DivergenceOutcome,
+    },
+}
+
+/// Result of the wait after a member has diverged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DivergenceOutcome {
+    /// A majority follows the leader: set the data aside, so that the member is rebuilt.
+    Outvoted,
+    /// The leader did not last: keep the data.
+    NoMajority,
+    /// The member was told to stop first: keep the data.
+    Stopped,
 }
 
 /// Messages between the members of one shard's group.

@@ -259,6 +259,9 @@ impl Shard {
         steps: &mut Steps,
         effects: &mut Effects,
     ) {
+        if let Some(fence) = &mut self.group.fence {
+            return group::fence::handle(fence, event, now, effects);
+        }
         self.leases.advance(now);
         self.requests.pending.now = now;
         match event {
@@ -363,6 +366,9 @@ impl Shard {
     /// Ends a turn, which is any number of events: sends the held messages that are due. Returns the time by which the
     /// driver must end another turn, with or without an event.
     pub fn end_turn(&mut self, now: Instant, effects: &mut Effects) -> Option<Instant> {
+        if self.is_fenced() {
+            return None;
+        }
         self.group
             .release_held(&self.raft, now, &mut effects.messages)
     }
@@ -456,57 +462,76 @@ impl Shard {
         i64::try_from(millis.div_ceil(1_000)).unwrap_or(i64::MAX)
     }
 
-    /// Follows every event: carries out the decisions of consensus, moves the head on, commits the log, and sends the
-    /// responses that have become true.
+    /// Follows every event, in phases. Each phase needs the results of those before it.
     ///
     /// Writes, reads, reclaim and checkpoints share the turn, so none stops the others for longer than a turn.
     fn upkeep(&mut self, now: Instant, steps: &mut Steps, effects: &mut Effects) {
-        self.raft.flush(now, &mut self.outputs);
-        self.follow_raft(VecDeque::new());
-        self.settle_reads();
+        self.flush_consensus(now);
         self.identify_waiting();
-        let for_reclaim = steps.part(share(self.state.reclaiming, SLICE_RECLAIM_STEPS));
-        // What it keeps from being freed grows with every write.
-        let is_awaited = self.state.keyspace.changes_pinned() > RECLAIM_UNPAID_CHANGES_MAX
-            && self
-                .storage
-                .checkpoints
-                .is_pinned_lowest(&mut self.state.keyspace);
-        let for_checkpoint = steps.part(share(
-            self.storage.checkpoints.has_work(),
-            if is_awaited {
-                SLICE_AWAITED_CHECKPOINT_STEPS
-            } else {
-                SLICE_CHECKPOINT_STEPS
-            },
-        ));
-        let for_reads = steps.part(share(self.can_read(), SLICE_READS_STEPS));
-        self.repair_log();
-        self.evaluate_writes(steps);
-        self.change_members();
-        self.move_leader(now);
-        // Answers that leave make room for what is forwarded.
-        self.release_forwards();
-        self.forward_writes(now);
+        let [for_reclaim, for_checkpoint, for_reads] = self.reserve_steps(steps);
+        self.advance_head(now, steps);
         // What was appended leaves in this turn, and what was evaluated without an entry asks for its round.
-        self.raft.flush(now, &mut self.outputs);
-        self.follow_raft(VecDeque::new());
-        self.settle_reads();
+        self.flush_consensus(now);
         steps.put_back(for_reads);
         self.run_reads(steps);
         steps.put_back(for_reclaim);
         self.state.reclaim(steps);
         steps.put_back(for_checkpoint);
+        self.drive_checkpoints(now, steps, effects);
+        self.compare_digest(now, effects);
+        if self.is_fenced() {
+            return;
+        }
+        self.drive_log(now, effects);
+        self.release();
+        self.ask_root();
+        self.deliver(now, effects);
+    }
+
+    /// Carries out the decisions of consensus.
+    fn flush_consensus(&mut self, now: Instant) {
+        self.raft.flush(now, &mut self.outputs);
+        self.follow_raft(VecDeque::new());
+        self.settle_reads();
+    }
+
+    /// Sets steps aside for reclaim, for the checkpoint and for reads, so that writes cannot take them all.
+    fn reserve_steps(&mut self, steps: &mut Steps) -> [Steps; 3] {
+        let checkpoints = &self.storage.checkpoints;
+        // What a checkpoint keeps from being freed grows with every write.
+        let is_awaited = self.state.keyspace.changes_pinned() > RECLAIM_UNPAID_CHANGES_MAX
+            && checkpoints.is_pinned_lowest(&mut self.state.keyspace);
+        let checkpoint_steps = if is_awaited {
+            SLICE_AWAITED_CHECKPOINT_STEPS
+        } else {
+            SLICE_CHECKPOINT_STEPS
+        };
+        [
+            share(self.state.reclaiming, SLICE_RECLAIM_STEPS),
+            share(checkpoints.has_work(), checkpoint_steps),
+            share(self.can_read(), SLICE_READS_STEPS),
+        ]
+        .map(|share| steps.part(share))
+    }
+
+    /// Turns queued writes into entries at a leader, and into forwards at a follower.
+    fn advance_head(&mut self, now: Instant, steps: &mut Steps) {
+        self.repair_log();
+        self.evaluate_writes(steps);
+        self.change_members();
+        self.move_leader(now);
+        // Responses that leave make room for what is forwarded.
+        self.release_forwards();
+        self.forward_writes(now);
+    }
+
+    /// Sends, receives and writes checkpoints, and releases the log that they cover.
+    fn drive_checkpoints(&mut self, now: Instant, steps: &mut Steps, effects: &mut Effects) {
         self.drive_transfers(now);
         self.receive_checkpoint(now, steps);
         self.write_checkpoint(steps, effects);
         self.release_log(now, effects);
         self.answer_backups();
-        self.compare_digest();
-        self.drive_log(now, effects);
-        self.release();
-        self.ask_root();
-        self.deliver(now, effects);
     }
 
     /// Starts reads whose round is confirmed and whose index is committed here.

@@ -25,7 +25,7 @@ impl Shard {
     /// Whether [`Event::Continue`](super::event::Event::Continue) would get something done.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        self.has_awaited_work() || self.background_count() > 0
+        !self.is_fenced() && (self.has_awaited_work() || self.background_count() > 0)
     }
 
     /// Whether a commit is in flight, and no client waits for other work.
@@ -88,7 +88,7 @@ impl Shard {
     /// [`crate::base::limits::SEAL_IDLE`].
     #[must_use]
     pub fn needs_seal(&self) -> bool {
-        self.storage.log.needs_seal()
+        self.storage.log.needs_seal() && !self.is_fenced()
     }
 
     /// Whether everything that was taken is answered, and durable and sealed as far as the disk has
@@ -138,7 +138,7 @@ impl Shard {
     /// Returns the latest time for the next [`Event::Tick`](super::event::Event::Tick); `None` if any time will do.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.raft.next_deadline()
+        self.raft.next_deadline().filter(|_| !self.is_fenced())
     }
 
     pub fn id(&self) -> ShardId {

@@ -6,27 +6,40 @@
 use std::path::Path;
 
 use kontiki_engine::checkpoint::CheckpointId;
-use kontiki_engine::shard::event::KnownMembers;
+use kontiki_engine::shard::event::{DivergenceOutcome, EndReason, KnownMembers};
 use kontiki_engine::wal::SegmentSequence;
 
 use super::begun;
-use super::directory::{
-    DirectoryError, explain, files_in, make_directory, replace_file, sync_directory,
-};
+use super::directory::{explain, files_in, make_directory, replace_file, sync_directory};
 use super::known::{self, KnownError};
+use crate::io::fatal::fatal;
 
 const FILE: &str = "diverged";
 /// Directory of the old files, within that of the log and that of the checkpoints.
 const ASIDE: &str = "set-aside";
 
-pub(crate) fn mark(log_directory: &Path) -> Result<(), DirectoryError> {
-    replace_file(&log_directory.join(FILE), b"")
-}
-
-/// Returns whether the files of an earlier divergence are still there. They are never replaced: a member that diverges
-/// twice has a fault that no rebuild mends.
-pub(crate) fn is_repeated(log_directory: &Path) -> bool {
-    log_directory.join(ASIDE).exists()
+/// Ends the process of a member that has diverged, and marks its data if it was outvoted. Blocks.
+pub(crate) fn end(log_directory: &Path, reason: EndReason, outcome: DivergenceOutcome) -> ! {
+    let remedy = match outcome {
+        DivergenceOutcome::Stopped => "This member was told to stop, and keeps its data",
+        DivergenceOutcome::NoMajority => {
+            "No majority follows that leader, so this member keeps its data. Stop that leader, start the other \
+             members, and then restart that leader"
+        }
+        // The earlier files are never replaced: a member that diverges twice has a fault that no rebuild fixes.
+        DivergenceOutcome::Outvoted if log_directory.join(ASIDE).exists() => {
+            "This member has diverged before. Check its memory and its disk, and remove the directories named \
+             set-aside to allow another rebuild"
+        }
+        DivergenceOutcome::Outvoted => {
+            replace_file(&log_directory.join(FILE), b"").unwrap_or_else(|error| fatal(error));
+            "A majority follows that leader. Start this member again: it will set its data aside and be rebuilt"
+        }
+    };
+    fatal(format_args!(
+        "{}: {reason}. {remedy}",
+        log_directory.display()
+    ))
 }
 
 /// Sets the state aside if it is marked.

@@ -26,7 +26,6 @@ use kontiki_engine::wal::{self, SegmentSequence};
 use super::active::LogBytes;
 use super::checkpoint_reserve::CheckpointReserve;
 use super::demand::Demand;
-use super::fence::Fence;
 use super::group::{Group, Peers};
 use super::leaders::Leaders;
 use super::router::{Doorbell, Outbound, Router, Session};
@@ -156,8 +155,6 @@ pub struct Turns {
     reserve: CheckpointReserve,
     feed: Feed,
     timing: Timing,
-    /// Set once the state has diverged. The shard gets no event from then on.
-    fence: Option<Fence>,
     /// Memory in use at the last measurement.
     memory_used_bytes: u64,
     memory_measured_at: Instant,
@@ -189,7 +186,6 @@ impl Turns {
             reserve: CheckpointReserve::default(),
             feed: Feed::default(),
             timing: Timing::default(),
-            fence: None,
             memory_used_bytes: 0,
             memory_measured_at: Instant::default(),
             serving: false,
@@ -316,9 +312,6 @@ impl Turns {
     fn turn(&mut self) {
         let now = self.core.clock.now();
         let tick = self.tick.take(now);
-        if self.fence.is_some() {
-            return self.fenced_turn(now);
-        }
         self.core.stats.turn_begin(now);
         self.feed.begin_turn(
             &self.core.shard,
@@ -344,7 +337,7 @@ impl Turns {
         // Also before it: entries from the leader share the next commit.
         while let Some(event) = self.group.next_event() {
             let is_last = self.group.event_count() == 0;
-            if is_last || self.fence.is_some() {
+            if is_last {
                 self.hand_in(event, now, steps);
             } else if let Some(event) = self.core.shard.queue_forward(event, now) {
                 self.hand_in(event, now, steps);
@@ -496,29 +489,12 @@ impl Turns {
         }
     }
 
-    /// Refuses all requests, and sends nothing to other members.
-    fn fenced_turn(&mut self, now: Instant) {
-        let Some(fence) = &mut self.fence else {
-            return;
-        };
-        while let Some(event) = self.group.next_event() {
-            fence.hear(&event, now);
-        }
-        fence.end_if_decided(
-            &self.core.log_directory,
-            self.core.ending.leaving.get(),
-            now,
-        );
-        let requests = std::mem::take(&mut self.gathered).requests.into_iter();
-        self.effects
-            .answers
-            .extend(requests.map(|request| Answer::refused(request.ticket, Refusal::Stopped)));
-        self.perform();
-        self.mail_answers();
-    }
-
     /// Sends committed changes to all cores while there are watches.
     fn mail_changes(&mut self) {
+        if self.core.shard.is_fenced() {
+            self.feed = Feed::default();
+            return;
+        }
         let wants_previous = self.core.demand.wants_previous(self.core.shard.id());
         let mut steps = Steps::new(FEED_STEPS);
         let Some(batch) = self.feed.read(&self.core.shard, wants_previous, &mut steps) else {
@@ -533,19 +509,9 @@ impl Turns {
     }
 
     fn hand_in(&mut self, event: Event<'_>, now: Instant, steps: &mut Steps) {
-        if self.fence.is_some() {
-            return;
-        }
         self.timing.note_event(&event, &self.core.shard, now);
         self.core.shard.handle(event, now, steps, &mut self.effects);
         self.timing.note_effects(&self.effects, now);
-        if let Some(reason @ EndReason::Diverged(_)) = self.effects.end {
-            let shard = &self.core.shard;
-            let leader = (shard.raft().leader(), shard.raft().term());
-            self.fence = Some(Fence::new(reason, leader, shard.election_timeout(), now));
-            self.effects = Effects::default();
-            self.feed = Feed::default();
-        }
         self.perform();
     }
 
@@ -633,6 +599,7 @@ impl Turns {
                 | Notice::DiskFull
                 | Notice::BlockRefused { .. }
                 | Notice::Refused { .. } => tracing::warn!("{notice}"),
+                Notice::Diverged(_) => tracing::error!("{notice}"),
             }
         }
         self.group.perform(&mut self.effects, &self.core.shard);

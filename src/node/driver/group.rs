@@ -19,6 +19,7 @@ use kontiki_engine::shard::event::{
 
 use super::announce::{self, Announcer};
 use super::log_reads::LogReads;
+use crate::datadir::diverged;
 use crate::datadir::known::{self, KnownError};
 use crate::io::background::spawn_background;
 use crate::io::clock::Clock;
@@ -179,8 +180,10 @@ impl Group {
             self.store(known);
         }
         match effects.end {
-            // The caller fences a member that has diverged.
-            None | Some(EndReason::Diverged(_)) => {}
+            None => {}
+            Some(reason @ EndReason::Diverged { outcome, .. }) => {
+                diverged::end(&self.log_directory, reason, outcome)
+            }
             // Messages and responses about the removal leave first.
             Some(EndReason::Removed) => self.removed = true,
             Some(reason @ EndReason::OtherDirectory) => fatal(reason),

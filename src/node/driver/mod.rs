@@ -8,7 +8,6 @@ mod announce;
 mod checkpoint_reserve;
 pub mod core;
 pub mod demand;
-mod fence;
 pub mod group;
 pub mod leaders;
 mod log_reads;

@@ -317,23 +317,6 @@ impl Shard {
         }
     }
 
-    /// Compares this member's state with the leader's, when it has come as far.
-    pub(in crate::shard) fn compare_digest(&mut self) {
-        let Some(theirs) = self.group.compare else {
-            return;
-        };
-        if self.state.keyspace.committed_index() < theirs.index {
-            return;
-        }
-        self.group.compare = None;
-        // One that is not kept any more is compared at a later index.
-        if let Some(ours) = self.state.digest(theirs.index)
-            && ours.0 != theirs.digest
-        {
-            self.end = Some(EndReason::Diverged(theirs.index));
-        }
-    }
-
     /// Takes the stored file: consensus accepts messages of these members from now on.
     pub(in crate::shard) fn known_members_stored(&mut self, stored: &KnownMembers) {
         self.group.storing_known_members = false;

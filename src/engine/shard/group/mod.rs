@@ -1,6 +1,7 @@
 //! The shard's group: consensus, the entries its members exchange, and checkpoints for followers that lag.
 
 pub(crate) mod consensus;
+pub(crate) mod fence;
 mod held;
 pub(crate) mod install;
 pub(crate) mod level;
@@ -11,6 +12,7 @@ pub(crate) mod transfer;
 
 use std::collections::BTreeSet;
 
+use self::fence::Fence;
 use self::held::Held;
 use self::level::AnnouncedLevels;
 use self::peers::Sending;
@@ -46,6 +48,8 @@ pub(crate) struct Group {
     held_for: u64,
     /// Digest of the leader, at an index that is not committed here yet.
     pub(crate) compare: Option<StateDigest>,
+    /// Set once the state differs from the leader's.
+    pub(crate) fence: Option<Fence>,
     /// Members whose refusal the driver has already logged.
     pub(crate) refused_peers: BTreeSet<MemberId>,
 }
@@ -71,6 +75,7 @@ impl Group {
             transfers: Transfers::default(),
             messages: Vec::new(),
             compare: None,
+            fence: None,
             held: Held::default(),
             held_for: 0,
             refused_peers: BTreeSet::new(),

@@ -204,6 +204,9 @@ impl Shard {
     /// Takes a forward or its response without the upkeep of [`Shard::handle`], and returns any other event. The driver must
     /// hand in another event in the same turn. The forwards of a turn then share one append and one commit of the log.
     pub fn queue_forward<'e>(&mut self, event: Event<'e>, now: Instant) -> Option<Event<'e>> {
+        if self.is_fenced() {
+            return Some(event);
+        }
         let Event::Peer {
             from,
             incarnation,
