@@ -480,11 +480,7 @@ impl Cluster {
 /// Returns the time before which a block must have been written to count as proven durable.
 fn vouched_before(member: &Member, now: Moment) -> Instant {
     let local = member.clock.read(now);
-    // The seal of the last commit may still wait for a segment.
-    let lacks_seal = member.process.as_ref().is_some_and(|process| {
-        process.waiting_for_room.is_some() && process.shard.log().has_work()
-    });
-    if local.since(member.undisturbed_since) < UNDISTURBED_MIN || lacks_seal {
+    if local.since(member.undisturbed_since) < UNDISTURBED_MIN {
         return Instant(0);
     }
     let age = u64::try_from(VOUCHED_AGE_MIN.as_nanos()).expect("a tenth of a second");

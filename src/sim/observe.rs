@@ -25,6 +25,16 @@ impl Cluster {
         };
         let Process { shard, watched, .. } = process;
         let keyspace = shard.keyspace();
+        let log = shard.log();
+        let waits = process.waiting_for_room.is_some() && log.has_work() && !log.in_flight();
+        if waits && !log.is_sealed() && !shard.is_fenced() {
+            return Err(broken(
+                Promise::DamageNoticed,
+                format_args!(
+                    "member {number} waits for a segment, and its last commit has no seal"
+                ),
+            ));
+        }
         let raft = shard.raft();
         let mut seen: Watched = *watched;
         let leads = raft.role() == Role::Leader;

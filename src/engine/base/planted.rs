@@ -22,6 +22,8 @@ pub enum Defect {
     CommitBodyUnchecked,
     /// The last commit before idleness is never vouched for by a seal.
     SealOmitted,
+    /// On a full disk the last commit stays without a seal.
+    SealWithoutRoom,
     /// A transaction with a failed compare is answered at once, from a head that may vanish.
     FailedCompareAnsweredAtOnce,
     /// A linearizable read does not wait for a committed entry of the leader's own term.
@@ -107,6 +109,7 @@ impl Defect {
         Defect::DamageCutAsTail,
         Defect::CommitBodyUnchecked,
         Defect::SealOmitted,
+        Defect::SealWithoutRoom,
         Defect::FailedCompareAnsweredAtOnce,
         Defect::ReadBeforeOwnTerm,
         Defect::UncommittedRead,

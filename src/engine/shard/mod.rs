@@ -562,6 +562,12 @@ impl Shard {
                         let opening = self.storage.log.open_segment(spare);
                         effects.log.push(LogEffect::OpenSegment(opening));
                     }
+                    None if self.storage.space.lacks_segment
+                        && let Some(seal) = self.storage.log.overtaking_seal() =>
+                    {
+                        self.sync_begins(now);
+                        effects.log.push(LogEffect::Commit(seal));
+                    }
                     None => self.waits_for_segment(now),
                 },
             }

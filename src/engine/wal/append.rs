@@ -33,7 +33,7 @@ use crate::wal::record::{COMMIT_HEADER_BYTES, CommitHeader, CommitSequence, comm
 use crate::wal::recover::Recovered;
 use crate::wal::retain::{Catalog, Location};
 use crate::wal::segment::{Geometry, LogIdentity, SegmentHeader, SegmentSequence};
-use crate::wal::stage::{StageError, Staging};
+use crate::wal::stage::{Batch, StageError, Staging};
 
 /// Commits that must carry a changed term or vote before it may be used: no single bad block forgets it.
 const HARD_STATE_COPIES: u8 = 2;
@@ -64,6 +64,8 @@ pub struct Appender {
     hard_state_durable: u8,
     /// Whether the last commit only vouches for the one before it, or there is none.
     sealed: bool,
+    /// Seals that overtook staged batches. The commit numbers that callers wait for do not count them.
+    overtaking_seals: u64,
     /// Bytes of entries staged and recovered.
     entry_bytes: u64,
     staging: Staging,
@@ -110,6 +112,7 @@ impl Appender {
             hard_state_placed: HARD_STATE_COPIES,
             hard_state_durable: HARD_STATE_COPIES,
             sealed: true,
+            overtaking_seals: 0,
             entry_bytes: 0,
             staging: Staging::new(geometry),
             flight: Flight::Nothing,
@@ -362,12 +365,49 @@ impl Appender {
         }
         // A term or a vote may have to go out without any record.
         let body_length = self.staging.first_body_length().unwrap_or(0);
-        let size_bytes = commit_size_bytes(body_length as u64);
-        let active = match &mut self.active {
-            Some(active) if active.offset + size_bytes <= self.geometry.commits_end() => active,
-            _ => return CommitStep::OpenSegment(self.next_segment),
-        };
+        let mut size_bytes = commit_size_bytes(body_length as u64);
+        // The last page of a segment is kept for a seal, because a full disk may have no next segment.
+        if !self.staging.is_seal_first() && !self.planted.has(Defect::SealWithoutRoom) {
+            size_bytes += PAGE_SIZE_BYTES;
+        }
+        if self.free_bytes() < size_bytes {
+            return CommitStep::OpenSegment(self.next_segment);
+        }
         let batch = self.staging.take(self.last_index);
+        CommitStep::Commit(self.place(batch))
+    }
+
+    /// Takes a seal that overtakes the staged records, while these wait for a segment. Returns `None` if the last commit
+    /// is sealed, or the segment has no room.
+    ///
+    /// # Panics
+    /// If a commit is in flight.
+    pub fn overtaking_seal(&mut self) -> Option<Commit> {
+        assert!(!self.in_flight(), "one sync at a time");
+        let is_omitted =
+            [Defect::SealOmitted, Defect::SealWithoutRoom].map(|one| self.planted.has(one));
+        if self.sealed || self.free_bytes() < PAGE_SIZE_BYTES || is_omitted.contains(&true) {
+            return None;
+        }
+        let mut batch = self
+            .staging
+            .new_seal(self.hard_state.term, self.placed_index);
+        batch.durable_index = self.durable_index;
+        self.overtaking_seals += 1;
+        Some(self.place(batch))
+    }
+
+    /// Returns the bytes after the last commit of the active segment.
+    fn free_bytes(&self) -> u64 {
+        let free = |active: &Active| self.geometry.commits_end() - active.offset;
+        self.active.as_ref().map_or(0, free)
+    }
+
+    /// Makes the next commit of a batch that fits into the active segment.
+    fn place(&mut self, batch: Batch) -> Commit {
+        let active = self.active.as_mut().expect("the batch fits");
+        let body_length = batch.buffer.len() - COMMIT_HEADER_BYTES;
+        let size_bytes = commit_size_bytes(body_length as u64);
         let sequence = self.next_commit;
         let header = CommitHeader {
             salt: active.header.salt,
@@ -408,14 +448,14 @@ impl Appender {
             hard_state_version: self.hard_state_version,
             size_bytes: (body_length + COMMIT_HEADER_BYTES) as u64,
         };
-        CommitStep::Commit(Commit {
+        Commit {
             sequence,
             segment,
             offset,
             last_index: batch.placed_index,
             record_count: batch.record_count,
             bytes,
-        })
+        }
     }
 
     /// The commit is durable: its buffer comes back, the next one may be taken.
@@ -529,7 +569,7 @@ impl Appender {
     /// The commit that what was staged last will be in.
     fn last_staged_commit(&self) -> CommitSequence {
         let batches_before = self.staging.batch_count() as u64 - 1;
-        CommitSequence(self.next_commit.0 + batches_before)
+        CommitSequence(self.next_commit.0 - self.overtaking_seals + batches_before)
     }
 }
 

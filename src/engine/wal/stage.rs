@@ -164,10 +164,20 @@ impl Staging {
 
     /// A seal, in a batch of its own.
     pub(crate) fn seal(&mut self, term: Term, last_index: Index) {
+        let batch = self.new_seal(term, last_index);
+        self.batches.push_back(batch);
+    }
+
+    /// Returns such a batch, outside the queue.
+    pub(crate) fn new_seal(&mut self, term: Term, last_index: Index) -> Batch {
         let mut batch = self.new_batch(last_index);
         batch.is_seal = true;
         self.size_bytes += batch.mark(RecordKind::Seal, term, last_index, last_index);
-        self.batches.push_back(batch);
+        batch
+    }
+
+    pub(crate) fn is_seal_first(&self) -> bool {
+        self.batches.front().is_some_and(|batch| batch.is_seal)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -69,8 +69,9 @@ fn deletions_go_on_when_puts_are_refused() {
     driver.space = false;
     driver.checkpoint_space = false;
     let refused = (0..100).find_map(|number| {
-        let key = format!("{number}");
-        driver.call(put(&key, vec![b'v'; VALUE_BYTES])).1.err()
+        // Smaller than the reserve, as every request is in a segment of the real size.
+        let (key, value) = (format!("{number}"), vec![b'v'; 3_000]);
+        driver.call(put(&key, value)).1.err()
     });
     assert_eq!(refused, Some(Refusal::NoSpace));
     let alarm = Alarm {

@@ -275,10 +275,11 @@ fn a_follower_stages_the_same_bytes() {
     assert_eq!(leader.staged_record(&staged), None);
 }
 
-/// Goal: a full segment asks for the next one, takes nothing meanwhile, and the space of each is used.
+/// Goal: a full segment asks for the next one, and takes nothing meanwhile but a seal, in its last page. That seal does not
+/// count as the commit that a caller waits for.
 #[test]
 fn a_full_segment_asks_for_the_next() {
-    let mut appender = opened(Geometry::new(32 * 1024));
+    let mut appender = opened(Geometry::new(36 * 1024));
     for index in 1..=6 {
         appender
             .stage_entry(Term(1), Index(index), &value(100))
@@ -287,7 +288,7 @@ fn a_full_segment_asks_for_the_next() {
         assert_eq!((commit.segment.0, commit.offset), (1, index * 4096));
         appender.durable(commit);
     }
-    appender
+    let staged = appender
         .stage_entry(Term(1), Index(7), &value(100))
         .expect("staged");
     for _ in 0..2 {
@@ -296,10 +297,16 @@ fn a_full_segment_asks_for_the_next() {
             CommitStep::OpenSegment(SegmentSequence(2))
         ));
     }
+    let seal = appender.overtaking_seal().expect("a page is kept for it");
+    assert_eq!((seal.segment.0, seal.offset), (1, 7 * 4096));
+    assert_eq!(appender.durable(seal).index, Index(6));
+    assert!(appender.overtaking_seal().is_none());
+    assert!(appender.durable_commit() < staged.commit && appender.staged_record(&staged).is_some());
     open(&mut appender, 2);
     let commit = take(&mut appender);
     assert_eq!((commit.segment.0, commit.offset), (2, 4096));
     appender.durable(commit);
+    assert_eq!(appender.durable_commit(), staged.commit);
     let location = appender.locate(Index(7)).expect("located");
     assert_eq!((location.segment.0, location.offset), (2, 4096));
     assert_eq!(appender.locate(Index(8)), None);

@@ -1,6 +1,7 @@
 //! Read-only view of the end of the log.
 
-use super::{Active, Appender, Flight, HARD_STATE_COPIES, Staged};
+use super::{Appender, Flight, HARD_STATE_COPIES, Staged};
+use crate::base::limits::PAGE_SIZE_BYTES;
 use crate::base::{HardState, Index};
 use crate::frame::Record;
 use crate::wal::record::CommitSequence;
@@ -34,10 +35,16 @@ impl Appender {
         self.durable_index
     }
 
-    /// Every commit up to here is durable.
+    /// Every commit up to here is durable, by the numbers that staging has returned.
     #[must_use]
     pub fn durable_commit(&self) -> CommitSequence {
-        self.durable_commit
+        CommitSequence(self.durable_commit.0.saturating_sub(self.overtaking_seals))
+    }
+
+    /// Returns whether the last commit only vouches for the one before it, or there is none.
+    #[must_use]
+    pub fn is_sealed(&self) -> bool {
+        self.sealed
     }
 
     /// Returns the hard state of the next commit.
@@ -74,7 +81,7 @@ impl Appender {
     /// The record's bytes, header to padding, as long as it is staged and not handed out.
     #[must_use]
     pub fn staged_record(&self, staged: &Staged) -> Option<&[u8]> {
-        let at = staged.commit.0.checked_sub(self.next_commit.0)?;
+        let at = (staged.commit.0 + self.overtaking_seals).checked_sub(self.next_commit.0)?;
         self.staging.bytes(usize::try_from(at).ok()?, &staged.range)
     }
 
@@ -95,11 +102,8 @@ impl Appender {
     /// Bytes that still fit into the active segment behind what is staged, about.
     #[must_use]
     pub fn room_bytes(&self) -> u64 {
-        let free = |active: &Active| self.geometry.commits_end() - active.offset;
-        self.active
-            .as_ref()
-            .map_or(0, free)
-            .saturating_sub(self.staging.size_bytes())
+        self.free_bytes()
+            .saturating_sub(PAGE_SIZE_BYTES + self.staging.size_bytes())
     }
 
     /// Whether a segment's header is on its way to the disk.
