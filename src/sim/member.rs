@@ -366,6 +366,8 @@ impl Member {
             },
             member: introduction(self.number),
             incarnation: self.incarnation,
+            restored_from: 0,
+            bootstraps_with_majority: false,
             known: self.known.clone(),
             initial_members: (0..self.founders).map(introduction).collect(),
             contacts: Vec::new(),

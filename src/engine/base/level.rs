@@ -13,7 +13,7 @@ impl FeatureLevel {
     /// Level of the first release, which announces none.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// Highest level that this build knows.
-    pub const NEWEST: FeatureLevel = FeatureLevel(6);
+    pub const NEWEST: FeatureLevel = FeatureLevel(7);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -41,6 +41,10 @@ pub enum Feature {
     Shards,
     /// The timeout that a leader has measured.
     AdaptiveTimeouts,
+    /// The founding number of a history id.
+    Founding,
+    /// Digests that cover users and roles.
+    AuthDigest,
 }
 
 impl Feature {
@@ -54,6 +58,7 @@ impl Feature {
             Feature::Auth => FeatureLevel(4),
             Feature::Downgrade => FeatureLevel(5),
             Feature::Shards | Feature::AdaptiveTimeouts => FeatureLevel(6),
+            Feature::Founding | Feature::AuthDigest => FeatureLevel(7),
         }
     }
 }

@@ -6,6 +6,7 @@ pub mod advice;
 pub mod checksum;
 pub mod etcd_ids;
 mod hard_state;
+mod history;
 pub mod ids;
 pub mod level;
 pub mod limits;
@@ -15,6 +16,7 @@ pub mod time;
 pub mod url;
 
 pub use hard_state::HardState;
+pub use history::HistoryId;
 pub use ids::{ClusterId, CoreId, Incarnation, Index, LeaseId, MemberId, ShardId, Term};
 pub use level::{Feature, FeatureLevel};
 pub use time::Instant;

@@ -92,6 +92,24 @@ pub enum Defect {
     ExpiredByFormerLeader,
     /// A member that has diverged gives up its data for the next heartbeat of its leader.
     OutvotedByLeaderAlone,
+    /// A member connects to one that has data from before a restore.
+    OtherHistoryAdmitted,
+    /// A majority that was restored from one snapshot waits for further members.
+    RestoredMajorityWaits,
+    /// A majority of empty directories founds a cluster without the flag for it.
+    MajorityFoundsUnasked,
+    /// A confirmed member ends because one peer has met only its emptied directory.
+    EndsAtOneRejection,
+    /// A new member cannot join before the entry that adds it is committed.
+    JoinsOnlyWhenCommitted,
+    /// A fourth voter needs the confirmations of all three others.
+    NewVoterWaitsForAll,
+    /// A member reports that it is ready while its log is being rebuilt.
+    ReadyWithoutVote,
+    /// A learner reports that it is ready before it can be promoted.
+    LearnerReadyEarly,
+    /// A follower does not apply the revocation of a permission.
+    FollowerKeepsPermission,
 }
 
 impl Defect {
@@ -144,6 +162,15 @@ impl Defect {
         Defect::RenewalUnconfirmed,
         Defect::ExpiredByFormerLeader,
         Defect::OutvotedByLeaderAlone,
+        Defect::OtherHistoryAdmitted,
+        Defect::RestoredMajorityWaits,
+        Defect::MajorityFoundsUnasked,
+        Defect::EndsAtOneRejection,
+        Defect::JoinsOnlyWhenCommitted,
+        Defect::NewVoterWaitsForAll,
+        Defect::ReadyWithoutVote,
+        Defect::LearnerReadyEarly,
+        Defect::FollowerKeepsPermission,
     ];
 }
 

@@ -62,7 +62,8 @@ impl Raft {
 
     /// Returns whether a learner is active and has nearly the whole log, so that its vote would not slow the group
     /// down.
-    fn is_in_sync(&self, learner: MemberId) -> bool {
+    #[must_use]
+    pub fn is_in_sync(&self, learner: MemberId) -> bool {
         let (part, whole) = PROMOTION_SHARE;
         self.progress(learner).is_some_and(|progress| {
             progress.is_intact()

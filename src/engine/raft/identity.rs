@@ -4,8 +4,8 @@
 //! ```text
 //! empty directory           peers
 //! IdentityRequest -------> store its incarnation durably, unless they know another one
-//!     counts only after <-- IdentityConfirmed, from a majority
-//!      stops <------------- IdentityRejected, from any member
+//!     counts only after <-- IdentityConfirmed, from a majority of the other voters
+//!      stops <------------- IdentityRejected, from any member; once confirmed, from such a majority
 //! ```
 //!
 //! Until then the member does not vote, and its acknowledgements and confirmations do not count. A committed entry that
@@ -39,6 +39,10 @@ pub(super) struct Identity {
     /// Whether this member's own incarnation may vote.
     confirmed: bool,
     confirmed_by: BTreeSet<MemberId>,
+    /// Whether this member counts among the voters that confirm it.
+    counts_itself: bool,
+    /// Voters that have rejected this member after it was confirmed.
+    rejected_by: BTreeSet<MemberId>,
     /// Stored durably. An incarnation is dropped when the removal of its member is committed, and not before: the entry
     /// that added the member may have been cut off here and be in force elsewhere.
     known: BTreeMap<MemberId, Incarnation>,
@@ -64,6 +68,8 @@ impl Identity {
         Identity {
             confirmed,
             confirmed_by: BTreeSet::new(),
+            counts_itself: false,
+            rejected_by: BTreeSet::new(),
             known,
             storing: BTreeMap::new(),
             overruled: BTreeSet::new(),
@@ -145,6 +151,12 @@ pub struct Confirmation {
 }
 
 impl Raft {
+    /// Lets a majority that includes this member confirm it, so that a cluster can begin with a member missing. The price:
+    /// if this directory replaces a lost one, it and a member that never met the lost one can found a second history.
+    pub fn count_own_confirmation(&mut self) {
+        self.identity.counts_itself = true;
+    }
+
     /// Returns the confirmations that this member needs before it votes; `None` once it has them.
     #[must_use]
     pub fn confirmation(&self) -> Option<Confirmation> {
@@ -532,13 +544,25 @@ impl Raft {
 
     pub(super) fn on_identity_refused(
         &mut self,
+        from: MemberId,
         incarnation: Incarnation,
         outputs: &mut Vec<Output>,
     ) {
         // The member that rejects may lack the entry that names this incarnation.
-        if incarnation == self.incarnation && !self.is_own_incarnation_logged() {
-            self.silence(Output::IncarnationRejected, outputs);
+        if incarnation != self.incarnation || self.is_own_incarnation_logged() {
+            return;
         }
+        // A single peer may have met only an emptied directory in place of this one.
+        if self.identity.confirmed && !self.planted.has(Defect::EndsAtOneRejection) {
+            let others = self.other_voters();
+            let rejected_by = &mut self.identity.rejected_by;
+            rejected_by.insert(from);
+            rejected_by.retain(|id| others.contains(id));
+            if rejected_by.len() < majority_size(others.len()) {
+                return;
+            }
+        }
+        self.silence(Output::IncarnationRejected, outputs);
     }
 
     /// Returns whether an entry of this member's log names its incarnation, committed or not.
@@ -550,8 +574,8 @@ impl Raft {
         self.is_own_incarnation_committed() || in_force.get(&self.id) == Some(&self.incarnation)
     }
 
-    /// Confirms this member once enough others have responded. Any majority that an earlier incarnation was part of
-    /// then shares a member with them. This member itself does not count, because it knows nothing.
+    /// Confirms this member once enough others have responded. An earlier incarnation was confirmed by a majority of
+    /// the other voters too, so one of them knows it. This member itself does not count, because it knows nothing.
     fn count_confirmations(&mut self, outputs: &mut Vec<Output>) {
         if self.voters_known().is_empty() {
             return;
@@ -568,7 +592,14 @@ impl Raft {
     }
 
     fn confirmations_needed(&self) -> usize {
-        majority_size(self.voters_known().len()).min(self.other_voters().len())
+        let (voters, others) = (self.voters_known().len(), self.other_voters().len());
+        if self.identity.counts_itself && others < voters {
+            majority_size(voters) - 1
+        } else if self.planted.has(Defect::NewVoterWaitsForAll) {
+            majority_size(voters).min(others)
+        } else {
+            majority_size(others).min(others)
+        }
     }
 
     fn confirm(&mut self, outputs: &mut Vec<Output>) {

@@ -351,7 +351,7 @@ impl Raft {
                 self.on_identity_confirmed(from, incarnation, voters, outputs);
             }
             Body::IdentityRejected { incarnation } => {
-                self.on_identity_refused(incarnation, outputs);
+                self.on_identity_refused(from, incarnation, outputs);
             }
             Body::Removed => self.on_removed(outputs),
             body => self.step_in_term(from, term, body, outputs),

@@ -161,7 +161,8 @@ impl Raft {
     }
 
     /// Returns whether this member may vote. It must remember every vote and every acknowledgement that it ever gave.
-    pub(super) fn may_vote(&self) -> bool {
+    #[must_use]
+    pub fn may_vote(&self) -> bool {
         self.identity.is_confirmed() && !self.is_rebuilding()
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use super::group::admission::{Admission, Greeting, Rejection};
 pub use super::request::{
     Alarm, AlarmKind, AlarmRequest, Answer, AuthQuery, AuthResponse, Caller, Changes,
     ChangesRequest, ClientRequest, DowngradeRequest, Header, Identity, LeaseRequest, LeaseResponse,
@@ -20,7 +21,7 @@ use crate::base::{FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId, 
 use crate::checkpoint::{Block, CheckpointError, CheckpointId, Source};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::Principal;
-use crate::raft::{self, PeerError, PeerIncarnations, Position, Rebuild, StepDown};
+use crate::raft::{self, PeerError, Position, Rebuild, StepDown};
 use crate::wal::{Commit, Location, PreparedSegment, Recovered, SegmentOpening, SegmentSequence};
 
 /// Something that happened.
@@ -143,19 +144,6 @@ impl Question {
             request: self.request,
         }
     }
-}
-
-/// Decides which connections of other members are accepted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Admission {
-    /// Data peer_incarnations that belong to members.
-    pub peer_incarnations: PeerIncarnations,
-    /// Feature level of the cluster. A member whose build knows less could not read the messages.
-    pub level: FeatureLevel,
-    /// Committed members, this one included: a new member that asks finds itself here.
-    pub members: Vec<Member>,
-    /// Index of the last committed change of the cluster's state.
-    pub members_at: Index,
 }
 
 /// Something that happened between members, or to this one's disk.
@@ -377,7 +365,8 @@ pub enum EndReason {
     /// The others know another directory under its member id.
     #[error(
         "this member is registered in the cluster with another data directory: start it on the original directory (not \
-         a copy), or remove the member and add it again with an empty one"
+         a copy), or remove the member and add it again with an empty one. If the whole cluster is to begin anew, stop \
+         the members that still have their old directories"
     )]
     OtherDirectory,
     /// Its state at an index differs from the leader's.

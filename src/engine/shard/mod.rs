@@ -48,9 +48,9 @@ pub use self::state::auto_compaction::AutoCompaction;
 use self::state::auto_compaction::AutoCompactor;
 use self::state::cluster::ClusterChange;
 use self::state::entry::{ClusterEffect, EntryBody};
+pub use self::state::first::{FirstCheckpoint, FirstState};
 use self::state::leases::LeaseTimers;
 use self::state::replay::Replayed;
-pub use self::state::rows::first_rows;
 pub use self::state::{cluster, replay, salvage};
 use self::storage::Storage;
 pub use self::storage::checkpoints;
@@ -88,6 +88,10 @@ pub struct Settings {
     pub memory_budget_bytes: u64,
     /// This member's data directory.
     pub incarnation: Incarnation,
+    /// See [`HistoryId::restored_from`](crate::base::HistoryId::restored_from).
+    pub restored_from: u64,
+    /// `--bootstrap-with-majority`. First members that were restored from a snapshot need no flag for it.
+    pub bootstraps_with_majority: bool,
     /// Stored file about known members.
     pub known: KnownMembers,
     /// The members that form a new cluster, this one among them: what every first member is started with.
@@ -120,6 +124,17 @@ pub struct Settings {
     pub seed: u64,
     /// Planted defects; none in a build that serves.
     pub planted: Planted,
+}
+
+impl Settings {
+    /// Returns whether this first member and a bare majority of the others may found the cluster.
+    fn is_majority_enough(&self) -> bool {
+        let is_restored =
+            self.restored_from != 0 && !self.planted.has(Defect::RestoredMajorityWaits);
+        let is_asked =
+            self.bootstraps_with_majority || self.planted.has(Defect::MajorityFoundsUnasked);
+        !self.initial_members.is_empty() && (is_restored || is_asked)
+    }
 }
 
 /// One replica of one shard.
@@ -227,6 +242,9 @@ impl Shard {
         let end = state.cluster.is_removed(id).then_some(EndReason::Removed);
         let mut raft = Raft::new(config, hard_state, terms, durable);
         raft.plant(settings.planted);
+        if settings.is_majority_enough() {
+            raft.count_own_confirmation();
+        }
         log.set_hard_state(raft.hard_state());
         let has_peers = has_others(id, raft.membership().members());
         Shard {

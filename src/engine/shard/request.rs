@@ -509,6 +509,8 @@ pub struct Status {
     pub alarms: Vec<Alarm>,
     /// Whether this member is a learner.
     pub is_learner: bool,
+    /// Whether no majority may count on this member: its log is being rebuilt, or its directory is not confirmed.
+    pub lacks_vote: bool,
     /// Whether a downgrade is enabled.
     pub is_downgraded: bool,
 }

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use super::Shard;
 use super::cluster::ClusterState;
-use super::event::{Admission, Member, Status};
+use super::event::{Member, Status};
 use crate::base::Instant;
 use crate::base::ShardId;
 use crate::base::limits::{
     PAGE_SIZE_BYTES, RECLAIM_UNPAID_CHANGES_MAX, SLICE_ARRIVAL_STEPS, SLICE_BACKGROUND_STEPS,
     SLICE_STEPS_MAX,
 };
+use crate::base::planted::Defect;
 use crate::keyspace::Keyspace;
 use crate::keyspace::steps::Steps;
 use crate::raft::{Raft, Role};
@@ -135,6 +136,16 @@ impl Shard {
         }
     }
 
+    /// Returns whether a member that has started may announce it: it serves, and the member list shows its name. A
+    /// learner can be promoted by then, because it has acknowledged the entry with its name.
+    #[must_use]
+    pub fn has_started(&self) -> bool {
+        let is_acknowledged = self.state.cluster.changed_at() <= self.storage.log.durable_index();
+        self.is_serving()
+            && self.is_listed()
+            && (self.raft.role() != Role::Learner || is_acknowledged)
+    }
+
     /// Returns the latest time for the next [`Event::Tick`](super::event::Event::Tick); `None` if any time will do.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -185,17 +196,6 @@ impl Shard {
         self.state.cluster.head_changes()
     }
 
-    /// Returns what decides which connections of other members are accepted.
-    #[must_use]
-    pub fn admission(&self) -> Admission {
-        Admission {
-            peer_incarnations: self.raft.peer_incarnations(),
-            level: self.state.cluster.feature_level(),
-            members: self.state.cluster.members(),
-            members_at: self.state.cluster.changed_at(),
-        }
-    }
-
     /// This member's own view.
     #[must_use]
     pub fn status(&self) -> Status {
@@ -215,6 +215,8 @@ impl Shard {
             raft_applied_index: self.state.keyspace.committed_index().0,
             alarms: self.with_disk_alarm(self.state.cluster.alarms(), None),
             is_learner: self.raft.role() == Role::Learner,
+            lacks_vote: !self.raft.may_vote()
+                && !self.settings.planted.has(Defect::ReadyWithoutVote),
             is_downgraded: self.state.cluster.is_downgraded(),
         }
     }

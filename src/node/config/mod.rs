@@ -225,6 +225,8 @@ pub struct MembershipSettings {
     pub learners_max: usize,
     /// Whether learners are promoted once they have caught up.
     pub auto_promote: bool,
+    /// Whether a bare majority of the first members may found the cluster.
+    pub bootstraps_with_majority: bool,
 }
 
 /// Limits of requests.

@@ -358,6 +358,7 @@ impl Checker<'_> {
             is_strict: self.settings.bool("strict-reconfig-check"),
             learners_max: learners_max.unwrap_or_default(),
             auto_promote: self.settings.bool("auto-promote"),
+            bootstraps_with_majority: self.settings.bool("bootstrap-with-majority"),
         }
     }
 

@@ -21,7 +21,9 @@ use super::directory::{DataDirectory, DirectoryError, files_in, permission, repl
 pub use crate::io::random::{random_u64, random_u128};
 
 /// Newest format that this version reads. Format 1 had no first members.
-const FORMAT_VERSION: u32 = 4;
+const FORMAT_VERSION: u32 = 5;
+/// Format of a member of a restored cluster. Older versions would connect to members from before the restore.
+const FORMAT_OF_RESTORED_CLUSTERS: u32 = 5;
 /// Format of a member with prefix shards, which older versions would overlook.
 const FORMAT_WITH_PREFIXES: u32 = 4;
 /// Format of a first member of its cluster.
@@ -48,6 +50,8 @@ pub struct Identity {
     pub first_members: Vec<FirstMember>,
     /// Prefixes of the shards.
     pub prefixes: Prefixes,
+    /// See [`HistoryId::restored_from`](kontiki_engine::base::HistoryId::restored_from).
+    pub restored_from: u64,
 }
 
 impl Identity {
@@ -123,6 +127,8 @@ struct Line {
     first_members: Vec<MemberLine>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     prefixes: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restored_from: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -270,9 +276,13 @@ fn file_path(directory: &DataDirectory) -> PathBuf {
 }
 
 fn render(identity: &Identity) -> Vec<u8> {
+    let is_restored = identity.restored_from != 0;
     let line = Line {
         prefixes: identity.prefixes.texts().to_vec(),
-        format: if !identity.prefixes.is_empty() {
+        restored_from: is_restored.then(|| format!("{:x}", identity.restored_from)),
+        format: if is_restored {
+            FORMAT_OF_RESTORED_CLUSTERS
+        } else if !identity.prefixes.is_empty() {
             FORMAT_WITH_PREFIXES
         } else if identity.has_joined() {
             FORMAT_OF_JOINED_MEMBERS
@@ -325,6 +335,7 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, IdentityError> {
                 .map_err(|_| damaged("the incarnation is not a number"))?,
         ),
         name: line.name,
+        restored_from: line.restored_from.as_deref().map_or(Ok(0), id)?,
         prefixes: Prefixes::new(line.prefixes)
             .map_err(|_| damaged("the prefixes are not valid"))?,
         created_by: line.created_by,
@@ -348,6 +359,7 @@ mod tests {
     fn identity() -> Identity {
         Identity {
             prefixes: Prefixes::default(),
+            restored_from: 0,
             cluster: ClusterId(0xcdf8_1819_4e3a_8c32),
             member: MemberId(0x8e9e_05c5_2164_694d),
             incarnation: Incarnation(random_u128().expect("random")),
@@ -393,6 +405,19 @@ mod tests {
         assert_eq!(read.expect("readable"), joined);
     }
 
+    /// Goal: the second release, which reads format 4, refuses the directory of a restored cluster.
+    #[test]
+    fn second_release_refuses_restored_clusters() {
+        let restored = Identity {
+            restored_from: u64::MAX,
+            ..identity()
+        };
+        let opened = checked::parse::<Line>(&render(&restored), 4);
+        assert_eq!(opened.err(), Some(CheckedError::Newer(5)));
+        let read = parse(Path::new("identity"), &render(&restored));
+        assert_eq!(read.expect("readable"), restored);
+    }
+
     /// Goal: an empty log directory and that of another member are refused.
     #[test]
     fn owner_of_a_log() {
@@ -434,11 +459,11 @@ mod tests {
             );
             assert!(parse(path, &bytes[..at]).is_err(), "cut at {at}");
         }
-        let line = r#"{"format":5,"something":"else"}"#;
+        let line = r#"{"format":6,"something":"else"}"#;
         let newer = format!("{line}\n{:08x}\n", crc32c(line.as_bytes()));
         let outcome = parse(path, newer.as_bytes());
         assert!(
-            matches!(outcome, Err(IdentityError::Newer { version: 5, .. })),
+            matches!(outcome, Err(IdentityError::Newer { version: 6, .. })),
             "{outcome:?}"
         );
     }

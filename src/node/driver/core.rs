@@ -208,9 +208,7 @@ impl Turns {
     /// with etcd, the member list shows its name by then.
     pub async fn until_serving(&mut self) {
         self.turn();
-        while !(self.core.shard.is_serving() && self.core.shard.is_listed()
-            || self.group.is_removed())
-        {
+        while !(self.core.shard.has_started() || self.group.is_removed()) {
             self.next_turn().await;
         }
     }

@@ -231,6 +231,11 @@ impl Pages {
                 let status = self.status(shard).await.map_err(text)?;
                 if status.is_learner {
                     Err("not supported for learner".to_owned())
+                } else if status.lacks_vote {
+                    Err(
+                        "this member cannot vote yet: it is being rebuilt, or has just joined"
+                            .to_owned(),
+                    )
                 } else {
                     Ok(())
                 }

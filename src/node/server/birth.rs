@@ -82,11 +82,16 @@ pub(super) fn load_or_create_identity(
 pub(super) fn restored(
     founding: Founding,
     prefixes: Prefixes,
+    restored_from: u64,
     name: &str,
     directory: &DataDirectory,
     logs: &DataDirectory,
 ) -> Result<Identity, ServerError> {
-    create(found(founding, prefixes), name, directory, logs, true)
+    let place = Origin {
+        restored_from,
+        ..found(founding, prefixes)
+    };
+    create(place, name, directory, logs, true)
 }
 
 fn create(
@@ -105,6 +110,7 @@ fn create(
         created_by: config::KONTIKI_VERSION.to_owned(),
         first_members: place.first_members,
         prefixes: place.prefixes,
+        restored_from: place.restored_from,
     };
 
     let known = KnownMembers {
@@ -128,6 +134,7 @@ struct Origin {
     member: MemberId,
     first_members: Vec<FirstMember>,
     prefixes: Prefixes,
+    restored_from: u64,
 }
 
 fn found(founding: Founding, prefixes: Prefixes) -> Origin {
@@ -138,6 +145,7 @@ fn found(founding: Founding, prefixes: Prefixes) -> Origin {
     Origin {
         cluster: prefixes.cluster_id(founding.cluster_id),
         prefixes,
+        restored_from: 0,
         member: founding.member_id,
         first_members: first_members.collect(),
     }
@@ -154,6 +162,7 @@ fn join(place: Place) -> Result<(Origin, Vec<Member>), JoinFailure> {
     let contacts = others.map(|member| contact(&member)).collect();
     let origin = Origin {
         prefixes: Prefixes::new(view.prefixes.clone())?,
+        restored_from: view.restored_from,
         cluster: place.cluster,
         member: place.member,
         first_members: view.first_members.iter().map(first_member).collect(),

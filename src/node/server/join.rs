@@ -138,11 +138,9 @@ async fn wait_for_place(
     let start = clock.now();
     let mut said = String::new();
     loop {
-        let failure = match newest_view(others, tls).await {
-            Ok(view) => match newcomer.place_in(view) {
-                Ok(place) => return Ok(place),
-                Err(failure) => failure,
-            },
+        let views = ask_all(others, tls).await;
+        let failure = match views.and_then(|views| newcomer.place_among(views)) {
+            Ok(place) => return Ok(place),
             Err(failure) => failure,
         };
         // Waiting does not mend wrong flags.
@@ -165,8 +163,8 @@ async fn wait_for_place(
     }
 }
 
-/// Asks every listed member once. A lagging member may list a removed one, so the newest list counts.
-async fn newest_view(peer_urls: &[String], tls: Option<&Tls>) -> Result<ClusterView, JoinFailure> {
+/// Asks every listed member once. Returns at least one list.
+async fn ask_all(peer_urls: &[String], tls: Option<&Tls>) -> Result<Vec<ClusterView>, JoinFailure> {
     let mut views: Vec<ClusterView> = Vec::new();
     let mut reasons = Vec::new();
     for url in peer_urls {
@@ -182,13 +180,28 @@ async fn newest_view(peer_urls: &[String], tls: Option<&Tls>) -> Result<ClusterV
             clusters: clusters.join(", "),
         });
     }
-    let newest = views.into_iter().max_by_key(|view| view.index);
-    newest.ok_or_else(|| JoinFailure::Unreachable {
-        reasons: reasons.join("; "),
-    })
+    if views.is_empty() {
+        let reasons = reasons.join("; ");
+        return Err(JoinFailure::Unreachable { reasons });
+    }
+    Ok(views)
 }
 
 impl Newcomer {
+    /// A lagging member may list a removed one, so only the newest lists count. A member with data from before a restore
+    /// may have the highest index, so each history has its own newest lists.
+    fn place_among(&self, views: Vec<ClusterView>) -> Result<Place, JoinFailure> {
+        let is_newest = |view: &&ClusterView| {
+            let is_newer = |other: &ClusterView| {
+                other.restored_from == view.restored_from && other.index > view.index
+            };
+            !views.iter().any(is_newer)
+        };
+        let places = views.iter().filter(is_newest);
+        let places = places.map(|view| self.place_in(view.clone()));
+        places.reduce(Result::or).expect("there is a list")
+    }
+
     fn place_in(&self, view: ClusterView) -> Result<Place, JoinFailure> {
         let cluster = view.cluster();
         if !self.has_token_of(&view) {

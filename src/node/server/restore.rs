@@ -8,16 +8,12 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kontiki_engine::base::limits::{MIB, SLICE_STEPS_MAX};
-use kontiki_engine::base::{Index, ShardId, Term};
-use kontiki_engine::checkpoint::{CheckpointId, Origin, Writer};
-use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::keyspace::auth::AuthTable;
-use kontiki_engine::keyspace::state::StateWalk;
-use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::MIB;
+use kontiki_engine::checkpoint::CheckpointId;
+pub(super) use kontiki_engine::shard::FirstState;
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::event::Member;
-use kontiki_engine::shard::first_rows;
 use kontiki_etcd::backup::ReadAt;
 use kontiki_etcd::backup::bbolt::{self, FileError};
 use kontiki_etcd::backup::import::{ImportError, import};
@@ -32,11 +28,7 @@ use crate::datadir::checkpoint::store_received;
 use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable, permission};
 use crate::datadir::identity::Identity;
 
-/// Position of the state. A new member without a snapshot has an entry at index 1 of term 1, which is another state.
-pub(super) const FIRST: CheckpointId = CheckpointId {
-    index: Index(2),
-    term: Term(1),
-};
+pub(super) const FIRST: CheckpointId = FirstState::POSITION;
 /// Bytes of the digest behind the pages.
 const DIGEST_BYTES: u64 = 32;
 /// Pages are multiples of this. So the remainder of the size says whether there is a digest.
@@ -163,13 +155,6 @@ fn read_snapshot(
     })
 }
 
-/// State that a shard of a new cluster begins with.
-pub(super) struct FirstState {
-    pub(super) keyspace: Keyspace,
-    pub(super) auth: AuthTable,
-    pub(super) position: CheckpointId,
-}
-
 /// First member of a new cluster that begins with a state.
 pub(super) struct NewMember<'a> {
     /// Directory of the data. There is nothing in it.
@@ -189,6 +174,7 @@ impl NewMember<'_> {
         for other in others {
             root.keyspace.restore_leases_of(&mut other.keyspace);
         }
+        let restored_from = FirstState::restored_from(&states);
         let directory = DataDirectory::open(self.data_dir)?;
         let apart = self.wal_dir.map(DataDirectory::open).transpose()?;
         for (shard, state) in self.prefixes.shards().zip(states) {
@@ -197,6 +183,7 @@ impl NewMember<'_> {
         Ok(birth::restored(
             self.founding,
             self.prefixes,
+            restored_from,
             self.name,
             &directory,
             apart.as_ref().unwrap_or(&directory),
@@ -209,39 +196,21 @@ impl NewMember<'_> {
         shard: ShardId,
         mut state: FirstState,
     ) -> Result<(), RestoreError> {
-        let keyspace = &mut state.keyspace;
         if !self.prefixes.is_empty() {
-            keyspace.share_leases();
+            state.keyspace.share_leases();
         }
         let checkpoints = directory.checkpoint_directory(shard)?;
-        let walk = StateWalk::new(keyspace);
-        let origin = Origin {
-            cluster: self.prefixes.cluster_id(self.founding.cluster_id),
-            shard,
-            term: state.position.term,
-            mark: walk.mark(),
-        };
         let members = self.founding.members.iter().map(|member| Member {
             id: member.id,
             peer_urls: texts(&member.peer_urls),
             ..Member::default()
         });
-        let rows = first_rows(&origin, members, &state.auth);
-        let mut writer = Writer::new(origin, walk, &rows);
-        let blocks = std::iter::from_fn(|| {
-            while !writer.is_done() {
-                let block = writer.next_block(keyspace, &mut Steps::new(SLICE_STEPS_MAX));
-                if block.is_some() {
-                    return block;
-                }
-            }
-            None
-        });
-        store_received(&checkpoints, state.position.index, blocks).map_err(|source| {
-            RestoreError::Write {
-                path: checkpoints.clone(),
-                source,
-            }
+        let cluster = self.prefixes.cluster_id(self.founding.cluster_id);
+        let index = state.position.index;
+        let blocks = state.checkpoint((cluster, shard), members);
+        store_received(&checkpoints, index, blocks).map_err(|source| RestoreError::Write {
+            path: checkpoints.clone(),
+            source,
         })
     }
 }

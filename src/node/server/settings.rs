@@ -72,6 +72,8 @@ pub(super) fn shard_settings(
             is_learner: false,
         },
         incarnation: identity.incarnation,
+        restored_from: identity.restored_from,
+        bootstraps_with_majority: config.membership.bootstraps_with_majority,
         known,
         version: CLUSTER_VERSION,
         level: FeatureLevel::NEWEST,

@@ -108,6 +108,7 @@ pub(super) async fn greet(
     let terms = LinkTerms {
         peer: wanted,
         incarnation: reply.from.incarnation,
+        history: reply.from.history,
         committed: reply.from.committed,
         level: reply.from.level,
         path,
@@ -327,6 +328,7 @@ fn reply(shared: &Shared, socket: PeerSocket, hello: Hello) -> Result<Greeted, G
     let terms = LinkTerms {
         peer: member,
         incarnation: hello.from.incarnation,
+        history: hello.from.history,
         committed: hello.from.committed,
         level: hello.from.level,
         path: hello.path,

@@ -7,9 +7,9 @@
 use std::fmt;
 
 use kontiki_engine::base::checksum::crc32c;
-use kontiki_engine::base::{ClusterId, FeatureLevel, Incarnation, MemberId, ShardId};
+use kontiki_engine::base::{ClusterId, FeatureLevel, HistoryId, Incarnation, MemberId, ShardId};
 use kontiki_engine::frame::fields::{put, u32_at, u64_at, u128_at};
-use kontiki_engine::shard::event::Admission;
+use kontiki_engine::shard::event::{Admission, Greeting, Rejection};
 
 use crate::transport::wire::PROTOCOL_VERSIONS;
 
@@ -46,6 +46,10 @@ const INCARNATION_OFFSET: usize = 40;
 const COMMITTED_OFFSET: usize = 56;
 /// u8: highest feature level that the sender's build knows. The first release left it zero.
 const LEVEL_OFFSET: usize = 57;
+/// u64: [`HistoryId::restored_from`] of the sender. Both releases left it zero.
+const RESTORED_FROM_OFFSET: usize = 60;
+/// u64: [`HistoryId::founding`] of the sender, likewise.
+const FOUNDING_OFFSET: usize = 68;
 /// u32: CRC-32C of the bytes before it.
 const CHECKSUM_OFFSET: usize = 76;
 
@@ -89,6 +93,7 @@ pub(super) struct Own {
     pub(super) member: MemberId,
     pub(super) incarnation: Incarnation,
     pub(super) shard: ShardId,
+    pub(super) history: HistoryId,
     /// Whether the member knows that its group has agreed on that incarnation.
     pub(super) committed: bool,
     /// Highest feature level that its build knows.
@@ -146,13 +151,20 @@ pub(super) enum Refusal {
         "its build is older than the feature level of the cluster allows: upgrade it to the version of the other members"
     )]
     OldBuild = 9,
+    /// The two members have different history ids.
+    #[error(
+        "the two members have different histories: the cluster was restored or founded anew, and one of them has data \
+         from before that, or from another snapshot. Restore that member from the same snapshot as the majority, or \
+         remove it and add it again with an empty directory"
+    )]
+    OtherHistory = 10,
     /// Reason of a later version. Never sent.
     #[error("the reason is unknown to this version")]
     Unknown = u8::MAX,
 }
 
 impl Refusal {
-    const ALL: [Refusal; 9] = [
+    const ALL: [Refusal; 10] = [
         Refusal::OtherCluster,
         Refusal::OtherMember,
         Refusal::SameMember,
@@ -162,7 +174,18 @@ impl Refusal {
         Refusal::NoCommonVersion,
         Refusal::TooMany,
         Refusal::OldBuild,
+        Refusal::OtherHistory,
     ];
+}
+
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Refusal {
+        match rejection {
+            Rejection::OtherHistory => Refusal::OtherHistory,
+            Rejection::OtherIncarnation => Refusal::OtherIncarnation,
+            Rejection::OldBuild => Refusal::OldBuild,
+        }
+    }
 }
 
 /// Error for bytes that are not a hello or a reply.
@@ -212,6 +235,7 @@ impl Own {
             member,
             incarnation,
             shard,
+            history: HistoryId::default(),
             committed: false,
             level,
             versions: PROTOCOL_VERSIONS,
@@ -222,7 +246,18 @@ impl Own {
     pub(super) fn as_known(self, admission: &Admission) -> Own {
         Own {
             committed: admission.peer_incarnations.own_committed,
+            history: admission.history,
             ..self
+        }
+    }
+
+    pub(super) fn greeting(&self) -> Greeting {
+        Greeting {
+            member: self.member,
+            history: self.history,
+            incarnation: self.incarnation,
+            committed: self.committed,
+            level: self.level,
         }
     }
 
@@ -242,6 +277,16 @@ impl Own {
         );
         bytes[COMMITTED_OFFSET] = u8::from(self.committed);
         bytes[LEVEL_OFFSET] = self.level.0;
+        put(
+            &mut bytes,
+            RESTORED_FROM_OFFSET,
+            &self.history.restored_from.to_le_bytes(),
+        );
+        put(
+            &mut bytes,
+            FOUNDING_OFFSET,
+            &self.history.founding.to_le_bytes(),
+        );
         bytes
     }
 
@@ -251,6 +296,10 @@ impl Own {
             member: MemberId(u64_at(bytes, MEMBER_OFFSET)),
             incarnation: Incarnation(u128_at(bytes, INCARNATION_OFFSET)),
             shard: ShardId(u32_at(bytes, SHARD_OFFSET)),
+            history: HistoryId {
+                restored_from: u64_at(bytes, RESTORED_FROM_OFFSET),
+                founding: u64_at(bytes, FOUNDING_OFFSET),
+            },
             committed: bytes[COMMITTED_OFFSET] == 1,
             level: FeatureLevel(bytes[LEVEL_OFFSET]),
             versions: (bytes[LOWEST_OFFSET], bytes[HIGHEST_OFFSET]),
@@ -330,7 +379,7 @@ impl Hello {
         if from.shard != own.shard {
             return Err(Refusal::OtherShard);
         }
-        check_sender(from, admission)?;
+        admission.judge(&from.greeting())?;
         common_version(own.versions, from.versions).ok_or(Refusal::NoCommonVersion)
     }
 }
@@ -380,35 +429,20 @@ impl Reply {
         if from.member != wanted {
             return Err(Refusal::OtherMember);
         }
+        let judged = admission.judge(&from.greeting());
+        // A released build knows no histories, and rejects this member for its incarnation.
+        if judged == Err(Rejection::OtherHistory) && from.shard == own.shard {
+            return Err(Refusal::OtherHistory);
+        }
         let version = self.verdict?;
         if from.shard != own.shard {
             return Err(Refusal::OtherShard);
         }
-        check_sender(from, admission)?;
+        judged?;
         Some(version)
             .filter(|version| (own.versions.0..=own.versions.1).contains(version))
             .ok_or(Refusal::NoCommonVersion)
     }
-}
-
-fn check_sender(from: &Own, admission: &Admission) -> Result<(), Refusal> {
-    let Own {
-        member,
-        incarnation,
-        committed,
-        level,
-        ..
-    } = *from;
-    if !admission
-        .peer_incarnations
-        .admit(member, incarnation, committed)
-    {
-        return Err(Refusal::OtherIncarnation);
-    }
-    if level < admission.level {
-        return Err(Refusal::OldBuild);
-    }
-    Ok(())
 }
 
 /// Returns the highest version in both ranges.

@@ -20,7 +20,7 @@ use kontiki_engine::base::limits::{
 use kontiki_engine::base::url::{Url, UrlFault};
 use kontiki_engine::base::{ClusterId, MemberId};
 use kontiki_engine::frame::fields::u32_at;
-use kontiki_engine::shard::event::Admission;
+use kontiki_engine::shard::event::{Admission, Member};
 use serde::{Deserialize, Serialize};
 
 use super::peer_socket::{PeerSocket, Sender};
@@ -35,7 +35,7 @@ const QUESTION: [u8; HEAD_BYTES] = *b"KTKJOIN?\0\0\0\0\0\0\0\0";
 /// Begin of the answer. The length of the object (u32) and its CRC-32C (u32) follow.
 const ANSWER_MAGIC: [u8; 8] = *b"KTKJOIN!";
 
-/// Committed members of a cluster, as one member knows them.
+/// Members of a cluster, as one member knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
     cluster: u64,
@@ -43,8 +43,14 @@ pub struct ClusterView {
     pub index: u64,
     /// First members of the cluster, as in every member's identity file.
     pub first_members: Vec<ListedMember>,
-    /// Present members.
+    /// Committed members.
     pub members: Vec<ListedMember>,
+    /// Members whose addition is not committed yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uncommitted_members: Vec<ListedMember>,
+    /// See [`HistoryId::restored_from`](kontiki_engine::base::HistoryId::restored_from).
+    #[serde(default)]
+    pub restored_from: u64,
     /// Prefixes of the shards.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prefixes: Vec<String>,
@@ -73,18 +79,20 @@ impl ClusterView {
             has_started: true,
         });
         let known = &admission.peer_incarnations;
-        let members = admission.members.iter().map(|member| ListedMember {
+        let listed = |member: &Member| ListedMember {
             id: member.id.0,
             peer_urls: member.peer_urls.clone(),
             has_started: !member.name.is_empty()
                 || known.committed.contains_key(&member.id)
                 || known.stored.contains_key(&member.id),
-        });
+        };
         ClusterView {
             cluster: cluster.0,
             index: admission.members_at.0,
             first_members: first_members.collect(),
-            members: members.collect(),
+            members: admission.members.iter().map(listed).collect(),
+            uncommitted_members: admission.uncommitted_members.iter().map(listed).collect(),
+            restored_from: admission.history.restored_from,
             prefixes: Vec::new(),
         }
     }
@@ -95,7 +103,7 @@ impl ClusterView {
         ClusterId(self.cluster)
     }
 
-    /// Returns the member that is listed with exactly these peer URLs, in any order.
+    /// Returns the member that is listed with exactly these peer URLs, in any order. A committed one comes first.
     #[must_use]
     pub fn member_at(&self, peer_urls: &[String]) -> Option<&ListedMember> {
         let sorted = |urls: &[String]| {
@@ -104,7 +112,7 @@ impl ClusterView {
             urls
         };
         let wanted = sorted(peer_urls);
-        let mut members = self.members.iter();
+        let mut members = self.members.iter().chain(&self.uncommitted_members);
         members.find(|member| sorted(&member.peer_urls) == wanted)
     }
 
@@ -254,7 +262,6 @@ async fn write_all(sender: &Sender, mut bytes: &[u8]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use kontiki_engine::raft::PeerIncarnations;
-    use kontiki_engine::shard::event::Member;
 
     use super::*;
 

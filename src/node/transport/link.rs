@@ -15,7 +15,7 @@ use kontiki_engine::base::limits::{
     PEER_FLUSH_BYTES_MAX, PEER_FRAME_GROWTH_BYTES_MIN, PEER_RECEIVE_BUFFER_BYTES,
     PEER_UNKNOWN_FRAME_BYTES_MAX, PEER_UNSENT_BYTES_MAX,
 };
-use kontiki_engine::base::{FeatureLevel, Incarnation, MemberId, ShardId};
+use kontiki_engine::base::{FeatureLevel, HistoryId, Incarnation, MemberId, ShardId};
 use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
 
 use super::hello::Path;
@@ -62,6 +62,7 @@ pub(super) struct LinkTerms {
     pub(super) peer: MemberId,
     /// Incarnation of the peer's data directory.
     pub(super) incarnation: Incarnation,
+    pub(super) history: HistoryId,
     /// Whether the peer says that the group has agreed on that incarnation.
     pub(super) committed: bool,
     /// Highest feature level that the peer's build knows.

@@ -15,7 +15,7 @@ use kontiki_engine::base::limits::{PEER_COMPLAINTS_MAX, PEER_UNKNOWN_MAX};
 use kontiki_engine::base::url::Url;
 use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::raft::{Body, PeerIncarnations};
-use kontiki_engine::shard::event::{Admission, PeerMessage};
+use kontiki_engine::shard::event::{Admission, Greeting, PeerMessage};
 
 use super::hello::{Path, Refusal};
 use super::inbox::Inbox;
@@ -134,10 +134,14 @@ impl Table {
     pub(super) fn set_admission(&mut self, admission: Admission) {
         for link in self.peers.values().flat_map(Peer::links) {
             let terms = &link.terms;
-            let peer_incarnations = &admission.peer_incarnations;
-            if !peer_incarnations.admit(terms.peer, terms.incarnation, terms.committed)
-                || terms.level < admission.level
-            {
+            let greeting = Greeting {
+                member: terms.peer,
+                history: terms.history,
+                incarnation: terms.incarnation,
+                committed: terms.committed,
+                level: terms.level,
+            };
+            if admission.judge(&greeting).is_err() {
                 // Its task removes it.
                 link.close();
             }

@@ -319,6 +319,19 @@ impl AuthTable {
         }
     }
 
+    /// Returns a hash of who may do what. Members compare it, so it must never change for the same table.
+    ///
+    /// Revisions and the order of permissions are left out: after a checkpoint of a released version, which could apply a
+    /// change twice, they may differ between healthy members.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        let changes = self.changes().into_iter();
+        changes
+            .filter(|change| !matches!(change, Change::Revision(_)))
+            .map(|change| xxhash_rust::xxh3::xxh3_64(&change.encode()))
+            .fold(0, u64::wrapping_add)
+    }
+
     /// Returns the changes that make this table of a new one. A table that never changed has none, so that older builds
     /// read its checkpoints.
     #[must_use]

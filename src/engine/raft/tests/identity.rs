@@ -73,8 +73,8 @@ fn leader_of_another_directory() {
     check(None, question, None);
 }
 
-/// Goal: a rejection by a member that knows another directory ends this one only while its log does not name its own
-/// directory. An entry that may not be committed yet, as after a start, is enough.
+/// Goal: a confirmed member exits only if most other voters know another directory, and only while its log does not name
+/// its own. An entry that may not be committed yet, as after a start, is enough.
 #[test]
 fn refused_though_its_log_names_it() {
     let check = |named_at: Option<u64>, commit: u64, last: u64, expected: &[Output]| {
@@ -95,12 +95,16 @@ fn refused_though_its_log_names_it() {
             commit: Index(commit),
         };
         let mut raft = Raft::new(config, recovered, terms, Index(last));
-        let refused = Message {
-            term: Term(0),
-            incarnation: Incarnation(OTHER.0.into()),
-            body: Body::IdentityRejected { incarnation: OWN },
+        let mut rejected_by = |from: MemberId| {
+            let refused = Message {
+                term: Term(0),
+                incarnation: Incarnation(from.0.into()),
+                body: Body::IdentityRejected { incarnation: OWN },
+            };
+            outputs(|out| raft.step(from, refused, Instant(1), out))
         };
-        let seen = outputs(|out| raft.step(OTHER, refused, Instant(1), out));
+        assert_eq!([rejected_by(OTHER), rejected_by(OTHER)], [[], []]);
+        let seen = rejected_by(LEADER);
         assert_eq!(seen, expected, "{named_at:?} of {last}, {commit} committed");
         // An entry that may still be cut off allows no claim to be committed.
         let committed = named_at.is_some_and(|at| at <= commit);
@@ -142,14 +146,14 @@ fn refused_while_it_is_removed() {
 #[test]
 fn met_the_lost_directory_first() {
     let [lost, right] = [Incarnation(88), Incarnation(LEADER.0.into())];
-    let mut config = config(&[ME, LEADER, OTHER, MemberId(10)]);
+    let mut config = config(&[ME, LEADER, OTHER, MemberId(10), MemberId(11)]);
     config.confirmed = false;
     config.incarnations.insert(LEADER, lost);
     let mut raft = Raft::new(config, HardState::default(), LogTerms::default(), Index(0));
     let confirms = |raft: &mut Raft, from: MemberId, by: Incarnation, committed: &[_]| {
         let voters = Voters {
             changed_at: Index(5),
-            ids: [ME, LEADER, OTHER, MemberId(10)].into(),
+            ids: [ME, LEADER, OTHER, MemberId(10), MemberId(11)].into(),
             committed: committed.into(),
         };
         let message = Message {

@@ -10,6 +10,7 @@ use crate::base::limits::SHARD_REFUSED_PEERS_MAX;
 use crate::base::planted::Defect;
 use crate::base::{Index, MemberId, ShardId};
 use crate::frame::Record;
+use crate::keyspace::auth;
 use crate::raft::{Change, Output, StateDigest};
 use crate::shard::Shard;
 use crate::shard::event::{EndReason, KnownMembers, Notice, PeerMessage, Refusal};
@@ -258,7 +259,7 @@ impl Shard {
         {}
         let mut next = first;
         while next <= last {
-            let Incoming { entry, record } = incoming
+            let Incoming { mut entry, record } = incoming
                 .pop_front()
                 .filter(|incoming| incoming.entry.header.index == next)
                 .expect("the message was checked to hold the entries it names");
@@ -267,6 +268,11 @@ impl Shard {
                 .stage_record(&Record::parsed(entry.header, &record))
                 .expect("there was room when the message came in");
             self.group.recent.push(next, &record);
+            if self.settings.planted.has(Defect::FollowerKeepsPermission) {
+                entry.changes.retain(|change| {
+                    !matches!(change, ClusterChange::Auth(auth::Change::Revoke { .. }))
+                });
+            }
             let changes_membership = entry.changes.iter().any(ClusterChange::is_membership);
             let own = self.raft.id();
             let forward = entry.forward.filter(|forward| forward.member == own);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::prng::Prng;
 use crate::base::{Feature, FeatureLevel, Incarnation, MemberId};
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterChange;
@@ -102,8 +103,13 @@ impl Shard {
         if common > self.state.cluster.feature_level_at_head()
             && !self.state.cluster.is_downgraded_at_head()
         {
+            let mut changes = vec![ClusterChange::FeatureLevel(common)];
+            if common >= Feature::Founding.level() && !self.may_write(Feature::Founding) {
+                let number = Prng::from_seed(self.settings.seed).next_u64().max(1);
+                changes.push(ClusterChange::Founding(number));
+            }
             // Without room in the log, the next tick tries again.
-            let _appended = self.append_cluster_change(ClusterChange::FeatureLevel(common));
+            let _appended = self.append_cluster_changes(changes);
         }
     }
 }

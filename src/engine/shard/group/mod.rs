@@ -1,5 +1,6 @@
 //! The shard's group: consensus, the entries its members exchange, and checkpoints for followers that lag.
 
+pub(crate) mod admission;
 pub(crate) mod consensus;
 pub(crate) mod fence;
 mod held;

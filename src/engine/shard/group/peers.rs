@@ -12,6 +12,7 @@ use super::consensus::Incoming;
 use crate::base::limits::{
     LOG_READ_BYTES, RAFT_INFLIGHT_FRAMES_MAX, SEGMENT_SIZE_BYTES, SHARD_STAGED_BYTES_MAX,
 };
+use crate::base::planted::Defect;
 use crate::base::{Incarnation, Index, Instant, MemberId, Term};
 use crate::frame::Record;
 use crate::raft::{Append, Body, Message};
@@ -268,7 +269,11 @@ impl Shard {
                 result,
             } => self.take_forwarded(from, request, index, header, result),
             PeerMessage::Introduce(member) => {
-                if member.id == from && self.raft.next_position().is_some() {
+                // Scripts promote a learner as soon as it has a name.
+                let is_early = self.raft.membership().learners.contains(&from)
+                    && !self.raft.is_in_sync(from)
+                    && !self.settings.planted.has(Defect::LearnerReadyEarly);
+                if member.id == from && self.raft.next_position().is_some() && !is_early {
                     // It says so again until it is known.
                     let _appended = self.introduce(&member);
                 }

@@ -176,7 +176,10 @@ impl Shard {
     }
 
     /// Appends one entry with these changes, of which at most one concerns consensus.
-    fn append_cluster_changes(&mut self, changes: Vec<ClusterChange>) -> Result<Index, Refusal> {
+    pub(in crate::shard) fn append_cluster_changes(
+        &mut self,
+        changes: Vec<ClusterChange>,
+    ) -> Result<Index, Refusal> {
         let body = EntryBody::Cluster(changes.iter().map(ClusterEffect::from).collect());
         let raft_change = changes.iter().find_map(ClusterChange::raft_change);
         let (index, _) = self.append(&body, raft_change.as_ref())?;

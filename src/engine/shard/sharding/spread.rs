@@ -245,6 +245,7 @@ fn merge(whole: &mut Response, part: Response) {
             status.db_size_quota_bytes = status
                 .db_size_quota_bytes
                 .saturating_add(more.db_size_quota_bytes);
+            status.lacks_vote |= more.lacks_vote;
             unite(&mut status.alarms, more.alarms);
         }
         (Response::Shards(shards), Response::Shards(more)) => {

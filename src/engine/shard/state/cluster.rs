@@ -78,6 +78,8 @@ pub enum ClusterChange {
     MemberLeaves(MemberId),
     /// A prefix shard needs the users and roles that the root shard has at this index, or later.
     RootAuth(Index),
+    /// The founding number of the history id.
+    Founding(u64),
     /// A prefix shard notes a pair of revisions, and forgets those up to its floor.
     Revisions { pair: RevisionPair, floor: i64 },
 }
@@ -96,6 +98,7 @@ struct Copy {
     leaving: BTreeSet<MemberId>,
     root_auth: Index,
     silence_ms: u64,
+    founding: u64,
     revisions: RevisionPairs,
     /// Shared, because copies are made for questions about the membership.
     auth: Arc<AuthTable>,
@@ -158,6 +161,7 @@ impl Copy {
             ClusterChange::MemberLeaves(id) => {
                 self.leaving.insert(*id);
             }
+            ClusterChange::Founding(number) => self.founding = *number,
             ClusterChange::Silence(ms) => self.silence_ms = *ms,
             ClusterChange::RootAuth(index) => self.root_auth = *index,
             ClusterChange::Revisions { pair, floor } => self.revisions.push(*pair, *floor),
@@ -227,6 +231,7 @@ impl ClusterChange {
             | ClusterChange::MemberLeaves(_)
             | ClusterChange::RootAuth(_)
             | ClusterChange::Silence(_)
+            | ClusterChange::Founding(_)
             | ClusterChange::Revisions { .. }
             | ClusterChange::Auth(_)
             | ClusterChange::MemberReplaces { .. } => return None,
@@ -245,6 +250,8 @@ pub struct ClusterState {
     changed_at: Index,
     /// Index at or before which users and roles had their last committed change.
     auth_changed_at: Index,
+    /// Value of `auth_changed_at` at the last request for a hash, and the hash for it.
+    auth_digest: (Index, Option<u64>),
     /// Number of changes of the head; observers look again when it differs.
     head_changes: u64,
     /// Tokens of the committed logins.
@@ -334,6 +341,7 @@ impl ClusterState {
             leaving,
             root_auth,
             silence_ms,
+            founding,
             revisions,
             membership_index: _,
             auth: _,
@@ -376,6 +384,7 @@ impl ClusterState {
                 .map(|&pair| ClusterChange::Revisions { pair, floor: 0 }),
         );
         changes.extend((*silence_ms > 0).then_some(ClusterChange::Silence(*silence_ms)));
+        changes.extend((*founding > 0).then_some(ClusterChange::Founding(*founding)));
         changes.extend(is_downgraded.then_some(ClusterChange::Downgraded(true)));
         changes.extend(alarms.iter().copied().map(ClusterChange::AlarmRaised));
         changes
@@ -390,6 +399,23 @@ impl ClusterState {
     /// Returns the committed users and roles for another shard, with the index from which on they are the same.
     pub(crate) fn shared_auth(&self) -> (Index, Arc<AuthTable>) {
         (self.auth_changed_at, Arc::clone(&self.committed.auth))
+    }
+
+    /// Returns the hash of the committed users and roles, unless they have changed after `index`. Neither does the first
+    /// call after a change, so that a series of changes is not slowed down by a hash for each.
+    pub(crate) fn auth_digest(&mut self, index: Index) -> Option<u64> {
+        let (seen_at, digest) = &mut self.auth_digest;
+        if std::mem::replace(seen_at, self.auth_changed_at) != self.auth_changed_at {
+            *digest = None;
+            return None;
+        }
+        let auth = &self.committed.auth;
+        (*seen_at <= index).then(|| *digest.get_or_insert_with(|| auth.digest()))
+    }
+
+    /// Returns the committed founding number of the history id; zero for none.
+    pub(crate) fn founding(&self) -> u64 {
+        self.committed.founding
     }
 
     pub(crate) fn silence_ms_at_head(&self) -> u64 {

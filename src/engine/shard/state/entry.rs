@@ -153,6 +153,9 @@ pub(crate) enum ClusterEffect {
     Silence {
         ms: u64,
     },
+    Founding {
+        number: u64,
+    },
 }
 
 // Archives of earlier builds are read with these types.
@@ -212,6 +215,7 @@ impl From<&ClusterChange> for ClusterEffect {
             },
             &ClusterChange::Downgraded(is_enabled) => ClusterEffect::Downgraded { is_enabled },
             ClusterChange::MemberLeaves(id) => ClusterEffect::MemberLeaves { id: id.0 },
+            &ClusterChange::Founding(number) => ClusterEffect::Founding { number },
             &ClusterChange::Silence(ms) => ClusterEffect::Silence { ms },
             ClusterChange::RootAuth(index) => ClusterEffect::RootAuth { index: index.0 },
             &ClusterChange::Revisions {
@@ -326,6 +330,9 @@ impl TryFrom<&ArchivedClusterEffect> for ClusterChange {
             }
             ArchivedClusterEffect::MemberLeaves { id } => {
                 ClusterChange::MemberLeaves(MemberId(id.to_native()))
+            }
+            ArchivedClusterEffect::Founding { number } => {
+                ClusterChange::Founding(number.to_native())
             }
             ArchivedClusterEffect::Silence { ms } => ClusterChange::Silence(ms.to_native()),
             ArchivedClusterEffect::RootAuth { index } => {

@@ -8,6 +8,7 @@ pub(crate) mod auto_compaction;
 pub mod cluster;
 pub(crate) mod entry;
 pub(crate) mod evaluate;
+pub(crate) mod first;
 pub(crate) mod leases;
 pub(crate) mod plan;
 pub mod replay;
@@ -19,7 +20,7 @@ mod tokens;
 use self::applier::{Applier, OwnWrite};
 use self::cluster::{ClusterChange, ClusterState};
 use self::replay::Entry;
-use crate::base::Index;
+use crate::base::{Feature, Index};
 use crate::keyspace::Keyspace;
 use crate::keyspace::digest::Digest;
 use crate::keyspace::steps::Steps;
@@ -80,9 +81,17 @@ impl State {
         self.applier.truncate(&mut self.keyspace, after);
     }
 
-    /// Digest of the state at `index`, unless that is too long ago.
-    pub(crate) fn digest(&self, index: Index) -> Option<Digest> {
-        self.keyspace.digest(index)
+    /// Returns the digest of the state at the committed `index`, unless it is not known any more.
+    pub(crate) fn digest(&mut self, index: Index) -> Option<Digest> {
+        let keys = self.keyspace.digest(index)?;
+        if self.cluster.feature_level() < Feature::AuthDigest.level() {
+            return Some(keys);
+        }
+        // The level may have risen after `index`.
+        if self.cluster.changed_at() > index {
+            return None;
+        }
+        Some(Digest(keys.0 ^ self.cluster.auth_digest(index)?))
     }
 
     /// Goes on from `state`, which a checkpoint holds. Returns the keyspace that it replaces.

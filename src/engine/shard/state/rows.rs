@@ -3,13 +3,13 @@
 use super::State;
 use super::cluster::{ClusterChange, ClusterState};
 use super::entry::{ArchivedEntryBody, ClusterEffect, EntryBody};
+use crate::base::Index;
 use crate::base::limits::ENTRY_SIZE_BYTES_MAX;
-use crate::base::{Feature, Index};
 use crate::checkpoint::{Origin, Row, TABLE_AUTH};
 use crate::frame::{self, Encoder, PageBuffer, Record};
 use crate::keyspace::Keyspace;
-use crate::keyspace::auth::{self, AuthTable};
-use crate::shard::event::{Member, UnknownRow};
+use crate::keyspace::auth;
+use crate::shard::event::UnknownRow;
 
 /// Table of the cluster's state. Each row is an entry, as a log record; their changes together give the state.
 const TABLE_CLUSTER: u16 = 1;
@@ -63,31 +63,6 @@ impl State {
             ..State::default()
         })
     }
-}
-
-/// Rows of a new cluster with these members, for a checkpoint that its log begins behind.
-pub fn first_rows(
-    origin: &Origin,
-    members: impl Iterator<Item = Member>,
-    auth: &AuthTable,
-) -> Vec<Row> {
-    let index = origin.mark.index;
-    let mut state = State::default();
-    let auth = auth.changes();
-    // A checkpoint with leases or users is readable for members of their level only.
-    let feature = if auth.is_empty() {
-        Feature::Leases
-    } else {
-        Feature::Auth
-    };
-    let level = ClusterChange::FeatureLevel(feature.level());
-    let auth = auth.into_iter().map(ClusterChange::Auth);
-    let members = members.map(ClusterChange::MemberAdded);
-    for change in std::iter::once(level).chain(members).chain(auth) {
-        state.cluster.apply(index, change);
-    }
-    state.cluster.commit(index);
-    state.rows(origin)
 }
 
 fn cluster_changes(row: &Row) -> Option<Vec<ClusterChange>> {

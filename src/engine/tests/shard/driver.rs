@@ -133,6 +133,8 @@ pub(crate) fn settings() -> Settings {
         membership: MembershipRules::default(),
         member,
         incarnation: Incarnation(1),
+        restored_from: 0,
+        bootstraps_with_majority: false,
         known: KnownMembers {
             confirmed: true,
             ..KnownMembers::default()

@@ -9,6 +9,10 @@ const OWN: Own = Own {
     member: MemberId(7),
     incarnation: Incarnation(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10),
     shard: ShardId(2),
+    history: HistoryId {
+        restored_from: 0,
+        founding: 0,
+    },
     committed: false,
     level: FeatureLevel(1),
     versions: (1, 3),
@@ -18,6 +22,14 @@ const OTHER: Own = Own {
     incarnation: Incarnation(88),
     versions: (2, 4),
     ..OWN
+};
+
+const RESTORED: Own = Own {
+    history: HistoryId {
+        restored_from: 10,
+        founding: 11,
+    },
+    ..OTHER
 };
 
 fn hello(from: Own) -> Hello {
@@ -59,7 +71,7 @@ fn golden_bytes() {
     assert_eq!(reply(Ok(1))[..16], hex(b"KTKREPLY"));
     assert_eq!(reply(Ok(1))[16..152], format!("01030100{both}"));
     let refusals = Refusal::ALL.map(|refusal| reply(Err(refusal))[16..24].to_owned());
-    let expected: Vec<String> = (1..=9).map(|n| format!("010300{n:02x}")).collect();
+    let expected: Vec<String> = (1..=10).map(|n| format!("010300{n:02x}")).collect();
     assert_eq!(refusals.as_slice(), expected);
     let committed = Own {
         committed: true,
@@ -70,6 +82,15 @@ fn golden_bytes() {
         ..hello
     };
     assert_eq!(hex(&hello.to_bytes())[112..116], *"0101");
+    let hello = Hello {
+        from: RESTORED,
+        ..hello
+    };
+    assert_eq!(
+        hex(&hello.to_bytes())[120..152],
+        *"0a000000000000000b00000000000000"
+    );
+    assert_eq!(Hello::parse(&hello.to_bytes()), Ok(Some(hello)));
 }
 
 /// Goal: what is written is read, at once or in pieces, and no flipped bit goes unnoticed.
@@ -178,6 +199,19 @@ fn refusals() {
         ..OTHER
     };
     check(copied, OWN.member, Err(Refusal::OtherIncarnation));
+    check(RESTORED, OWN.member, Err(Refusal::OtherHistory));
+    let of_release = Reply {
+        from: OWN,
+        verdict: Err(Refusal::OtherIncarnation),
+    };
+    let restored = Admission {
+        history: RESTORED.history,
+        ..Admission::default()
+    };
+    assert_eq!(
+        of_release.judge(&RESTORED, OWN.member, &restored),
+        Err(Refusal::OtherHistory)
+    );
     let committed = Own {
         committed: true,
         ..copied

@@ -32,7 +32,7 @@ macro_rules! mirror {
         struct $name:ident for $of:ty {
             $($(#[$field_meta:meta])* $field:ident: $type:ty,)+
         }
-        $(unsent { $unsent:ident: $value:expr })?
+        $(unsent { $($unsent:ident: $value:expr),+ })?
     ) => {
         #[derive(rkyv::Archive, rkyv::Serialize)]
         $(#[$meta])*
@@ -47,7 +47,7 @@ macro_rules! mirror {
         impl Decode<$of> for rkyv::Archived<$name> {
             fn decode(&self) -> Result<$of, WireError> {
                 type Of = $of;
-                Ok(Of { $($field: self.$field.decode()?,)+ $($unsent: $value)? })
+                Ok(Of { $($field: self.$field.decode()?,)+ $($($unsent: $value),+)? })
             }
         }
     };

@@ -143,7 +143,7 @@ mirror! {
         alarms: Vec<Alarm>,
         is_learner: bool,
     }
-    unsent { is_downgraded: false }
+    unsent { lacks_vote: false, is_downgraded: false }
 }
 
 mirror! {
