@@ -33,7 +33,7 @@ pub(super) struct Asked {
 
 impl Cluster {
     pub(super) fn burst(&mut self) -> Verdict {
-        if self.phase == Phase::Quiet {
+        if matches!(self.phase, Phase::Quiet | Phase::Drain) {
             return Ok(());
         }
         let after = self.dice.around(self.conditions.burst_interval);
@@ -48,8 +48,8 @@ impl Cluster {
             matches!(self.phase, Phase::Calm { since } if self.now.since(since) > grace);
         // In the calm only current members must serve.
         let members = match self.phase {
-            Phase::Faults => self.present(),
-            Phase::Calm { .. } | Phase::Quiet => self.serving(),
+            Phase::Runbook | Phase::Faults => self.present(),
+            Phase::Calm { .. } | Phase::Quiet | Phase::Drain => self.serving(),
         };
         for _ in 0..self.dice.between(1, self.conditions.burst_max) {
             let member = members[self.dice.place(members.len())];

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_engine::base::limits::SIM_MEMBERS_MAX;
-use kontiki_engine::base::{Incarnation, Index, MemberId, ShardId};
+use kontiki_engine::base::{Incarnation, MemberId, ShardId};
 use kontiki_engine::keyspace::events::EventFilter;
 use kontiki_engine::keyspace::request::KeyRange;
+use kontiki_engine::shard::FirstState;
 use kontiki_engine::shard::event::{
     Answer, CheckpointRead, ClientRequest, Effects, Event, KnownMembers, LogRead,
 };
@@ -35,11 +36,15 @@ use super::network::Network;
 use super::operator::Operator;
 use super::post::Delivery;
 use super::report::Statistics;
+use super::runbooks::{Progress, Runbook};
 use super::schedule::Schedule;
 use super::siblings::Siblings;
 use super::trace::{Line, Trace, What};
 use super::watchers::Watchers;
 use super::workload::Workload;
+
+/// Time in which the last entries reach all members.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
 
 /// Planned event. A number names a member. Events of a life that has ended are dropped.
 #[derive(Debug)]
@@ -87,6 +92,10 @@ pub(super) enum Next {
     CalmSlowLook,
     CalmSlowOver,
     Burst,
+    /// The operator tries the next step.
+    Runbook(Runbook),
+    /// The operator changes users or roles.
+    Auth,
     Fault,
     /// An extra fault, beside the planned ones.
     Strike,
@@ -97,6 +106,8 @@ pub(super) enum Next {
     Quiet,
     /// Every request has a response, or will never have one.
     LastReads,
+    /// Clocks stop ticking, so that no lease ends any more, and the last entries reach all members.
+    Drain,
     Over,
 }
 
@@ -122,6 +133,7 @@ pub(super) struct Cluster {
     /// Members of the cluster, as committed.
     pub(super) group: Members,
     pub(super) operator: Operator,
+    pub(super) progress: Progress,
     /// Data directories that the cluster has committed for its members.
     pub(super) agreed: BTreeMap<MemberId, Incarnation>,
     /// Member whose disk hangs in the calm, and until when it is excused from serving.
@@ -134,8 +146,6 @@ pub(super) struct Cluster {
     pub(super) pledges: Pledges,
     /// Member that the last fault struck.
     pub(super) last_victim: Option<usize>,
-    /// Committed index at the last reads. Every member must reach it.
-    pub(super) last_read_index: Index,
     pub(super) effects: Effects,
     pub(super) turns_of_moment: u32,
 }
@@ -143,14 +153,16 @@ pub(super) struct Cluster {
 /// Phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
+    Runbook,
     Faults,
     Calm { since: Moment },
     Quiet,
+    Drain,
 }
 
 impl Cluster {
     pub(super) fn new(options: Options, shard: ShardId) -> Cluster {
-        let mut conditions = Conditions::of(options.members, &mut Dice::new(options.seed, 1));
+        let mut conditions = options.conditions();
         if options.shards > 1 {
             conditions.divide(shard, options.shards);
         }
@@ -167,6 +179,10 @@ impl Cluster {
         if shard != ShardId::ROOT {
             history.allow_compactions();
         }
+        let mut replicas = Replicas::default();
+        if conditions.runbook == Some(Runbook::Restore) {
+            replicas.begin_at(FirstState::POSITION.index);
+        }
         Cluster {
             now: Moment(0),
             workload: Workload::new(Dice::new(seed, 3), &conditions),
@@ -178,45 +194,61 @@ impl Cluster {
             trace: Trace::new(options.keep),
             options,
             statistics: Statistics::default(),
-            phase: Phase::Faults,
+            phase: Phase::Runbook,
             network: Network::new(SIM_MEMBERS_MAX),
             network_dice: Dice::new(seed, 4),
-            replicas: Replicas::default(),
+            replicas,
             filter: EventFilter::new(&everything, false),
             history,
             leases: Leases::default(),
             siblings: Siblings::default(),
             group: Members::default(),
             operator: Operator::default(),
+            progress: Progress::default(),
             agreed: BTreeMap::new(),
             hung_in_calm: None,
             slow_in_calm: None,
             asked: BTreeMap::new(),
             pledges: Pledges::default(),
             last_victim: None,
-            last_read_index: Index(0),
             effects: Effects::default(),
             turns_of_moment: 0,
         }
     }
 
-    /// Plans the first events and the phases.
+    /// Plans the first events.
     pub(super) fn begin(&mut self) {
+        self.schedule.plan(Moment(0), Next::Watchers);
+        self.plan_in(self.conditions.burst_interval, Next::Burst);
+        if let Some(runbook) = self.conditions.runbook {
+            self.members
+                .iter_mut()
+                .for_each(|member| member.is_off = true);
+            return self.schedule.plan(Moment(0), Next::Runbook(runbook));
+        }
         for member in 0..self.members.len() {
             self.schedule.plan(Moment(0), Next::Start(member));
         }
-        let calm = Moment(0).after(self.options.faults_for);
+        self.keep_strangers_apart();
+        self.begin_faults();
+    }
+
+    /// Begins the faults, and plans the phases after them.
+    pub(super) fn begin_faults(&mut self) {
+        self.phase = Phase::Faults;
+        let calm = self.now.after(self.options.faults_for);
         let quiet = calm.after(self.options.calm_for);
         let last = quiet.after(self.conditions.patience * 2);
-        let over = last.after(self.conditions.patience);
+        let drain = last.after(self.conditions.patience);
         self.schedule.plan(calm, Next::Calm);
         self.schedule.plan(quiet, Next::Quiet);
         self.schedule.plan(last, Next::LastReads);
-        self.schedule.plan(over, Next::Over);
-        self.keep_strangers_apart();
-        self.schedule.plan(Moment(0), Next::Watchers);
-        self.plan_in(self.conditions.burst_interval, Next::Burst);
+        self.schedule.plan(drain, Next::Drain);
+        self.schedule.plan(drain.after(DRAIN_TIME), Next::Over);
         self.plan_in(self.conditions.fault_interval, Next::Fault);
+        if self.conditions.shard == ShardId::ROOT {
+            self.plan_in(self.conditions.fault_interval, Next::Auth);
+        }
     }
 
     /// Lets the next event happen. Returns false at the end of the run.
@@ -251,6 +283,7 @@ impl Cluster {
             return Ok(());
         }
         match next {
+            Next::Tick(..) | Next::Watchers if self.phase == Phase::Drain => Ok(()),
             Next::Start(member) => self.start(member),
             Next::Tick(member, life) => {
                 let now = self.now;
@@ -382,6 +415,13 @@ impl Cluster {
             }
             Next::CalmSlowOver => self.slow_calm_over(),
             Next::Burst => self.burst(),
+            Next::Runbook(runbook) => self.follow_runbook(runbook),
+            Next::Auth => {
+                if self.phase == Phase::Faults {
+                    self.order_auth_change();
+                }
+                Ok(())
+            }
             Next::Fault => {
                 if self.phase == Phase::Faults {
                     self.fault();
@@ -407,6 +447,10 @@ impl Cluster {
                 Ok(())
             }
             Next::LastReads => self.last_reads(),
+            Next::Drain => {
+                self.phase = Phase::Drain;
+                Ok(())
+            }
             Next::Over => Ok(()),
         }
     }

@@ -14,6 +14,7 @@ use kontiki_engine::wal::Geometry;
 
 use super::dice::Dice;
 use super::network::Weather;
+use super::runbooks::Runbook;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -183,6 +184,8 @@ pub struct Conditions {
     pub adapts_timeouts: bool,
     /// Network conditions during a storm.
     pub storm: Weather,
+    /// Procedure with which the run begins.
+    pub runbook: Option<Runbook>,
 }
 
 impl Conditions {
@@ -194,6 +197,7 @@ impl Conditions {
         // These would make requests to other shards fail in the calm.
         (self.hangs_in_calm, self.slow_in_calm) = (false, false);
         self.membership.strict = true;
+        self.runbook = None;
         self.faults
             .retain(|(_, kind)| shard == ShardId::ROOT || *kind != FaultKind::Membership);
     }
@@ -231,7 +235,7 @@ impl Conditions {
         checkpoints.log_bytes_max = checkpoints.log_bytes_max.max(4 * segment_size_bytes);
         // A transaction has up to four values.
         let value_long_max = Geometry::new(segment_size_bytes).entry_size_bytes_max() / 5;
-        Conditions {
+        let mut conditions = Conditions {
             shard: ShardId::ROOT,
             prefixes: Prefixes::default(),
             faults,
@@ -289,7 +293,13 @@ impl Conditions {
                 held_max: dice.time(millis(10), millis(3_000)),
             },
             adapts_timeouts: dice.below(4) == 0,
+            runbook: None,
+        };
+        // With an even number of members, half of them are no minority.
+        if members > 1 && members % 2 == 1 && dice.below(2) == 0 {
+            conditions.runbook = Some(Runbook::ALL[dice.place(Runbook::ALL.len())]);
         }
+        conditions
     }
 }
 

@@ -23,7 +23,6 @@ impl Cluster {
     pub(super) fn last_reads(&mut self) -> Verdict {
         self.all_answered()?;
         self.note_last_changes();
-        self.last_read_index = self.replicas.committed_index();
         for number in self.serving() {
             self.ask(number, Workload::everything(), "everything", true)?;
         }
@@ -47,22 +46,44 @@ impl Cluster {
     pub(super) fn finish(&mut self) -> Verdict {
         self.line(0, What::Over);
         self.all_answered()?;
+        self.members_are_equal()?;
+        for number in self.present() {
+            self.gone_if_removed(number)?;
+        }
+        self.watches_are_complete()
+    }
+
+    /// Checks that all members have committed their whole logs, up to the same index, with the same users and roles. The
+    /// keys were compared at each commit.
+    fn members_are_equal(&self) -> Verdict {
+        let committed = self.replicas.committed_index();
+        let mut first_auth = None;
         for number in self.serving() {
-            // A lease may end in the last moment of the run.
-            let committed = self.last_read_index;
-            let process = self.members[number].process.as_ref();
-            let reached = process.map(|process| process.shard.keyspace().committed_index());
-            if reached < Some(committed) {
+            let shard = self.members[number]
+                .process
+                .as_ref()
+                .map(|process| &process.shard);
+            let reached = shard.map(|shard| {
+                [
+                    shard.keyspace().committed_index(),
+                    shard.raft().last_index(),
+                ]
+            });
+            if reached != Some([committed; 2]) {
                 return Err(broken(
                     Promise::Liveness,
                     format_args!("member {number} ends at {reached:?}, the cluster at {committed}"),
                 ));
             }
+            let auth = shard.map(|shard| shard.cluster().auth());
+            if *first_auth.get_or_insert(auth) != auth {
+                return Err(broken(
+                    Promise::OneHistory,
+                    format_args!("member {number} ends with other users or roles: {auth:?}"),
+                ));
+            }
         }
-        for number in self.present() {
-            self.gone_if_removed(number)?;
-        }
-        self.watches_are_complete()
+        Ok(())
     }
 
     /// Checks that a removed member has learned of its removal, if it knows a member that could tell.

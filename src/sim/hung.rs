@@ -152,7 +152,7 @@ impl Cluster {
     }
 
     /// Returns the voters, if they have a leader, no change is under way, and all are whole.
-    fn settled_voters(&self) -> Option<Vec<usize>> {
+    pub(super) fn settled_voters(&self) -> Option<Vec<usize>> {
         let leader = (0..self.members.len()).find(|&number| self.leads(number))?;
         let listed = self.group.newest();
         let voters: Vec<usize> = listed
@@ -195,7 +195,7 @@ impl Cluster {
             .plan(Moment(until.0 - 1), Next::CalmHangOver(number));
     }
 
-    fn leads(&self, number: usize) -> bool {
+    pub(super) fn leads(&self, number: usize) -> bool {
         let process = self.members[number].process.as_ref();
         process.is_some_and(|process| process.shard.raft().role() == Role::Leader)
     }

@@ -31,6 +31,7 @@ mod pledged;
 mod post;
 mod recovery;
 pub mod report;
+pub mod runbooks;
 mod schedule;
 mod shards;
 mod siblings;
@@ -46,6 +47,8 @@ use std::time::Duration;
 use kontiki_engine::base::planted::Planted;
 
 use self::checker::{Promise, Violation};
+use self::conditions::Conditions;
+use self::dice::Dice;
 use self::report::Report;
 use self::shards::Shards;
 use self::trace::Keep;
@@ -82,6 +85,12 @@ impl Options {
             planted: Planted::NOTHING,
             keep: Keep::Tail,
         }
+    }
+
+    /// Returns the conditions that the seed draws.
+    #[must_use]
+    pub fn conditions(&self) -> Conditions {
+        Conditions::of(self.members, &mut Dice::new(self.seed, 1))
     }
 }
 

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use kontiki_engine::base::limits::JOIN_PAUSE;
+use kontiki_engine::raft::majority_size;
 use kontiki_engine::shard::event::EndReason;
 
 use super::checker::{Promise, Verdict, broken};
 use super::cluster::{Cluster, Next};
 use super::disk::Tear;
-use super::member::{Started, member_id};
+use super::member::{Member, Process, Started, member_id};
 use super::trace::{StartFailure, What};
 
 /// Time to notice a closed connection, or to make one.
@@ -16,7 +18,11 @@ const CONNECT_TIME: Duration = Duration::from_millis(1);
 impl Cluster {
     pub(super) fn start(&mut self, number: usize) -> Verdict {
         let member = &self.members[number];
-        if member.process.is_some() || member.retired {
+        if member.process.is_some() || member.retired || member.is_off {
+            return Ok(());
+        }
+        if member.must_join() && !self.is_listed(number) {
+            self.plan_in(JOIN_PAUSE, Next::Start(number));
             return Ok(());
         }
         let seed = self.dice.number();
@@ -112,6 +118,23 @@ impl Cluster {
         }
     }
 
+    /// Returns whether a running member lists this one for joining.
+    fn is_listed(&self, number: usize) -> bool {
+        let running = self
+            .members
+            .iter()
+            .filter_map(|member| member.process.as_ref());
+        running
+            .flat_map(|process| {
+                [
+                    &process.admission.members,
+                    &process.admission.uncommitted_members,
+                ]
+            })
+            .flatten()
+            .any(|listed| listed.id == member_id(number))
+    }
+
     fn started(&mut self, number: usize) -> Verdict {
         self.statistics.starts += 1;
         // The disk's remaining faults keep the new process from sealing its log, too.
@@ -163,14 +186,23 @@ impl Cluster {
         self.members[number].die(power, &mut self.dice, self.now);
     }
 
-    /// Returns whether a member has its own directory back, and a peer has met only the emptied directory.
+    /// Returns whether a member has its own directory back, and most peers know only the emptied directory.
     fn is_mistaken(&self, number: usize) -> bool {
-        let member = &self.members[number];
-        let mut stored = self
-            .members
-            .iter()
-            .filter_map(|peer| peer.known.incarnations.get(&member_id(number)));
-        !member.is_displaced() && stored.any(|stored| *stored != member.incarnation())
+        let (member, id) = (&self.members[number], member_id(number));
+        let is_mistaken = |peer: &&Member| {
+            let admits = |process: &Process| {
+                process
+                    .admission
+                    .peer_incarnations
+                    .admit(id, member.incarnation(), false)
+            };
+            let stored = peer.known.incarnations.get(&id);
+            stored.is_some_and(|stored| *stored != member.incarnation())
+                || !peer.process.as_ref().is_none_or(admits)
+        };
+        let others = member.voters().iter().filter(|voter| **voter != id).count();
+        let mistaken = self.members.iter().filter(is_mistaken).count();
+        !member.is_displaced() && mistaken >= majority_size(others)
     }
 
     /// Handles a member's decision that it must not go on.
@@ -183,7 +215,7 @@ impl Cluster {
                 let unsettled = (member.adopted || is_mistaken) && !member.log_names_own();
                 ("other directory", member.is_wiped() || unsettled)
             }
-            EndReason::Diverged { .. } => ("diverged", false),
+            EndReason::Diverged { outcome, .. } => ("diverged", self.expects_divergence(outcome)),
         };
         self.line(number, What::Ended(words));
         if !expected {
@@ -195,6 +227,8 @@ impl Cluster {
         if reason == EndReason::Removed {
             self.statistics.removals += 1;
             self.retire(number);
+        } else if let EndReason::Diverged { outcome, .. } = reason {
+            self.restart_diverged(number, outcome);
         } else {
             self.unwipe(number);
             // The cluster may not have committed this directory everywhere yet.

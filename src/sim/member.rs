@@ -6,13 +6,19 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use kontiki_engine::base::planted::{Defect, Planted};
-use kontiki_engine::base::{ClusterId, FeatureLevel, Incarnation, Index, Instant, MemberId};
+use kontiki_engine::base::{
+    ClusterId, FeatureLevel, HistoryId, Incarnation, Index, Instant, MemberId, ShardId,
+};
 use kontiki_engine::checkpoint::Source;
+use kontiki_engine::keyspace::Keyspace;
+use kontiki_engine::keyspace::auth::AuthTable;
+use kontiki_engine::keyspace::digest::Digest;
+use kontiki_engine::keyspace::state::{StateBuilder, StateMark};
 use kontiki_engine::shard::event::{
     Admission, Identity, KnownMembers, LogRead, Member as ShardMember,
 };
 use kontiki_engine::shard::restart::{Restart, repairs};
-use kontiki_engine::shard::{Settings, Shard};
+use kontiki_engine::shard::{FirstState, Settings, Shard};
 use kontiki_engine::wal::{
     self, Appender, Commit, Geometry, LogIdentity, Outcome, Recovered, SegmentOpening,
     SegmentSequence,
@@ -21,8 +27,9 @@ use kontiki_engine::wal::{
 use super::clock::{Clock, Moment};
 use super::conditions::Conditions;
 use super::dice::Dice;
-use super::disk::{Disk, Tear};
+use super::disk::{Disk, Loss, Tear};
 use super::recovery::recover;
+use super::runbooks::Runbook;
 use super::trace::StartFailure;
 use super::watchers::Hub;
 use super::writes::CheckpointWrite;
@@ -55,6 +62,10 @@ pub(super) struct Member {
     pub(super) adopted: bool,
     /// Whether it was removed, or never joined; it is not started again.
     pub(super) retired: bool,
+    /// Whether the operator keeps it stopped.
+    pub(super) is_off: bool,
+    /// History of the directory from before a restore, while its host runs on that one. It only responds to greetings.
+    pub(super) stale: Option<HistoryId>,
     /// Trap that ends it after some more effects.
     pub(super) trap: Option<Trap>,
     /// Voters in force when its process died.
@@ -185,7 +196,9 @@ impl Member {
         now: Moment,
     ) -> Member {
         let clock = Clock::new(dice.below(1 << 40), drift_ppm(dice), now);
-        Member {
+        let mut member = Member {
+            is_off: false,
+            stale: None,
             number,
             founders,
             conditions: conditions.clone(),
@@ -203,7 +216,52 @@ impl Member {
             faults: DiskFaults::default(),
             trap: None,
             last_voters: BTreeSet::new(),
+        };
+        if conditions.runbook == Some(Runbook::Restore) && founders > 0 {
+            member.restore();
         }
+        member
+    }
+
+    /// Makes the directory from the snapshot of an empty store, as `kontiki restore` does.
+    fn restore(&mut self) {
+        let (position, empty) = (FirstState::POSITION, Keyspace::new());
+        let builder = StateBuilder::new(StateMark {
+            index: position.index,
+            revision: empty.committed_revision(),
+            floor: empty.compacted_revision(),
+            digest: Digest::default(),
+        });
+        let state = FirstState {
+            keyspace: builder
+                .and_then(StateBuilder::finish)
+                .expect("an empty state is valid"),
+            auth: AuthTable::default(),
+            position,
+        };
+        let members = (0..self.founders).map(|number| ShardMember {
+            id: member_id(number),
+            peer_urls: introduction(number).peer_urls,
+            ..ShardMember::default()
+        });
+        for block in state.checkpoint((CLUSTER, self.conditions.shard), members) {
+            self.disk.write_checkpoint(block.offset(), &block.bytes);
+        }
+        self.disk.name_checkpoint(position.index, Source::Member);
+        self.disk.finish_checkpoint(position.index);
+        self.known.just_cut = true;
+    }
+
+    /// Returns whether it has yet to find itself in the member list of a running member.
+    pub(super) fn must_join(&self) -> bool {
+        self.founders == 0 && self.life == 0 && self.conditions.shard == ShardId::ROOT
+    }
+
+    /// Removes log and checkpoints, as the start after a divergence does.
+    pub(super) fn set_aside(&mut self, dice: &mut Dice, now: Moment) {
+        self.disk.lose(Loss::Everything, dice, self.clock.read(now));
+        self.disk.remove_checkpoints_before(Index(u64::MAX));
+        self.known.just_cut = false;
     }
 
     /// Returns the incarnation of the directory that it runs on.
@@ -228,6 +286,12 @@ impl Member {
         let empty = Disk::new(self.disk.geometry());
         let incarnation = Incarnation(u128::from(incarnation) << 64 | u128::from(incarnation));
         self.put_aside(empty, incarnation, KnownMembers::default(), false);
+    }
+
+    /// Replaces the member's own directory by an empty one.
+    pub(super) fn wipe_for_good(&mut self, incarnation: u64) {
+        self.wipe(incarnation);
+        self.aside = None;
     }
 
     /// Puts a copy of another member's directory in place of the member's own.
@@ -357,6 +421,9 @@ impl Member {
 
     fn settings(&self, seed: u64, planted: Planted) -> Settings {
         let conditions = &self.conditions;
+        // An emptied directory was not restored, and the operator has removed the flag by then.
+        let is_emptied_founder = self.founders > 0 && (self.is_wiped() || self.adopted);
+        let runbook = conditions.runbook.filter(|_| !is_emptied_founder);
         Settings {
             shard: conditions.shard,
             prefixes: conditions.prefixes.clone(),
@@ -366,8 +433,8 @@ impl Member {
             },
             member: introduction(self.number),
             incarnation: self.incarnation,
-            restored_from: 0,
-            bootstraps_with_majority: false,
+            restored_from: u64::from(runbook == Some(Runbook::Restore)),
+            bootstraps_with_majority: runbook.is_some_and(Runbook::has_majority_flag),
             known: self.known.clone(),
             initial_members: (0..self.founders).map(introduction).collect(),
             contacts: Vec::new(),

@@ -1,17 +1,20 @@
-//! The operator: adds, promotes and removes members, moves the leader and switches lease reads, amid all faults.
+//! The operator: adds, promotes and removes members, moves the leader, switches lease reads and changes users and roles,
+//! amid all faults.
 //!
 //! The operator mostly makes one change at a time and knows the members from committed state. A request may be refused,
 //! or its outcome may stay unknown. A member that may have been added is started all the same; one that surely was not
 //! is given up.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kontiki_engine::base::MemberId;
 use kontiki_engine::base::limits::SIM_MEMBERS_MAX;
+use kontiki_engine::keyspace::auth::{Access, Change, Permission};
 use kontiki_engine::raft::{ReadMode, Role};
 use kontiki_engine::shard::event::{
     Answer, Caller, ClientRequest, LocalRequest, Member as Listed, MembershipRequest, Refusal,
-    Request, Response, Ticket,
+    Request, Response, Ticket, WriteRequest,
 };
 
 use super::checker::{Promise, Verdict, broken};
@@ -27,6 +30,9 @@ pub(super) const OPERATOR_CORE: u32 = 1;
 const GROUP_MIN: usize = 3;
 /// Most requests that an operator without patience sends at once.
 const ORDERS_MAX: u64 = 4;
+
+/// Mean time between two changes of users and roles.
+const AUTH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Open requests of the operator.
 #[derive(Debug, Default)]
@@ -54,6 +60,7 @@ enum Kind {
     Change,
     ReadMode,
     Transfer,
+    Auth,
 }
 
 /// Changes that a group allows.
@@ -88,6 +95,63 @@ impl Cluster {
         let Some(step) = self.choose_step(group) else {
             return false;
         };
+        self.order_step(at, group, step)
+    }
+
+    /// Adds a member at the leader. Returns whether there is one.
+    pub(super) fn order_add(&mut self, is_learner: bool) -> bool {
+        let step = if is_learner {
+            Step::AddLearner
+        } else {
+            Step::AddVoter
+        };
+        self.leader()
+            .is_some_and(|leader| self.order_step(leader, &[], step))
+    }
+
+    /// Changes one of a few users and roles, and plans the next change. Many of these changes are refused.
+    pub(super) fn order_auth_change(&mut self) {
+        let after = self.dice.around(AUTH_INTERVAL);
+        self.plan_in(after, Next::Auth);
+        let group = self.group.newest().to_vec();
+        let Some(at) = self.somebody(&group) else {
+            return;
+        };
+        let (user, role) = (
+            format!("u{}", self.dice.below(2)),
+            format!("r{}", self.dice.below(2)),
+        );
+        let (key, range_end) = (vec![b'a' + self.dice.below(2) as u8], Vec::new());
+        let change = match self.dice.below(12) {
+            0 | 1 => Change::AddUser {
+                user,
+                password: None,
+            },
+            2 | 3 => Change::AddRole { role },
+            4 => Change::GrantRole { user, role },
+            5 => Change::RevokeRole { user, role },
+            6 | 7 => {
+                let access = Access::from_number(self.dice.below(3) as i64).expect("three kinds");
+                let permission = Permission {
+                    access,
+                    key,
+                    range_end,
+                };
+                Change::Grant { role, permission }
+            }
+            8 | 9 => Change::Revoke {
+                role,
+                key,
+                range_end,
+            },
+            10 => Change::DeleteUser { user },
+            _ => Change::DeleteRole { role },
+        };
+        let request = Request::Write(WriteRequest::Auth(change));
+        self.order(at, request, Kind::Auth, "users and roles", at);
+    }
+
+    fn order_step(&mut self, at: usize, group: &[Listed], step: Step) -> bool {
         let learner = group.iter().find(|member| member.is_learner);
         let (what, request, kind) = match step {
             Step::AddVoter | Step::AddLearner => {
@@ -162,7 +226,9 @@ impl Cluster {
 
     /// Returns whether no request of the operator may still take effect.
     pub(super) fn is_unchanging(&self) -> bool {
-        self.operator.changes_until <= self.now && self.operator.asked.is_empty()
+        let mut asked = self.operator.asked.values();
+        self.operator.changes_until <= self.now
+            && asked.all(|order| matches!(order.kind, Kind::Auth))
     }
 
     fn choose_step(&mut self, group: &[Listed]) -> Option<Step> {
@@ -292,6 +358,7 @@ impl Cluster {
             },
         );
         match (&answer.result, kind) {
+            (Ok(Response::Auth(_)), Kind::Auth) => self.statistics.auth_changes += 1,
             (Ok(Response::LeaderMoved), Kind::Transfer) => self.statistics.transfers += 1,
             (Ok(Response::MemberAdded { .. }), Kind::Add(_))
             | (Ok(Response::MembersChanged(_)), Kind::Change | Kind::Remove) => {
@@ -305,7 +372,7 @@ impl Cluster {
                 self.operator.changes_until = self.now;
             }
             (Err(Refusal::TimedOut | Refusal::TimedOutBy(_) | Refusal::NoLeader), _)
-            | (Err(_), Kind::Transfer) => {}
+            | (Err(_), Kind::Transfer | Kind::Auth) => {}
             (Err(_), Kind::Add(joining)) => {
                 self.retire(joining);
                 self.operator.changes_until = self.now;

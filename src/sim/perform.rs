@@ -152,6 +152,7 @@ impl Cluster {
                 .statistics
                 .events
                 .is_multiple_of(DIRECTORIES_COMPARED_EVERY)
+                && !process.shard.is_fenced()
             {
                 let admission = process.shard.admission();
                 assert_eq!(process.admission, admission, "a change was not said");

@@ -5,8 +5,8 @@
 
 use kontiki_engine::base::planted::Defect;
 use kontiki_engine::base::{FeatureLevel, Incarnation, Term};
-use kontiki_engine::raft::{Body, Message, PeerIncarnations};
-use kontiki_engine::shard::event::{Event, PeerMessage};
+use kontiki_engine::raft::{Body, Message};
+use kontiki_engine::shard::event::{Event, Greeting, PeerMessage, Rejection};
 
 use super::checker::Verdict;
 use super::cluster::{Cluster, Next};
@@ -23,19 +23,10 @@ pub(super) struct Delivery {
     life: u32,
     /// Life of the sender.
     sender_life: u32,
-    /// Directory that the sender's greeting names.
     greeting: Greeting,
-    message: PeerMessage,
-}
-
-/// Directory of a sender.
-#[derive(Clone, Copy, Debug)]
-struct Greeting {
-    incarnation: Incarnation,
-    /// Whether the sender knows that the cluster has committed this directory.
-    committed: bool,
     /// Whether this is the refusal of a greeting, not a message.
     is_refusal: bool,
+    message: PeerMessage,
 }
 
 impl Cluster {
@@ -46,11 +37,15 @@ impl Cluster {
             .network
             .fate(from, to, self.now, &mut self.network_dice);
         let greeting = self.greeting(from);
-        if !self.lets_in(from, to, self.greeting(to)) {
+        if self.judge(from, self.greeting(to)).is_err() {
             self.statistics.greetings_refused += 1;
             return;
         }
         let (life, sender_life) = (self.members[to].life, self.members[from].life);
+        // A stale host knows other directories for all members.
+        if self.members[to].stale.is_some() {
+            return self.refuse(to, from, sender_life, greeting.incarnation);
+        }
         let deliver = |message| {
             Next::Deliver(Box::new(Delivery {
                 from,
@@ -58,6 +53,7 @@ impl Cluster {
                 life,
                 sender_life,
                 greeting,
+                is_refusal: false,
                 message,
             }))
         };
@@ -79,16 +75,20 @@ impl Cluster {
             life,
             sender_life,
             greeting,
-            message,
+            is_refusal,
+            mut message,
         } = delivery;
         if self.network.is_cut(from, to) || self.process(to, life).is_none() {
             return Ok(());
         }
-        if !greeting.is_refusal && !self.lets_in(to, from, greeting) {
+        if !is_refusal && let Err(rejection) = self.judge(to, greeting) {
             self.statistics.greetings_refused += 1;
-            self.refuse(to, from, sender_life, greeting.incarnation);
+            if rejection == Rejection::OtherIncarnation {
+                self.refuse(to, from, sender_life, greeting.incarnation);
+            }
             return Ok(());
         }
+        self.falsify_digest(to, &mut message);
         let (what, term) = kind_of_message(&message);
         self.line(to, What::Receives { from, what, term });
         let event = Event::Peer {
@@ -100,34 +100,31 @@ impl Cluster {
         self.hand_in(to, event)
     }
 
-    /// Returns what a member says of its directory when it connects or accepts.
+    /// Returns what a member says of itself when it connects or accepts.
     fn greeting(&self, number: usize) -> Greeting {
-        let peer_incarnations = self.peer_incarnations(number);
+        let member = &self.members[number];
+        let admission = member.process.as_ref().map(|process| &process.admission);
+        let history = admission.map(|admission| admission.history);
         Greeting {
-            incarnation: self.members[number].incarnation(),
-            committed: peer_incarnations
-                .is_some_and(|peer_incarnations| peer_incarnations.own_committed),
-            is_refusal: false,
+            member: member_id(number),
+            history: member.stale.or(history).unwrap_or_default(),
+            incarnation: member.incarnation(),
+            committed: admission.is_some_and(|own| own.peer_incarnations.own_committed),
+            level: FeatureLevel::NEWEST,
         }
     }
 
-    fn peer_incarnations(&self, number: usize) -> Option<&PeerIncarnations> {
+    /// Returns the decision of a running member about a greeting.
+    fn judge(&self, number: usize, greeting: Greeting) -> Result<(), Rejection> {
         let process = self.members[number].process.as_ref();
-        process.map(|process| &process.admission.peer_incarnations)
-    }
-
-    /// Returns whether a member accepts a connection with this greeting. A member that is down accepts none.
-    fn lets_in(&self, number: usize, other: usize, greeting: Greeting) -> bool {
-        let Greeting {
-            incarnation,
-            committed,
-            ..
-        } = greeting;
-        // A member with this defect accepts any directory.
-        self.options.planted.has(Defect::WipedDirectoryVotes)
-            || self
-                .peer_incarnations(number)
-                .is_none_or(|them| them.admit(member_id(other), incarnation, committed))
+        match process.map_or(Ok(()), |process| process.admission.judge(&greeting)) {
+            Err(Rejection::OtherIncarnation)
+                if self.options.planted.has(Defect::WipedDirectoryVotes) =>
+            {
+                Ok(())
+            }
+            judged => judged,
+        }
     }
 
     /// Tells a member that another directory belongs to its id.
@@ -150,10 +147,8 @@ impl Cluster {
             to: other,
             life,
             sender_life: self.members[number].life,
-            greeting: Greeting {
-                is_refusal: true,
-                ..self.greeting(number)
-            },
+            greeting: self.greeting(number),
+            is_refusal: true,
             message: PeerMessage::Raft {
                 message,
                 records: Vec::new(),

@@ -88,6 +88,10 @@ statistics! {
     compactions,
     /// Changes of the membership that were acknowledged.
     membership_changes,
+    /// Changes of users and roles that were acknowledged.
+    auth_changes,
+    /// Runbooks that were completed.
+    runbooks,
     /// Switches to lease reads.
     lease_switches,
     /// Members that were removed and ended.

@@ -462,8 +462,8 @@ impl Cluster {
         let after = self.watchers.dice.around(ACTION_INTERVAL);
         self.plan_in(after, Next::Watchers);
         let members = match self.phase {
-            Phase::Faults => self.present(),
-            Phase::Calm { .. } | Phase::Quiet => self.serving(),
+            Phase::Runbook | Phase::Faults => self.present(),
+            Phase::Calm { .. } | Phase::Quiet | Phase::Drain => self.serving(),
         };
         for &member in &members {
             if let Some(process) = &mut self.members[member].process {

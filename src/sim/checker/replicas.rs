@@ -45,9 +45,22 @@ pub struct Replicas {
     appended: Vec<Vec<(Term, u64)>>,
     /// By index, from one.
     committed: Vec<Committed>,
+    /// Index of the first state of a restored cluster.
+    first: Index,
 }
 
 impl Replicas {
+    /// Notes that the cluster begins with a checkpoint at `first`. Entries below it belong to no history.
+    pub fn begin_at(&mut self, first: Index) {
+        let nothing = Committed {
+            term: Term(0),
+            digest: 0,
+            known_in: Term(0),
+        };
+        self.committed.resize(place(first), nothing);
+        self.first = first;
+    }
+
     /// Takes a leader of a term; `holds` tells which term its log has at an index.
     ///
     /// # Errors
@@ -167,6 +180,7 @@ impl Replicas {
     pub fn commits(&mut self, member: usize, held: Held, known_in: Term) -> Verdict {
         let at = place(held.index);
         match self.committed.get(at) {
+            _ if held.index < self.first => Ok(()),
             Some(committed) if committed.digest == held.digest && committed.term == held.term => {
                 Ok(())
             }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kontiki_sim::conditions::FaultKind;
 use kontiki_sim::report::{Report, Statistics};
+use kontiki_sim::runbooks::Runbook;
 use kontiki_sim::trace::Keep;
 use kontiki_sim::{Options, run};
 
@@ -105,7 +106,29 @@ fn three_members() {
     assert!(all.calm_slow > 0, "{all:?}");
     assert!(all.bad_checkpoints > 5, "{all:?}");
     assert!(all.greetings_refused > 5, "{all:?}");
-    assert!(all.appends_held > 100, "{all:?}");
+    assert!(all.appends_held > 100 && all.auth_changes > 100, "{all:?}");
+}
+
+/// Goal: every runbook completes with three and with five members, and leaves a cluster that survives faults.
+#[test]
+fn runbooks() {
+    for (members, runbook) in [3, 5]
+        .into_iter()
+        .flat_map(|members| Runbook::ALL.map(|one| (members, one)))
+    {
+        let options = |seed| Options {
+            members,
+            faults_for: Duration::from_secs(5),
+            calm_for: Duration::from_secs(12),
+            ..Options::of_seed(seed)
+        };
+        let mut all = (1..).map(options);
+        let report = run(all
+            .find(|options| options.conditions().runbook == Some(runbook))
+            .expect("a seed"));
+        passes(&report);
+        assert_eq!(report.statistics.runbooks, 1);
+    }
 }
 
 /// Goal: seeds that failed once still pass.
