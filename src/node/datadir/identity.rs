@@ -101,6 +101,26 @@ pub enum IdentityError {
         /// The log directory.
         path: PathBuf,
     },
+    /// Restored files lie over those of another member.
+    #[error(
+        "{}: this log belongs to an older member than the identity file: restored files were copied over an old data \
+         directory. Move the whole directory away, and restore into a new one",
+        path.display()
+    )]
+    Mixed {
+        /// The log directory.
+        path: PathBuf,
+    },
+    /// Restored files lie over the data that an earlier start has made of them.
+    #[error(
+        "{}: this log was written after an earlier start on the same restored files, which were now copied over it. \
+         Move the whole data directory away, and run `kontiki restore` again",
+        path.display()
+    )]
+    RestoredTwice {
+        /// The log directory.
+        path: PathBuf,
+    },
     /// The file cannot be read.
     #[error("{}: cannot read the identity file: {source}", path.display())]
     Io {
@@ -194,6 +214,14 @@ pub fn restore_from_copy(
         Err(error) => return Err(error),
     };
     if is_lost && is_own(&copy)? {
+        // No single fault replaces both the identity and the owner of the log.
+        if let Ok(Some(identity)) = load(directory)
+            && std::fs::read(log_directory.join(OWNER))
+                .is_ok_and(|text| names(&text, identity.incarnation))
+        {
+            let path = log_directory.to_owned();
+            return Err(IdentityError::Mixed { path });
+        }
         tracing::warn!(
             "{}: the file was damaged or missing; restoring it from {COPY}",
             file_path(directory).display()
@@ -213,7 +241,7 @@ pub fn keep_copy(directory: &DataDirectory, identity: &Identity) -> Result<(), D
 }
 
 /// File in a log's directory with the incarnation of the log's member. It exists before the log does.
-const OWNER: &str = "owner";
+pub(super) const OWNER: &str = "owner";
 
 /// Marks `log_directory` as that of the member with this incarnation, durably. Called before [`store`], so that a
 /// member with an identity and no mark has lost its log.
@@ -233,7 +261,7 @@ pub fn store_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(),
 pub fn check_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(), IdentityError> {
     let path = log_directory.join(OWNER);
     match std::fs::read(&path) {
-        Ok(text) if text.trim_ascii_end() == incarnation.to_string().as_bytes() => return Ok(()),
+        Ok(text) if names(&text, incarnation) => return Ok(()),
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(source) => {
@@ -255,8 +283,15 @@ pub fn check_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(),
     store_owner(log_directory, incarnation)
 }
 
+fn names(owner: &[u8], incarnation: Incarnation) -> bool {
+    owner.trim_ascii_end() == incarnation.to_string().as_bytes()
+}
+
 /// Returns whether a directory has a segment whose header names this incarnation.
-fn has_segment_of(log_directory: &Path, incarnation: Incarnation) -> Result<bool, IdentityError> {
+pub(super) fn has_segment_of(
+    log_directory: &Path,
+    incarnation: Incarnation,
+) -> Result<bool, IdentityError> {
     let is_owned = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str());
         let is_segment = name.is_some_and(|name| SegmentSequence::from_file_name(name).is_some());

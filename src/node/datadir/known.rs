@@ -25,7 +25,7 @@ use super::directory::{DirectoryError, permission, replace_file};
 
 /// Newest format that this version reads and writes.
 const FORMAT_VERSION: u32 = 1;
-const FILE: &str = "members";
+pub(super) const FILE: &str = "members";
 
 /// The file cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -30,5 +30,6 @@ mod pace;
 pub mod read;
 mod recycled;
 pub mod removed;
+pub mod restored;
 pub mod segments;
 pub mod survey;

@@ -18,6 +18,7 @@ use crate::datadir::begun;
 use crate::datadir::directory::{DataDirectory, files_in};
 use crate::datadir::identity::{self, FirstMember, Identity};
 use crate::datadir::known::{self, KnownError};
+use crate::datadir::restored;
 use crate::tls::Tls;
 use crate::transport::join::ListedMember;
 
@@ -32,6 +33,7 @@ pub(super) fn load_or_create_identity(
     let log_directory = &logs.log_path(ShardId::ROOT);
     if let Some(identity) = identity::load(directory)? {
         identity::check_owner(log_directory, identity.incarnation)?;
+        restored::set_leftovers_aside(directory, logs, &identity)?;
         check_cluster_to_join(config, directory, &identity, peer_tls)?;
         check_prefixes(config, &identity.prefixes)?;
         warn_of_other_flags(config, &identity);
@@ -123,8 +125,15 @@ fn create(
         identity::store_owner(&log_directory, identity.incarnation)?;
         known::store(&log_directory, &known)?;
     }
+    if has_checkpoint {
+        restored::mark(directory, identity.incarnation)?;
+    }
     // Last: a directory with an identity has everything else.
     identity::store(directory, &identity)?;
+    if has_checkpoint {
+        // If the directory is copied over an old one, that one's copy must not stay.
+        identity::keep_copy(directory, &identity)?;
+    }
     Ok(identity)
 }
 
