@@ -70,7 +70,9 @@ impl Backoff {
 }
 
 /// Keeps a connection to `peer` for `path`, until it is dropped.
-pub(super) async fn dial(shared: Weak<Shared>, peer: MemberId, path: Path, urls: Vec<String>) {
+///
+/// A connection outlasts a change of the peer's URLs: the peer listens at the new ones only after its restart.
+pub(super) async fn dial(shared: Weak<Shared>, peer: MemberId, path: Path) {
     let Some(mut backoff) = shared.upgrade().map(|shared| {
         let config = &shared.config;
         Backoff::new(config.reconnect_min, config.reconnect_max)
@@ -78,12 +80,15 @@ pub(super) async fn dial(shared: Weak<Shared>, peer: MemberId, path: Path, urls:
         return;
     };
     let clock = Clock::new();
-    for url in urls.iter().cycle() {
+    for turn in 0.. {
         let Some(present) = shared.upgrade() else {
             return;
         };
         wanted(&present, peer, path).await;
-        match attempt(&present, peer, path, url).await {
+        let Some(url) = present.table.borrow().url_of(peer, turn) else {
+            return;
+        };
+        match attempt(&present, peer, path, &url).await {
             Ok(greeted) => {
                 if path == Path::Ordered {
                     tracing::info!(%peer, %url, "connected to peer");

@@ -187,7 +187,7 @@ impl Transport {
         ));
     }
 
-    /// Sets the peers with their URLs. Disconnects members that are not among them any more, and connects to new URLs.
+    /// Sets the peers with their URLs. Disconnects members that are not among them any more, and connects to new ones.
     pub fn set_peers(&mut self, peers: &[(MemberId, Vec<String>)]) {
         let own = self.shared.own.member;
         let known: Vec<MemberId> = {
@@ -212,18 +212,13 @@ impl Transport {
     }
 
     fn look_for(&self, member: MemberId, urls: &[String]) {
-        let before = self.shared.table.borrow_mut().found_at(member, urls);
-        let Some(before) = before else {
+        if !self.shared.table.borrow_mut().found_at(member, urls) {
             return;
-        };
-        if !before.is_empty() {
-            self.abandon_dialed(member);
         }
-        drop(before);
         let dialers = Path::ALL
             .into_iter()
             .map(|path| {
-                let dialing = dial::dial(Rc::downgrade(&self.shared), member, path, urls.to_vec());
+                let dialing = dial::dial(Rc::downgrade(&self.shared), member, path);
                 spawn_local(Queue::Connections, dialing)
             })
             .collect();
@@ -231,12 +226,6 @@ impl Transport {
         if let Some(peer) = table.peers.get_mut(&member) {
             peer.dialers = dialers;
         }
-    }
-
-    /// Abandons connections to the former URLs of a member. Their tasks end with the dialing tasks.
-    fn abandon_dialed(&self, member: MemberId) {
-        let mut table = self.shared.table.borrow_mut();
-        table.abandon_dialed(self.shared.own.member, member, &self.shared.inbox);
     }
 
     /// Sets which connections are accepted from now on, and closes those that are not accepted any more.

@@ -177,19 +177,21 @@ impl Table {
             .collect()
     }
 
-    /// Sets the URLs of a member, which is a known peer from now on. Returns the tasks that connected to its former
-    /// URLs, or `None` if the URLs are the same.
-    pub(super) fn found_at(&mut self, member: MemberId, urls: &[String]) -> Option<Vec<Task<()>>> {
+    /// Sets the URLs of a member, which is a known peer from now on. Returns whether it had none before.
+    pub(super) fn found_at(&mut self, member: MemberId, urls: &[String]) -> bool {
         let peer = self
             .peers
             .entry(member)
             .or_insert_with(|| Peer::new(self.own, self.shard, member));
-        if peer.urls.as_deref() == Some(urls) {
-            return None;
-        }
-        peer.urls = Some(urls.to_vec());
+        let before = peer.urls.replace(urls.to_vec());
         peer.judge_links(&self.admission.peer_incarnations);
-        Some(std::mem::take(&mut peer.dialers))
+        before.is_none_or(|urls| urls.is_empty())
+    }
+
+    /// Returns the URLs of a member in turn.
+    pub(super) fn url_of(&self, member: MemberId, turn: usize) -> Option<String> {
+        let urls = self.peers.get(&member)?.urls.as_ref()?;
+        Some(urls[turn.checked_rem(urls.len())?].clone())
     }
 
     /// Adds a connection. Of two incarnations of one member, only the one that says that the group has agreed on it
@@ -312,22 +314,6 @@ impl Table {
             lane.wanted = Some(waker.clone());
         }
         wanted
-    }
-
-    /// Removes the connections that were opened to former URLs of a member.
-    pub(super) fn abandon_dialed(&mut self, own: MemberId, member: MemberId, inbox: &Inbox) {
-        let Some(peer) = self.peers.get(&member) else {
-            return;
-        };
-        let dialed: Vec<Rc<Link>> = peer
-            .lanes
-            .iter()
-            .filter_map(|lane| lane.dialed.clone())
-            .collect();
-        for link in dialed {
-            link.close();
-            self.closed(own, &link, inbox);
-        }
     }
 
     /// Forgets a member and ends its connections. Drop the returned peer while nothing is borrowed.
