@@ -94,9 +94,12 @@ pub(super) struct Part {
 pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The signal to stop came before the member served.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("told to stop")]
-pub(super) struct StoppedEarly;
+pub(super) struct StoppedEarly {
+    /// Whether the root shard sent it, after this member's removal.
+    pub(super) is_removed: bool,
+}
 
 /// A core's whole life.
 pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
@@ -163,8 +166,8 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
     });
     // A signal counts from the first moment on: recovery may take long, and a full disk for ever.
     let told = async {
-        stopped.receive().await;
-        Err(StoppedEarly.into())
+        let is_removed = matches!(stopped.receive().await, Some(Signal::Removed));
+        Err(StoppedEarly { is_removed }.into())
     };
     let tasks = match futures_lite::future::or(try_join_all(starts), told).await {
         Ok(tasks) => tasks,

@@ -264,6 +264,9 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     signals::watch(stop).map_err(system("watch signals"))?;
     let cores = match placement::start(places, config.placement.busy_poll, core_main) {
         Err(StartError::Work { source, .. }) if source.is::<StoppedEarly>() => {
+            if source.downcast_ref() == Some(&StoppedEarly { is_removed: true }) {
+                removed::end(&log_directory);
+            }
             tracing::info!("stopped during startup");
             return Ok(());
         }
