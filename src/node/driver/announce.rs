@@ -63,10 +63,16 @@ impl Announcer {
             .iter()
             .map(ToString::to_string)
             .collect();
+        let is_new_cluster = shard.raft().last_index().0 == 1 && confirmed + 1 == needed;
+        let remedy = if is_new_cluster {
+            ". To found the cluster with a bare majority, restart its members with --bootstrap-with-majority"
+        } else {
+            ""
+        };
         tracing::info!(
             confirmed,
             needed,
-            "this member cannot vote until {} more members have confirmed its data directory: start the members {}",
+            "this member cannot vote until {} more members have confirmed its data directory: start the members {}{remedy}",
             needed - confirmed,
             missing.join(", "),
         );

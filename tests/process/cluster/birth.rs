@@ -48,6 +48,50 @@ fn first_member_waits() {
     });
 }
 
+/// Goal: two of three new members wait for the third, and their log and `explain` name the flag with which they serve.
+#[test]
+fn majority_needs_a_flag() {
+    const FLAG: &str = "--bootstrap-with-majority";
+    let mut group = Group::prepare("majority", 3, &[]);
+    group.options.truncate(2);
+    group.start_missing();
+    wait_for_text(&group.options[0].log, FLAG);
+    let explained = group.ctl(0, "explain").expect_err("not ready");
+    assert!(
+        explained.contains(FLAG) && !explained.contains("member remove"),
+        "{explained}"
+    );
+    for member in 0..2 {
+        group.kill(member);
+        group.options[member].extra.push(FLAG.to_owned());
+    }
+    group.start_missing();
+    group.ctl(0, "put key value").expect("a put");
+}
+
+/// Goal: a member that is being rebuilt is not ready, although its reads work. It waits for a voter that is down.
+#[test]
+fn not_ready_without_a_vote() {
+    let mut group = Group::prepare("readyz", 5, &[]);
+    group.start_missing();
+    for member in 0..5 {
+        group.ctl(member, "put key value").expect("a put");
+    }
+    group.kill(3);
+    group.kill(4);
+    std::fs::remove_file(group.options[3].data_dir.join("shard-0/wal/members")).expect("removed");
+    block_on(group.leader());
+    group.servers[3] = Some(Server::start(&group.options[3]).expect("a start"));
+    group.ctl(3, "get key").expect("a linearizable read");
+    let page = group.page(3, "/readyz");
+    assert!(
+        page.contains(" 503 ") && page.contains("cannot vote yet"),
+        "{page}"
+    );
+    group.start_missing();
+    block_on(group.wait(|_| group.page(3, "/readyz").contains(" 200 ").then_some(())));
+}
+
 /// Goal: an emptied directory does not come back as the member it was: the others refuse it, and it says why it ends.
 /// They go on without it.
 #[test]

@@ -2,6 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kontiki_harness::client::{CallError, Client};
@@ -107,12 +108,51 @@ impl Group {
         }
     }
 
-    /// Returns the value of a series, by its name and its labels.
-    pub(crate) fn metric(&self, member: usize, series: &str) -> f64 {
+    /// Runs `kontiki ctl` at a member. Returns the output, or all that it said after an error.
+    pub(crate) fn ctl(&self, member: usize, words: &str) -> Result<String, String> {
+        let address = self.options[member].client_address();
+        let output = Command::new(program())
+            .args(["ctl", "--command-timeout=60s", "--dial-timeout=60s"])
+            .arg(format!("--endpoints={address}"))
+            .args(words.split(' '))
+            .output()
+            .expect("the program runs");
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        if output.status.success() {
+            Ok(text(&output.stdout))
+        } else {
+            Err(text(&output.stdout) + &text(&output.stderr))
+        }
+    }
+
+    /// Restores a snapshot or a backup for a member, into a new directory.
+    pub(crate) fn restore(&self, member: usize, snapshot: &Path, directory: &Path) {
+        let member = &self.options[member];
+        let restored = Command::new(program())
+            .arg("restore")
+            .arg(snapshot)
+            .arg("--data-dir")
+            .arg(directory)
+            .args(["--name", &member.name])
+            .args(["--initial-cluster", &member.initial_cluster])
+            .args(["--initial-advertise-peer-urls", &member.peer_url()])
+            .output()
+            .expect("the program runs");
+        assert!(restored.status.success(), "{restored:?}");
+    }
+
+    /// Returns the response to a GET, with its status line.
+    pub(crate) fn page(&self, member: usize, path: &str) -> String {
         let address = self.options[member].client_address();
         let mut stream = std::net::TcpStream::connect(address).expect("a connection");
-        std::io::Write::write_all(&mut stream, b"GET /metrics HTTP/1.0\r\n\r\n").expect("sent");
-        let page = std::io::read_to_string(stream).expect("a page");
+        let request = format!("GET {path} HTTP/1.0\r\n\r\n");
+        std::io::Write::write_all(&mut stream, request.as_bytes()).expect("sent");
+        std::io::read_to_string(stream).expect("a page")
+    }
+
+    /// Returns the value of a series, by its name and its labels.
+    pub(crate) fn metric(&self, member: usize, series: &str) -> f64 {
+        let page = self.page(member, "/metrics");
         let value = page
             .lines()
             .find_map(|line| line.strip_prefix(series)?.trim().parse().ok());

@@ -131,6 +131,50 @@ fn prepare_start(options: &mut ServerOptions, added: MemberAddResponse) -> u64 {
     id
 }
 
+/// Goal: a voter that is added just after a follower has failed can join, although its entry is not committed. The cluster
+/// then serves without that follower.
+#[test]
+fn added_just_after_a_failure() {
+    // The leader must not notice the failure before the request.
+    let mut group = Group::start("late", &["--election-timeout=3000"]);
+    let (leader, _) = block_on(group.leader());
+    let failed = (leader + 1) % 3;
+    let before = block_on(async {
+        put(&group.client(failed).await, "key", "value")
+            .await
+            .expect("a put");
+        ask(&group.options[leader]).await.expect("a status")
+    });
+    let home = group.home().join("m4");
+    std::fs::create_dir(&home).expect("a directory");
+    let mut options = ServerOptions::new(&program(), &home).expect("free ports");
+    options.name = "m4".to_owned();
+    options.initial_cluster = format!(
+        "{},m4={}",
+        group.options[0].initial_cluster,
+        options.peer_url()
+    );
+    options.extra = ["--cores=1", "--initial-cluster-state=existing"]
+        .map(str::to_owned)
+        .into();
+    group.kill(failed);
+    let add = format!("member add m4 --peer-urls={}", options.peer_url());
+    std::thread::scope(|scope| {
+        // Its outcome is unknown if the leader steps down first.
+        scope.spawn(|| group.ctl(leader, &add));
+        wait_for_text(&group.options[leader].log, &options.peer_url());
+        wait_for_text(&group.options[leader].log, "stepped down as leader");
+        let _newcomer = Server::start(&options).expect("it joins");
+        block_on(group.wait(|status| {
+            let mut status = status.iter().filter_map(|(_, status)| status.as_ref());
+            status
+                .all(|status| status.leader != 0 && status.raft_term > before.raft_term)
+                .then_some(())
+        }));
+        group.ctl(leader, "put key again").expect("a put");
+    });
+}
+
 fn refused(code: u32, text: &str) -> CallError {
     CallError::Refused {
         code,
@@ -166,12 +210,8 @@ fn from_one_to_three() {
     let promoted = group.call::<MemberPromoteResponse>(MEMBER_PROMOTE, &promote);
     assert_eq!(promoted, Err(not_ready.clone()), "it has not started");
     group.start_missing();
-    let promoted = loop {
-        match group.call::<MemberPromoteResponse>(MEMBER_PROMOTE, &promote) {
-            Err(refused) if refused == not_ready => std::thread::park_timeout(PROMOTE_PAUSE),
-            promoted => break promoted.expect("promoted"),
-        }
-    };
+    let promoted = group.call::<MemberPromoteResponse>(MEMBER_PROMOTE, &promote);
+    let promoted = promoted.expect("it has logged that it is ready");
     assert!(promoted.members.iter().all(|member| !member.is_learner));
     writers.follow(&group);
     writers.wait_for_more(PUTS);

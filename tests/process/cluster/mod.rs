@@ -14,6 +14,7 @@ mod locks;
 mod members;
 mod read_mode;
 mod released;
+mod restores;
 mod spread;
 mod tls;
 mod writers;

@@ -3,12 +3,11 @@
 //! An archive is named for the commit that wrote it. A new one comes with each release whose format differs.
 
 use std::path::Path;
-use std::process::Command;
 
 use kontiki_harness::client::{CallError, block_on};
 use kontiki_harness::messages::{RANGE, RangeRequest, RangeResponse};
 
-use crate::cluster::group::{Group, program, put};
+use crate::cluster::group::{Group, put};
 
 /// Members of an archive: name, directory and peer port. The port is part of the data, as other members know it. No
 /// other test takes it.
@@ -43,55 +42,31 @@ fn start(archive: &str, members: Members<'_>, flags: &[&str]) -> Group {
 /// Starts a lone member from a snapshot or a backup of an archive.
 fn restore(archive: &str, snapshot: &str, flags: &[&str]) -> Group {
     let mut group = unpack(archive, 1, flags);
-    let member = &group.options[0];
-    let restored = Command::new(program())
-        .arg("restore")
-        .arg(group.home().join(snapshot))
-        .arg("--data-dir")
-        .arg(&member.data_dir)
-        .args(["--name", &member.name])
-        .args(["--initial-cluster", &member.initial_cluster])
-        .args(["--initial-advertise-peer-urls", &member.peer_url()])
-        .output()
-        .expect("the program runs");
-    assert!(restored.status.success(), "{restored:?}");
+    group.restore(0, &group.home().join(snapshot), &group.options[0].data_dir);
     group.start_missing();
     group
-}
-
-/// Runs `kontiki ctl` at a member. Returns the output, or the error text.
-fn ctl(group: &Group, member: usize, words: &str) -> Result<String, String> {
-    let address = group.options[member].client_address();
-    let output = Command::new(program())
-        .args(["ctl", "--command-timeout=60s", "--dial-timeout=60s"])
-        .arg(format!("--endpoints={address}"))
-        .args(words.split(' '))
-        .output()
-        .expect("the program runs");
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(text(&output.stderr))
-    }
 }
 
 /// Returns the number of keys that `kontiki ctl get` lists as root.
 fn listed(group: &Group, member: usize, words: &str) -> usize {
     let words = format!("--user=root:rootpw get --prefix --keys-only {words}");
-    let keys = ctl(group, member, &words).expect("a list");
+    let keys = group.ctl(member, &words).expect("a list");
     keys.lines().filter(|line| !line.is_empty()).count()
 }
 
 /// Asserts that the users and leases of the archives of 9f0c918 are in force, and that puts succeed.
 fn check_users_and_leases(group: &Group) {
-    let anonymous = ctl(group, 0, "get /app/").expect_err("authentication is on");
+    let anonymous = group.ctl(0, "get /app/").expect_err("authentication is on");
     assert!(anonymous.contains("user name is empty"), "{anonymous}");
-    let put = ctl(group, 0, "--user=app:apppw put /app/new value");
+    let put = group.ctl(0, "--user=app:apppw put /app/new value");
     assert_eq!(put.as_deref(), Ok("OK\n"));
-    let denied = ctl(group, 0, "--user=app:apppw put /other value").expect_err("not its prefix");
+    let denied = group
+        .ctl(0, "--user=app:apppw put /other value")
+        .expect_err("not its prefix");
     assert!(denied.contains("permission denied"), "{denied}");
-    let leases = ctl(group, 0, "--user=root:rootpw lease list").expect("a list");
+    let leases = group
+        .ctl(0, "--user=root:rootpw lease list")
+        .expect("a list");
     assert!(leases.lines().count() > 1, "{leases}");
 }
 
@@ -157,7 +132,7 @@ fn one_member_of_9f0c918() {
     let check = |group: Group| {
         assert_eq!(listed(&group, 0, "/app/"), 592);
         assert!(listed(&group, 0, "--rev=40 /app/") > 0);
-        let compacted = ctl(&group, 0, "--user=root:rootpw get /app/ --rev=29");
+        let compacted = group.ctl(0, "--user=root:rootpw get /app/ --rev=29");
         assert!(compacted.is_err_and(|text| text.contains("has been compacted")));
         check_users_and_leases(&group);
     };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use kontiki_harness::client::block_on;
+use kontiki_harness::client::{Client, block_on};
 use kontiki_harness::server::free_port;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::crypto::ring;
@@ -14,7 +14,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::cluster::group::{Group, TIME_MAX, get, put, wait_for_text};
+use crate::cluster::group::{Group, TIME_MAX, ask, get, put, wait_for_text};
+use crate::cluster::writers::Writers;
 
 /// A CA, and the files that it makes.
 struct Authority {
@@ -117,6 +118,52 @@ fn clients() {
     }
 }
 
+fn peer_flags(files: &[String; 3]) -> Vec<String> {
+    let flags = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"];
+    let flags = flags.iter().zip(files);
+    flags
+        .map(|(flag, file)| format!("--{flag}={file}"))
+        .collect()
+}
+
+/// Goal: a cluster changes from http to https between its members, by an update and a restart of each in turn. A client
+/// of another member sees no error meanwhile.
+#[test]
+fn from_http_to_https() {
+    let mut group = Group::start("switch", &[]);
+    let authority = Authority::new(group.home(), "own");
+    block_on(group.leader());
+    let writers = Writers::start(&group);
+    for member in 0..3 {
+        let status = block_on(ask(&group.options[member])).expect("a status");
+        let id = status.header.expect("a header").member_id;
+        let (other, options) = ((member + 1) % 3, &mut group.options[member]);
+        options.has_peer_tls = true;
+        options
+            .extra
+            .extend(peer_flags(&authority.issue(&options.name)));
+        let update = format!("member update {id:x} --peer-urls={}", options.peer_url());
+        let address = group.options[other].client_address();
+        std::thread::scope(|scope| {
+            let switch = scope.spawn(|| {
+                group.ctl(member, &update).expect("updated");
+                group.ctl(member, "put key value").expect("still connected");
+                let server = group.servers[member].take().expect("it runs");
+                assert!(server.terminate(TIME_MAX).expect("an end").success());
+                group.start_missing();
+                group.ctl(member, "put key value").expect("connected again");
+            });
+            block_on(async {
+                let client = Client::connect(address).await.expect("a connection");
+                while !switch.is_finished() {
+                    put(&client, "steady", "value").await.expect("no error");
+                }
+            });
+        });
+    }
+    writers.stop_and_check(&group);
+}
+
 /// Goal: members of one CA form a cluster over TLS, and go on after one of them was killed. A member with a certificate of another CA
 /// is no part of it.
 #[test]
@@ -129,16 +176,9 @@ fn members() {
         options.has_peer_tls = true;
         listed.push(format!("{}={}", options.name, options.peer_url()));
     }
-    let flags = |files: &[String; 3]| {
-        let flags = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"];
-        let flags = flags.iter().zip(files);
-        flags
-            .map(|(flag, file)| format!("--{flag}={file}"))
-            .collect::<Vec<String>>()
-    };
     for options in &mut group.options {
         options.initial_cluster = listed.join(",");
-        options.extra.extend(flags(&own.issue(&options.name)));
+        options.extra.extend(peer_flags(&own.issue(&options.name)));
     }
     group.start_missing();
     let value = "v".repeat(100_000);
@@ -159,7 +199,7 @@ fn members() {
     group.kill(2);
     let right = group.options[2].extra.clone();
     group.options[2].extra.truncate(1);
-    group.options[2].extra.extend(flags(&other));
+    group.options[2].extra.extend(peer_flags(&other));
     let starting = kontiki_harness::server::Starting::begin(&group.options[2]).expect("a start");
     wait_for_text(&group.options[2].log, "cannot connect to peer");
     wait_for_text(&group.options[2].log, "invalid peer certificate");

@@ -181,6 +181,12 @@ impl Facts {
                 format!("When it has caught up, run `member promote {id:x}` at a voter."),
             ));
         }
+        if mentions("cannot vote yet") {
+            found.push(finding(
+                "it has no vote yet: its log is being rebuilt, or it has just joined",
+                "Stop no other member until it is ready. Its log says what it waits for.",
+            ));
+        }
         if found.is_empty() {
             let advice = "Read its log. If reads time out, check its disk and its connections to the other members.";
             found.extend(
@@ -206,10 +212,11 @@ impl Facts {
                 "" => format!("member {id:x} at {urls} has never started"),
                 name => format!("it has no connection to member {name} at {urls}"),
             };
-            let advice = format!(
-                "Start that member, or check the network and the peer certificates. \
-                 If it is gone for good, run `member remove {id:x}`."
-            );
+            let mut advice =
+                "Start that member, or check the network and the peer certificates.".to_owned();
+            if !self.lacks_leader() {
+                advice += &format!(" If it is gone for good, run `member remove {id:x}`.");
+            }
             found.push(finding(fact, advice));
         }
         let pair = |first, second| self.metrics.highest_ratio(first, second);
@@ -274,6 +281,18 @@ impl Facts {
             .collect();
         let reached = voters.iter().filter(|voter| self.reaches(voter)).count();
         let majority = voters.len() / 2 + 1;
+        // A member gets its name from the first leader.
+        let is_new = voters.iter().all(|voter| voter.name.is_empty());
+        if is_new && reached < voters.len() {
+            return finding(
+                format!(
+                    "the cluster has never had a leader: this member reaches {reached} of {} voters",
+                    voters.len()
+                ),
+                "Start the missing members. A new cluster needs a majority besides each member. To found it with a bare \
+                 majority, restart its members with --bootstrap-with-majority.",
+            );
+        }
         if voters.is_empty() || reached >= majority {
             return finding(
                 "it has no leader",

@@ -66,18 +66,23 @@ func TestLostLogDirectory(t *testing.T) {
 	}
 }
 
-// TestDivergence: of members that were restored from different snapshots, the one in the minority is rebuilt, whether it led or not.
+// TestDivergence: a member whose checkpoint has other data than the majority's is rebuilt, whether it led or not.
 func TestDivergence(t *testing.T) {
 	t.Parallel()
 	right, wrong := restorer(t, "right"), restorer(t, "wrong")
 	for name, timeouts := range map[string][2]string{"follower": {"2000", "500"}, "leader": {"500", "2000"}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			restores := []func(string, []string){wrong, right, right}
+			isFirst := true
 			members := member.ClusterOf(t, member.Subject(t), 3, member.Options{
 				Prepare: func(directory string, cluster []string) {
-					restores[0](directory, cluster)
-					restores = restores[1:]
+					right(directory, cluster)
+					if isFirst {
+						other := t.TempDir() + "/other"
+						wrong(other, cluster)
+						member.Must(exec.Command("cp", "-a", other+"/shard-0/checkpoints", directory+"/shard-0").Output())
+					}
+					isFirst = false
 				},
 				MayFail: true,
 				FlagsOf: func(number int) []string { return []string{"--election-timeout=" + timeouts[min(number, 1)]} },
