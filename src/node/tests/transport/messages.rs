@@ -482,6 +482,7 @@ fn results(version: u8) -> Vec<(String, Result<Response, Refusal>)> {
         ],
     };
     let status = Status {
+        lacks_vote: false,
         is_downgraded: false,
         db_size_bytes: 1,
         db_size_in_use_bytes: 2,
