@@ -27,7 +27,7 @@ use super::recycled::Recycled;
 use crate::io::background::{NotTaken, RequestThread};
 use crate::io::clock::Clock;
 use crate::io::mailbox;
-use crate::io::mmap::READ_AHEAD_BYTES;
+use crate::io::mmap::read_ahead;
 
 /// Pause between two attempts to make or write a segment on a full disk.
 pub(super) const SPACE_RETRY: Duration = Duration::from_secs(1);
@@ -320,10 +320,14 @@ fn write_zeros(file: &File, size_bytes: u64, mode: WriteMode) -> io::Result<()> 
         })?;
         if mode == WriteMode::Mapped {
             // A store needs its page in the cache. Reading it back takes a quarter of the CPU of writing it there.
-            for start in (offset..end).step_by(READ_AHEAD_BYTES) {
-                let length = NonZeroU64::new(READ_AHEAD_BYTES.min((end - start) as usize) as u64);
-                let _only_speed_depends_on_it = fadvise(file, start, length, Advice::WillNeed);
-            }
+            read_ahead(offset as usize..end as usize, |start, length| {
+                fadvise(
+                    file,
+                    start as u64,
+                    NonZeroU64::new(length as u64),
+                    Advice::WillNeed,
+                )
+            });
         }
         offset = end;
     }

@@ -57,8 +57,6 @@ pub enum Mail {
     Answers(Vec<Answer>),
     /// Committed changes, for watches of the receiving core.
     Changes(Arc<Batch>),
-    /// All shards serve, so the first core may accept connections.
-    Serve,
 }
 
 /// Parts of a shard's core.

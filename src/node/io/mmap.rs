@@ -21,7 +21,7 @@ use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 /// Bytes after which further pages are requested from the disk.
 const WINDOW_BYTES: usize = MIB as usize;
 /// Bytes that one request reads ahead. The kernel limits a request to `read_ahead_kb`, by default 128.
-pub const READ_AHEAD_BYTES: usize = 128 * KIB as usize;
+const READ_AHEAD_BYTES: usize = 128 * KIB as usize;
 
 thread_local! {
     /// Address and length of the mapping that this thread copies to or from. The handler of SIGBUS clears it.
@@ -79,7 +79,7 @@ impl MappedSegment {
         if self.window.replace(window) == Some(window) {
             return;
         }
-        read_ahead(
+        read_mapping_ahead(
             &self.map,
             end..self.map.len().min(window + 2 * WINDOW_BYTES),
         );
@@ -114,7 +114,7 @@ pub fn copy_out(file: &File, offset: u64, size: usize) -> io::Result<Vec<u8>> {
         .len(skipped + bytes.len());
     let map = options.map_raw_read_only(file)?;
     map.advise(Advice::Random)?;
-    read_ahead(&map, 0..map.len());
+    read_mapping_ahead(&map, 0..map.len());
     // SAFETY: both sides have that many bytes and do not overlap. The log's thread may store to the file meanwhile. So no
     // reference to the mapping is made, and the caller checks the copy like any bytes from a disk.
     guarded(&map, || unsafe {
@@ -123,15 +123,18 @@ pub fn copy_out(file: &File, offset: u64, size: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Has the kernel read the pages that are not in its cache. Ignores errors: only speed depends on it.
-fn read_ahead(map: &MmapRaw, range: Range<usize>) {
+/// Calls `request` with the offset and the length of each step in which the kernel reads `range` ahead. Ignores errors:
+/// only speed depends on it.
+pub fn read_ahead<E>(range: Range<usize>, request: impl Fn(usize, usize) -> Result<(), E>) {
     for start in range.clone().step_by(READ_AHEAD_BYTES) {
-        let _ = map.advise_range(
-            Advice::WillNeed,
-            start,
-            READ_AHEAD_BYTES.min(range.end - start),
-        );
+        let _ = request(start, READ_AHEAD_BYTES.min(range.end - start));
     }
+}
+
+fn read_mapping_ahead(map: &MmapRaw, range: Range<usize>) {
+    read_ahead(range, |start, length| {
+        map.advise_range(Advice::WillNeed, start, length)
+    });
 }
 
 /// Runs `copy`, which touches `map`. After an error, `map` no longer shows its file.

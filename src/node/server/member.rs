@@ -61,9 +61,8 @@ impl Countdown {
         Countdown(AtomicUsize::new(core_count))
     }
 
-    /// Returns whether this core is the last.
-    pub(super) fn complete(&self) -> bool {
-        self.0.fetch_sub(1, Ordering::AcqRel) == 1
+    pub(super) fn complete(&self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
     }
 
     async fn complete_and_wait(&self) {
@@ -152,13 +151,15 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
             .detach();
         }
     }
-    let serve = move || {
-        for listener in listeners {
-            let accept = Rc::clone(&connections).accept(listener);
-            spawn_local(Queue::Connections, accept).detach();
-        }
-    };
-    let mail = receive_mail(mail, Rc::clone(&router), Arc::clone(&core.stats), serve);
+    for listener in listeners {
+        let (shared, connections) = (Arc::clone(&shared), Rc::clone(&connections));
+        let accept = async move {
+            shared.starting.wait().await;
+            connections.accept(listener).await;
+        };
+        spawn_local(Queue::Connections, accept).detach();
+    }
+    let mail = receive_mail(mail, Rc::clone(&router), Arc::clone(&core.stats));
     spawn_local(Queue::Shard, mail).detach();
 
     let starts = shards.into_iter().zip(&own).map(|(shard, line)| {
@@ -173,10 +174,7 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
         Ok(tasks) => tasks,
         Err(error) => return ready.fail(error),
     };
-    if shared.starting.complete() {
-        // Without clients the mailbox is nearly empty.
-        let _sent = shared.mail[0].send(Mail::Serve);
-    }
+    shared.starting.complete();
     ready.succeed();
 
     stopped.receive().await;
@@ -245,19 +243,12 @@ async fn forward(line: Line, requests: Requests, router: Rc<Router>) {
 }
 
 /// Takes the mail of other cores.
-async fn receive_mail(
-    mut mail: Receiver<Mail>,
-    router: Rc<Router>,
-    stats: Arc<CoreStats>,
-    serve: impl FnOnce(),
-) {
-    let mut serve = Some(serve);
+async fn receive_mail(mut mail: Receiver<Mail>, router: Rc<Router>, stats: Arc<CoreStats>) {
     while let Some(received) = mail.receive().await {
         stats.count_mail();
         match received {
             Mail::Answers(answers) => router.deliver(answers),
             Mail::Changes(changes) => router.deliver_changes(changes),
-            Mail::Serve => serve.take().into_iter().for_each(|serve| serve()),
         }
     }
 }
