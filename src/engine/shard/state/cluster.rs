@@ -250,6 +250,8 @@ pub struct ClusterState {
     changed_at: Index,
     /// Index at or before which users and roles had their last committed change.
     auth_changed_at: Index,
+    /// The same for the pairs of revisions.
+    revisions_changed_at: Index,
     /// Value of `auth_changed_at` at the last request for a hash, and the hash for it.
     auth_digest: (Index, Option<u64>),
     /// Number of changes of the head; observers look again when it differs.
@@ -281,7 +283,7 @@ impl ClusterState {
                         self.auth_changed_at = at;
                     }
                 }
-                ClusterChange::Revisions { .. } => {}
+                ClusterChange::Revisions { .. } => self.revisions_changed_at = at,
                 _ => self.changed_at = at,
             }
         }
@@ -306,6 +308,14 @@ impl ClusterState {
     #[must_use]
     pub fn changed_at(&self) -> Index {
         self.changed_at
+    }
+
+    /// Returns whether the committed copy has no change after `index`, in any part that a checkpoint holds.
+    pub(crate) fn is_unchanged_after(&self, index: Index) -> bool {
+        self.changed_at
+            .max(self.auth_changed_at)
+            .max(self.revisions_changed_at)
+            <= index
     }
 
     /// Returns the index up to which `own` had committed the log by itself, with `commit` as the last known commit index

@@ -346,7 +346,7 @@ impl Shard {
         let log_is_long =
             log_is_long || self.storage.log_bytes_since(last_began) >= log_per_checkpoint;
         // The apply may lag behind the commit; then the cluster's state is one of a later index.
-        let together = self.state.cluster.changed_at() <= index;
+        let together = self.state.cluster.is_unchanged_after(index);
         let wanted = wanted
             || self.storage.repair.wants_checkpoint()
             || self.wants_backup()
