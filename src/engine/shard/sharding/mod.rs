@@ -10,6 +10,17 @@
 //! spread   root shard, each replica     holds a client's response until all shards have followed
 //! members  leaders                      keep the same members in all groups, and the leaders on different members
 //! ```
+//!
+//! # Why a revoked permission is gone in all shards
+//!
+//! 1. The root shard commits the revocation at index `i`, and holds the client's response (`spread`).
+//! 2. Each prefix shard gets a write, `CatchUp`. Its leader takes a linearizable view of the root shard, which has `i`, and
+//!    logs `RootAuth` with at least `i` (`follow`). The client gets its response when all these writes are done.
+//! 3. A later write or linearizable read of a prefix shard runs on a replica whose log has that entry.
+//! 4. That replica serves nothing until its copy of users and roles is as new as its log demands (`link`).
+//!
+//! Without the response, the revocation still reaches each shard with the next poll. A serializable read at a replica that
+//! lags may use the old permissions, as it may see old keys.
 
 pub(super) mod prefixes;
 

@@ -122,6 +122,16 @@ impl Shard {
                 }),
             ) => merge(whole, part),
             (Ok(_), _) => {}
+            // The root shard has applied the request, so an error must not say that nothing was written.
+            (
+                Err(Refusal::Auth(_)),
+                Stage::Prefixes(Answer {
+                    result: Ok(Response::Alarm(_)),
+                    ..
+                }),
+            ) => {
+                return self.sharding.fail_spread(ticket, Refusal::TimedOut);
+            }
             (Err(refusal @ Refusal::Auth(_)), _) => {
                 return self.sharding.fail_spread(ticket, refusal);
             }
