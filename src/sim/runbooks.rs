@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use kontiki_engine::base::{HistoryId, Index};
+use kontiki_engine::base::{FeatureLevel, HistoryId, Index};
 use kontiki_engine::raft::{Body, majority_size};
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{DivergenceOutcome, PeerMessage};
@@ -60,6 +60,10 @@ const SERVES: Step = ("the cluster serves", |cluster| {
     let since = cluster.progress.committed;
     Ok(cluster.replicas.committed_index().0 >= since.0 + COMMITS_MIN)
 });
+const HAS_ALL_FEATURES: Step = ("the cluster has leases and users", |cluster| {
+    let level = |shard: &Shard| shard.cluster().feature_level();
+    Ok(cluster.shard(0).map(level) == Some(FeatureLevel::NEWEST))
+});
 const SETTLES: Step = ("all members vote", |cluster| {
     let has_grown = cluster.replicas.committed_index() >= SETTLED_INDEX;
     Ok(has_grown && cluster.settled_voters().is_some())
@@ -105,9 +109,12 @@ impl Runbook {
                 ("boot stale hosts", Cluster::boot_stale_hosts),
                 START_MAJORITY,
                 SERVES,
+                HAS_ALL_FEATURES,
                 START_ALL,
             ],
-            Runbook::BootstrapWithMajority => &[START_MAJORITY, SERVES, START_ALL],
+            Runbook::BootstrapWithMajority => {
+                &[START_MAJORITY, SERVES, HAS_ALL_FEATURES, START_ALL]
+            }
             Runbook::WipeAfterBootstrap => &[
                 START_MAJORITY,
                 (

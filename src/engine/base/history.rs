@@ -1,7 +1,8 @@
 //! History ids: they tell apart the data of clusters that have the same cluster and member ids.
 //!
 //! These ids come from the flags, so a restore keeps them, and so does a cluster that is founded anew. Members of
-//! different histories never connect. Each keeps its data, and none can end another.
+//! different histories never connect. Each keeps its data, and none can make another exit. A member that has not seen its
+//! cluster's founding yet is protected only by its incarnation.
 
 /// Origin of a member's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 //! empty directory           peers
 //! IdentityRequest -------> store its incarnation durably, unless they know another one
 //!     counts only after <-- IdentityConfirmed, from a majority of the other voters
-//!      stops <------------- IdentityRejected, from any member; once confirmed, from such a majority
+//!      exits <------------- IdentityRejected, from any member; once confirmed, from such a majority
 //! ```
 //!
 //! Until then the member does not vote, and its acknowledgements and confirmations do not count. A committed entry that
@@ -575,7 +575,8 @@ impl Raft {
     }
 
     /// Confirms this member once enough others have responded. An earlier incarnation was confirmed by a majority of
-    /// the other voters too, so one of them knows it. This member itself does not count, because it knows nothing.
+    /// the other voters too, so one of them knows it. This member knows nothing, so it counts only after
+    /// [`Self::count_own_confirmation`].
     fn count_confirmations(&mut self, outputs: &mut Vec<Output>) {
         if self.voters_known().is_empty() {
             return;

@@ -580,7 +580,9 @@ impl Shard {
                         let opening = self.storage.log.open_segment(spare);
                         effects.log.push(LogEffect::OpenSegment(opening));
                     }
+                    // After a cut, the first durable commit must be the one with which the log begins anew.
                     None if self.storage.space.lacks_segment
+                        && !self.group.known.just_cut
                         && let Some(seal) = self.storage.log.overtaking_seal() =>
                     {
                         self.sync_begins(now);

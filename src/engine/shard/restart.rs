@@ -79,7 +79,7 @@ impl Checkpoints {
 pub enum Step {
     /// Read the segments, apply their entries to the intact checkpoint, and call [`Restart::read`].
     Replay(Box<Recovery>),
-    /// The same, without applying anything.
+    /// Read the segments without applying anything, and call [`Restart::read`].
     Survey(Box<Recovery>),
     /// Store [`Restart::known`], remove what the loss names, and begin again, in this order. Otherwise a crash could
     /// make the cut look like a torn tail, and the member would vote.

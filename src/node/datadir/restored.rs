@@ -2,7 +2,7 @@
 //!
 //! etcd's runbooks remove only `member` from the old directory, and copy the restored files over the rest. The old log
 //! and checkpoints would then bring the old data back. So the first start sets every file aside that the restore did not
-//! make. The mark goes last, and an interrupted start is repeated.
+//! make. The mark is removed last, so an interrupted start is repeated.
 
 use std::path::Path;
 
@@ -10,6 +10,7 @@ use kontiki_engine::base::Incarnation;
 use kontiki_engine::checkpoint::{CheckpointId, Source};
 use kontiki_engine::shard::FirstState;
 
+use super::begun;
 use super::directory::{
     DataDirectory, DirectoryError, explain, files_in, make_directory, replace_file, sync_directory,
 };
@@ -26,6 +27,14 @@ pub fn mark(directory: &DataDirectory, incarnation: Incarnation) -> Result<(), D
         &directory.path().join(FILE),
         incarnation.to_string().as_bytes(),
     )
+}
+
+/// Returns whether the directory is marked, and has the log of an older member.
+pub fn has_leftovers(
+    directory: &DataDirectory,
+    log_directory: &Path,
+) -> Result<bool, DirectoryError> {
+    Ok(directory.path().join(FILE).exists() && begun::is_marked(log_directory)?)
 }
 
 /// Sets the files of an older member aside, if the directory is marked.

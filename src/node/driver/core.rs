@@ -202,6 +202,11 @@ impl Turns {
         members.iter().all(|member| member.id == own)
     }
 
+    #[must_use]
+    pub fn has_leader(&self) -> bool {
+        self.core.shard.raft().leader().is_some()
+    }
+
     /// Runs turns until this member serves: it leads and has committed an entry of its term, or it knows the leader. As
     /// with etcd, the member list shows its name by then.
     pub async fn until_serving(&mut self) {

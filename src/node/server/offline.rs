@@ -21,6 +21,7 @@ use crate::config::Config;
 use crate::datadir::checkpoint::{Unusable, load_newest};
 use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable};
 use crate::datadir::identity::{self, Identity, IdentityError};
+use crate::datadir::restored;
 use crate::datadir::survey::{SurveyError, log_files, read_log, read_segments};
 use crate::driver::recovery::describe_loss;
 
@@ -46,6 +47,10 @@ pub enum OfflineError {
     /// The old and the new data have not changed places yet.
     #[error("--force-new-cluster was interrupted: start the member once, which completes it")]
     Unfinished,
+    #[error(
+        "restored files lie over an old data directory: start the member once without --force-new-cluster, which sets the old files aside"
+    )]
+    Leftovers,
     #[error(transparent)]
     Unknown(#[from] UnknownRow),
     /// The log is not damaged, but this program cannot read it.
@@ -123,6 +128,9 @@ impl Member {
             .transpose()?;
         let locked = Rc::new((directory, apart));
         let (directory, logs) = (&locked.0, locked.1.as_ref().unwrap_or(&locked.0));
+        if restored::has_leftovers(directory, &logs.log_path(ShardId::ROOT))? {
+            return Err(OfflineError::Leftovers);
+        }
         identity::restore_from_copy(directory, &logs.log_path(ShardId::ROOT))?;
         let identity = identity::load(directory)?.ok_or_else(nobody)?;
         let open = |shard| {

@@ -137,7 +137,12 @@ async fn until_serving(turns: &mut Turns) {
         return turns.until_serving().await;
     }
     let patience = Duration::from_secs(LEADER_WAIT_SECONDS_MAX);
-    if timeout(patience, turns.until_serving()).await.is_err() {
+    if timeout(patience, turns.until_serving()).await.is_ok() {
+        return;
+    }
+    if turns.has_leader() {
+        tracing::info!("still catching up with the leader; a learner cannot be promoted yet");
+    } else {
         tracing::warn!(
             waited_seconds = LEADER_WAIT_SECONDS_MAX,
             "no leader yet; requests that need a leader fail until one is elected"

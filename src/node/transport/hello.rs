@@ -153,9 +153,9 @@ pub(super) enum Refusal {
     OldBuild = 9,
     /// The two members have different history ids.
     #[error(
-        "the two members have different histories: the cluster was restored or founded anew, and one of them has data \
-         from before that, or from another snapshot. Restore that member from the same snapshot as the majority, or \
-         remove it and add it again with an empty directory"
+        "the two members have different histories: the cluster was restored or founded anew. Find the member that \
+         still has its old data directory, or was restored from another snapshot. Restore it from the same snapshot \
+         as the majority, or remove it and add it again with an empty directory"
     )]
     OtherHistory = 10,
     /// Reason of a later version. Never sent.

@@ -67,6 +67,7 @@ fn majority_needs_a_flag() {
     }
     group.start_missing();
     group.ctl(0, "put key value").expect("a put");
+    group.ctl(0, "lease grant 60").expect("a lease");
 }
 
 /// Goal: a member that is being rebuilt is not ready, although its reads work. It waits for a voter that is down.

@@ -91,6 +91,7 @@ fn one_member_is_stale() {
     group.start_missing();
     assert_eq!(value_at(&group, 0), "saved");
     block_on(async { put(&group.client(1).await, "k", "new").await }).expect("a put");
+    group.ctl(1, "role add reader").expect("a role");
     wait_for_text(&group.options[2].log, "different histories");
     let stale = group.servers[2].as_mut().expect("it was started");
     assert!(stale.is_running().expect("a process"));

@@ -40,7 +40,7 @@ pub struct Greeting {
 /// Reason to reject a greeting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// Comes before the others. The peer's own rejection means nothing then, and must not reach consensus.
+    /// The history ids differ. A rejection by that peer means nothing, and must not reach consensus.
     OtherHistory,
     /// Another data directory belongs to the member id. The rejected member passes that to its consensus.
     OtherIncarnation,

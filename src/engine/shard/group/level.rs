@@ -9,7 +9,7 @@ use crate::base::prng::Prng;
 use crate::base::{Feature, FeatureLevel, Incarnation, MemberId};
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterChange;
-use crate::shard::event::{DowngradeRequest, Refusal, Response};
+use crate::shard::event::{DowngradeRequest, Member, Refusal, Response};
 use crate::shard::state::evaluate::Recipient;
 
 /// Levels that connected members have announced.
@@ -81,17 +81,27 @@ impl Shard {
         }
     }
 
+    /// Returns whether the cluster was founded without this first member. It must not keep the cluster from having leases
+    /// and users, so it has to start with a build as new as the others.
+    fn is_missing_founder(&self, member: &Member) -> bool {
+        let mut first = self.settings.initial_members.iter();
+        member.name.is_empty()
+            && self.raft.incarnation_of(member.id).is_none()
+            && first.any(|first| first.id == member.id)
+    }
+
     /// Raises the cluster's level to the highest that all members know. Only for a leader.
     pub(crate) fn raise_level(&mut self) {
         let own = self.raft.id();
-        let level_of = |id| {
-            if id == own {
+        let level_of = |member: &Member| {
+            let announced = self.group.announced.0.get(&member.id).copied();
+            if member.id == own || announced.is_none() && self.is_missing_founder(member) {
                 return self.settings.level;
             }
-            self.group.announced.0.get(&id).copied().unwrap_or_default()
+            announced.unwrap_or_default()
         };
         let members = self.state.cluster.members_at_head();
-        let Some(common) = members.map(|member| level_of(member.id)).min() else {
+        let Some(common) = members.map(level_of).min() else {
             return;
         };
         // Older builds cannot be members of a cluster with prefixes.

@@ -250,7 +250,7 @@ pub struct ClusterState {
     changed_at: Index,
     /// Index at or before which users and roles had their last committed change.
     auth_changed_at: Index,
-    /// The same for the pairs of revisions.
+    /// Index of the last committed pair of revisions.
     revisions_changed_at: Index,
     /// Value of `auth_changed_at` at the last request for a hash, and the hash for it.
     auth_digest: (Index, Option<u64>),
@@ -411,8 +411,8 @@ impl ClusterState {
         (self.auth_changed_at, Arc::clone(&self.committed.auth))
     }
 
-    /// Returns the hash of the committed users and roles, unless they have changed after `index`. Neither does the first
-    /// call after a change, so that a series of changes is not slowed down by a hash for each.
+    /// Returns the hash of the committed users and roles, unless they have changed after `index`. The first call after a
+    /// change returns `None` too, so that a series of changes is not slowed down by a hash for each.
     pub(crate) fn auth_digest(&mut self, index: Index) -> Option<u64> {
         let (seen_at, digest) = &mut self.auth_digest;
         if std::mem::replace(seen_at, self.auth_changed_at) != self.auth_changed_at {
