@@ -351,7 +351,7 @@ pub const FLAGS: &[Flag] = &[
     works("auto-tls", Bool, "false", Security, "Without --cert-file, use a self-signed certificate in <data-dir>/fixtures/client."),
     works("peer-cert-file", Text, "", Security, "Certificate chain of the peer port, in PEM."),
     works("peer-key-file", Text, "", Security, "Private key for --peer-cert-file, in PEM."),
-    works("peer-trusted-ca-file", Text, "", Security, "CA certificates for verifying peers."),
+    works("peer-trusted-ca-file", Text, "", Security, "CA certificates for verifying peers; those of the system by default."),
     works("peer-client-cert-auth", Bool, "false", Security, "Require peer certificates. Always on with --peer-trusted-ca-file."),
     works("peer-crl-file", Text, "", Security, "Revocation list for peer certificates, in PEM or DER."),
     works("peer-cert-allowed-cn", Text, "", Security, "Allowed common names, comma-separated; a peer certificate must match one."),

@@ -17,7 +17,7 @@ use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{self, KnownMembers, Member};
 use kontiki_engine::shard::members::MembershipRules;
 use kontiki_engine::shard::{Settings, request_time_max};
-use kontiki_etcd::api::jwt::Jwt;
+use kontiki_etcd::api::jwt::{Jwt, KeyError};
 
 use super::birth::{contact, texts};
 use super::{CLUSTER_VERSION, ServerError};
@@ -178,13 +178,25 @@ pub(super) fn signed_tokens(settings: &JwtSettings) -> Result<SignedTokens, Serv
     let private = settings.private_key.as_ref().map(read).transpose()?;
     let public = settings.public_key.as_ref().map(read).transpose()?;
     let random = ring::rand::SystemRandom::new();
+    let jwt = Jwt::new(
+        &settings.method,
+        private.as_deref(),
+        public.as_deref(),
+        &random,
+    );
+    let jwt = jwt.map_err(
+        |error| match (&error, &settings.private_key, &settings.public_key) {
+            (KeyError::Private(_), Some(path), _) | (KeyError::Public(_), _, Some(path)) => {
+                ServerError::TokenFile {
+                    path: path.clone(),
+                    source: std::io::Error::other(error),
+                }
+            }
+            _ => error.into(),
+        },
+    )?;
     Ok(SignedTokens {
-        jwt: Jwt::new(
-            &settings.method,
-            private.as_deref(),
-            public.as_deref(),
-            &random,
-        )?,
+        jwt,
         ttl: settings.ttl,
     })
 }
