@@ -173,7 +173,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     }
     let directory = DataDirectory::open(&config.data_dir)?;
     force::complete(&directory, config.force_new_cluster).map_err(Box::new)?;
-    let peer_tls = config.peer_tls.clone().map(Tls::start).transpose()?;
+    let peer_tls = start_peer_tls(&config)?;
     let apart = config
         .wal_dir
         .as_deref()
@@ -312,6 +312,20 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     systemd.finish();
     tracing::info!("stopped");
     Ok(())
+}
+
+/// A member that listens on http starts without its certificate files too.
+fn start_peer_tls(config: &Config) -> Result<Option<Arc<Tls>>, TlsError> {
+    let Some(settings) = &config.peer_tls else {
+        return Ok(None);
+    };
+    match Tls::start(settings.clone()) {
+        Err(error) if !settings.is_listening => {
+            tracing::warn!("this member cannot connect to peers that use https: {error}");
+            Ok(None)
+        }
+        started => started.map(Some),
+    }
 }
 
 /// Returns the conversion for the error of a system call that should never fail.

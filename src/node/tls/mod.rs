@@ -47,6 +47,8 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Files and rules for the TLS of one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
+    /// Whether the port uses TLS. Otherwise this member only connects to peers that have changed to https before it.
+    pub is_listening: bool,
     /// Certificate chain.
     pub cert_file: PathBuf,
     /// Key of the certificate.
@@ -160,6 +162,11 @@ impl Sides {
 }
 
 impl Tls {
+    #[must_use]
+    pub fn is_listening(&self) -> bool {
+        self.settings.is_listening
+    }
+
     /// Reads the files, and again whenever they change.
     ///
     /// # Errors

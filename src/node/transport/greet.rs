@@ -264,7 +264,11 @@ async fn hear(
     accepted: Accepted,
 ) -> Result<Option<(PeerSocket, Hello)>, (Option<MemberId>, GreetError)> {
     let nobody = |error: GreetError| (None, error);
-    let tls = shared.config.tls.as_deref();
+    let tls = shared
+        .config
+        .tls
+        .as_deref()
+        .filter(|tls| tls.is_listening());
     let tls = tls.map(|tls| (tls, shared.table.borrow().hosts()));
     let accepting = PeerSocket::accepted(accepted, shared.config.silence_max, tls);
     let mut socket = timeout(shared.config.handshake_timeout, accepting)

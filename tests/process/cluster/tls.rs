@@ -126,28 +126,27 @@ fn peer_flags(files: &[String; 3]) -> Vec<String> {
         .collect()
 }
 
-/// Goal: a cluster changes from http to https between its members, by an update and a restart of each in turn. A client
-/// of another member sees no error meanwhile.
-#[test]
-fn from_http_to_https() {
-    let mut group = Group::start("switch", &[]);
-    let authority = Authority::new(group.home(), "own");
-    block_on(group.leader());
-    let writers = Writers::start(&group);
+/// Gives a member the peer URL with https in the member list, and in the options of its next start.
+fn update_to_https(group: &mut Group, member: usize) {
+    let status = block_on(ask(&group.options[member])).expect("a status");
+    let id = status.header.expect("a header").member_id;
+    group.options[member].has_peer_tls = true;
+    let update = format!(
+        "member update {id:x} --peer-urls={}",
+        group.options[member].peer_url()
+    );
+    group.ctl(member, &update).expect("updated");
+    group.ctl(member, "put key value").expect("still connected");
+}
+
+/// Runs `step` for each member, and restarts it. A client of another member must see no error meanwhile.
+fn restart_each(group: &mut Group, step: impl Fn(&mut Group, usize) + Sync) {
+    let writers = Writers::start(group);
     for member in 0..3 {
-        let status = block_on(ask(&group.options[member])).expect("a status");
-        let id = status.header.expect("a header").member_id;
-        let (other, options) = ((member + 1) % 3, &mut group.options[member]);
-        options.has_peer_tls = true;
-        options
-            .extra
-            .extend(peer_flags(&authority.issue(&options.name)));
-        let update = format!("member update {id:x} --peer-urls={}", options.peer_url());
-        let address = group.options[other].client_address();
+        let address = group.options[(member + 1) % 3].client_address();
         std::thread::scope(|scope| {
-            let switch = scope.spawn(|| {
-                group.ctl(member, &update).expect("updated");
-                group.ctl(member, "put key value").expect("still connected");
+            let restart = scope.spawn(|| {
+                step(group, member);
                 let server = group.servers[member].take().expect("it runs");
                 assert!(server.terminate(TIME_MAX).expect("an end").success());
                 group.start_missing();
@@ -155,13 +154,44 @@ fn from_http_to_https() {
             });
             block_on(async {
                 let client = Client::connect(address).await.expect("a connection");
-                while !switch.is_finished() {
+                while !restart.is_finished() {
                     put(&client, "steady", "value").await.expect("no error");
                 }
             });
         });
     }
-    writers.stop_and_check(&group);
+    writers.stop_and_check(group);
+}
+
+/// Goal: a cluster changes from http to https between its members under load, by an update and a restart of each in turn.
+#[test]
+fn to_https_one_by_one() {
+    let mut group = Group::start("switch", &[]);
+    let authority = Authority::new(group.home(), "own");
+    block_on(group.leader());
+    restart_each(&mut group, |group, member| {
+        update_to_https(group, member);
+        let options = &mut group.options[member];
+        options
+            .extra
+            .extend(peer_flags(&authority.issue(&options.name)));
+    });
+}
+
+/// Goal: members that have their certificates already may all be updated first, and restarted afterwards.
+#[test]
+fn to_https_with_all_updates_first() {
+    let mut group = Group::prepare("switch", 3, &[]);
+    let authority = Authority::new(group.home(), "own");
+    for options in &mut group.options {
+        options
+            .extra
+            .extend(peer_flags(&authority.issue(&options.name)));
+    }
+    group.start_missing();
+    block_on(group.leader());
+    (0..3).for_each(|member| update_to_https(&mut group, member));
+    restart_each(&mut group, |_, _| {});
 }
 
 /// Goal: members of one CA form a cluster over TLS, and go on after one of them was killed. A member with a certificate of another CA

@@ -20,8 +20,9 @@ struct TlsFlags {
     crl_file: &'static str,
     allowed_hostname: &'static str,
     auto_tls: &'static str,
-    /// Whether the system's CAs stand in for a missing CA file. Not for clients: any public CA could then name a user.
-    may_trust_system: bool,
+    /// Whether this is the peer port. Only there do the system's CAs stand in for a missing CA file: among clients, any
+    /// public CA could name a user.
+    is_for_peers: bool,
 }
 
 const CLIENT_TLS: TlsFlags = TlsFlags {
@@ -33,7 +34,7 @@ const CLIENT_TLS: TlsFlags = TlsFlags {
     crl_file: "client-crl-file",
     allowed_hostname: "client-cert-allowed-hostname",
     auto_tls: "auto-tls",
-    may_trust_system: false,
+    is_for_peers: false,
 };
 
 const PEER_TLS: TlsFlags = TlsFlags {
@@ -45,7 +46,7 @@ const PEER_TLS: TlsFlags = TlsFlags {
     crl_file: "peer-crl-file",
     allowed_hostname: "peer-cert-allowed-hostname",
     auto_tls: "peer-auto-tls",
-    may_trust_system: true,
+    is_for_peers: true,
 };
 
 impl Checker<'_> {
@@ -83,7 +84,7 @@ impl Checker<'_> {
             &urls.advertise_peer,
             &data_dir.join("fixtures/peer"),
         )?;
-        if !urls.listen_peer.iter().all(ListenUrl::is_secure) {
+        if tls.is_listening && !urls.listen_peer.iter().all(ListenUrl::is_secure) {
             self.out_of_range(PEER_TLS.urls, "all http or all https");
         }
         tls.client_files = self.key_pair("peer-client-cert-file", "peer-client-key-file");
@@ -138,13 +139,15 @@ impl Checker<'_> {
                 .notices
                 .push(Notice::warning(message, &[("url", url.as_str())]));
         }
-        if !listened.iter().any(ListenUrl::is_secure) {
+        let is_listening = listened.iter().any(ListenUrl::is_secure);
+        let has_all_files = given.is_some() && self.path(flags.trusted_ca_file).is_some();
+        if !(is_listening || flags.is_for_peers && has_all_files) {
             return None;
         }
         let (trusted_ca_file, crl_file) =
             (self.path(flags.trusted_ca_file), self.path(flags.crl_file));
         let allowed_hostnames = list(self.settings, flags.allowed_hostname);
-        let trusts_system = flags.may_trust_system && given.is_some() && trusted_ca_file.is_none();
+        let trusts_system = flags.is_for_peers && given.is_some() && trusted_ca_file.is_none();
         let verifies_clients = wants_certificates && (trusted_ca_file.is_some() || trusts_system);
         for (flag, is_set) in [
             (flags.client_cert_auth, wants_certificates),
@@ -179,6 +182,7 @@ impl Checker<'_> {
         let (cert_file, key_file) =
             given.unwrap_or_else(|| (fixtures.join("cert.pem"), fixtures.join("key.pem")));
         Some(TlsSettings {
+            is_listening,
             cert_file,
             key_file,
             client_files: None,
