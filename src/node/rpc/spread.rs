@@ -111,8 +111,10 @@ struct Exodus {
 #[derive(Clone, Debug)]
 struct Round {
     length: Duration,
-    /// CPU time of the core in percent of the length, or the load of its memory if that is higher.
+    /// CPU time of the core in percent of the length.
     cpu_share: u64,
+    /// Load of its memory, in percent.
+    memory: u64,
     /// Idle time of the CPU of each core, in percent. Empty if it is unknown.
     cpu_idle: Vec<u64>,
     busy_count: usize,
@@ -150,7 +152,8 @@ impl Spread {
         let looks = loads[own] >= NOTICEABLE || may_return;
         let round = Round {
             length,
-            cpu_share: percent(used).max(all.cores[own].memory.load(Ordering::Relaxed)),
+            cpu_share: percent(used),
+            memory: all.cores[own].memory.load(Ordering::Relaxed),
             cpu_idle: match looks {
                 true => all.cpu_idle.percent(now),
                 false => Vec::new(),
@@ -196,7 +199,8 @@ impl Trend {
                 .is_some_and(|idle| *idle >= CPU_FREE)
         };
         // With `--busy-poll`, a core uses its CPU without any load.
-        let is_overloaded = loads[own].min(round.cpu_share) >= OVERLOADED;
+        let is_overloaded = loads[own].min(round.cpu_share).max(round.memory) >= OVERLOADED;
+        // A core that fills its CPU itself, by polling, is not displaced.
         let is_displaced = is_full(own) && round.cpu_share < OVERLOADED;
         let to = (0..loads.len())
             .filter(|&to| loads[to] < BUSY && (is_overloaded || is_displaced && is_free(to)))
@@ -229,6 +233,7 @@ mod tests {
             length: ROUND,
             // Other threads take a tenth of the CPU.
             cpu_share: loads[own] - 10,
+            memory: 0,
             cpu_idle: Vec::new(),
             busy_count: busy,
         };
@@ -258,6 +263,7 @@ mod tests {
             let round = Round {
                 length: CALM_TIME,
                 cpu_share: 20,
+                memory: 0,
                 cpu_idle: cpu_idle.into(),
                 busy_count: 4,
             };
