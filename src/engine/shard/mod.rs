@@ -294,8 +294,7 @@ impl Shard {
             }
             Event::Answered(answer) => self.shard_answered(answer),
             Event::CommitDurable(commit) => {
-                self.storage.sync.end();
-                let durable = self.storage.log.durable(commit);
+                let durable = self.storage.commit_durable(commit);
                 if durable.hard_state {
                     self.raft
                         .hard_state_durable(self.raft.hard_state(), &mut self.outputs);
@@ -307,15 +306,8 @@ impl Shard {
                     self.group.store_known_members = true;
                 }
             }
-            Event::SegmentOpened(opening) => {
-                self.storage.sync.end();
-                self.storage.log.segment_opened(opening);
-            }
-            Event::SegmentPrepared(prepared) => {
-                self.storage.preparing = false;
-                self.storage.space.lacks_segment = false;
-                self.storage.spare = Some(prepared);
-            }
+            Event::SegmentOpened(opening) => self.storage.segment_opened(opening),
+            Event::SegmentPrepared(prepared) => self.storage.segment_prepared(prepared),
             Event::SegmentRefused => self.segment_refused(),
             Event::Peer {
                 from,
@@ -328,10 +320,7 @@ impl Shard {
                 self.take_peer_message(from, incarnation, message, now);
             }
             Event::PeerDisconnected(peer) => {
-                self.group.announced.forget(peer);
-                self.group.transfers.peer_disconnected(peer);
-                // Raft starts over with it.
-                self.group.sending.forget(peer);
+                self.group.peer_disconnected(peer);
                 self.requests.forwards.peer_disconnected(peer);
                 self.raft.peer_disconnected(peer, now, &mut self.outputs);
                 if self.raft.leader() == Some(peer) {
@@ -592,14 +581,7 @@ impl Shard {
                 },
             }
         }
-        // While a segment is being opened the next sequence is not known yet.
-        if self.storage.spare.is_none() && !self.storage.preparing && !self.storage.log.is_opening()
-        {
-            self.storage.preparing = true;
-            effects
-                .log
-                .push(LogEffect::PrepareSegment(self.storage.log.next_segment()));
-        }
+        effects.log.extend(self.storage.request_segment());
     }
 
     /// Sends the responses that nothing holds up any more.
@@ -707,10 +689,8 @@ impl Shard {
         self.group
             .send(&self.raft, changes, now, &mut effects.messages);
         effects.notices.append(&mut self.notices);
-        if self.group.store_known_members && !self.group.storing_known_members {
-            self.group.store_known_members = false;
-            self.group.storing_known_members = true;
-            effects.known_members = Some(self.group.known.clone());
+        if let Some(known) = self.group.begin_storing() {
+            effects.known_members = Some(known);
         }
         effects.end = self.end;
     }

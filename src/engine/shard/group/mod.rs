@@ -83,6 +83,22 @@ impl Group {
         }
     }
 
+    /// Forgets what was in flight to a member, and its build. Consensus starts over with it.
+    pub(crate) fn peer_disconnected(&mut self, peer: MemberId) {
+        self.announced.forget(peer);
+        self.transfers.peer_disconnected(peer);
+        self.sending.forget(peer);
+    }
+
+    /// Returns the file of known members if it has changed, and no write of it is in flight.
+    pub(crate) fn begin_storing(&mut self) -> Option<KnownMembers> {
+        if !self.store_known_members || self.storing_known_members {
+            return None;
+        }
+        (self.store_known_members, self.storing_known_members) = (false, true);
+        Some(self.known.clone())
+    }
+
     /// Sends or holds the messages of this event.
     pub(crate) fn send(
         &mut self,

@@ -9,7 +9,8 @@ use self::checkpoints::{CheckpointLimits, CheckpointSummary, Checkpoints};
 use self::repair::Repair;
 use self::space::DiskSpace;
 use self::stall::SyncWatch;
-use crate::wal::{Appender, PreparedSegment};
+use super::event::LogEffect;
+use crate::wal::{Appender, Commit, Durable, PreparedSegment, SegmentOpening};
 
 /// The log and the checkpoints of this member.
 pub(crate) struct Storage {
@@ -43,5 +44,31 @@ impl Storage {
             repair: Repair::default(),
             sync: SyncWatch::default(),
         }
+    }
+
+    pub(crate) fn commit_durable(&mut self, commit: Commit) -> Durable {
+        self.sync.end();
+        self.log.durable(commit)
+    }
+
+    pub(crate) fn segment_opened(&mut self, opening: SegmentOpening) {
+        self.sync.end();
+        self.log.segment_opened(opening);
+    }
+
+    pub(crate) fn segment_prepared(&mut self, prepared: PreparedSegment) {
+        self.preparing = false;
+        self.space.lacks_segment = false;
+        self.spare = Some(prepared);
+    }
+
+    /// Returns the request for the next segment, unless there is a spare or one is being made. While a segment is being
+    /// opened, the next sequence is not known yet.
+    pub(crate) fn request_segment(&mut self) -> Option<LogEffect> {
+        if self.spare.is_some() || self.preparing || self.log.is_opening() {
+            return None;
+        }
+        self.preparing = true;
+        Some(LogEffect::PrepareSegment(self.log.next_segment()))
     }
 }
