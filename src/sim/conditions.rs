@@ -296,7 +296,12 @@ impl Conditions {
             runbook: None,
         };
         // With an even number of members, half of them are no minority.
-        if members > 1 && members % 2 == 1 && dice.below(2) == 0 {
+        let has_minority = members > 1 && members % 2 == 1;
+        let is_chosen = match members {
+            0..UNMET_MEMBERS_MIN => dice.below(2) == 0,
+            _ => conditions.unmet_pairs == 0,
+        };
+        if has_minority && is_chosen {
             conditions.runbook = Some(Runbook::ALL[dice.place(Runbook::ALL.len())]);
         }
         conditions

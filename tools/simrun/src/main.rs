@@ -75,7 +75,7 @@ type Count = fn(&Statistics) -> u64;
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
 const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 18] = [
-    ("runbooks", 30, |all| all.runbooks),
+    ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("held appends", 10_000, |all| all.appends_held),
     ("crashes", 10_000, |all| all.crashes),
