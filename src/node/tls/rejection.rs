@@ -50,7 +50,7 @@ pub(super) enum Fault {
     #[error("is in a chain that exceeds the path length of a CA; issue from a higher CA")]
     PathLength,
     #[error(
-        "is in a chain with more than 6 intermediate CAs, or with too many alternatives; trust a lower CA"
+        "is in a chain with more than 6 intermediate CAs, 10 certificates, or too many alternatives; trust a lower CA"
     )]
     ChainSize,
     #[error(

@@ -19,6 +19,9 @@ use super::rejection::{Fault, Rejection};
 use super::revocation::Revocations;
 use super::view::{OfOriginals, view};
 
+/// Certificates that one side may present. Each may cost a signature check for each other one.
+const CHAIN_CERTIFICATES_MAX: usize = 10;
+
 /// Trusted CAs and revocation lists.
 #[derive(Debug)]
 pub(super) struct Trust {
@@ -95,6 +98,9 @@ impl Trust {
     }
 
     fn find_path(&self, chain: &[Certificate], usage: Usage, now: UnixTime) -> Result<(), Error> {
+        if chain.len() > CHAIN_CERTIFICATES_MAX {
+            return Err(chain[0].reject(Fault::ChainSize).into());
+        }
         let views = chain
             .iter()
             .enumerate()
@@ -268,6 +274,7 @@ mod tests {
     use crate::io::clock;
 
     /// Goal: a chain with any changed byte is rejected without a panic, also where the views omit that byte.
+    /// So is one that is padded with repetitions.
     #[test]
     fn every_byte_of_a_chain_counts() {
         let params = |name: &str| {
@@ -286,13 +293,16 @@ mod tests {
         std::fs::write(&file, root.pem()).unwrap();
         let trust = Trust::load(Some(file.path()), None).unwrap();
         let now = UnixTime::since_unix_epoch(clock::wall());
-        let is_accepted = |chain: &[Vec<u8>; 2]| {
+        let is_accepted = |chain: &[Vec<u8>]| {
             let chain: Result<Vec<_>, _> =
                 chain.iter().map(|der| Certificate::parse(der)).collect();
             chain.is_ok_and(|chain| trust.verify(&chain, Usage::Client, now).is_ok())
         };
         let chain = [leaf.der().to_vec(), middle.der().to_vec()];
         assert!(is_accepted(&chain));
+        let padded = |count| [&chain[..1], &vec![chain[1].clone(); count]].concat();
+        assert!(is_accepted(&padded(CHAIN_CERTIFICATES_MAX - 1)));
+        assert!(!is_accepted(&padded(CHAIN_CERTIFICATES_MAX)));
         for (link, der) in chain.iter().enumerate() {
             for (at, bits) in (0..der.len()).flat_map(|at| [(at, 0x01), (at, 0x20), (at, 0x80)]) {
                 let mut changed = chain.clone();
