@@ -34,7 +34,7 @@ pub fn requests(method: Method, body: &[u8]) -> Result<Bytes, Status> {
     // A value takes two bytes here and some hundred in memory.
     if body
         .iter()
-        .filter(|byte| matches!(byte, b'{' | b','))
+        .filter(|byte| matches!(byte, b'{' | b'[' | b','))
         .count()
         > GATEWAY_VALUES_MAX
     {
@@ -226,7 +226,9 @@ mod tests {
             "{},".repeat(GATEWAY_VALUES_MAX)
         );
         let deep = r#"{"success":[{"request_txn":"#.repeat(10_000);
-        for body in [wide, deep] {
+        let nest = "[".repeat(100) + &"]".repeat(100) + ",";
+        let lists = format!(r#"{{"x":[{}0]}}"#, nest.repeat(GATEWAY_VALUES_MAX / 100));
+        for body in [wide, deep, lists] {
             assert_eq!(
                 requests(Method::Txn, body.as_bytes()).unwrap_err().code,
                 Code::InvalidArgument

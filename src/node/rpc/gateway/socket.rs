@@ -1,7 +1,7 @@
 //! Messages of a WebSocket on a wire. The library parses frames, and responds to pings and to a close.
 
 use std::future::poll_fn;
-use std::io::{self, IoSlice, Read, Write};
+use std::io::{self, Cursor, IoSlice, Read, Write};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -43,11 +43,45 @@ pub(super) struct Socket<'a, IO> {
     edge: Rc<Edge>,
     wire: &'a mut Wire<IO>,
     frames: WebSocketContext,
-    /// Bytes that the library has read of an incomplete message.
-    partial_bytes: usize,
-    /// Largest such number so far. The library keeps that much memory.
-    partial_bytes_max: usize,
+    input: Input,
     held: Held,
+}
+
+/// What the library has read, as far as that takes its memory.
+#[derive(Default)]
+struct Input {
+    /// Bytes of an incomplete message.
+    partial_bytes: usize,
+    /// Largest such number or announced frame so far. The library keeps that much memory.
+    kept_bytes: u64,
+    /// Incomplete header of the next frame.
+    header: Vec<u8>,
+    /// Rest of the payload of the current frame.
+    payload_bytes: u64,
+}
+
+impl Input {
+    fn count(&mut self, mut bytes: &[u8]) {
+        self.partial_bytes += bytes.len();
+        self.kept_bytes = self.kept_bytes.max(self.partial_bytes as u64);
+        loop {
+            let skipped = self.payload_bytes.min(bytes.len() as u64);
+            self.payload_bytes -= skipped;
+            let Some((byte, rest)) = bytes[skipped as usize..].split_first() else {
+                return;
+            };
+            bytes = rest;
+            self.header.push(*byte);
+            match FrameHeader::parse(&mut Cursor::new(&self.header)) {
+                Ok(None) => continue,
+                Ok(Some((_, size))) => self.payload_bytes = size,
+                // The library ends the socket.
+                Err(_) => return,
+            }
+            self.kept_bytes = self.kept_bytes.max(self.payload_bytes);
+            self.header.clear();
+        }
+    }
 }
 
 impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
@@ -58,11 +92,12 @@ impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
             .read_buffer_size(READ_BYTES)
             .max_frame_size(size_max)
             .max_message_size(size_max);
+        let mut input = Input::default();
+        input.count(&unread);
         Socket {
             edge: Rc::clone(edge),
             wire,
-            partial_bytes: unread.len(),
-            partial_bytes_max: 0,
+            input,
             frames: WebSocketContext::from_partially_read(unread, Role::Server, Some(config)),
             held: Held::new(edge, Share::Watches),
         }
@@ -83,24 +118,25 @@ impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
         let read = self.frames.read(&mut Stream {
             wire: self.wire,
             cx,
-            read_bytes: &mut self.partial_bytes,
+            input: &mut self.input,
         });
         if self.wire.unsent_bytes() > unsent_bytes {
             // The next turn sends the pong.
             cx.waker().wake_by_ref();
         }
-        self.partial_bytes_max = self.partial_bytes_max.max(self.partial_bytes);
-        if !self.held.set(READ_BYTES + self.partial_bytes_max) {
+        let kept_bytes = self.input.kept_bytes.min(body_size_bytes_max(&self.edge));
+        let is_too_long = matches!(read, Err(Error::Capacity(_)));
+        if !is_too_long && !self.held.set(READ_BYTES + kept_bytes as usize) {
             return Poll::Ready(Err(status::TOO_MANY_REQUESTS.into()));
         }
         Poll::Ready(match read {
             Ok(message @ (Message::Text(_) | Message::Binary(_))) => {
-                self.partial_bytes = 0;
+                self.input.partial_bytes = 0;
                 Ok(message.into_data())
             }
             Ok(Message::Ping(payload) | Message::Pong(payload)) => {
                 let size = CONTROL_HEADER_BYTES + payload.len();
-                self.partial_bytes = self.partial_bytes.saturating_sub(size);
+                self.input.partial_bytes = self.input.partial_bytes.saturating_sub(size);
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -153,7 +189,7 @@ impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
             let mut stream = Stream {
                 wire: self.wire,
                 cx,
-                read_bytes: &mut 0,
+                input: &mut self.input,
             };
             // The library reports a finished closing handshake as an error.
             let _closed = self.frames.close(&mut stream, Some(frame.clone()));
@@ -167,7 +203,7 @@ impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
 struct Stream<'a, 'b, IO> {
     wire: &'a mut Wire<IO>,
     cx: &'a mut Context<'b>,
-    read_bytes: &'a mut usize,
+    input: &'a mut Input,
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Read for Stream<'_, '_, IO> {
@@ -176,7 +212,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Read for Stream<'_, '_, IO> {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let count = self.wire.read_with(|unread| unread.read(into))?;
-        *self.read_bytes += count;
+        self.input.count(&into[..count]);
         Ok(count)
     }
 }

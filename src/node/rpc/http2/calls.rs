@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::{
-    EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_CONNECTION_WINDOW_BYTES,
-    EDGE_HEADER_LIST_BYTES_MAX, EDGE_STALL_MS_MAX, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAMS_MAX,
-    EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
+    EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_CONNECTION_WINDOW_BYTES, EDGE_HEADER_LIST_BYTES_MAX,
+    EDGE_STALL_MS_MAX, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAMS_MAX, EDGE_TURN_UNPACKED_BYTES_MAX,
+    EDGE_URGENT_BYTES,
 };
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::event::{
@@ -301,7 +301,7 @@ impl Calls {
             deadline: head.timeout.map(|timeout| self.now + timeout),
             ..Call::new(stream, State::Receiving(assembler), self.now)
         });
-        if !self.admits(slot, EDGE_CALL_BYTES) {
+        if !self.admits(slot, self.calls[slot as usize].fixed_bytes()) {
             return self.refuse(slot, CALLS_FULL);
         }
         self.hold(slot, Share::Calls, 0);
@@ -717,15 +717,24 @@ impl Calls {
                 State::Backup(_) => {}
                 State::Paging(paging) if !paging.asking && is_stalled => self.abandon(slot),
                 State::Sending(_) if is_late || is_stalled => self.abandon(slot),
-                State::Receiving(_) if !is_late && is_stalled && !call.is_unused_stream() => {
-                    self.abandon(slot);
-                }
+                State::Receiving(_) if !is_late && is_stalled => self.park_or_abandon(slot),
                 State::Receiving(_) | State::Paging(_) | State::Watching(_) if is_late => {
                     self.end(slot, &status::DEADLINE_EXCEEDED);
                 }
                 State::Receiving(_) | State::Paging(_) | State::Watching(_) | State::Sending(_) => {
                 }
             }
+        }
+    }
+
+    /// Ends a call whose message does not come. An unused stream stays, but leaves the budget of requests.
+    fn park_or_abandon(&mut self, slot: u32) {
+        let call = &self.calls[slot as usize];
+        let is_parked = matches!(call.held.0, Share::Watches);
+        if call.is_unused_stream() && (is_parked || self.has_room(Share::Watches, call.held.1)) {
+            self.hold(slot, Share::Watches, 0);
+        } else {
+            self.abandon(slot);
         }
     }
 
@@ -837,9 +846,9 @@ impl Calls {
                     <= EDGE_CONNECTION_HELD_BYTES_MAX + EDGE_URGENT_BYTES
     }
 
-    /// Sets what a call holds, beside what every call costs.
+    /// Sets what a call holds, beside its fixed cost.
     fn hold(&mut self, slot: u32, share: Share, bytes: u64) {
-        self.account(slot, share, EDGE_CALL_BYTES + bytes);
+        self.account(slot, share, self.calls[slot as usize].fixed_bytes() + bytes);
     }
 
     /// Sets what is counted for a call.

@@ -608,6 +608,38 @@ fn unused_stream_stays_open() {
     });
 }
 
+/// Goal: unused streams count with their tokens, and do not keep the budget of requests for ever.
+#[test]
+fn unused_streams_make_room() {
+    run(async {
+        let config = EdgeConfig {
+            held_bytes_max: 400_000,
+            ..EdgeConfig::default()
+        };
+        let core = Core::start(config, accept);
+        let (client, _server) = core.client().await;
+        let mut streams = Vec::new();
+        let mut open = async || {
+            let mut watch = head("/etcdserverpb.Watch/Watch");
+            let token = "t".repeat(8_000).parse().unwrap();
+            watch.headers_mut().insert("token", token);
+            let mut sender = client.clone().ready().await.unwrap();
+            streams.push(sender.send_request(watch, false).unwrap());
+            settle().await;
+            core.edge.held_bytes()
+        };
+        let mut held = 0;
+        for _ in 0..20 {
+            held = open().await;
+        }
+        assert!((80_000..=100_000).contains(&held), "{held}");
+        assert_eq!(open().await, held);
+        core.clock.advance(Duration::from_secs(600));
+        settle().await;
+        assert!(open().await > held);
+    });
+}
+
 /// Goal: a client's deadline ends a call that still waits for its message.
 #[test]
 fn deadlines_of_clients() {

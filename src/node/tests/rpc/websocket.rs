@@ -127,10 +127,7 @@ fn invalid_input() {
         for (sent, error) in [
             (vec![TEXT, 1, b'x'], "unmasked"),
             (announce(1 << 30), "too long"),
-            (
-                [announce(1 << 20), vec![b' '; 60_000]].concat(),
-                "too many requests",
-            ),
+            (announce(1 << 20), "too many requests"),
         ] {
             let (mut client, _) = upgrade(&core, VERSION, &[]).await;
             client.write_all(&sent).await.unwrap();
