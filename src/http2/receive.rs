@@ -9,6 +9,9 @@ use super::fields::{Fields, List, Role};
 use super::frame::{self, Frame, PREFACE, Reason, flag, kind, setting};
 use super::stream::Ending;
 
+/// Number of streams whose windows change in the time that a frame without effect takes.
+const STREAMS_PER_IDLE_FRAME: usize = 256;
+
 /// Result of a frame.
 type Handled<'a, F> = Result<Option<Event<'a, F>>, Closed>;
 
@@ -464,6 +467,9 @@ impl<F: Fields> Connection<F> {
         }
         // Only the last of several sizes counts, because each takes a look at all streams.
         if let Some(window_bytes) = window_bytes {
+            for _ in 0..self.streams.open.len() / STREAMS_PER_IDLE_FRAME {
+                self.count_idle_frame(now)?;
+            }
             self.change_windows(window_bytes)?;
         }
         frame::put_header(&mut self.out, 0, kind::SETTINGS, flag::ACK, 0);

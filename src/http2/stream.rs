@@ -85,8 +85,9 @@ impl Streams {
 
     pub(crate) fn close(&mut self, id: u32, ending: Ending) -> Option<Stream> {
         let stream = self.open.remove(&id)?;
-        if stream.is_queued {
-            self.writable.retain(|queued| *queued != id);
+        // Closed streams leave the queue in bulk, so that a reset takes constant time on average.
+        if self.writable.len() > 2 * self.open.len() {
+            self.writable.retain(|id| self.open.contains_key(id));
         }
         self.remember(id, ending);
         Some(stream)

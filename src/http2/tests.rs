@@ -308,7 +308,22 @@ fn reset_while_waiting() {
         assert_eq!(pair.server.send_data(stream, &[7; 10], true), 0);
         pair.sends(&raw(kind::RST_STREAM, 0, stream, &[0; 4]));
     }
-    assert!(pair.server.streams.writable.is_empty());
+    assert!(pair.server.streams.writable.len() <= 2);
+}
+
+/// Goal: a change of the initial window counts by the streams that it touches.
+#[test]
+fn window_changes_of_many_streams() {
+    let mut pair = Pair::new(Settings {
+        streams_max: 4_096,
+        ..Settings::default()
+    });
+    for stream in 0..4_096 {
+        pair.sends(&post(2 * stream + 1, 0));
+    }
+    let change = raw(kind::SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 9]);
+    let seen = pair.sends(&change.repeat(1_000));
+    assert!(seen.contains("too many frames without effect"), "{seen}");
 }
 
 /// Goal: a client may send as much again as the program has released, and no byte more.
