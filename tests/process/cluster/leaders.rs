@@ -329,6 +329,11 @@ fn late_member_catches_up() {
             revisions.push(revision.expect("taken"));
         }
         group.start_missing();
+        // On a busy machine the catch-up takes longer than a read may wait.
+        let last = revisions[revisions.len() - 1];
+        group
+            .wait(|status| (status[late].1.as_ref()?.header?.revision >= last).then_some(()))
+            .await;
         let client = group.client(late).await;
         for (number, revision) in revisions.into_iter().enumerate() {
             let found = get(&client, &format!("k{number}"))
