@@ -88,7 +88,7 @@ fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
         && response.shards.len() > 1
     {
         let part = Part {
-            shard: ShardId::ROOT,
+            shard: client.settings.shard.map_or(ShardId::ROOT, ShardId),
             shard_count: response.shards.len(),
         };
         eprintln!("Warning: {part}");
