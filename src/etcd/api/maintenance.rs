@@ -18,7 +18,10 @@ use super::{convert, form, version};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backup {
     /// The state in etcd's format.
-    Snapshot,
+    Snapshot {
+        /// Whether the client saves the other shards too.
+        is_of_all_shards: bool,
+    },
     /// Hash of the history.
     HashKv {
         /// Last revision in the hash; zero for the newest.
@@ -28,13 +31,21 @@ pub enum Backup {
     Hash,
 }
 
+/// etcd's request for a snapshot, which is empty, with a field that only `kontiki backup` sets.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct SnapshotRequest {
+    /// Whether the client saves the other shards too. The tag is far from any that etcd may add.
+    #[prost(bool, tag = "10000")]
+    pub is_of_all_shards: bool,
+}
+
 /// Decodes a request for a snapshot.
 ///
 /// # Errors
 /// The status the client gets.
 pub fn snapshot(message: Bytes, _: &Context<'_>) -> Result<Call, RpcStatus> {
-    let pb::SnapshotRequest {} = form::decode(message)?;
-    Ok(Call::Backup(Backup::Snapshot))
+    let SnapshotRequest { is_of_all_shards } = form::decode(message)?;
+    Ok(Call::Backup(Backup::Snapshot { is_of_all_shards }))
 }
 
 /// Decodes a request for the hash of everything.

@@ -98,7 +98,7 @@ impl Call {
                 LocalRequest::Status | LocalRequest::ReadMode | LocalRequest::Shards,
             )) => true,
             Call::Ask(Request::Read(ReadRequest::Range(range))) => range.serializable,
-            Call::Backup(Backup::Snapshot) => true,
+            Call::Backup(Backup::Snapshot { .. }) => true,
             _ => false,
         }
     }

@@ -30,7 +30,9 @@ pub fn end(log_directory: &Path) -> ! {
     fatal_with(
         EXIT_CODE_REMOVED,
         format_args!(
-            "{}; to rejoin, add it again (etcdctl member add) and start with an empty data directory",
+            // Start scripts of Helm charts look for etcd's words in the parentheses.
+            "{} (the member has been permanently removed from the cluster); to rejoin, add it again (etcdctl member \
+             add) and start with an empty data directory",
             EndReason::Removed
         ),
     )

@@ -208,9 +208,9 @@ impl Work {
         };
         let archive = Archive::open(&file, size_bytes)?;
         let message = match backup {
-            Backup::Snapshot => {
+            Backup::Snapshot { is_of_all_shards } => {
                 let archive = archive.of_shards(self.shard_count);
-                self.warn_of_missing_data(&archive);
+                self.warn_of_missing_data(&archive, is_of_all_shards);
                 return self.snapshot(&archive);
             }
             Backup::HashKv { revision } => {
@@ -226,7 +226,7 @@ impl Work {
         self.send(message)
     }
 
-    fn warn_of_missing_data(&self, archive: &Archive<'_, WhileWanted<'_>>) {
+    fn warn_of_missing_data(&self, archive: &Archive<'_, WhileWanted<'_>>, is_of_all_shards: bool) {
         let origin = archive.origin();
         if self.running.confirmation == Some(Confirmation::Failed) {
             tracing::warn!(
@@ -236,7 +236,7 @@ impl Work {
                  another member has a leader, save the snapshot there"
             );
         }
-        if let Some(part) = archive.part().filter(|part| part.shard == ShardId::ROOT) {
+        if let Some(part) = archive.part().filter(|_| !is_of_all_shards) {
             tracing::warn!("{part}");
         }
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use clap::{Args, Subcommand};
 use kontiki_engine::base::{Instant, ShardId};
+use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, SnapshotResponse};
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
 use kontiki_etcd::backup::part::Part;
@@ -131,8 +132,9 @@ pub(super) fn download(
     };
     let had_no_leader = progress::show(status, || -> Outcome<bool> {
         let had_no_leader = is_without_leader(client)?;
+        let is_of_all_shards = client.settings.shard.is_some();
         client.stream(pb::SnapshotRequest::PATH, &[])?;
-        client.send(&pb::SnapshotRequest {}, true)?;
+        client.send(&SnapshotRequest { is_of_all_shards }, true)?;
         while let Some(message) = client.receive::<SnapshotResponse>(due)? {
             file.write_all(&message.blob).map_err(file_error(path))?;
             received.fetch_add(message.blob.len() as u64, Relaxed);

@@ -27,7 +27,7 @@ func lacks(t *testing.T, text string, parts ...string) {
 }
 
 // TestIncompleteSnapshots: the server and the tools warn about a snapshot without the other shards, and about one of a member
-// without a leader. The tools are silent about a complete backup.
+// without a leader. They are silent about a complete backup.
 func TestIncompleteSnapshots(t *testing.T) {
 	own, directory := subject(t), t.TempDir()
 	path := func(name string) string { return filepath.Join(directory, name) }
@@ -38,7 +38,7 @@ func TestIncompleteSnapshots(t *testing.T) {
 	lacks(t, ctl(t, "", "--endpoints", m.Address, "backup", path("whole")), "Warning")
 	lacks(t, execute(t, "", own.Binary, "restore", path("whole"), "--data-dir", path("1")), "Warning")
 	m.AwaitLog(t, "successfully sent database snapshot", func() {})
-	lacks(t, m.Log(), lacksWrites)
+	lacks(t, m.Log(), lacksShards, lacksWrites)
 
 	file := save(t, m)
 	m.AwaitLog(t, lacksShards, func() {})

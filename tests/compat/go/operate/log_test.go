@@ -33,7 +33,7 @@ func TestLinesOfStartScripts(t *testing.T) {
 			return nil
 		})
 		log := members[2].Log()[before:]
-		if strings.Contains(log, belongs) {
+		if strings.Contains(log, belongs) || !strings.Contains(log, "the member has been permanently removed from the cluster") {
 			t.Error(log)
 		}
 	}

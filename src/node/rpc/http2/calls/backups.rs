@@ -30,7 +30,7 @@ impl Calls {
         else {
             return self.refuse(slot, BACKUPS_FULL);
         };
-        let is_snapshot = backup == Backup::Snapshot;
+        let is_snapshot = matches!(backup, Backup::Snapshot { .. });
         running.confirmation = is_snapshot.then_some(Confirmation::Pending);
         self.hold(slot, Share::Listings, BACKUP_HELD_BYTES);
         self.calls[slot as usize].state = State::Backup(Box::new(BackupCall {
