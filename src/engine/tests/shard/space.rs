@@ -68,7 +68,7 @@ fn deletions_go_on_when_puts_are_refused() {
     let mut driver = Driver::start(Disk::default(), settings());
     driver.space = false;
     driver.checkpoint_space = false;
-    let refused = (0..100).find_map(|number| {
+    let refused = (0..200).find_map(|number| {
         // Smaller than the reserve, as every request is in a segment of the real size.
         let (key, value) = (format!("{number}"), vec![b'v'; 3_000]);
         driver.call(put(&key, value)).1.err()
