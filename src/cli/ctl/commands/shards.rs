@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use kontiki_engine::base::{Instant, ShardId};
+use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_node::config::{self, Invocation};
 use kontiki_node::server::{Manifest, SavedShard};
@@ -91,7 +92,10 @@ fn save_running(mut client: Client, directory: &Path, due: Instant) -> Outcome<M
     for Shard { id, prefix, .. } in client.call(&ShardsRequest {})?.shards {
         client.settings.shard = Some(id);
         let path = Manifest::snapshot_path(directory, ShardId(id));
-        let (_, sha256) = download(&mut client, &path, due)?;
+        let request = SnapshotRequest {
+            is_of_all_shards: true,
+        };
+        let (_, sha256) = download(&mut client, request, &path, due)?;
         shards.push(SavedShard { prefix, sha256 });
     }
     Ok(Manifest { shards })

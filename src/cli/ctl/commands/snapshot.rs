@@ -78,10 +78,11 @@ pub(super) fn require_single_endpoint(client: &mut Client) -> Outcome {
 fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
     require_single_endpoint(&mut client)?;
     let part = path.with_added_extension("part");
-    let saved = download(&mut client, &part, due).and_then(|(version, _)| {
-        publish(&part, path).map_err(file_error(path))?;
-        Ok(version)
-    });
+    let saved =
+        download(&mut client, SnapshotRequest::default(), &part, due).and_then(|(version, _)| {
+            publish(&part, path).map_err(file_error(path))?;
+            Ok(version)
+        });
     // Ignore errors: the file may never have been created.
     let version = saved.inspect_err(|_| drop(fs::remove_file(&part)))?;
     print_line(format!("Snapshot saved at {}", path.display()))?;
@@ -113,6 +114,7 @@ fn is_without_leader(client: &mut Client) -> Outcome<bool> {
 /// the digest. Warns if the member has no leader.
 pub(super) fn download(
     client: &mut Client,
+    request: SnapshotRequest,
     path: &Path,
     due: Instant,
 ) -> Outcome<(String, String)> {
@@ -132,9 +134,8 @@ pub(super) fn download(
     };
     let had_no_leader = progress::show(status, || -> Outcome<bool> {
         let had_no_leader = is_without_leader(client)?;
-        let is_of_all_shards = client.settings.shard.is_some();
         client.stream(pb::SnapshotRequest::PATH, &[])?;
-        client.send(&SnapshotRequest { is_of_all_shards }, true)?;
+        client.send(&request, true)?;
         while let Some(message) = client.receive::<SnapshotResponse>(due)? {
             file.write_all(&message.blob).map_err(file_error(path))?;
             received.fetch_add(message.blob.len() as u64, Relaxed);
