@@ -83,7 +83,7 @@ impl Call {
         EDGE_CALL_BYTES + self.token.as_ref().map_or(0, Token::size_bytes)
     }
 
-    /// Returns whether this is a stream of watches or renewals whose first message has not begun. It may stay so for ever.
+    /// Returns whether this is a stream of watches or renewals whose first message has not begun. It has no time limit.
     pub(super) fn is_unused_stream(&self) -> bool {
         matches!(&self.state, State::Receiving(assembler) if assembler.held_bytes() == 0)
             && self.method.map(Method::shape) == Some(Shape::BothStreams)

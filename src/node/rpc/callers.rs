@@ -1,6 +1,6 @@
 //! From the token of a call and the certificate of its connection to its caller. The shard decides what a caller may do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,7 +47,9 @@ const FORGERY_PERIOD: Duration = Duration::from_millis(100);
 /// Signed tokens that one core has checked, the forged ones too. A signature costs up to a millisecond.
 #[derive(Default)]
 pub(super) struct CheckedTokens {
-    claims: BTreeMap<TokenDigest, Option<Claims>>,
+    claims: BTreeMap<TokenDigest, Claims>,
+    /// Kept apart, so that they push out no good token.
+    forged: BTreeSet<TokenDigest>,
     period_end: Instant,
     forgery_time: Duration,
 }
@@ -65,27 +67,23 @@ impl CheckedTokens {
             if begun >= self.period_end {
                 (self.period_end, self.forgery_time) = (begun + FORGERY_PERIOD, Duration::ZERO);
             }
-            if self.forgery_time >= FORGERY_TIME_MAX {
+            if self.forgery_time >= FORGERY_TIME_MAX || self.forged.contains(&digest) {
                 return None;
             }
-            let claims = verify();
-            if claims.is_none() {
+            let Some(claims) = verify() else {
                 self.forgery_time += now().since(begun);
-            }
-            self.make_room();
-            self.claims.insert(digest, claims);
-        }
-        self.claims.get(&digest)?.as_ref()
-    }
-
-    /// Forgets forged tokens first, so that they do not push out the others.
-    fn make_room(&mut self) {
-        if self.claims.len() >= AUTH_SIGNED_TOKENS_MAX {
-            self.claims.retain(|_, claims| claims.is_some());
-            if self.claims.len() > AUTH_SIGNED_TOKENS_MAX / 2 {
+                if self.forged.len() >= AUTH_SIGNED_TOKENS_MAX {
+                    self.forged.clear();
+                }
+                self.forged.insert(digest);
+                return None;
+            };
+            if self.claims.len() >= AUTH_SIGNED_TOKENS_MAX {
                 self.claims.clear();
             }
+            self.claims.insert(digest, claims);
         }
+        self.claims.get(&digest)
     }
 }
 

@@ -52,7 +52,7 @@ pub(super) struct Socket<'a, IO> {
 struct Input {
     /// Bytes of an incomplete message.
     partial_bytes: usize,
-    /// Largest such number or announced frame so far. The library keeps that much memory.
+    /// Largest such number so far, with the rest of an announced frame. The library keeps that much memory.
     kept_bytes: u64,
     /// Incomplete header of the next frame.
     header: Vec<u8>,
@@ -63,12 +63,11 @@ struct Input {
 impl Input {
     fn count(&mut self, mut bytes: &[u8]) {
         self.partial_bytes += bytes.len();
-        self.kept_bytes = self.kept_bytes.max(self.partial_bytes as u64);
         loop {
             let skipped = self.payload_bytes.min(bytes.len() as u64);
             self.payload_bytes -= skipped;
             let Some((byte, rest)) = bytes[skipped as usize..].split_first() else {
-                return;
+                break;
             };
             bytes = rest;
             self.header.push(*byte);
@@ -76,11 +75,12 @@ impl Input {
                 Ok(None) => continue,
                 Ok(Some((_, size))) => self.payload_bytes = size,
                 // The library ends the socket.
-                Err(_) => return,
+                Err(_) => break,
             }
-            self.kept_bytes = self.kept_bytes.max(self.payload_bytes);
             self.header.clear();
         }
+        let needed = self.payload_bytes.saturating_add(self.partial_bytes as u64);
+        self.kept_bytes = self.kept_bytes.max(needed);
     }
 }
 
@@ -124,7 +124,11 @@ impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
             // The next turn sends the pong.
             cx.waker().wake_by_ref();
         }
-        let kept_bytes = self.input.kept_bytes.min(body_size_bytes_max(&self.edge));
+        // The library checks the size of a message only after each whole frame.
+        let kept_bytes = self
+            .input
+            .kept_bytes
+            .min(2 * body_size_bytes_max(&self.edge));
         let is_too_long = matches!(read, Err(Error::Capacity(_)));
         if !is_too_long && !self.held.set(READ_BYTES + kept_bytes as usize) {
             return Poll::Ready(Err(status::TOO_MANY_REQUESTS.into()));

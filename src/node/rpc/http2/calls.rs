@@ -731,10 +731,15 @@ impl Calls {
     fn park_or_abandon(&mut self, slot: u32) {
         let call = &self.calls[slot as usize];
         let is_parked = matches!(call.held.0, Share::Watches);
-        if call.is_unused_stream() && (is_parked || self.has_room(Share::Watches, call.held.1)) {
+        if !call.is_unused_stream() {
+            self.abandon(slot);
+        } else if is_parked || self.has_room(Share::Watches, call.held.1) {
             self.hold(slot, Share::Watches, 0);
         } else {
-            self.abandon(slot);
+            self.refuse(
+                slot,
+                "watches and unused streams exceed their memory budget",
+            );
         }
     }
 

@@ -128,6 +128,16 @@ fn invalid_input() {
             (vec![TEXT, 1, b'x'], "unmasked"),
             (announce(1 << 30), "too long"),
             (announce(1 << 20), "too many requests"),
+            // A fragment, and the header of the next one.
+            (
+                [
+                    &[0x01, 0xfe, 0x75, 0x30, 0, 0, 0, 0],
+                    &[b' '; 30_000][..],
+                    &[0x80, 0xfe, 0x75, 0x30, 0, 0, 0, 0],
+                ]
+                .concat(),
+                "too many requests",
+            ),
         ] {
             let (mut client, _) = upgrade(&core, VERSION, &[]).await;
             client.write_all(&sent).await.unwrap();
