@@ -4,7 +4,6 @@ use std::future::Future;
 use std::pin::Pin;
 
 use bytes::{Buf, Bytes};
-use kontiki_engine::base::limits::EDGE_CALL_BYTES;
 use kontiki_engine::base::{Instant, LeaseId, ShardId};
 use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::shard::event::{Caller, Request};
@@ -78,9 +77,8 @@ impl Call {
         }
     }
 
-    /// Returns what the call costs without its messages.
-    pub(super) fn fixed_bytes(&self) -> u64 {
-        EDGE_CALL_BYTES + self.token.as_ref().map_or(0, Token::size_bytes)
+    pub(super) fn token_bytes(&self) -> u64 {
+        self.token.as_ref().map_or(0, Token::size_bytes)
     }
 
     /// Returns whether this is a stream of watches or renewals whose first message has not begun. It has no time limit.

@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::{
-    EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_CONNECTION_WINDOW_BYTES, EDGE_HEADER_LIST_BYTES_MAX,
-    EDGE_STALL_MS_MAX, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAMS_MAX, EDGE_TURN_UNPACKED_BYTES_MAX,
-    EDGE_URGENT_BYTES,
+    EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_CONNECTION_WINDOW_BYTES,
+    EDGE_HEADER_LIST_BYTES_MAX, EDGE_STALL_MS_MAX, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAMS_MAX,
+    EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
 };
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::event::{
@@ -289,22 +289,24 @@ impl Calls {
                 .edge
                 .caller(fields.token.as_ref(), self.client.common_name.as_ref()),
         };
+        let (token, token_bytes) = match (head.method, &fields.token) {
+            (Method::Watch, Some(token)) => (Some(token.clone()), token.size_bytes()),
+            _ => (None, 0),
+        };
         let slot = self.insert(Call {
             method: Some(head.method),
             shard: fields.shard,
             caller,
-            token: (head.method == Method::Watch)
-                .then(|| fields.token.clone())
-                .flatten(),
+            token,
             needs_leader: head.needs_leader,
             content_type: fields.response_content_type(),
             deadline: head.timeout.map(|timeout| self.now + timeout),
             ..Call::new(stream, State::Receiving(assembler), self.now)
         });
-        if !self.admits(slot, self.calls[slot as usize].fixed_bytes()) {
+        if !self.admits(slot, EDGE_CALL_BYTES + token_bytes) {
             return self.refuse(slot, CALLS_FULL);
         }
-        self.hold(slot, Share::Calls, 0);
+        self.hold(slot, Share::Calls, token_bytes);
         if fields.shard.place() >= self.edge.config.prefixes.shard_count() {
             self.end(slot, &status::NO_SUCH_SHARD);
         } else if head.needs_leader
@@ -360,7 +362,7 @@ impl Calls {
                 self.end(slot, &status);
             }
             Ok(None) => {
-                let held = assembler.held_bytes() as u64;
+                let held = assembler.held_bytes() as u64 + call.token_bytes();
                 let more = held.saturating_sub(call.held.1);
                 if self.admits(slot, more) {
                     self.hold(slot, Share::Calls, held);
@@ -403,8 +405,9 @@ impl Calls {
 
     /// Counts what a watch stream holds. Without room its watches wait, so that is no reason to end it.
     fn hold_stream(&mut self, slot: u32) {
-        if let State::Stream(stream) = &self.calls[slot as usize].state {
-            let watches = self.edge.watches.held_bytes(stream.number);
+        let call = &self.calls[slot as usize];
+        if let State::Stream(stream) = &call.state {
+            let watches = self.edge.watches.held_bytes(stream.number) + call.token_bytes();
             let held = watches + stream.body.held_bytes() + stream.assembler.held_bytes() as u64;
             self.hold(slot, Share::Watches, held);
         }
@@ -734,7 +737,7 @@ impl Calls {
         if !call.is_unused_stream() {
             self.abandon(slot);
         } else if is_parked || self.has_room(Share::Watches, call.held.1) {
-            self.hold(slot, Share::Watches, 0);
+            self.account(slot, Share::Watches, call.held.1);
         } else {
             self.refuse(
                 slot,
@@ -851,9 +854,9 @@ impl Calls {
                     <= EDGE_CONNECTION_HELD_BYTES_MAX + EDGE_URGENT_BYTES
     }
 
-    /// Sets what a call holds, beside its fixed cost.
+    /// Sets what a call holds, beside what every call costs.
     fn hold(&mut self, slot: u32, share: Share, bytes: u64) {
-        self.account(slot, share, self.calls[slot as usize].fixed_bytes() + bytes);
+        self.account(slot, share, EDGE_CALL_BYTES + bytes);
     }
 
     /// Sets what is counted for a call.
