@@ -9,7 +9,7 @@ use super::fields::{Fields, List, Role};
 use super::frame::{self, Frame, PREFACE, Reason, flag, kind, setting};
 use super::stream::Ending;
 
-/// Number of streams whose windows change in the time that a frame without effect takes.
+/// A change of the initial window counts as one idle frame for each group of this many open streams.
 const STREAMS_PER_IDLE_FRAME: usize = 256;
 
 /// Result of a frame.

@@ -319,7 +319,7 @@ impl AuthTable {
         }
     }
 
-    /// Returns a hash of who may do what. Members compare it, so it must never change for the same table.
+    /// Returns a hash of the users and roles. Members compare it, so it must never change for the same table.
     ///
     /// Revisions and the order of permissions are left out: after a checkpoint of a released version, which could apply a
     /// change twice, they may differ between healthy members.

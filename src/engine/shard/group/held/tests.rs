@@ -1,4 +1,4 @@
-//! Which appends are held, and for how long.
+//! Tests of the conditions and deadlines of held appends.
 
 use super::*;
 use crate::base::{Incarnation, Term};
