@@ -14,9 +14,11 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response};
 use kontiki::config::flags::{FLAGS, Group, Support};
 
+/// Runs the program in an empty directory. The checkout may hold the data directory of `cargo run`.
 fn kontiki(arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kontiki"));
-    command
+    let directory = tempfile::tempdir().expect("a directory");
+    Command::new(env!("CARGO_BIN_EXE_kontiki"))
+        .current_dir(&directory)
         .env_clear()
         .args(arguments)
         .output()
