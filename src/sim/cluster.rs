@@ -44,7 +44,7 @@ use super::watchers::Watchers;
 use super::workload::Workload;
 
 /// Time in which the last entries reach all members.
-const DRAIN_TIME: Duration = Duration::from_secs(1);
+pub(super) const DRAIN_TIME: Duration = Duration::from_secs(1);
 
 /// Planned event. A number names a member. Events of a life that has ended are dropped.
 #[derive(Debug)]

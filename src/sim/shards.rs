@@ -13,7 +13,7 @@ use kontiki_engine::shard::event::Ticket;
 use super::Options;
 use super::checker::{Promise, Verdict, broken};
 use super::clock::Moment;
-use super::cluster::{Cluster, Next};
+use super::cluster::{Cluster, DRAIN_TIME, Next};
 use super::member::Member;
 use super::report::Statistics;
 use super::siblings::{MAIL_TIME, News, SIBLING_CORE};
@@ -273,10 +273,12 @@ impl Shards {
                 self.has_followed(shard)?;
             }
         }
+        // Prefix shards ask the root shard at their ticks. The shard that ends the run has had none during its drain, while
+        // the root shard may not have begun its own.
         let mut followed = self
             .ended
             .iter()
-            .filter(|(_, mark)| now.since(mark.at) > FOLLOW_TIME);
+            .filter(|(_, mark)| now.since(mark.at) > FOLLOW_TIME + DRAIN_TIME);
         followed.try_for_each(|(lease, _)| self.has_no_keys(*lease))
     }
 
