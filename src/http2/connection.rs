@@ -286,6 +286,13 @@ impl<F: Fields> Connection<F> {
         }
     }
 
+    /// Frees the room that many streams have left behind.
+    pub fn shrink(&mut self) {
+        self.streams.open.shrink_to_fit();
+        self.streams.writable.shrink_to_fit();
+        self.resets.shrink_to_fit();
+    }
+
     /// Returns the bytes to send. The caller removes those that it has sent.
     pub fn output(&mut self) -> &mut Vec<u8> {
         &mut self.out

@@ -85,6 +85,10 @@ impl Cluster {
                     self.line(number, What::Says("disk full"));
                     continue;
                 }
+                Notice::MemoryFull { .. } | Notice::CursorsEnded => {
+                    self.line(number, What::Says("memory full"));
+                    continue;
+                }
                 Notice::DiskHasRoom => {
                     self.line(number, What::Says("disk has room"));
                     continue;

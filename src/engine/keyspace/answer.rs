@@ -16,7 +16,7 @@ const BLOCK_BYTES_FIRST: usize = 1_024;
 const BLOCK_BYTES_MAX: usize = 65_536;
 
 /// Parts of a version that a response shows.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Parts {
     pub(super) value: bool,
     pub(super) lease: bool,
@@ -30,7 +30,7 @@ impl Parts {
 }
 
 /// Makes the keys and values of one answer.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Packer {
     block: BytesMut,
     blocks: u32,
@@ -89,4 +89,52 @@ fn key_value(key: Bytes, value: Bytes, record: &Record, parts: Parts) -> KeyValu
             LeaseId(0)
         },
     }
+}
+
+impl KeyValue {
+    /// Returns its size as a protobuf message.
+    #[must_use]
+    pub fn wire_size(&self) -> usize {
+        let numbers = [
+            self.create_revision,
+            self.mod_revision,
+            self.version,
+            self.lease.0,
+        ];
+        message_size([&self.key, &self.value], numbers)
+    }
+
+    /// Returns the memory that it keeps allocated.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        size_of::<KeyValue>() + self.key.len() + self.value.len()
+    }
+}
+
+/// Returns the [`KeyValue::wire_size`] of a version, without packing it.
+pub(super) fn wire_size(key: &[u8], record: &Record, parts: Parts) -> usize {
+    let value = if parts.value { record.value() } else { &[] };
+    let lease = if parts.lease { record.lease().0 } else { 0 };
+    message_size(
+        [key, value],
+        [record.create(), record.main(), record.version(), lease],
+    )
+}
+
+/// Each field has a tag of one byte, and zeros are not written.
+fn message_size(texts: [&[u8]; 2], numbers: [i64; 4]) -> usize {
+    let texts = texts.into_iter().filter(|text| !text.is_empty());
+    let numbers = numbers.into_iter().filter(|number| *number != 0);
+    let texts = texts.map(|text| field_size(text.len()));
+    let numbers = numbers.map(|number| 1 + varint_size(number.cast_unsigned()));
+    texts.chain(numbers).sum()
+}
+
+/// Returns the size of a protobuf field with `size_bytes` of content.
+pub(super) fn field_size(size_bytes: usize) -> usize {
+    1 + varint_size(size_bytes as u64) + size_bytes
+}
+
+fn varint_size(number: u64) -> usize {
+    (number | 1).ilog2() as usize / 7 + 1
 }

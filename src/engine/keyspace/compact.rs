@@ -26,10 +26,10 @@ const CHARGE_STEPS: usize = RECLAIM_CHANGES_PER_VERSION * RECLAIM_STEPS;
 const _: () = assert!(CHARGE_STEPS <= SLICE_STEPS_MAX / 32);
 
 /// Keeps the versions that are visible at one revision from being reclaimed while it lives.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Pin {
     revision: i64,
-    _token: Arc<()>,
+    token: Arc<()>,
 }
 
 impl Pin {
@@ -61,10 +61,13 @@ impl Pins {
             *slot = Arc::downgrade(&token);
             token
         });
-        Pin {
-            revision,
-            _token: token,
-        }
+        Pin { revision, token }
+    }
+
+    /// Returns whether `pin` is one of these, and has not been ended.
+    pub(super) fn holds(&self, pin: &Pin) -> bool {
+        let token = self.tokens.get(&pin.revision);
+        token.is_some_and(|token| token.as_ptr() == Arc::as_ptr(&pin.token))
     }
 
     /// The lowest of them.
@@ -92,6 +95,8 @@ pub(super) struct Reclaim {
     floor_end: u64,
     /// The highest floor of which everything superseded is freed.
     through: i64,
+    /// The same, apart from what cursors keep.
+    through_but_cursors: i64,
     /// Changes that versions have paid for and that were not looked at yet.
     paid: usize,
 }
@@ -106,6 +111,7 @@ impl Reclaim {
             floor,
             floor_end: place,
             through: floor,
+            through_but_cursors: floor,
             paid: 0,
         }
     }
@@ -168,10 +174,26 @@ impl Default for Reclaim {
 
 impl Keyspace {
     /// The floor up to which everything superseded has been freed. A physical compaction is complete
-    /// when this has reached its revision.
+    /// when this has reached its revision. What cursors keep is left out, so that a slow reader fails no compaction.
     #[must_use]
     pub fn reclaimed_through(&self) -> i64 {
-        self.reclaim.through
+        self.reclaim.through.max(self.reclaim.through_but_cursors)
+    }
+
+    /// Returns whether versions that a compaction has given up are still held.
+    #[must_use]
+    pub fn holds_compacted(&self) -> bool {
+        self.reclaim.through < self.compacted_revision()
+    }
+
+    /// Ends the cursors below the floor, so that reclaim frees what they have kept. Returns whether there were any.
+    pub fn end_compacted_cursors(&mut self) -> bool {
+        let (floor, cursors) = (self.compacted_revision(), self.cursors.get_mut());
+        let has_any = cursors.lowest().is_some_and(|lowest| lowest < floor);
+        if has_any {
+            cursors.tokens = cursors.tokens.split_off(&floor);
+        }
+        has_any
     }
 
     /// Changes below the committed floor that reclaim may not look at yet, because a read or a checkpoint is
@@ -192,12 +214,23 @@ impl Keyspace {
         } else {
             self.compacted_revision()
         };
-        let target = self.pins.lowest().map_or(floor, |pinned| pinned.min(floor));
-        self.reclaim.follow(floor, target, &self.history);
-        let target = self.reclaim.target;
-        if self.reclaim.through == target {
+        if self.reclaim.through == floor && self.reclaim.floor == floor {
             return false;
         }
+        let below = |bound: i64, pins: &mut Pins| pins.lowest().map_or(bound, |pin| pin.min(bound));
+        let due = below(floor, &mut self.pins);
+        let target = below(due, self.cursors.get_mut());
+        self.reclaim.follow(floor, target, &self.history);
+        let has_more = self.reclaim.through != self.reclaim.target && self.free_changes(steps);
+        if !has_more {
+            self.reclaim.through_but_cursors = self.reclaim.through_but_cursors.max(due);
+        }
+        has_more
+    }
+
+    /// Frees what the changes up to the target have superseded. Returns whether there is more.
+    fn free_changes(&mut self, steps: &mut Steps) -> bool {
+        let target = self.reclaim.target;
         while self.reclaim.take(steps) {
             self.prefetch_changes(self.reclaim.place);
             let change = self.history.change(self.reclaim.place);

@@ -15,7 +15,7 @@ use super::span::Span;
 use super::steps::{COUNT_STEPS, Steps};
 
 /// A count under way.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct CountJob {
     /// Place in the history of the next change to look at.
     place: u64,

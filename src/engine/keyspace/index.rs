@@ -11,7 +11,9 @@
 //! Each level knows how many live keys are below each of its parts. So an interval is counted by looking at the parts
 //! that its ends cut, and adding the numbers of those in between.
 
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
+
+use bytes::Bytes;
 
 use super::branch::{Branch, KeyCount, PARTS_MAX, Part};
 use super::history::ChangeKind;
@@ -65,6 +67,28 @@ impl KeyIndex {
     /// Counts the keys of `span`.
     pub(super) fn count(&self, span: &Span) -> KeyCount {
         self.branches.count_in(span)
+    }
+
+    /// Visits the keys of `span` in either direction, until `visit` breaks with the bound that its key has in the rest.
+    /// Then takes the visited part from `span`, and returns true.
+    pub(super) fn walk(
+        &self,
+        span: &mut Span,
+        backward: bool,
+        mut visit: impl FnMut(&Key, Versions<'_>) -> ControlFlow<Bound<()>>,
+    ) -> bool {
+        let mut rest = None;
+        let visit = |key: &Key, versions: Versions<'_>| {
+            visit(key, versions).map_break(|bound| {
+                rest = Some(bound.map(|()| Bytes::copy_from_slice(key.bytes())));
+            })
+        };
+        if backward {
+            self.scan_back(span, visit);
+        } else {
+            self.scan(span, visit);
+        }
+        rest.map(|rest| *span.near_end(backward) = rest).is_some()
     }
 
     /// Adds the version that `make` makes of a key's newest one.

@@ -33,6 +33,7 @@ pub mod txn;
 pub mod apply;
 pub mod auth;
 mod count;
+pub mod cursor;
 pub mod range;
 
 mod answer;
@@ -43,6 +44,7 @@ pub mod events;
 pub mod live;
 pub mod state;
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -110,6 +112,8 @@ pub struct Keyspace {
     commit_target: Index,
     busy: Busy,
     pins: Pins,
+    /// Pins of cursors. Unlike the others, they can be ended. A read adds one without changing the keyspace.
+    cursors: RefCell<Pins>,
     reclaim: Reclaim,
     tally: Tally,
     size_bytes: u64,
@@ -142,6 +146,7 @@ impl Keyspace {
             busy: Busy::Free,
             tally: Tally::default(),
             pins: Pins::default(),
+            cursors: RefCell::default(),
             reclaim: Reclaim::default(),
             size_bytes: 0,
             planted: Planted::NOTHING,

@@ -4,24 +4,26 @@
 //! change or break it. Never sees an uncommitted version, except inside a transaction.
 //!
 //! Once no further key can be in the response, the rest of the interval is counted without a visit to each key
-//! (`count.rs`).
+//! (`count.rs`). A response that grows too large drops its keys and continues as a cursor (`cursor.rs`).
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
-use bytes::Bytes;
-
 use super::Keyspace;
 use super::answer::{self, Packer, Parts};
 use super::compact::Pin;
 use super::count::{CountJob, Counted};
+use super::cursor::{self, Cursor, Order, Selection};
 use super::index::KeyIndex;
 use super::record::{Key, Record};
 use super::request::{KeyValue, KeyspaceError, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use super::span::Span;
 use super::steps::{EMIT_STEPS, PACK_STEPS, SORT_STEPS, Steps};
 use super::versions::Versions;
+
+/// Memory of a key among those that are sorted: its rank, its place in the tree, and then in the order of a cursor.
+const SORTED_KEY_BYTES: usize = 96;
 
 /// The answer to a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +82,7 @@ impl RangeJob {
 }
 
 /// The walk itself, without the questions of what is readable and for how long.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Scan {
     /// Interval that has not been visited or counted yet.
     span: Span,
@@ -89,7 +91,7 @@ pub(super) struct Scan {
     collector: Collector,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Phase {
     /// Visits keys until none that follows can be in the response.
     Select,
@@ -135,6 +137,11 @@ impl Scan {
             },
             packer: Packer::default(),
             kvs: Vec::new(),
+            packed_bytes: 0,
+            whole_bytes_max: request
+                .whole_bytes_max
+                .map_or(usize::MAX, |bytes| bytes as usize),
+            measured: None,
             sorted: BTreeMap::new(),
             matched: 0,
             count: 0,
@@ -157,17 +164,68 @@ impl Scan {
     /// Works for what is left of the slice; the answer when it is complete. A key costs a step when it
     /// is visited, and more when it is sorted.
     pub(super) fn run(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> Option<RangeResponse> {
+        let is_complete = self.work(keyspace, steps);
+        if self.collector.is_too_large() {
+            return Some(RangeResponse {
+                rest: Some(Box::new(self.make_cursor(keyspace))),
+                ..RangeResponse::default()
+            });
+        }
+        is_complete.then(|| self.collector.finish())
+    }
+
+    /// Continues the walk of a cursor for what is left of the slice. Returns the response without keys, and its keys, when
+    /// it is complete.
+    pub(super) fn measure(
+        &mut self,
+        keyspace: &Keyspace,
+        steps: &mut Steps,
+    ) -> Option<(RangeResponse, Selection)> {
+        self.work(keyspace, steps).then(|| {
+            let selection = self.collector.measured.take();
+            (
+                self.collector.finish(),
+                *selection.expect("it is the walk of a cursor"),
+            )
+        })
+    }
+
+    /// Drops the packed keys, and returns the cursor that will find them again.
+    #[cold]
+    fn make_cursor(&mut self, keyspace: &Keyspace) -> Cursor {
+        let collector = &mut self.collector;
+        let kvs = std::mem::take(&mut collector.kvs);
+        let (order, sorted_count) = if collector.sort.is_some() {
+            let unvisited = match self.phase {
+                Phase::Select => keyspace.keys.count(&self.span).held,
+                _ => 0,
+            };
+            let count = kvs.len() + collector.sorted.len() + unvisited;
+            (Order::default(), count.min(collector.limit))
+        } else {
+            let order = Order::ByKey {
+                span: cursor::span_from(&kvs[0].key, &self.span, self.backward),
+                backward: self.backward,
+                filters: collector.filters,
+            };
+            (order, 0)
+        };
+        collector.measured = Some(Box::new(Selection::new(order, collector.parts, &kvs)));
+        collector.packer = Packer::default();
+        let at = collector.at;
+        Cursor::new(keyspace, self.clone(), at, sorted_count * SORTED_KEY_BYTES)
+    }
+
+    /// Works for what is left of the slice; whether the walk is complete.
+    fn work(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> bool {
         loop {
             let goes_on = match &self.phase {
                 Phase::Select | Phase::Visit => self.walk(&keyspace.keys, steps),
                 Phase::Count(_) => self.count(keyspace, steps),
-                Phase::Emit => {
-                    let emitted = self.collector.emit(steps);
-                    return emitted.then(|| self.collector.finish());
-                }
+                Phase::Emit => return self.collector.emit(steps),
             };
             if !goes_on {
-                return None;
+                return false;
             }
         }
     }
@@ -225,36 +283,22 @@ impl Scan {
             return true;
         }
         let selects = matches!(self.phase, Phase::Select);
-        // Before the key where the slice ended, or after the last one that can be in the response.
-        let mut stopped: Option<Bound<Key>> = None;
-        let visit = |key: &Key, versions: Versions<'_>| {
+        let mut settled = false;
+        let stopped = keys.walk(span, self.backward, |key, versions| {
             if !steps.take() {
-                stopped = Some(Bound::Included(key.clone()));
-                return ControlFlow::Break(());
+                return ControlFlow::Break(Bound::Included(()));
             }
             collector.visit(key, versions, steps);
-            if selects && collector.is_settled() {
-                stopped = Some(Bound::Excluded(key.clone()));
-                return ControlFlow::Break(());
+            settled = selects && collector.is_settled();
+            match settled {
+                true => ControlFlow::Break(Bound::Excluded(())),
+                false => ControlFlow::Continue(()),
             }
-            ControlFlow::Continue(())
-        };
-        if self.backward {
-            keys.scan_back(span, visit);
-        } else {
-            keys.scan(span, visit);
-        }
-        let Some(stopped) = stopped else {
+        });
+        if !stopped {
             self.phase = Phase::Emit;
             return true;
-        };
-        let settled = matches!(stopped, Bound::Excluded(_));
-        let rest = if self.backward {
-            &mut span.end
-        } else {
-            &mut span.start
-        };
-        *rest = stopped.map(|key| Bytes::copy_from_slice(key.bytes()));
+        }
         if settled {
             self.phase = if collector.count_skipped {
                 Phase::Emit
@@ -268,7 +312,7 @@ impl Scan {
 
 /// Bounds of revisions, each in force when not zero.
 #[derive(Clone, Copy, Debug)]
-struct Filters {
+pub(super) struct Filters {
     mod_min: i64,
     mod_max: i64,
     create_min: i64,
@@ -280,7 +324,7 @@ impl Filters {
         self.mod_min != 0 || self.mod_max != 0 || self.create_min != 0 || self.create_max != 0
     }
 
-    fn pass(self, record: &Record) -> bool {
+    pub(super) fn pass(self, record: &Record) -> bool {
         let within = |value, min, max| (min == 0 || value >= min) && (max == 0 || value <= max);
         within(record.main(), self.mod_min, self.mod_max)
             && within(record.create(), self.create_min, self.create_max)
@@ -298,7 +342,7 @@ enum Admission {
 }
 
 /// Takes the visited versions and makes the answer of them.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Collector {
     at: i64,
     limit: usize,
@@ -315,6 +359,11 @@ struct Collector {
     parts: Parts,
     packer: Packer,
     kvs: Vec<KeyValue>,
+    /// Memory of `kvs`.
+    packed_bytes: usize,
+    whole_bytes_max: usize,
+    /// Keys of the response in place of `kvs`, once it has become a cursor.
+    measured: Option<Box<Selection>>,
     /// The best `limit` candidates so far, best first, equal ones in key order. Kept in order all the
     /// time: sorting a million keys at the end could not be cut into slices.
     sorted: BTreeMap<(Rank, Key), Record>,
@@ -328,9 +377,10 @@ impl Collector {
         if let Some(record) = versions.live_at(self.at) {
             match self.admit(record) {
                 Admission::Direct => {
-                    steps.take_many(PACK_STEPS + Steps::of_bytes(record.value().len()));
-                    self.kvs
-                        .push(self.packer.pack(key.bytes(), record, self.parts));
+                    if self.measured.is_none() {
+                        steps.take_many(PACK_STEPS + Steps::of_bytes(record.value().len()));
+                    }
+                    self.add(key, record);
                 }
                 Admission::Ranked => {
                     steps.take_many(SORT_STEPS);
@@ -339,6 +389,22 @@ impl Collector {
                 Admission::Refused => {}
             }
         }
+    }
+
+    /// Adds the next key of the response.
+    fn add(&mut self, key: &Key, record: &Record) {
+        if let Some(selection) = &mut self.measured {
+            return selection.add(key, record);
+        }
+        let kv = self.packer.pack(key.bytes(), record, self.parts);
+        self.packed_bytes += kv.held_bytes();
+        self.kvs.push(kv);
+    }
+
+    /// Whether the response is to become a cursor. A single key is as small as a request.
+    fn is_too_large(&self) -> bool {
+        self.packed_bytes + self.sorted.len() * SORTED_KEY_BYTES > self.whole_bytes_max
+            && self.kvs.len() + self.sorted.len() > 1
     }
 
     /// Whether no key that follows can be in the response.
@@ -382,7 +448,7 @@ impl Collector {
 
     /// Moves sorted versions into the answer; whether all are there.
     fn emit(&mut self, steps: &mut Steps) -> bool {
-        if self.kvs.capacity() == 0 {
+        if self.kvs.capacity() == 0 && self.measured.is_none() {
             // Growing would move all of a large answer at once.
             self.kvs.reserve_exact(self.sorted.len());
         }
@@ -391,8 +457,7 @@ impl Collector {
                 return false;
             }
             let ((_, key), record) = self.sorted.pop_first().expect("it is not empty");
-            self.kvs
-                .push(self.packer.pack(key.bytes(), &record, self.parts));
+            self.add(&key, &record);
         }
         true
     }
@@ -402,19 +467,20 @@ impl Collector {
             kvs: std::mem::take(&mut self.kvs),
             more: !self.count_only && self.matched > self.limit,
             count: self.count,
+            rest: None,
         }
     }
 }
 
 /// The place of a key in a sorted answer; all of one answer are of one kind.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Ascending(Target),
     Descending(Reverse<Target>),
 }
 
 /// Sort key of a response that is not sorted by key.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Target {
     Number(i64),
     Value(Record),

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::cursor::Cursor;
 use crate::base::LeaseId;
 
 /// A half-open interval of keys in etcd's convention: an empty `range_end` is the one key `key`,
@@ -67,6 +68,9 @@ pub struct RangeRequest {
     /// Do not walk the keys past the limit to count them; `count` is then what was visited.
     /// Not part of etcd's request: the streaming read pages with it.
     pub count_skipped: bool,
+    /// Memory above which the response has a cursor in place of its keys. `None`: it is always whole. Not part of etcd's
+    /// request, and only for requests that do not write.
+    pub whole_bytes_max: Option<u32>,
     /// Lower bound of the mod revision, when not zero.
     pub min_mod_revision: i64,
     /// Upper bound of the mod revision, when not zero.
@@ -217,6 +221,8 @@ pub struct RangeResponse {
     pub more: bool,
     /// Keys in the interval at that revision, whatever limit and filters say.
     pub count: i64,
+    /// Keys that follow `kvs`; see [`RangeRequest::whole_bytes_max`].
+    pub rest: Option<Box<Cursor>>,
 }
 
 /// The answer to a [`PutRequest`].

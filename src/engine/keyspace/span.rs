@@ -45,6 +45,15 @@ impl Span {
         self.start = Bound::Included(Bytes::copy_from_slice(key));
     }
 
+    /// Returns the bound at which a walk begins.
+    pub(super) fn near_end(&mut self, backward: bool) -> &mut Bound<Bytes> {
+        if backward {
+            &mut self.end
+        } else {
+            &mut self.start
+        }
+    }
+
     /// Returns a key at or below the first one.
     pub(super) fn floor(&self) -> &[u8] {
         match &self.start {

@@ -78,6 +78,12 @@ impl Steps {
         self.0 >= steps
     }
 
+    /// Returns the number of steps that are left.
+    #[must_use]
+    pub fn left(&self) -> usize {
+        self.0
+    }
+
     /// Whether none are left.
     #[must_use]
     pub fn spent(&self) -> bool {

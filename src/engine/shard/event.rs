@@ -64,7 +64,7 @@ pub enum Event<'a> {
     /// Time passed: about every [`crate::base::limits::TICK_MILLIS`], and not later than
     /// [`crate::shard::Shard::next_deadline`]. Less often while [`crate::shard::Shard::is_dormant`].
     Tick {
-        /// Memory the process has allocated, in bytes.
+        /// Memory that the process has allocated, without that of its clients, in bytes.
         memory_used_bytes: u64,
     },
     /// Nothing was written for about a millisecond.
@@ -226,6 +226,18 @@ pub enum Notice {
     /// They are accepted again.
     #[error("the disk of the data directory has free space again: this member accepts puts")]
     DiskHasRoom,
+    /// A write that adds data was rejected for the memory budget.
+    #[error(
+        "the memory budget is exhausted ({used_bytes} of {budget_bytes} bytes): this member rejects puts with NOSPACE; \
+         deletions and compactions still work. Delete keys and compact, or raise --memory-budget-bytes"
+    )]
+    MemoryFull { used_bytes: u64, budget_bytes: u64 },
+    /// Cursors below the floor were ended.
+    #[error(
+        "ended large reads at a compacted revision, because the quota or the memory budget is reached; their clients \
+         must read again. Read in pages, or compact less of the recent history"
+    )]
+    CursorsEnded,
     /// The state at this index differs from the leader's.
     #[error(
         "the state at index {0} differs from the leader's. This member has stopped serving requests, and waits to see \

@@ -12,6 +12,7 @@ pub struct Counts {
     /// Writes and reads whose deadline has passed.
     pub late_writes: u64,
     pub late_reads: u64,
+    pub writes_above_budget: u64,
     pub leases_renewed: u64,
     pub leases_expired: u64,
 }
@@ -66,7 +67,7 @@ impl Shard {
             leases: keyspace.lease_count() as u64,
             level: cluster.feature_level(),
             election_timeout_ms: self.raft.silence_max().as_millis() as u64,
-            memory_used_bytes: self.memory_used_bytes,
+            memory_used_bytes: self.storage.memory.used_bytes(keyspace),
             memory_budget_bytes: self.settings.memory_budget_bytes,
             members: cluster
                 .members_at_head()

@@ -155,7 +155,6 @@ pub struct Shard {
     notices: Vec<Notice>,
     /// Reason why this member must not go on.
     end: Option<EndReason>,
-    memory_used_bytes: u64,
     stopping: bool,
     /// Set while the driver keeps the writes of clients in their queue.
     holds_writes: bool,
@@ -261,7 +260,6 @@ impl Shard {
             settings,
             notices: Vec::new(),
             end,
-            memory_used_bytes: 0,
             stopping: false,
             holds_writes: false,
             counts: figures::Counts::default(),
@@ -330,7 +328,7 @@ impl Shard {
             Event::KnownMembersStored(stored) => self.known_members_stored(&stored),
             Event::LogRead { read, bytes } => self.log_read(&read, &bytes),
             Event::Tick { memory_used_bytes } => {
-                self.memory_used_bytes = memory_used_bytes;
+                self.memory_measured(memory_used_bytes);
                 self.storage.checkpoints.tick(now);
                 self.requests.forwards.tick();
                 self.raft.tick(now, &mut self.outputs);
@@ -482,6 +480,7 @@ impl Shard {
         steps.put_back(for_reads);
         self.run_reads(steps);
         steps.put_back(for_reclaim);
+        self.end_costly_cursors(now);
         self.state.reclaim(steps);
         steps.put_back(for_checkpoint);
         self.drive_checkpoints(now, steps, effects);

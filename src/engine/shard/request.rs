@@ -6,6 +6,7 @@ use super::figures::Figures;
 use super::sharding::root::{RootQuestion, RootView};
 use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, ShardId, Term};
 use crate::keyspace::auth::{self, AuthError, Permission, Principal, TokenDigest};
+use crate::keyspace::cursor::Cursor;
 use crate::keyspace::events::Event;
 use crate::keyspace::request::{
     DeleteRangeRequest, DeleteRangeResponse, KeyRange, KeyspaceError, PutRequest, PutResponse,
@@ -95,6 +96,8 @@ pub enum ReadRequest {
     Range(RangeRequest),
     /// KV.Txn with ranges only.
     Txn(TxnRequest),
+    /// Next leg of the cursor of an earlier response of this shard.
+    Cursor(Box<Cursor>),
     /// Cluster.MemberList, linearizable.
     MemberList,
     /// Changes for a watch, from this member's own state.

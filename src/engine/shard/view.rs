@@ -213,7 +213,7 @@ impl Shard {
             raft_index: self.raft.commit().0,
             raft_term: self.raft.term().0,
             raft_applied_index: self.state.keyspace.committed_index().0,
-            alarms: self.with_disk_alarm(self.state.cluster.alarms(), None),
+            alarms: self.with_own_alarm(self.state.cluster.alarms(), None),
             is_learner: self.raft.role() == Role::Learner,
             lacks_vote: !self.raft.may_vote()
                 && !self.settings.planted.has(Defect::ReadyWithoutVote),

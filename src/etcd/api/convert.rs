@@ -13,7 +13,6 @@ use kontiki_engine::keyspace::request::{
 };
 use kontiki_engine::shard::event::{Header, Identity};
 use prost::Message;
-use prost::encoding::encoded_len_varint;
 
 use super::pb::{etcdserverpb as pb, mvccpb};
 use super::status::{Code, Status};
@@ -58,10 +57,15 @@ pub fn frame_prefix(size: usize) -> Result<[u8; FRAME_PREFIX_BYTES], Status> {
 
 /// Takes the next message off whole messages with their prefixes. Returns none at the end.
 pub fn next_message(framed: &mut Bytes) -> Option<Bytes> {
+    let size = take_prefix(framed)?;
+    Some(framed.split_to(size))
+}
+
+/// Takes the prefix off the start of a message, and returns the size that it announces.
+pub fn take_prefix(framed: &mut Bytes) -> Option<usize> {
     let [_, size @ ..] = *framed.first_chunk::<FRAME_PREFIX_BYTES>()?;
-    let mut message = framed.split_to(FRAME_PREFIX_BYTES + u32::from_be_bytes(size) as usize);
-    message.advance(FRAME_PREFIX_BYTES);
-    Some(message)
+    framed.advance(FRAME_PREFIX_BYTES);
+    Some(u32::from_be_bytes(size) as usize)
 }
 
 /// Returns a complete response header.
@@ -115,6 +119,7 @@ pub fn range(request: pb::RangeRequest) -> RangeRequest {
         max_mod_revision: request.max_mod_revision,
         min_create_revision: request.min_create_revision,
         max_create_revision: request.max_create_revision,
+        whole_bytes_max: None,
     }
 }
 
@@ -234,26 +239,6 @@ pub fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
         value: kv.value,
         lease: kv.lease.0,
     }
-}
-
-/// Returns the encoded size of [`key_value`]'s message, in bytes.
-#[must_use]
-pub fn key_value_size(kv: &KeyValue) -> usize {
-    // Each field has a key of one byte, and zeros are not written.
-    let bytes = |bytes: &Bytes| match bytes.len() {
-        0 => 0,
-        size => 1 + encoded_len_varint(size as u64) + size,
-    };
-    let number = |number: i64| match number {
-        0 => 0,
-        number => 1 + encoded_len_varint(number.cast_unsigned()),
-    };
-    bytes(&kv.key)
-        + bytes(&kv.value)
-        + number(kv.create_revision)
-        + number(kv.mod_revision)
-        + number(kv.version)
-        + number(kv.lease.0)
 }
 
 /// Converts the response to a read.

@@ -480,6 +480,7 @@ fn range_response(response: pb::RangeResponse) -> RangeResponse {
         kvs: response.kvs.into_iter().map(key_value).collect(),
         more: response.more,
         count: response.count,
+        rest: None,
     }
 }
 

@@ -1,17 +1,15 @@
 //! Messages as JSON, by the rules of etcd's gateway: bytes in base64, 64-bit numbers in quotes, zero values left out.
 
-use std::fmt::Write;
+mod converter;
+
 use std::sync::LazyLock;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use kontiki_engine::base::limits::GATEWAY_VALUES_MAX;
-use prost::encoding::{decode_key, decode_varint};
-use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor,
-};
+use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MethodDescriptor};
 use serde_json::{Deserializer, Number, Value};
 
+pub use self::converter::{Converter, response};
 use super::convert;
 use super::method::{Method, Shape};
 use super::status::{self, Code, Status};
@@ -99,70 +97,6 @@ fn exact_integer(number: &Number) -> Option<Value> {
     const EXACT_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
     let number = number.as_f64()?;
     (number.fract() == 0.0 && number.abs() < EXACT_MAX).then(|| (number as i64).into())
-}
-
-/// Turns a message of a response into JSON. That of a stream is a line.
-pub fn response(method: Method, message: Bytes) -> Result<Bytes, Status> {
-    let (before, after) = if method.shape() == Shape::Unary {
-        ("", "")
-    } else {
-        (r#"{"result":"#, "}\n")
-    };
-    let mut text = String::from(before);
-    write_message(&descriptor(method).output(), &message, &mut text).ok_or(status::WRONG_ANSWER)?;
-    Ok((text + after).into())
-}
-
-/// Converts field by field, because the library's parsed form takes a kilobyte for each key. Relies on this server's encoding:
-/// no zero values, and the elements of a list in a row.
-fn write_message(
-    descriptor: &MessageDescriptor,
-    mut bytes: &[u8],
-    text: &mut String,
-) -> Option<()> {
-    text.push('{');
-    let (mut last, mut closing) = (None, "");
-    while !bytes.is_empty() {
-        let (number, _) = decode_key(&mut bytes).ok()?;
-        let field = descriptor.get_field(number)?;
-        if last == Some(number) {
-            text.push(',');
-        } else {
-            let (open, close) = if field.is_list() {
-                ("[", "]")
-            } else {
-                ("", "")
-            };
-            text.extend([
-                closing,
-                last.map_or("\"", |_| ",\""),
-                field.name(),
-                "\":",
-                open,
-            ]);
-            (last, closing) = (Some(number), close);
-        }
-        write_value(&field.kind(), &mut bytes, text)?;
-    }
-    text.extend([closing, "}"]);
-    Some(())
-}
-
-fn write_value(kind: &Kind, bytes: &mut &[u8], text: &mut String) -> Option<()> {
-    let number = decode_varint(bytes).ok()?;
-    let mut content = || bytes.split_off(..usize::try_from(number).ok()?);
-    let value: Value = match kind {
-        Kind::Message(inner) => return write_message(inner, content()?, text),
-        Kind::Bytes => BASE64_STANDARD.encode(content()?).into(),
-        Kind::String => str::from_utf8(content()?).ok()?.into(),
-        Kind::Int64 => number.cast_signed().to_string().into(),
-        Kind::Uint64 => number.to_string().into(),
-        Kind::Uint32 => number.into(),
-        Kind::Bool => (number != 0).into(),
-        Kind::Enum(names) => names.get_value(number.try_into().ok()?)?.name().into(),
-        _ => return None,
-    };
-    write!(text, "{value}").ok()
 }
 
 /// Returns an error as JSON.

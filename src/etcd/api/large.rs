@@ -1,16 +1,17 @@
 //! Large responses, measured and encoded piece by piece.
 //!
 //! A response of a hundred thousand keys takes its core many milliseconds, and no other connection would be served. So
-//! it is encoded in pieces, one per turn of its connection. First its size is added up, because a gRPC message begins
-//! with it. Then the keys are encoded and dropped as they leave. Pure; the connection decides when the next piece is
-//! due.
+//! it is encoded in pieces. First its size is added up, because a gRPC message begins with it. Then the keys are encoded
+//! and dropped as they leave. The keys of a cursor arrive in pages meanwhile. Pure; the connection decides when the next
+//! piece is due.
 
 use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kontiki_engine::base::limits::{
-    ANSWER_VALUE_SHARED_BYTES_MIN, EDGE_PIECE_BYTES, EDGE_PIECE_KEYS_MAX,
+    ANSWER_VALUE_SHARED_BYTES_MIN, EDGE_PIECE_BYTES, EDGE_PIECE_KEYS_MAX, READ_WHOLE_BYTES_MAX,
 };
+use kontiki_engine::keyspace::cursor::Cursor;
 use kontiki_engine::keyspace::request::{
     DeleteRangeResponse, KeyRange, KeyValue, RangeResponse, RequestOp, ResponseOp, TxnRequest,
     TxnResponse,
@@ -35,6 +36,8 @@ pub struct Large {
     open: Vec<(usize, u32, usize)>,
     /// Memory that only this response holds, as far as it was measured. Values shared with the keyspace do not count.
     own_bytes: usize,
+    /// Encoded keys of the first part. Their places are freed with that part.
+    spent_keys: usize,
     /// Whether no value is shared with the keyspace.
     owns_values: bool,
     /// Size of the measured part. Once all is measured, size of the part that is left, with the prefix.
@@ -45,30 +48,69 @@ enum Part {
     Encoded(Vec<u8>),
     /// Keys, with the number of their field.
     Keys(u32, std::vec::IntoIter<KeyValue>),
+    /// Keys of a range that are still in the keyspace. Their size is known.
+    Cursor(Box<Cursor>),
     /// Start of an inner message, with the number of its field. It is encoded once the size of the message is known.
     Begin(u32),
     End,
 }
 
+/// Number of the field `kvs` in etcd's `RangeResponse`.
+const RANGE_KEYS: u32 = 2;
+
+/// Returns whether a response has a cursor, or would take its core too long to encode at once.
+#[must_use]
+pub fn is_large(response: &Response) -> bool {
+    Load::default().exceeds_in_response(response)
+}
+
+/// Returns the memory of a large response, as far as that is known without a look at each key.
+#[must_use]
+pub fn held_bytes_min(response: &Response) -> usize {
+    let mut load = Load::default();
+    load.exceeds_in_response(response);
+    load.keys * size_of::<KeyValue>() + load.bytes
+}
+
+/// Returns the parts of a response that may have a cursor. A transaction that only reads has no inner ones.
+pub fn ranges(response: &mut Response) -> impl Iterator<Item = &mut RangeResponse> {
+    let (range, operations) = match response {
+        Response::Range(range) => (Some(range), &mut [][..]),
+        Response::Txn(txn) => (None, &mut txn.responses[..]),
+        _ => (None, &mut [][..]),
+    };
+    let inner = operations
+        .iter_mut()
+        .filter_map(|operation| match operation {
+            ResponseOp::Range { response, .. } => Some(response),
+            _ => None,
+        });
+    range.into_iter().chain(inner)
+}
+
 impl Large {
-    /// Takes a large response, and gives any other back.
-    pub fn take(
-        identity: &Identity,
-        header: &Header,
-        response: Response,
-    ) -> Result<Large, Response> {
+    /// Takes a response that [`is_large`]. Its cursors have been measured.
+    #[must_use]
+    pub fn new(identity: &Identity, header: &Header, response: Response) -> Large {
         let header = convert::header(identity, header);
-        let (mut large, mut load) = (Large::default(), Load::default());
+        let mut large = Large::default();
         match response {
-            Response::Range(range) if load.exceeds(&range.kvs) => large.add_range(header, range),
-            Response::DeleteRange(deletion) if load.exceeds(&deletion.prev_kvs) => {
-                large.add_deletion(header, deletion);
-            }
-            Response::Txn(txn) if load.exceeds_in(&txn) => large.add_txn(header, txn),
-            other => return Err(other),
+            Response::Range(range) => large.add_range(header, range),
+            Response::DeleteRange(deletion) => large.add_deletion(header, deletion),
+            Response::Txn(txn) => large.add_txn(header, txn),
+            _ => {}
         }
         large.own_bytes += large.parts.len() * size_of::<Part>();
-        Ok(large)
+        large
+    }
+
+    /// Returns a message of a streamed read: etcd's `RangeStreamResponse`.
+    pub(super) fn of_stream(header: Option<pb::ResponseHeader>, range: RangeResponse) -> Large {
+        let mut large = Large::default();
+        large.parts.push_back(Part::Begin(1));
+        large.add_range(header, range);
+        large.parts.push_back(Part::End);
+        large
     }
 
     /// Counts all values as memory of this response. A response to a write may be a copy that the leader has sent. Call
@@ -78,12 +120,18 @@ impl Large {
     }
 
     fn add_range(&mut self, header: Option<pb::ResponseHeader>, range: RangeResponse) {
-        let RangeResponse { kvs, more, count } = range;
+        let RangeResponse {
+            kvs,
+            more,
+            count,
+            rest,
+        } = range;
         self.add_fields(&pb::RangeResponse {
             header,
             ..Default::default()
         });
-        self.add_keys(2, kvs);
+        self.add_keys(RANGE_KEYS, kvs);
+        self.parts.extend(rest.map(Part::Cursor));
         self.add_fields(&pb::RangeResponse {
             more,
             count,
@@ -140,8 +188,10 @@ impl Large {
     }
 
     fn add_keys(&mut self, tag: u32, kvs: Vec<KeyValue>) {
-        self.own_bytes += kvs.len() * size_of::<KeyValue>();
-        self.parts.push_back(Part::Keys(tag, kvs.into_iter()));
+        if !kvs.is_empty() {
+            self.own_bytes += size_of_val(&*kvs);
+            self.parts.push_back(Part::Keys(tag, kvs.into_iter()));
+        }
     }
 
     /// Measures some keys. Returns true once all are measured.
@@ -157,9 +207,12 @@ impl Large {
                 Some(Part::Keys(_, kvs)) => {
                     if let Some(kv) = kvs.as_slice().get(key) {
                         self.own_bytes += own_bytes(kv, self.owns_values);
-                        self.size_bytes += field_size(convert::key_value_size(kv));
+                        self.size_bytes += field_size(kv.wire_size());
                         self.measured = (place, key + 1);
                     }
+                }
+                Some(Part::Cursor(cursor)) => {
+                    self.size_bytes += cursor.size_bytes().expect("the caller has measured it");
                 }
                 Some(Part::Begin(tag)) => self.open.push((place, *tag, self.size_bytes)),
                 Some(Part::End) => {
@@ -190,7 +243,35 @@ impl Large {
         self.size_bytes
     }
 
-    /// Encodes the next piece of a measured response. Empty when none is left.
+    /// Returns whether the rest of a measured response is larger than a piece.
+    pub fn has_several_pieces(&self) -> bool {
+        self.size_bytes > EDGE_PIECE_BYTES
+    }
+
+    /// Takes the cursor whose keys come next, if any. Its next page is for [`Large::add_page`].
+    pub fn take_cursor(&mut self) -> Option<Box<Cursor>> {
+        match self
+            .parts
+            .pop_front_if(|part| matches!(part, Part::Cursor(_)))
+        {
+            Some(Part::Cursor(cursor)) => Some(cursor),
+            _ => None,
+        }
+    }
+
+    pub fn add_page(&mut self, page: RangeResponse) {
+        if let Some(cursor) = page.rest {
+            self.parts.push_front(Part::Cursor(cursor));
+        }
+        if !page.kvs.is_empty() {
+            let own = page.kvs.iter().map(|kv| own_bytes(kv, self.owns_values));
+            self.own_bytes += own.sum::<usize>() + size_of_val(&*page.kvs);
+            self.parts
+                .push_front(Part::Keys(RANGE_KEYS, page.kvs.into_iter()));
+        }
+    }
+
+    /// Encodes the next piece of a measured response, up to the next cursor.
     pub fn next_piece(&mut self) -> Bytes {
         let capacity = self.size_bytes.min(EDGE_PIECE_BYTES + EDGE_PIECE_BYTES / 4);
         let mut piece = BytesMut::with_capacity(capacity);
@@ -201,10 +282,15 @@ impl Large {
                 Some(Part::Keys(tag, kvs)) => {
                     if let Some(kv) = kvs.next() {
                         self.own_bytes -= own_bytes(&kv, self.owns_values);
+                        self.spent_keys += 1;
                         message::encode(*tag, &convert::key_value(kv), &mut piece);
+                    }
+                    if kvs.len() > 0 {
                         continue;
                     }
+                    self.own_bytes -= std::mem::take(&mut self.spent_keys) * size_of::<KeyValue>();
                 }
+                Some(Part::Cursor(_)) => break,
                 Some(Part::Begin(_) | Part::End) => {}
                 None => {
                     assert_eq!(piece.len(), self.size_bytes, "the size was announced");
@@ -243,9 +329,25 @@ impl Load {
         self.keys > 1 && self.bytes > EDGE_PIECE_BYTES
     }
 
+    fn exceeds_in_response(&mut self, response: &Response) -> bool {
+        match response {
+            Response::Range(range) => self.exceeds_in_range(range),
+            Response::DeleteRange(deletion) => self.exceeds(&deletion.prev_kvs),
+            Response::Txn(txn) => self.exceeds_in(txn),
+            _ => false,
+        }
+    }
+
+    fn exceeds_in_range(&mut self, range: &RangeResponse) -> bool {
+        // A cursor comes with the keys that it has sorted so far.
+        let sort_bytes = range.rest.as_ref().map_or(0, |cursor| cursor.sort_bytes());
+        self.bytes += sort_bytes.min(READ_WHOLE_BYTES_MAX as usize);
+        range.rest.is_some() || self.exceeds(&range.kvs)
+    }
+
     fn exceeds_in(&mut self, txn: &TxnResponse) -> bool {
         txn.responses.iter().any(|operation| match operation {
-            ResponseOp::Range { response, .. } => self.exceeds(&response.kvs),
+            ResponseOp::Range { response, .. } => self.exceeds_in_range(response),
             ResponseOp::Put { response, .. } => self.exceeds(response.prev_kv.as_slice()),
             ResponseOp::DeleteRange { response, .. } => self.exceeds(&response.prev_kvs),
             ResponseOp::Txn(nested) => self.exceeds_in(nested),
@@ -336,9 +438,8 @@ mod tests {
     /// Goal: the joined pieces are the bytes of the whole message, and no piece is too large.
     #[track_caller]
     fn check(response: Response, whole: &Bytes, pieces_min: usize) {
-        let Ok(mut large) = Large::take(&IDENTITY, &HEADER, response) else {
-            panic!("not large")
-        };
+        assert!(is_large(&response));
+        let mut large = Large::new(&IDENTITY, &HEADER, response);
         while !large.measure().unwrap() {}
         assert_eq!(large.left_bytes(), whole.len());
         let mut joined = BytesMut::new();
@@ -361,6 +462,7 @@ mod tests {
                 kvs: kvs(count, value_bytes),
                 more: true,
                 count: 1 << 40,
+                rest: None,
             };
             let header = convert::header(&IDENTITY, &HEADER);
             let message = convert::range_response(header, range.clone());
@@ -394,6 +496,7 @@ mod tests {
                 kvs: kvs.clone(),
                 more: true,
                 count: 9,
+                rest: None,
             };
             let deletion = DeleteRangeResponse {
                 deleted: 3,
@@ -424,9 +527,9 @@ mod tests {
         }
     }
 
-    /// Goal: small responses are not taken.
+    /// Goal: small responses are encoded at once.
     #[test]
-    fn others_are_given_back() {
+    fn others_are_not_large() {
         for kvs in [
             kvs(2_048, 10),
             kvs(2, 100_000),
@@ -436,8 +539,8 @@ mod tests {
                 kvs,
                 ..RangeResponse::default()
             });
-            assert!(Large::take(&IDENTITY, &HEADER, response).is_err());
+            assert!(!is_large(&response));
         }
-        assert!(Large::take(&IDENTITY, &HEADER, Response::Compact).is_err());
+        assert!(!is_large(&Response::Compact));
     }
 }

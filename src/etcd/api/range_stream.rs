@@ -12,17 +12,16 @@ use kontiki_engine::keyspace::request::{
 use kontiki_engine::shard::event::{Header, Identity};
 
 use super::convert;
-use super::pb::etcdserverpb as pb;
+use super::large::Large;
 
 /// Next step after a page.
-#[derive(Debug)]
 pub enum Step {
     /// Send this piece, then ask for the next page.
-    Piece(pb::RangeStreamResponse, RangeRequest),
+    Piece(Large, RangeRequest),
     /// Send nothing so far, and ask this first.
     Ask(RangeRequest),
     /// Send this piece; the stream is complete.
-    Last(pb::RangeStreamResponse),
+    Last(Large),
 }
 
 /// Streamed read.
@@ -99,8 +98,17 @@ impl Pager {
         RangeRequest {
             limit: self.page_keys.min(left),
             count_skipped: true,
+            // So few keys share their values with the keyspace, or are small.
+            whole_bytes_max: (self.page_keys > RANGE_STREAM_FIRST_KEYS)
+                .then(|| u32::try_from(self.page_bytes_max()).unwrap_or(u32::MAX)),
             ..self.request.clone()
         }
+    }
+
+    /// Returns the most memory that a page takes. A larger one is asked for again, with fewer keys.
+    #[must_use]
+    pub fn page_bytes_max(&self) -> usize {
+        usize::try_from(self.page_size_bytes.saturating_mul(4)).unwrap_or(usize::MAX)
     }
 
     /// Takes the response to the last question.
@@ -111,11 +119,16 @@ impl Pager {
                 kvs,
                 more: true,
                 count: page.count,
+                rest: None,
             };
             return self.last(identity, first, whole);
         }
         if self.request.count_only {
             return self.last(identity, first, page);
+        }
+        if page.rest.is_some() {
+            self.page_keys /= 2;
+            return Step::Ask(self.ask());
         }
         self.sent += i64::try_from(page.kvs.len()).expect("a page is small");
         // A page that claims more keys but has none would repeat for ever.
@@ -124,13 +137,14 @@ impl Pager {
             .last()
             .filter(|_| page.more)
             .map(|kv| kv.key.clone());
-        let size_bytes = page.kvs.iter().map(convert::key_value_size).sum::<usize>() as u64;
+        let size_bytes = page.kvs.iter().map(KeyValue::wire_size).sum::<usize>() as u64;
         self.sort(&mut page.kvs);
         let Some(last_key) = last_key else {
             let whole = RangeResponse {
                 kvs: page.kvs,
                 more: false,
                 count: self.sent,
+                rest: None,
             };
             return self.last(identity, first, whole);
         };
@@ -151,21 +165,17 @@ impl Pager {
         next.extend_from_slice(&last_key);
         next.put_u8(0);
         self.request.range.key = next.freeze();
-        let piece = pb::RangeStreamResponse {
-            range_response: Some(pb::RangeResponse {
-                kvs: page.kvs.into_iter().map(convert::key_value).collect(),
-                ..pb::RangeResponse::default()
-            }),
+        let piece = RangeResponse {
+            kvs: page.kvs,
+            ..RangeResponse::default()
         };
         self.adapt(size_bytes);
-        Step::Piece(piece, self.ask())
+        Step::Piece(Large::of_stream(None, piece), self.ask())
     }
 
     fn last(&self, identity: &Identity, first: Header, whole: RangeResponse) -> Step {
         let header = convert::header(identity, &first);
-        Step::Last(pb::RangeStreamResponse {
-            range_response: Some(convert::range_response(header, whole)),
-        })
+        Step::Last(Large::of_stream(header, whole))
     }
 
     /// Sorts a page as Range sorts its response: ascending, with equal keys in key order.
@@ -199,12 +209,28 @@ mod tests {
     use kontiki_engine::base::{ClusterId, MemberId, Term};
     use kontiki_engine::keyspace::request::KeyRange;
 
+    use prost::Message;
+
     use super::*;
+    use crate::api::pb::etcdserverpb as pb;
 
     const IDENTITY: Identity = Identity {
         cluster: ClusterId(1),
         member: MemberId(2),
     };
+
+    fn decode(mut piece: Large) -> pb::RangeResponse {
+        while !piece.measure().unwrap() {}
+        let mut framed = BytesMut::new();
+        while piece.left_bytes() > 0 {
+            framed.extend(piece.next_piece());
+        }
+        let message = convert::next_message(&mut framed.freeze()).unwrap();
+        pb::RangeStreamResponse::decode(message)
+            .unwrap()
+            .range_response
+            .unwrap()
+    }
 
     /// Returns a page of a store with `count` keys.
     fn page(count: u16, ask: &RangeRequest) -> RangeResponse {
@@ -221,6 +247,7 @@ mod tests {
                 kvs: vec![],
                 more: false,
                 count: total as i64,
+                rest: None,
             };
         }
         let kvs: Vec<_> = all.into_iter().take(ask.limit as usize).collect();
@@ -228,6 +255,7 @@ mod tests {
             more: kvs.len() < total,
             count: kvs.len() as i64,
             kvs,
+            rest: None,
         }
     }
 
@@ -261,13 +289,13 @@ mod tests {
             }
             match pager.answer(&IDENTITY, header, page(count, &ask)) {
                 Step::Piece(piece, next) => {
-                    let piece = piece.range_response.unwrap();
+                    let piece = decode(piece);
                     assert_eq!((piece.header, piece.more, piece.count), (None, false, 0));
                     kvs.extend(piece.kvs);
                     ask = next;
                 }
                 Step::Ask(next) => ask = next,
-                Step::Last(piece) => break piece.range_response.unwrap(),
+                Step::Last(piece) => break decode(piece),
             }
         };
         kvs.extend(last.kvs);
@@ -319,6 +347,7 @@ mod tests {
                     kvs: chunk.to_vec(),
                     more,
                     count: 10,
+                    rest: None,
                 };
                 let piece = match pager.answer(&IDENTITY, Header::default(), page) {
                     Step::Piece(piece, next) => {
@@ -332,7 +361,7 @@ mod tests {
                     Step::Last(piece) => piece,
                     Step::Ask(_) => panic!("nothing is left to ask"),
                 };
-                let sent = piece.range_response.unwrap().kvs;
+                let sent = decode(piece).kvs;
                 assert!(!keys_only || sent.iter().all(|kv| kv.value.is_empty()));
                 let mut expected = chunk.to_vec();
                 expected.sort_by_key(|kv| (target(kv), kv.key.clone()));

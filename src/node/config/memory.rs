@@ -11,7 +11,7 @@
 use std::fmt;
 
 use kontiki_engine::base::limits::{
-    EDGE_CORE_IDLE_BYTES, KIB, MEMORY_BUDGET_BYTES_FALLBACK, MEMORY_BUDGET_BYTES_MIN,
+    CORE_FIXED_BYTES, KIB, MEMORY_BUDGET_BYTES_FALLBACK, MEMORY_BUDGET_BYTES_MIN,
     MEMORY_BUDGET_SHARE_DIVISOR, MIB, RECENT_ENTRIES_BYTES_MAX, SHARD_STAGED_BYTES_MAX,
 };
 
@@ -46,7 +46,7 @@ impl FixedMemory {
     pub fn new(core_count: u64) -> FixedMemory {
         let buffers_bytes = SHARD_STAGED_BYTES_MAX
             + RECENT_ENTRIES_BYTES_MAX as u64
-            + core_count * EDGE_CORE_IDLE_BYTES;
+            + core_count * CORE_FIXED_BYTES;
         FixedMemory(buffers_bytes)
     }
 

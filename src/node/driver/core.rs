@@ -99,7 +99,7 @@ pub struct ShardCore {
     /// Segments to scrub, and the damage that was found.
     pub scrubbed: Rc<Scrubbed>,
     /// Memory the process has allocated, in bytes.
-    pub memory_used_bytes: fn() -> u64,
+    pub memory_used_bytes: Box<dyn Fn() -> u64>,
     /// Open watches of all cores.
     pub demand: Arc<Demand>,
     /// Leaders and term, as the connections of all cores read them.
@@ -598,6 +598,8 @@ impl Turns {
                 | Notice::PeerRejected { .. }
                 | Notice::FollowerLostEntries { .. }
                 | Notice::DiskFull
+                | Notice::MemoryFull { .. }
+                | Notice::CursorsEnded
                 | Notice::BlockRefused { .. }
                 | Notice::Refused { .. } => tracing::warn!("{notice}"),
                 Notice::Diverged(_) => tracing::error!("{notice}"),

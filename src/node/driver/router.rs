@@ -247,6 +247,13 @@ impl Session {
         Ok(())
     }
 
+    /// Frees the room that many responses have left behind.
+    pub fn shrink(&self) {
+        self.router.slots.borrow_mut()[self.slot]
+            .answers
+            .shrink_to_fit();
+    }
+
     /// Appends the responses that have arrived to `into`. Pending while there are none.
     pub fn poll_answers(&self, cx: &mut Context<'_>, into: &mut Vec<Answer>) -> Poll<()> {
         let mut slots = self.router.slots.borrow_mut();

@@ -7,16 +7,15 @@ use bytes::{Buf, Bytes};
 use kontiki_engine::base::{Instant, LeaseId, ShardId};
 use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::shard::event::{Caller, Request};
-use kontiki_etcd::api::large::Large;
 use kontiki_etcd::api::maintenance::Backup;
 use kontiki_etcd::api::method::{Method, Recipe, Shape};
-use kontiki_etcd::api::range_stream::Pager;
 
 use super::backups::{Output, Running};
 use super::callers::Token;
 use super::edge::Share;
 use super::gateway::{Pieces, RequestBody};
 use super::grpc::{Assembler, PageFields};
+use super::large::LargeResponse;
 use super::pages::{Pages, Reply};
 use super::recipes::Handle;
 use crate::io::mailbox::Receiver;
@@ -33,7 +32,7 @@ pub(super) struct Call<S = State> {
     /// Token of a watch stream. It may expire before a later watch is created.
     pub(super) token: Option<Token>,
     pub(super) state: S,
-    /// Shard that the client names for a snapshot, a hash or a compaction.
+    /// Shard that was asked. Before that, the one that the client names for a snapshot, a hash or a compaction.
     pub(super) shard: ShardId,
     /// Set if the call is to fail while there is no leader.
     pub(super) needs_leader: bool,
@@ -124,12 +123,10 @@ pub(super) enum State {
     Receiving(Assembler),
     /// The shard's response to a unary call.
     Waiting,
-    /// Turns, to add up the size of its large response.
-    Measuring(Box<Large>),
+    /// The next piece of a large response or a streamed read, or windows for the present one.
+    Large(Box<(LargeResponse, Body)>),
     /// Windows for the rest of its only message.
     Sending(Body),
-    /// A streamed read: a page, or windows for one.
-    Paging(Box<Paging>),
     /// The end of the server, or of the client's interest.
     Watching(Body),
     /// Messages in both directions.
@@ -199,22 +196,10 @@ pub(super) struct BackupCall {
     pub(super) body: Body,
 }
 
-/// Streamed read.
-pub(super) struct Paging {
-    pub(super) pager: Pager,
-    pub(super) body: Body,
-    /// Set while the shard was asked for a page.
-    pub(super) asking: bool,
-    /// Next question after the present piece has left. None for the last piece.
-    pub(super) next: Option<RangeRequest>,
-}
-
 /// Rest of a response's message.
 #[derive(Default)]
 pub(super) struct Body {
     pub(super) frame: Bytes,
-    /// Keys that follow `frame` and are not encoded.
-    pub(super) rest: Option<Box<Large>>,
 }
 
 /// Progress of a body.
@@ -226,49 +211,30 @@ pub(super) enum Sent {
     Blocked,
     /// This turn's share is used up.
     NoRoom,
-    /// The next piece of a large response is for another turn.
-    NoPiece,
 }
 
 impl Body {
     /// Returns the memory that is freed once the body has left.
     pub(super) fn held_bytes(&self) -> u64 {
-        let rest = self.rest.as_ref().map_or(0, |rest| rest.held_bytes());
-        (self.frame.len() + rest) as u64
+        self.frame.len() as u64
     }
 
-    /// Sends through `send`, which returns the number of bytes that the windows allowed. Encodes at most `pieces` pieces
-    /// of a large response. `room` and `pieces` shrink by what was used.
-    pub(super) fn send(
-        &mut self,
-        room: &mut usize,
-        pieces: &mut u32,
-        mut send: impl FnMut(&[u8]) -> usize,
-    ) -> Sent {
-        loop {
-            while !self.frame.is_empty() {
-                let part = self.frame.len().min(*room);
-                if part == 0 {
-                    return Sent::NoRoom;
-                }
-                let sent = send(&self.frame[..part]);
-                self.frame.advance(sent);
-                *room -= sent;
-                if sent < part {
-                    return Sent::Blocked;
-                }
+    /// Sends through `send`, which returns the number of bytes that the windows allowed. `room` shrinks by what was sent.
+    pub(super) fn send(&mut self, room: &mut usize, mut send: impl FnMut(&[u8]) -> usize) -> Sent {
+        while !self.frame.is_empty() {
+            let part = self.frame.len().min(*room);
+            if part == 0 {
+                return Sent::NoRoom;
             }
-            let Some(rest) = &mut self.rest else {
-                return Sent::Done;
-            };
-            if *pieces == 0 {
-                return Sent::NoPiece;
-            }
-            *pieces -= 1;
-            self.frame = rest.next_piece();
-            if rest.left_bytes() == 0 {
-                self.rest = None;
+            let sent = send(&self.frame[..part]);
+            self.frame.advance(sent);
+            *room -= sent;
+            if sent < part {
+                return Sent::Blocked;
             }
         }
+        // An empty slice would keep its allocation.
+        self.frame = Bytes::new();
+        Sent::Done
     }
 }

@@ -14,10 +14,12 @@ use std::task::Waker;
 use std::time::Duration;
 
 use kontiki_engine::base::limits::{
-    EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_IDLE_BUFFERS_MAX,
-    EDGE_OUTPUT_BYTES_MAX, EDGE_OVERLOAD_LOG_INTERVAL, EDGE_READ_BUFFER_BYTES,
-    EDGE_SLOW_LOG_INTERVAL, EDGE_STREAMS_DEFAULT, EDGE_URGENT_BYTES, EDGE_WRITE_RESPONSES_FACTOR,
-    GRPC_OVERHEAD_BYTES, REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT,
+    EDGE_BUFFERS_SHORT_DIVISOR, EDGE_CONNECTION_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX,
+    EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_HTTP1_BYTES,
+    EDGE_OUTPUT_BYTES_MAX, EDGE_OUTPUT_BYTES_SHORT, EDGE_OVERLOAD_LOG_INTERVAL,
+    EDGE_SLOW_LOG_INTERVAL, EDGE_SPARE_FACTOR, EDGE_STREAMS_DEFAULT, EDGE_TLS_BYTES,
+    EDGE_URGENT_BYTES, EDGE_WRITE_RESPONSES_FACTOR, GRPC_OVERHEAD_BYTES,
+    REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT,
 };
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{CoreId, Instant, ShardId};
@@ -28,9 +30,13 @@ use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status::{Code, Status};
 use slab::Slab;
 
+use super::Client;
 use super::backups::Backups;
 use super::callers::{CheckedTokens, SignedTokens};
 use super::counters::{EdgeCounters, Stages, count};
+use super::large::Turns;
+use super::memory::{Buffers, ClientMemory, Ledger};
+pub(super) use super::memory::{Held, Share};
 use super::metrics::Metrics;
 use super::recipes::Recipes;
 use super::spread::{Loads, Spread};
@@ -113,8 +119,10 @@ pub struct EdgeConfig {
     pub connections_max: usize,
     /// Loads of all cores.
     pub loads: Arc<Loads>,
-    /// Bytes of requests and answers that this core's connections hold.
+    /// Memory for the clients of all cores, of which the limits of the shares are parts.
     pub held_bytes_max: u64,
+    /// Memory that they hold.
+    pub memory: Arc<ClientMemory>,
     /// `--grpc-keepalive-min-time`: clients that ping more often than this are sent away.
     pub keepalive_min_time: Duration,
     /// `--grpc-keepalive-interval`: a silent client is pinged after this.
@@ -162,6 +170,7 @@ impl Default for EdgeConfig {
             connections_max: EDGE_CONNECTIONS_DEFAULT,
             loads: Arc::default(),
             held_bytes_max: EDGE_CORE_HELD_BYTES_DEFAULT,
+            memory: Arc::default(),
             keepalive_min_time: Duration::from_secs(5),
             keepalive_interval: Duration::from_secs(2 * 60 * 60),
             keepalive_timeout: Duration::from_secs(20),
@@ -190,8 +199,8 @@ pub struct Edge {
     pub(super) router: Rc<Router>,
     pub(super) clock: Rc<dyn Clock>,
     pub(super) buffers: Buffers,
-    /// Bytes held by all connections, by [`Share`].
-    held_bytes: [Cell<u64>; Share::COUNT],
+    ledger: Ledger,
+    pub(super) turns: Turns,
     pub(super) watches: Watches,
     pub(super) recipes: Recipes,
     pub(super) spread: Spread,
@@ -239,11 +248,12 @@ impl Edge {
             rejections: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             expulsions: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             failed_logins: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
+            ledger: Ledger::new(Arc::clone(&config.memory)),
+            turns: Turns::new(&config),
             config,
             router,
             clock,
             buffers: Buffers::default(),
-            held_bytes: Default::default(),
             counters: Arc::default(),
             slow: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             overloads: RareLog::new(EDGE_OVERLOAD_LOG_INTERVAL),
@@ -359,46 +369,68 @@ impl Edge {
         self.counters.connections.get() as usize
     }
 
-    /// Bytes of requests and answers that the connections hold now.
+    /// Bytes of requests and responses that the calls of this core hold now.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
-        self.held_bytes.iter().map(Cell::get).sum()
+        let shares = Share::ALL.iter().map(|(share, _)| *share);
+        let of_calls = shares.filter(|share| !matches!(share, Share::Connections | Share::Buffers));
+        of_calls.map(|share| self.ledger.own_bytes(share)).sum()
     }
 
     /// Returns whether all calls together may hold `more` bytes in this share.
     pub(super) fn has_room(&self, share: Share, more: u64) -> bool {
-        self.held_bytes[share as usize].get() + more <= self.bytes_max(share)
+        self.ledger.bytes(share) + more <= self.bytes_max(share)
+    }
+
+    /// Returns whether a use that can wait, or has not begun, may hold `more` bytes. The other shares count too.
+    pub(super) fn has_spare_room(&self, share: Share, more: u64) -> bool {
+        self.has_room(share, more)
+            && self.ledger.total_bytes() + more
+                <= EDGE_SPARE_FACTOR * self.bytes_max(Share::Connections)
     }
 
     /// Returns whether responses to applied writes may hold `more` bytes.
     pub(super) fn has_room_after_write(&self, more: u64) -> bool {
-        self.held_bytes[Share::Writes as usize].get() + more
+        self.ledger.bytes(Share::Writes) + more
             <= EDGE_WRITE_RESPONSES_FACTOR * self.bytes_max(Share::Writes)
     }
 
     /// Returns whether a renewal or a probe may hold `more` bytes.
     pub(super) fn has_reserve(&self, more: u64) -> bool {
-        self.held_bytes[Share::Calls as usize].get() + more
-            <= self.bytes_max(Share::Calls) + EDGE_URGENT_BYTES
+        self.ledger.bytes(Share::Calls) + more <= self.bytes_max(Share::Calls) + EDGE_URGENT_BYTES
+    }
+
+    /// Returns whether more than half of a share is in use.
+    pub(super) fn is_half_full(&self, share: Share) -> bool {
+        !self.has_room(share, self.bytes_max(share) / 2)
+    }
+
+    /// Returns the bytes that one connection may hold in a share: no more than half of it, if the largest request fits.
+    pub(super) fn connection_bytes_max(&self, share: Share) -> u64 {
+        let half = self.bytes_max(share) / 2;
+        EDGE_CONNECTION_HELD_BYTES_MAX
+            .min(half.max(self.message_size_bytes_max().saturating_mul(3)))
+    }
+
+    /// Returns the unsent bytes of a connection above which it writes no more. They are few while buffers are scarce.
+    pub(super) fn output_bytes_max(&self) -> usize {
+        let plenty = self.bytes_max(Share::Buffers) / EDGE_BUFFERS_SHORT_DIVISOR;
+        match self.ledger.bytes(Share::Buffers) <= plenty {
+            true => EDGE_OUTPUT_BYTES_MAX,
+            false => EDGE_OUTPUT_BYTES_SHORT,
+        }
     }
 
     fn bytes_max(&self, share: Share) -> u64 {
-        match share {
-            Share::Calls | Share::Watches => self.config.held_bytes_max / 4,
-            Share::Metrics => self.config.held_bytes_max / 32,
-            Share::Listings | Share::Writes => self.config.held_bytes_max / 2,
-        }
+        share.bytes_max(self.config.held_bytes_max)
     }
 
     /// Counts bytes that a call holds instead of others.
     pub(super) fn account(&self, share: Share, before: u64, now: u64) {
-        let held = &self.held_bytes[share as usize];
-        held.set(held.get() - before + now);
-        // Most calls are small, and leave it at this share.
-        if share != Share::Calls {
-            let percent = |share: Share| {
-                100 * self.held_bytes[share as usize].get() / self.bytes_max(share).max(1)
-            };
+        if self.ledger.account(share, before, now) {
+            let cores = self.config.loads.core_count() as u64;
+            let percent =
+                |share| 100 * cores * self.ledger.own_bytes(share) / self.bytes_max(share).max(1);
             let fullest = percent(Share::Watches)
                 .max(percent(Share::Listings))
                 .max(percent(Share::Writes));
@@ -414,9 +446,10 @@ impl Edge {
             tracing::warn!(
                 reason,
                 unlogged,
-                held_bytes = self.held_bytes(),
+                held_bytes = self.ledger.total_bytes(),
                 held_bytes_max = self.config.held_bytes_max,
-                "rejected a client request: too many requests"
+                "rejected a client request: too many requests. Find the client that reads slowly or sends too much, \
+                 or raise --memory-budget-bytes"
             );
         }
     }
@@ -561,8 +594,9 @@ impl Edge {
     }
 
     /// Counts a new connection, unless there are too many or the core stops.
-    pub(super) fn admit(self: &Rc<Self>, address: Option<SocketAddr>) -> Option<Admission> {
-        let admission = self.reserve(address)?;
+    pub(super) fn admit(self: &Rc<Self>, client: &Client) -> Option<Admission> {
+        let mut admission = self.reserve(client.address)?;
+        admission.count_memory(client);
         count(&self.counters.accepted);
         Some(admission)
     }
@@ -582,16 +616,23 @@ impl Edge {
             self.note_rejected(address, &error);
             return None;
         }
-        Some(self.admit_moved())
+        if !self.has_spare_room(Share::Connections, EDGE_CONNECTION_BYTES as u64) {
+            let error = "client connections exceed their memory budget: raise --memory-budget-bytes, or find the \
+                         client that leaks connections";
+            self.note_rejected(address, error);
+            return None;
+        }
+        Some(self.admit_moved(&Client::default()))
     }
 
     /// Counts a connection that another core had admitted.
-    pub(super) fn admit_moved(self: &Rc<Self>) -> Admission {
+    pub(super) fn admit_moved(self: &Rc<Self>, client: &Client) -> Admission {
         count(&self.counters.connections);
         let all = &self.config.loads.connections;
         all.fetch_add(1, Ordering::Relaxed);
         let mut admission = self.admit_in_memory();
         admission.has_socket = true;
+        admission.count_memory(client);
         admission
     }
 
@@ -601,69 +642,8 @@ impl Edge {
             edge: Rc::clone(self),
             slot: self.connections.borrow_mut().insert(None),
             has_socket: false,
+            held: Held::new(self, Share::Connections),
         }
-    }
-}
-
-/// Share of the memory that calls may hold. Watches and large responses have their own, so that clients that read them
-/// slowly leave room for all other calls.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Share {
-    /// Requests and small responses.
-    Calls,
-    /// Watches and their unread events, and calls that wait for locks and elections.
-    Watches,
-    /// Pages of metrics, which every client of a port for probes may ask for.
-    Metrics,
-    /// Large responses to reads.
-    Listings,
-    /// Large responses to writes.
-    Writes,
-}
-
-impl Share {
-    pub(super) const COUNT: usize = Share::Writes as usize + 1;
-}
-
-/// Bytes that count towards a share until this is dropped.
-pub(super) struct Held {
-    edge: Rc<Edge>,
-    share: Share,
-    bytes: u64,
-}
-
-impl Held {
-    pub(super) fn new(edge: &Rc<Edge>, share: Share) -> Held {
-        Held {
-            edge: Rc::clone(edge),
-            share,
-            bytes: 0,
-        }
-    }
-
-    /// Counts `bytes` from now on. Returns false, and changes nothing, if the share has no room for them.
-    pub(super) fn set(&mut self, bytes: usize) -> bool {
-        let bytes = bytes as u64;
-        let has_room = |more| match self.share {
-            Share::Writes => self.edge.has_room_after_write(more),
-            share => self.edge.has_room(share, more),
-        };
-        if bytes > self.bytes && !has_room(bytes - self.bytes) {
-            self.edge.note_overload(
-                "HTTP requests and responses exceed their memory budget",
-                self.edge.clock.now(),
-            );
-            return false;
-        }
-        self.edge
-            .account(self.share, std::mem::replace(&mut self.bytes, bytes), bytes);
-        true
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        self.set(0);
     }
 }
 
@@ -705,9 +685,20 @@ pub(super) struct Admission {
     edge: Rc<Edge>,
     slot: usize,
     has_socket: bool,
+    held: Held,
 }
 
 impl Admission {
+    /// Counts the buffers that the HTTP/1.1 library keeps.
+    pub(super) fn count_http1(&mut self) {
+        self.held.force(self.held.bytes() + EDGE_HTTP1_BYTES);
+    }
+
+    fn count_memory(&mut self, client: &Client) {
+        let tls_bytes = if client.has_tls { EDGE_TLS_BYTES } else { 0 };
+        self.held.force(EDGE_CONNECTION_BYTES + tls_bytes);
+    }
+
     pub(super) fn has_socket(&self) -> bool {
         self.has_socket
     }
@@ -733,45 +724,6 @@ impl Drop for Admission {
         open.set(open.get() - u64::from(self.has_socket));
         let all = &self.edge.config.loads.connections;
         all.fetch_sub(self.has_socket.into(), Ordering::Relaxed);
-    }
-}
-
-/// Buffers that idle connections have given back.
-#[derive(Default)]
-pub(super) struct Buffers {
-    /// All of `EDGE_READ_BUFFER_BYTES`, with leftovers in them.
-    inputs: RefCell<Vec<Box<[u8]>>>,
-    /// Empty, with the capacity of their last use.
-    outputs: RefCell<Vec<Vec<u8>>>,
-}
-
-impl Buffers {
-    /// A buffer to read into.
-    pub(super) fn take_input(&self) -> Box<[u8]> {
-        let idle = self.inputs.borrow_mut().pop();
-        idle.unwrap_or_else(|| vec![0; EDGE_READ_BUFFER_BYTES].into_boxed_slice())
-    }
-
-    /// Gives it back; freed when enough are kept.
-    pub(super) fn give_input(&self, buffer: Box<[u8]>) {
-        let mut idle = self.inputs.borrow_mut();
-        if idle.len() < EDGE_IDLE_BUFFERS_MAX && buffer.len() == EDGE_READ_BUFFER_BYTES {
-            idle.push(buffer);
-        }
-    }
-
-    /// An empty buffer to append to.
-    pub(super) fn take_output(&self) -> Vec<u8> {
-        self.outputs.borrow_mut().pop().unwrap_or_default()
-    }
-
-    /// Gives it back; freed when enough are kept, or when it has grown unusually large.
-    pub(super) fn give_output(&self, mut buffer: Vec<u8>) {
-        buffer.clear();
-        let mut idle = self.outputs.borrow_mut();
-        if idle.len() < EDGE_IDLE_BUFFERS_MAX && buffer.capacity() <= 2 * EDGE_OUTPUT_BYTES_MAX {
-            idle.push(buffer);
-        }
     }
 }
 

@@ -11,9 +11,10 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures_lite::{Stream, stream};
+use futures_lite::{Stream, StreamExt, stream};
 use kontiki_engine::base::limits::{GATEWAY_INLINE_BYTES_MAX, GATEWAY_PIECE_BYTES};
-use kontiki_etcd::api::json;
+use kontiki_etcd::api::convert;
+use kontiki_etcd::api::json::{self, Converter};
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Code, Status};
 
@@ -29,7 +30,7 @@ static CONVERTING: Pool = Pool::new("json");
 /// Body of a response that is made as fast as its client reads. Dropping it cancels the call.
 pub(super) struct Pieces {
     pub(super) stream: Pin<Box<dyn Stream<Item = Bytes>>>,
-    /// `None` for a stream of messages.
+    /// `None` for a stream of messages, and for a large message.
     pub(super) size_bytes: Option<u64>,
 }
 
@@ -84,32 +85,89 @@ pub(super) async fn call(edge: &Rc<Edge>, request: &PageRequest<'_>, body: Reque
     let refuse = |status: Status, shape| {
         Page::json(json::http_status(status.code), json::error(&status, shape)).into()
     };
-    let mut exchange = match open(edge, request, body).await {
+    let exchange = match open(edge, request, body).await {
         Ok(exchange) => exchange,
         Err(status) => return refuse(status, Shape::Unary),
     };
     let shape = exchange.method.shape();
-    let first = match next_text(&mut exchange).await {
-        Ok(first) => first.unwrap_or_default(),
-        Err(status) => return refuse(status, shape),
+    let pieces = match shape {
+        Shape::Unary => unary_pieces(exchange).await,
+        _ => stream_pieces(exchange, request.is_chunked).await,
     };
+    match pieces {
+        Ok(pieces) => Reply {
+            page: Page {
+                is_from_call: true,
+                ..Page::json(200, String::new())
+            },
+            pieces: Some(pieces),
+        },
+        Err(status) => refuse(status, shape),
+    }
+}
+
+/// Returns the only message of a response. A large one is converted as its client reads, and has no announced size.
+async fn unary_pieces(mut exchange: Box<Exchange>) -> Result<Pieces, Status> {
+    let (mut part, is_last) = exchange.next_part().await?;
+    let size = convert::take_prefix(&mut part).ok_or(status::WRONG_ANSWER)?;
+    let converter = Converter::new(exchange.method, size);
+    let (converter, text) = convert_part(&exchange, converter, part).await?;
+    let size_bytes = is_last.then_some(text.len() as u64);
+    match is_last {
+        true => exchange.hold(text.len())?,
+        false => exchange.hold_part(text.len()),
+    }
+    let next = async |(mut exchange, converter): (Box<Exchange>, Option<Converter>)| {
+        let converter = converter?;
+        let converted = async {
+            let (part, is_last) = exchange.next_part().await?;
+            let (converter, text) = convert_part(&exchange, converter, part).await?;
+            Ok(((!is_last).then_some(converter), text))
+        };
+        // The status of the response has left. An error in the middle of the text makes it invalid for every parser.
+        let (converter, text) = converted.await.unwrap_or_else(|status| {
+            (
+                None,
+                format!("\n{}", json::error(&status, Shape::ServerStream)).into(),
+            )
+        });
+        exchange.hold_part(text.len());
+        Some((text, (exchange, converter)))
+    };
+    let rest = stream::unfold((exchange, (!is_last).then_some(converter)), next);
+    // An empty piece would end a chunked body.
+    let pieces = stream::once(text)
+        .chain(rest)
+        .filter(|text| !text.is_empty());
+    Ok(Pieces {
+        size_bytes,
+        stream: Box::pin(pieces),
+    })
+}
+
+async fn convert_part(
+    exchange: &Exchange,
+    mut converter: Converter,
+    part: Bytes,
+) -> Result<(Converter, Bytes), Status> {
+    let size = part.len();
+    let work = move || converter.convert(&part).map(|text| (converter, text));
+    let converted = convert(size, work).await;
+    converted.map_err(|reason| exchange.undelivered(reason))
+}
+
+async fn stream_pieces(mut exchange: Box<Exchange>, is_chunked: bool) -> Result<Pieces, Status> {
+    let first = next_text(&mut exchange).await?.unwrap_or_default();
     // Clients such as etcd3gw parse each chunk as one message.
-    let piece_bytes_max = match request.is_chunked && shape != Shape::Unary {
+    let piece_bytes_max = match is_chunked {
         true => usize::MAX,
         false => GATEWAY_PIECE_BYTES,
     };
     let next = move |rest| next_piece(rest, piece_bytes_max);
-    let pieces = Pieces {
-        size_bytes: (shape == Shape::Unary).then_some(first.len() as u64),
+    Ok(Pieces {
+        size_bytes: None,
         stream: Box::pin(stream::unfold((first, Some(exchange)), next)),
-    };
-    Reply {
-        page: Page {
-            is_from_call: true,
-            ..Page::json(200, String::new())
-        },
-        pieces: Some(pieces),
-    }
+    })
 }
 
 async fn open(
@@ -137,10 +195,7 @@ type Rest = (Bytes, Option<Box<Exchange>>);
 
 async fn next_piece((mut text, mut exchange): Rest, bytes_max: usize) -> Option<(Bytes, Rest)> {
     if text.is_empty() {
-        let call = exchange
-            .as_mut()
-            .filter(|call| call.method.shape() != Shape::Unary)?;
-        text = match next_text(call).await {
+        text = match next_text(exchange.as_mut()?).await {
             Ok(text) => text?,
             Err(status) => {
                 exchange = None;
@@ -163,10 +218,10 @@ async fn next_text(exchange: &mut Exchange) -> Result<Option<Bytes>, Status> {
     Ok(Some(text))
 }
 
-async fn convert(
+async fn convert<T: Send + 'static>(
     size_bytes: usize,
-    work: impl FnOnce() -> Result<Bytes, Status> + Send + 'static,
-) -> Result<Bytes, Status> {
+    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+) -> Result<T, Status> {
     if size_bytes <= GATEWAY_INLINE_BYTES_MAX {
         return work();
     }

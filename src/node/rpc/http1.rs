@@ -51,10 +51,15 @@ struct Service {
 }
 
 /// Serves a connection that does not speak HTTP/2.
-pub(super) async fn serve<IO>(wire: Wire<IO>, edge: Rc<Edge>, admission: Admission, offer: Offer)
-where
+pub(super) async fn serve<IO>(
+    wire: Wire<IO>,
+    edge: Rc<Edge>,
+    mut admission: Admission,
+    offer: Offer,
+) where
     IO: AsyncRead + AsyncWrite + Unpin + 'static,
 {
+    admission.count_http1();
     let requests = Rc::new(Service {
         edge: Rc::clone(&edge),
         upgraded: Cell::new(None),

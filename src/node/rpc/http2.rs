@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::limits::{
-    EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_OUTPUT_BYTES_MAX, EDGE_PIECE_PAUSE,
-    EDGE_STALL_MS_MAX, EDGE_TICK_MS, EDGE_TURN_PASSES_MAX, EDGE_TURN_PIECES,
+    EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_STALL_MS_MAX, EDGE_TICK_MS,
+    EDGE_TURN_PASSES_MAX,
 };
 use kontiki_engine::base::{CoreId, Instant};
 use kontiki_http2::FRAME_BYTES_MAX;
@@ -43,8 +43,6 @@ pub(super) struct Http2<IO> {
     closing: bool,
     /// Time of the next deadline, and its timer.
     timer: Option<(Instant, Sleep)>,
-    /// Begin of the next turn for pieces of large responses.
-    pause: Option<Sleep>,
     /// End of the wait of a response to a ping.
     pong: Option<Sleep>,
     /// Time of the client's last ping that followed data.
@@ -89,9 +87,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Moving<IO> {
     /// Serves the connection on this core, as [`super::serve_connection`] does.
     pub async fn resume(self, edge: Rc<Edge>) -> Option<Moving<IO>> {
         let calls = Calls::unpack(Rc::clone(&edge), self.calls, edge.clock.now());
-        let wire = Wire::resume(self.wire, Rc::clone(&edge));
-        let admission = edge.admit_moved();
-        Http2::with_calls(wire, edge, admission, calls)
+        let wire = Wire::resume(self.wire, Rc::clone(&edge), calls.client.has_tls);
+        let admission = edge.admit_moved(&calls.client);
+        Box::new(Http2::with_calls(wire, edge, admission, calls))
             .serve()
             .await
     }
@@ -126,7 +124,6 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             wire,
             closing: false,
             timer: None,
-            pause: None,
             pong: None,
             last_ping: Instant::default(),
             now,
@@ -140,8 +137,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
     }
 
     /// Serves the connection until it is over, or is to move.
-    pub(super) async fn serve(mut self) -> Option<Moving<IO>> {
-        (&mut self).await;
+    pub(super) async fn serve(mut self: Box<Self>) -> Option<Moving<IO>> {
+        (&mut *self).await;
         Some(Moving {
             to: self.leaving?.0,
             calls: self.calls.pack(),
@@ -185,14 +182,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
 
     fn begin_turn(&mut self, cx: &mut Context<'_>) {
         self.now = self.edge.clock.now();
-        self.calls.begin_turn(self.now, EDGE_TURN_PIECES);
+        self.calls.begin_turn(self.now);
         self.wire.begin_turn();
-        if let Some(pause) = &mut self.pause
-            && pause.as_mut().poll(cx).is_ready()
-        {
-            self.pause = None;
-            self.calls.end_pause();
-        }
         if self.admission.is_stopping(cx.waker()) && self.drain_until.is_none() {
             self.drain_until = Some(self.now + Duration::from_millis(EDGE_DRAIN_MS_MAX));
             self.calls.finish();
@@ -210,6 +201,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
 
     /// Ready when the connection is over.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Expelled>> {
+        let output_bytes_max = self.calls.output_bytes_max;
         for _ in 0..EDGE_TURN_PASSES_MAX {
             if self.closing {
                 // The client may have closed first; either way the connection is over.
@@ -223,7 +215,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             } else if self.wire.unread().len() >= FRAME_BYTES_MAX {
                 // Whole frames, read before the protocol was known.
                 progressed = true;
-            } else if self.unsent_bytes() < EDGE_OUTPUT_BYTES_MAX {
+            } else if self.unsent_bytes() < output_bytes_max {
                 // A client that does not read is not read either.
                 match self.wire.poll_more(cx) {
                     Poll::Ready(Ok(true)) => progressed = true,
@@ -247,9 +239,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             if self.calls.is_sated() {
                 break;
             }
-            let room = EDGE_OUTPUT_BYTES_MAX.saturating_sub(self.unsent_bytes());
+            let room = output_bytes_max.saturating_sub(self.unsent_bytes());
             self.calls.send_waiting(room);
-            if progressed && self.unsent_bytes() < EDGE_OUTPUT_BYTES_MAX {
+            if progressed && self.unsent_bytes() < output_bytes_max {
                 continue;
             }
             if !self.holds_pong(cx) {
@@ -359,21 +351,6 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         self.calls.end_late(self.now);
         Ok(())
     }
-
-    /// Has a timer begin the next turn for what is left of large responses. The core looks at its sockets meanwhile.
-    fn pause_for_pieces(&mut self, cx: &mut Context<'_>) {
-        if !self.calls.waits_for_piece() || self.pause.is_some() {
-            return;
-        }
-        let mut pause = self.edge.clock.sleep(EDGE_PIECE_PAUSE);
-        if pause.as_mut().poll(cx).is_pending() {
-            self.pause = Some(pause);
-            return;
-        }
-        // Over before it began.
-        self.calls.end_pause();
-        cx.waker().wake_by_ref();
-    }
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
@@ -394,7 +371,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
                 Err(expelled) => result = Poll::Ready(Err(expelled)),
             }
         }
-        this.pause_for_pieces(cx);
+        this.calls.end_turn();
+        if result.is_pending() && !this.wire.end_turn() {
+            result = Poll::Ready(Err(Expelled(
+                "the unread responses and incomplete frames of all connections exceed their memory budget",
+            )));
+        }
         this.count_bytes();
         if result.is_pending()
             && this.leaving.is_some()

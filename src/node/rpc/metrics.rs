@@ -26,6 +26,7 @@ use super::counters::{Counter, EdgeCounters};
 use crate::io::backend::Backend;
 use crate::io::meters::{METERS, register};
 use crate::io::stats::CoreStats;
+use crate::rpc::memory::{ClientMemory, Share};
 
 const CALL_LABELS: [&str; 3] = ["grpc_method", "grpc_service", "grpc_type"];
 
@@ -47,6 +48,7 @@ static HANDLING: LazyLock<HistogramVec> = LazyLock::new(|| {
 #[derive(Debug, Default)]
 pub struct Metrics {
     cores: Vec<OnceLock<(Arc<EdgeCounters>, Arc<CoreStats>)>>,
+    pub client_memory: Arc<ClientMemory>,
     is_extensive: bool,
     /// Start of the process, since the Unix epoch.
     started: Duration,
@@ -64,6 +66,7 @@ impl Metrics {
     pub fn new(core_count: usize, is_extensive: bool, started: Duration) -> Metrics {
         Metrics {
             cores: vec![OnceLock::new(); core_count],
+            client_memory: Arc::default(),
             is_extensive,
             started,
         }
@@ -92,6 +95,19 @@ impl Metrics {
             sheet.add_members(own, label.as_slice(), figures);
         }
         sheet.add_all(&[], self.client_rows());
+        for (share, name) in Share::ALL {
+            let (help, bytes) = (
+                "Memory that clients hold, beside the budget.",
+                self.client_memory.share_bytes(share),
+            );
+            sheet.add(
+                GAUGE,
+                "kontiki_client_memory_bytes",
+                help,
+                &[("use", name)],
+                bytes as f64,
+            );
+        }
         CallSeries {
             metrics: self,
             sheet: &mut sheet,
@@ -201,8 +217,9 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (GAUGE, "kontiki_term", "Current term.", status.raft_term),
         (GAUGE, "kontiki_feature_level", "Feature level of the cluster.", figures.level.0.into()),
         (GAUGE, "kontiki_pending_requests", "Requests without a response.", figures.pending_requests),
-        (GAUGE, "kontiki_memory_used_bytes", "Allocated memory.", figures.memory_used_bytes),
+        (GAUGE, "kontiki_memory_used_bytes", "Allocated memory, without that of clients.", figures.memory_used_bytes),
         (GAUGE, "kontiki_memory_budget_bytes", "Memory above which writes are refused.", figures.memory_budget_bytes),
+        (COUNTER, "kontiki_memory_rejected_writes_total", "Writes rejected for the memory budget.", counts.writes_above_budget),
     ]
 }
 

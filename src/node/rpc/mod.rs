@@ -10,8 +10,9 @@
 //! recipes             locks and elections, with the requests that clients have     -> ask
 //! pages               /health, /livez, /readyz, /version and /metrics over both   -> metrics
 //! gateway             /v3/...: JSON and WebSockets, as a client of `http2` within the core
-//! edge               state that the connections of a core share
-//! client             calls to another member, for commands of operators
+//! large               responses that are made as fast as their client reads         -> ask, room
+//! edge                state that the connections of a core share                    -> memory
+//! client              calls to another member, for commands of operators
 //! ```
 
 mod ask;
@@ -25,9 +26,12 @@ mod grpc;
 mod http;
 mod http1;
 mod http2;
+mod large;
+mod memory;
 mod metrics;
 mod pages;
 mod recipes;
+mod room;
 mod serve;
 mod spread;
 mod watches;
@@ -40,6 +44,7 @@ pub use callers::SignedTokens;
 pub use counters::{EdgeCounters, EdgeReading};
 pub use edge::{Allowed, Clock, CoreClock, Edge, EdgeConfig};
 pub use http2::Moving;
+pub use memory::ClientMemory;
 pub use metrics::Metrics;
 pub use recipes::serve_recipes;
 pub use serve::{Client, Offer, serve_connection, speaks_tls};

@@ -62,16 +62,21 @@ pub async fn serve_connection<IO>(io: IO, edge: Rc<Edge>, client: Client) -> Opt
 where
     IO: AsyncRead + AsyncWrite + Unpin + 'static,
 {
-    let admission = edge.admit(client.address)?;
-    let mut wire = Wire::new(io, Rc::clone(&edge));
+    let admission = edge.admit(&client)?;
+    let mut wire = Wire::new(io, Rc::clone(&edge), client.has_tls);
     let protocol = poll_fn(|cx| poll_protocol(&mut wire, cx));
     let protocol = first_bytes(&edge, &admission, protocol).await;
     if let Some(reason) = wrong_port(wire.unread()) {
         edge.note_rejected(client.address, reason);
     }
     match protocol {
-        Some(Protocol::Http2) => return Http2::new(wire, edge, admission, client).serve().await,
-        Some(Protocol::Http1) => http1::serve(wire, edge, admission, client.offer).await,
+        // Boxed, so that a connection has the memory of one protocol only.
+        Some(Protocol::Http2) => {
+            return Box::new(Http2::new(wire, edge, admission, client))
+                .serve()
+                .await;
+        }
+        Some(Protocol::Http1) => Box::pin(http1::serve(wire, edge, admission, client.offer)).await,
         None => count(&edge.counters().expelled),
     }
     None

@@ -3,7 +3,7 @@
 //! A request that crosses cores costs two more wakes. So connections begin on the first core, which has the root shard,
 //! and stay there while it has time to spare. A core without any passes half of its busy connections to the core with
 //! the least load. They return when all cores together would keep one less than half busy. Memory that the
-//! connections of a core hold counts as load too, because each core has a budget of its own.
+//! connections of a core hold counts as load too: many watches and large responses mean bursts of work.
 //!
 //! A core also passes connections on if other processes fill its CPU, while that of another core is mostly idle.
 //!
@@ -74,7 +74,7 @@ impl Loads {
         self.cores.len()
     }
 
-    /// Notes that the fullest budget of a core is used to `percent`. Half of it counts as a full load.
+    /// Notes that a core uses `percent` of its even part of the fullest share. Half of it counts as a full load.
     pub(super) fn set_memory(&self, core: CoreId, percent: u64) {
         let load = (2 * percent).min(100);
         if let Some(CoreLoad { memory, .. }) = self.cores.get(core.0 as usize)

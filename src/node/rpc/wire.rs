@@ -1,7 +1,8 @@
 //! Socket of one client behind buffers: large reads, and one write per turn.
 //!
 //! Buffers are borrowed from the core while there is something in them, so an idle connection holds none. A connection
-//! whose client does not read stops its own reading above [`EDGE_OUTPUT_BYTES_MAX`].
+//! whose client does not read stops its own reading above [`Edge::output_bytes_max`]. The buffers of a waiting
+//! connection count towards the memory of clients.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -10,11 +11,11 @@ use std::task::{Context, Poll, ready};
 
 use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::limits::{
-    EDGE_OUTPUT_BYTES_MAX, EDGE_READ_BUFFER_BYTES, EDGE_TURN_READ_BYTES_MAX,
+    EDGE_OUTPUT_BYTES_MAX, EDGE_READ_BUFFER_BYTES, EDGE_TLS_UNSENT_BYTES, EDGE_TURN_READ_BYTES_MAX,
 };
 use kontiki_http2::FRAME_BYTES_MAX;
 
-use super::edge::Edge;
+use super::edge::{Edge, Held, Share};
 
 const _: () = assert!(EDGE_READ_BUFFER_BYTES > 2 * FRAME_BYTES_MAX);
 
@@ -37,11 +38,18 @@ pub(super) struct Wire<IO> {
     sent: usize,
     /// Bytes sent since the connection began.
     pub(super) sent_total: u64,
+    has_tls: bool,
+    /// Set while the socket takes no more bytes.
+    is_blocked: bool,
+    held: Held,
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
-    pub(super) fn new(io: IO, edge: Rc<Edge>) -> Wire<IO> {
+    pub(super) fn new(io: IO, edge: Rc<Edge>, has_tls: bool) -> Wire<IO> {
         Wire {
+            has_tls,
+            is_blocked: false,
+            held: Held::new(&edge, Share::Buffers),
             io,
             edge,
             input: Box::default(),
@@ -62,12 +70,37 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
         (self.io, unread)
     }
 
-    pub(super) fn resume((io, unread): (IO, Vec<u8>), edge: Rc<Edge>) -> Wire<IO> {
-        let mut wire = Wire::new(io, edge);
-        wire.input = wire.edge.buffers.take_input();
-        wire.input[..unread.len()].copy_from_slice(&unread);
+    pub(super) fn resume((io, unread): (IO, Vec<u8>), edge: Rc<Edge>, has_tls: bool) -> Wire<IO> {
+        let mut wire = Wire::new(io, edge, has_tls);
         wire.filled = unread.len();
+        wire.input = unread.into();
         wire
+    }
+
+    /// Counts the buffers before the connection waits, and frees their unused parts while memory is scarce. Returns false
+    /// if they have grown beyond the budget; the connection is to be closed then.
+    pub(super) fn end_turn(&mut self) -> bool {
+        self.release_input();
+        let has_buffers = !self.input.is_empty() || self.output.capacity() > 0;
+        if has_buffers && self.edge.output_bytes_max() < EDGE_OUTPUT_BYTES_MAX {
+            self.move_input(vec![0; self.unread().len()].into());
+            self.output.shrink_to_fit();
+        }
+        let in_tls = usize::from(self.has_tls && self.is_blocked) * EDGE_TLS_UNSENT_BYTES;
+        let has_grown = self
+            .held
+            .force(self.input.len() + self.output.capacity() + in_tls);
+        !has_grown || self.edge.has_room(Share::Buffers, 0)
+    }
+
+    /// Moves the unread bytes to the front of another buffer.
+    fn move_input(&mut self, mut input: Box<[u8]>) {
+        let size = self.unread().len();
+        input[..size].copy_from_slice(self.unread());
+        (self.consumed, self.filled) = (0, size);
+        self.edge
+            .buffers
+            .give_input(std::mem::replace(&mut self.input, input));
     }
 
     /// Begins a turn: the socket may be read again, up to the limit of a turn.
@@ -92,6 +125,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
         }
         if self.input.is_empty() {
             self.input = self.edge.buffers.take_input();
+        } else if self.input.len() < EDGE_READ_BUFFER_BYTES {
+            self.move_input(self.edge.buffers.take_input());
         }
         if self.consumed > 0 && self.input.len() - self.filled < FRAME_BYTES_MAX {
             // Part of a frame: makes room for the rest.
@@ -167,12 +202,17 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
         }
     }
 
+    /// Returns the unsent bytes above which the connection is to write no more.
+    pub(super) fn output_bytes_max(&self) -> usize {
+        self.edge.output_bytes_max()
+    }
+
     pub(super) fn poll_append(
         &mut self,
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.unsent_bytes() >= EDGE_OUTPUT_BYTES_MAX {
+        if self.unsent_bytes() >= self.edge.output_bytes_max() {
             ready!(self.poll_send(cx))?;
         }
         if self.output.capacity() == 0 {
@@ -186,6 +226,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
 
     /// Sends what was written: one system call if the socket takes it all.
     pub(super) fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.is_blocked = true;
         while self.sent < self.output.len() {
             let sent = match Pin::new(&mut self.io).poll_write(cx, &self.output[self.sent..]) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -208,7 +249,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
                 .give_output(std::mem::take(&mut self.output));
         }
         // TLS takes bytes that its socket has no room for, and sends them only when it is asked again.
-        Pin::new(&mut self.io).poll_flush(cx)
+        let flushed = Pin::new(&mut self.io).poll_flush(cx);
+        self.is_blocked = flushed.is_pending();
+        flushed
     }
 
     /// Sends what is left and closes the socket's sending side.

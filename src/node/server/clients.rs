@@ -41,7 +41,8 @@ impl Stream for TcpStream {
     }
 }
 
-impl Stream for TlsStream<TcpStream> {
+/// Boxed, because the task of a connection has room for several copies of its stream.
+impl Stream for Box<TlsStream<TcpStream>> {
     fn tcp(&self) -> &TcpStream {
         self.get_ref().0
     }
@@ -112,7 +113,9 @@ impl Clients {
             let stream = accepted.into_stream();
             return self.pass_on(rpc::serve_connection(stream, edge, client).await);
         };
-        if let Some(stream) = self.handshakes.accept(&tls, accepted, &edge).await {
+        // Boxed, so that its memory is freed when the handshake ends.
+        let handshake = Box::pin(self.handshakes.accept(&tls, accepted, &edge));
+        if let Some(stream) = handshake.await {
             client.has_tls = true;
             client.common_name = common_name(stream.get_ref().1).filter(|_| names_users);
             self.pass_on(rpc::serve_connection(stream, edge, client).await);

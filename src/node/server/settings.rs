@@ -8,7 +8,7 @@ use kontiki_engine::base::FeatureLevel;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::{
     DESCRIPTORS_RESERVED, EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT,
-    EDGE_STREAMS_DEFAULT, RECENT_ENTRIES_BYTES_MAX,
+    EDGE_HELD_BUDGET_DIVISOR, EDGE_STREAMS_DEFAULT, RECENT_ENTRIES_BYTES_MAX,
 };
 use kontiki_engine::base::planted::Planted;
 use kontiki_engine::raft::Windows;
@@ -118,6 +118,7 @@ pub(super) fn edge_config(
 ) -> EdgeConfig {
     const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
     let core_count = loads.core_count();
+    let metrics = Metrics::new(core_count, config.has_extensive_metrics, clock::wall());
     EdgeConfig {
         loads: Arc::new(loads),
         request_size_bytes_max: config.limits.request_size_bytes_max,
@@ -131,17 +132,10 @@ pub(super) fn edge_config(
             asked => asked,
         },
         connections_max: connections_max(descriptors, core_count, prefixes.shard_count()),
-        metrics: Arc::new(Metrics::new(
-            core_count,
-            config.has_extensive_metrics,
-            clock::wall(),
-        )),
-        // Well below what the process may use, whatever that is.
-        held_bytes_max: config
-            .memory_budget_bytes
-            .map_or(EDGE_CORE_HELD_BYTES_DEFAULT, |budget| {
-                EDGE_CORE_HELD_BYTES_DEFAULT.min(budget / 8)
-            }),
+        held_bytes_max: (core_count as u64 * EDGE_CORE_HELD_BYTES_DEFAULT)
+            .min(config.memory_budget_bytes.unwrap_or(u64::MAX) / EDGE_HELD_BUDGET_DIVISOR),
+        memory: Arc::clone(&metrics.client_memory),
+        metrics: Arc::new(metrics),
         keepalive_min_time: config.keepalive.min_time,
         keepalive_interval: config.keepalive.interval.unwrap_or(NEVER),
         keepalive_timeout: config.keepalive.timeout.unwrap_or(NEVER),

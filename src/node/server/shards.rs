@@ -260,6 +260,7 @@ async fn recover_shard(
         known: log.known,
         ..settings
     };
+    let clients = Arc::clone(&shared.edge.memory);
     let shard_core = ShardCore {
         shard: Shard::new(settings, log.appender, log.replayed),
         core: core.id,
@@ -282,7 +283,9 @@ async fn recover_shard(
         ending: line.ending,
         stop: shared.stop.clone(),
         scrubbed,
-        memory_used_bytes: heap::allocated_bytes,
+        memory_used_bytes: Box::new(move || {
+            heap::allocated_bytes().saturating_sub(clients.held_bytes())
+        }),
         leaders: Arc::clone(&shared.edge.leaders),
         demand: Arc::clone(&shared.edge.demand),
     };

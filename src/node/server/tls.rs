@@ -36,7 +36,7 @@ impl Handshakes {
         tls: &Tls,
         accepted: Accepted,
         edge: &Edge,
-    ) -> Option<TlsStream<TcpStream>> {
+    ) -> Option<Box<TlsStream<TcpStream>>> {
         let peer = accepted.peer_addr();
         // A handshake holds a descriptor, as a connection does.
         if !self.begin(peer.ip(), self.count_max.min(edge.connections_free())) {
@@ -46,7 +46,7 @@ impl Handshakes {
         let outcome = timeout(HANDSHAKE_TIME_MAX, tls.accept(accepted.into_stream())).await;
         self.end(peer.ip());
         match outcome {
-            Ok(Ok(stream)) => return Some(stream),
+            Ok(Ok(stream)) => return Some(Box::new(stream)),
             // Load balancers connect and close, every few seconds.
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Ok(Err(error)) => edge.note_rejected(Some(peer), &error.to_string()),

@@ -224,7 +224,12 @@ impl Run<'_> {
                 kv.lease = LeaseId(0);
             }
         }
-        RangeResponse { kvs, more, count }
+        RangeResponse {
+            kvs,
+            more,
+            count,
+            rest: None,
+        }
     }
 
     fn put(&mut self, request: &PutRequest) -> PutResponse {

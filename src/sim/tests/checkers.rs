@@ -374,6 +374,7 @@ fn found(kv: KeyValue) -> Response {
         kvs: vec![kv],
         more: false,
         count: 1,
+        rest: None,
     })
 }
 
@@ -484,6 +485,7 @@ fn reads_of_a_transaction() {
         kvs: vec![kv("a", number, 2, 2, 1)],
         more: false,
         count: 1,
+        rest: None,
     };
     hand.answer(number, 2, answer(response)).expect("its own");
 }

@@ -13,6 +13,7 @@ mod local;
 mod locks;
 mod members;
 mod read_mode;
+mod readers;
 mod released;
 mod restores;
 mod spread;

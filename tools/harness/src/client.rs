@@ -212,9 +212,19 @@ impl Client {
         path: &'static str,
         first: &impl Message,
     ) -> Result<CallStream, CallError> {
+        self.open(path, first, false).await
+    }
+
+    /// Opens a stream with its first message, which may be the last.
+    pub async fn open(
+        &self,
+        path: &'static str,
+        first: &impl Message,
+        is_last: bool,
+    ) -> Result<CallStream, CallError> {
         let mut send = self.send.clone().ready().await?;
         let (response, mut body) = send.send_request(self.prepare(path), false)?;
-        body.send_data(framed(first), false)?;
+        body.send_data(framed(first), is_last)?;
         let response = response.await?;
         if response.headers().contains_key("grpc-status") {
             check_status(response.headers())?;
@@ -231,6 +241,19 @@ impl CallStream {
     /// Sends a further message.
     pub fn send(&mut self, message: &impl Message) -> Result<(), CallError> {
         Ok(self.send.send_data(framed(message), false)?)
+    }
+
+    /// Drops the bytes of the response as they arrive, and returns their number.
+    pub async fn skip_to_end(mut self) -> Result<usize, CallError> {
+        let mut size = 0;
+        while let Some(part) = self.receive.data().await {
+            let part = part?;
+            size += part.len();
+            // Ignore errors: an ended stream needs no window.
+            let _ = self.receive.flow_control().release_capacity(part.len());
+        }
+        check_status(&self.receive.trailers().await?.unwrap_or_default())?;
+        Ok(size)
     }
 
     /// Returns the next message of the server; `None` at the end of the stream.

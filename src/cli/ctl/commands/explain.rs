@@ -159,7 +159,20 @@ impl Facts {
         if self.lacks_leader() {
             found.push(self.no_leader());
         }
-        if mentions("NOSPACE") {
+        let memory = self
+            .metrics
+            .highest_ratio("kontiki_memory_used_bytes", "kontiki_memory_budget_bytes");
+        let has_rejected = self.metrics.sum("kontiki_memory_rejected_writes_total") > Some(0.0);
+        if mentions("NOSPACE")
+            && has_rejected
+            && memory.is_some_and(|(used, budget)| used > FULL_SHARE * budget)
+        {
+            found.push(finding(
+                "its memory budget is exhausted, so writes that need space are refused with NOSPACE",
+                "Delete keys and run `compaction`, or raise --memory-budget-bytes. If `alarm list` still shows the \
+                 alarm then, run `alarm disarm`.",
+            ));
+        } else if mentions("NOSPACE") {
             found.push(finding(
                 "the alarm NOSPACE is raised, so writes that need space are refused",
                 "Delete keys and run `compaction`, or give the members more quota, memory or disk. \
@@ -246,6 +259,15 @@ impl Facts {
                     "Delete keys and run `compaction`, or raise the flag.",
                 ));
             }
+        }
+        if let Some(count) = self.metrics.sum("kontiki_calls_overloaded_total")
+            && count > 0.0
+        {
+            found.push(finding(
+                format!("it has rejected {count} calls with `too many requests` since its start"),
+                "Its log names the queue or the share of memory that was full. Find the client that sends too much or \
+                 reads slowly, or raise --memory-budget-bytes.",
+            ));
         }
         let syncs = pair(
             "etcd_disk_wal_fsync_duration_seconds_sum",

@@ -8,14 +8,32 @@ use super::{CONNECTION_DRAIN_SECONDS_MAX, KIB, MIB};
 pub const EDGE_READ_BUFFER_BYTES: usize = 64 * KIB as usize;
 /// Read from one client before the others get their turn.
 pub const EDGE_TURN_READ_BYTES_MAX: usize = 256 * KIB as usize;
-/// Pieces of large answers that are measured or encoded in one turn of a connection.
-pub const EDGE_TURN_PIECES: u32 = 1;
-/// The size of such a piece. Soft by one key with its value.
+/// Piece of a large response that is encoded at a time. Soft by one key with its value.
 pub const EDGE_PIECE_BYTES: usize = 256 * KIB as usize;
 /// Keys in such a piece.
 pub const EDGE_PIECE_KEYS_MAX: usize = 2_048;
-/// After how long a connection goes on with such an answer, at the earliest.
+/// Pause of a core between two such pieces, in which it looks at its sockets.
 pub const EDGE_PIECE_PAUSE: Duration = Duration::from_micros(20);
+/// Memory up to which the response to a read is built whole. A larger one becomes a cursor.
+pub const READ_WHOLE_BYTES_MAX: u32 = 256 * KIB as u32;
+/// The same while unread responses fill half of their share of the memory.
+pub const READ_WHOLE_BYTES_SHORT: u32 = 16 * KIB as u32;
+/// Memory that a shard divides among its running reads: the n-th of them becomes a cursor above an n-th of it.
+pub const SHARD_READS_BYTES: u32 = 4 * MIB as u32;
+/// Memory of one page of a cursor. Soft by one key with its value.
+pub const CURSOR_PAGE_BYTES: usize = 256 * KIB as usize;
+/// Steps of one leg of a cursor. Each leg has the deadline of a request.
+pub const CURSOR_LEG_STEPS: usize = 8_192;
+/// Memory for the pages of one core's cursors, at most. Further cursors wait for their turn.
+pub const EDGE_CURSOR_PAGES_BYTES_MAX: u64 = 64 * MIB;
+/// Such pages of one connection at a time.
+pub const EDGE_CONNECTION_PAGES_MAX: usize = 8;
+/// Memory of a large response beside its keys: its task and its cursors.
+pub const EDGE_LARGE_BYTES: usize = 4 * KIB as usize;
+/// Time between two attempts of a large sorted read to get memory.
+pub const EDGE_SORT_RETRY: Duration = Duration::from_millis(10);
+/// Part of the quota and of the memory budget by which writes may exceed them while compacted versions are freed.
+pub const RECLAIM_HEADROOM_DIVISOR: u64 = 16;
 /// Lines about slow requests of one core: one in this time.
 pub const EDGE_SLOW_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Lines about requests that a core refuses for want of room: one in this time.
@@ -26,8 +44,29 @@ pub const EDGE_TURN_UNPACKED_BYTES_MAX: usize = 4 * MIB as usize;
 pub const EDGE_TURN_PASSES_MAX: usize = 8;
 /// Unsent bytes of one connection above which HTTP/2 is told to wait. Soft by one frame.
 pub const EDGE_OUTPUT_BYTES_MAX: usize = 256 * KIB as usize;
-/// Idle buffers a core keeps for its connections.
-pub const EDGE_IDLE_BUFFERS_MAX: usize = 64;
+/// The same while the buffers of waiting connections fill a part of their share of the memory.
+pub const EDGE_OUTPUT_BYTES_SHORT: usize = 16 * KIB as usize;
+/// That part.
+pub const EDGE_BUFFERS_SHORT_DIVISOR: u64 = 4;
+/// Idle buffers a core keeps for its connections, for input and for output.
+pub const EDGE_IDLE_BUFFERS_MAX: usize = 8;
+/// Calls for which an idle connection keeps room.
+pub const EDGE_IDLE_CALLS_MAX: usize = 4;
+/// Memory of an idle connection, and what TLS adds to it.
+pub const EDGE_CONNECTION_BYTES: usize = 4 * KIB as usize;
+pub const EDGE_TLS_BYTES: usize = 8 * KIB as usize;
+/// The same for HTTP/1.1, beside both.
+pub const EDGE_HTTP1_BYTES: usize = 24 * KIB as usize;
+/// Memory for connections under any budget, so that an operator can connect.
+pub const EDGE_CONNECTIONS_BYTES_MIN: u64 = 16 * MIB;
+/// Encrypted bytes that the TLS library keeps while the socket is full.
+pub const EDGE_TLS_UNSENT_BYTES: usize = 64 * KIB as usize;
+/// Step in which a core tells the other cores about the memory of its clients.
+pub const EDGE_HELD_STEP_BYTES: u64 = 64 * KIB;
+/// Part of the memory budget that clients get beside it.
+pub const EDGE_HELD_BUDGET_DIVISOR: u64 = 4;
+/// Multiple of that memory up to which all its shares together admit new connections and large sorted reads.
+pub const EDGE_SPARE_FACTOR: u64 = 2;
 /// HTTP/2 flow control: what one stream may send before it is read.
 /// Larger than a request, so that unary calls need no window updates of their own.
 pub const EDGE_STREAM_WINDOW_BYTES: u32 = 2 * MIB as u32;
@@ -51,7 +90,7 @@ pub const EDGE_CONNECTION_HELD_BYTES_MAX: u64 = 64 * MIB;
 /// Unread responses to writes may reach this multiple of their budget, because writes in flight can no longer be
 /// rejected. Above it: `outcome unknown`.
 pub const EDGE_WRITE_RESPONSES_FACTOR: u64 = 2;
-/// Default bound for all connections of a core.
+/// Most memory for clients, for each core.
 pub const EDGE_CORE_HELD_BYTES_DEFAULT: u64 = 512 * MIB;
 /// Client connections of a core, unless a flag says otherwise.
 pub const EDGE_CONNECTIONS_DEFAULT: usize = 16_384;
@@ -59,6 +98,8 @@ pub const EDGE_CONNECTIONS_DEFAULT: usize = 16_384;
 pub const EDGE_FIRST_BYTES_MS_MAX: u64 = 20_000;
 /// Without progress for this long, a half-sent request or a half-read answer is given up.
 pub const EDGE_STALL_MS_MAX: u64 = 60_000;
+/// The same for a large response while others wait for the memory of its page.
+pub const EDGE_STALL_MS_SHORT: u64 = 5_000;
 /// From the start of a shutdown to the end of the last call.
 pub const EDGE_DRAIN_MS_MAX: u64 = 5_000;
 /// Interval at which a connection with calls in flight checks their deadlines.
@@ -100,9 +141,8 @@ pub const HANDSHAKES_MAX: usize = 2_048;
 pub const HANDSHAKE_SOURCES_MIN: usize = 4;
 /// Time for the beginning of a TLS connection.
 pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
-/// Idle buffers that one core keeps for its connections, in bytes.
-pub const EDGE_CORE_IDLE_BYTES: u64 =
-    EDGE_IDLE_BUFFERS_MAX as u64 * (EDGE_READ_BUFFER_BYTES + EDGE_OUTPUT_BYTES_MAX) as u64;
+/// Memory that is set aside for each core: idle buffers, mailboxes, rings and caches of the allocator.
+pub const CORE_FIXED_BYTES: u64 = 20 * MIB;
 /// Smallest memory budget that a member can work with.
 pub const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * MIB;
 /// One part in this many of the available memory stays outside the default memory budget.

@@ -19,6 +19,8 @@ pub(crate) fn of_read(request: &ReadRequest, keyspace: &Keyspace, check: Check<'
         ReadRequest::Range(range) => check(keys(Access::Read, &range.range)),
         ReadRequest::Changes(changes) => check(keys(Access::Read, &changes.range)),
         ReadRequest::Txn(txn) => of_txn(txn, check),
+        // The read that made the cursor was checked. No message decodes to it.
+        ReadRequest::Cursor(_) => Ok(()),
         ReadRequest::Root(_) => check(Need::Root),
         ReadRequest::MayRevoke(id) => check(Need::Lease(Access::Write, *id)),
         ReadRequest::MemberList => check(Need::AnyUser),

@@ -12,15 +12,16 @@ use super::origin::Origin;
 use super::pending::{Awaits, RequestKey};
 use super::{auth, needs};
 use crate::base::limits::{
-    SHARD_QUEUE_REQUESTS_MAX, SHARD_RANGE_JOBS_MAX, SHARD_ROUNDS_WAITING_MAX, SLICE_STEPS_MAX,
-    URGENT_REQUESTS_MAX,
+    SHARD_QUEUE_REQUESTS_MAX, SHARD_RANGE_JOBS_MAX, SHARD_READS_BYTES, SHARD_ROUNDS_WAITING_MAX,
+    SLICE_STEPS_MAX, URGENT_REQUESTS_MAX,
 };
 use crate::base::planted::Defect;
 use crate::base::{Index, Instant};
 use crate::keyspace::apply::ApplyJob;
+use crate::keyspace::cursor::{CursorEnded, CursorJob};
 use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
 use crate::keyspace::range::RangeJob;
-use crate::keyspace::request::{RangeRequest, TxnRequest};
+use crate::keyspace::request::{KeyspaceError, RangeRequest, RequestOp, TxnRequest};
 use crate::keyspace::revision::View;
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::PlanJob;
@@ -63,6 +64,7 @@ struct Running {
 
 enum Job {
     Range(RangeJob),
+    Cursor(CursorJob),
     Plan(PlanJob),
     Txn(ApplyJob),
     Changes(ChangesJob),
@@ -72,6 +74,17 @@ impl Reads {
     fn is_full(&self, is_urgent: bool) -> bool {
         let reserve = if is_urgent { URGENT_REQUESTS_MAX } else { 0 };
         self.unconfirmed.len() + self.waiting.len() >= SHARD_QUEUE_REQUESTS_MAX + reserve
+    }
+
+    /// Lowers the size up to which the response to one of a request's `range_count` ranges is built whole, so that all
+    /// running reads together stay small. The caller of a streamed read has reserved the memory of its pages.
+    fn share_memory(&self, range: &mut RangeRequest, range_count: usize) {
+        if let Some(bytes) = &mut range.whole_bytes_max
+            && !range.count_skipped
+        {
+            let share = SHARD_READS_BYTES / (self.running.len() as u32 + 1);
+            *bytes = share.min(*bytes) / range_count as u32;
+        }
     }
 
     /// Every round up to `round` is confirmed when `index` is committed here.
@@ -223,6 +236,7 @@ impl Shard {
                 return self.finish(key, answer.map(Response::Auth).map_err(Refusal::Auth));
             }
             ReadRequest::Range(range) => self.start_range(range),
+            ReadRequest::Cursor(cursor) => Ok(Job::Cursor(CursorJob::new(cursor))),
             ReadRequest::MayRevoke(_) => return self.finish(key, Ok(Response::Permitted)),
             ReadRequest::Root(question) => {
                 let view = self.root_view(*question, steps);
@@ -248,11 +262,20 @@ impl Shard {
         }
     }
 
-    fn start_range(&mut self, range: RangeRequest) -> Result<Job, Refusal> {
+    fn start_range(&mut self, mut range: RangeRequest) -> Result<Job, Refusal> {
+        self.requests.reads.share_memory(&mut range, 1);
         Ok(Job::Range(RangeJob::new(&mut self.state.keyspace, range)?))
     }
 
-    fn start_txn(&mut self, txn: TxnRequest) -> Job {
+    fn start_txn(&mut self, mut txn: TxnRequest) -> Job {
+        for branch in [&mut txn.success, &mut txn.failure] {
+            let count = branch.len();
+            for operation in branch {
+                if let RequestOp::Range(range) = operation {
+                    self.requests.reads.share_memory(range, count);
+                }
+            }
+        }
         let view = if self.settings.planted.has(Defect::UncommittedRead) {
             View::Head
         } else {
@@ -269,6 +292,13 @@ impl Shard {
             Job::Range(range) => range
                 .run(&self.state.keyspace, &mut slice)
                 .map(|answer| (answer.revision, Ok(Response::Range(answer.response)))),
+            Job::Cursor(leg) => leg.run(&self.state.keyspace, &mut slice).map(|page| {
+                let page = page.map(Response::Range).map_err(|ended| match ended {
+                    CursorEnded::Compacted => KeyspaceError::Compacted.into(),
+                    CursorEnded::Replaced => Refusal::LeaderChanged,
+                });
+                (self.state.keyspace.committed_revision(), page)
+            }),
             Job::Plan(plan) => match plan.run(&mut self.state.keyspace, &mut slice) {
                 None => None,
                 Some(Err(refusal)) => Some((
@@ -312,7 +342,7 @@ fn is_linearizable(request: &ReadRequest) -> bool {
         | ReadRequest::Leases
         | ReadRequest::MayRevoke(_) => true,
         ReadRequest::Root(question) => question.is_linearizable,
-        ReadRequest::Changes(_) => false,
+        ReadRequest::Changes(_) | ReadRequest::Cursor(_) => false,
     }
 }
 

@@ -342,7 +342,7 @@ impl Shard {
         let change = match request {
             AlarmRequest::List(kind) => {
                 let raised = self.state.cluster.alarms_at_head(kind);
-                let alarms = self.with_disk_alarm(raised, kind);
+                let alarms = self.with_own_alarm(raised, kind);
                 return self.wait_at_head(recipient, Ok(Response::Alarm(alarms)));
             }
             AlarmRequest::Nothing => {
@@ -407,25 +407,7 @@ impl Shard {
         if self.state.cluster.in_force(AlarmKind::NoSpace) {
             return Err(Refusal::NoSpace);
         }
-        let size = self.state.keyspace.size_bytes() + cost;
-        let budget = self.settings.memory_budget_bytes;
-        let above_quota = self.settings.quota_bytes.is_some_and(|quota| size >= quota);
-        if above_quota || size >= budget {
-            let member = self.settings.identity.member;
-            let alarm = Alarm {
-                member,
-                kind: AlarmKind::NoSpace,
-            };
-            // Without room for the alarm itself the refusal stands alone.
-            let _raised = self.append_cluster_change(ClusterChange::AlarmRaised(alarm));
-            return Err(Refusal::NoSpace);
-        }
-        // What the process holds beside the keyspace, answers on their way to slow clients for example,
-        // goes by itself, and so does this refusal: no alarm.
-        if self.memory_used_bytes + cost >= budget {
-            return Err(Refusal::NoSpace);
-        }
-        Ok(())
+        self.check_memory(cost)
     }
 
     /// An answer that changed nothing is a read at the head: it leaves when the head is committed and this

@@ -1,11 +1,13 @@
-//! This member's own disk: checkpoints, damaged segments, a full file system, and syncs that take too long.
+//! This member's own disk and memory: checkpoints, damaged segments, a full file system, slow syncs, and the budget.
 
 pub mod checkpoints;
+pub(crate) mod memory;
 pub(crate) mod repair;
 pub(crate) mod space;
 pub(crate) mod stall;
 
 use self::checkpoints::{CheckpointLimits, CheckpointSummary, Checkpoints};
+use self::memory::Memory;
 use self::repair::Repair;
 use self::space::DiskSpace;
 use self::stall::SyncWatch;
@@ -21,6 +23,7 @@ pub(crate) struct Storage {
     pub(crate) preparing: bool,
     /// Room on the file system.
     pub(crate) space: DiskSpace,
+    pub(crate) memory: Memory,
     pub(crate) checkpoints: Checkpoints,
     /// Damage in sealed segments, and what is done about it.
     pub(crate) repair: Repair,
@@ -40,6 +43,7 @@ impl Storage {
             spare: None,
             preparing: false,
             space: DiskSpace::default(),
+            memory: Memory::default(),
             checkpoints: Checkpoints::new(limits, last),
             repair: Repair::default(),
             sync: SyncWatch::default(),

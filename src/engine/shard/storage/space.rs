@@ -80,10 +80,10 @@ impl Storage {
 }
 
 impl Shard {
-    /// The alarms that this member shows: those of the cluster, and NOSPACE while its own disk is full.
+    /// The alarms that this member shows: those of the cluster, and NOSPACE while its own disk or memory is full.
     ///
-    /// The alarm of a full disk is not replicated: it goes when there is room again, without a request.
-    pub(in crate::shard) fn with_disk_alarm(
+    /// That alarm is not replicated: it goes when there is room again, without a request.
+    pub(in crate::shard) fn with_own_alarm(
         &self,
         mut alarms: Vec<Alarm>,
         wanted: Option<AlarmKind>,
@@ -93,7 +93,8 @@ impl Shard {
             kind: AlarmKind::NoSpace,
         };
         let is_wanted = wanted.is_none_or(|kind| kind == AlarmKind::NoSpace);
-        if is_wanted && self.storage.is_full() && !alarms.contains(&alarm) {
+        let is_full = self.storage.is_full() || self.storage.memory.is_exhausted();
+        if is_wanted && is_full && !alarms.contains(&alarm) {
             alarms.push(alarm);
         }
         alarms

@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod counts;
+mod cursors;
 mod million;
 mod model;
 mod plans;

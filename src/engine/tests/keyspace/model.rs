@@ -71,6 +71,7 @@ impl State {
                 kvs: vec![],
                 more: false,
                 count,
+                rest: None,
             };
         }
         let limit = usize::try_from(request.limit).unwrap_or(0);
@@ -118,7 +119,12 @@ impl State {
                 }
             }
         }
-        RangeResponse { kvs, more, count }
+        RangeResponse {
+            kvs,
+            more,
+            count,
+            rest: None,
+        }
     }
 
     fn put(&mut self, request: &PutRequest, at: Revision) -> PutResponse {

@@ -12,6 +12,7 @@ mod install;
 mod leases;
 mod level;
 mod members;
+mod memory;
 mod prefixes;
 mod read_mode;
 mod reclaim;

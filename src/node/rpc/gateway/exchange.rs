@@ -12,7 +12,8 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_lite::{AsyncRead, AsyncWrite, FutureExt};
 use kontiki_engine::base::limits::{
-    EDGE_PIECE_PAUSE, GATEWAY_CALL_BYTES, GATEWAY_RESPONSE_FACTOR, GATEWAY_STEPS_PER_TURN,
+    EDGE_PIECE_PAUSE, GATEWAY_CALL_BYTES, GATEWAY_PIECE_BYTES, GATEWAY_RESPONSE_FACTOR,
+    GATEWAY_STEPS_PER_TURN,
 };
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status::{self, Code, Status};
@@ -41,6 +42,8 @@ pub(super) struct Exchange {
     assembler: Assembler,
     /// Complete messages. The window bounds them, because nothing is read while one waits.
     messages: VecDeque<Bytes>,
+    /// Received bytes, if the caller takes them with [`Exchange::next_part`] instead of as messages.
+    part: Option<Vec<u8>>,
     end: Option<Status>,
     /// Memory of the call, and of its present response to a read, until the next one is asked for.
     held: Held,
@@ -60,7 +63,7 @@ impl Exchange {
         held.set(GATEWAY_CALL_BYTES).then_some(())?;
         let pipe = Pipe::default();
         let server = Http2::new(
-            Wire::new(pipe.clone(), Rc::clone(edge)),
+            Wire::new(pipe.clone(), Rc::clone(edge), false),
             Rc::clone(edge),
             edge.admit_in_memory(),
             Client::default(),
@@ -88,6 +91,7 @@ impl Exchange {
             steps: 0,
             assembler: Assembler::default(),
             messages: VecDeque::new(),
+            part: None,
             end: None,
             held,
             held_after_write: Held::new(edge, Share::Writes),
@@ -131,13 +135,36 @@ impl Exchange {
         if self.has_response() {
             return Ok(());
         }
+        self.exchange_bytes().await?;
+        self.hold_next()
+    }
+
+    /// Returns the next bytes of the response with its prefix, and whether they are the last. Only those are fewer than
+    /// [`GATEWAY_PIECE_BYTES`].
+    pub(super) async fn next_part(&mut self) -> Result<(Bytes, bool), Status> {
+        loop {
+            let part = self.part.get_or_insert_default();
+            match &self.end {
+                Some(end) if end.code != Code::Ok => return Err(end.clone()),
+                None if part.len() < GATEWAY_PIECE_BYTES => self.exchange_bytes().await?,
+                end => return Ok((std::mem::take(part).into(), end.is_some())),
+            }
+        }
+    }
+
+    async fn exchange_bytes(&mut self) -> Result<(), Status> {
         if self.steps >= GATEWAY_STEPS_PER_TURN {
             self.steps = 0;
             self.edge.clock.sleep(EDGE_PIECE_PAUSE).await;
         }
         poll_fn(|cx| self.step(cx)).await?;
         self.steps += 1;
-        self.hold_next()
+        Ok(())
+    }
+
+    /// Counts the text of a part of a large response. The server's end has waited for room, so this needs none.
+    pub(super) fn hold_part(&mut self, bytes: usize) {
+        self.held.force(GATEWAY_CALL_BYTES + bytes);
     }
 
     /// Counts the memory of the next message, or of its received part.
@@ -215,6 +242,9 @@ impl Exchange {
             }
             Event::Data { mut data, .. } => {
                 self.client.release(self.stream, data.len());
+                if let Some(part) = &mut self.part {
+                    part.extend_from_slice(std::mem::take(&mut data));
+                }
                 while data.has_remaining() {
                     self.messages
                         .extend(self.assembler.take(&mut data, u64::MAX)?);

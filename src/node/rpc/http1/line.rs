@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use futures_lite::{AsyncRead, AsyncWrite};
-use kontiki_engine::base::limits::EDGE_OUTPUT_BYTES_MAX;
 
 use super::progress::{Phase, Progress};
 use crate::rpc::wire::Wire;
@@ -70,7 +69,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Write for Line<IO> {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let part = &bytes[..bytes.len().min(EDGE_OUTPUT_BYTES_MAX)];
+        let part = &bytes[..bytes.len().min(self.wire.output_bytes_max())];
         let taken = self.wire.poll_append(cx, &[IoSlice::new(part)]);
         self.progress.is_blocked.set(taken.is_pending());
         if taken.is_ready() {
@@ -93,6 +92,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Write for Line<IO> {
                     return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
                 }
             }
+        }
+        if !self.wire.end_turn() {
+            return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
         }
         sent
     }

@@ -5,6 +5,7 @@
 
 mod backups;
 mod keep_alives;
+mod large;
 mod moving;
 mod pages;
 mod recipes;
@@ -17,8 +18,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::{
-    EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_CONNECTION_WINDOW_BYTES,
-    EDGE_HEADER_LIST_BYTES_MAX, EDGE_STALL_MS_MAX, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAMS_MAX,
+    EDGE_CALL_BYTES, EDGE_CONNECTION_WINDOW_BYTES, EDGE_HEADER_LIST_BYTES_MAX, EDGE_IDLE_CALLS_MAX,
+    EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAMS_MAX,
     EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
 };
 use kontiki_engine::base::{Instant, ShardId};
@@ -26,21 +27,21 @@ use kontiki_engine::shard::event::{
     Answer, Caller, LeaseResponse, LocalRequest, Refusal, Request, Response, WriteRequest,
 };
 use kontiki_etcd::api::form;
-use kontiki_etcd::api::large::{Large, Returned};
+use kontiki_etcd::api::large::{self as large_message, Returned};
 use kontiki_etcd::api::method::{self, Context as CallContext, Method, Shape};
 use kontiki_etcd::api::pb::etcdserverpb::WatchRequest;
-use kontiki_etcd::api::range_stream::Pager;
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_http2::{Closed, Connection, Event, Head, Reason, Settings};
 use slab::Slab;
 
 pub(super) use self::moving::MovingCalls;
 use crate::driver::router::Session;
-use crate::rpc::call::{Body, Call, Paging, Question, State, Stream};
+use crate::rpc::call::{Body, Call, Question, State, Stream};
 use crate::rpc::counters::{Stages, count};
 use crate::rpc::edge::{Edge, Share};
 use crate::rpc::grpc::{self, Assembler, RequestFields};
 use crate::rpc::metrics::RARE;
+use crate::rpc::room::Room;
 use crate::rpc::watches::Inbox;
 use crate::rpc::{Client, Offer};
 
@@ -59,19 +60,19 @@ pub(super) struct Calls {
     room: usize,
     /// Bytes of compressed messages that were unpacked in this turn.
     unpacked_bytes: usize,
-    /// Pieces of large responses that may still be measured or encoded in this turn.
-    pieces: u32,
+    /// Unsent bytes above which nothing more is written, in this turn.
+    pub(super) output_bytes_max: usize,
     /// Calls with something to send that wait for room.
     waiting_for_room: VecDeque<u32>,
-    /// Calls with a large response that wait for the next turn.
-    waiting_for_piece: VecDeque<u32>,
+    /// Turns of its large responses for pages. Made for the first of them.
+    page_turns: Option<Rc<Room>>,
     /// Streams of renewals with new messages in the input at hand.
     renewing: Vec<u32>,
     /// Open streams of renewals.
     renewal_streams: usize,
     /// Watch streams with something to send.
     inbox: Rc<Inbox>,
-    /// Requests for pages that are not ready.
+    /// Requests for pages that are not ready, and large responses whose next piece is awaited.
     pages: Vec<u32>,
     /// Whether one of them was added since they were looked at.
     has_new_page: bool,
@@ -123,9 +124,9 @@ impl Calls {
             held_bytes: [0; Share::COUNT],
             room: 0,
             unpacked_bytes: 0,
-            pieces: 0,
+            output_bytes_max: 0,
             waiting_for_room: VecDeque::new(),
-            waiting_for_piece: VecDeque::new(),
+            page_turns: None,
             renewing: Vec::new(),
             renewal_streams: 0,
             inbox: Rc::default(),
@@ -141,13 +142,13 @@ impl Calls {
         }
     }
 
-    pub(super) fn begin_turn(&mut self, now: Instant, pieces: u32) {
+    pub(super) fn begin_turn(&mut self, now: Instant) {
         self.now = now;
         self.unpacked_bytes = 0;
-        self.pieces = pieces;
-        if self.connection.output().capacity() == 0 {
-            *self.connection.output() = self.edge.buffers.take_output();
-        }
+        self.output_bytes_max = self.edge.output_bytes_max();
+        let output = self.connection.output();
+        let left = std::mem::replace(output, self.edge.buffers.take_output());
+        output.extend_from_slice(&left);
     }
 
     /// Returns whether the rest of the input is for the next turn, because unpacking messages takes long.
@@ -170,13 +171,28 @@ impl Calls {
         self.room == 0 || self.has_new_backup || self.has_new_page
     }
 
-    pub(super) fn waits_for_piece(&self) -> bool {
-        !self.waiting_for_piece.is_empty()
+    /// Frees what a waiting connection does not need.
+    pub(super) fn end_turn(&mut self) {
+        let output = self.connection.output();
+        if output.capacity() > 0 {
+            // At most the response to a ping is left.
+            let left = output.clone();
+            self.edge
+                .buffers
+                .give_output(std::mem::replace(output, left));
+        }
     }
 
-    /// Lets large responses go on.
-    pub(super) fn end_pause(&mut self) {
-        self.waiting_for_room.append(&mut self.waiting_for_piece);
+    /// Frees the room that a burst of calls has left behind.
+    fn shrink(&mut self) {
+        if self.calls.is_empty() && self.calls.capacity() > EDGE_IDLE_CALLS_MAX {
+            self.calls = Slab::new();
+            self.answers = Vec::new();
+            self.waiting_for_room = VecDeque::new();
+            self.pages = Vec::new();
+            self.session.shrink();
+            self.connection.shrink();
+        }
     }
 
     /// Begins the shutdown: no new calls, and those under way end.
@@ -477,7 +493,7 @@ impl Calls {
                 return;
             }
             Ok(method::Call::Watch(frame)) => {
-                call.state = State::Watching(Body { frame, rest: None });
+                call.state = State::Watching(Body { frame });
                 return self.advance(slot);
             }
             Err(status) => return self.end(slot, &status),
@@ -498,25 +514,15 @@ impl Calls {
             self.calls[slot as usize].is_write = true;
             self.has_written = true;
         }
-        let call = &mut self.calls[slot as usize];
         match question {
-            Question::Unary(request) => {
-                call.state = State::Waiting;
+            Question::Unary(mut request) => {
+                self.calls[slot as usize].state = State::Waiting;
+                self.allow_cursors(&mut request);
                 self.ask_shard(slot, request);
             }
             Question::Recipe(recipe) => self.begin_recipe(slot, recipe),
             Question::Backup(backup) => self.begin_backup(slot, backup),
-            Question::Pages(range) => {
-                let pager = Pager::new(range, self.edge.config.request_size_bytes_max);
-                let page = pager.ask();
-                call.state = State::Paging(Box::new(Paging {
-                    pager,
-                    body: Body::default(),
-                    asking: true,
-                    next: None,
-                }));
-                self.ask_shard(slot, page.into());
-            }
+            Question::Pages(range) => self.begin_range_stream(slot, range),
         }
     }
 
@@ -564,7 +570,8 @@ impl Calls {
         caller: Caller,
         request: Request,
     ) {
-        let call = &self.calls[slot as usize];
+        let call = &mut self.calls[slot as usize];
+        call.shard = shard;
         let own = self.now + time_max;
         let deadline = call.deadline.map_or(own, |deadline| deadline.min(own));
         let number = u32::from(call.generation) << 16 | slot;
@@ -633,38 +640,23 @@ impl Calls {
                 if let Response::Lease(LeaseResponse::Granted { ttl_seconds, .. }) = response {
                     RARE.lease_seconds.observe(ttl_seconds as f64);
                 }
-                match Large::take(&self.edge.identity, &answer.header, response) {
-                    Ok(large) => self.begin_measuring(slot, large),
-                    Err(response) => {
-                        match method::encode(&self.edge.identity, &answer.header, response) {
-                            Ok(frame) => self.respond(slot, frame),
-                            Err(status) => self.drop_response(slot, &status),
-                        }
-                    }
+                if large_message::is_large(&response) {
+                    return self.begin_large(slot, answer.header, response);
                 }
-            }
-            State::Paging(paging) if paging.asking => {
-                let step = match answer.result {
-                    Ok(Response::Range(page)) => {
-                        Ok(paging
-                            .pager
-                            .answer(&self.edge.identity, answer.header, page))
-                    }
-                    Ok(_) => Err(status::WRONG_ANSWER),
-                    Err(refusal) => Err(refusal.into()),
-                };
-                self.take_page(slot, step);
+                match method::encode(&self.edge.identity, &answer.header, response) {
+                    Ok(frame) => self.respond(slot, frame),
+                    Err(status) => self.drop_response(slot, &status),
+                }
             }
             State::KeepAlives(_) => self.take_renewed(slot, answer),
             State::Backup(_) => self.take_checkpoint(slot, answer),
             State::Cancelled => drop(self.remove(slot)),
             State::Page(_)
             | State::Receiving(_)
-            | State::Measuring(_)
+            | State::Large(_)
             | State::PageBody(_)
             | State::Pieces(_)
             | State::Sending(_)
-            | State::Paging(_)
             | State::Stream(_)
             | State::Recipe(_)
             | State::Watching(_) => {}
@@ -674,12 +666,16 @@ impl Calls {
     /// Ends calls after their deadline, those with stalled clients, and streams that lack the leader that they require.
     pub(super) fn end_late(&mut self, now: Instant) {
         self.now = now;
+        self.shrink();
         let stall = Duration::from_millis(EDGE_STALL_MS_MAX);
         let is_leaderless = self.edge.ends_leaderless_streams(ShardId::ROOT, now);
         for slot in self.find(|_| true) {
             let call = &self.calls[slot as usize];
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);
             let is_stalled = now.since(call.touched) >= stall;
+            let is_in_the_way = !call.is_write
+                && self.edge.turns.pages.is_contended()
+                && now.since(call.touched) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
             let lacks_leader = is_leaderless
                 && call.needs_leader
                 && call
@@ -699,8 +695,13 @@ impl Calls {
                 State::PageBody(_) if is_stalled => self.abandon(slot),
                 State::Pieces(rest) if !rest.1.frame.is_empty() && is_stalled => self.abandon(slot),
                 State::PageBody(_) | State::Pieces(_) => {}
-                // It moves on by itself.
-                State::Measuring(_) => {}
+                State::Large(large)
+                    if !large.1.frame.is_empty() && (is_late || is_stalled || is_in_the_way) =>
+                {
+                    self.abandon(slot);
+                }
+                State::Large(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
+                State::Large(_) => {}
                 // The watches of a client that reads nothing fall behind, which costs no more.
                 State::Stream(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
                 State::Stream(_) => {}
@@ -718,14 +719,12 @@ impl Calls {
                     self.abandon(slot);
                 }
                 State::Backup(_) => {}
-                State::Paging(paging) if !paging.asking && is_stalled => self.abandon(slot),
                 State::Sending(_) if is_late || is_stalled => self.abandon(slot),
                 State::Receiving(_) if !is_late && is_stalled => self.park_or_abandon(slot),
-                State::Receiving(_) | State::Paging(_) | State::Watching(_) if is_late => {
+                State::Receiving(_) | State::Watching(_) if is_late => {
                     self.end(slot, &status::DEADLINE_EXCEEDED);
                 }
-                State::Receiving(_) | State::Paging(_) | State::Watching(_) | State::Sending(_) => {
-                }
+                State::Receiving(_) | State::Watching(_) | State::Sending(_) => {}
             }
         }
     }
@@ -786,7 +785,6 @@ impl Calls {
         let is_asking = match &call.state {
             State::Recipe(_) => return self.cancel_recipe(slot),
             State::Waiting => true,
-            State::Paging(paging) => paging.asking,
             State::KeepAlives(stream) => stream.is_asking,
             State::Backup(backup) => backup.messages.is_none(),
             _ => false,
@@ -829,7 +827,7 @@ impl Calls {
 
     /// Returns whether the connection and the core may hold this many bytes more.
     fn has_room(&self, share: Share, more: u64) -> bool {
-        self.held_bytes[share as usize] + more <= EDGE_CONNECTION_HELD_BYTES_MAX
+        self.held_bytes[share as usize] + more <= self.edge.connection_bytes_max(share)
             && self.edge.has_room(share, more)
     }
 
@@ -851,7 +849,7 @@ impl Calls {
                 .is_some_and(Method::is_urgent)
                 && self.edge.has_reserve(more)
                 && self.held_bytes[Share::Calls as usize] + more
-                    <= EDGE_CONNECTION_HELD_BYTES_MAX + EDGE_URGENT_BYTES
+                    <= self.edge.connection_bytes_max(Share::Calls) + EDGE_URGENT_BYTES
     }
 
     /// Sets what a call holds, beside what every call costs.

@@ -1,6 +1,6 @@
 //! Calls through the whole edge, from HTTP/2 frames to the shard and back.
 
-use crate::support::{Core, call, call_raw, finish, frame, head, run, settle};
+use crate::support::{Core, call, call_raw, finish, frame, head, run, settle, with_time};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,6 +69,7 @@ fn unary_calls() {
                         kvs: vec![kv],
                         more: true,
                         count: 9,
+                        rest: None,
                     })
                 }
                 Request::Read(ReadRequest::Txn(_)) => Response::Txn(TxnResponse {
@@ -460,6 +461,7 @@ fn pages(count: usize, size: usize) -> impl FnMut(&Request) -> Option<Result<Res
             count: kvs.len() as i64,
             more: last < count,
             kvs,
+            rest: None,
         })))
     }
 }
@@ -478,7 +480,7 @@ fn streamed_reads() {
     run(async {
         let core = Core::start(EdgeConfig::default(), pages(3_000, 1_000));
         let (client, _server) = core.client().await;
-        let reply = call(&client, RANGE_STREAM, &all_keys()).await;
+        let reply = with_time(&core, call(&client, RANGE_STREAM, &all_keys())).await;
         assert_eq!(reply.code, 0);
         let pieces: Vec<pb::RangeStreamResponse> = reply.messages();
         let mut pieces: Vec<_> = pieces
@@ -679,6 +681,7 @@ fn many_keys(count: usize) -> impl FnMut(&Request) -> Option<Result<Response, Re
                 kvs: (0..count).map(kv).collect(),
                 more: false,
                 count: count as i64,
+                rest: None,
             })))
         }
         other => accept(other),

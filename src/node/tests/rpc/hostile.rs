@@ -352,6 +352,7 @@ fn large(size: usize) -> impl FnMut(&Request) -> Option<Result<Response, Refusal
                 kvs: vec![kv],
                 more: false,
                 count: 1,
+                rest: None,
             })))
         }
         other => accept(other),
@@ -476,6 +477,7 @@ fn unread_lists() {
                     kvs: (0..6_000).map(kv).collect(),
                     more: false,
                     count: 6_000,
+                    rest: None,
                 })))
             }
             other => accept(other),

@@ -2,6 +2,7 @@
 //! that the test plays.
 
 mod calls;
+mod cursors;
 mod hostile;
 mod http1;
 mod outcomes;

@@ -6,7 +6,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
-use kontiki_engine::base::limits::EDGE_PIECE_PAUSE;
 use kontiki_engine::keyspace::request::{
     DeleteRangeResponse, KeyValue, PutResponse, RangeResponse, ResponseOp, TxnResponse,
 };
@@ -18,7 +17,7 @@ use kontiki_node::rpc::EdgeConfig;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::{Core, call, finish, frame, head, run, settle};
+use crate::support::{Core, call, finish, frame, head, run, settle, with_time};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -70,17 +69,6 @@ fn small_budget() -> EdgeConfig {
         held_bytes_max: 1_000_000,
         ..EdgeConfig::default()
     }
-}
-
-/// Awaits a future while the clock lets large responses go on.
-async fn with_time<T>(core: &Core, future: impl Future<Output = T>) -> T {
-    let tick = async {
-        loop {
-            core.clock.advance(EDGE_PIECE_PAUSE);
-            settle().await;
-        }
-    };
-    futures_lite::future::or(future, tick).await
 }
 
 /// Connects a client with a small window: the server holds each response until the test reads it.
@@ -271,14 +259,20 @@ fn writes_beside_an_unread_deletion() {
 #[test]
 fn responses_that_cannot_be_delivered() {
     run(async {
-        let core = Core::start(small_budget(), |request| {
+        // A larger response would be converted in parts, and fit.
+        const VALUE_BYTES: usize = 60_000;
+        let config = EdgeConfig {
+            held_bytes_max: VALUE_BYTES as u64,
+            ..EdgeConfig::default()
+        };
+        let core = Core::start(config, |request| {
             Some(Ok(match request {
-                Request::Write(WriteRequest::Put(_)) => previous(1 << 20),
+                Request::Write(WriteRequest::Put(_)) => previous(VALUE_BYTES),
                 Request::Write(_) => Response::DeleteRange(DeleteRangeResponse {
                     deleted: 3_000,
                     prev_kvs: kvs(3_000, 1 << 20),
                 }),
-                _ => Response::Range(list(1, 1 << 20)),
+                _ => Response::Range(list(1, VALUE_BYTES)),
             }))
         });
         for (path, status, text) in [

@@ -41,6 +41,7 @@ async fn shard(doorbell: Rc<Doorbell>, outbound: Rc<Outbound>, router: Rc<Router
                         ],
                         more: true,
                         count: range.limit,
+                        rest: None,
                     })
                 }
                 Request::Read(ReadRequest::Range(range)) => Response::Range(RangeResponse {
@@ -51,6 +52,7 @@ async fn shard(doorbell: Rc<Doorbell>, outbound: Rc<Outbound>, router: Rc<Router
                     }],
                     more: false,
                     count: 1,
+                    rest: None,
                 }),
                 _ => Response::Put(PutResponse::default()),
             }),

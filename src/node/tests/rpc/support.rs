@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
 use http::HeaderMap;
+use kontiki_engine::base::limits::EDGE_PIECE_PAUSE;
 use kontiki_engine::base::{ClusterId, CoreId, Instant, MemberId, Term};
 use kontiki_engine::shard::event::{
     Answer, ClientRequest, Header, Identity, Refusal, Request, Response,
@@ -205,6 +206,17 @@ pub(crate) async fn settle() {
     for _ in 0..200 {
         tokio::task::yield_now().await;
     }
+}
+
+/// Awaits a future while the clock lets large responses go on.
+pub(crate) async fn with_time<T>(core: &Core, future: impl Future<Output = T>) -> T {
+    let tick = async {
+        loop {
+            core.clock.advance(EDGE_PIECE_PAUSE);
+            settle().await;
+        }
+    };
+    futures_lite::future::or(future, tick).await
 }
 
 /// Runs a test on one thread, with local tasks.

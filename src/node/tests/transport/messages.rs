@@ -310,6 +310,7 @@ fn range_request(count_skipped: bool) -> RangeRequest {
         max_mod_revision: 13,
         min_create_revision: 14,
         max_create_revision: 15,
+        whole_bytes_max: None,
     }
 }
 
@@ -451,6 +452,7 @@ fn results(version: u8) -> Vec<(String, Result<Response, Refusal>)> {
         kvs: vec![key_value(), KeyValue::default()],
         more: true,
         count: 8,
+        rest: None,
     };
     let put = PutResponse {
         prev_kv: Some(key_value()),

@@ -86,6 +86,7 @@ mirror! {
         min_create_revision: i64,
         max_create_revision: i64,
     }
+    unsent { whole_bytes_max: None }
 }
 
 mirror! {

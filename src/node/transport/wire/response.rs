@@ -90,6 +90,7 @@ mirror! {
         more: bool,
         count: i64,
     }
+    unsent { rest: None }
 }
 
 mirror! {

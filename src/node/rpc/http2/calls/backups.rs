@@ -126,7 +126,7 @@ impl Calls {
             were_ready = true;
             match output {
                 Some(Output::Message(frame)) => {
-                    backup.body = Body { frame, rest: None };
+                    backup.body = Body { frame };
                     call.touched = self.now;
                     self.advance(slot);
                 }

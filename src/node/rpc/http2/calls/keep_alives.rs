@@ -105,7 +105,7 @@ impl Calls {
         };
         match frames {
             Ok(frame) => {
-                stream.body = Body { frame, rest: None };
+                stream.body = Body { frame };
                 self.hold_keep_alives(slot);
                 self.advance(slot);
             }

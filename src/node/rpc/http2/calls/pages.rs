@@ -103,6 +103,7 @@ impl Calls {
                         Poll::Pending => self.pages.push(slot),
                     }
                 }
+                State::Large(large) if large.1.frame.is_empty() => self.take_piece(slot, cx),
                 _ => {}
             }
         }
@@ -140,7 +141,6 @@ impl Calls {
 
         call.state = State::Sending(Body {
             frame: page.body.into(),
-            rest: None,
         });
         self.hold(slot, share, size);
         self.advance(slot);

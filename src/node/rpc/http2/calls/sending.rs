@@ -1,14 +1,10 @@
-//! Responses on their way out: measured, encoded and sent as the windows of the client and the room of a turn allow.
+//! Responses on their way out: sent as the windows of the client and the room of a turn allow.
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::{
-    EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES,
-    EDGE_WRITE_RESPONSES_FACTOR,
+    EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAM_TURN_BYTES, EDGE_WRITE_RESPONSES_FACTOR,
 };
-use kontiki_etcd::api::convert;
-use kontiki_etcd::api::large::Large;
-use kontiki_etcd::api::method::Shape;
-use kontiki_etcd::api::range_stream::Step;
+use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Status};
 use kontiki_http2::Connection;
 
@@ -21,7 +17,7 @@ use crate::rpc::watches::Output;
 
 impl Calls {
     /// Counts a large response, or ends its call and returns false. The limits are soft: one response may exceed them.
-    fn hold_large(&mut self, slot: u32, bytes: u64) -> bool {
+    pub(super) fn hold_large(&mut self, slot: u32, bytes: u64) -> bool {
         let (share, has_room, reason) = if self.calls[slot as usize].is_write {
             let has_room = self.edge.has_room_after_write(0)
                 && self.held_bytes[Share::Writes as usize]
@@ -51,63 +47,20 @@ impl Calls {
         }
     }
 
-    pub(super) fn begin_measuring(&mut self, slot: u32, mut large: Large) {
-        if self.calls[slot as usize].is_write {
-            large.own_values();
-        }
-        if !self.hold_large(slot, large.held_bytes() as u64) {
-            return;
-        }
-        self.calls[slot as usize].state = State::Measuring(Box::new(large));
-        self.advance(slot);
-    }
-
-    /// Adds up more of a large response's size, and begins the response once it is known.
-    fn measure(&mut self, slot: u32) {
-        if self.pieces == 0 {
-            return self.wait_for_piece(slot);
-        }
-        self.pieces -= 1;
-        let call = &mut self.calls[slot as usize];
-        let State::Measuring(large) = &mut call.state else {
-            return;
-        };
-        match large.measure() {
-            Ok(true) => {}
-            Ok(false) => return self.wait_for_piece(slot),
-            Err(status) => return self.drop_response(slot, &status),
-        }
-        let State::Measuring(large) = std::mem::replace(&mut call.state, State::Waiting) else {
-            unreachable!("the state was just looked at");
-        };
-        call.state = State::Sending(Body {
-            frame: Bytes::new(),
-            rest: Some(large),
-        });
-        self.advance(slot);
-    }
-
-    /// Puts a call into the line for the next turn's pieces.
-    fn wait_for_piece(&mut self, slot: u32) {
-        if !std::mem::replace(&mut self.calls[slot as usize].in_line, true) {
-            self.waiting_for_piece.push_back(slot);
-        }
-    }
-
     /// Sends the only message of a call, now if the client's windows allow it.
     pub(super) fn respond(&mut self, slot: u32, frame: Bytes) {
         let call = &mut self.calls[slot as usize];
         let size = frame.len();
-        let mut body = Body { frame, rest: None };
+        let mut body = Body { frame };
         let output_bytes = self.connection.output().len();
         let is_small = size <= EDGE_STREAM_TURN_BYTES;
-        if is_small && output_bytes < EDGE_OUTPUT_BYTES_MAX {
+        if is_small && output_bytes < self.output_bytes_max {
             // Small responses do not wait behind large ones.
             call.has_begun = true;
             let stream = call.stream;
             begin_response(&mut self.connection, stream, call.content_type.as_deref());
             let send = |data: &[u8]| self.connection.send_data(stream, data, false);
-            if body.send(&mut size.max(1), &mut 0, send) == Sent::Done {
+            if body.send(&mut size.max(1), send) == Sent::Done {
                 return self.end(slot, &status::OK);
             }
         }
@@ -122,29 +75,6 @@ impl Calls {
         if !waits_for_window {
             self.advance(slot);
         }
-    }
-
-    /// Goes on with a streamed read after a page.
-    pub(super) fn take_page(&mut self, slot: u32, step: Result<Step, Status>) {
-        let piece = match step {
-            Ok(Step::Ask(ask)) => return self.ask_shard(slot, ask.into()),
-            Ok(Step::Piece(piece, next)) => convert::frame(&piece).map(|frame| (frame, Some(next))),
-            Ok(Step::Last(piece)) => convert::frame(&piece).map(|frame| (frame, None)),
-            Err(status) => Err(status),
-        };
-        let (frame, next) = match piece {
-            Ok(piece) => piece,
-            Err(status) => return self.end(slot, &status),
-        };
-        let size = frame.len() as u64;
-        let State::Paging(paging) = &mut self.calls[slot as usize].state else {
-            return;
-        };
-        paging.asking = false;
-        paging.next = next;
-        paging.body = Body { frame, rest: None };
-        self.hold(slot, Share::Calls, size);
-        self.advance(slot);
     }
 
     /// Sends what waits for windows or room.
@@ -171,9 +101,6 @@ impl Calls {
 
     /// Does for a call what can be done now.
     pub(super) fn advance(&mut self, slot: u32) {
-        if let State::Measuring(_) = self.calls[slot as usize].state {
-            return self.measure(slot);
-        }
         while self.send_message(slot) {}
     }
 
@@ -187,7 +114,7 @@ impl Calls {
         let call = &mut self.calls[slot as usize];
         let body = match &mut call.state {
             State::Sending(body) | State::Watching(body) => body,
-            State::Paging(paging) if !paging.asking => &mut paging.body,
+            State::Large(large) if !large.1.frame.is_empty() => &mut large.1,
             State::KeepAlives(stream) if !stream.body.frame.is_empty() => &mut stream.body,
             State::Pieces(rest) if !rest.1.frame.is_empty() => &mut rest.1,
             State::Backup(backup) if !backup.body.frame.is_empty() => &mut backup.body,
@@ -220,7 +147,7 @@ impl Calls {
         let share = self.room.min(EDGE_STREAM_TURN_BYTES);
         let mut room = share;
         let stream = call.stream;
-        let sent = body.send(&mut room, &mut self.pieces, |data| {
+        let sent = body.send(&mut room, |data| {
             self.connection.send_data(stream, data, false)
         });
         if room < share {
@@ -231,6 +158,7 @@ impl Calls {
             && room < share
             && let Some(method) = call.method
             && method.shape() == Shape::ServerStream
+            && method != Method::RangeStream
         {
             count(&self.edge.counters().of(method).messages_sent);
         }
@@ -240,7 +168,6 @@ impl Calls {
                 self.waiting_for_room.push_back(slot);
             }
             Sent::NoRoom | Sent::Blocked => {}
-            Sent::NoPiece => self.wait_for_piece(slot),
             Sent::Done if matches!(call.state, State::Stream(_) | State::Recipe(_)) => return true,
             Sent::Done => {
                 self.finish_message(slot);
@@ -251,7 +178,7 @@ impl Calls {
             State::Stream(_) => self.hold_stream(slot),
             State::Recipe(_) => self.hold_recipe(slot),
             // Counted from the beginning.
-            State::Backup(_) => {}
+            State::Backup(_) | State::Large(_) => {}
             _ => {
                 let share = self.calls[slot as usize].held.0;
                 self.hold(slot, share, held);
@@ -265,15 +192,8 @@ impl Calls {
         match &mut self.calls[slot as usize].state {
             State::Watching(_) => return,
             State::KeepAlives(_) => return self.renew(slot),
-            State::Pieces(_) => return self.await_page(slot),
+            State::Pieces(_) | State::Large(_) => return self.await_page(slot),
             State::Backup(_) => return self.await_message(slot),
-            State::Paging(paging) => {
-                if let Some(page) = paging.next.take() {
-                    paging.asking = true;
-                    self.hold(slot, Share::Calls, 0);
-                    return self.ask_shard(slot, page.into());
-                }
-            }
             _ => {}
         }
         self.end(slot, &status::OK);
