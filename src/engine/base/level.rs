@@ -45,6 +45,8 @@ pub enum Feature {
     Founding,
     /// Digests that cover users and roles.
     AuthDigest,
+    /// Errors for the limits of a write, in responses to forwards.
+    WriteLimits,
 }
 
 impl Feature {
@@ -58,7 +60,7 @@ impl Feature {
             Feature::Auth => FeatureLevel(4),
             Feature::Downgrade => FeatureLevel(5),
             Feature::Shards | Feature::AdaptiveTimeouts => FeatureLevel(6),
-            Feature::Founding | Feature::AuthDigest => FeatureLevel(7),
+            Feature::Founding | Feature::AuthDigest | Feature::WriteLimits => FeatureLevel(7),
         }
     }
 }

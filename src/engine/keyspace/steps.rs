@@ -27,7 +27,11 @@ const BYTES_PER_STEP: usize = 512;
 
 /// Rest of a slice. Handed through everything that works on it, so that the whole is bounded.
 #[derive(Debug)]
-pub struct Steps(usize);
+pub struct Steps {
+    left: usize,
+    /// Steps that were asked for beyond the end of the slice.
+    overdraft: usize,
+}
 
 impl Steps {
     /// A slice of `steps` steps.
@@ -37,7 +41,10 @@ impl Steps {
     #[must_use]
     pub fn new(steps: usize) -> Steps {
         assert!(steps > 0, "a slice needs at least one step");
-        Steps(steps)
+        Steps {
+            left: steps,
+            overdraft: 0,
+        }
     }
 
     /// Uses one step, if there is one.
@@ -48,46 +55,59 @@ impl Steps {
     /// Uses `steps` steps, if there is at least one: what costs more than is left ends the slice, so that
     /// any slice makes progress.
     pub fn take_many(&mut self, steps: usize) -> bool {
-        let more = self.0 > 0;
-        self.0 = self.0.saturating_sub(steps);
+        let more = self.left > 0;
+        if steps > self.left {
+            self.overdraft += steps - self.left;
+        }
+        self.left = self.left.saturating_sub(steps);
         more
     }
 
     /// Sets at most `steps` steps aside for something else.
     #[must_use]
     pub fn part(&mut self, steps: usize) -> Steps {
-        let part = steps.min(self.0);
-        self.0 -= part;
-        Steps(part)
+        let part = steps.min(self.left);
+        self.left -= part;
+        Steps {
+            left: part,
+            overdraft: 0,
+        }
     }
 
     /// Sets half of them aside.
     #[must_use]
     pub fn half(&mut self) -> Steps {
-        self.part(self.0.div_ceil(2))
+        self.part(self.left.div_ceil(2))
     }
 
     /// Takes back what a part has left.
     pub fn put_back(&mut self, part: Steps) {
-        self.0 += part.0;
+        self.left += part.left;
+        self.overdraft += part.overdraft;
+    }
+
+    /// Returns the steps by which work that cannot be sliced has exceeded the slice.
+    #[must_use]
+    pub fn overdraft(&self) -> usize {
+        self.overdraft
     }
 
     /// Whether at least so many are left.
     #[must_use]
     pub fn has(&self, steps: usize) -> bool {
-        self.0 >= steps
+        self.left >= steps
     }
 
     /// Returns the number of steps that are left.
     #[must_use]
     pub fn left(&self) -> usize {
-        self.0
+        self.left
     }
 
     /// Whether none are left.
     #[must_use]
     pub fn spent(&self) -> bool {
-        self.0 == 0
+        self.left == 0
     }
 
     /// Returns the steps for copying and hashing so many bytes.

@@ -645,6 +645,7 @@ impl Shard {
 
     /// Hands the responses and messages of this event to the driver.
     fn deliver(&mut self, now: Instant, effects: &mut Effects) {
+        let knows_limits = self.may_write(Feature::WriteLimits);
         for response in self.requests.outgoing.drain(..) {
             match response.to {
                 Origin::Client(ticket) if self.sharding.is_spread(ticket) => {
@@ -663,11 +664,17 @@ impl Shard {
                     // A removed member gets no more entries. Its client, who may have asked to remove it, cannot wait for
                     // one.
                     let is_removed = self.state.cluster.is_removed(member);
+                    let result = match response.result {
+                        Err(Refusal::Auth(AuthError::TooManyLookups)) if !knows_limits => {
+                            Err(Refusal::TooLarge)
+                        }
+                        result => result,
+                    };
                     let message = PeerMessage::Forwarded {
                         request,
                         index: if is_removed { Index(0) } else { response.index },
                         header: response.header,
-                        result: response.result,
+                        result,
                     };
                     self.group.messages.push((member, message));
                 }

@@ -311,6 +311,9 @@ impl From<AuthError> for Status {
                 "etcdserver: permission is not granted to the role",
             ),
             AuthError::InvalidChange => (InvalidArgument, "etcdserver: invalid auth management"),
+            AuthError::TooManyLookups => {
+                return Status::new(Code::ResourceExhausted, format!("kontiki: {error}"));
+            }
             AuthError::TooMany => (
                 Code::ResourceExhausted,
                 "kontiki: too many users, roles or permissions",

@@ -1,11 +1,14 @@
-//! The one decision whether a caller may make a request: [`AuthTable::authorize`].
+//! The one decision whether a caller may make a request: [`Checker::check`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::role::End;
-use super::{Access, AuthError, AuthTable, ROOT, User, require};
+use super::intervals::{End, Intervals};
+use super::{Access, AuthError, AuthTable, MergedPermissions, ROOT, User, require};
 use crate::base::LeaseId;
+use crate::base::limits::AUTH_LEASE_LOOKUPS_MAX;
 use crate::keyspace::Keyspace;
+use crate::keyspace::steps::Steps;
 
 /// Authenticated user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,16 +38,47 @@ pub enum Need<'a> {
     Lease(Access, LeaseId),
 }
 
-impl AuthTable {
-    /// Decides whether a caller meets a need, while authentication is on.
-    pub fn authorize(
-        &self,
-        caller: Option<&Principal>,
-        need: Need<'_>,
-        keyspace: &Keyspace,
-    ) -> Result<(), AuthError> {
-        let caller = caller.ok_or(AuthError::UserEmpty)?;
-        let user = self.users.get(&*caller.name);
+/// Permission check of one request, while authentication is on.
+pub struct Checker<'a> {
+    table: &'a AuthTable,
+    caller: Option<&'a Principal>,
+    keyspace: &'a Keyspace,
+    merged: &'a mut MergedPermissions,
+    /// Leases that needed several lookups and are permitted, each with the kind of use.
+    permitted_leases: BTreeSet<(LeaseId, Access)>,
+    /// Lookups beyond the first of each need.
+    further_lookups: usize,
+    needs: usize,
+}
+
+impl<'a> Checker<'a> {
+    pub fn new(
+        table: &'a AuthTable,
+        caller: Option<&'a Principal>,
+        keyspace: &'a Keyspace,
+        merged: &'a mut MergedPermissions,
+    ) -> Checker<'a> {
+        Checker {
+            table,
+            caller,
+            keyspace,
+            merged,
+            permitted_leases: BTreeSet::new(),
+            further_lookups: 0,
+            needs: 0,
+        }
+    }
+
+    /// Returns the steps that the checks have taken so far.
+    pub fn steps(&self) -> usize {
+        self.needs + self.further_lookups
+    }
+
+    /// Decides whether the caller meets a need.
+    pub fn check(&mut self, need: Need<'_>) -> Result<(), AuthError> {
+        self.needs += 1;
+        let caller = self.caller.ok_or(AuthError::UserEmpty)?;
+        let user = self.table.users.get(&*caller.name);
         let has_password_of = |revision| user.is_some_and(|user| user.since <= revision);
         let uses_keys = matches!(need, Need::Keys(..) | Need::Lease(..));
         match caller.proof {
@@ -54,7 +88,7 @@ impl AuthTable {
             }
             Proof::SignedToken(revision) => {
                 // A client that manages users goes on with its token, as in etcd. So does a stream of renewals.
-                let is_old = matches!(need, Need::Keys(..)) && revision < self.revision;
+                let is_old = matches!(need, Need::Keys(..)) && revision < self.table.revision;
                 require(has_password_of(revision) && !is_old, AuthError::OldRevision)?;
             }
         }
@@ -70,41 +104,77 @@ impl AuthTable {
                 Need::Root => false,
                 Need::IsUser(name) => *caller.name == *name,
                 Need::HasRole(role) => user.roles.contains(role),
-                Need::Keys(access, key, range_end) => self.covers(user, access, key, |end| {
-                    (range_end == [0] || end < range_end).then_some(end)
-                }),
-                Need::Lease(access, lease) => {
-                    let next = |from| keyspace.lease_key_from(lease, from);
-                    next(&[]).is_none_or(|first| self.covers(user, access, first, next))
+                Need::Keys(access, key, range_end) => {
+                    let next = |end| (range_end == [0] || end < range_end).then_some(end);
+                    let sets = permitted(self.merged, self.table, caller, user, access);
+                    covers(sets, key, next, &mut 0)
                 }
+                Need::Lease(access, lease) => self.covers_lease(caller, user, access, lease)?,
             };
         require(is_allowed, AuthError::Denied)
     }
 
-    /// Returns whether the roles of a user together permit a set of keys. `next` returns the first key of the set at or
-    /// behind its argument. So the work grows with the number of permissions, and not with that of the keys.
-    fn covers<'a>(
-        &'a self,
+    fn covers_lease(
+        &mut self,
+        caller: &Principal,
         user: &User,
         access: Access,
-        first: &'a [u8],
-        next: impl Fn(&'a [u8]) -> Option<&'a [u8]>,
-    ) -> bool {
-        let covers_single = |single| {
-            let mut wanted = Some(first);
-            while let Some(key) = wanted {
-                let roles = user.roles.iter().filter_map(|name| self.roles.get(name));
-                wanted = match roles.filter_map(|role| role.reach(single, key)).max() {
-                    None => return false,
-                    Some(End::Open) => None,
-                    Some(End::Before(end)) => next(end),
-                };
-            }
-            true
+        lease: LeaseId,
+    ) -> Result<bool, AuthError> {
+        if self.permitted_leases.contains(&(lease, access)) {
+            return Ok(true);
+        }
+        // Before the lookups, so that a request with a single lease is never rejected for their number.
+        let before = self.further_lookups;
+        require(before <= AUTH_LEASE_LOOKUPS_MAX, AuthError::TooManyLookups)?;
+        let next = |from| self.keyspace.lease_key_from(lease, from);
+        let Some(first) = next(&[]) else {
+            return Ok(true);
         };
-        let singles = [Access::Read, Access::Write].into_iter();
-        singles
-            .filter(|single| access.includes(*single))
-            .all(covers_single)
+        let sets = permitted(self.merged, self.table, caller, user, access);
+        let is_covered = covers(sets, first, next, &mut self.further_lookups);
+        if is_covered && self.further_lookups > before {
+            self.permitted_leases.insert((lease, access));
+        }
+        Ok(is_covered)
     }
+}
+
+/// Returns the permitted keys of a user for each kind of use in `access`. Merges them at once if
+/// [`MergedPermissions::prepare`] has not.
+fn permitted<'a>(
+    merged: &'a mut MergedPermissions,
+    table: &AuthTable,
+    caller: &Principal,
+    user: &User,
+    access: Access,
+) -> impl Iterator<Item = &'a Intervals> + use<'a> {
+    let merged = merged.of(table, &caller.name, user, &mut Steps::new(usize::MAX));
+    let merged = merged.expect("a slice without a limit completes the merge");
+    let sets = [
+        (Access::Read, &merged.readable),
+        (Access::Write, &merged.writable),
+    ];
+    let sets = sets.into_iter();
+    sets.filter_map(move |(single, set)| access.includes(single).then_some(set))
+}
+
+/// Returns whether each of `sets` contains a set of keys. `next` returns the first of these keys at or after its
+/// argument. So a range needs one or two lookups, and the keys of a lease need one for each interval that they lie in.
+fn covers<'a>(
+    mut sets: impl Iterator<Item = &'a Intervals>,
+    first: &'a [u8],
+    next: impl Fn(&'a [u8]) -> Option<&'a [u8]>,
+    further_lookups: &mut usize,
+) -> bool {
+    sets.all(|set| {
+        let mut end = set.end_of(first);
+        while let Some(End::Before(before)) = end
+            && let Some(key) = next(before)
+        {
+            *further_lookups += 1;
+            end = set.end_of(key);
+        }
+        end.is_some()
+    })
 }

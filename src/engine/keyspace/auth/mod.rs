@@ -5,16 +5,22 @@
 
 mod access;
 mod change;
+pub(super) mod intervals;
+mod merged;
 mod role;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-pub use self::access::{Need, Principal, Proof};
+pub use self::access::{Checker, Need, Principal, Proof};
 pub use self::change::{Change, TokenDigest};
+pub use self::merged::MergedPermissions;
 pub use self::role::{Access, Permission, Role};
-use crate::base::limits::{AUTH_BYTES_MAX, AUTH_NAME_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX};
+use crate::base::limits::{
+    AUTH_BYTES_MAX, AUTH_LEASE_LOOKUPS_MAX, AUTH_NAME_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX,
+};
 
 /// Name of the role that may do everything, and of the user that must have it.
 pub const ROOT: &str = "root";
@@ -60,6 +66,11 @@ pub enum AuthError {
     InvalidChange,
     #[error("too many users, roles or permissions")]
     TooMany,
+    #[error(
+        "the keys of the leases in this request lie in more than {AUTH_LEASE_LOOKUPS_MAX} separate permissions: name \
+         fewer leases in one request, or grant wider ranges"
+    )]
+    TooManyLookups,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,6 +91,8 @@ pub struct AuthTable {
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     size_bytes: usize,
+    /// Allocation that each change replaces. It tells two tables apart where the revision does not: after a truncation.
+    stamp: Arc<()>,
 }
 
 impl Default for AuthTable {
@@ -90,6 +103,7 @@ impl Default for AuthTable {
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
             size_bytes: 0,
+            stamp: Arc::new(()),
         }
     }
 }
@@ -225,6 +239,7 @@ impl AuthTable {
             Change::Revision(revision) => *revision,
             _ => self.revision.saturating_add(1),
         };
+        self.stamp = Arc::new(());
         let since = self.revision;
         match change {
             Change::Enable => self.is_enabled = true,

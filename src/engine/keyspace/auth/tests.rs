@@ -95,3 +95,25 @@ fn golden_bytes() {
     assert_eq!(change.encode(), stored);
     assert_eq!(Change::decode(&stored[1..]), None);
 }
+
+/// Goal: merged intervals contain exactly the keys that were added, and a run of such keys is one interval.
+#[test]
+fn intervals_are_merged() {
+    let mut prng = Prng::from_seed(1);
+    for _ in 0..500 {
+        let mut intervals = intervals::Intervals::default();
+        let mut added = [false; 40];
+        for _ in 0..12 {
+            let start = 1 + prng.below(30) as u8;
+            let end = start + prng.below(7) as u8;
+            intervals.add(&[start], &[end]);
+            added[start.into()..end.into()].fill(true);
+        }
+        for key in 0..40_u8 {
+            let end = (key..40).find(|key| !added[usize::from(*key)]);
+            let end = end.filter(|end| *end > key);
+            let end = end.map(|end| intervals::End::Before(vec![end]));
+            assert_eq!(intervals.end_of(&[key]), end.as_ref());
+        }
+    }
+}

@@ -3,6 +3,8 @@
 //! The member that a client reached finds the user of its token. Permissions are checked against the state that the request
 //! runs on: the leader's head for a write, the committed state for a read. So a revocation is linearizable too.
 
+use std::cell::{Cell, RefCell};
+
 use super::needs::{Check, Verdict};
 use super::origin::Origin;
 use super::pending::{Awaits, RequestKey};
@@ -10,8 +12,10 @@ use crate::base::Instant;
 use crate::base::ShardId;
 use crate::base::limits::SHARD_QUEUE_REQUESTS_MAX;
 use crate::keyspace::auth::{
-    Access, AuthError, AuthTable, Change, Permission, Proof, ROOT, TokenDigest,
+    Access, AuthError, AuthTable, Change, Checker, MergedPermissions, Permission, Proof, ROOT,
+    TokenDigest,
 };
+use crate::keyspace::steps::Steps;
 use crate::raft::Round;
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterChange;
@@ -25,6 +29,15 @@ pub(crate) struct Unidentified {
     round: Round,
     caller: Caller,
     request: Request,
+}
+
+/// State that permission checks keep between requests.
+#[derive(Default)]
+pub(crate) struct Checks {
+    /// Merged permissions of the committed table, and of the head's.
+    merged: [RefCell<MergedPermissions>; 2],
+    /// Steps of past checks that no slice has paid for.
+    unpaid_steps: Cell<usize>,
 }
 
 impl Shard {
@@ -115,9 +128,34 @@ impl Shard {
         if !table.is_enabled() || *caller == Caller::Member {
             return Ok(());
         }
-        Ok(needs(&|need| {
-            table.authorize(caller.user(), need, &self.state.keyspace)
-        })?)
+        let mut merged = self.merged_permissions(table).borrow_mut();
+        let checker = Checker::new(table, caller.user(), &self.state.keyspace, &mut merged);
+        let checker = RefCell::new(checker);
+        let verdict = needs(&|need| checker.borrow_mut().check(need));
+        let unpaid = &self.requests.checks.unpaid_steps;
+        unpaid.update(|steps| steps + checker.borrow().steps());
+        Ok(verdict?)
+    }
+
+    /// Pays for past checks, and merges the caller's permissions for the rest of the slice. Returns whether
+    /// [`Shard::authorize`] may follow in this slice.
+    pub(in crate::shard) fn prepare_check(
+        &self,
+        table: &AuthTable,
+        caller: &Caller,
+        steps: &mut Steps,
+    ) -> bool {
+        if !table.is_enabled() {
+            return true;
+        }
+        steps.take_many(self.requests.checks.unpaid_steps.take());
+        let mut merged = self.merged_permissions(table).borrow_mut();
+        let user = caller.user();
+        user.is_none_or(|user| merged.prepare(table, &user.name, steps)) && !steps.spent()
+    }
+
+    fn merged_permissions(&self, table: &AuthTable) -> &RefCell<MergedPermissions> {
+        &self.requests.checks.merged[usize::from(!std::ptr::eq(table, self.auth()))]
     }
 
     /// Logs a change of users or roles, if it is valid at the head.

@@ -19,7 +19,7 @@ pub(crate) mod writes;
 
 use std::collections::VecDeque;
 
-use self::auth::Unidentified;
+use self::auth::{Checks, Unidentified};
 use self::forwards::Forwards;
 use self::members::MemberRequests;
 use self::origin::{Origin, Outgoing};
@@ -36,6 +36,7 @@ pub(crate) struct Requests {
     pub(crate) pending: Pending,
     /// Requests whose token is not known yet.
     pub(crate) unidentified: VecDeque<Unidentified>,
+    pub(crate) checks: Checks,
     /// Writes that wait for evaluation, here or at the leader.
     pub(crate) writes: Writes,
     /// Write at the head that did not finish in one slice.
@@ -61,6 +62,7 @@ impl Requests {
         Requests {
             pending: Pending::default(),
             unidentified: VecDeque::new(),
+            checks: Checks::default(),
             writes: Writes::default(),
             job: None,
             forwards: Forwards::new(seed),

@@ -154,7 +154,7 @@ impl Shard {
                 steps.take_many(WRITE_STEPS);
                 continue;
             }
-            if self.holds_writes {
+            if self.holds_writes || !self.prepare_first_write(steps) {
                 break;
             }
             self.requests.writes.prefetch(&self.state.keyspace);
@@ -168,6 +168,12 @@ impl Shard {
                 self.start_write(write, steps);
             }
         }
+    }
+
+    /// Returns whether there is a write in the queue that may begin in this slice.
+    fn prepare_first_write(&mut self, steps: &mut Steps) -> bool {
+        let first = self.requests.writes.first();
+        first.is_some_and(|write| self.prepare_check(self.auth_at_head(), &write.caller, steps))
     }
 
     /// Applies what the log holds. Returns whether nothing is left. The responses to writes that this member has forwarded

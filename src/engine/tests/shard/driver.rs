@@ -102,6 +102,8 @@ pub(crate) struct Driver {
     pub(crate) effects: Effects,
     /// Steps left in the present turn; without a turn each event is one.
     steps: Option<Steps>,
+    /// Most steps by which a turn has exceeded its slice.
+    pub(crate) overdraft_max: usize,
     /// The checkpoint that has no name yet; gone with a crash.
     pub(crate) unfinished: Vec<Block>,
     /// Whether the disk has room for checkpoints.
@@ -271,6 +273,7 @@ impl Driver {
             ended: None,
             effects: Effects::default(),
             steps: None,
+            overdraft_max: 0,
             requests: 0,
             caller: Caller::Anonymous,
         }
@@ -317,6 +320,7 @@ impl Driver {
         let mut whole = Steps::new(SLICE_STEPS_MAX);
         let steps = self.steps.as_mut().unwrap_or(&mut whole);
         self.shard.handle(event, self.now, steps, &mut self.effects);
+        self.overdraft_max = self.overdraft_max.max(steps.overdraft());
         // Time stands still between ticks, so no message stays held.
         self.shard.end_turn(Instant(u64::MAX), &mut self.effects);
         self.answers.append(&mut self.effects.answers);

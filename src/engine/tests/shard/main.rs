@@ -3,6 +3,7 @@
 
 mod auth;
 mod checkpoints;
+mod costs;
 mod driver;
 mod failover;
 mod forward;

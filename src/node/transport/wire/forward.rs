@@ -53,7 +53,7 @@ enum Outcome {
 }
 
 /// Numbers of refusals. A number is never used again for another one.
-const REFUSALS: [(u8, Refusal); 46] = [
+const REFUSALS: [(u8, Refusal); 47] = [
     (1, Refusal::NoLeader),
     (2, Refusal::LeaderChanged),
     (3, Refusal::TimedOut),
@@ -100,6 +100,7 @@ const REFUSALS: [(u8, Refusal); 46] = [
     (75, Refusal::Auth(AuthError::PermissionNotGranted)),
     (76, Refusal::Auth(AuthError::InvalidChange)),
     (77, Refusal::Auth(AuthError::TooMany)),
+    (78, Refusal::Auth(AuthError::TooManyLookups)),
 ];
 
 /// Number of [`Refusal::TimedOut`], also for a refusal without a number: the outcome is unknown.
