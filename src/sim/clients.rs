@@ -184,6 +184,7 @@ pub(super) fn kind_of(result: &Result<Response, Refusal>) -> &'static str {
         Err(Refusal::Keyspace(_)) => "declined",
         Err(Refusal::NoLeader) => "no leader",
         Err(Refusal::LeaderChanged) => "leader changed",
+        Err(Refusal::LeaderFailedInEvaluation) => "leader failed in evaluation",
         Err(Refusal::TimedOut) => "timed out",
         Err(Refusal::TimedOutBy(_)) => "timed out by an outage",
         Err(Refusal::OldBuild) => "older build",

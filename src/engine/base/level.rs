@@ -47,6 +47,8 @@ pub enum Feature {
     AuthDigest,
     /// Errors for the limits of a write, in responses to forwards.
     WriteLimits,
+    /// A leader's notice that it begins a large forwarded write.
+    Announcements,
 }
 
 impl Feature {
@@ -60,7 +62,10 @@ impl Feature {
             Feature::Auth => FeatureLevel(4),
             Feature::Downgrade => FeatureLevel(5),
             Feature::Shards | Feature::AdaptiveTimeouts => FeatureLevel(6),
-            Feature::Founding | Feature::AuthDigest | Feature::WriteLimits => FeatureLevel(7),
+            Feature::Founding
+            | Feature::AuthDigest
+            | Feature::WriteLimits
+            | Feature::Announcements => FeatureLevel(7),
         }
     }
 }

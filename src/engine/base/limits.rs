@@ -443,6 +443,9 @@ pub const SHARD_FORWARDED_LINGER: Duration = Duration::from_secs(30);
 /// it what they forward is refused.
 pub const SHARD_MEMBERS_WRITES_BYTES_MAX: u64 = 64 * MIB;
 
+/// Keys of a forwarded write above which the leader announces its evaluation. 64 operations count as much.
+pub const UNANNOUNCED_KEYS_MAX: usize = 1_024;
+
 const _: () = assert!(ENTRY_SIZE_BYTES_MAX < SHARD_FORWARDED_BYTES_MAX);
 const _: () = assert!(SHARD_FORWARDED_BYTES_MAX <= PEER_CLIENT_QUEUED_BYTES_MAX as u64 / 2);
 const _: () = assert!(2 * SHARD_FORWARDED_BYTES_MAX <= SHARD_MEMBERS_WRITES_BYTES_MAX);

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
+use super::Keyspace;
 use super::record::{Key, Record};
 use crate::base::limits::ENDED_LEASES_MAX;
 use crate::base::{Index, LeaseId};
@@ -311,6 +312,10 @@ impl Leases {
         self.attached.get(&id)?.range::<[u8], _>(bounds).next()
     }
 
+    pub(super) fn key_count(&self, id: LeaseId) -> usize {
+        self.attached.get(&id).map_or(0, BTreeSet::len)
+    }
+
     /// Returns the keys of a lease, in their order.
     pub(super) fn keys(&self, id: LeaseId) -> impl Iterator<Item = &Key> {
         self.attached.get(&id).into_iter().flatten()
@@ -338,6 +343,14 @@ impl Leases {
     }
 }
 
+impl Keyspace {
+    /// Returns the number of keys that are attached to a lease at the head.
+    #[must_use]
+    pub fn lease_key_count(&self, id: LeaseId) -> usize {
+        self.leases.key_count(id)
+    }
+}
+
 fn behind(last: Option<LeaseId>) -> (Bound<LeaseId>, Bound<LeaseId>) {
     (
         last.map_or(Bound::Unbounded, Bound::Excluded),
@@ -355,7 +368,6 @@ pub(super) fn lease_of(newest: Option<&Record>) -> LeaseId {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::Keyspace;
 
     /// Goal: the states of a restore agree on each lease, also on one whose id was granted again between their snapshots.
     #[test]

@@ -139,6 +139,16 @@ impl Keyspace {
         Ok(self.plan_one(Effect::EndLease { id: id.0 }, false))
     }
 
+    /// Returns the number of keys that a walk over a range visits at most, deleted keys included.
+    #[must_use]
+    pub fn held_keys(&self, range: &KeyRange) -> usize {
+        if range.range_end.is_empty() {
+            1
+        } else {
+            self.keys.count(&Span::of(range)).held
+        }
+    }
+
     /// Checks that a put may name this lease.
     fn check_lease(&self, lease: LeaseId) -> Result<(), KeyspaceError> {
         if lease == LeaseId(0) || self.lease(lease).is_some() {

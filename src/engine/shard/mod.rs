@@ -16,6 +16,7 @@ mod sharding;
 mod state;
 mod storage;
 
+pub mod activity;
 pub mod event;
 pub mod feed;
 pub mod figures;
@@ -27,6 +28,7 @@ pub mod watch;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use self::activity::{Activity, Kind};
 use self::event::{
     AuthResponse, Caller, ClientRequest, Effects, EndReason, Event, Header, Identity, KnownMembers,
     LeaseRequest, LocalRequest, LogEffect, Member, Notice, PeerMessage, Refusal, Request, Response,
@@ -159,6 +161,7 @@ pub struct Shard {
     /// Set while the driver keeps the writes of clients in their queue.
     holds_writes: bool,
     counts: figures::Counts,
+    activity: Activity,
 }
 
 impl Shard {
@@ -263,7 +266,13 @@ impl Shard {
             stopping: false,
             holds_writes: false,
             counts: figures::Counts::default(),
+            activity: Activity::default(),
         }
+    }
+
+    /// Reports the work in progress to `activity` from now on.
+    pub fn report_to(&mut self, activity: Activity) {
+        self.activity = activity;
     }
 
     /// Takes one event and says what must be done. The same upkeep follows every event. `steps` is what
@@ -374,6 +383,7 @@ impl Shard {
         if self.is_fenced() {
             return None;
         }
+        self.requests.announcement.end_turn();
         self.group
             .release_held(&self.raft, now, &mut effects.messages)
     }
@@ -478,7 +488,9 @@ impl Shard {
         // What was appended leaves in this turn, and what was evaluated without an entry asks for its round.
         self.flush_consensus(now);
         steps.put_back(for_reads);
+        self.activity.begin(Kind::Read.into());
         self.run_reads(steps);
+        self.activity.end();
         steps.put_back(for_reclaim);
         self.end_costly_cursors(now);
         self.state.reclaim(steps);
@@ -524,6 +536,7 @@ impl Shard {
     fn advance_head(&mut self, now: Instant, steps: &mut Steps) {
         self.repair_log();
         self.evaluate_writes(steps);
+        self.activity.end();
         self.change_members();
         self.move_leader(now);
         // Responses that leave make room for what is forwarded.

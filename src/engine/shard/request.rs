@@ -580,6 +580,13 @@ pub enum Refusal {
     /// The keys of the request lie in these two shards, and perhaps in more.
     #[error("the keys span the shards {0} and {1}")]
     SpansShards(ShardId, ShardId),
+    /// The leader failed between the start of this forwarded write and its entry. A leader sends this in advance, and the
+    /// member with the client uses it only in that case.
+    #[error(
+        "the leader failed while it evaluated this request, so the request was not sent to the next leader. Nothing was \
+         written: check the log of the failed leader before you retry"
+    )]
+    LeaderFailedInEvaluation,
     /// The member is stopping.
     #[error("server stopped")]
     Stopped,

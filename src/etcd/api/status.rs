@@ -256,6 +256,9 @@ impl From<Refusal> for Status {
             Refusal::SpansShards(..) => {
                 Status::new(Code::FailedPrecondition, format!("kontiki: {refusal}"))
             }
+            Refusal::LeaderFailedInEvaluation => {
+                Status::new(Code::Unknown, format!("kontiki: {refusal}"))
+            }
             Refusal::NoLeaderInTime => DEADLINE_EXCEEDED,
             Refusal::TimedOutBy(Outage::LeaderFailed) => TIMED_OUT_LEADER_FAILED,
             Refusal::TimedOutBy(Outage::ConnectionLost) => TIMED_OUT_CONNECTION_LOST,

@@ -167,7 +167,8 @@ pub struct Turns {
 impl Turns {
     /// Prepares the task; the active segment must be open in the writer already.
     #[must_use]
-    pub fn new(core: ShardCore, peers: Box<dyn Peers>) -> Turns {
+    pub fn new(mut core: ShardCore, peers: Box<dyn Peers>) -> Turns {
+        core.shard.report_to(core.stats.activity.clone());
         let group = Group::new(peers, core.clock, core.log_directory.clone());
         let outgoing = core.cores.iter().map(|_| Vec::new()).collect();
         Turns {

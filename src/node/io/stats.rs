@@ -9,6 +9,7 @@ use std::time::Duration;
 use crossbeam::utils::CachePadded;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{CORE_FROZEN, TURN_MAX};
+use kontiki_engine::shard::activity::Activity;
 use rustix::process::Pid;
 
 /// Flag in `OwnCounters::idle_nanos`.
@@ -21,6 +22,8 @@ pub struct CoreStats {
     own: CachePadded<OwnCounters>,
     /// Longest freeze that the watchdog has not taken yet, in nanoseconds.
     untaken_freeze: AtomicU64,
+    /// Work in progress of the core's shards.
+    pub activity: Activity,
 }
 
 #[derive(Debug, Default)]

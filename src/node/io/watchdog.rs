@@ -100,11 +100,21 @@ impl Watched {
         }
         self.looks_without += 1;
         if self.looks_without >= STUCK_LOOKS {
-            fatal(format_args!(
-                "core {core} has stalled for {CORE_STUCK:?}: exiting, so that another member can become leader. Look \
-                 for a disk or a file system that does not respond"
-            ));
+            fatal(self.last_line(core));
         }
+    }
+
+    fn last_line(&self, core: usize) -> String {
+        let cause = match self.stats.activity.work() {
+            Some(work) => format!(
+                "It was working on {work}. Unless the machine lacks memory or CPU time, this is a bug: report it \
+                 with this line"
+            ),
+            None => "Look for a disk or a file system that does not respond".to_owned(),
+        };
+        format!(
+            "core {core} has stalled for {CORE_STUCK:?}: exiting, so that another member can become leader. {cause}"
+        )
     }
 
     fn report_freeze(&mut self, core: usize) {
@@ -202,7 +212,22 @@ impl fmt::Display for Report {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_engine::shard::activity::{Kind, Work};
+
     use super::*;
+
+    /// Goal: the last line names the request in progress, and blames the disk only if there is none.
+    #[test]
+    fn last_line_names_the_request() {
+        let watched = Watched::new(Arc::default());
+        let (kind, size_bytes) = (Kind::Txn, 23_456);
+        watched.stats.activity.begin(Work { kind, size_bytes });
+        let line = watched.last_line(0);
+        assert!(line.contains("a Txn request of 23456 bytes"), "{line}");
+        assert!(!line.contains("disk"), "{line}");
+        watched.stats.activity.end();
+        assert!(watched.last_line(0).contains("disk"));
+    }
 
     /// Goal: short freezes on a busy machine are not reported, and long ones at intervals, with their cause. A busy
     /// machine once gave 82 lines in 15 minutes.

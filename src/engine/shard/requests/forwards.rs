@@ -12,6 +12,9 @@
 //!            it never will, and the write is sent to the next leader
 //! ```
 //!
+//! The exception is a large write that the leader had begun to evaluate: it may have caused the failure, so its client
+//! gets an error (`announcement.rs`).
+//!
 //! A checkpoint may take this member past the place where the entry would be. Then the outcome is unknown, and the client is
 //! told so as soon as no entry can follow. A forward without a term, of a change of the members for example, may have taken
 //! effect when its leader dies. It is never sent again, and its client is told so at the deadline.
@@ -89,6 +92,8 @@ struct Sent {
     entry: Option<Index>,
     /// Whether its entry may be among those that a checkpoint took this member past.
     may_be_skipped: bool,
+    /// Whether the leader has announced its evaluation, and no entry has arrived since.
+    is_in_evaluation: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -174,6 +179,7 @@ impl Forwards {
             term,
             entry: None,
             may_be_skipped: false,
+            is_in_evaluation: false,
         };
         self.sent.insert(number, sent);
         number
@@ -209,6 +215,7 @@ impl Forwards {
             return None;
         }
         sent.entry = Some(index);
+        sent.is_in_evaluation = false;
         arrived(&mut self.in_flight, sent);
         self.requests_max = SHARD_FORWARDED_REQUESTS_MAX.min(self.requests_max + 1);
         let write = sent.write.as_ref()?;
@@ -465,6 +472,9 @@ impl Shard {
                 Some(write) if sent.may_be_skipped => {
                     self.finish(write.key, Err(Refusal::TimedOut));
                 }
+                Some(write) if sent.is_in_evaluation => {
+                    self.finish(write.key, Err(Refusal::LeaderFailedInEvaluation));
+                }
                 Some(write) => self.requests.put_back(write),
                 None => {}
             }
@@ -493,6 +503,12 @@ impl Shard {
     ) {
         let forwards = &mut self.requests.forwards;
         let write = match &result {
+            Err(Refusal::LeaderFailedInEvaluation) => {
+                if let Some(sent) = forwards.sent.get_mut(&number) {
+                    sent.is_in_evaluation |= sent.to == from && sent.entry.is_none();
+                }
+                return;
+            }
             Err(Refusal::TimedOut) => forwards.lost_response(number, from),
             _ => forwards.take(number, from),
         };

@@ -3,6 +3,7 @@
 //! [`Pending`] knows them all: where the response goes, the deadline, and what the request awaits. The queues beside it
 //! hold the work, by what it waits for, and name its request by key.
 
+mod announcement;
 pub(crate) mod auth;
 pub(crate) mod backups;
 pub(crate) mod changes;
@@ -19,6 +20,7 @@ pub(crate) mod writes;
 
 use std::collections::VecDeque;
 
+use self::announcement::Announcement;
 use self::auth::{Checks, Unidentified};
 use self::forwards::Forwards;
 use self::members::MemberRequests;
@@ -27,6 +29,7 @@ use self::pending::{Awaits, Pending, PendingRequest, RequestKey};
 use self::reads::Reads;
 use self::waiters::{Teller, Waiter, Waiters};
 use self::writes::{QueuedWrite, Writes};
+use super::activity::{Kind, Work};
 use super::event::Caller;
 use super::state::evaluate::WriteJob;
 use crate::base::{Index, Instant, MemberId, Term};
@@ -39,6 +42,9 @@ pub(crate) struct Requests {
     pub(crate) checks: Checks,
     /// Writes that wait for evaluation, here or at the leader.
     pub(crate) writes: Writes,
+    pub(crate) announcement: Announcement,
+    /// Description of the write that began last.
+    pub(crate) work: Work,
     /// Write at the head that did not finish in one slice.
     pub(crate) job: Option<WriteJob>,
     /// Writes that were sent to the leader.
@@ -64,6 +70,8 @@ impl Requests {
             unidentified: VecDeque::new(),
             checks: Checks::default(),
             writes: Writes::default(),
+            announcement: Announcement::default(),
+            work: Kind::Entries.into(),
             job: None,
             forwards: Forwards::new(seed),
             members: MemberRequests::default(),

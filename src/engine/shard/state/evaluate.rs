@@ -24,6 +24,7 @@ use crate::keyspace::request::{RequestOp, TxnRequest};
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::{Plan, PlanJob};
 use crate::shard::Shard;
+use crate::shard::activity::{Kind, Work};
 use crate::shard::event::{
     Alarm, AlarmKind, AlarmRequest, LeaseRequest, LeaseResponse, Refusal, Response, WriteRequest,
 };
@@ -105,6 +106,7 @@ impl Shard {
             && self.storage.log.staged_bytes() < SHARD_STAGED_BYTES_MAX / 2
             && !self.group.transfers.holds_writes()
             && self.has_auth()
+            && !self.requests.announcement.is_unsent()
     }
 
     /// Whether what is decided by nobody yet leaves room for more. Who asked may have gone long ago: followers whose
@@ -134,6 +136,7 @@ impl Shard {
                 self.requests.job = Some(job);
                 return;
             }
+            self.activity.begin(self.requests.work);
             self.run_write(job.recipient, job.stage, steps);
         }
         if self.requests.job.is_none() && self.apply(steps) {
@@ -148,6 +151,7 @@ impl Shard {
                 break;
             }
             // Writes of clients alternate with the shard's own work.
+            self.requests.work = Kind::Entries.into();
             has_done_own = (!has_done_own || self.requests.writes.is_empty() || self.holds_writes)
                 && (self.end_lease(steps) || self.follow_root(steps));
             if has_done_own {
@@ -172,13 +176,21 @@ impl Shard {
 
     /// Returns whether there is a write in the queue that may begin in this slice.
     fn prepare_first_write(&mut self, steps: &mut Steps) -> bool {
-        let first = self.requests.writes.first();
-        first.is_some_and(|write| self.prepare_check(self.auth_at_head(), &write.caller, steps))
+        if self.announce_first_write() {
+            return false;
+        }
+        let Some(write) = self.requests.writes.first() else {
+            return false;
+        };
+        self.requests.work = Work::of_write(&write.request);
+        self.activity.begin(self.requests.work);
+        self.prepare_check(self.auth_at_head(), &write.caller, steps)
     }
 
     /// Applies what the log holds. Returns whether nothing is left. The responses to writes that this member has forwarded
     /// wait for the commit from then on, like those of a leader.
     fn apply(&mut self, steps: &mut Steps) -> bool {
+        self.activity.begin(Kind::Entries.into());
         let done = self.state.apply(steps);
         for outcome in self.state.applier.take_outcomes() {
             let OwnOutcome {

@@ -100,6 +100,43 @@ fn a_dead_leader_leaves_no_write_hanging() {
     }
 }
 
+/// Goal: a large write that its leader had begun is not sent to the next leader, which it might stop as well. One that
+/// had not begun, or that has an entry, survives.
+#[test]
+fn a_write_that_may_have_stopped_its_leader_is_not_sent_again() {
+    let deletion = RequestOp::DeleteRange(DeleteRangeRequest {
+        range: only("k"),
+        prev_kv: false,
+    });
+    let large = Request::from(TxnRequest {
+        success: vec![deletion; 100],
+        ..TxnRequest::default()
+    });
+    for reaches in [Reaches::Nobody, Reaches::Leader, Reaches::All] {
+        let (mut group, old, through) = start_with_key(3);
+        let write = group.ask(through, large.clone());
+        let end = group.member(old).shard.log().last_index();
+        for (to, message) in std::mem::take(&mut group.member(through).messages) {
+            if reaches != Reaches::Nobody {
+                group.deliver(through, to, message);
+            }
+        }
+        // The notice leaves in a turn before the evaluation.
+        assert_eq!(group.member(old).shard.log().last_index(), end);
+        group.settle_losing(|to, message| match reaches {
+            Reaches::All => to == old,
+            _ => has_entries(message),
+        });
+        group.cut_off.insert(old);
+        group.run(FAILOVER);
+        let (_, result) = group.member(through).take(write).expect("a response");
+        let is_suspect = reaches == Reaches::Leader;
+        let error = is_suspect.then_some(Refusal::LeaderFailedInEvaluation);
+        assert_eq!(result.err(), error, "{reaches:?}");
+        assert_eq!(version(&mut group, through, "k"), i64::from(is_suspect));
+    }
+}
+
 /// Goal: the response that a member makes of its forward's entry is the one that the leader gives, whatever the write.
 #[test]
 fn responses_are_those_of_the_leader() {

@@ -53,7 +53,7 @@ enum Outcome {
 }
 
 /// Numbers of refusals. A number is never used again for another one.
-const REFUSALS: [(u8, Refusal); 47] = [
+const REFUSALS: [(u8, Refusal); 48] = [
     (1, Refusal::NoLeader),
     (2, Refusal::LeaderChanged),
     (3, Refusal::TimedOut),
@@ -65,6 +65,7 @@ const REFUSALS: [(u8, Refusal); 47] = [
     (9, Refusal::OldBuild),
     (10, Refusal::DowngradeTarget),
     (11, Refusal::Downgraded),
+    (12, Refusal::LeaderFailedInEvaluation),
     (20, Refusal::Keyspace(KeyspaceError::KeyNotFound)),
     (21, Refusal::Keyspace(KeyspaceError::LeaseNotFound)),
     (22, Refusal::Keyspace(KeyspaceError::Compacted)),

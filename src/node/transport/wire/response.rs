@@ -243,6 +243,7 @@ impl ToMirror<Refusal> for event::Refusal {
             | Of::DowngradeTarget
             | Of::Downgraded
             | Of::SpansShards(..)
+            | Of::LeaderFailedInEvaluation
             | Of::Auth(_)
             | Of::Keyspace(Keyspace::LeaseExists) => Refusal::TimedOut,
             Of::TooManyRequests => Refusal::TooManyRequests,
