@@ -219,6 +219,20 @@ where
         .map_err(|Failure| AccessError { length: body.len() })
 }
 
+/// Checks and returns one value inside an archive, at `position`. The rest of the archive is not checked.
+///
+/// # Errors
+/// The bytes there are not a valid archive of a `T`.
+pub fn access_at<T>(body: &[u8], position: usize) -> Result<&T::Archived, AccessError>
+where
+    T: Archive,
+    T::Archived: ArchivedBody,
+{
+    // A value follows everything that it points to, so it is the root of the bytes up to its end.
+    let end = position.saturating_add(size_of::<T::Archived>());
+    access::<T>(body.get(..end).ok_or(AccessError { length: body.len() })?)
+}
+
 /// Why a body was not encoded. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {

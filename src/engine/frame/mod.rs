@@ -17,7 +17,9 @@ pub mod fields;
 pub mod header;
 pub mod message;
 
-pub use envelope::{AccessError, ArchivedBody, Body, EncodeError, Encoder, PageBuffer, access};
+pub use envelope::{
+    AccessError, ArchivedBody, Body, EncodeError, Encoder, PageBuffer, access, access_at,
+};
 pub use header::{
     RECORD_ALIGN_BYTES, RECORD_HEADER_BYTES, RECORD_VERSION, Record, RecordError, RecordHeader,
     RecordKind,

@@ -162,30 +162,38 @@ impl ApplyJob {
         effects: &[ArchivedEffect],
         steps: &mut Steps,
     ) -> Option<Applied> {
-        assert!(
-            self.index.is_some() || effects.is_empty(),
-            "effects need an index"
-        );
+        self.run_with(keyspace, effects.len(), &|place| &effects[place], steps)
+    }
+
+    /// Works like [`ApplyJob::run`] on `count` effects, which `effect` returns by their place.
+    pub fn run_with<'e>(
+        &mut self,
+        keyspace: &mut Keyspace,
+        count: usize,
+        effect: &dyn Fn(usize) -> &'e ArchivedEffect,
+        steps: &mut Steps,
+    ) -> Option<Applied> {
+        assert!(self.index.is_some() || count == 0, "effects need an index");
         loop {
             let done = match &self.script {
                 Some(script) => self.steps_done == script.steps.len(),
-                None => self.effects_done == effects.len(),
+                None => self.effects_done == count,
             };
             if done {
-                assert_eq!(self.effects_done, effects.len(), "effects of another plan");
+                assert_eq!(self.effects_done, count, "effects of another plan");
                 return Some(self.finish(keyspace));
             }
-            if steps.spent() || !self.advance(keyspace, effects, steps) {
+            if steps.spent() || !self.advance(keyspace, effect, steps) {
                 return None;
             }
         }
     }
 
     /// Does the next step, or as much of it as the slice allows; whether it is complete.
-    fn advance(
+    fn advance<'e>(
         &mut self,
         keyspace: &mut Keyspace,
-        effects: &[ArchivedEffect],
+        effect: &dyn Fn(usize) -> &'e ArchivedEffect,
         steps: &mut Steps,
     ) -> bool {
         let step = self
@@ -233,9 +241,9 @@ impl ApplyJob {
             }
             Some(Step::Effect { prev_kv }) => {
                 let prev_kv = *prev_kv;
-                return self.apply_effect(keyspace, effects, prev_kv, steps);
+                return self.apply_effect(keyspace, effect(self.effects_done), prev_kv, steps);
             }
-            None => return self.apply_effect(keyspace, effects, false, steps),
+            None => return self.apply_effect(keyspace, effect(self.effects_done), false, steps),
         }
         self.steps_done += 1;
         true
@@ -245,11 +253,11 @@ impl ApplyJob {
     fn apply_effect(
         &mut self,
         keyspace: &mut Keyspace,
-        effects: &[ArchivedEffect],
+        effect: &ArchivedEffect,
         prev_kv: bool,
         steps: &mut Steps,
     ) -> bool {
-        match &effects[self.effects_done] {
+        match effect {
             ArchivedEffect::Put { key, value, lease } => {
                 let charge = keyspace.reclaim.charge();
                 steps.take_many(PUT_STEPS + Steps::of_bytes(value.len()) + charge);

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::evaluate::archived_effects;
+use super::body::Body;
 use super::plan::{Planning, plan};
 use crate::base::Index;
 use crate::base::limits::RAFT_APPEND_BYTES_MAX;
@@ -53,8 +53,7 @@ pub(crate) struct OwnOutcome {
 
 struct Unapplied {
     index: Index,
-    /// Archive of the entry; empty for an entry that changes no key.
-    body: Bytes,
+    body: Body,
     own: Option<Box<OwnWrite>>,
 }
 
@@ -78,7 +77,7 @@ impl Applier {
             body
         };
         self.size_bytes += body.len() as u64;
-        let own = own.map(Box::new);
+        let (body, own) = (Body::new(body), own.map(Box::new));
         self.queue.push_back(Unapplied { index, body, own });
     }
 
@@ -106,7 +105,7 @@ impl Applier {
     /// Forgets the entries after `after`, where the log ends now. What was applied of them is taken back.
     pub(crate) fn truncate(&mut self, keyspace: &mut Keyspace, after: Index) {
         while let Some(cut) = self.queue.pop_back_if(|entry| entry.index > after) {
-            self.size_bytes -= cut.body.len() as u64;
+            self.size_bytes -= cut.body.size_bytes();
         }
         // A plan has changed nothing.
         self.job
@@ -164,11 +163,11 @@ impl Applier {
         }
         self.prefetched -= 1;
         let mut entry = self.queue.pop_front().expect("the caller has looked");
-        self.size_bytes -= entry.body.len() as u64;
+        self.size_bytes -= entry.body.size_bytes();
         let Some(own) = entry.own.take() else {
             // The usual entry ends in this slice and needs no memory.
             let mut apply = ApplyJob::replay(keyspace, entry.index);
-            let done = apply.run(keyspace, entry.effects(), steps).is_some();
+            let done = entry.body.run(&mut apply, keyspace, steps).is_some();
             if !done {
                 self.job = Some(Job::Apply(Box::new(apply), entry, None));
             }
@@ -215,11 +214,11 @@ impl Applier {
         &mut self,
         keyspace: &mut Keyspace,
         mut apply: ApplyJob,
-        entry: Unapplied,
+        mut entry: Unapplied,
         number: Option<u64>,
         steps: &mut Steps,
     ) -> bool {
-        let Some(applied) = apply.run(keyspace, entry.effects(), steps) else {
+        let Some(applied) = entry.body.run(&mut apply, keyspace, steps) else {
             self.job = Some(Job::Apply(Box::new(apply), entry, number));
             return false;
         };
@@ -235,7 +234,7 @@ impl Applier {
 /// Begins to apply an entry with the plan of its write. The plan gives the response only if its effects are those of
 /// the entry.
 fn apply_planned(keyspace: &mut Keyspace, entry: &Unapplied, plan: Option<Plan>) -> ApplyJob {
-    match plan.filter(|plan| entry.effects() == plan.effects.as_slice()) {
+    match plan.filter(|plan| entry.body.effects() == plan.effects.as_slice()) {
         Some(plan) => ApplyJob::lead(keyspace, entry.index, plan.script),
         None => ApplyJob::replay(keyspace, entry.index),
     }
@@ -244,17 +243,9 @@ fn apply_planned(keyspace: &mut Keyspace, entry: &Unapplied, plan: Option<Plan>)
 impl Unapplied {
     /// Returns the key of the first effect, if that is a put.
     fn put_key(&self) -> Option<&[u8]> {
-        match self.effects().first()? {
+        match self.body.effects().first()? {
             ArchivedEffect::Put { key, .. } => Some(key),
             _ => None,
-        }
-    }
-
-    fn effects(&self) -> &[ArchivedEffect] {
-        if self.body.is_empty() {
-            &[]
-        } else {
-            archived_effects(&self.body)
         }
     }
 }

@@ -8,18 +8,19 @@
 //! A plan, an apply or a read that does not finish in its slice becomes the shard's [`WriteJob`]; the next
 //! write begins when it is done, so the order of the log is the order of evaluation.
 
+use bytes::Bytes;
+
 use super::applier::OwnOutcome;
+use super::body::{Body, archived_effects};
 use super::cluster::ClusterChange;
-use super::entry::{ArchivedEntryBody, EntryBody, ForwardId, ForwardedEffects};
+use super::entry::{EntryBody, ForwardId, ForwardedEffects};
 use super::plan::{Planning, plan, plan_steps_max};
 use crate::base::Index;
 use crate::base::limits::{
     SHARD_STAGED_BYTES_MAX, SHARD_UNCOMMITTED_BYTES_MAX, SHARD_UNCOMMITTED_ENTRIES_MAX,
 };
 use crate::base::planted::Defect;
-use crate::frame;
 use crate::keyspace::apply::{Applied, ApplyJob, ApplyResponse};
-use crate::keyspace::effects::ArchivedEffect;
 use crate::keyspace::request::{RequestOp, TxnRequest};
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::{Plan, PlanJob};
@@ -93,7 +94,7 @@ enum Stage {
     Apply {
         index: Index,
         apply: ApplyJob,
-        body: Vec<u8>,
+        body: Body,
     },
 }
 
@@ -282,9 +283,7 @@ impl Shard {
                 }
             }
             Stage::Apply { index, apply, body } => {
-                if let Some(applied) =
-                    apply.run(&mut self.state.keyspace, archived_effects(body), steps)
-                {
+                if let Some(applied) = body.run(apply, &mut self.state.keyspace, steps) {
                     let index = *index;
                     return self.respond_at(recipient, index, applied);
                 }
@@ -340,7 +339,7 @@ impl Shard {
                 let stage = Stage::Apply {
                     index,
                     apply,
-                    body: body.to_vec(),
+                    body: Body::new(Bytes::copy_from_slice(body)),
                 };
                 self.requests.job = Some(WriteJob { recipient, stage });
             }
@@ -536,15 +535,6 @@ fn reclaim_through(write: &WriteRequest) -> Option<i64> {
             physical: true,
         } => Some(*revision),
         _ => None,
-    }
-}
-
-/// The effects of an entry that this process has encoded or checked.
-pub(crate) fn archived_effects(body: &[u8]) -> &[ArchivedEffect] {
-    match frame::access::<EntryBody>(body).expect("the entry was checked when it came in") {
-        ArchivedEntryBody::Effects(effects) => effects,
-        ArchivedEntryBody::Forwarded(forwarded) => &forwarded.effects,
-        ArchivedEntryBody::Noop | ArchivedEntryBody::Cluster(_) => &[],
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod applier;
 pub(crate) mod auto_compaction;
+mod body;
 pub mod cluster;
 pub(crate) mod entry;
 pub(crate) mod evaluate;
