@@ -5,7 +5,7 @@
 //! writes when this member steps down. A change that would leave the group without a majority is refused before it is
 //! logged.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::origin::Origin;
 use super::pending::{Awaits, RequestKey};
@@ -346,7 +346,8 @@ impl Shard {
             .cluster
             .members_at_head()
             .filter(|member| member.id != id);
-        let used = |member: &Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
+        let wanted: BTreeSet<&String> = peer_urls.iter().collect();
+        let used = |member: &Member| member.peer_urls.iter().any(|url| wanted.contains(url));
         if self.settings.shard == ShardId::ROOT && others.any(used) {
             return Err(MembershipRefusal::PeerUrlExists);
         }
