@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use kontiki_engine::base::limits::WRITE_KEYS_DEFAULT;
 use kontiki_engine::base::planted::{Defect, Planted};
 use kontiki_engine::base::{
     ClusterId, FeatureLevel, HistoryId, Incarnation, Index, Instant, MemberId, ShardId,
@@ -440,6 +441,7 @@ impl Member {
             contacts: Vec::new(),
             membership: conditions.membership,
             heartbeat_interval: conditions.election_timeout / 10,
+            write_keys_max: WRITE_KEYS_DEFAULT,
             adapts_timeouts: conditions.adapts_timeouts,
             pre_vote: conditions.pre_vote,
             windows: conditions.windows,

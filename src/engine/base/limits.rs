@@ -26,6 +26,14 @@ pub const TXN_OPERATIONS_DEFAULT: u64 = 128;
 /// Transactions inside each other, the outermost one included. Whatever visits them may recurse. Each one around another
 /// counts as an operation too, so only a higher `--max-txn-ops` lets clients come here.
 pub const TXN_NESTING_MAX: usize = 256;
+/// Compares and operations of a transaction, with all nested ones. A higher `--max-txn-ops` raises it to three times that
+/// flag. They are decoded, checked and encoded without slices.
+pub const TXN_TOTAL_OPERATIONS_MAX: usize = 16_384;
+/// Default of `--max-write-keys`: keys that one write may read, and keys of one lease. Other writes wait about 50 ms for so
+/// many.
+pub const WRITE_KEYS_DEFAULT: usize = 100_000;
+/// Response to one write. While the responses that wait for a commit have this size, no further write begins.
+pub const WRITE_RESPONSE_BYTES_MAX: u64 = 64 * MIB;
 /// etcd's default for `--quota-backend-bytes`.
 pub const QUOTA_BYTES_DEFAULT: i64 = 2_147_483_648;
 

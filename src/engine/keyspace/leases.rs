@@ -7,9 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
+use bytes::Bytes;
+
 use super::Keyspace;
 use super::record::{Key, Record};
-use crate::base::limits::ENDED_LEASES_MAX;
+use crate::base::limits::{ENDED_LEASES_MAX, WRITE_RESPONSE_BYTES_MAX};
 use crate::base::{Index, LeaseId};
 
 /// Memory of a lease in the table.
@@ -348,6 +350,16 @@ impl Keyspace {
     #[must_use]
     pub fn lease_key_count(&self, id: LeaseId) -> usize {
         self.leases.key_count(id)
+    }
+
+    /// Returns whether a response with the keys of a lease would exceed [`WRITE_RESPONSE_BYTES_MAX`].
+    #[must_use]
+    pub fn has_too_large_lease_keys(&self, id: LeaseId) -> bool {
+        let mut size_bytes = 0;
+        self.leases.keys(id).any(|key| {
+            size_bytes += (size_of::<Bytes>() + key.bytes().len()) as u64;
+            size_bytes > WRITE_RESPONSE_BYTES_MAX
+        })
     }
 }
 

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::cursor::Cursor;
+use super::txn::WriteLimit;
 use crate::base::LeaseId;
 
 /// A half-open interval of keys in etcd's convention: an empty `range_end` is the one key `key`,
@@ -296,4 +297,7 @@ pub enum KeyspaceError {
     /// The revision lies above the current one.
     #[error("required revision is a future revision")]
     FutureRevision,
+    /// A write exceeds a limit.
+    #[error(transparent)]
+    Limit(#[from] WriteLimit),
 }

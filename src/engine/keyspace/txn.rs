@@ -6,12 +6,18 @@
 //! the transaction's earlier operations, because etcd lets some of them meet on one key. A plan without
 //! effects changes nothing and needs no entry. Changes nothing itself.
 
+mod earlier;
+mod usage;
+
 use std::ops::ControlFlow;
 use std::vec::IntoIter;
 
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
+use self::earlier::LazyEarlier;
+pub use self::usage::WriteLimit;
+use self::usage::{Measurement, Usage};
 use super::answer;
 use super::compact::Pin;
 use super::effects::Effect;
@@ -23,7 +29,7 @@ use super::request::{
 };
 use super::revision::View;
 use super::span::Span;
-use super::steps::Steps;
+use super::steps::{COUNT_STEPS, Steps};
 use super::{Busy, Keyspace};
 use crate::base::LeaseId;
 
@@ -149,6 +155,22 @@ impl Keyspace {
         }
     }
 
+    /// Checks that the puts of a plan attach no further key to a lease with `keys_max` keys.
+    ///
+    /// # Errors
+    /// [`WriteLimit::LeaseKeys`].
+    pub fn check_lease_keys(&self, plan: &Plan, keys_max: usize) -> Result<(), WriteLimit> {
+        let is_too_many = |effect: &Effect| {
+            matches!(effect, Effect::Put { key, lease, .. } if *lease != 0
+                && self.lease_key_count(LeaseId(*lease)) >= keys_max
+                && self.lease_key_from(LeaseId(*lease), key) != Some(key))
+        };
+        if plan.effects.iter().any(is_too_many) {
+            return Err(WriteLimit::LeaseKeys);
+        }
+        Ok(())
+    }
+
     /// Checks that a put may name this lease.
     fn check_lease(&self, lease: LeaseId) -> Result<(), KeyspaceError> {
         if lease == LeaseId(0) || self.lease(lease).is_some() {
@@ -233,6 +255,11 @@ pub struct PlanJob {
     /// Operations left to plan, the innermost last.
     frames: SmallVec<[Frame; 1]>,
     probe: Option<Probe>,
+    earlier: LazyEarlier,
+    /// `--max-write-keys`. `None` if the plan has no limits.
+    keys_max: Option<usize>,
+    usage: Usage,
+    measurement: Option<Box<Measurement>>,
 }
 
 #[derive(Debug)]
@@ -249,21 +276,13 @@ enum Frame {
     Deletion(DeleteRangeRequest),
 }
 
-/// A walk over an interval to decide one question.
+/// A walk over an interval to decide whether all its live keys satisfy a compare.
 #[derive(Debug)]
 struct Probe {
     rest: Span,
-    question: Question,
+    compare: Compare,
     /// Whether a live key has been seen.
     found: bool,
-}
-
-#[derive(Debug)]
-enum Question {
-    /// Do all live keys satisfy this?
-    Compare(Compare),
-    /// Is there a live key at all, before the transaction?
-    Deletion(DeleteRangeRequest),
 }
 
 impl PlanJob {
@@ -298,6 +317,12 @@ impl PlanJob {
         job
     }
 
+    /// Makes the plan fail with a [`WriteLimit`] if the write reads more than `keys_max` keys, or if its response could
+    /// be too large. The effects of a plan that succeeds stay the same.
+    pub fn limit(&mut self, keys_max: usize) {
+        self.keys_max = Some(keys_max);
+    }
+
     /// Steps that the plan of a deletion takes at most; `usize::MAX` where it walks over an interval.
     #[must_use]
     pub fn delete_range_steps_max(request: &DeleteRangeRequest) -> usize {
@@ -313,7 +338,8 @@ impl PlanJob {
             compares.map(|compare| FRAME_STEPS.saturating_add(Probe::steps_max(&compare.range)));
         let operations = request.success.iter().chain(&request.failure);
         let operations = operations.map(|operation| match operation {
-            RequestOp::Range(_) | RequestOp::Put(_) => FRAME_STEPS,
+            RequestOp::Range(read) => FRAME_STEPS.max(Probe::steps_max(&read.range)),
+            RequestOp::Put(_) => FRAME_STEPS,
             RequestOp::DeleteRange(delete) => PlanJob::delete_range_steps_max(delete),
             RequestOp::Txn(txn) => PlanJob::txn_steps_max(txn).saturating_add(FRAME_STEPS),
         });
@@ -338,6 +364,10 @@ impl PlanJob {
             steps: SmallVec::new(),
             frames: smallvec![frame],
             probe: None,
+            earlier: LazyEarlier::default(),
+            keys_max: None,
+            usage: Usage::default(),
+            measurement: None,
         }
     }
 
@@ -356,36 +386,48 @@ impl PlanJob {
             );
         }
         loop {
+            if let Some(keys_max) = self.keys_max
+                && let Err(limit) = self.usage.check(keyspace, keys_max)
+            {
+                return Some(Err(limit.into()));
+            }
             if let Some(probe) = &mut self.probe {
-                let answer = probe.run(keyspace, self.revision, steps)?;
-                let probe = self.probe.take().expect("it just ran");
-                self.conclude(probe.question, answer);
+                let holds = probe.run(keyspace, self.revision, &mut self.usage, steps)?;
+                self.probe = None;
+                if !holds {
+                    self.enter(false);
+                }
+            } else if let Some(measurement) = &mut self.measurement {
+                if !measurement.run(keyspace, &mut self.usage, steps) {
+                    return None;
+                }
+                self.measurement = None;
             } else if self.frames.is_empty() {
                 return Some(self.finish(keyspace));
             } else if !steps.take_many(FRAME_STEPS) {
                 return None;
-            } else if let Err(refusal) = self.advance(keyspace) {
+            } else if let Err(refusal) = self.advance(keyspace, steps) {
                 return Some(Err(refusal));
             }
         }
     }
 
     /// Takes up the next thing to be planned.
-    fn advance(&mut self, keyspace: &mut Keyspace) -> Result<(), KeyspaceError> {
+    fn advance(&mut self, keyspace: &mut Keyspace, steps: &mut Steps) -> Result<(), KeyspaceError> {
         match self.frames.last_mut() {
             Some(Frame::Compares { left, .. }) => match left.next() {
                 Some(compare) => {
                     let rest = Span::of(&compare.range);
                     self.probe = Some(Probe {
                         rest,
-                        question: Question::Compare(compare),
+                        compare,
                         found: false,
                     });
                 }
                 None => self.enter(true),
             },
             Some(Frame::Operations(left)) => match left.next() {
-                Some(operation) => return self.operation(keyspace, operation),
+                Some(operation) => return self.operation(keyspace, operation, steps),
                 None => {
                     self.frames.pop();
                     self.steps.push(Step::End);
@@ -393,7 +435,7 @@ impl PlanJob {
             },
             Some(Frame::Deletion(_)) => {
                 if let Some(Frame::Deletion(request)) = self.frames.pop() {
-                    self.probe_deletion(request);
+                    self.deletion(keyspace, request, steps);
                 }
             }
             None => {}
@@ -405,6 +447,7 @@ impl PlanJob {
         &mut self,
         keyspace: &mut Keyspace,
         operation: RequestOp,
+        steps: &mut Steps,
     ) -> Result<(), KeyspaceError> {
         match operation {
             RequestOp::Range(request) => {
@@ -418,16 +461,31 @@ impl PlanJob {
                     }
                     at => self.keep_readable(keyspace, at),
                 }
+                if self.keys_max.is_some() {
+                    let follows_deletion = self.earlier.of(&self.effects, steps).has_deletions();
+                    if let Some(read) =
+                        Measurement::of_read(&request, self.revision, follows_deletion)
+                    {
+                        self.measure(keyspace, read, steps);
+                    }
+                }
                 self.steps.push(Step::Range(request));
             }
             RequestOp::Put(request) => {
                 let prev_kv = request.prev_kv;
                 keyspace.check_lease(request.lease)?;
-                let effect = put_effect(request, |key| self.kept(keyspace, key))?;
+                if prev_kv && self.keys_max.is_some() {
+                    let range = KeyRange {
+                        key: request.key.clone(),
+                        range_end: Bytes::new(),
+                    };
+                    self.measure(keyspace, Measurement::of_all(&range, self.revision), steps);
+                }
+                let effect = put_effect(request, |key| self.kept(keyspace, key, steps))?;
                 self.effects.push(effect);
                 self.steps.push(Step::Effect { prev_kv });
             }
-            RequestOp::DeleteRange(request) => self.probe_deletion(request),
+            RequestOp::DeleteRange(request) => self.deletion(keyspace, request, steps),
             RequestOp::Txn(request) => {
                 let left = request.compare.into_iter();
                 let (success, failure) = (request.success, request.failure);
@@ -443,8 +501,14 @@ impl PlanJob {
 
     /// What a put at this place of the transaction could keep of a key: etcd checks only the state before
     /// the transaction, and stops the whole server when an earlier deletion has taken the key since.
-    fn kept(&self, keyspace: &Keyspace, key: &[u8]) -> Option<Kept> {
-        for effect in self.effects.iter().rev() {
+    fn kept(&mut self, keyspace: &Keyspace, key: &[u8], steps: &mut Steps) -> Option<Kept> {
+        let earlier = self.earlier.of(&self.effects, steps);
+        let Some(put) = earlier.put_of(key) else {
+            let kept = keyspace.kept_at(key, self.revision);
+            return kept.filter(|_| !earlier.is_deleted(key));
+        };
+        // The API rejects two puts of one key, so no client causes this search.
+        for effect in self.effects[put..].iter().rev() {
             match effect {
                 Effect::Put {
                     key: put,
@@ -464,15 +528,23 @@ impl PlanJob {
                 _ => {}
             }
         }
-        keyspace.kept_at(key, self.revision)
+        None
     }
 
-    /// Whether an earlier operation of the transaction puts a key into an interval.
-    fn has_put_into(&self, range: &KeyRange) -> bool {
-        let span = Span::of(range);
-        self.effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::Put { key, .. } if span.contains(key)))
+    /// Begins a measurement, with the keys that earlier operations put into its range.
+    fn measure(&mut self, keyspace: &Keyspace, mut measurement: Measurement, steps: &mut Steps) {
+        let span = measurement.rest.clone();
+        let mut count = 0;
+        for place in self.earlier.of(&self.effects, steps).puts_in(&span) {
+            if let Effect::Put { key, value, .. } = &self.effects[place] {
+                measurement.add(key, value, &mut self.usage);
+                count += 1;
+            }
+        }
+        steps.take_many(count / 2);
+        if !measurement.run(keyspace, &mut self.usage, steps) {
+            self.measurement = Some(Box::new(measurement));
+        }
     }
 
     /// Keeps the versions readable that a script without effects will read at revision `at`, however
@@ -483,31 +555,35 @@ impl PlanJob {
         }
     }
 
-    fn probe_deletion(&mut self, request: DeleteRangeRequest) {
-        let rest = Span::of(&request.range);
-        self.probe = Some(Probe {
-            rest,
-            question: Question::Deletion(request),
-            found: false,
-        });
-    }
-
-    fn conclude(&mut self, question: Question, answer: bool) {
-        match question {
-            Question::Compare(_) if answer => {}
-            Question::Compare(_) => self.enter(false),
-            Question::Deletion(request) if !answer && !self.has_put_into(&request.range) => {
-                self.steps.push(Step::NothingDeleted);
-            }
-            Question::Deletion(request) => {
-                let DeleteRangeRequest { range, prev_kv } = request;
-                self.effects.push(Effect::DeleteRange {
-                    key: range.key,
-                    range_end: range.range_end,
-                });
-                self.steps.push(Step::Effect { prev_kv });
-            }
+    /// Plans a deletion. It is always planned against the head, where the index knows the number of live keys.
+    fn deletion(&mut self, keyspace: &Keyspace, request: DeleteRangeRequest, steps: &mut Steps) {
+        let DeleteRangeRequest { range, prev_kv } = request;
+        let span = Span::of(&range);
+        let (is_found, held) = if let Some(key) = span.point() {
+            steps.take();
+            let versions = keyspace.keys.find(key);
+            let record = versions.and_then(|versions| versions.live_at(self.revision));
+            (record.is_some(), 0)
+        } else {
+            steps.take_many(COUNT_STEPS);
+            let count = keyspace.keys.count(&span);
+            (count.live > 0, count.held)
+        };
+        let put_count = self.earlier.of(&self.effects, steps).puts_in(&span).count();
+        if !is_found && put_count == 0 {
+            return self.steps.push(Step::NothingDeleted);
         }
+        if prev_kv && self.keys_max.is_some() {
+            self.measure(keyspace, Measurement::of_all(&range, self.revision), steps);
+        } else {
+            steps.take_many(put_count / 2);
+            self.usage.passed += held + put_count;
+        }
+        self.effects.push(Effect::DeleteRange {
+            key: range.key,
+            range_end: range.range_end,
+        });
+        self.steps.push(Step::Effect { prev_kv });
     }
 
     /// Goes on with the branch that the innermost transaction takes.
@@ -563,12 +639,22 @@ impl Probe {
     }
 
     /// Walks on; the answer when it is known.
-    fn run(&mut self, keyspace: &Keyspace, main: i64, steps: &mut Steps) -> Option<bool> {
+    fn run(
+        &mut self,
+        keyspace: &Keyspace,
+        main: i64,
+        usage: &mut Usage,
+        steps: &mut Steps,
+    ) -> Option<bool> {
         let Probe {
             rest,
-            question,
+            compare,
             found,
         } = self;
+        let value_steps = match &compare.target {
+            CompareTarget::Value(given) => Steps::of_bytes(given.len()),
+            _ => 0,
+        };
         if let Some(key) = rest.point() {
             if !steps.take() {
                 return None;
@@ -577,39 +663,35 @@ impl Probe {
                 .keys
                 .find(key)
                 .and_then(|versions| versions.live_at(main));
-            return Some(match question {
-                Question::Compare(compare) => holds(compare, record),
-                Question::Deletion(_) => record.is_some(),
-            });
+            return Some(holds(compare, record));
         }
         let mut stopped: Option<Key> = None;
-        let mut decided = None;
+        let mut all_hold = true;
         keyspace.keys.scan(rest, |key, versions| {
             if !steps.take() {
                 stopped = Some(key.clone());
                 return ControlFlow::Break(());
             }
-            if let Some(record) = versions.live_at(main) {
-                *found = true;
-                decided = match question {
-                    Question::Compare(compare) => (!holds(compare, Some(record))).then_some(false),
-                    Question::Deletion(_) => Some(true),
-                };
-            }
-            if decided.is_some() {
-                ControlFlow::Break(())
-            } else {
+            let Some(record) = versions.live_at(main) else {
+                usage.passed += 1;
+                return ControlFlow::Continue(());
+            };
+            let value_steps = value_steps.min(Steps::of_bytes(record.value().len()));
+            steps.take_many(value_steps);
+            usage.read += 1 + value_steps;
+            *found = true;
+            all_hold = holds(compare, Some(record));
+            if all_hold {
                 ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             }
         });
         if let Some(key) = stopped {
             rest.resume_at(key.bytes());
             return None;
         }
-        decided.or(Some(match question {
-            Question::Compare(compare) => *found || holds(compare, None),
-            Question::Deletion(_) => false,
-        }))
+        Some(all_hold && (*found || holds(compare, None)))
     }
 }
 

@@ -64,6 +64,7 @@ use crate::base::limits::{
 use crate::base::planted::{Defect, Planted};
 use crate::base::{Feature, FeatureLevel, Incarnation, Index, Instant, ShardId, Term};
 use crate::keyspace::auth::AuthError;
+use crate::keyspace::request::KeyspaceError;
 use crate::keyspace::steps::Steps;
 use crate::raft::{self, Output, Raft, Windows};
 use crate::wal::{Appender, CommitStep};
@@ -88,6 +89,8 @@ pub struct Settings {
     pub quota_bytes: Option<u64>,
     /// Memory the process may use, in bytes; above it writes that grow the keyspace are refused.
     pub memory_budget_bytes: u64,
+    /// `--max-write-keys`.
+    pub write_keys_max: usize,
     /// This member's data directory.
     pub incarnation: Incarnation,
     /// See [`HistoryId::restored_from`](crate::base::HistoryId::restored_from).
@@ -678,9 +681,10 @@ impl Shard {
                     // one.
                     let is_removed = self.state.cluster.is_removed(member);
                     let result = match response.result {
-                        Err(Refusal::Auth(AuthError::TooManyLookups)) if !knows_limits => {
-                            Err(Refusal::TooLarge)
-                        }
+                        Err(
+                            Refusal::Auth(AuthError::TooManyLookups)
+                            | Refusal::Keyspace(KeyspaceError::Limit(_)),
+                        ) if !knows_limits => Err(Refusal::TooLarge),
                         result => result,
                     };
                     let message = PeerMessage::Forwarded {

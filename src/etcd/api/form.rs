@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_engine::base::MemberId;
+use kontiki_engine::base::limits::TXN_TOTAL_OPERATIONS_MAX;
 use prost::{DecodeError, Message};
 
 use super::nested::{self, TransactionError};
@@ -322,10 +323,41 @@ pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
 /// The bytes are no transaction, or more than `TXN_NESTING_MAX` are inside each other. Then etcd finds too many operations
 /// in one of the inner ones, unless its limit was raised.
 pub fn decode_transaction(bytes: Bytes) -> Result<TxnRequest, Status> {
-    nested::decode(bytes).map_err(|error| match error {
-        TransactionError::TooDeep => status::TOO_MANY_OPERATIONS,
-        TransactionError::Malformed(error) => malformed(&error),
-    })
+    Ok(nested::decode(bytes)?)
+}
+
+/// Checks the number of all compares and operations of an encoded transaction, before they take time and memory.
+/// `--max-txn-ops` bounds each path through nested transactions only, so it admits as many as fit into a request.
+///
+/// # Errors
+/// The status the client gets.
+pub fn check_total_operations(bytes: &Bytes, limits: &FormLimits) -> Result<(), Status> {
+    let level_max = limits.transaction_operations_max;
+    let total_max = TXN_TOTAL_OPERATIONS_MAX.max(level_max.saturating_mul(3));
+    // Each takes two bytes at least.
+    if bytes.len() / 2 <= total_max {
+        return Ok(());
+    }
+    let counts = nested::count_operations(bytes.clone(), total_max)?;
+    if counts.outermost.iter().any(|count| *count > level_max) {
+        return Err(status::TOO_MANY_OPERATIONS);
+    }
+    if counts.total > total_max {
+        let message = format!(
+            "kontiki: the transaction has more than {total_max} compares and operations, nested ones included: split it"
+        );
+        return Err(Status::new(status::Code::InvalidArgument, message));
+    }
+    Ok(())
+}
+
+impl From<TransactionError> for Status {
+    fn from(error: TransactionError) -> Status {
+        match error {
+            TransactionError::TooDeep => status::TOO_MANY_OPERATIONS,
+            TransactionError::Malformed(error) => malformed(&error),
+        }
+    }
 }
 
 fn malformed(error: &DecodeError) -> Status {
@@ -492,6 +524,33 @@ mod tests {
             failure: vec![],
         };
         assert_eq!(check_transaction(&request, &LIMITS), Err(status::EMPTY_KEY));
+    }
+
+    /// Goal: the operations of all nested transactions count together. A transaction of 64,000 puts stalled its shard.
+    #[test]
+    fn operations_are_counted_in_total() {
+        let check = |success: Vec<RequestOp>, limits: &FormLimits| {
+            let request = TxnRequest {
+                success,
+                ..TxnRequest::default()
+            };
+            let checked = check_total_operations(&request.encode_to_vec().into(), limits);
+            checked.map_err(|status| status.message)
+        };
+        let wide = |operation, count| nested(vec![operation; count], Vec::new());
+        let cube = wide(wide(wide(put("k"), 40), 40), 40);
+        let too_many = check(vec![cube.clone()], &LIMITS).unwrap_err();
+        assert!(too_many.contains("more than 16384"), "{too_many}");
+        let raised = FormLimits {
+            transaction_operations_max: 30_000,
+            ..LIMITS
+        };
+        assert_eq!(check(vec![cube], &raised), Ok(()));
+        let limit = TXN_TOTAL_OPERATIONS_MAX;
+        assert_eq!(check(vec![wide(put("k"), limit - 1)], &LIMITS), Ok(()));
+        assert_eq!(check(vec![wide(put("k"), limit)], &LIMITS), Err(too_many));
+        let flat = check(vec![put("k"); limit + 1], &LIMITS);
+        assert_eq!(flat, Err(status::TOO_MANY_OPERATIONS.message));
     }
 
     /// Goal: an operation's own rules come before overlaps, and an empty operation is "key not found".

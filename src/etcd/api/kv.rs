@@ -55,6 +55,7 @@ pub fn delete_range(message: Bytes, context: &Context<'_>) -> Result<Call, Statu
 /// # Errors
 /// The status for the client.
 pub fn txn(message: Bytes, context: &Context<'_>) -> Result<Call, Status> {
+    form::check_total_operations(&message, context.limits)?;
     let request = form::decode_transaction(message)?;
     form::check_transaction(&request, context.limits)?;
     Ok(convert::transaction(request).into())

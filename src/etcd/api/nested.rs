@@ -21,6 +21,8 @@ use super::status::Status;
 const NESTED_TAG: u32 = 4;
 /// Number of the field with the compares of a transaction.
 const COMPARE_TAG: u32 = 1;
+/// Number of the field with the second branch of a transaction. The first branch lies between the two.
+const FAILURE_TAG: u32 = 3;
 
 /// Error of bytes that are no transaction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -204,6 +206,59 @@ fn operation<T: Transaction>(
         }
     }
     Ok(operation)
+}
+
+/// Counts the compares and operations of an encoded request and of the transactions in it, without decoding them. Stops
+/// above `count_max`.
+///
+/// # Errors
+/// The bytes are no transaction, or it nests too deep.
+pub(super) fn count_operations(bytes: Bytes, count_max: usize) -> Result<Counts, TransactionError> {
+    let mut counts = Counts::default();
+    counts.add(bytes, 1, count_max)?;
+    Ok(counts)
+}
+
+/// Numbers of compares and operations.
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) total: usize,
+    /// Of the outermost transaction: its compares, and each of its branches.
+    pub(super) outermost: [usize; 3],
+}
+
+impl Counts {
+    fn add(
+        &mut self,
+        mut bytes: Bytes,
+        depth: usize,
+        count_max: usize,
+    ) -> Result<(), TransactionError> {
+        if depth > TXN_NESTING_MAX {
+            return Err(TransactionError::TooDeep);
+        }
+        while !bytes.is_empty() && self.total <= count_max {
+            let (tag, wire_type) = encoding::decode_key(&mut bytes)?;
+            if !(COMPARE_TAG..=FAILURE_TAG).contains(&tag) {
+                encoding::skip_field(wire_type, tag, &mut bytes, DecodeContext::default())?;
+                continue;
+            }
+            self.total += 1;
+            self.outermost[(tag - COMPARE_TAG) as usize] += usize::from(depth == 1);
+            let mut item = content(wire_type, &mut bytes)?;
+            while tag != COMPARE_TAG && !item.is_empty() {
+                match encoding::decode_key(&mut item)? {
+                    (NESTED_TAG, wire_type) => {
+                        self.add(content(wire_type, &mut item)?, depth + 1, count_max)?;
+                    }
+                    (tag, wire_type) => {
+                        encoding::skip_field(wire_type, tag, &mut item, DecodeContext::default())?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Takes the bytes of a message in a field.

@@ -247,6 +247,9 @@ impl From<Refusal> for Status {
             Refusal::Keyspace(KeyspaceError::LeaseExists) => LEASE_EXISTS,
             Refusal::Keyspace(KeyspaceError::Compacted) => COMPACTED,
             Refusal::Keyspace(KeyspaceError::FutureRevision) => FUTURE_REVISION,
+            Refusal::Keyspace(KeyspaceError::Limit(limit)) => {
+                Status::new(Code::ResourceExhausted, format!("kontiki: {limit}"))
+            }
             Refusal::NoLeader => NO_LEADER,
             Refusal::LeaderChanged => LEADER_CHANGED,
             Refusal::TimedOut => TIMED_OUT,

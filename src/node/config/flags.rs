@@ -398,6 +398,7 @@ pub const FLAGS: &[Flag] = &[
     works("busy-poll", Bool, "false", Kontiki, "Let idle cores poll before they sleep. Lowers latency on dedicated CPUs; ignored under a container's CPU quota."),
     works("busy-poll-time", Duration, "2ms", Kontiki, "Time for which an idle core polls with --busy-poll, at most 1s."),
     works("wal-write", Text, "auto", Kontiki, "How the log is written: mapped (memory map and fdatasync), written (synchronous writes), or auto (mapped where that pays, as on ext4 and XFS)."),
+    works("max-write-keys", Uint, "100000", Kontiki, "Maximum number of keys that one write reads, compares or returns, and of keys of one lease; 0: no limit. Other writes wait while these keys are processed. The leader's value applies."),
     works("checkpoint-payload-bytes", Uint, "268435456", Kontiki, "Total size of log entries that triggers a checkpoint; raised to the size of the last checkpoint if that is larger."),
     works("checkpoint-log-bytes", Uint, "2147483648", Kontiki, "Total size of log files that triggers a checkpoint, regardless of the size of their entries."),
     works("memory-budget-bytes", Uint, "0", Kontiki, "Memory use above which writes fail with NOSPACE; 0: computed from the limit of the machine or container."),

@@ -236,6 +236,8 @@ pub struct Limits {
     pub quota_bytes: Option<u64>,
     /// Operations in one transaction.
     pub txn_operations_max: u64,
+    /// Keys that one write reads, and keys of one lease.
+    pub write_keys_max: usize,
     /// Bytes of one request; below [`kontiki_engine::base::limits::ENTRY_SIZE_BYTES_MAX`].
     pub request_size_bytes_max: u64,
     /// Open streams of one connection, more than zero; the edge has a tighter bound of its own.

@@ -389,6 +389,10 @@ impl Checker<'_> {
         Limits {
             quota_bytes,
             txn_operations_max: settings.uint("max-txn-ops"),
+            write_keys_max: match settings.uint("max-write-keys") {
+                0 => usize::MAX,
+                given => usize::try_from(given).unwrap_or(usize::MAX),
+            },
             request_size_bytes_max,
             concurrent_streams_max: match settings.uint("max-concurrent-streams") {
                 0 => u32::MAX,

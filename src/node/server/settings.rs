@@ -78,6 +78,7 @@ pub(super) fn shard_settings(
         version: CLUSTER_VERSION,
         level: FeatureLevel::NEWEST,
         quota_bytes: config.limits.quota_bytes,
+        write_keys_max: config.limits.write_keys_max,
         auto_compaction: config.auto_compaction,
         memory_budget_bytes: config.memory_budget_bytes.unwrap_or(u64::MAX),
         election_timeout: config.raft.election_timeout,

@@ -401,7 +401,8 @@ impl History {
             KeyspaceError::FutureRevision => wanted > operation.seen || !is_linearizable(request),
             KeyspaceError::KeyNotFound
             | KeyspaceError::LeaseNotFound
-            | KeyspaceError::LeaseExists => false,
+            | KeyspaceError::LeaseExists
+            | KeyspaceError::Limit(_) => false,
         };
         if right {
             return Ok(());

@@ -38,6 +38,8 @@ impl End {
 pub(in crate::keyspace) struct Intervals(BTreeMap<Vec<u8>, End>);
 
 impl Intervals {
+    pub(in crate::keyspace) const NONE: Intervals = Intervals(BTreeMap::new());
+
     /// Adds the keys that a range request names. Returns the number of intervals that the new one absorbs.
     pub(in crate::keyspace) fn add(&mut self, key: &[u8], range_end: &[u8]) -> usize {
         let mut end = End::of(key, range_end);

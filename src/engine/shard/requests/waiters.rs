@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 
 use super::origin::Outgoing;
 use super::pending::{PendingRequest, RequestKey};
+use super::size::answer_bytes;
 use crate::base::{Index, MemberId, Term};
 use crate::raft::Round;
 use crate::shard::event::{Header, Refusal, Response};
@@ -45,6 +46,8 @@ pub(crate) struct Waiters {
     /// Responses whose request has an entry.
     logged: VecDeque<Waiter>,
     unlogged: VecDeque<(Round, Waiter)>,
+    /// Size of all their responses.
+    size_bytes: u64,
 }
 
 impl Waiters {
@@ -56,11 +59,13 @@ impl Waiters {
             "waiter for {} behind one for {last}",
             waiter.index
         );
+        self.size_bytes += answer_bytes(&waiter.result);
         self.logged.push_back(waiter);
     }
 
     /// Adds a response without an entry. Its round began after its evaluation.
     pub(crate) fn push_unlogged(&mut self, round: Round, waiter: Waiter) {
+        self.size_bytes += answer_bytes(&waiter.result);
         self.unlogged.push_back((round, waiter));
     }
 
@@ -73,12 +78,14 @@ impl Waiters {
         mut each: impl FnMut(Waiter),
     ) {
         while let Some(waiter) = self.logged.pop_front_if(|first| first.index <= committed) {
+            self.size_bytes -= answer_bytes(&waiter.result);
             each(waiter);
         }
         let is_true = |(round, waiter): &mut (Round, Waiter)| {
             *round <= confirmed && waiter.index <= committed
         };
         while let Some((_, waiter)) = self.unlogged.pop_front_if(is_true) {
+            self.size_bytes -= answer_bytes(&waiter.result);
             each(waiter);
         }
     }
@@ -88,6 +95,7 @@ impl Waiters {
     pub(crate) fn truncate(&mut self, after: Index) -> Vec<RequestKey> {
         let mut removed = Vec::new();
         while let Some(waiter) = self.logged.pop_back_if(|last| last.index > after) {
+            self.size_bytes -= answer_bytes(&waiter.result);
             if !matches!(waiter.teller, Teller::ThisMember(_)) {
                 removed.push(waiter.key);
             }
@@ -98,12 +106,25 @@ impl Waiters {
     /// Removes the responses that only this member's leadership could confirm, and returns their names.
     pub(crate) fn step_down(&mut self) -> Vec<RequestKey> {
         let unlogged = self.unlogged.drain(..);
-        unlogged.map(|(_, waiter)| waiter.key).collect()
+        let keys = unlogged.map(|(_, waiter)| waiter.key).collect();
+        self.measure();
+        keys
     }
 
     pub(crate) fn retain(&mut self, keep: impl Fn(RequestKey) -> bool) {
         self.logged.retain(|waiter| keep(waiter.key));
         self.unlogged.retain(|(_, waiter)| keep(waiter.key));
+        self.measure();
+    }
+
+    fn measure(&mut self) {
+        let unlogged = self.unlogged.iter().map(|(_, waiter)| waiter);
+        let waiters = self.logged.iter().chain(unlogged);
+        self.size_bytes = waiters.map(|waiter| answer_bytes(&waiter.result)).sum();
+    }
+
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.size_bytes
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -18,6 +18,7 @@ use super::plan::{Planning, plan, plan_steps_max};
 use crate::base::Index;
 use crate::base::limits::{
     SHARD_STAGED_BYTES_MAX, SHARD_UNCOMMITTED_BYTES_MAX, SHARD_UNCOMMITTED_ENTRIES_MAX,
+    WRITE_RESPONSE_BYTES_MAX,
 };
 use crate::base::planted::Defect;
 use crate::keyspace::apply::{Applied, ApplyJob, ApplyResponse};
@@ -103,6 +104,7 @@ impl Shard {
     pub(in crate::shard) fn may_evaluate(&self) -> bool {
         self.raft.next_position().is_some()
             && self.requests.waiters.len() < SHARD_UNCOMMITTED_ENTRIES_MAX
+            && self.requests.waiters.size_bytes() < WRITE_RESPONSE_BYTES_MAX
             && self.has_room_uncommitted()
             && self.storage.log.staged_bytes() < SHARD_STAGED_BYTES_MAX / 2
             && !self.group.transfers.holds_writes()
@@ -237,7 +239,7 @@ impl Shard {
             needs::of_write(&write.request, check)
         });
         if let Err(refusal) = permitted.and_then(|()| self.check_state(&write.request)) {
-            return self.wait_at_head(recipient, Err(refusal));
+            return self.reject(recipient, refusal, steps);
         }
         // Not always: a copy costs a tenth of what the usual transaction does.
         let kept = (!steps.has(plan_steps_max(&write.request))).then(|| Box::new(write.clone()));
@@ -251,7 +253,8 @@ impl Shard {
         match plan(&mut self.state.keyspace, request) {
             Planning::Complete(Ok(plan)) => self.carry_out(recipient, plan, steps),
             Planning::Complete(Err(refusal)) => self.wait_at_head(recipient, Err(refusal.into())),
-            Planning::UnderWay(plan) => {
+            Planning::UnderWay(mut plan) => {
+                plan.limit(self.settings.write_keys_max);
                 self.run_write(recipient, Stage::Plan(plan, kept), steps);
             }
             Planning::Lease(request) => self.answer_lease(recipient, request, steps),
@@ -269,12 +272,18 @@ impl Shard {
         }
     }
 
+    /// Rejects the write that began last. It pays for its size, because it was checked and is freed without slices.
+    fn reject(&mut self, recipient: Recipient, refusal: Refusal, steps: &mut Steps) {
+        steps.take_many(Steps::of_bytes(self.requests.work.size_bytes as usize));
+        self.wait_at_head(recipient, Err(refusal));
+    }
+
     /// Gives a write a slice; what is left of it becomes the job.
     fn run_write(&mut self, recipient: Recipient, mut stage: Stage, steps: &mut Steps) {
         match &mut stage {
             Stage::Plan(plan, _) => match plan.run(&mut self.state.keyspace, steps) {
                 Some(Ok(plan)) => return self.carry_out(recipient, plan, steps),
-                Some(Err(refusal)) => return self.wait_at_head(recipient, Err(refusal.into())),
+                Some(Err(refusal)) => return self.reject(recipient, refusal.into(), steps),
                 None => {}
             },
             Stage::Read(read) => {
@@ -301,6 +310,10 @@ impl Shard {
     ) {
         if plan.effects.is_empty() {
             return self.run_write(recipient, Stage::Read(ApplyJob::read(plan.script)), steps);
+        }
+        let keyspace = &self.state.keyspace;
+        if let Err(limit) = keyspace.check_lease_keys(&plan, self.settings.write_keys_max) {
+            return self.wait_at_head(recipient, Err(Refusal::Keyspace(limit.into())));
         }
         let body = match recipient.forward {
             None => EntryBody::Effects(plan.effects),

@@ -15,7 +15,9 @@ use crate::base::planted::{Defect, Planted};
 use crate::base::{Instant, LeaseId};
 use crate::keyspace::Keyspace;
 use crate::keyspace::leases::LeaseTimer;
+use crate::keyspace::request::KeyspaceError;
 use crate::keyspace::steps::Steps;
+use crate::keyspace::txn::WriteLimit;
 use crate::shard::Shard;
 use crate::shard::event::{LeaseRequest, LeaseResponse, PeerMessage, Response, WriteRequest};
 
@@ -319,6 +321,13 @@ impl Shard {
                 self.counts.leases_renewed +=
                     renewed.iter().filter(|(_, ttl)| *ttl > 0).count() as u64;
                 LeaseResponse::KeptAlive(renewed)
+            }
+            LeaseRequest::TimeToLive { id, keys: true }
+                if keyspace.has_too_large_lease_keys(id) =>
+            {
+                steps.take_many(keyspace.lease_key_count(id));
+                let limit = KeyspaceError::Limit(WriteLimit::ResponseBytes);
+                return self.wait_at_head(recipient, Err(limit.into()));
             }
             LeaseRequest::TimeToLive { id, keys } => {
                 let keys = match keys {

@@ -2,15 +2,24 @@
 
 use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
-use kontiki_engine::base::limits::{AUTH_LEASE_LOOKUPS_MAX, SLICE_STEPS_MAX};
+use kontiki_engine::base::limits::{
+    AUTH_LEASE_LOOKUPS_MAX, SLICE_STEPS_MAX, WRITE_RESPONSE_BYTES_MAX,
+};
+use kontiki_engine::base::prng::Prng;
 use kontiki_engine::keyspace::auth::{Access, AuthError, Change, Permission, Principal, Proof};
 use kontiki_engine::keyspace::request::{
-    KeyRange, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, KeyspaceError, PutRequest,
+    RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
+use kontiki_engine::keyspace::txn::WriteLimit;
 use kontiki_engine::shard::event::{Caller, Event, LeaseRequest, Refusal, Request, Response};
+use kontiki_engine::shard::size::answer_bytes;
 
-use crate::driver::Driver;
+use crate::driver::{Disk, Driver, settings};
 use crate::fresh;
+
+/// `--max-write-keys` in these tests.
+const KEYS_MAX: usize = 5_000;
 
 /// Cost of one request.
 #[derive(Debug)]
@@ -21,7 +30,33 @@ struct Cost {
     result: Result<Response, Refusal>,
 }
 
+impl Cost {
+    fn limit(&self) -> Option<WriteLimit> {
+        match self.result {
+            Ok(_) => None,
+            Err(Refusal::Keyspace(KeyspaceError::Limit(limit))) => Some(limit),
+            Err(other) => panic!("{other}"),
+        }
+    }
+}
+
 impl Driver {
+    /// Starts a member with [`KEYS_MAX`] and this many keys.
+    fn with_keys(count: usize) -> Driver {
+        let mut settings = settings();
+        settings.write_keys_max = KEYS_MAX;
+        let mut driver = Driver::start(Disk::default(), settings);
+        driver.put_keys(count, 0);
+        driver
+    }
+
+    fn put_keys(&mut self, count: usize, lease: i64) {
+        self.call_all((0..count).step_by(1_000).map(|first| {
+            let numbers = first..count.min(first + 1_000);
+            txn(numbers.map(|number| RequestOp::Put(put(number, lease))))
+        }));
+    }
+
     /// Makes a request and counts the turns until nothing is left to do.
     fn cost(&mut self, request: impl Into<Request>) -> Cost {
         self.overdraft_max = 0;
@@ -107,6 +142,10 @@ fn read(range: KeyRange) -> RangeRequest {
     }
 }
 
+fn delete(range: KeyRange, prev_kv: bool) -> DeleteRangeRequest {
+    DeleteRangeRequest { range, prev_kv }
+}
+
 fn txn(operations: impl IntoIterator<Item = RequestOp>) -> TxnRequest {
     TxnRequest {
         success: operations.into_iter().collect(),
@@ -166,4 +205,184 @@ fn leases_across_many_permissions() {
     assert_eq!(renewals.result.err(), Some(too_many));
     let revoked = driver.cost(LeaseRequest::Revoke(LeaseId(2)));
     revoked.result.expect("one lease");
+}
+
+/// Goal: a write with reads over too many keys is rejected after a time that does not grow with the keys. Reads that
+/// stop early stay possible.
+#[test]
+fn reads_of_a_write_are_bounded() {
+    for count in [3_000, 30_000] {
+        let mut driver = Driver::with_keys(count);
+        let revision = driver.shard.keyspace().head_revision();
+        let first = RangeRequest {
+            limit: 1,
+            ..read(keys(0, count))
+        };
+        let sorted = driver.cost(put_and_reads(RangeRequest {
+            sort_target: SortTarget::Mod,
+            sort_order: SortOrder::Descend,
+            ..first.clone()
+        }));
+        assert_eq!(sorted.limit(), Some(WriteLimit::Keys));
+        assert!(sorted.turns <= KEYS_MAX / SLICE_STEPS_MAX + 2, "{sorted:?}");
+        assert_eq!(driver.shard.keyspace().head_revision(), revision);
+        let last = RangeRequest {
+            sort_order: SortOrder::Descend,
+            ..first.clone()
+        };
+        let counted = RangeRequest {
+            count_only: true,
+            ..read(keys(0, count))
+        };
+        for short in [first, last, counted] {
+            let cost = driver.cost(put_and_reads(short));
+            assert!(cost.limit().is_none() && cost.turns <= 4, "{cost:?}");
+        }
+    }
+}
+
+/// Goal: any range can be deleted, and a write can read across any number of deleted keys, as a lock does. Many passes
+/// over them in one write are rejected.
+#[test]
+fn a_write_passes_each_key_once() {
+    let count = 4 * KEYS_MAX;
+    let mut driver = Driver::with_keys(count);
+    let all = delete(keys(0, count), false);
+    let repeated = txn(vec![RequestOp::DeleteRange(all.clone()); 100]);
+    assert_eq!(driver.cost(repeated).limit(), Some(WriteLimit::Keys));
+    let returned = driver.cost(delete(keys(0, count), true));
+    assert_eq!(returned.limit(), Some(WriteLimit::Keys));
+    assert_eq!(driver.cost(all).limit(), None);
+    let across = read(keys(0, count));
+    let once = txn([RequestOp::Put(put(0, 0)), RequestOp::Range(across.clone())]);
+    assert_eq!(driver.cost(once).limit(), None);
+    let often = driver.cost(put_and_reads(across));
+    assert_eq!(often.limit(), Some(WriteLimit::Keys));
+}
+
+/// Goal: a write whose response would be too large has no effect, also if the values come from its own puts. Large
+/// responses that wait for a commit keep further writes from beginning.
+#[test]
+fn responses_of_writes_are_bounded() {
+    let large = PutRequest {
+        value: vec![0; 50_000].into(),
+        ..put(0, 0)
+    };
+    let with_reads = |count| {
+        let reads = vec![RequestOp::Range(read(keys(0, 1))); count];
+        txn([RequestOp::Put(large.clone())].into_iter().chain(reads))
+    };
+    let mut driver = fresh();
+    let too_large = driver.cost(with_reads(1_400));
+    assert_eq!(too_large.limit(), Some(WriteLimit::ResponseBytes));
+    assert!(driver.contents().is_empty());
+
+    driver.disk_hangs = true;
+    let numbers = driver.ask(vec![with_reads(500).into(); 10]);
+    driver.settle();
+    assert_eq!(driver.shard.queued_write_count(), 7);
+    driver.disk_hangs = false;
+    driver.settle();
+    for number in numbers {
+        driver.take(number).expect("a response").1.expect("it fits");
+    }
+}
+
+/// Goal: a full lease takes no further key, its keys can be updated, and it can be revoked above the limit too.
+#[test]
+fn keys_of_a_lease_are_bounded() {
+    let mut driver = Driver::with_keys(0);
+    driver.call_all([grant(1)]);
+    driver.put_keys(KEYS_MAX, 1);
+    let further = driver.cost(put(KEYS_MAX, 1));
+    assert_eq!(further.limit(), Some(WriteLimit::LeaseKeys));
+    assert_eq!(driver.cost(put(7, 1)).limit(), None);
+    driver.settings.write_keys_max = KEYS_MAX / 10;
+    let mut driver = driver.crash();
+    let revoked = driver.cost(LeaseRequest::Revoke(LeaseId(1)));
+    assert!(revoked.limit().is_none() && revoked.overdraft < SLICE_STEPS_MAX);
+    assert!(driver.contents().is_empty());
+}
+
+/// Returns a random transaction with at most `left` compares and operations.
+fn random_txn(prng: &mut Prng, left: &mut usize, kinds: u64, depth: usize) -> TxnRequest {
+    let range = |prng: &mut Prng| {
+        let first = prng.below(20_000) as usize;
+        let longest = [1, 10, 300, 20_000][(kinds >> 8) as usize % 4];
+        keys(first, first + 1 + prng.below(longest) as usize)
+    };
+    let mut txn = TxnRequest::default();
+    for _ in 0..=prng.below(128) {
+        let kind = prng.below(6);
+        if *left == 0 || kinds >> kind & 1 == 0 {
+            continue;
+        }
+        *left -= 1;
+        txn.success.push(match kind {
+            0 => RequestOp::Put(PutRequest {
+                prev_kv: prng.below(2) == 0,
+                ..put(prng.below(20_000) as usize, prng.below(2) as i64)
+            }),
+            1 => RequestOp::DeleteRange(delete(range(prng), prng.below(2) == 0)),
+            2 => RequestOp::Range(RangeRequest {
+                limit: prng.below(3) as i64,
+                sort_target: [SortTarget::Key, SortTarget::Value][prng.below(2) as usize],
+                sort_order: [SortOrder::Ascend, SortOrder::Descend][prng.below(2) as usize],
+                ..read(range(prng))
+            }),
+            3 => {
+                txn.compare.push(Compare {
+                    range: range(prng),
+                    result: CompareResult::Less,
+                    target: CompareTarget::Version(i64::MAX),
+                });
+                continue;
+            }
+            _ if depth < 2 => RequestOp::Txn(random_txn(prng, left, kinds, depth + 1)),
+            _ => RequestOp::Txn(TxnRequest::default()),
+        });
+    }
+    txn
+}
+
+/// Goal: whatever a large write consists of, no turn exceeds its slice by more than two steps for each of its
+/// operations, the number of turns follows from the limits, and the response is within its limit.
+#[test]
+fn random_large_writes_are_bounded() {
+    const KEYS: usize = 20_000;
+    /// As many as fit into an entry of the driver's small segments.
+    const OPERATIONS: usize = 1_500;
+    let mut prng = Prng::from_seed(1);
+    let mut driver = Driver::with_keys(0);
+    let (mut accepted, mut rejected) = (0, 0);
+    for round in 0..200 {
+        if round % 20 == 0 {
+            driver.call_all([grant(1)]);
+            driver.put_keys(KEYS, 0);
+        }
+        let kinds = prng.next_u64();
+        let mut request = random_txn(&mut prng, &mut { OPERATIONS }, kinds, 0);
+        request.success.push(RequestOp::Put(put(KEYS, 0)));
+        let cost = match round % 20 {
+            19 => driver.cost(LeaseRequest::Revoke(LeaseId(1))),
+            _ => driver.cost(request),
+        };
+        let (turns, overdraft) = (cost.turns, cost.overdraft);
+        assert!(
+            overdraft <= 2 * OPERATIONS,
+            "round {round}: {overdraft} steps"
+        );
+        // The dearest key is one that is sorted and returned.
+        let steps_max = 16 * KEYS_MAX + 4 * (KEYS + KEYS_MAX) + 16 * OPERATIONS;
+        assert!(
+            turns <= steps_max / SLICE_STEPS_MAX,
+            "round {round}: {turns} turns"
+        );
+        assert!(answer_bytes(&cost.result) <= WRITE_RESPONSE_BYTES_MAX);
+        match cost.limit() {
+            None => accepted += usize::from(turns > 4),
+            Some(_) => rejected += 1,
+        }
+    }
+    assert!(accepted > 20 && rejected > 20, "{accepted}, {rejected}");
 }

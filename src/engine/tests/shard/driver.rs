@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::SLICE_STEPS_MAX;
+use kontiki_engine::base::limits::{SLICE_STEPS_MAX, WRITE_KEYS_DEFAULT};
 use kontiki_engine::base::planted::Planted;
 use kontiki_engine::base::{
     ClusterId, FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId,
@@ -144,6 +144,7 @@ pub(crate) fn settings() -> Settings {
         version: (3, 7),
         level: FeatureLevel::NEWEST,
         quota_bytes: None,
+        write_keys_max: WRITE_KEYS_DEFAULT,
         token_ttl: Duration::from_mins(5),
         auto_compaction: None,
         memory_budget_bytes: u64::MAX,

@@ -7,6 +7,7 @@ use kontiki_engine::base::{Index, Term};
 use kontiki_engine::frame::access;
 use kontiki_engine::keyspace::auth::{AuthError, Principal, Proof};
 use kontiki_engine::keyspace::request::KeyspaceError;
+use kontiki_engine::keyspace::txn::WriteLimit;
 use kontiki_engine::shard::event::{
     Header, MembershipRefusal, PeerMessage, Refusal, Response, WriteRequest,
 };
@@ -53,7 +54,7 @@ enum Outcome {
 }
 
 /// Numbers of refusals. A number is never used again for another one.
-const REFUSALS: [(u8, Refusal); 48] = [
+const REFUSALS: [(u8, Refusal); 51] = [
     (1, Refusal::NoLeader),
     (2, Refusal::LeaderChanged),
     (3, Refusal::TimedOut),
@@ -71,6 +72,18 @@ const REFUSALS: [(u8, Refusal); 48] = [
     (22, Refusal::Keyspace(KeyspaceError::Compacted)),
     (23, Refusal::Keyspace(KeyspaceError::FutureRevision)),
     (24, Refusal::Keyspace(KeyspaceError::LeaseExists)),
+    (
+        25,
+        Refusal::Keyspace(KeyspaceError::Limit(WriteLimit::Keys)),
+    ),
+    (
+        26,
+        Refusal::Keyspace(KeyspaceError::Limit(WriteLimit::ResponseBytes)),
+    ),
+    (
+        27,
+        Refusal::Keyspace(KeyspaceError::Limit(WriteLimit::LeaseKeys)),
+    ),
     (40, Refusal::Membership(MembershipRefusal::NotFound)),
     (41, Refusal::Membership(MembershipRefusal::Exists)),
     (42, Refusal::Membership(MembershipRefusal::PeerUrlExists)),

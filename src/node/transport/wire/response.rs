@@ -249,7 +249,7 @@ impl ToMirror<Refusal> for event::Refusal {
             Of::TooManyRequests => Refusal::TooManyRequests,
             Of::NoSpace => Refusal::NoSpace,
             Of::Corrupt => Refusal::Corrupt,
-            Of::TooLarge => Refusal::TooLarge,
+            Of::TooLarge | Of::Keyspace(Keyspace::Limit(_)) => Refusal::TooLarge,
             Of::Stopped => Refusal::Stopped,
             Of::Membership(refusal) => Refusal::Membership(refusal.to_mirror()),
         }
