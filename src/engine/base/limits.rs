@@ -198,6 +198,15 @@ pub const RAFT_MEMBERS_MAX: usize = 64;
 const _: () = assert!(RAFT_SIZE_STRIDE_BYTES * 4 <= RAFT_APPEND_BYTES_MAX);
 const _: () = assert!(RAFT_APPEND_BYTES_MAX <= RAFT_INFLIGHT_BYTES_MAX);
 
+/// Entries that a follower acknowledges before it has applied them, in units of [`RAFT_APPEND_BYTES_MAX`].
+pub const UNAPPLIED_APPENDS_MAX: u64 = 2;
+/// Shortest time between two samples of a follower's progress. Below a tick, so that an early tick is not skipped.
+pub const PACE_INTERVAL: Duration = Duration::from_millis(TICK_MILLIS * 3 / 4);
+/// Samples after which a follower is late if it has not acknowledged what was committed before them.
+pub const PACE_LATE_INTERVALS: usize = 5;
+/// Entries that a leader may write between two samples, however slow a follower is.
+pub const PACE_ENTRIES_MIN: u64 = 200;
+
 // Checkpoints.
 
 /// One block of a checkpoint, its header included: what is checked, handed on and written as one.

@@ -26,6 +26,8 @@ pub(super) struct Following {
     verified: Index,
     /// Highest index that it has acknowledged as durable.
     acknowledged: Index,
+    /// Highest index that it may acknowledge for now.
+    acknowledged_max: Option<Index>,
 }
 
 impl Raft {
@@ -196,13 +198,21 @@ impl Raft {
     /// Returns what may be acknowledged: entries that are durable and agree with the leader's.
     fn matched(&self) -> Matched {
         let verified = self.following.verified;
+        let allowed = self.following.acknowledged_max.unwrap_or(verified);
         Matched {
             durable: if self.planted.has(Defect::AcknowledgedUnsynced) {
                 verified
             } else {
-                verified.min(self.durable)
+                verified.min(self.durable).min(allowed)
             },
             verified,
+        }
+    }
+
+    /// Withholds the acknowledgement of entries after `last` until the next call. To the leader this is a slow disk.
+    pub fn limit_acknowledgements(&mut self, last: Option<Index>, outputs: &mut Vec<Output>) {
+        if std::mem::replace(&mut self.following.acknowledged_max, last) != last {
+            self.acknowledge(outputs);
         }
     }
 

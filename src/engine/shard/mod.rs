@@ -344,6 +344,7 @@ impl Shard {
                 self.storage.checkpoints.tick(now);
                 self.requests.forwards.tick();
                 self.raft.tick(now, &mut self.outputs);
+                self.group.pace.tick(&self.raft, now);
                 self.watch_sync(now);
                 self.watch_disk_space(now);
                 self.tick_membership();
@@ -540,6 +541,7 @@ impl Shard {
         self.repair_log();
         self.evaluate_writes(steps);
         self.activity.end();
+        self.limit_acknowledgements();
         self.change_members();
         self.move_leader(now);
         // Responses that leave make room for what is forwarded.

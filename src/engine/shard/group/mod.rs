@@ -6,6 +6,7 @@ pub(crate) mod fence;
 mod held;
 pub(crate) mod install;
 pub(crate) mod level;
+mod pace;
 pub(crate) mod peers;
 pub(crate) mod recent;
 pub(crate) mod timeouts;
@@ -16,6 +17,7 @@ use std::collections::BTreeSet;
 use self::fence::Fence;
 use self::held::Held;
 use self::level::AnnouncedLevels;
+use self::pace::Pace;
 use self::peers::Sending;
 use self::recent::Recent;
 use self::transfer::Transfers;
@@ -44,6 +46,7 @@ pub(crate) struct Group {
     pub(crate) transfers: Transfers,
     /// Messages that leave at the end of this event.
     pub(crate) messages: Vec<(MemberId, PeerMessage)>,
+    pub(crate) pace: Pace,
     held: Held,
     /// Number of changes of the members when `held` was last reset.
     held_for: u64,
@@ -77,6 +80,7 @@ impl Group {
             messages: Vec::new(),
             compare: None,
             fence: None,
+            pace: Pace::default(),
             held: Held::default(),
             held_for: 0,
             refused_peers: BTreeSet::new(),

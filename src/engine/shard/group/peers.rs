@@ -260,6 +260,7 @@ impl Shard {
                     request,
                     term,
                 };
+                self.group.pace.note_forward(from, now);
                 self.take_forward(origin, now + patience, user, body);
             }
             PeerMessage::Forwarded {

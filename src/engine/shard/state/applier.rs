@@ -92,6 +92,15 @@ impl Applier {
         self.size_bytes
     }
 
+    /// Returns about the last entry within the first `size_bytes` of those that wait. `None` if all are within.
+    pub(crate) fn last_within(&self, size_bytes: u64) -> Option<Index> {
+        if self.size_bytes <= size_bytes {
+            return None;
+        }
+        let count = self.queue.len() as u64 * size_bytes / self.size_bytes;
+        Some(Index(self.queue.front()?.index.0 + count))
+    }
+
     /// Whether an entry is left.
     pub(crate) fn has_work(&self) -> bool {
         self.job.is_some() || !self.queue.is_empty()

@@ -106,6 +106,7 @@ impl Shard {
             && self.requests.waiters.len() < SHARD_UNCOMMITTED_ENTRIES_MAX
             && self.requests.waiters.size_bytes() < WRITE_RESPONSE_BYTES_MAX
             && self.has_room_uncommitted()
+            && self.group.pace.allows(self.raft.last_index())
             && self.storage.log.staged_bytes() < SHARD_STAGED_BYTES_MAX / 2
             && !self.group.transfers.holds_writes()
             && self.has_auth()

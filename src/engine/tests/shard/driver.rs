@@ -101,7 +101,7 @@ pub(crate) struct Driver {
     pub(crate) ended: Option<EndReason>,
     pub(crate) effects: Effects,
     /// Steps left in the present turn; without a turn each event is one.
-    steps: Option<Steps>,
+    pub(crate) steps: Option<Steps>,
     /// Most steps by which a turn has exceeded its slice.
     pub(crate) overdraft_max: usize,
     /// The checkpoint that has no name yet; gone with a crash.

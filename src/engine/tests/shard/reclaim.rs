@@ -211,8 +211,10 @@ fn backlog_ends() {
 /// Goal: a follower that is sent more in each of its turns than it can apply frees as fast as it applies.
 #[test]
 fn follower_keeps_up() {
-    let mut group = Group::start(2, 1 << 20);
+    let mut group = Group::start(3, 1 << 20);
     let (leader, follower) = (group.leader(), group.followers()[0]);
+    // A follower does not acknowledge far beyond its apply, so the commits need another one.
+    let fast = group.followers()[1];
     let mut load = Load::new(500, 8_000, 500);
     group.member(leader).ask(load.fill());
     group.settle();
@@ -229,9 +231,11 @@ fn follower_keeps_up() {
         while group.member(follower).perform_one() {}
         group.member(follower).end_turn();
         load.check(group.member(follower), 0);
-        let mail: Vec<_> = group.member(follower).messages.drain(..).collect();
-        for (to, message) in mail {
-            group.deliver(follower, to, message);
+        group.member(fast).settle();
+        for from in [follower, fast] {
+            for (to, message) in std::mem::take(&mut group.member(from).messages) {
+                group.deliver(from, to, message);
+            }
         }
         group.member(leader).settle();
         group.member(leader).answers.clear();
