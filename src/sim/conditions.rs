@@ -182,6 +182,8 @@ pub struct Conditions {
     /// Whether candidates ask for pre-votes.
     pub pre_vote: bool,
     pub adapts_timeouts: bool,
+    /// Time between two checkpoints of a lease, in half of the runs.
+    pub lease_checkpoint_interval: Option<Duration>,
     /// Network conditions during a storm.
     pub storm: Weather,
     /// Procedure with which the run begins.
@@ -293,6 +295,8 @@ impl Conditions {
                 held_max: dice.time(millis(10), millis(3_000)),
             },
             adapts_timeouts: dice.below(4) == 0,
+            lease_checkpoint_interval: (dice.below(2) == 0)
+                .then(|| dice.time(millis(500), millis(5_000))),
             runbook: None,
         };
         // With an even number of members, half of them are no minority.

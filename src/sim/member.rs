@@ -442,6 +442,7 @@ impl Member {
             membership: conditions.membership,
             heartbeat_interval: conditions.election_timeout / 10,
             write_keys_max: WRITE_KEYS_DEFAULT,
+            lease_checkpoint_interval: conditions.lease_checkpoint_interval,
             adapts_timeouts: conditions.adapts_timeouts,
             pre_vote: conditions.pre_vote,
             windows: conditions.windows,

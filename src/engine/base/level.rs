@@ -49,6 +49,8 @@ pub enum Feature {
     WriteLimits,
     /// A leader's notice that it begins a large forwarded write.
     Announcements,
+    /// The remaining time of a lease.
+    LeaseCheckpoints,
 }
 
 impl Feature {
@@ -65,7 +67,8 @@ impl Feature {
             Feature::Founding
             | Feature::AuthDigest
             | Feature::WriteLimits
-            | Feature::Announcements => FeatureLevel(7),
+            | Feature::Announcements
+            | Feature::LeaseCheckpoints => FeatureLevel(7),
         }
     }
 }

@@ -475,7 +475,9 @@ pub const LEASE_GAP_MAX: Duration = Duration::from_secs(1);
 pub const LEASE_SLOT_MS: u64 = 100;
 /// Between two attempts to end a lease.
 pub const LEASE_RETRY_MS: u64 = 5_000;
-/// Leases whose time is over and that wait for their entry. Others wait in the table.
+/// Time between two checkpoints of a lease with the gate `LeaseCheckpoint`, as in etcd. Shorter leases get none.
+pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);
+/// Leases that wait for their entry, because their time is over or a checkpoint is due. Others wait in the table.
 pub const LEASES_DUE_MAX: usize = 1_024;
 /// Leases that ended before their time and still have a timer, beside twice as many as there are leases.
 pub const LEASES_ENDED_EARLY_MAX: usize = 4_096;

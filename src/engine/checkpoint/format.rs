@@ -8,7 +8,7 @@ use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
 use crate::base::{ClusterId, Index, LeaseId, ShardId, Term};
 use crate::frame::fields::{put, u16_at, u32_at, u64_at};
 use crate::keyspace::digest::Digest;
-use crate::keyspace::leases::Grant;
+use crate::keyspace::leases::{Grant, StoredLease};
 use crate::keyspace::revision::Revision;
 use crate::keyspace::state::{StateMark, StateVersion};
 
@@ -106,17 +106,22 @@ const _: () = assert!(LEASE_OFFSET + 8 == VERSION_HEAD_BYTES);
 const _: () = assert!(END_VERSIONS_OFFSET + 8 == END_BYTES);
 const _: () = assert!(STREAM_HEADER_BYTES + END_BYTES < BLOCK_BODY_BYTES);
 
-/// Adds a lease to a row. Its generation, unless zero, follows in the form of a lease with the id zero.
-pub(super) fn put_lease(row: &mut Vec<u8>, id: LeaseId, grant: Grant) {
-    row.extend_from_slice(&id.0.to_le_bytes());
-    row.extend_from_slice(&grant.ttl_seconds.to_le_bytes());
-    if grant.generation != Index(0) {
-        row.extend_from_slice([0, grant.generation.0].map(u64::to_le_bytes).as_flattened());
+/// Adds a lease to a row. Its generation and its remaining time follow, each in the form of a lease with the id zero.
+/// Zeros at the end are left out.
+pub(super) fn put_lease(row: &mut Vec<u8>, id: LeaseId, lease: StoredLease) {
+    let mut put_pair =
+        |pair: [i64; 2]| row.extend_from_slice(pair.map(i64::to_le_bytes).as_flattened());
+    put_pair([id.0, lease.grant.ttl_seconds]);
+    if lease.grant.generation != Index(0) || lease.remaining_seconds != 0 {
+        put_pair([0, lease.grant.generation.0.cast_signed()]);
+    }
+    if lease.remaining_seconds != 0 {
+        put_pair([0, lease.remaining_seconds]);
     }
 }
 
 /// Returns the leases of a row, or nothing if the last one is not whole.
-pub(super) fn leases_of(row: &[u8]) -> Option<impl Iterator<Item = (LeaseId, Grant)>> {
+pub(super) fn leases_of(row: &[u8]) -> Option<impl Iterator<Item = (LeaseId, StoredLease)>> {
     let (pairs, rest) = row.as_chunks::<LEASE_BYTES>();
     let mut pairs = pairs
         .iter()
@@ -125,24 +130,22 @@ pub(super) fn leases_of(row: &[u8]) -> Option<impl Iterator<Item = (LeaseId, Gra
     rest.is_empty().then_some(std::iter::from_fn(move || {
         let [id, ttl_seconds] = pairs.next()?.map(u64::cast_signed);
         let [_, generation] = pairs.next_if(|[id, _]| *id == 0).unwrap_or_default();
-        Some((
-            LeaseId(id),
-            Grant {
+        let [_, remaining] = pairs.next_if(|[id, _]| *id == 0).unwrap_or_default();
+        let lease = StoredLease {
+            grant: Grant {
                 ttl_seconds,
                 generation: Index(generation),
             },
-        ))
+            remaining_seconds: remaining.cast_signed(),
+        };
+        Some((LeaseId(id), lease))
     }))
 }
 
-/// Returns the leases of a row with their time to live in seconds. Nothing if the row has none, or is damaged.
-pub fn leases_of_row(table: u16, row: &[u8]) -> impl Iterator<Item = (LeaseId, i64)> {
+/// Returns the leases of a row. Nothing if the row has none, or is damaged.
+pub fn leases_of_row(table: u16, row: &[u8]) -> impl Iterator<Item = (LeaseId, StoredLease)> {
     let leases = (table == TABLE_LEASES).then(|| leases_of(row));
-    leases
-        .flatten()
-        .into_iter()
-        .flatten()
-        .map(|(id, grant)| (id, grant.ttl_seconds))
+    leases.flatten().into_iter().flatten()
 }
 
 /// Identity of a checkpoint: the state after the entry at an index.

@@ -158,8 +158,8 @@ impl Reader {
                     bytes,
                 } => {
                     let leases = leases_of(bytes).ok_or(CheckpointError::ItemOrder)?;
-                    for (id, grant) in leases {
-                        state.push_lease(id, grant)?;
+                    for (id, lease) in leases {
+                        state.push_lease(id, lease)?;
                     }
                 }
                 Found::Row { table, bytes } => rows.push(Row {

@@ -204,8 +204,8 @@ impl Writer {
                 return false;
             }
             let lease = self.walk.next_lease(keyspace);
-            if let Some((id, grant)) = lease {
-                put_lease(&mut self.leases, id, grant);
+            if let Some((id, stored)) = lease {
+                put_lease(&mut self.leases, id, stored);
                 self.leases_count += 1;
             }
             let is_whole = self.leases_count == LEASES_PER_ROW || lease.is_none();

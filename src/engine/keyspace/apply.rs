@@ -57,6 +57,8 @@ pub enum ApplyResponse {
     },
     /// To the end of a lease.
     LeaseEnded,
+    /// To checkpoints of leases.
+    LeasesCheckpointed,
 }
 
 /// An apply, or a script that only reads, under way.
@@ -334,6 +336,17 @@ impl ApplyJob {
                 );
                 self.digest.lease(id, ttl_seconds);
                 self.answer(ApplyResponse::LeaseGranted { id, ttl_seconds });
+            }
+            ArchivedEffect::CheckpointLease {
+                id,
+                remaining_seconds,
+            } => {
+                steps.take();
+                let (id, seconds) = (LeaseId(id.to_native()), remaining_seconds.to_native());
+                let index = self.index.expect("effects need an index");
+                keyspace.leases.checkpoint(index, id, seconds);
+                self.digest.lease_remaining(id, seconds);
+                self.answer(ApplyResponse::LeasesCheckpointed);
             }
             ArchivedEffect::EndLease { id } => {
                 let id = LeaseId(id.to_native());

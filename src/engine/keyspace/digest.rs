@@ -17,6 +17,7 @@ const KIND_VERSION: u64 = 1;
 const KIND_FLOOR: u64 = 2;
 const KIND_INDEX: u64 = 3;
 const KIND_LEASE: u64 = 4;
+const KIND_REMAINING: u64 = 5;
 
 impl Digest {
     /// Adds a version that was written.
@@ -42,6 +43,11 @@ impl Digest {
     /// Adds a lease that was granted; with a time to live of zero one that ended.
     pub(super) fn lease(&mut self, id: LeaseId, ttl_seconds: i64) {
         self.chain([KIND_LEASE, id.0 as u64, ttl_seconds as u64, 0, 0, 0, 0, 0]);
+    }
+
+    /// Adds the recorded remaining time of a lease.
+    pub(super) fn lease_remaining(&mut self, id: LeaseId, seconds: i64) {
+        self.chain([KIND_REMAINING, id.0 as u64, seconds as u64, 0, 0, 0, 0, 0]);
     }
 
     /// Ends an entry, with the main revision after it.

@@ -51,6 +51,13 @@ pub enum Effect {
         ttl_seconds: i64,
         generation: u64,
     },
+    /// Records the time that is left to a lease, for the next leader. Written from
+    /// [`Feature::LeaseCheckpoints`](crate::base::Feature::LeaseCheckpoints) on.
+    CheckpointLease {
+        id: i64,
+        /// Zero clears the record.
+        remaining_seconds: i64,
+    },
 }
 
 #[cfg(test)]

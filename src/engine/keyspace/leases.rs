@@ -24,6 +24,8 @@ pub const ATTACHED_KEY_BYTES: u64 = 24;
 pub struct Lease {
     /// Granted time to live, in seconds.
     pub ttl_seconds: i64,
+    /// Time that was left at its last checkpoint, in seconds. Zero if it has none, or was renewed since.
+    pub remaining_seconds: i64,
     /// Index of the entry that granted it.
     granted: Index,
     generation: Index,
@@ -38,9 +40,33 @@ impl Lease {
             generation: self.generation,
         }
     }
+
+    fn stored(&self) -> StoredLease {
+        StoredLease {
+            grant: self.grant(),
+            remaining_seconds: self.remaining_seconds,
+        }
+    }
 }
 
-/// Replicated part of a lease.
+/// A lease as checkpoints of the state and snapshots have it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredLease {
+    pub grant: Grant,
+    /// See [`Lease::remaining_seconds`].
+    pub remaining_seconds: i64,
+}
+
+impl From<Grant> for StoredLease {
+    fn from(grant: Grant) -> StoredLease {
+        StoredLease {
+            grant,
+            remaining_seconds: 0,
+        }
+    }
+}
+
+/// Part of a lease that never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
     pub ttl_seconds: i64,
@@ -79,6 +105,8 @@ pub(super) struct Leases {
     walk: Option<Walk>,
     /// Set in a cluster with several shards.
     ended: Option<Ended>,
+    /// Whether any lease has had a remaining time.
+    has_remaining: bool,
 }
 
 /// Committed ends of leases, oldest first.
@@ -94,6 +122,8 @@ struct Change {
     index: Index,
     id: LeaseId,
     before: Option<Lease>,
+    /// Whether only the remaining time has changed.
+    is_checkpoint: bool,
 }
 
 /// The leases at one committed index, shown in the order of their ids while the table changes.
@@ -102,8 +132,8 @@ struct Walk {
     index: Index,
     /// The last lease that was shown.
     shown: Option<LeaseId>,
-    /// Leases that ended after the index.
-    ended: BTreeMap<LeaseId, Grant>,
+    /// Leases that ended or changed after the index, as they were there.
+    changed: BTreeMap<LeaseId, StoredLease>,
 }
 
 impl Walk {
@@ -142,29 +172,45 @@ impl Leases {
         let lease = Lease {
             ttl_seconds: grant.ttl_seconds,
             generation: grant.generation,
+            remaining_seconds: 0,
             granted: index,
             timer: LeaseTimer::default(),
         };
         let before = self.table.insert(id, lease);
-        self.changed(index, id, before);
+        self.changed(index, id, before, false);
     }
 
     /// Applies the end of a lease by the entry at `index`. Its keys were detached before.
     pub(super) fn end(&mut self, index: Index, id: LeaseId) {
         if let Some(before) = self.table.remove(&id) {
-            self.changed(index, id, Some(before));
+            self.changed(index, id, Some(before), false);
         }
     }
 
-    fn changed(&mut self, index: Index, id: LeaseId, before: Option<Lease>) {
+    /// Applies a checkpoint of a lease by the entry at `index`.
+    pub(super) fn checkpoint(&mut self, index: Index, id: LeaseId, remaining_seconds: i64) {
+        if let Some(lease) = self.table.get_mut(&id) {
+            let before = lease.clone();
+            lease.remaining_seconds = remaining_seconds;
+            self.has_remaining = true;
+            self.changed(index, id, Some(before), true);
+        }
+    }
+
+    fn changed(&mut self, index: Index, id: LeaseId, before: Option<Lease>, is_checkpoint: bool) {
         if let Some(walk) = &mut self.walk
             && let Some(lease) = &before
             && lease.granted <= walk.index
             && !walk.has_shown(id)
         {
-            walk.ended.insert(id, lease.grant());
+            walk.changed.entry(id).or_insert(lease.stored());
         }
-        self.pending.push_back(Change { index, id, before });
+        self.pending.push_back(Change {
+            index,
+            id,
+            before,
+            is_checkpoint,
+        });
     }
 
     /// Forgets what was before entries that are committed.
@@ -172,6 +218,7 @@ impl Leases {
         while let Some(change) = self.pending.pop_front_if(|change| change.index <= index) {
             if let Some(ended) = &mut self.ended
                 && change.before.is_some()
+                && !change.is_checkpoint
             {
                 if ended.leases.len() == ENDED_LEASES_MAX
                     && let Some((forgotten, _)) = ended.leases.pop_front()
@@ -205,14 +252,19 @@ impl Leases {
         index: Index,
         ids: &[LeaseId],
     ) -> Vec<(LeaseId, Option<Grant>)> {
-        let ended = self.ended_after(index);
+        let changed = self.changed_after(index);
         let present = |id| {
             self.get(id)
                 .filter(|lease| lease.granted <= index)
                 .map(Lease::grant)
         };
         ids.iter()
-            .map(|&id| (id, present(id).or(ended.get(&id).copied())))
+            .map(|&id| {
+                (
+                    id,
+                    present(id).or(changed.get(&id).map(|lease| lease.grant)),
+                )
+            })
             .collect()
     }
 
@@ -222,11 +274,6 @@ impl Leases {
             let Change { id, before, .. } = change;
             match before {
                 Some(lease) => {
-                    if let Some(walk) = &mut self.walk
-                        && lease.granted <= walk.index
-                    {
-                        walk.ended.remove(&id);
-                    }
                     self.table.insert(id, lease);
                 }
                 None => {
@@ -237,10 +284,16 @@ impl Leases {
     }
 
     /// Restores a lease that a checkpoint at `index` holds.
-    pub(super) fn restore(&mut self, index: Index, id: LeaseId, grant: Grant) {
+    pub(super) fn restore(&mut self, index: Index, id: LeaseId, lease: impl Into<StoredLease>) {
+        let StoredLease {
+            grant,
+            remaining_seconds,
+        } = lease.into();
+        self.has_remaining |= remaining_seconds != 0;
         let lease = Lease {
             ttl_seconds: grant.ttl_seconds,
             generation: grant.generation,
+            remaining_seconds,
             granted: index,
             timer: LeaseTimer::default(),
         };
@@ -249,22 +302,27 @@ impl Leases {
 
     /// Returns the leases at the last committed index, in the order of their ids.
     pub(super) fn committed(&self, index: Index) -> Vec<LeaseId> {
-        let ended = self.ended_after(index);
+        let changed = self.changed_after(index);
         let known = self.table.iter();
         let known = known.filter(|(_, lease)| lease.granted <= index);
-        let mut ids: Vec<LeaseId> = known.map(|(id, _)| *id).chain(ended.into_keys()).collect();
+        let mut ids: Vec<LeaseId> = known
+            .map(|(id, _)| *id)
+            .chain(changed.into_keys())
+            .collect();
         ids.sort_unstable();
+        ids.dedup();
         ids
     }
 
-    /// Returns the leases that existed at the committed `index` and were ended since.
-    fn ended_after(&self, index: Index) -> BTreeMap<LeaseId, Grant> {
-        let changes = self.pending.iter();
-        let before = changes.filter_map(|change| Some((change.id, change.before.as_ref()?)));
-        before
-            .filter(|(_, lease)| lease.granted <= index)
-            .map(|(id, lease)| (id, lease.grant()))
-            .collect()
+    /// Returns the leases that existed at the committed `index` and have ended or changed since, as they were there.
+    fn changed_after(&self, index: Index) -> BTreeMap<LeaseId, StoredLease> {
+        let mut changed = BTreeMap::new();
+        for Change { id, before, .. } in &self.pending {
+            if let Some(lease) = before.as_ref().filter(|lease| lease.granted <= index) {
+                changed.entry(*id).or_insert(lease.stored());
+            }
+        }
+        changed
     }
 
     /// Begins to show the leases at the last committed index. An earlier walk ends.
@@ -272,36 +330,31 @@ impl Leases {
         self.walk = Some(Walk {
             index,
             shown: None,
-            ended: self.ended_after(index),
+            changed: self.changed_after(index),
         });
     }
 
     /// Returns the next lease of the walk. None at its end.
-    pub(super) fn walk_next(&mut self) -> Option<(LeaseId, Grant)> {
+    pub(super) fn walk_next(&mut self) -> Option<(LeaseId, StoredLease)> {
         let walk = self.walk.as_mut()?;
         let mut rest = self.table.range(behind(walk.shown));
         let known = rest.find(|(_, lease)| lease.granted <= walk.index);
-        let known = known.map(|(id, lease)| (*id, lease.grant()));
-        let ended = walk
-            .ended
-            .first_key_value()
-            .map(|(id, grant)| (*id, *grant));
-        let next = match (known, ended) {
-            (Some(known), Some(ended)) => Some(std::cmp::min_by_key(known, ended, |(id, _)| *id)),
-            (known, ended) => known.or(ended),
+        let known = known.map(|(id, lease)| (*id, lease.stored()));
+        let changed = walk.changed.first_key_value();
+        let changed = changed.map(|(id, lease)| (*id, *lease));
+        // Of two with the same id, the first one is taken.
+        let Some((id, mut lease)) = changed.into_iter().chain(known).min_by_key(|(id, _)| *id)
+        else {
+            self.walk = None;
+            return None;
         };
-        match next {
-            Some((id, _)) => {
-                walk.shown = Some(id);
-                walk.ended.remove(&id);
-            }
-            None => self.walk = None,
-        }
-        match self.ended {
-            Some(_) => next,
+        walk.shown = Some(id);
+        walk.changed.remove(&id);
+        if self.ended.is_none() {
             // A cluster with a single shard may have members that cannot read generations.
-            None => next.map(|(id, grant)| (id, Grant::without_generation(grant.ttl_seconds))),
+            lease.grant.generation = Index(0);
         }
+        Some((id, lease))
     }
 
     /// Returns the first key of a lease, in the order of the keys.
@@ -346,6 +399,12 @@ impl Leases {
 }
 
 impl Keyspace {
+    /// Returns whether a lease may have a remaining time.
+    #[must_use]
+    pub fn has_lease_checkpoints(&self) -> bool {
+        self.leases.has_remaining
+    }
+
     /// Returns the number of keys that are attached to a lease at the head.
     #[must_use]
     pub fn lease_key_count(&self, id: LeaseId) -> usize {
@@ -380,6 +439,35 @@ pub(super) fn lease_of(newest: Option<&Record>) -> LeaseId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Goal: a walk shows the remaining times at its index, whatever follows and is taken back, and a checkpoint of a
+    /// lease is not its end.
+    #[test]
+    fn remaining_times_of_a_walk() {
+        let (one, two) = (LeaseId(1), LeaseId(2));
+        let mut leases = Leases::default();
+        leases.share(Index(0));
+        for id in [one, two] {
+            leases.grant(Index(1), id, Grant::without_generation(60));
+            leases.checkpoint(Index(2), id, 50);
+        }
+        leases.commit(Index(2));
+        assert_eq!(leases.ended_since(Index(0)), Some(Vec::new()));
+        leases.checkpoint(Index(3), one, 40);
+        leases.checkpoint(Index(4), one, 30);
+        assert_eq!(leases.committed(Index(2)), [one, two]);
+        leases.begin_walk(Index(2));
+        leases.checkpoint(Index(5), two, 0);
+        leases.checkpoint(Index(6), two, 20);
+        leases.end(Index(7), two);
+        leases.truncate(Index(5));
+        let shown = std::iter::from_fn(|| leases.walk_next());
+        let shown: Vec<_> = shown
+            .map(|(id, lease)| (id, lease.remaining_seconds))
+            .collect();
+        assert_eq!(shown, [(one, 50), (two, 50)]);
+        assert_eq!(leases.table[&two].remaining_seconds, 0);
+    }
 
     /// Goal: the states of a restore agree on each lease, also on one whose id was granted again between their snapshots.
     #[test]

@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use super::compact::{Pin, Reclaim};
 use super::digest::Digest;
-use super::leases::{Grant, lease_of};
+use super::leases::{StoredLease, lease_of};
 use super::record::{Key, Record};
 use super::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use super::span::Span;
@@ -143,7 +143,7 @@ impl StateWalk {
 
     /// Returns the next lease with its time to live, in the order of the ids. None after the last one. Leases are shown
     /// before the versions, and to the latest walk only.
-    pub fn next_lease(&mut self, keyspace: &mut Keyspace) -> Option<(LeaseId, Grant)> {
+    pub fn next_lease(&mut self, keyspace: &mut Keyspace) -> Option<(LeaseId, StoredLease)> {
         keyspace.leases.walk_next()
     }
 
@@ -351,15 +351,15 @@ impl StateBuilder {
     ///
     /// # Errors
     /// [`StateError::Lease`].
-    pub fn push_lease(&mut self, id: LeaseId, grant: Grant) -> Result<(), StateError> {
-        let ttl_seconds = grant.ttl_seconds;
+    pub fn push_lease(&mut self, id: LeaseId, lease: StoredLease) -> Result<(), StateError> {
+        let ttl_seconds = lease.grant.ttl_seconds;
         let ascends = self.last_lease.is_none_or(|last| last < id);
         if !ascends || id == LeaseId(0) || ttl_seconds <= 0 {
             let id = id.0;
             return Err(StateError::Lease { id, ttl_seconds });
         }
         self.last_lease = Some(id);
-        self.keyspace.leases.restore(self.mark.index, id, grant);
+        self.keyspace.leases.restore(self.mark.index, id, lease);
         Ok(())
     }
 

@@ -145,6 +145,24 @@ impl Keyspace {
         Ok(self.plan_one(Effect::EndLease { id: id.0 }, false))
     }
 
+    /// Plans to record the remaining seconds of some leases.
+    pub fn plan_lease_checkpoints(&self, leases: &[(LeaseId, i64)]) -> Plan {
+        self.assert_free();
+        let effect = |&(LeaseId(id), remaining_seconds)| Effect::CheckpointLease {
+            id,
+            remaining_seconds,
+        };
+        let steps = leases.iter().map(|_| Step::Effect { prev_kv: false });
+        Plan {
+            effects: leases.iter().map(effect).collect(),
+            script: Script {
+                steps: steps.collect(),
+                revision: self.head_revision(),
+                pin: None,
+            },
+        }
+    }
+
     /// Returns the number of keys that a walk over a range visits at most, deleted keys included.
     #[must_use]
     pub fn held_keys(&self, range: &KeyRange) -> usize {

@@ -123,6 +123,8 @@ pub struct Settings {
     pub auto_compaction: Option<AutoCompaction>,
     /// Conditions for taking a checkpoint.
     pub checkpoints: CheckpointLimits,
+    /// Time between two checkpoints of a long lease. `None` without the gate `LeaseCheckpoint`.
+    pub lease_checkpoint_interval: Option<Duration>,
     /// Time after its last use at which a simple token ends.
     pub token_ttl: Duration,
     /// Decides every random choice.

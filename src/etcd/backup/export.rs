@@ -14,6 +14,7 @@ use kontiki_engine::base::limits::{BACKUP_VERSIONS_MAX, CHECKPOINT_BLOCK_BYTES};
 use kontiki_engine::checkpoint::scan::{Found, Place, Scanner, parse_version, parts_of_file};
 use kontiki_engine::checkpoint::{CheckpointError, Origin, TABLE_AUTH, leases_of_row, read_header};
 use kontiki_engine::keyspace::auth::{AuthTable, Change};
+use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::revision::{FIRST_MAIN, Revision};
 use kontiki_engine::keyspace::state::StateVersion;
 
@@ -70,7 +71,7 @@ pub(super) struct Shown<'a> {
 /// State beside the keys.
 struct Tables {
     /// In etcd's order: that of their ids without a sign.
-    leases: Vec<(LeaseId, i64)>,
+    leases: Vec<(LeaseId, StoredLease)>,
     auth: AuthTable,
 }
 
@@ -184,8 +185,8 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
             })
         })?;
         sink.bucket("lease");
-        for (id, ttl_seconds) in leases {
-            put(sink, lease_key(id), &lease_record(id, ttl_seconds))?;
+        for (id, lease) in leases {
+            put(sink, lease_key(id), &lease_record(id, lease))?;
         }
         sink.bucket("members");
         sink.bucket("members_removed");

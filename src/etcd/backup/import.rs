@@ -11,7 +11,7 @@ use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
 use kontiki_engine::keyspace::digest::Digest;
-use kontiki_engine::keyspace::leases::Grant;
+use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::live::LiveVersion;
 use kontiki_engine::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use kontiki_engine::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
@@ -73,9 +73,10 @@ pub fn import<R: ReadAt + ?Sized>(
 ) -> Result<Imported, ImportError> {
     let auth = super::auth::import(file)?;
     let leases = leases(file)?;
-    let mut digest = leases.iter().fold(0, |digest, (id, ttl_seconds)| {
+    let mut digest = leases.iter().fold(0, |digest, (id, lease)| {
         let digest = xxh3_64_with_seed(&id.0.to_le_bytes(), digest);
-        xxh3_64_with_seed(&ttl_seconds.to_le_bytes(), digest)
+        xxh3_64_with_seed(&lease.grant.ttl_seconds.to_le_bytes(), digest)
+            ^ lease.remaining_seconds.cast_unsigned()
     });
     let compacted = compacted(file)?;
     let mut last = FIRST_MAIN;
@@ -97,10 +98,8 @@ pub fn import<R: ReadAt + ?Sized>(
         mark.floor = mark.revision;
     }
     let mut builder = Builder::new(mark)?;
-    for (id, ttl_seconds) in leases {
-        builder
-            .state
-            .push_lease(id, Grant::without_generation(ttl_seconds))?;
+    for (id, lease) in leases {
+        builder.state.push_lease(id, lease)?;
     }
     versions(file, compacted, &mut |key, record| {
         builder.push(key, record)
@@ -113,14 +112,16 @@ pub fn import<R: ReadAt + ?Sized>(
 }
 
 /// Returns the leases in the order of their ids.
-fn leases<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<Vec<(LeaseId, i64)>, ImportError> {
+fn leases<R: ReadAt + ?Sized>(
+    file: &File<'_, R>,
+) -> Result<Vec<(LeaseId, StoredLease)>, ImportError> {
     let mut leases = Vec::new();
     file.bucket("lease", &mut |key, message| {
         let lease = parse_lease(message).filter(|(id, _)| *id != LeaseId(0));
         leases.push(lease.ok_or_else(|| damaged("lease", key))?);
         Ok::<_, ImportError>(())
     })?;
-    leases.sort_unstable();
+    leases.sort_unstable_by_key(|(id, _)| *id);
     Ok(leases)
 }
 

@@ -3,6 +3,7 @@
 //! The values are protobuf messages. Written as etcd writes them, byte for byte, because its hashes cover them.
 
 use kontiki_engine::base::LeaseId;
+use kontiki_engine::keyspace::leases::{Grant, StoredLease};
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::state::StateVersion;
 use smallvec::SmallVec;
@@ -148,27 +149,30 @@ pub fn lease_key(id: LeaseId) -> [u8; 8] {
 
 /// Returns the record of a lease.
 #[must_use]
-pub fn lease_record(id: LeaseId, ttl_seconds: i64) -> Vec<u8> {
+pub fn lease_record(id: LeaseId, lease: StoredLease) -> Vec<u8> {
     let mut record = Vec::new();
     put_number(1, id.0, &mut record);
-    put_number(2, ttl_seconds, &mut record);
+    put_number(2, lease.grant.ttl_seconds, &mut record);
+    put_number(3, lease.remaining_seconds, &mut record);
     record
 }
 
-/// Parses the record of a lease: its id and its granted time to live in seconds. None if it is damaged.
+/// Parses the record of a lease. None if it is damaged.
 #[must_use]
-pub fn parse_lease(message: &[u8]) -> Option<(LeaseId, i64)> {
-    let (mut id, mut ttl_seconds) = (LeaseId(0), 0);
+pub fn parse_lease(message: &[u8]) -> Option<(LeaseId, StoredLease)> {
+    let mut id = LeaseId(0);
+    let mut lease = StoredLease::from(Grant::without_generation(0));
     let mut rest = message;
     while !rest.is_empty() {
         match next_field(&mut rest)? {
             (1, Field::Number(number)) => id = LeaseId(number),
-            (2, Field::Number(seconds)) => ttl_seconds = seconds,
-            (1 | 2, _) => return None,
+            (2, Field::Number(seconds)) => lease.grant.ttl_seconds = seconds,
+            (3, Field::Number(seconds)) => lease.remaining_seconds = seconds.max(0),
+            (1..=3, _) => return None,
             _ => {}
         }
     }
-    Some((id, ttl_seconds))
+    Some((id, lease))
 }
 
 // Protobuf, as far as these messages need it. Fields that are zero or empty are left out.
@@ -304,9 +308,13 @@ mod tests {
         Record::of(&deletion).write(&mut message);
         assert_eq!(message, b"\x0a\x03foo");
 
-        let lease = lease_record(LeaseId(5), 60);
-        assert_eq!(lease, b"\x08\x05\x10\x3c");
-        assert_eq!(parse_lease(&lease), Some((LeaseId(5), 60)));
+        let mut lease = StoredLease::from(Grant::without_generation(60));
+        assert_eq!(lease_record(LeaseId(5), lease), b"\x08\x05\x10\x3c");
+        assert_eq!(parse_lease(b"\x08\x05\x10\x3c"), Some((LeaseId(5), lease)));
+        lease.remaining_seconds = 7;
+        let record = lease_record(LeaseId(5), lease);
+        assert_eq!(record, b"\x08\x05\x10\x3c\x18\x07");
+        assert_eq!(parse_lease(&record), Some((LeaseId(5), lease)));
     }
 
     /// Goal: damaged keys and messages are refused, unknown fields are ignored.

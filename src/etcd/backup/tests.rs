@@ -95,10 +95,16 @@ fn restore(snapshot: &[u8], index: Index, bump: i64) -> Result<Keyspace, ImportE
 /// Random writes to a few keys. Compacts at each of the given shares of the entries, at the newest revision or before.
 fn workload(seed: u64, compactions: &[u64]) -> Vec<Vec<Effect>> {
     let mut prng = Prng::from_seed(seed);
-    let mut entries = vec![vec![Effect::GrantLease {
-        id: -5,
-        ttl_seconds: 60,
-    }]];
+    let mut entries = vec![vec![
+        Effect::GrantLease {
+            id: -5,
+            ttl_seconds: 60,
+        },
+        Effect::CheckpointLease {
+            id: -5,
+            remaining_seconds: 40,
+        },
+    ]];
     let mut live = BTreeMap::new();
     for (at, revision) in (0..100).zip(1_i64..) {
         if compactions.contains(&at) && revision > 2 {

@@ -240,9 +240,8 @@ const TRACING_DETAIL: &str = "distributed tracing is not implemented";
 /// Reason why corruption checks need no option.
 pub(super) const ALWAYS_COMPARED: &str =
     "always on: each member compares its state with the leader's, and exits on a mismatch";
-/// Reason why leases need no option.
-pub(super) const LEASES: &str =
-    "a new leader resets every lease to its full TTL, and renewals never wait for the log";
+/// Reason why checkpoints of leases need no second option.
+pub(super) const ALWAYS_PERSISTED: &str = "checkpoints of leases are always stored with the leases";
 const NO_BACKEND: &str = "there is no bbolt backend";
 /// Reason why defragmentation needs no option.
 pub(super) const NO_DEFRAG: &str = "there is nothing to defragment";
@@ -408,8 +407,8 @@ pub const FLAGS: &[Flag] = &[
     older("experimental-compact-hash-check-enabled", Bool, ALWAYS_COMPARED),
     older("experimental-compact-hash-check-time", Duration, ALWAYS_COMPARED),
     renamed("experimental-watch-progress-notify-interval", Duration, "watch-progress-notify-interval"),
-    older("experimental-enable-lease-checkpoint", Bool, LEASES),
-    older("experimental-enable-lease-checkpoint-persist", Bool, LEASES),
+    works("experimental-enable-lease-checkpoint", Bool, "false", Group::Older, "Older form of --feature-gates=LeaseCheckpoint=true."),
+    older("experimental-enable-lease-checkpoint-persist", Bool, ALWAYS_PERSISTED),
     older("experimental-compaction-batch-limit", Int, OWN_COMPACTION),
     older("experimental-compaction-sleep-interval", Duration, OWN_COMPACTION),
     older("experimental-downgrade-check-time", Duration, NO_VERSIONS),

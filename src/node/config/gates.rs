@@ -1,7 +1,7 @@
 //! `--feature-gates`: etcd's gates, and what a value means for each.
 
 use super::error::ConfigError;
-use super::flags::{ALWAYS_COMPARED, LEASES, NO_DEFRAG};
+use super::flags::{ALWAYS_COMPARED, ALWAYS_PERSISTED, NO_DEFRAG};
 use super::given::Given;
 use super::report::Report;
 use super::sources::no_effect;
@@ -18,13 +18,15 @@ pub struct Gate {
 /// Effect of setting a gate to another value than its default.
 #[derive(Clone, Copy)]
 pub enum Effect {
+    /// Works as in etcd.
+    Works,
     /// Accepted without effect. The text is the reason.
     NoMeaning(&'static str),
     /// Refused, because the feature is not built. The text is advice to the operator.
     NotYet(&'static str),
 }
 
-use Effect::{NoMeaning, NotYet};
+use Effect::{NoMeaning, NotYet, Works};
 
 const fn gate(name: &'static str, default: bool, effect: Effect) -> Gate {
     Gate {
@@ -39,24 +41,26 @@ pub const GATES: &[Gate] = &[
     gate("StopGRPCServiceOnDefrag", false, NoMeaning(NO_DEFRAG)),
     gate("InitialCorruptCheck", false, NoMeaning(ALWAYS_COMPARED)),
     gate("CompactHashCheck", false, NoMeaning(ALWAYS_COMPARED)),
-    gate("LeaseCheckpoint", false, NoMeaning(LEASES)),
-    gate("LeaseCheckpointPersist", false, NoMeaning(LEASES)),
+    gate(LEASE_CHECKPOINT, false, Works),
+    gate("LeaseCheckpointPersist", false, NoMeaning(ALWAYS_PERSISTED)),
     gate("TxnModeWriteWithSharedBuffer", true, NoMeaning(TUNES_ETCD)),
     gate("SetMemberLocalAddr", false, NotYet(LOCAL_ADDRESS)),
-    gate("FastLeaseKeepAlive", true, NoMeaning(LEASES)),
+    gate("FastLeaseKeepAlive", true, NoMeaning(FAST_RENEWALS)),
     gate("PriorityRequest", false, NoMeaning(TUNES_ETCD)),
     gate("AllAlpha", false, NotYet("enable the gates individually")),
     gate("AllBeta", false, NoMeaning("all beta gates of etcd are on")),
 ];
 
+pub(super) const LEASE_CHECKPOINT: &str = "LeaseCheckpoint";
+const FAST_RENEWALS: &str = "a renewal always sees every earlier write, and adds no wait for that";
 const TUNES_ETCD: &str = "it tunes parts of etcd that kontiki does not have";
 const LOCAL_ADDRESS: &str =
     "the kernel chooses the address of outgoing connections; remove SetMemberLocalAddr";
 
-/// Checks the gates of `given`.
-pub(super) fn check(given: &Given, report: &mut Report) {
-    let parts = given.text.split(',').map(str::trim);
-    for part in parts.filter(|part| !part.is_empty()) {
+/// Returns the parts of the flag's text, each with its gate and value if it is valid.
+fn parse(text: &str) -> impl Iterator<Item = (&str, Option<(&'static Gate, bool)>)> {
+    let parts = text.split(',').map(str::trim);
+    parts.filter(|part| !part.is_empty()).map(|part| {
         let value = part.split_once('=').and_then(|(name, value)| {
             let gate = GATES.iter().find(|gate| gate.name == name.trim())?;
             match Value::parse(Kind::Bool, value.trim()) {
@@ -64,6 +68,20 @@ pub(super) fn check(given: &Given, report: &mut Report) {
                 _ => None,
             }
         });
+        (part, value)
+    })
+}
+
+/// Returns the last value that the flag's text gives to a gate.
+pub(super) fn value(text: &str, name: &str) -> Option<bool> {
+    let values = parse(text).filter_map(|(_, value)| value);
+    let (_, value) = values.filter(|(gate, _)| gate.name == name).last()?;
+    Some(value)
+}
+
+/// Checks the gates of `given`.
+pub(super) fn check(given: &Given, report: &mut Report) {
+    for (part, value) in parse(&given.text) {
         let Some((gate, value)) = value else {
             report.errors.push(ConfigError::FeatureGate {
                 place: given.place.clone(),
@@ -79,6 +97,7 @@ pub(super) fn check(given: &Given, report: &mut Report) {
             ..given.clone()
         };
         match gate.effect {
+            Works => {}
             NoMeaning(why) => report.notices.push(no_effect(&given, why)),
             NotYet(remedy) => report.errors.push(ConfigError::NotYet { given, remedy }),
         }
@@ -119,6 +138,19 @@ mod tests {
             &["--feature-gates=InitialCorruptCheck=true"],
             &[],
         );
+    }
+
+    /// Goal: the gate for checkpoints of leases has an effect, and its last value counts.
+    #[test]
+    fn lease_checkpoints() {
+        check("LeaseCheckpoint=true", &[], &[]);
+        let given = |text| value(text, LEASE_CHECKPOINT);
+        assert_eq!(given("AllBeta=true, LeaseCheckpoint=true"), Some(true));
+        assert_eq!(
+            given("LeaseCheckpoint=true,LeaseCheckpoint=false"),
+            Some(false)
+        );
+        assert_eq!(given("LeaseCheckpointPersist=true"), None);
     }
 
     /// Goal: naming defaults is silent, asking for what is not built and nonsense are errors, all told at once.

@@ -99,6 +99,8 @@ pub struct Config {
     pub auto_compaction: Option<AutoCompaction>,
     /// Cores, shards, log and checkpoints.
     pub placement: Placement,
+    /// Whether the gate `LeaseCheckpoint` is on.
+    pub checkpoints_leases: bool,
     /// Bytes of memory above which writes get NOSPACE; `None`: see [`MemoryPlan`].
     pub memory_budget_bytes: Option<u64>,
 }

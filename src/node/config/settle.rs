@@ -22,7 +22,7 @@ use super::sources::Settings;
 use super::{
     AllowList, AutoCompaction, ClusterState, Config, Cores, InitialCluster, IoBackend, Keepalive,
     Kind, Limits, ListenUrl, LogFormat, LogLevel, LogOutput, LogSettings, MembershipSettings,
-    Notice, Placement, RaftSettings, Url, UrlFault, Urls, Value, WalWrite, flags,
+    Notice, Placement, RaftSettings, Url, UrlFault, Urls, Value, WalWrite, flags, gates,
 };
 
 type UrlParser = fn(&str) -> Result<Url, UrlFault>;
@@ -96,6 +96,11 @@ impl Checker<'_> {
             slow_request: self.positive_span("warning-unary-request-duration"),
             watch_notify_interval: self.watch_notify_interval(),
             auto_compaction: self.auto_compaction(),
+            checkpoints_leases: gates::value(
+                &settings.text("feature-gates"),
+                gates::LEASE_CHECKPOINT,
+            )
+            .unwrap_or_else(|| settings.bool("experimental-enable-lease-checkpoint")),
             placement: self.placement(),
             memory_budget_bytes: Some(settings.uint("memory-budget-bytes"))
                 .filter(|bytes| *bytes > 0),

@@ -8,7 +8,8 @@ use kontiki_engine::base::FeatureLevel;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::{
     DESCRIPTORS_RESERVED, EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT,
-    EDGE_HELD_BUDGET_DIVISOR, EDGE_STREAMS_DEFAULT, RECENT_ENTRIES_BYTES_MAX,
+    EDGE_HELD_BUDGET_DIVISOR, EDGE_STREAMS_DEFAULT, LEASE_CHECKPOINT_INTERVAL,
+    RECENT_ENTRIES_BYTES_MAX,
 };
 use kontiki_engine::base::planted::Planted;
 use kontiki_engine::raft::Windows;
@@ -91,6 +92,9 @@ pub(super) fn shard_settings(
             payload_bytes_min: config.placement.checkpoint_payload_bytes,
             log_bytes_max: config.placement.checkpoint_log_bytes,
         },
+        lease_checkpoint_interval: config
+            .checkpoints_leases
+            .then_some(LEASE_CHECKPOINT_INTERVAL),
         token_ttl: config.auth.token_ttl,
         seed,
         planted: Planted::NOTHING,

@@ -51,7 +51,7 @@ pub fn weigh(effects: &[ArchivedEffect]) -> u64 {
             | ArchivedEffect::AdoptLease {
                 id, ttl_seconds, ..
             } => id.to_native().unsigned_abs() % 7 + ttl_seconds.to_native().unsigned_abs() % 7,
-            ArchivedEffect::EndLease { id } => id.to_native().unsigned_abs() % 7,
+            ArchivedEffect::EndLease { id } | ArchivedEffect::CheckpointLease { id, .. } => id.to_native().unsigned_abs() % 7,
         })
         .sum()
 }

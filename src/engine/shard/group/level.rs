@@ -110,14 +110,19 @@ impl Shard {
         } else {
             common.max(Feature::Shards.level())
         };
-        if common > self.state.cluster.feature_level_at_head()
-            && !self.state.cluster.is_downgraded_at_head()
-        {
-            let mut changes = vec![ClusterChange::FeatureLevel(common)];
-            if common >= Feature::Founding.level() && !self.may_write(Feature::Founding) {
-                let number = Prng::from_seed(self.settings.seed).next_u64().max(1);
-                changes.push(ClusterChange::Founding(number));
-            }
+        let cluster = &self.state.cluster;
+        let mut level = cluster.feature_level_at_head();
+        let mut changes = Vec::new();
+        if common > level && !cluster.is_downgraded_at_head() {
+            level = common;
+            changes.push(ClusterChange::FeatureLevel(level));
+        }
+        // A restored state may have this level from the start.
+        if level >= Feature::Founding.level() && cluster.founding_at_head() == 0 {
+            let number = Prng::from_seed(self.settings.seed).next_u64().max(1);
+            changes.push(ClusterChange::Founding(number));
+        }
+        if !changes.is_empty() {
             // Without room in the log, the next tick tries again.
             let _appended = self.append_cluster_changes(changes);
         }

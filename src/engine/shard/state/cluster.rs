@@ -428,6 +428,10 @@ impl ClusterState {
         self.committed.founding
     }
 
+    pub(crate) fn founding_at_head(&self) -> u64 {
+        self.head.founding
+    }
+
     pub(crate) fn silence_ms_at_head(&self) -> u64 {
         self.head.silence_ms
     }

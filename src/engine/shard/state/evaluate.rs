@@ -157,7 +157,9 @@ impl Shard {
             // Writes of clients alternate with the shard's own work.
             self.requests.work = Kind::Entries.into();
             has_done_own = (!has_done_own || self.requests.writes.is_empty() || self.holds_writes)
-                && (self.end_lease(steps) || self.follow_root(steps));
+                && (self.end_lease(steps)
+                    || self.checkpoint_leases(steps)
+                    || self.follow_root(steps));
             if has_done_own {
                 steps.take_many(WRITE_STEPS);
                 continue;
@@ -562,6 +564,7 @@ pub(crate) fn response(answer: Option<ApplyResponse>) -> Response {
         ApplyResponse::LeaseGranted { id, ttl_seconds } => {
             Response::Lease(LeaseResponse::Granted { id, ttl_seconds })
         }
+        ApplyResponse::LeasesCheckpointed => Response::Permitted,
         ApplyResponse::LeaseEnded => Response::Lease(LeaseResponse::Revoked),
     }
 }

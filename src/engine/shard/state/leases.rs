@@ -3,6 +3,9 @@
 //! A lease has its whole time again with each renewal and each new leader, so it never ends early. The clock of leases stands
 //! still while this process does: clients cannot renew then. Renewals are in the leader's memory only. A response to one
 //! leaves when a majority has confirmed the leader, as every response without an entry.
+//!
+//! With the gate `LeaseCheckpoint`, the leader also logs at intervals how much time long leases have left, and a new leader
+//! starts from that. A renewal clears the record by an entry, and its response waits for that entry's commit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,14 +15,16 @@ use crate::base::limits::{
     LEASE_GAP_MAX, LEASE_RETRY_MS, LEASE_SLOT_MS, LEASES_DUE_MAX, LEASES_ENDED_EARLY_MAX,
 };
 use crate::base::planted::{Defect, Planted};
-use crate::base::{Instant, LeaseId};
+use crate::base::{Feature, Instant, LeaseId};
 use crate::keyspace::Keyspace;
-use crate::keyspace::leases::LeaseTimer;
+use crate::keyspace::leases::{Lease, LeaseTimer};
 use crate::keyspace::request::KeyspaceError;
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::WriteLimit;
 use crate::shard::Shard;
-use crate::shard::event::{LeaseRequest, LeaseResponse, PeerMessage, Response, WriteRequest};
+use crate::shard::event::{
+    LeaseRequest, LeaseResponse, PeerMessage, Refusal, Response, WriteRequest,
+};
 
 /// Steps to look up a lease and to set its timer.
 const LEASE_STEPS: usize = 2;
@@ -53,9 +58,23 @@ impl LeaseClock {
     }
 }
 
+/// Settings of a leader for checkpoints of leases.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CheckpointTimes {
+    /// Time between two checkpoints of a lease. `None` if this leader writes none.
+    pub(crate) interval: Option<Duration>,
+    /// Time that is added to a recorded remaining time, because clients cannot renew during an election.
+    pub(crate) grace_seconds: i64,
+}
+
 #[derive(Debug)]
 struct Leading {
     since_ms: u64,
+    /// Time between two checkpoints of a lease; `u64::MAX` for none.
+    interval_ms: u64,
+    grace_seconds: i64,
+    /// Leases that wait for a checkpoint.
+    to_checkpoint: Vec<LeaseId>,
     /// Leases up to this one have their timers. None for all of them.
     begun: Option<Option<LeaseId>>,
     /// Leases by the time of the next look at them, in slots of [`LEASE_SLOT_MS`].
@@ -67,6 +86,21 @@ struct Leading {
 }
 
 impl Leading {
+    /// Returns the end of a lease that this leader has not renewed.
+    fn first_end_ms(&self, lease: &Lease) -> u64 {
+        let seconds = match lease.remaining_seconds {
+            ..=0 => lease.ttl_seconds,
+            remaining => remaining.saturating_add(self.grace_seconds),
+        };
+        self.since_ms + millis(seconds.min(lease.ttl_seconds))
+    }
+
+    /// Schedules the next look at a lease: at its end, or at its next checkpoint.
+    fn schedule_next(&mut self, id: LeaseId, timer: &mut LeaseTimer, now_ms: u64) {
+        let at_ms = timer.ends_ms.min(now_ms.saturating_add(self.interval_ms));
+        self.schedule(id, timer, at_ms);
+    }
+
     fn schedule(&mut self, id: LeaseId, timer: &mut LeaseTimer, at_ms: u64) {
         let slot = at_ms.div_ceil(LEASE_SLOT_MS);
         timer.wakes_ms = slot * LEASE_SLOT_MS;
@@ -83,26 +117,27 @@ impl Leading {
         }
     }
 
-    /// Gives the leases that this leader found their whole time. Returns false at the end of the slice.
-    fn begin(&mut self, keyspace: &mut Keyspace, steps: &mut Steps) -> bool {
+    /// Gives the leases that this leader found their time. Returns false at the end of the slice.
+    fn begin(&mut self, now_ms: u64, keyspace: &mut Keyspace, steps: &mut Steps) -> bool {
         while let Some(last) = self.begun {
             if !steps.take_many(LEASES_BEGUN_AT_ONCE * LEASE_STEPS) {
                 return false;
             }
             let leases = keyspace.leases_behind(last, LEASES_BEGUN_AT_ONCE);
             for &id in &leases {
-                let (ttl, timer) = keyspace.lease_timer_mut(id).expect("the lease exists");
-                timer.ends_ms = timer.ends_ms.max(self.since_ms + millis(ttl));
-                self.schedule(id, timer, timer.ends_ms);
+                let ends_ms = self.first_end_ms(keyspace.lease(id).expect("the lease exists"));
+                let (_, timer) = keyspace.lease_timer_mut(id).expect("the lease exists");
+                timer.ends_ms = timer.ends_ms.max(ends_ms);
+                self.schedule_next(id, timer, now_ms);
             }
             self.begun = leases.last().map(|last| Some(*last));
         }
         true
     }
 
-    /// Finds leases whose time is over.
+    /// Finds leases whose time is over, or whose checkpoint is due.
     fn look(&mut self, now_ms: u64, keyspace: &mut Keyspace, steps: &mut Steps) {
-        while self.due.len() < LEASES_DUE_MAX && !steps.spent() {
+        while self.due.len() + self.to_checkpoint.len() < LEASES_DUE_MAX && !steps.spent() {
             let Some(mut first) = self.slots.first_entry() else {
                 return;
             };
@@ -117,18 +152,19 @@ impl Leading {
             self.scheduled -= 1;
             steps.take_many(LEASE_STEPS);
             // It may have ended, and another one may have its id.
-            let Some((_, timer)) = keyspace
+            let Some((ttl, timer)) = keyspace
                 .lease_timer_mut(id)
                 .filter(|(_, timer)| timer.wakes_ms == wakes_ms)
             else {
                 continue;
             };
-            let ends_ms = timer.ends_ms;
-            if ends_ms <= now_ms {
+            if timer.ends_ms <= now_ms {
                 self.due.push_back(id);
                 self.schedule(id, timer, now_ms + LEASE_RETRY_MS);
             } else {
-                self.schedule(id, timer, ends_ms);
+                self.to_checkpoint
+                    .extend((millis(ttl) > self.interval_ms).then_some(id));
+                self.schedule_next(id, timer, now_ms);
             }
         }
     }
@@ -141,7 +177,7 @@ impl LeaseTimers {
     }
 
     /// This member leads from now on.
-    pub(crate) fn lead(&mut self, planted: Planted) {
+    pub(crate) fn lead(&mut self, times: CheckpointTimes, planted: Planted) {
         let since_ms = if planted.has(Defect::LeasesEndWithTheLeader) {
             0
         } else {
@@ -149,6 +185,11 @@ impl LeaseTimers {
         };
         self.leading = Some(Leading {
             since_ms,
+            interval_ms: times
+                .interval
+                .map_or(u64::MAX, |interval| interval.as_millis() as u64),
+            grace_seconds: times.grace_seconds,
+            to_checkpoint: Vec::new(),
             begun: Some(None),
             slots: BTreeMap::new(),
             scheduled: 0,
@@ -167,6 +208,7 @@ impl LeaseTimers {
         self.leading.as_ref().is_some_and(|leading| {
             leading.begun.is_some()
                 || !leading.due.is_empty()
+                || !leading.to_checkpoint.is_empty()
                 || leading.slots.keys().next().is_some_and(is_over)
         })
     }
@@ -177,7 +219,7 @@ impl LeaseTimers {
         // Writes and renewals go on beside a new leader's first timers.
         let mut half = steps.half();
         if let Some(leading) = &mut self.leading
-            && leading.begin(keyspace, &mut half)
+            && leading.begin(now_ms, keyspace, &mut half)
         {
             leading.look(now_ms, keyspace, &mut half);
         }
@@ -195,6 +237,19 @@ impl LeaseTimers {
         std::iter::from_fn(|| due.pop_front()).find(|id| is_over(*id))
     }
 
+    /// Takes the leases whose checkpoint is due, each with its remaining seconds, rounded up.
+    fn take_checkpoints(&mut self, keyspace: &Keyspace) -> Vec<(LeaseId, i64)> {
+        let leading = self.leading.as_mut();
+        let ids = leading.map_or(Vec::new(), |leading| {
+            std::mem::take(&mut leading.to_checkpoint)
+        });
+        let remaining = |id| {
+            let seconds = self.left_ms(keyspace, id).div_ceil(1_000).cast_signed();
+            (0 < seconds && seconds < keyspace.lease(id)?.ttl_seconds).then_some((id, seconds))
+        };
+        ids.into_iter().filter_map(remaining).collect()
+    }
+
     /// Begins the time of a lease that this leader has granted.
     fn granted(&mut self, keyspace: &mut Keyspace, id: LeaseId) {
         self.renew(keyspace, id);
@@ -206,7 +261,7 @@ impl LeaseTimers {
             && is_begun(leading)
             && let Some((_, timer)) = keyspace.lease_timer_mut(id)
         {
-            leading.schedule(id, timer, timer.ends_ms);
+            leading.schedule_next(id, timer, self.clock.now_ms());
             leading.forget_ended(keyspace.lease_count());
         }
     }
@@ -222,11 +277,10 @@ impl LeaseTimers {
 
     /// Returns the time that is left to a lease.
     fn left_ms(&self, keyspace: &Keyspace, id: LeaseId) -> u64 {
-        let since_ms = self.leading.as_ref().map_or(0, |leading| leading.since_ms);
-        let ends_ms = keyspace.lease(id).map_or(0, |lease| {
-            // The timer may not be set yet.
-            let whole_time_ms = since_ms + millis(lease.ttl_seconds);
-            lease.timer.ends_ms.max(whole_time_ms)
+        let lease = self.leading.as_ref().zip(keyspace.lease(id));
+        // The timer may not be set yet.
+        let ends_ms = lease.map_or(0, |(leading, lease)| {
+            lease.timer.ends_ms.max(leading.first_end_ms(lease))
         });
         ends_ms.saturating_sub(self.clock.now_ms())
     }
@@ -292,18 +346,75 @@ impl Shard {
         true
     }
 
+    /// Logs the checkpoints of leases that are due. Returns false if there are none.
+    pub(in crate::shard) fn checkpoint_leases(&mut self, steps: &mut Steps) -> bool {
+        let leases = self.leases.take_checkpoints(&self.state.keyspace);
+        if leases.is_empty() {
+            return false;
+        }
+        // A lease without this checkpoint only lasts longer.
+        if self.may_write(Feature::LeaseCheckpoints) && !self.stopping {
+            let _logged = self.log_checkpoints(&leases, steps);
+        }
+        true
+    }
+
+    /// Clears the checkpoints of leases that are renewed. The next leader would end them too early otherwise.
+    fn clear_checkpoints(&mut self, ids: &[LeaseId], steps: &mut Steps) -> Result<(), Refusal> {
+        let keyspace = &self.state.keyspace;
+        if !keyspace.has_lease_checkpoints()
+            || self.settings.planted.has(Defect::LeaseCheckpointKept)
+        {
+            return Ok(());
+        }
+        let has_checkpoint = |id: &&LeaseId| {
+            keyspace
+                .lease(**id)
+                .is_some_and(|lease| lease.remaining_seconds != 0)
+        };
+        let leases: Vec<_> = ids
+            .iter()
+            .filter(has_checkpoint)
+            .map(|id| (*id, 0))
+            .collect();
+        if leases.is_empty() {
+            return Ok(());
+        }
+        self.log_checkpoints(&leases, steps)
+    }
+
+    fn log_checkpoints(
+        &mut self,
+        leases: &[(LeaseId, i64)],
+        steps: &mut Steps,
+    ) -> Result<(), Refusal> {
+        self.storage.check_room(0)?;
+        let last = self.raft.last_index();
+        let plan = self.state.keyspace.plan_lease_checkpoints(leases);
+        self.carry_out(Recipient::NOBODY, plan, steps);
+        if self.raft.last_index() == last {
+            return Err(Refusal::TooManyRequests);
+        }
+        Ok(())
+    }
+
     /// Begins the time of a lease that was granted just now.
     pub(in crate::shard) fn begin_lease(&mut self, id: LeaseId) {
         self.leases.granted(&mut self.state.keyspace, id);
     }
 
-    /// Answers a request about leases that changes nothing in the log.
+    /// Answers a request about leases that changes no key and no grant.
     pub(in crate::shard) fn answer_lease(
         &mut self,
         recipient: Recipient,
         request: LeaseRequest,
         steps: &mut Steps,
     ) {
+        if let LeaseRequest::KeepAlive(ids) = &request
+            && let Err(refusal) = self.clear_checkpoints(ids, steps)
+        {
+            return self.wait_at_head(recipient, Err(refusal));
+        }
         let keyspace = &mut self.state.keyspace;
         let response = match request {
             LeaseRequest::KeepAlive(ids) => {
@@ -367,7 +478,7 @@ mod tests {
     impl Leader {
         fn new() -> Leader {
             let mut timers = LeaseTimers::default();
-            timers.lead(Planted::NOTHING);
+            timers.lead(CheckpointTimes::default(), Planted::NOTHING);
             let mut leader = Leader {
                 keyspace: Keyspace::new(),
                 timers,

@@ -83,8 +83,9 @@ impl Salvage {
             Found::Row { table, bytes } => {
                 // A part of the row may be of another checkpoint.
                 let is_valid = |(id, seconds): &(LeaseId, i64)| *id != LeaseId(0) && *seconds > 0;
-                self.leases
-                    .extend(leases_of_row(table, bytes).filter(is_valid));
+                let leases = leases_of_row(table, bytes);
+                let leases = leases.map(|(id, lease)| (id, lease.grant.ttl_seconds));
+                self.leases.extend(leases.filter(is_valid));
             }
             Found::Version(version) => {
                 self.revision = self.revision.max(version.revision.main);
@@ -198,7 +199,7 @@ impl Salvage {
             self.leases.insert(lease, SALVAGE_LEASE_SECONDS);
         }
         for (id, ttl_seconds) in self.leases {
-            builder.push_lease(id, Grant::without_generation(ttl_seconds))?;
+            builder.push_lease(id, Grant::without_generation(ttl_seconds).into())?;
         }
         builder.push_live_versions(self.keys)?;
         builder.push(&StateVersion::tombstone(NO_KEY, Revision { main, sub: 0 }))?;
@@ -283,7 +284,8 @@ impl Salvage {
                     self.leases
                         .insert(LeaseId(id.to_native()), ttl_seconds.to_native());
                 }
-                ArchivedEffect::Compact { .. } => {}
+                // The entry that cleared a remaining time may be lost, so leases begin with their whole time.
+                ArchivedEffect::Compact { .. } | ArchivedEffect::CheckpointLease { .. } => {}
             }
         }
         if sub > 0 {

@@ -147,6 +147,7 @@ pub(crate) fn settings() -> Settings {
         write_keys_max: WRITE_KEYS_DEFAULT,
         token_ttl: Duration::from_mins(5),
         auto_compaction: None,
+        lease_checkpoint_interval: None,
         memory_budget_bytes: u64::MAX,
         election_timeout: Duration::from_secs(1),
         heartbeat_interval: Duration::from_millis(100),

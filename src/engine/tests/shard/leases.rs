@@ -131,6 +131,65 @@ fn time_over_leaders() {
     group.assert_same();
 }
 
+/// Goal: with checkpoints, a new leader continues the time of a lease. A lease that was renewed after its checkpoint
+/// has its whole time. Both hold after a restart from a checkpoint of the state.
+#[test]
+fn time_over_leaders_with_checkpoints() {
+    for restarts in [false, true] {
+        let start = |id: u64| {
+            let mut settings = settings_of(id, 3, 1 << 20);
+            settings.lease_checkpoint_interval = Some(6 * SECOND);
+            (MemberId(id), Driver::recover(Disk::default(), settings))
+        };
+        let mut group = Group {
+            members: (1..=3).map(start).collect(),
+            cut_off: BTreeSet::new(),
+        };
+        group.run(4 * SECOND);
+        let (old, follower) = (group.leader(), group.followers()[0]);
+        group.grant_with_key(old, 7, "a");
+        group.grant_with_key(old, 8, "b");
+        group.run(7 * SECOND);
+        assert_eq!(group.renew(follower, 7), TTL_SECONDS);
+        if restarts {
+            group.run(SECOND / 5);
+            for id in (1..=3).map(MemberId) {
+                let saved = group.call(id, LocalRequest::Checkpoint.into());
+                saved.expect("a working disk");
+            }
+            let restart = |(id, driver): (MemberId, Driver)| {
+                (id, Driver::recover(driver.disk, driver.settings))
+            };
+            group.members = group.members.into_iter().map(restart).collect();
+        } else {
+            group.cut_off.insert(old);
+        }
+        // The election takes up to two seconds, the recorded time is four, and two are added.
+        group.run(9 * SECOND);
+        assert_eq!(group.keys(follower), ["a"], "{restarts}");
+        group.run(5 * SECOND);
+        assert!(group.keys(follower).is_empty());
+        group.assert_same();
+    }
+}
+
+/// Goal: while a member runs a build without checkpoints of leases, none is logged.
+#[test]
+fn checkpoints_need_a_level() {
+    let mut settings = settings();
+    settings.level = FeatureLevel(6);
+    settings.lease_checkpoint_interval = Some(SECOND);
+    let mut driver = Driver::start(Disk::default(), settings);
+    driver.call(grant(7)).1.expect("a new lease");
+    let end = driver.shard.log().last_index();
+    for _ in 0..5 {
+        driver.now = driver.now + SECOND;
+        driver.tick();
+        driver.settle();
+    }
+    assert_eq!(driver.shard.log().last_index(), end);
+}
+
 /// Goal: the time during which the process stood still does not count: no client could renew.
 #[test]
 fn pause_ends_no_lease() {

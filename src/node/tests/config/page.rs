@@ -47,6 +47,7 @@ fn tables() -> String {
     for gate in GATES {
         let name = format!("gate `{}`", gate.name);
         match gate.effect {
+            Effect::Works => {}
             Effect::NotYet(remedy) => rejected.push((name, remedy)),
             Effect::NoMeaning(why) => accepted.push((name, why)),
         }
