@@ -313,6 +313,8 @@ impl Run {
             range_end: range.range_end,
             start_revision: from,
             filters: ignored.iter().map(|filter| (*filter).into()).collect(),
+            // Only fragments of a large revision arrive as whole messages.
+            fragment: true,
             ..pb::WatchCreateRequest::default()
         });
         loop {
