@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use kontiki_engine::base::limits::SIM_MEMBERS_MAX;
 use kontiki_engine::base::{Incarnation, MemberId, ShardId};
-use kontiki_engine::keyspace::events::EventFilter;
 use kontiki_engine::keyspace::request::KeyRange;
 use kontiki_engine::shard::FirstState;
 use kontiki_engine::shard::event::{
@@ -140,7 +139,7 @@ pub(super) struct Cluster {
     pub(super) hung_in_calm: Option<(usize, Moment)>,
     /// All disks are slow in the calm.
     pub(super) slow_in_calm: Option<SlowCalm>,
-    pub(super) filter: EventFilter,
+    pub(super) everything: KeyRange,
     /// Requests without a response, by number.
     pub(super) asked: BTreeMap<u32, Asked>,
     pub(super) pledges: Pledges,
@@ -198,7 +197,7 @@ impl Cluster {
             network: Network::new(SIM_MEMBERS_MAX),
             network_dice: Dice::new(seed, 4),
             replicas,
-            filter: EventFilter::new(&everything, false),
+            everything,
             history,
             leases: Leases::default(),
             siblings: Siblings::default(),

@@ -1,7 +1,8 @@
 //! Observation of a member after each event: its term as leader, its log, its committed state.
 
 use kontiki_engine::base::Index;
-use kontiki_engine::keyspace::events::EventCursor;
+use kontiki_engine::keyspace::events::EventReader;
+use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::raft::Role;
 use kontiki_engine::shard::event::Member;
@@ -127,11 +128,16 @@ impl Cluster {
         let mut events = Vec::new();
         let shown = self.history.model().revision();
         if keyspace.committed_revision() > shown {
-            // A new cursor each time, because a cursor remembers places in one member's memory.
-            let mut cursor = EventCursor::at(shown + 1);
-            let mut steps = Steps::new(CHECKER_STEPS);
-            let read = keyspace.read_events(&mut cursor, &self.filter, &mut steps, &mut events);
-            read.expect("clients compact only what was shown to them");
+            let from = Revision {
+                main: shown + 1,
+                sub: 0,
+            };
+            let mut reader = EventReader::new(&self.everything, false, from, usize::MAX);
+            let page = reader.run(keyspace, &mut Steps::new(CHECKER_STEPS));
+            let page = page.filter(|page| page.next > from);
+            events = page
+                .expect("clients compact only what was shown to them")
+                .events;
         }
         if !events.is_empty() {
             self.leases.committed(self.now, &events);

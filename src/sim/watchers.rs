@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_engine::base::limits::CHANGES_BYTES_MAX;
 use kontiki_engine::keyspace::events::{Event, EventsCompacted};
 use kontiki_engine::keyspace::request::KeyRange;
 use kontiki_engine::keyspace::steps::Steps;
@@ -16,7 +17,7 @@ use kontiki_engine::shard::event::{
     Answer, Caller, ChangesRequest, ClientRequest, Event as ShardEvent, Response, Ticket,
 };
 use kontiki_engine::shard::feed::{Batch, Feed};
-use kontiki_engine::shard::watch::{State, WatchCursor};
+use kontiki_engine::shard::watch::{Delivery, State, WatchCursor};
 
 use super::checker::Verdict;
 use super::checker::model::Model;
@@ -51,6 +52,8 @@ pub(super) struct Watchers {
     /// Mean time from a shard to the watches of its member.
     delay: Duration,
     batches_lost_per_million: u64,
+    /// Limit of an answer, and half of that of a batch. Small ones split the revisions of transactions.
+    answer_bytes_max: usize,
     last_number: u32,
     /// Revision up to which every client must have everything at the end.
     last_revision: i64,
@@ -86,6 +89,8 @@ enum Sent {
     Compacted {
         floor: i64,
     },
+    /// The stream ends inside a response.
+    Interrupted,
 }
 
 /// Watches of one process, with what is on its way to them.
@@ -110,6 +115,8 @@ pub(super) struct Hub {
 struct Watch {
     client: usize,
     cursor: WatchCursor,
+    /// Events of a response that lacks pieces.
+    pieces: Vec<Event>,
 }
 
 impl Watchers {
@@ -126,6 +133,7 @@ impl Watchers {
             keys,
             delay: Duration::from_micros([50, 1_000, 20_000][dice.place(3)]),
             batches_lost_per_million: [0, 10_000, 200_000][dice.place(3)],
+            answer_bytes_max: [300, 1_000, CHANGES_BYTES_MAX][dice.place(3)],
             last_number: 0,
             last_revision: 0,
             dice,
@@ -205,14 +213,28 @@ impl Hub {
             return;
         };
         let client = &mut clients[watch.client];
+        let floor = changes.floor;
         let taken = if watch.cursor.state() == State::Creating {
             let revision = self.revision;
             client.unread.push_back(Sent::Created { revision });
-            watch.cursor.begin(revision, changes.floor)
+            watch.cursor.begin(revision, floor)
         } else {
-            let taken = watch.cursor.take_answer(&changes);
-            client.send(&watch.cursor, changes.events);
-            taken
+            let measure = || changes.events.iter().map(Event::size_bytes).sum();
+            match watch.cursor.take_answer(&changes, measure) {
+                Delivery::Nothing => {}
+                Delivery::First { .. } | Delivery::Further { is_last: false } => {
+                    watch.pieces.extend(changes.events);
+                }
+                Delivery::Whole | Delivery::Further { is_last: true } => {
+                    watch.pieces.extend(changes.events);
+                    client.send(&watch.cursor, std::mem::take(&mut watch.pieces));
+                }
+                Delivery::Broken => {
+                    client.unread.push_back(Sent::Interrupted);
+                    return self.remove(number, clients);
+                }
+            }
+            watch.cursor.stay_above(floor)
         };
         match taken {
             Ok(()) => {
@@ -236,7 +258,7 @@ impl Hub {
         self.revision = self.revision.max(batch.header.revision);
         let position = self.position;
         let mut missed = 0;
-        for (&number, Watch { client, cursor }) in &mut self.watches {
+        for (&number, Watch { client, cursor, .. }) in &mut self.watches {
             let client = &mut clients[*client];
             if cursor.misses(batch.from, position) {
                 missed += 1;
@@ -291,14 +313,15 @@ impl Hub {
     }
 
     /// Returns the question of a watch, unless its client has left.
-    fn question(&self, number: u32, clients: &[Client]) -> Option<ChangesRequest> {
+    fn question(&self, number: u32, watchers: &Watchers) -> Option<ChangesRequest> {
         let watch = self.watches.get(&number)?;
-        let watched = &clients[watch.client].watched;
-        Some(ChangesRequest {
-            from: watch.cursor.question(),
-            range: watched.range().clone(),
-            with_previous: watched.with_previous(),
-        })
+        let watched = &watchers.clients[watch.client].watched;
+        let (range, bytes_max) = (watched.range().clone(), watchers.answer_bytes_max);
+        Some(
+            watch
+                .cursor
+                .request(range, watched.with_previous(), bytes_max),
+        )
     }
 }
 
@@ -309,6 +332,7 @@ impl Cluster {
             return;
         };
         let mut steps = Steps::new(self.conditions.turn_steps);
+        hub.feed.batch_bytes_max = Some(2 * self.watchers.answer_bytes_max);
         if let Some(batch) = hub.feed.read(shard, hub.wants_previous, &mut steps) {
             let Watchers {
                 dice,
@@ -371,7 +395,7 @@ impl Cluster {
         let deadline = self.members[number].clock.read(self.now) + PATIENCE;
         let mut requests = Vec::new();
         for watch in std::mem::take(&mut hub.asking) {
-            if let Some(question) = hub.question(watch, &self.watchers.clients) {
+            if let Some(question) = hub.question(watch, &self.watchers) {
                 let ticket = Ticket {
                     core: WATCH_CORE,
                     connection: 0,
@@ -436,6 +460,10 @@ impl Cluster {
                     revision,
                     events: events.len(),
                 }
+            }
+            Sent::Interrupted => {
+                client.stream = None;
+                return Ok(());
             }
             Sent::Compacted { floor: compacted } => {
                 client.watched.ends_compacted(compacted, floor)?;
@@ -532,6 +560,7 @@ impl Cluster {
         let watch = Watch {
             client: place,
             cursor: WatchCursor::new(from, self.options.planted),
+            pieces: Vec::new(),
         };
         hub.add(stream.number, watch, &watchers.clients);
         self.statistics.watch_streams += 1;

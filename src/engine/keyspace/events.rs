@@ -1,16 +1,25 @@
 //! The history as events: what a watcher is shown, from a revision on, never beyond what is committed.
 //!
-//! A cursor is a position and costs nothing while it rests. When the floor passes it, reading fails with
-//! the floor instead of skipping anything.
+//! Events are read in pages of a limited size. A reader walks the history until it has skipped more changes than its range
+//! has keys. It then merges the versions of those keys instead. So a page costs at most twice the cheaper of the two.
+//! A reader pins nothing: if the floor passes it, its page ends below the floor instead of skipping anything.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use super::Keyspace;
 use super::answer::{Packer, Parts};
+use super::record::Key;
 use super::request::{KeyRange, KeyValue};
 use super::revision::Revision;
 use super::span::Span;
-use super::steps::Steps;
+use super::steps::{COUNT_STEPS, SORT_STEPS, Steps};
+
+/// Memory of an event beside its keys and values.
+const EVENT_BYTES: usize = 224;
+const _: () = assert!(size_of::<Event>() <= EVENT_BYTES);
 
 /// One change of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,65 +34,16 @@ pub struct Event {
     pub prev_kv: Option<KeyValue>,
 }
 
-/// Selection of events.
-#[derive(Clone, Debug)]
-pub struct EventFilter {
-    span: Span,
-    prev_kv: bool,
-}
-
-impl EventFilter {
-    /// Events of the keys in `range`, with the key before each when `prev_kv`.
+impl Event {
+    /// Returns the memory of the event, shared values included. Its encoding is smaller.
     #[must_use]
-    pub fn new(range: &KeyRange, prev_kv: bool) -> EventFilter {
-        EventFilter {
-            span: Span::of(range),
-            prev_kv,
-        }
+    pub fn size_bytes(&self) -> usize {
+        let size = |kv: &KeyValue| kv.key.len() + kv.value.len();
+        EVENT_BYTES + size(&self.kv) + self.prev_kv.as_ref().map_or(0, size)
     }
 }
 
-/// A position in the history: the next change to be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EventCursor {
-    next: Revision,
-    /// The place of `next`, if it was there when the cursor was last moved.
-    place: Option<u64>,
-}
-
-impl EventCursor {
-    /// Before the first change of main revision `main`.
-    #[must_use]
-    pub fn at(main: i64) -> EventCursor {
-        EventCursor {
-            next: Revision { main, sub: 0 },
-            place: None,
-        }
-    }
-
-    /// Before this change.
-    #[must_use]
-    pub fn before(next: Revision) -> EventCursor {
-        EventCursor { next, place: None }
-    }
-
-    /// The next change to be read.
-    #[must_use]
-    pub fn next(&self) -> Revision {
-        self.next
-    }
-}
-
-/// End of a slice of reading.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EventsRead {
-    /// Everything committed has been read.
-    CaughtUp,
-    /// There is more.
-    More,
-}
-
-/// The floor has passed a cursor; the events it would read next are gone.
+/// The floor has passed a watch; the events it would read next are gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("events before revision {floor} have been compacted")]
 pub struct EventsCompacted {
@@ -91,60 +51,210 @@ pub struct EventsCompacted {
     pub floor: i64,
 }
 
-impl Keyspace {
-    /// Appends the events that follow `cursor` to `events`, visiting changes for what is left of the slice,
-    /// and moves the cursor behind them. A transaction larger than a slice is read in parts.
-    ///
-    /// # Errors
-    /// [`EventsCompacted`] when the cursor lies below the committed floor; nothing is read then.
-    pub fn read_events(
-        &self,
-        cursor: &mut EventCursor,
-        filter: &EventFilter,
-        steps: &mut Steps,
-        events: &mut Vec<Event>,
-    ) -> Result<EventsRead, EventsCompacted> {
-        let floor = self.compacted_revision();
-        if cursor.next.main < floor {
-            return Err(EventsCompacted { floor });
-        }
-        let mut packer = Packer::default();
-        let front = self.history.front();
-        let mut place = match cursor.place {
-            Some(place) if place >= front => place,
-            _ => self.history.seek(cursor.next),
-        };
-        loop {
-            let Some((revision, key)) = self
-                .history
-                .change(place)
-                .filter(|(revision, _)| revision.main <= self.committed_revision())
-            else {
-                // The place stays right when what follows is truncated: it belongs to the first change
-                // after the committed ones, whichever that will be.
-                let after = self.committed_revision() + 1;
-                let place = (cursor.next.main <= after).then_some(place);
-                let next = Revision {
-                    main: cursor.next.main.max(after),
-                    sub: 0,
-                };
-                *cursor = EventCursor { next, place };
-                return Ok(EventsRead::CaughtUp);
-            };
-            if !steps.take() {
-                *cursor = EventCursor {
-                    next: revision,
-                    place: Some(place),
-                };
-                return Ok(EventsRead::More);
-            }
-            place += 1;
-            if revision >= cursor.next && filter.span.contains(key.bytes()) {
-                events.push(self.event(revision, key.bytes(), filter.prev_kv, &mut packer));
-            }
+/// Whole revisions, or a part of one revision that exceeds a page.
+#[derive(Debug)]
+pub struct EventPage {
+    /// The events, in their order. Only a single event may exceed the size of a page.
+    pub events: Vec<Event>,
+    /// Begin of the next page. If it is below the floor, the events that follow are compacted.
+    pub next: Revision,
+}
+
+/// Reader of one page of events.
+#[derive(Debug)]
+pub struct EventReader {
+    span: Span,
+    with_previous: bool,
+    bytes_max: usize,
+    /// Last main revision of the page.
+    last: i64,
+    /// All events before this change are read.
+    next: Revision,
+    events: Vec<Event>,
+    bytes: usize,
+    packer: Packer,
+    /// Further changes of other keys that the walk through the history may skip. Counted at the first such change.
+    skips: Option<usize>,
+    /// Set once the walk through the history is given up.
+    merge: Option<Merge>,
+}
+
+/// Merge of the versions of the keys in a range.
+#[derive(Debug)]
+struct Merge {
+    /// Keys that were not visited.
+    unvisited: Option<Span>,
+    /// Next change of each visited key. Changes that cannot fit into the page are dropped.
+    heads: BTreeMap<Revision, Key>,
+}
+
+impl EventReader {
+    /// Begins a page with the events of `range` at `from`. A page that begins inside a revision ends with that revision.
+    #[must_use]
+    pub fn new(
+        range: &KeyRange,
+        with_previous: bool,
+        from: Revision,
+        bytes_max: usize,
+    ) -> EventReader {
+        EventReader {
+            span: Span::of(range),
+            with_previous,
+            bytes_max,
+            last: if from.sub == 0 { i64::MAX } else { from.main },
+            next: from,
+            events: Vec::new(),
+            bytes: 0,
+            packer: Packer::default(),
+            skips: None,
+            merge: None,
         }
     }
 
+    /// Reads for what is left of the slice. Returns the page once it is full, or has all committed events.
+    pub fn run(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> Option<EventPage> {
+        if self.next.main < keyspace.compacted_revision() {
+            // The rest of this revision is gone.
+            self.end_before(self.next.main);
+            return Some(self.page());
+        }
+        let is_complete = self.merge.is_none() && self.walk_history(keyspace, steps)
+            || self.visit_keys(keyspace, steps) && self.merge_versions(keyspace, steps);
+        is_complete.then(|| self.page())
+    }
+
+    /// Ends the page early, unless the reader is inside a revision.
+    pub fn end_early(&mut self) -> Option<EventPage> {
+        (self.next.sub == 0).then(|| self.page())
+    }
+
+    fn page(&mut self) -> EventPage {
+        EventPage {
+            events: std::mem::take(&mut self.events),
+            next: self.next,
+        }
+    }
+
+    /// Ends the page before a main revision.
+    fn end_before(&mut self, main: i64) {
+        let whole = self
+            .events
+            .partition_point(|event| event.revision.main < main);
+        self.events.truncate(whole);
+        self.next = Revision { main, sub: 0 };
+    }
+
+    /// Returns whether the page is complete.
+    fn walk_history(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> bool {
+        let last = self.last.min(keyspace.committed_revision());
+        let mut place = keyspace.history.seek(self.next);
+        while let Some((revision, key)) = keyspace.history.change(place)
+            && revision.main <= last
+        {
+            self.next = revision;
+            if !steps.take() {
+                return false;
+            }
+            place += 1;
+            if self.span.contains(key.bytes()) {
+                if !self.add(keyspace, key) {
+                    return true;
+                }
+                continue;
+            }
+            let skips = self.skips.get_or_insert_with(|| {
+                steps.take_many(COUNT_STEPS);
+                keyspace.keys.count(&self.span).held
+            });
+            if *skips == 0 {
+                self.last = last;
+                self.merge = Some(Merge {
+                    unvisited: Some(self.span.clone()),
+                    heads: BTreeMap::new(),
+                });
+                return false;
+            }
+            *skips -= 1;
+        }
+        self.end_before(self.next.main.max(last + 1));
+        true
+    }
+
+    /// Finds the next change of each key. Returns whether a merge has visited all keys.
+    fn visit_keys(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> bool {
+        let Some(Merge { unvisited, heads }) = &mut self.merge else {
+            return false;
+        };
+        let Some(span) = unvisited.take() else {
+            return true;
+        };
+        // The page is full before the merge reaches a dropped change.
+        let heads_max = self.bytes_max / EVENT_BYTES + 2;
+        keyspace.keys.scan(&span, |key, versions| {
+            if !steps.take() {
+                unvisited.insert(span.clone()).resume_at(key.bytes());
+                return ControlFlow::Break(());
+            }
+            let first = versions.first_from(self.next);
+            if let Some(first) = first.filter(|first| first.main <= self.last) {
+                steps.take_many(SORT_STEPS);
+                heads.insert(first, key.clone());
+                if heads.len() > heads_max {
+                    heads.pop_last();
+                }
+            }
+            ControlFlow::Continue(())
+        });
+        unvisited.is_none()
+    }
+
+    /// Returns whether the page is complete.
+    fn merge_versions(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> bool {
+        let mut merge = self.merge.take().expect("its keys were visited");
+        while let Some((revision, key)) = merge.heads.pop_first() {
+            self.next = revision;
+            if !steps.take_many(SORT_STEPS) {
+                merge.heads.insert(revision, key);
+                self.merge = Some(merge);
+                return false;
+            }
+            if !self.add(keyspace, &key) {
+                return true;
+            }
+            let after = Revision {
+                sub: revision.sub + 1,
+                ..revision
+            };
+            let versions = keyspace.keys.find(key.bytes());
+            let following = versions.and_then(|versions| versions.first_from(after));
+            if let Some(following) = following.filter(|following| following.main <= self.last) {
+                merge.heads.insert(following, key);
+            }
+        }
+        self.end_before(self.last + 1);
+        true
+    }
+
+    /// Adds the event of the next change. If it does not fit, ends the page and returns false.
+    fn add(&mut self, keyspace: &Keyspace, key: &Key) -> bool {
+        let event = keyspace.event(self.next, key.bytes(), self.with_previous, &mut self.packer);
+        self.bytes += event.size_bytes();
+        match self.events.first() {
+            Some(first) if self.bytes > self.bytes_max => {
+                if first.revision.main < self.next.main {
+                    self.end_before(self.next.main);
+                }
+                false
+            }
+            _ => {
+                self.events.push(event);
+                true
+            }
+        }
+    }
+}
+
+impl Keyspace {
     fn event(&self, revision: Revision, key: &[u8], prev_kv: bool, packer: &mut Packer) -> Event {
         let versions = self
             .keys

@@ -71,6 +71,7 @@ impl Chunk {
 
     fn revision(&self, at: usize) -> Revision {
         let mut main = self.first.main;
+        let mut start = None;
         // Change 0 is counted by `first` already.
         for word in 0..=at / 64 {
             let mut bits = self.starts[word];
@@ -81,8 +82,10 @@ impl Chunk {
                 bits &= u64::MAX >> (63 - at % 64);
             }
             main += i64::from(bits.count_ones());
+            if bits != 0 {
+                start = Some(word * 64 + bits.ilog2() as usize);
+            }
         }
-        let start = (1..=at).rev().find(|&at| self.is_start(at));
         let sub = match start {
             Some(start) => at - start,
             None => self.first.sub as usize + at,
@@ -91,10 +94,6 @@ impl Chunk {
             main,
             sub: u32::try_from(sub).expect("subs were counted in 32 bits"),
         }
-    }
-
-    fn is_start(&self, at: usize) -> bool {
-        self.starts[at / 64] & (1 << (at % 64)) != 0
     }
 }
 

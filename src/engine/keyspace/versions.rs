@@ -151,6 +151,17 @@ impl<'a> Versions<'a> {
         older.get(at)
     }
 
+    /// Returns the revision of the first version at or after `from`.
+    pub(super) fn first_from(self, from: Revision) -> Option<Revision> {
+        if self.newest.revision() < from {
+            return None;
+        }
+        let first = self
+            .older()
+            .and_then(|older| older.get(older.partition_point(|record| record.revision() < from)));
+        Some(first.unwrap_or(self.newest).revision())
+    }
+
     /// Returns the last version of those that main revision `main` sees: a transaction may write a key more
     /// than once, and only what it leaves behind can be read.
     fn last_until(self, main: i64) -> Option<&'a Record> {

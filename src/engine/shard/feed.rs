@@ -2,19 +2,24 @@
 //!
 //! After a turn the driver reads what was committed, once for all watches, and sends the batch to each core that watches.
 //! A batch may be lost on the way: the next one tells by its first revision, and watches then read what they miss.
+//! The feed leaves such a gap itself for a revision that exceeds a batch, and while too many batches wait for the cores.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
 use super::Shard;
 use super::event::Header;
 use crate::base::ShardId;
-use crate::keyspace::events::{Event, EventCursor, EventFilter, EventsCompacted, EventsRead};
+use crate::base::limits::{FEED_BATCH_BYTES_MAX, FEED_BATCHES_MAX, FEED_BYTES_MAX};
+use crate::keyspace::events::{Event, EventPage, EventReader};
 use crate::keyspace::request::KeyRange;
 use crate::keyspace::revision::Revision;
 use crate::keyspace::steps::Steps;
 
 /// Committed changes of one or more turns.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct Batch {
     pub shard: ShardId,
     /// Main revision of the first change.
@@ -27,15 +32,34 @@ pub struct Batch {
     pub events: Vec<Event>,
     /// Whether the events have the keys before them.
     pub has_previous: bool,
+    /// `None` for a batch so small that [`FEED_BATCHES_MAX`] limits the memory.
+    pub charge: Option<Charge>,
+}
+
+/// Memory of a batch, which counts towards [`FEED_BYTES_MAX`] until the last core drops the batch.
+#[derive(Debug)]
+pub struct Charge {
+    bytes: usize,
+    total: Arc<AtomicUsize>,
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 /// Position of a driver in the committed changes.
 #[derive(Debug, Default)]
 pub struct Feed {
-    /// None while there are no watches.
-    next: Option<Revision>,
-    /// Changes of a revision that is not read to its end.
-    batch: Batch,
+    /// Main revision of the next batch. `None` while there are no watches.
+    from: Option<i64>,
+    /// Reader of a batch that has not reached the end of a revision, and whether its events include `prev_kv`.
+    reading: Option<(EventReader, bool)>,
+    /// Memory of the charged batches.
+    charged_bytes: Arc<AtomicUsize>,
+    /// Limit of a batch, if not [`FEED_BATCH_BYTES_MAX`].
+    pub batch_bytes_max: Option<usize>,
     /// Set after a core has missed a batch.
     pub was_lost: bool,
     /// Set while committed changes are left.
@@ -47,11 +71,10 @@ impl Feed {
     /// in this turn misses no later one.
     pub fn begin_turn(&mut self, shard: &Shard, has_watches: bool) {
         if !has_watches {
-            *self = Feed::default();
-        } else if self.next.is_none() {
-            let main = shard.keyspace().committed_revision() + 1;
-            self.next = Some(Revision { main, sub: 0 });
-            self.batch.from = main;
+            (self.from, self.reading) = (None, None);
+            (self.was_lost, self.has_more) = (false, false);
+        } else if self.from.is_none() {
+            self.from = Some(shard.keyspace().committed_revision() + 1);
         }
     }
 
@@ -63,53 +86,56 @@ impl Feed {
         wants_previous: bool,
         steps: &mut Steps,
     ) -> Option<Batch> {
-        let next = self.next?;
+        let mut from = self.from?;
         let keyspace = shard.keyspace();
-        if next.main > keyspace.committed_revision() && !self.was_lost {
-            self.has_more = false;
+        let committed = keyspace.committed_revision();
+        self.has_more = from <= committed;
+        if !self.has_more && !self.was_lost {
             return None;
         }
-        let everything = KeyRange {
-            key: Bytes::from_static(&[0]),
-            range_end: Bytes::from_static(&[0]),
-        };
-        if self.batch.events.is_empty() {
-            self.batch.has_previous = wants_previous;
-        }
-        let filter = EventFilter::new(&everything, self.batch.has_previous);
-        // A received checkpoint may have replaced the keyspace, so only the revision is kept.
-        let mut cursor = EventCursor::before(next);
-        let read = keyspace.read_events(&mut cursor, &filter, steps, &mut self.batch.events);
-        let mut next = cursor.next();
-        self.has_more = read == Ok(EventsRead::More);
-        if let Err(EventsCompacted { .. }) = read {
-            // Watches learn from the gap that something is missing, and ask for it.
-            next = Revision {
-                main: keyspace.committed_revision() + 1,
-                sub: 0,
+        let (reader, has_previous) = self.reading.get_or_insert_with(|| {
+            let everything = KeyRange {
+                key: Bytes::from_static(&[0]),
+                range_end: Bytes::from_static(&[0]),
             };
-            self.batch.events.clear();
-            self.batch.from = next.main;
-            self.was_lost = true;
+            let from = Revision { main: from, sub: 0 };
+            let bytes_max = self.batch_bytes_max.unwrap_or(FEED_BATCH_BYTES_MAX);
+            let reader = EventReader::new(&everything, wants_previous, from, bytes_max);
+            (reader, wants_previous)
+        });
+        let page = reader.run(keyspace, steps).or_else(|| reader.end_early());
+        let (EventPage { mut events, next }, has_previous) = (page?, *has_previous);
+        self.reading = None;
+        let bytes: usize = events.iter().map(Event::size_bytes).sum();
+        let is_charged = bytes > FEED_BYTES_MAX / FEED_BATCHES_MAX;
+        let is_gap = next.sub != 0
+            || next.main < keyspace.compacted_revision()
+            || is_charged && self.charged_bytes.load(Ordering::Relaxed) >= FEED_BYTES_MAX;
+        let mut next = next.main;
+        if is_gap {
+            // Watches learn from the gap that something is missing, and ask for it.
+            (from, next, events) = (committed + 1, committed + 1, Vec::new());
         }
-        self.next = Some(next);
-        let is_new = next.main > self.batch.from || self.was_lost;
-        if next.sub != 0 || !is_new {
-            return None;
-        }
-        self.was_lost = false;
-        let following = Batch {
-            from: next.main,
-            ..Batch::default()
-        };
+        (self.from, self.was_lost, self.has_more) = (Some(next), false, next <= committed);
         Some(Batch {
             shard: shard.id(),
-            next: next.main,
+            from,
+            next,
             header: Header {
-                revision: next.main - 1,
+                revision: next - 1,
                 term: shard.raft().term(),
             },
-            ..std::mem::replace(&mut self.batch, following)
+            events,
+            has_previous,
+            charge: (is_charged && !is_gap).then(|| self.charge(bytes)),
         })
+    }
+
+    fn charge(&self, bytes: usize) -> Charge {
+        self.charged_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Charge {
+            bytes,
+            total: Arc::clone(&self.charged_bytes),
+        }
     }
 }

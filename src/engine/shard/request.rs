@@ -151,19 +151,25 @@ pub enum AuthResponse {
 pub struct ChangesRequest {
     /// Main revision of the first change.
     pub from: i64,
+    /// [`Changes::next_sub`] of the last response. If it is not zero, the response ends with revision `from`.
+    pub from_sub: u32,
+    /// Limit of the events' memory. Only a single event may exceed it.
+    pub bytes_max: usize,
     /// Keys to look at.
     pub range: KeyRange,
     /// Whether each change comes with the key before it.
     pub with_previous: bool,
 }
 
-/// Committed changes, in their order. All changes of one main revision are in one answer.
+/// Committed changes, in their order. Either whole revisions, or a part of one revision that exceeds a response.
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
     /// The changes.
     pub events: Vec<Event>,
     /// Main revision up to which nothing is missing: the next question begins there.
     pub next: i64,
+    /// Zero after a whole revision. Otherwise the events are a part of revision `next`, which continues at this change.
+    pub next_sub: u32,
     /// Oldest revision with changes. If the question began below it, there are no events.
     pub floor: i64,
 }

@@ -2,10 +2,15 @@
 //!
 //! A live watch takes the batches of the [`feed`](super::feed). Any other one asks the shard for older changes, until it
 //! has caught up. The caller asks the questions and sends the events.
+//!
+//! The events of one revision share a response, and a response begins with its size. So a watch reads a revision that
+//! exceeds one answer twice: first to measure it, then to send it in pieces as its client reads. Nothing is pinned meanwhile.
+//! A compaction during the second pass leaves the response incomplete, and the stream must end.
 
-use super::event::Changes;
+use super::event::{Changes, ChangesRequest};
 use crate::base::planted::{Defect, Planted};
 use crate::keyspace::events::EventsCompacted;
+use crate::keyspace::request::KeyRange;
 
 /// Source of a watch's next changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +25,37 @@ pub enum State {
     Live,
 }
 
+/// Use of the events in an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    /// They make a response.
+    Whole,
+    /// They are not sent.
+    Nothing,
+    /// They begin a response whose events have this size. No other response may come between its pieces.
+    First { size_bytes: usize },
+    /// They continue that response.
+    Further { is_last: bool },
+    /// A compaction has changed the rest of that response. The stream ends.
+    Broken,
+}
+
+/// Pass through a revision that exceeds one answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pass {
+    None,
+    /// Events of `size_bytes` lie before change `sub`.
+    Measuring {
+        sub: u32,
+        size_bytes: usize,
+    },
+    /// Events of `left_bytes` lie at and after change `sub`.
+    Sending {
+        sub: u32,
+        left_bytes: usize,
+    },
+}
+
 /// Position of one watch.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchCursor {
@@ -28,6 +64,9 @@ pub struct WatchCursor {
     /// First revision with changes that the watch has not got. Live watches may be further: they share a position.
     next: i64,
     state: State,
+    pass: Pass,
+    /// Whether the measured revision was the floor. A compaction at a revision takes the `prev_kv` of its events away.
+    is_at_floor: bool,
     planted: Planted,
 }
 
@@ -39,6 +78,8 @@ impl WatchCursor {
             start,
             next: 0,
             state: State::Creating,
+            pass: Pass::None,
+            is_at_floor: false,
             planted,
         }
     }
@@ -49,13 +90,51 @@ impl WatchCursor {
         self.state
     }
 
-    /// Returns the first revision of the next question to the shard.
+    /// Returns the first revision with changes that the watch has not got. A live watch may be further.
     #[must_use]
-    pub fn question(&self) -> i64 {
-        match self.state {
-            // The far future is answered at once, with the current revision. Such answers keep the order of the requests.
-            State::Creating => i64::MAX,
-            _ => self.next,
+    pub fn next(&self) -> i64 {
+        self.next
+    }
+
+    /// Returns whether the watch has got nothing since the revision at which it begins.
+    #[must_use]
+    pub fn is_at_start(&self) -> bool {
+        self.next == self.start
+    }
+
+    /// Returns whether the watch has sent the first piece of a response, and not the last one.
+    #[must_use]
+    pub fn is_sending(&self) -> bool {
+        matches!(self.pass, Pass::Sending { sub, .. } if sub != 0)
+    }
+
+    /// Returns whether the next answer is only measured.
+    #[must_use]
+    pub fn is_measuring(&self) -> bool {
+        matches!(self.pass, Pass::Measuring { .. })
+    }
+
+    /// Returns the next request to the shard.
+    #[must_use]
+    pub fn request(
+        &self,
+        range: KeyRange,
+        with_previous: bool,
+        bytes_max: usize,
+    ) -> ChangesRequest {
+        ChangesRequest {
+            from: match self.state {
+                // The far future is answered at once, with the current revision. Such answers keep the order of the requests.
+                State::Creating => i64::MAX,
+                _ => self.next,
+            },
+            from_sub: match self.pass {
+                Pass::None => 0,
+                Pass::Measuring { sub, .. } | Pass::Sending { sub, .. } => sub,
+            },
+            bytes_max,
+            range,
+            with_previous,
         }
     }
 
@@ -71,16 +150,62 @@ impl WatchCursor {
         self.stay_above(floor)
     }
 
-    /// Moves behind the changes of an answer, all of which the watch takes.
-    ///
-    /// # Errors
-    /// The changes that follow are compacted.
-    pub fn take_answer(&mut self, changes: &Changes) -> Result<(), EventsCompacted> {
+    /// Moves behind the changes of an answer. `measure` returns the encoded size of those that the client wants. The caller
+    /// delivers them, and then calls [`Self::stay_above`].
+    pub fn take_answer(&mut self, changes: &Changes, measure: impl FnOnce() -> usize) -> Delivery {
+        let (sub, revision) = (changes.next_sub, self.next);
+        let is_outdated = changes.floor >= revision.saturating_add(self.is_at_floor.into());
         self.next = changes.next;
-        self.stay_above(changes.floor)
+        let (pass, delivery) = match self.pass {
+            Pass::None | Pass::Sending { sub: 0, .. } if sub == 0 => (Pass::None, Delivery::Whole),
+            Pass::None => {
+                self.is_at_floor = changes.floor == self.next;
+                let size_bytes = measure();
+                (Pass::Measuring { sub, size_bytes }, Delivery::Nothing)
+            }
+            Pass::Measuring { .. } | Pass::Sending { sub: 0, .. } if is_outdated => {
+                self.next = revision;
+                (Pass::None, Delivery::Nothing)
+            }
+            Pass::Measuring { size_bytes, .. } => match (sub, size_bytes + measure()) {
+                (0, 0) => (Pass::None, Delivery::Nothing),
+                (0, left_bytes) => {
+                    self.next = revision;
+                    (Pass::Sending { sub, left_bytes }, Delivery::Nothing)
+                }
+                (_, size_bytes) => (Pass::Measuring { sub, size_bytes }, Delivery::Nothing),
+            },
+            Pass::Sending {
+                sub: from_sub,
+                left_bytes: size_bytes,
+            } => match size_bytes.checked_sub(measure()) {
+                // The client does not want the events that may follow.
+                Some(0) => {
+                    self.next = revision + 1;
+                    match from_sub {
+                        0 => (Pass::None, Delivery::Whole),
+                        _ => (Pass::None, Delivery::Further { is_last: true }),
+                    }
+                }
+                Some(left_bytes) if sub != 0 => {
+                    let delivery = match from_sub {
+                        0 => Delivery::First { size_bytes },
+                        _ => Delivery::Further { is_last: false },
+                    };
+                    (Pass::Sending { sub, left_bytes }, delivery)
+                }
+                _ => (self.pass, Delivery::Broken),
+            },
+        };
+        self.pass = pass;
+        delivery
     }
 
-    fn stay_above(&mut self, floor: i64) -> Result<(), EventsCompacted> {
+    /// Checks that the next changes of the watch still exist.
+    ///
+    /// # Errors
+    /// They are compacted.
+    pub fn stay_above(&mut self, floor: i64) -> Result<(), EventsCompacted> {
         if self.next >= floor {
             return Ok(());
         }

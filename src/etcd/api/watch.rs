@@ -1,5 +1,6 @@
 //! Messages of watch streams: form of the requests, and responses with events that are encoded once for all watches.
 
+use std::borrow::Cow;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -7,14 +8,14 @@ use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::keyspace::request::KeyRange;
 use kontiki_engine::shard::event::{Header, Identity, Refusal};
-use prost::encoding::{self, int64, message};
+use prost::encoding::{self, encoded_len_varint, int64, message};
 
 use super::convert::{self, FRAME_PREFIX_BYTES};
 use super::form;
 use super::method::{Call, Context};
 use super::pb::etcdserverpb as pb;
 use super::pb::mvccpb;
-use super::status::Status;
+use super::status::{Code, Status};
 
 /// Number of the field with the header.
 const HEADER_TAG: u32 = 1;
@@ -22,6 +23,21 @@ const WATCH_ID_TAG: u32 = 2;
 const FRAGMENT_TAG: u32 = 7;
 /// Number of the field with the events.
 const EVENTS_TAG: u32 = 11;
+
+/// End of a stream whose client does not read while memory for watches is short. Clients resume after this code.
+pub const STALLED: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed(
+        "kontiki: watch stream closed: its client does not read, and other watches need the memory",
+    ),
+};
+/// End of a stream inside a large response.
+pub const INTERRUPTED: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed(
+        "kontiki: watch stream closed: a revision was compacted while its events were being sent",
+    ),
+};
 
 /// Decodes a message of a watch stream.
 ///
@@ -48,6 +64,35 @@ pub struct Wanted {
     pub notifies: bool,
     /// Whether large responses may be split.
     pub fragments: bool,
+}
+
+impl Wanted {
+    /// Returns whether the filters let an event pass.
+    #[must_use]
+    pub fn reports(&self, event: &Event) -> bool {
+        if event.deleted {
+            self.deletions
+        } else {
+            self.puts
+        }
+    }
+
+    /// Returns the size in a response of the events that pass the filters, without encoding them.
+    #[must_use]
+    pub fn encoded_size(&self, events: &[Event]) -> usize {
+        // Each field has a key of one byte.
+        let field = |size: usize| 1 + encoded_len_varint(size as u64) + size;
+        let size = |event: &Event| {
+            let previous = event.prev_kv.iter().filter(|_| self.with_previous);
+            let kvs = previous.chain([&event.kv]).map(|kv| kv.wire_size());
+            field(2 * usize::from(event.deleted) + kvs.map(field).sum::<usize>())
+        };
+        events
+            .iter()
+            .filter(|event| self.reports(event))
+            .map(size)
+            .sum()
+    }
 }
 
 /// Error in a request for a watch, which ends only that watch.
@@ -134,6 +179,12 @@ impl EncodedEvent {
             field: field.into(),
         }
     }
+
+    /// Returns the bytes that a response contains.
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        &self.field
+    }
 }
 
 /// Header in the form that responses contain.
@@ -170,6 +221,7 @@ pub fn response(identity: &Identity, header: &Header, response: pb::WatchRespons
 }
 
 /// Encodes a response with events into `frames`. Splits it into responses below `split_above` bytes, if that is given.
+/// With `is_continued`, the last one is a fragment too.
 ///
 /// # Errors
 /// A response is too large for gRPC. The client can get these events only in parts.
@@ -178,6 +230,7 @@ pub fn events(
     watch: i64,
     events: &[EncodedEvent],
     split_above: Option<usize>,
+    is_continued: bool,
     frames: &mut impl Frames,
 ) -> Result<(), Status> {
     let mut rest = events;
@@ -190,27 +243,46 @@ pub fn events(
         let count = rest.iter().take_while(fits).count().max(1);
         let (part, after) = rest.split_at(count);
         rest = after;
-        let (has_id, is_fragment) = (watch != 0, !rest.is_empty());
-        let between = usize::from(has_id) * int64::encoded_len(WATCH_ID_TAG, &watch)
-            + usize::from(is_fragment) * encoding::bool::encoded_len(FRAGMENT_TAG, &true);
-        let events_bytes: usize = part.iter().map(|event| event.field.len()).sum();
-        let size = header.field.len() + between + events_bytes;
-        let prefix = convert::frame_prefix(size)?;
-        let frame = frames.next(FRAME_PREFIX_BYTES + size);
-        frame.extend_from_slice(&prefix);
-        // The header has the lowest number of all fields, and events have the highest.
-        frame.extend_from_slice(&header.field);
-        if has_id {
-            int64::encode(WATCH_ID_TAG, &watch, frame);
-        }
-        if is_fragment {
-            encoding::bool::encode(FRAGMENT_TAG, &true, frame);
-        }
+        let size: usize = part.iter().map(|event| event.field.len()).sum();
+        let is_fragment = is_continued || !rest.is_empty();
+        let frame = begin_events(header, watch, is_fragment, size, |head| {
+            frames.next(head + size)
+        })?;
         for event in part {
             frame.extend_from_slice(&event.field);
         }
     }
     Ok(())
+}
+
+/// Encodes a response up to its events, which take `events_bytes`. `buffer` gets the size of that part, and its result is
+/// returned.
+///
+/// # Errors
+/// The response is too large for gRPC.
+pub fn begin_events<'a>(
+    header: &EncodedHeader,
+    watch: i64,
+    is_fragment: bool,
+    events_bytes: usize,
+    buffer: impl FnOnce(usize) -> &'a mut Vec<u8>,
+) -> Result<&'a mut Vec<u8>, Status> {
+    let has_id = watch != 0;
+    let head_bytes = header.field.len()
+        + usize::from(has_id) * int64::encoded_len(WATCH_ID_TAG, &watch)
+        + usize::from(is_fragment) * encoding::bool::encoded_len(FRAGMENT_TAG, &true);
+    let prefix = convert::frame_prefix(head_bytes + events_bytes)?;
+    let frame = buffer(FRAME_PREFIX_BYTES + head_bytes);
+    frame.extend_from_slice(&prefix);
+    // The header has the lowest number of all fields, and events have the highest.
+    frame.extend_from_slice(&header.field);
+    if has_id {
+        int64::encode(WATCH_ID_TAG, &watch, frame);
+    }
+    if is_fragment {
+        encoding::bool::encode(FRAGMENT_TAG, &true, frame);
+    }
+    Ok(frame)
 }
 
 #[cfg(test)]
@@ -221,7 +293,6 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::api::status::Code;
 
     impl Frames for Vec<Vec<u8>> {
         fn next(&mut self, _: usize) -> &mut Vec<u8> {
@@ -256,10 +327,27 @@ mod tests {
         let encoded: Vec<EncodedEvent> = (0..5)
             .map(|number| EncodedEvent::new(&event(number), number % 2 == 0))
             .collect();
+        for (number, encoded) in (0..).zip(&encoded) {
+            let wanted = Wanted {
+                puts: true,
+                deletions: true,
+                with_previous: number % 2 == 0,
+                ..Wanted::default()
+            };
+            assert_eq!(wanted.encoded_size(&[event(number)]), encoded.bytes().len());
+        }
         let check = |split_above, expected: &[usize]| {
             let encoded_header = EncodedHeader::new(&identity, &header);
             let mut frames: Vec<Vec<u8>> = Vec::new();
-            events(&encoded_header, 7, &encoded, split_above, &mut frames).expect("small");
+            events(
+                &encoded_header,
+                7,
+                &encoded,
+                split_above,
+                false,
+                &mut frames,
+            )
+            .expect("small");
             let responses = frames.iter().map(|frame| {
                 let (prefix, message) = frame.split_at(FRAME_PREFIX_BYTES);
                 assert_eq!(convert::frame_prefix(message.len()).unwrap(), prefix);
@@ -298,9 +386,9 @@ mod tests {
         };
         let header = EncodedHeader::new(&identity, &Header::default());
         let mut frames: Vec<Vec<u8>> = Vec::new();
-        let refused = events(&header, 7, &many, None, &mut frames).unwrap_err();
+        let refused = events(&header, 7, &many, None, false, &mut frames).unwrap_err();
         assert_eq!((refused.code, frames.len()), (Code::ResourceExhausted, 0));
-        events(&header, 7, &many[..3], Some(1 << 20), &mut frames).expect("small");
+        events(&header, 7, &many[..3], Some(1 << 20), false, &mut frames).expect("small");
         assert_eq!(frames.len(), 3);
     }
 }

@@ -4,15 +4,21 @@
 //! that is behind asks the shard for older changes until it has caught up. So no event is lost, repeated or out of order,
 //! whatever was dropped on the way. A client that does not read costs the buffer of its stream, and its watches fall
 //! behind; writers and other watches do not notice. Writers wait only for the core itself (`backlog`).
+//! Events take memory only if there is room (`memory`); a stalled client that holds it loses its stream.
 
 mod backlog;
 mod catch_up;
 mod hub;
 mod index;
+mod memory;
 mod moving;
 mod numbers;
+mod progress;
+mod ranges;
+mod round;
 mod serve;
 mod stream;
+mod unread;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -23,14 +29,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::{WATCHES_PER_STREAM_MAX, WATCHES_READING_MAX};
+use kontiki_engine::base::limits::{
+    WATCH_SLICE_WATCHES_MAX, WATCHES_PER_STREAM_MAX, WATCHES_READING_MAX,
+};
 use kontiki_engine::base::planted::Planted;
 use kontiki_engine::keyspace::events::EventsCompacted;
-use kontiki_engine::shard::event::{
-    Answer, Caller, Changes, ChangesRequest, Header, Refusal, Request, Response,
-};
-use kontiki_engine::shard::feed::Batch;
-use kontiki_engine::shard::watch::{State, WatchCursor};
+use kontiki_engine::shard::event::{Answer, Caller, Changes, Header, Refusal, Request, Response};
+use kontiki_engine::shard::watch::{Delivery, State, WatchCursor};
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
@@ -42,8 +47,10 @@ pub use self::catch_up::catch_up;
 use self::hub::{Hub, Source, Watch};
 use self::index::Index;
 pub(super) use self::moving::MovingStream;
+use self::progress::{LiveWatches, Progress};
 pub use self::serve::serve_watches;
-use self::stream::{Encoded, Progress, Stream, Unread};
+use self::stream::{Encoded, Stream};
+use self::unread::Unread;
 use super::edge::{Edge, Share};
 use crate::driver::demand::Demand;
 use crate::driver::router::{Doorbell, Router, Session};
@@ -91,8 +98,9 @@ pub(super) struct Watches {
     backlog: Backlog,
     demand: Arc<Demand>,
     session: Session,
-    /// Rung when a stream opens. Without streams, the task of the watches has no timer.
-    opened: Doorbell,
+    /// Rung when a stream opens or closes, or frees memory that watches wait for. Without streams, the task of the watches
+    /// has no timer.
+    changed: Doorbell,
 }
 
 impl Watches {
@@ -112,7 +120,7 @@ impl Watches {
             backlog: Backlog::default(),
             demand,
             session: router.open(),
-            opened: Doorbell::default(),
+            changed: Doorbell::default(),
         }
     }
 
@@ -140,7 +148,11 @@ impl Watches {
             next_id: 0,
             beginning: (ShardId::ROOT, 0),
             deferred: VecDeque::new(),
-            unread: Unread::default(),
+            live: LiveWatches::default(),
+            unread: Unread::new(Rc::clone(&hub.memory)),
+            stalled: Duration::ZERO,
+            awaits_much: false,
+            is_aborted: false,
             behind: VecDeque::new(),
             inbox: Rc::clone(inbox),
             slot,
@@ -151,7 +163,7 @@ impl Watches {
             progress: Progress::Dropped,
         };
         hub.streams.insert(number, stream);
-        self.opened.ring();
+        self.changed.ring();
         number
     }
 
@@ -162,36 +174,47 @@ impl Watches {
         }
     }
 
-    /// Closes a stream with its watches.
+    /// Closes a stream. Its watches are removed afterwards, in slices.
     pub(super) fn close(&self, stream: u32) {
         let mut hub = self.hub.borrow_mut();
         let Some(closed) = hub.streams.remove(&stream) else {
             return;
         };
-        for watch in closed
-            .watches
-            .values()
-            .chain(closed.deferred.iter().map(|(_, watch)| watch))
-        {
-            self.forget(&mut hub, *watch);
-        }
+        let deferred = closed.deferred.iter().map(|(_, watch)| watch);
+        hub.closing.extend(closed.watches.values().chain(deferred));
+        hub.memory.add(closed.watch_bytes as usize);
+        self.changed.ring();
     }
 
-    /// Returns the memory of a stream: its unread frames and its watches.
+    /// Returns the memory of a stream's watches. Its unread frames count in the share already.
     pub(super) fn held_bytes(&self, stream: u32) -> u64 {
         let hub = self.hub.borrow();
         hub.streams
             .get(&stream)
-            .map_or(0, |stream| stream.unread.bytes as u64 + stream.watch_bytes)
+            .map_or(0, |stream| stream.watch_bytes)
+    }
+
+    /// Returns the status of a stream that ends without waiting for its client.
+    pub(super) fn aborted(&self, stream: u32) -> Option<Status> {
+        let hub = self.hub.borrow();
+        let stream = hub
+            .streams
+            .get(&stream)
+            .filter(|stream| stream.is_aborted)?;
+        stream.end.clone()
     }
 
     /// Removes a watch that its stream does not know any more.
     fn forget(&self, hub: &mut Hub, number: u32) -> Option<Box<Watch>> {
         hub.refusals.remove(&number);
+        hub.release_reserved(number);
         let watch = hub.watches.remove(&number)?;
         self.demand.remove(watch.shard, watch.wanted.with_previous);
         if let Some(stream) = hub.streams.get_mut(&watch.stream) {
             stream.watch_bytes -= watch.size_bytes();
+            stream.live.remove(number, &watch);
+        } else {
+            hub.memory.release(watch.size_bytes() as usize);
         }
         if watch.cursor.state() == State::Live {
             hub.index.remove(number, &watch.wanted.range);
@@ -208,20 +231,30 @@ impl Watches {
             return Output::Nothing;
         };
         let responses = found.unread.responses;
-        let Some(frame) = found.unread.pop() else {
-            found.is_noted = false;
-            return found.end.take().map_or(Output::Nothing, Output::End);
+        found.stalled = Duration::ZERO;
+        let output = match found.unread.pop() {
+            Some(frame) => {
+                let sent = responses - found.unread.responses;
+                edge.counters().of(Method::Watch).messages_sent.add(sent);
+                Output::Frame(frame)
+            }
+            None => {
+                found.is_noted = false;
+                // An end waits for the last piece of a large response.
+                let end = found.end.take_if(|_| found.unread.open_bytes().is_none());
+                end.map_or(Output::Nothing, Output::End)
+            }
         };
-        edge.counters()
-            .of(Method::Watch)
-            .messages_sent
-            .add(responses - found.unread.responses);
         if !found.behind.is_empty() {
             // Each response of the shard resumes further watches.
             hub.resume(edge, stream, WATCHES_READING_MAX);
             self.go_on_asking(edge, &mut hub);
         }
-        Output::Frame(frame)
+        hub.memory.account(edge);
+        if !hub.starved.is_empty() {
+            self.changed.ring();
+        }
+        output
     }
 
     /// Handles a message of a stream.
@@ -240,6 +273,7 @@ impl Watches {
             Some(RequestUnion::ProgressRequest(_)) => hub.report_progress(edge, stream),
             None => {}
         }
+        hub.memory.account(edge);
     }
 
     /// Removes a watch from its stream. Returns the stream, the id that the client knows, and the newest header.
@@ -257,12 +291,12 @@ impl Watches {
         Some((stream, id, header))
     }
 
-    /// Ends a watch for its client. A new one is reported first.
+    /// Ends a watch for its client. A new one is reported first, and a large response is completed first.
     fn cancel(&self, edge: &Edge, hub: &mut Hub, number: u32) {
         let Some(watch) = hub.watches.get_mut(&number) else {
             return;
         };
-        if watch.cursor.state() == State::Creating {
+        if watch.cursor.state() == State::Creating || watch.cursor.is_sending() {
             watch.is_cancelled = true;
             return;
         }
@@ -357,11 +391,10 @@ impl Watches {
         let Some(watch) = hub.watches.get(&number) else {
             return;
         };
-        let request = ChangesRequest {
-            from: watch.cursor.question(),
-            range: watch.wanted.range.clone(),
-            with_previous: watch.wanted.with_previous,
-        };
+        let (range, bytes_max) = (watch.wanted.range.clone(), hub.reserved_bytes(number));
+        let request = watch
+            .cursor
+            .request(range, watch.wanted.with_previous, bytes_max);
         // As in etcd, the permission is checked once, when the watch is created.
         let caller =
             if watch.cursor.state() == State::Creating && !hub.refusals.contains_key(&number) {
@@ -406,35 +439,50 @@ impl Watches {
         if let Some(watch) = hub.watches.get(&question) {
             hub.note_header(watch.shard, answer.header);
         }
+        let reserved_bytes = hub.reserved_bytes(question);
         let is_new = hub.end_question(question);
         if is_new {
             self.begin(edge, hub, question, answer.header.revision, changes.floor);
-        } else if let Some(watch) = hub.watches.get_mut(&question) {
-            let (stream, taken) = (watch.stream, watch.cursor.take_answer(&changes));
-            let mut encoded = Encoded::new(&changes.events);
-            let all = 0..changes.events.len();
-            let sent = match hub.streams.get_mut(&watch.stream) {
-                Some(stream) => stream.send_events(
-                    edge,
-                    &hub.sources[watch.shard.place()].header,
-                    watch,
-                    &mut encoded,
-                    all,
-                ),
-                None => Ok(()),
-            };
-            match (sent, taken) {
-                (Err(status), _) => {
-                    self.cancel_because(edge, hub, question, status.message.into_owned());
-                }
-                (_, Err(compacted)) => self.cancel_compacted(edge, hub, question, compacted),
-                _ => self.go_on(edge, hub, question, answer.header.revision),
+        } else if let Some(stream) = hub.watches.get(&question).map(|watch| watch.stream) {
+            if hub.admits(edge, question, &changes.events, reserved_bytes) {
+                self.take_changes(edge, hub, question, &changes, answer.header.revision);
             }
             // Two for each response, so that all watches of a stream with room soon queue for the core.
             hub.resume(edge, stream, 2);
             hub.report_owed_progress(edge, stream);
         }
         self.go_on_asking(edge, hub);
+    }
+
+    /// Delivers older changes. `revision` is the newest one that the shard had when it answered.
+    fn take_changes(
+        &self,
+        edge: &Edge,
+        hub: &mut Hub,
+        number: u32,
+        changes: &Changes,
+        revision: i64,
+    ) {
+        let watch = hub.watches.get_mut(&number).expect("it was admitted");
+        let stream = hub.streams.get_mut(&watch.stream).expect("it was admitted");
+        let measure = || watch.wanted.encoded_size(&changes.events);
+        let sent = match watch.cursor.take_answer(changes, measure) {
+            Delivery::Nothing => Ok(()),
+            Delivery::Broken => return stream.abort(watch::INTERRUPTED),
+            delivery => {
+                let mut encoded = Encoded::new(&changes.events);
+                encoded.choose(&watch.wanted, 0..changes.events.len());
+                let header = &hub.sources[watch.shard.place()].header;
+                stream.send_events(edge, header, watch, &mut encoded, delivery)
+            }
+        };
+        let is_cancelled = watch.is_cancelled && !watch.cursor.is_sending();
+        match (sent, watch.cursor.stay_above(changes.floor)) {
+            (Err(status), _) => self.cancel_because(edge, hub, number, status.message.into_owned()),
+            _ if is_cancelled => self.cancel(edge, hub, number),
+            (_, Err(compacted)) => self.cancel_compacted(edge, hub, number, compacted),
+            _ => self.go_on(edge, hub, number, revision),
+        }
     }
 
     /// Tells the client that its watch exists, and begins it.
@@ -477,13 +525,14 @@ impl Watches {
         let Some(stream) = hub.streams.get_mut(&watch.stream) else {
             return;
         };
-        match watch.cursor.go_on(
-            revision,
-            hub.sources[watch.shard.place()].position,
-            stream.is_full(edge),
-        ) {
-            State::Behind => stream.behind.push_back(number),
-            State::Live => hub.index.insert(number, &watch.wanted.range),
+        let position = hub.sources[watch.shard.place()].round_end;
+        let is_slow = stream.holds_back(edge, &watch.cursor);
+        match watch.cursor.go_on(revision, position, is_slow) {
+            State::Behind => stream.park(number, &mut watch.cursor),
+            State::Live => {
+                hub.index.insert(number, &watch.wanted.range);
+                stream.live.insert(number, watch);
+            }
             State::Reading | State::Creating => self.read(edge, hub, number),
         }
     }
@@ -512,107 +561,51 @@ impl Watches {
         hub.send(stream, watch::response(&edge.identity, &header, response));
     }
 
-    /// Hands a batch of committed changes to the live watches, from one place on, until `room` events are sent. Returns the
-    /// place of the first change that is left for the next slice, if any. Between two slices all is as if the batch ended
-    /// there.
-    fn distribute(
-        &self,
-        edge: &Edge,
-        batch: &Batch,
-        begin: usize,
-        room: &mut usize,
-    ) -> Option<usize> {
-        let mut hub = self.hub.borrow_mut();
-        let hub = &mut *hub;
-        hub.note_header(batch.shard, batch.header);
-        let position = hub.sources[batch.shard.place()].position;
-        if begin == 0 && batch.from > position {
-            // A batch was lost, or this is the first one: watches that miss something read it.
-            let misses = |watch: &Watch| {
-                watch.shard == batch.shard && watch.cursor.misses(batch.from, position)
-            };
-            let watches = hub.watches.iter().filter(|(_, watch)| misses(watch));
-            let mut behind: Vec<u32> = watches.map(|(number, _)| *number).collect();
-            behind.sort_unstable();
-            for number in behind {
-                hub.pause(number, position);
-                self.read(edge, hub, number);
+    /// Works on closed streams and on notifications, for one slice. Returns whether some of that is left.
+    fn sweep(&self, edge: &Edge) -> bool {
+        let hub = &mut *self.hub.borrow_mut();
+        for _ in 0..WATCH_SLICE_WATCHES_MAX {
+            if let Some(number) = hub.closing.pop() {
+                self.forget(hub, number);
+            } else if let Some(number) = hub.notifying.pop() {
+                hub.notify(edge, number);
+            } else {
+                // Both may have had an entry for each watch.
+                (hub.closing, hub.notifying) = Default::default();
+                return false;
             }
         }
-        let mut found: Vec<(u32, usize)> = Vec::new();
-        let mut rest = None;
-        for (place, event) in batch.events.iter().enumerate().skip(begin) {
-            if found.len() >= *room && batch.events[place - 1].revision.main != event.revision.main
-            {
-                rest = Some(place);
+        true
+    }
+
+    /// Begins a pass of notifications, unless the last one is still under way.
+    fn begin_notifying(&self) {
+        let hub = &mut *self.hub.borrow_mut();
+        if hub.notifying.is_empty() {
+            hub.notifying.extend(hub.watches.keys());
+            hub.notifying.sort_unstable_by(|one, other| other.cmp(one));
+        }
+    }
+
+    /// Updates the share of watches, and lets a watch go on that has waited for memory.
+    fn settle(&self, edge: &Edge) {
+        let hub = &mut *self.hub.borrow_mut();
+        while hub.resume_starved(edge) {
+            self.go_on_asking(edge, hub);
+            if !hub.reserved.is_empty() {
+                // The response of the shard leads here again.
                 break;
             }
-            hub.index
-                .find(&event.kv.key, |watch| found.push((watch, place)));
         }
-        *room = room.saturating_sub(found.len());
-        // A stable order by watch keeps the order of its events.
-        found.sort_by_key(|(watch, _)| *watch);
-        let mut encoded = Encoded::new(&batch.events);
-        for events in found.chunk_by(|one, other| one.0 == other.0) {
-            let number = events[0].0;
-            let Some(watch) = hub.watches.get_mut(&number) else {
-                continue;
-            };
-            let Some(stream) = hub.streams.get_mut(&watch.stream) else {
-                continue;
-            };
-            let lacks_previous = watch.wanted.with_previous && !batch.has_previous;
-            if lacks_previous || stream.is_full(edge) {
-                hub.pause(number, position);
-                // It reads on as soon as its stream is not full.
-                self.go_on(edge, hub, number, i64::MAX);
-                continue;
-            }
-            let cursor = watch.cursor;
-            let takes = |place: &usize| cursor.takes(batch.events[*place].revision.main);
-            let places = events.iter().map(|(_, place)| *place).filter(takes);
-            let sent = stream.send_events(
-                edge,
-                &hub.sources[watch.shard.place()].header,
-                watch,
-                &mut encoded,
-                places,
-            );
-            if let Err(status) = sent {
-                self.cancel_because(edge, hub, number, status.message.into_owned());
-            }
-        }
-        let next = rest.map_or(batch.next, |place| batch.events[place].revision.main);
-        hub.sources[batch.shard.place()].position = position.max(next);
-        rest
+        hub.memory.account(edge);
     }
 
-    /// Sends an empty response to quiet watches that want one.
-    fn notify(&self, edge: &Edge) {
-        let mut hub = self.hub.borrow_mut();
-        let hub = &mut *hub;
-        let mut quiet = Vec::new();
-        for (number, watch) in &mut hub.watches {
-            let had_events = std::mem::take(&mut watch.has_events);
-            if watch.wanted.notifies
-                && !had_events
-                && let Some(header) = watch.progress(&hub.sources)
-            {
-                quiet.push((*number, watch.stream, watch.id, header));
-            }
-        }
-        quiet.sort_unstable_by_key(|(number, ..)| *number);
-        for (_, stream, watch_id, header) in quiet {
-            hub.respond_progress(edge, stream, watch_id, header);
-        }
-    }
-
-    /// Asks again what the shard has refused, and ends streams that lack a leader. Returns whether any stream is open.
+    /// Asks again what the shard has refused, and ends streams that stall or lack a leader. Returns whether any stream is open.
     fn look(&self, edge: &Edge) -> bool {
         let mut hub = self.hub.borrow_mut();
         let hub = &mut *hub;
         hub.publish(edge.counters());
+        hub.end_stalled_streams(edge);
         for question in std::mem::take(&mut hub.refused) {
             if hub.watches.contains_key(&question) {
                 self.ask(edge, hub, question);

@@ -12,6 +12,7 @@ mod leaders;
 mod local;
 mod locks;
 mod members;
+mod peak_memory;
 mod read_mode;
 mod readers;
 mod released;

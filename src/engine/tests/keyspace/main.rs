@@ -3,6 +3,7 @@
 mod checkpoints;
 mod counts;
 mod cursors;
+mod events;
 mod million;
 mod model;
 mod plans;

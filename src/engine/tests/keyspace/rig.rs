@@ -3,12 +3,10 @@
 use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::apply::{Applied, ApplyJob};
 use kontiki_engine::keyspace::effects::{ArchivedEffect, Effect};
-use kontiki_engine::keyspace::events::{
-    Event, EventCursor, EventFilter, EventsCompacted, EventsRead,
-};
+use kontiki_engine::keyspace::events::{Event, EventPage, EventReader, EventsCompacted};
 use kontiki_engine::keyspace::range::{RangeJob, RangeResult};
 use kontiki_engine::keyspace::request::*;
-use kontiki_engine::keyspace::revision::View;
+use kontiki_engine::keyspace::revision::{Revision, View};
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::txn::{Plan, PlanJob};
 use kontiki_engine::keyspace::{Keyspace, TruncateJob};
@@ -118,16 +116,35 @@ impl Rig {
         range: &KeyRange,
     ) -> Result<Vec<Event>, EventsCompacted> {
         let mut events = vec![];
-        let mut cursor = EventCursor::at(from);
-        let filter = EventFilter::new(range, true);
-        while self.keyspace.read_events(
-            &mut cursor,
-            &filter,
-            &mut Steps::new(self.slice),
-            &mut events,
-        )? == EventsRead::More
-        {}
+        let mut next = Revision { main: from, sub: 0 };
+        let floor = self.keyspace.compacted_revision();
+        if from < floor {
+            return Err(EventsCompacted { floor });
+        }
+        while next.main <= self.keyspace.committed_revision() {
+            // Pages of one, a few or all events.
+            let (mut page, _) = self.page(range, next, 200 * self.slice.min(1 << 20));
+            events.append(&mut page.events);
+            next = page.next;
+        }
         Ok(events)
+    }
+
+    /// Reads a page of events. Returns it with the number of slices.
+    pub(crate) fn page(
+        &self,
+        range: &KeyRange,
+        from: Revision,
+        bytes_max: usize,
+    ) -> (EventPage, usize) {
+        let mut reader = EventReader::new(range, true, from, bytes_max);
+        let run = |slices| {
+            Some((
+                reader.run(&self.keyspace, &mut Steps::new(self.slice))?,
+                slices,
+            ))
+        };
+        (1..).find_map(run).expect("a page ends")
     }
 }
 

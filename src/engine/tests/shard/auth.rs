@@ -261,6 +261,8 @@ fn watch_at_a_member_that_has_just_started() {
     group.restart(follower, FeatureLevel::NEWEST);
     let watch = ChangesRequest {
         from: i64::MAX,
+        from_sub: 0,
+        bytes_max: 0,
         range: crate::driver::everything(),
         with_previous: false,
     };

@@ -702,9 +702,13 @@ impl Calls {
                 }
                 State::Large(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
                 State::Large(_) => {}
-                // The watches of a client that reads nothing fall behind, which costs no more.
                 State::Stream(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
-                State::Stream(_) => {}
+                // The watches decide when a client that reads nothing holds too much.
+                State::Stream(stream) => {
+                    if let Some(status) = self.edge.watches.aborted(stream.number) {
+                        self.end(slot, &status);
+                    }
+                }
                 State::KeepAlives(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
                 State::KeepAlives(stream) if !stream.body.frame.is_empty() && is_stalled => {
                     self.abandon(slot);

@@ -36,8 +36,11 @@ impl Backlog {
     /// Returns whether a write has to wait. The first key of a deleted range stands for all.
     pub(super) fn delays(&self, hub: &Hub, write: &WriteRequest) -> bool {
         let is_popular = |key: &[u8]| {
-            let live = self.has_batches.get().then(|| hub.index.count(key));
-            live.unwrap_or(0) + hub.queued.count(key) >= WATCH_FAN_OUT_MIN
+            let live = self
+                .has_batches
+                .get()
+                .then(|| hub.index.count(key, WATCH_FAN_OUT_MIN));
+            live.unwrap_or(0) + hub.queued.count(key, WATCH_FAN_OUT_MIN) >= WATCH_FAN_OUT_MIN
         };
         matches!(self.state.get(), State::Delaying(_))
             && match write {

@@ -1,14 +1,18 @@
 //! State of the watches of one core: their streams, their questions to the shards, and the responses that need no shard.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::{
-    WATCH_BYTES, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX,
+    CHANGES_BYTES_MAX, CHANGES_BYTES_MIN, WATCH_BYTES, WATCH_LEADER_LOOK, WATCH_STALL_FULL_MAX,
+    WATCH_STALL_MAX, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX,
     WATCHES_READING_MAX,
 };
 use kontiki_engine::keyspace::auth::AuthError;
+use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::shard::event::Header;
 use kontiki_engine::shard::watch::{State, WatchCursor};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
@@ -16,8 +20,9 @@ use kontiki_etcd::api::status;
 use kontiki_etcd::api::watch::{self, Frames, Wanted, WatchRefusal};
 
 use super::index::Index;
+use super::memory::Memory;
 use super::numbers::ByNumber;
-use super::stream::{Progress, Stream, Unread};
+use super::stream::Stream;
 use crate::rpc::counters::EdgeCounters;
 use crate::rpc::edge::Edge;
 
@@ -38,6 +43,17 @@ pub(super) struct Hub {
     pub(super) sources: Vec<Source>,
     /// Questions that the shard has refused.
     pub(super) refused: Vec<u32>,
+    pub(super) memory: Rc<Memory>,
+    /// Stream and reserved memory of each question for older changes, by watch.
+    pub(super) reserved: BTreeMap<u32, (u32, usize)>,
+    /// Watches whose next event waits for memory, with its size.
+    pub(super) starved: VecDeque<(u32, usize)>,
+    /// Watches of closed streams, which are removed in slices.
+    pub(super) closing: Vec<u32>,
+    /// Watches that the present pass of notifications has not visited.
+    pub(super) notifying: Vec<u32>,
+    /// Streams whose request for progress waits for the end of a round.
+    pub(super) owed: BTreeSet<u32>,
 }
 
 /// State of the changes from a shard.
@@ -54,6 +70,8 @@ pub(super) struct Source {
 
     /// Live watches have all events below this revision.
     pub(super) position: i64,
+    /// The position after the round that is under way, or after the last one.
+    pub(super) round_end: i64,
     /// Header of the newest response of the shard.
     pub(super) header: Header,
 }
@@ -68,7 +86,7 @@ pub(super) struct Watch {
     pub(super) has_events: bool,
     /// Set once it has fallen behind. A watch that only begins in the past delays no writer.
     pub(super) was_live: bool,
-    /// Set if the client has cancelled it before it knew that the watch exists.
+    /// Set if the client has cancelled it before it knew that the watch exists, or in the middle of a large response.
     pub(super) is_cancelled: bool,
 }
 
@@ -109,8 +127,31 @@ impl Source {
 }
 
 impl Hub {
-    /// Frees the place of a watch's question. Returns whether the watch is new.
+    /// Returns whether only some of the live watches have got the changes of a round.
+    pub(super) fn is_in_round(&self) -> bool {
+        self.sources
+            .iter()
+            .any(|source| source.round_end > source.position)
+    }
+
+    /// Returns the memory that is reserved for the response to a watch's question.
+    pub(super) fn reserved_bytes(&self, number: u32) -> usize {
+        self.reserved.get(&number).map_or(0, |(_, bytes)| *bytes)
+    }
+
+    /// Frees that memory.
+    pub(super) fn release_reserved(&mut self, number: u32) {
+        if let Some((stream, bytes)) = self.reserved.remove(&number) {
+            self.memory.release(bytes);
+            if let Some(stream) = self.streams.get_mut(&stream) {
+                stream.awaits_much &= bytes < CHANGES_BYTES_MAX;
+            }
+        }
+    }
+
+    /// Frees the place and the memory of a watch's question. Returns whether the watch is new.
     pub(super) fn end_question(&mut self, number: u32) -> bool {
+        self.release_reserved(number);
         self.sources.iter_mut().any(|source| {
             source.reading.remove(&number);
             source.beginning.remove(&number)
@@ -174,6 +215,7 @@ impl Hub {
         counters.watches.set(self.watches.len() as u64);
         counters.slow_watches.set(
             (behind
+                + self.starved.len()
                 + self
                     .sources
                     .iter()
@@ -208,9 +250,33 @@ impl Hub {
         }
     }
 
+    /// Ends the streams of stalled clients while memory is short. Called once in each [`WATCH_LEADER_LOOK`].
+    pub(super) fn end_stalled_streams(&mut self, edge: &Edge) {
+        let limit = if !self.starved.is_empty() {
+            WATCH_STALL_MAX
+        } else if !self.memory.fits_share(edge, CHANGES_BYTES_MAX) {
+            WATCH_STALL_FULL_MAX
+        } else {
+            Duration::MAX
+        };
+        for stream in self.streams.values_mut() {
+            if stream.unread.bytes + stream.unread.taken_bytes == 0 {
+                continue;
+            }
+            stream.stalled += WATCH_LEADER_LOOK;
+            if stream.stalled > limit {
+                edge.note_overload("a watch client does not read its events", edge.clock.now());
+                stream.abort(watch::STALLED);
+            }
+        }
+    }
+
     /// Takes a watch out of the live ones. `position` is that of the last batch it got.
     pub(super) fn pause(&mut self, number: u32, position: i64) {
         if let Some(watch) = self.watches.get_mut(&number) {
+            if let Some(stream) = self.streams.get_mut(&watch.stream) {
+                stream.live.remove(number, watch);
+            }
             watch.cursor.leave(position);
             self.index.remove(number, &watch.wanted.range);
             watch.was_live = true;
@@ -230,40 +296,105 @@ impl Hub {
         true
     }
 
-    /// Returns whether a watch that has left its queue may ask. If its stream is full by now, it waits for its client instead.
+    /// Returns whether a watch that has left its queue may ask, and reserves memory for the response. If its stream is full
+    /// by now, it waits for its client instead.
     pub(super) fn dequeue(&mut self, edge: &Edge, number: u32) -> bool {
         let Some(watch) = self.watches.get_mut(&number) else {
             return false;
         };
         self.queued.remove(number, &watch.wanted.range);
-        let stream = self.streams.get_mut(&watch.stream);
-        let is_reading = watch.cursor.state() == State::Reading;
-        let Some(stream) = stream.filter(|stream| is_reading && stream.is_full(edge)) else {
+        if watch.cursor.state() == State::Creating {
             return true;
+        }
+        let Some(stream) = self.streams.get_mut(&watch.stream) else {
+            return false;
         };
-        watch.cursor.wait();
-        stream.behind.push_back(number);
-        false
+        if stream.holds_back(edge, &watch.cursor) {
+            stream.park(number, &mut watch.cursor);
+            return false;
+        }
+        let asks_much = !stream.awaits_much
+            && self.starved.is_empty()
+            && self.memory.has_room(edge, CHANGES_BYTES_MAX);
+        stream.awaits_much |= asks_much;
+        let bytes = if asks_much {
+            CHANGES_BYTES_MAX
+        } else {
+            CHANGES_BYTES_MIN
+        };
+        self.memory.add(bytes);
+        self.reserved.insert(number, (watch.stream, bytes));
+        true
+    }
+
+    /// Returns whether a watch takes older changes now. Otherwise it waits for its client or for memory, and asks again.
+    pub(super) fn admits(
+        &mut self,
+        edge: &Edge,
+        number: u32,
+        events: &[Event],
+        reserved_bytes: usize,
+    ) -> bool {
+        let Some(watch) = self.watches.get_mut(&number) else {
+            return false;
+        };
+        let stream = self.streams.get_mut(&watch.stream);
+        let Some(stream) = stream.filter(|stream| !stream.is_aborted) else {
+            return false;
+        };
+        let cursor = &mut watch.cursor;
+        if cursor.is_measuring() {
+            return true;
+        }
+        let size = events.iter().map(Event::size_bytes).sum();
+        let is_large = size > reserved_bytes;
+        let is_in_use = stream.unread.open_bytes().is_some() && !cursor.is_sending();
+        if is_in_use || is_large && stream.holds_back(edge, cursor) {
+            stream.park(number, cursor);
+            return false;
+        }
+        let is_starved = is_large && !self.memory.has_room(edge, size);
+        self.starved.extend(is_starved.then_some((number, size)));
+        !is_starved
     }
 
     /// Queues up to `count` watches that have waited for the client of a stream, if the stream has room.
     pub(super) fn resume(&mut self, edge: &Edge, stream: u32, mut count: usize) {
         while count > 0
             && let Some(found) = self.streams.get_mut(&stream)
-            && found.unread.bytes < WATCH_STREAM_BYTES_MAX / 2
-            && !found.is_full(edge)
-            && let Some(number) = found.behind.pop_front()
+            && found.unread.open_bytes().unwrap_or(found.unread.bytes) < WATCH_STREAM_BYTES_MAX / 2
+            && let Some(&number) = found.behind.front()
+            && !self
+                .watches
+                .get(&number)
+                .is_some_and(|watch| found.holds_back(edge, &watch.cursor))
         {
+            found.behind.pop_front();
             count -= usize::from(self.enqueue(number));
         }
     }
 
+    /// Queues the first watch that has waited for memory, if there is room for its event. Returns whether it did.
+    pub(super) fn resume_starved(&mut self, edge: &Edge) -> bool {
+        while let Some(&(number, size)) = self.starved.front() {
+            if self.watches.contains_key(&number) && !self.memory.has_room(edge, size) {
+                break;
+            }
+            self.starved.pop_front();
+            if self.enqueue(number) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Sends a frame on a stream.
     pub(super) fn send(&mut self, stream: u32, frame: Bytes) {
-        if let Some(stream) = self.streams.get_mut(&stream) {
-            let counted = stream.unread.bytes;
+        if let Some(stream) = self.streams.get_mut(&stream)
+            && !stream.is_aborted
+        {
             stream.unread.next(frame.len()).extend_from_slice(&frame);
-            stream.note_more(counted);
+            stream.note();
         }
     }
 
@@ -279,72 +410,8 @@ impl Hub {
         if let Some(stream) = self.streams.get_mut(&stream)
             && stream.unread.responses >= WATCH_STREAM_FRAMES_MAX
         {
-            stream.unread = Unread::default();
-            stream.end = Some(status::TOO_MANY_REQUESTS);
-            return stream.note();
+            return stream.abort(status::TOO_MANY_REQUESTS);
         }
         self.send(stream, frame);
-    }
-
-    /// Responds that everything up to a revision was sent.
-    pub(super) fn respond_progress(
-        &mut self,
-        edge: &Edge,
-        stream: u32,
-        watch_id: i64,
-        header: Header,
-    ) {
-        let response = pb::WatchResponse {
-            watch_id,
-            ..pb::WatchResponse::default()
-        };
-
-        self.send(
-            stream,
-            watch::response(&edge.identity, &edge.public_header(header), response),
-        );
-    }
-
-    /// Responds to a request for progress that has waited for the watches of a moved stream.
-    pub(super) fn report_owed_progress(&mut self, edge: &Edge, number: u32) {
-        let stream = self.streams.get(&number);
-        if stream.is_some_and(|stream| stream.progress == Progress::Owed) {
-            self.report_progress(edge, number);
-        }
-    }
-
-    /// Responds to a request for progress, if all watches of the stream have caught up. Otherwise see [`Progress`].
-    pub(super) fn report_progress(&mut self, edge: &Edge, number: u32) {
-        let Some(stream) = self.streams.get_mut(&number) else {
-            return;
-        };
-        if stream.progress == Progress::Arriving {
-            stream.progress = Progress::Owed;
-        }
-        if stream.is_full(edge) {
-            return;
-        }
-        let progress = |watch: &u32| {
-            let watch = self.watches.get(watch)?;
-            Some((watch.shard, watch.id, watch.progress(&self.sources)?))
-        };
-        let progress: Vec<_> = stream
-            .watches
-            .values()
-            .map(progress)
-            .collect::<Option<_>>()
-            .unwrap_or_default();
-        let Some(&(shard, _, oldest)) = progress.iter().min_by_key(|(.., header)| header.revision)
-        else {
-            return;
-        };
-        stream.progress = Progress::Dropped;
-        if progress.iter().all(|(other, ..)| *other == shard) {
-            return self.respond_progress(edge, number, -1, oldest);
-        }
-        // No revision holds for the watches of several shards.
-        for (_, watch_id, header) in progress {
-            self.respond_progress(edge, number, watch_id, header);
-        }
     }
 }

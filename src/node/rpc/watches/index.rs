@@ -2,12 +2,18 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 use kontiki_engine::keyspace::request::KeyRange;
 
-/// Watches by key. A change finds its watches without visiting the others, except those of unusual ranges.
+use super::ranges::Ranges;
+
+/// Longest prefix in the table. A change looks up each length in use, so longer prefixes count as other ranges.
+const PREFIX_BYTES_MAX: usize = 128;
+
+/// Watches by key. A change finds its watches without visiting the others.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     /// Watches of single keys.
@@ -17,19 +23,19 @@ pub(super) struct Index {
     /// Lengths of the prefixes, with their number.
     lengths: BTreeMap<usize, usize>,
     /// Watches of other ranges.
-    others: BTreeMap<u32, KeyRange>,
+    others: Ranges,
 }
 
-/// Watches of one key or prefix. Most have only one, which needs no memory beside the table.
+/// Watches of one key or range. Most have only one, which needs no memory beside the table.
 #[derive(Debug)]
-enum Watchers {
+pub(super) enum Watchers {
     One(u32),
     #[expect(clippy::box_collection, reason = "halves the size of the common case")]
     Many(Box<BTreeSet<u32>>),
 }
 
 impl Watchers {
-    fn insert(&mut self, watch: u32) {
+    pub(super) fn insert(&mut self, watch: u32) {
         match self {
             Watchers::One(first) if *first == watch => {}
             Watchers::One(first) => *self = Watchers::Many(Box::new([*first, watch].into())),
@@ -40,7 +46,7 @@ impl Watchers {
     }
 
     /// Returns whether the watch was there, and whether none is left.
-    fn remove(&mut self, watch: u32) -> (bool, bool) {
+    pub(super) fn remove(&mut self, watch: u32) -> (bool, bool) {
         match self {
             Watchers::One(only) => (*only == watch, *only == watch),
             Watchers::Many(watches) => (watches.remove(&watch), watches.is_empty()),
@@ -54,7 +60,7 @@ impl Watchers {
         }
     }
 
-    fn for_each(&self, mut found: impl FnMut(u32)) {
+    pub(super) fn for_each(&self, mut found: impl FnMut(u32)) {
         match self {
             Watchers::One(only) => found(*only),
             Watchers::Many(watches) => watches.iter().copied().for_each(found),
@@ -77,7 +83,8 @@ fn form(range: &KeyRange) -> Form {
     let last = range.key.iter().rposition(|byte| *byte != 0xff);
     match last {
         Some(last)
-            if range.range_end.len() == last + 1
+            if range.key.len() <= PREFIX_BYTES_MAX
+                && range.range_end.len() == last + 1
                 && range.range_end[..last] == range.key[..last]
                 && range.range_end[last] == range.key[last] + 1 =>
         {
@@ -102,6 +109,7 @@ impl Index {
         Index {
             keys: HashMap::with_hasher(FixedState::with_seed(seed)),
             prefixes: HashMap::with_hasher(FixedState::with_seed(seed)),
+            others: Ranges::new(seed),
             ..Index::default()
         }
     }
@@ -116,7 +124,7 @@ impl Index {
                 *self.lengths.entry(range.key.len()).or_default() += 1;
             }
             Form::Other => {
-                self.others.insert(watch, range.clone());
+                self.others.insert(watch, range);
             }
         }
     }
@@ -125,10 +133,7 @@ impl Index {
         let table = match form(range) {
             Form::Key => &mut self.keys,
             Form::Prefix => &mut self.prefixes,
-            Form::Other => {
-                self.others.remove(&watch);
-                return;
-            }
+            Form::Other => return self.others.remove(watch, range),
         };
         let Some(watches) = table.get_mut(&range.key) else {
             return;
@@ -150,40 +155,45 @@ impl Index {
 
     /// Calls `found` with each watch of a key.
     pub(super) fn find(&self, key: &[u8], mut found: impl FnMut(u32)) {
-        self.visit(key, |watches| watches.for_each(&mut found));
+        let _ = self.visit(key, |watches| {
+            watches.for_each(&mut found);
+            ControlFlow::Continue(())
+        });
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.prefixes.is_empty() && self.others.is_empty()
     }
 
-    /// Returns the number of watches of a key.
-    pub(super) fn count(&self, key: &[u8]) -> usize {
+    /// Returns the number of watches of a key. Stops counting once there are `enough`.
+    pub(super) fn count(&self, key: &[u8], enough: usize) -> usize {
         let mut count = 0;
-        self.visit(key, |watches| count += watches.len());
+        let _ = self.visit(key, |watches| {
+            count += watches.len();
+            match count < enough {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        });
         count
     }
 
-    fn visit(&self, key: &[u8], mut found: impl FnMut(&Watchers)) {
-        if let Some(watches) = self.keys.get(key) {
-            found(watches);
-        }
-        for length in self
+    fn visit(
+        &self,
+        key: &[u8],
+        mut found: impl FnMut(&Watchers) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        let mut visit =
+            |watches: Option<&Watchers>| watches.map_or(ControlFlow::Continue(()), &mut found);
+        visit(self.keys.get(key))?;
+        for &length in self
             .lengths
             .keys()
-            .copied()
-            .take_while(|length| *length <= key.len())
+            .take_while(|length| **length <= key.len())
         {
-            if let Some(watches) = self.prefixes.get(&key[..length]) {
-                found(watches);
-            }
+            visit(self.prefixes.get(&key[..length]))?;
         }
-        for (watch, range) in &self.others {
-            let ends_behind = *range.range_end == [0] || *key < *range.range_end;
-            if *key >= *range.key && ends_behind {
-                found(&Watchers::One(*watch));
-            }
-        }
+        self.others.search(key, &mut visit)
     }
 }
 
@@ -229,7 +239,7 @@ mod tests {
             };
             let expected: Vec<usize> = (left..ranges.len()).filter(has).collect();
             assert_eq!(found, expected, "{key:?}");
-            assert_eq!(index.count(key), expected.len(), "{key:?}");
+            assert_eq!(index.count(key, usize::MAX), expected.len(), "{key:?}");
         };
         let keys: [&[u8]; 9] = [
             b"a", b"ab", b"abc", b"a\xff", b"a\xffb", b"b", b"ba", b"\xff", b"A",

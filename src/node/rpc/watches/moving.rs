@@ -10,7 +10,7 @@ use kontiki_engine::shard::event::{Caller, Header};
 use kontiki_engine::shard::watch::State;
 
 use super::hub::Watch;
-use super::stream::Progress;
+use super::progress::Progress;
 use super::{Inbox, Watches};
 use crate::driver::demand::Demand;
 use crate::rpc::edge::Edge;
@@ -53,17 +53,19 @@ impl Watches {
         })
     }
 
-    /// Returns whether the connection has taken all responses of a stream.
+    /// Returns whether the connection has taken all responses of a stream, and its watches are at their shared position.
     pub(in crate::rpc) fn is_taken(&self, stream: u32) -> bool {
         let hub = self.hub.borrow();
         let stream = hub.streams.get(&stream);
-        stream.is_some_and(|stream| stream.unread.responses == 0)
+        stream.is_some_and(|stream| stream.unread.responses == 0) && !hub.is_in_round()
     }
 
     /// Takes a stream from this core. [`Self::fits_a_move`] and [`Self::is_taken`] must hold.
     pub(in crate::rpc) fn pack(&self, stream: u32) -> MovingStream {
         let hub = &mut *self.hub.borrow_mut();
         let stream = hub.streams.remove(&stream).expect("it can move");
+        // As for a closed stream: each watch releases its part.
+        hub.memory.add(stream.watch_bytes as usize);
         let pack = |number: u32| {
             let live = hub.watches.get(&number).expect("it is live");
             self.demand.add(live.shard, live.wanted.with_previous);
@@ -98,7 +100,7 @@ impl Watches {
             opened.watches.insert(watch.id, number);
             opened.watch_bytes += watch.size_bytes();
             watch.stream = stream;
-            let known = watch.cursor.question() - 1;
+            let known = watch.cursor.next() - 1;
             hub.watches.insert(number, Box::new(watch));
             self.go_on(edge, hub, number, known);
         }

@@ -2,21 +2,21 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::rc::Rc;
+use std::time::Duration;
 
-use bytes::Bytes;
 use foldhash::fast::FixedState;
 use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::{WATCH_JOINED_BYTES_MAX, WATCH_STREAM_BYTES_MAX};
+use kontiki_engine::base::limits::WATCH_STREAM_BYTES_MAX;
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::shard::event::{Caller, Header};
+use kontiki_engine::shard::watch::{Delivery, WatchCursor};
 use kontiki_etcd::api::status::Status;
 use kontiki_etcd::api::watch::{self, EncodedEvent, EncodedHeader, Frames, Wanted};
 
+use super::progress::{LiveWatches, Progress};
+use super::unread::{Pieces, Unread};
 use super::{Inbox, Watch};
-use crate::rpc::edge::{Edge, Share};
-
-/// Growth of a stream's unread frames after which its connection counts them again.
-const COUNT_STEP_BYTES: usize = WATCH_STREAM_BYTES_MAX / 16;
+use crate::rpc::edge::Edge;
 
 /// Stream of one call.
 pub(super) struct Stream {
@@ -24,13 +24,18 @@ pub(super) struct Stream {
     pub(super) watches: BTreeMap<i64, u32>,
     /// Memory of its watches, also of those that are about to be refused.
     pub(super) watch_bytes: u64,
+    pub(super) live: LiveWatches,
     pub(super) next_id: i64,
     /// Shard and number of the new watches that have been allowed to ask for the current revision.
     pub(super) beginning: (ShardId, u32),
     /// New watches that wait for those of another shard, because clients expect responses in the order of their requests.
     pub(super) deferred: VecDeque<(ShardId, u32)>,
     pub(super) unread: Unread,
-    /// Watches that go on once the client has read enough.
+    /// Time since the connection took a frame, while there are unread responses.
+    pub(super) stalled: Duration,
+    /// Set while one of its watches awaits a full-sized response of a shard. The others ask for small ones.
+    pub(super) awaits_much: bool,
+    /// Watches that go on once the client has read enough. A watch in the middle of a large response comes first.
     pub(super) behind: VecDeque<u32>,
     pub(super) inbox: Rc<Inbox>,
     /// Slot of the call on its connection.
@@ -40,18 +45,9 @@ pub(super) struct Stream {
     pub(super) needs_leader: bool,
     pub(super) caller: Caller,
     pub(super) end: Option<Status>,
+    /// Set if responses were dropped. Nothing may follow them but the end.
+    pub(super) is_aborted: bool,
     pub(super) progress: Progress,
-}
-
-/// Treatment of requests for progress while watches of the stream are not live.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
-    /// A request gets no response, as in etcd.
-    Dropped,
-    /// The stream comes from another core. Its client was up to date, and expects a response.
-    Arriving,
-    /// A request waits until the watches of the moved stream are live.
-    Owed,
 }
 
 impl Stream {
@@ -76,11 +72,42 @@ impl Stream {
 
     /// Returns whether the client has to read before its watches go on.
     pub(super) fn is_full(&self, edge: &Edge) -> bool {
-        self.unread.bytes >= WATCH_STREAM_BYTES_MAX
-            || self.unread.bytes > 0 && !edge.has_room(Share::Watches, 0)
+        self.unread.open_bytes().is_some() || self.is_full_with(edge, self.unread.bytes)
     }
 
-    /// Sends the events at some places, as far as their kind is wanted.
+    /// Returns whether the client has to read before this watch goes on.
+    pub(super) fn holds_back(&self, edge: &Edge, cursor: &WatchCursor) -> bool {
+        match self.unread.open_bytes() {
+            Some(bytes) if cursor.is_sending() => self.is_full_with(edge, bytes),
+            _ => self.is_full(edge),
+        }
+    }
+
+    fn is_full_with(&self, edge: &Edge, bytes: usize) -> bool {
+        self.is_aborted
+            || bytes >= WATCH_STREAM_BYTES_MAX
+            || bytes > 0 && !self.unread.memory.fits_share(edge, 0)
+    }
+
+    /// Lets a watch wait until the client has read more.
+    pub(super) fn park(&mut self, number: u32, cursor: &mut WatchCursor) {
+        cursor.wait();
+        if cursor.is_sending() {
+            self.behind.push_front(number);
+        } else {
+            self.behind.push_back(number);
+        }
+    }
+
+    /// Drops the unread responses, and ends the stream.
+    pub(super) fn abort(&mut self, status: Status) {
+        self.unread.clear();
+        self.is_aborted = true;
+        self.end = Some(status);
+        self.note();
+    }
+
+    /// Sends the events that `encoded` has chosen.
     ///
     /// # Errors
     /// They are too large for a response. The caller ends the watch, so that its client knows of the gap.
@@ -90,17 +117,17 @@ impl Stream {
         newest: &Header,
         watch: &mut Watch,
         encoded: &mut Encoded<'_>,
-        places: impl Iterator<Item = usize>,
+        delivery: Delivery,
     ) -> Result<(), Status> {
-        encoded.choose(&watch.wanted, places);
-        let Some(last) = encoded.chosen.last() else {
-            return Ok(());
+        let events = &encoded.chosen;
+        let last = match events.last() {
+            Some(last) => last.revision,
+            None if delivery == Delivery::Whole => return Ok(()),
+            None => watch.cursor.next(),
         };
         watch.has_events = true;
-        edge.counters().watch_events.add(encoded.chosen.len());
-        let revision = watch.cursor.header_revision(last.revision);
-        let counted = self.unread.bytes;
-        let fragments = watch.wanted.fragments;
+        edge.counters().watch_events.add(events.len());
+        let revision = watch.cursor.header_revision(last);
         let header = encoded.headers.entry(revision).or_insert_with(|| {
             EncodedHeader::new(
                 &edge.identity,
@@ -110,24 +137,55 @@ impl Stream {
                 },
             )
         });
-        watch::events(
-            header,
-            watch.id,
-            &encoded.chosen,
-            fragments.then(|| edge.message_size_bytes_max() as usize),
-            &mut self.unread,
-        )?;
-        self.note_more(counted);
+        let fragments = watch.wanted.fragments;
+        let split_above = fragments.then(|| edge.message_size_bytes_max() as usize);
+        if delivery == Delivery::Whole {
+            watch::events(
+                header,
+                watch.id,
+                events,
+                split_above,
+                false,
+                &mut self.unread,
+            )?;
+        } else {
+            self.send_piece(header, watch.id, events, split_above, delivery)?;
+        }
+        self.note();
         Ok(())
     }
 
-    /// Has the connection look at this stream after its unread responses have grown from `counted` bytes.
-    pub(super) fn note_more(&mut self, counted: usize) {
-        if self.unread.bytes / COUNT_STEP_BYTES > counted / COUNT_STEP_BYTES {
-            // The connection counts the memory, even while it cannot send.
-            self.is_noted = false;
+    /// Sends a part of one revision: as fragments if the client takes them, otherwise as a part of one response.
+    fn send_piece(
+        &mut self,
+        header: &EncodedHeader,
+        watch_id: i64,
+        events: &[EncodedEvent],
+        split_above: Option<usize>,
+        delivery: Delivery,
+    ) -> Result<(), Status> {
+        let is_last = delivery == Delivery::Further { is_last: true };
+        let mut pieces = Pieces(&mut self.unread);
+        if split_above.is_some() {
+            pieces.open();
+            watch::events(header, watch_id, events, split_above, !is_last, &mut pieces)?;
+        } else {
+            if let Delivery::First { size_bytes } = delivery {
+                watch::begin_events(header, watch_id, false, size_bytes, |size| {
+                    pieces.next(size)
+                })?;
+            }
+            if !events.is_empty() {
+                let piece = pieces.next(events.iter().map(|event| event.bytes().len()).sum());
+                for event in events {
+                    piece.extend_from_slice(event.bytes());
+                }
+            }
         }
-        self.note();
+        if is_last {
+            self.unread.end_pieces();
+        }
+        Ok(())
     }
 
     /// Has the connection look at this stream.
@@ -135,58 +193,6 @@ impl Stream {
         if !std::mem::replace(&mut self.is_noted, true) {
             self.inbox.push(self.slot);
         }
-    }
-}
-
-/// Responses that the client of a stream has not read. Small ones are joined: a client may take very many small DATA
-/// frames for an attack, and each costs both sides.
-#[derive(Default)]
-pub(super) struct Unread {
-    /// Joined responses, with their number.
-    full: VecDeque<(Bytes, usize)>,
-    /// Responses that others may follow, and their number.
-    last: (Vec<u8>, usize),
-    pub(super) bytes: usize,
-    pub(super) responses: usize,
-    /// Size of the last joined responses. The next ones get as much room at once.
-    usual_bytes: usize,
-}
-
-impl Unread {
-    pub(super) fn pop(&mut self) -> Option<Bytes> {
-        if self.full.is_empty() {
-            self.close_last();
-        }
-        let (joined, responses) = self.full.pop_front()?;
-        self.bytes -= joined.len();
-        self.responses -= responses;
-        Some(joined)
-    }
-
-    fn close_last(&mut self) {
-        let (joined, responses) = std::mem::take(&mut self.last);
-        if responses > 0 {
-            self.usual_bytes = joined.len().min(WATCH_JOINED_BYTES_MAX);
-            self.full.push_back((joined.into(), responses));
-        }
-    }
-}
-
-impl Frames for Unread {
-    fn next(&mut self, size: usize) -> &mut Vec<u8> {
-        if self.last.0.len() + size > WATCH_JOINED_BYTES_MAX {
-            self.close_last();
-        }
-        self.bytes += size;
-        self.responses += 1;
-        self.last.1 += 1;
-        let room = if self.last.0.is_empty() {
-            size.max(self.usual_bytes)
-        } else {
-            size
-        };
-        self.last.0.reserve(room);
-        &mut self.last.0
     }
 }
 
@@ -212,8 +218,8 @@ impl Encoded<'_> {
         }
     }
 
-    /// Chooses the events at some places, as far as their kind is wanted.
-    fn choose(&mut self, wanted: &Wanted, places: impl Iterator<Item = usize>) {
+    /// Chooses the events at some places, as far as their kind is wanted. Returns their encoded size.
+    pub(super) fn choose(&mut self, wanted: &Wanted, places: impl Iterator<Item = usize>) -> usize {
         let events = self.events;
         let known = if wanted.with_previous {
             &mut self.with_previous
@@ -221,18 +227,13 @@ impl Encoded<'_> {
             &mut self.plain
         };
         self.chosen.clear();
-        for place in places {
-            let event = &events[place];
-            let is_wanted = if event.deleted {
-                wanted.deletions
-            } else {
-                wanted.puts
-            };
-            if is_wanted {
-                let encode = || EncodedEvent::new(event, wanted.with_previous);
-                let event = known[place].get_or_insert_with(encode);
-                self.chosen.push(event.clone());
-            }
+        let mut size = 0;
+        for place in places.filter(|place| wanted.reports(&events[*place])) {
+            let encode = || EncodedEvent::new(&events[place], wanted.with_previous);
+            let event = known[place].get_or_insert_with(encode);
+            size += event.bytes().len();
+            self.chosen.push(event.clone());
         }
+        size
     }
 }

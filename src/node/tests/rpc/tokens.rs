@@ -53,9 +53,8 @@ fn watch_stream_outlives_its_token() {
         };
         assert_eq!(&*next_caller().await.user().unwrap().name, "ann");
         core.answer_oldest(Ok(Response::Changes(Changes {
-            events: Vec::new(),
             next: i64::MAX,
-            floor: 0,
+            ..Changes::default()
         })));
         settle().await;
         core.clock.advance(ttl);

@@ -3,12 +3,14 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use kontiki_engine::base::Term;
 use kontiki_engine::base::limits::{
     EDGE_PIECE_PAUSE, WATCH_BACKLOG_GRACE, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE,
-    WATCH_SLICE_EVENTS_MAX, WATCH_STREAM_BYTES_MAX, WATCH_WRITE_DELAY_MAX, WATCHES_READING_MAX,
+    WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX, WATCH_STALL_MAX, WATCH_STREAM_BYTES_MAX,
+    WATCH_WRITE_DELAY_MAX, WATCHES_READING_MAX,
 };
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::keyspace::request::KeyValue;
@@ -52,13 +54,16 @@ fn read(history: &[Event], from: i64) -> Changes {
     Changes {
         events,
         next: next.max(from),
-        floor: 0,
+        ..Changes::default()
     }
 }
 
 impl Rig {
     fn start() -> Rig {
-        let config = EdgeConfig::default();
+        Rig::start_with(EdgeConfig::default())
+    }
+
+    fn start_with(config: EdgeConfig) -> Rig {
         let demand = Arc::clone(&config.demand);
         let history: Rc<RefCell<Vec<Event>>> = Rc::default();
         let is_silent: Rc<Cell<bool>> = Rc::default();
@@ -83,6 +88,10 @@ impl Rig {
 
     /// Commits changes, and mails them unless the batch is lost.
     fn commit(&self, count: i64, is_lost: bool) {
+        self.commit_values(count, &Bytes::from_static(&[b'v'; 1024]), is_lost);
+    }
+
+    fn commit_values(&self, count: i64, value: &Bytes, is_lost: bool) {
         let from = self.core.revision.get() + 1;
         let next = from + count;
         let events: Vec<Event> = (from..next)
@@ -91,7 +100,7 @@ impl Rig {
                 deleted: false,
                 kv: KeyValue {
                     key: Bytes::from_static(b"k"),
-                    value: Bytes::from_static(&[b'v'; 1024]),
+                    value: value.clone(),
                     mod_revision: main,
                     ..KeyValue::default()
                 },
@@ -112,7 +121,7 @@ impl Rig {
                     term: Term(7),
                 },
                 events,
-                has_previous: false,
+                ..Batch::default()
             }));
         }
     }
@@ -445,5 +454,83 @@ fn ended_streams_leave_nothing() {
         }
         let mut watcher = rig.watch(FIRST, 1).await;
         watcher.check_changes(FIRST, FIRST + 200).await;
+    });
+}
+
+/// Goal: one large event for many stalled clients stays within the share of watches. When a reading client waits for that
+/// memory, the stalled streams end, and it gets its event.
+#[test]
+fn stalled_clients_held_an_event_each() {
+    const SHARE_BYTES: u64 = 4 << 20;
+    const VALUE_BYTES: usize = 1 << 20;
+    run(async {
+        let rig = Rig::start_with(EdgeConfig {
+            held_bytes_max: 4 * SHARE_BYTES,
+            ..EdgeConfig::default()
+        });
+        let mut stalled = Vec::new();
+        for _ in 0..8 {
+            stalled.push(rig.watch(0, 1).await);
+        }
+        let mut reading = rig.watch(0, 1).await;
+        rig.commit_values(1, &vec![b'v'; VALUE_BYTES].into(), false);
+        let read = tokio::task::spawn_local(async move {
+            reading.check_changes(FIRST, FIRST + 1).await;
+        });
+        let mut waited = Duration::ZERO;
+        while !read.is_finished() {
+            settle().await;
+            let held = rig.core.edge.held_bytes();
+            assert!(held <= SHARE_BYTES, "{held} bytes held");
+            assert!(waited < 5 * WATCH_STALL_MAX);
+            rig.core.clock.advance(WATCH_LEADER_LOOK);
+            waited += WATCH_LEADER_LOOK;
+        }
+        read.await.expect("the event");
+        assert!(waited > WATCH_STALL_MAX, "{waited:?}");
+        let body = &mut stalled[0].body;
+        while body.data().await.is_some() {}
+        let trailers = body.trailers().await.unwrap().expect("an end");
+        assert_eq!(trailers["grpc-status"], "14");
+    });
+}
+
+/// Goal: events for more watches than a slice has, and the end of their stream, take several slices. A request for
+/// progress between two slices reports no revision below an event that was sent.
+#[test]
+fn many_watches_in_slices() {
+    const WATCHES: usize = WATCH_SLICE_WATCHES_MAX + 1;
+    run(async {
+        let rig = Rig::start();
+        let mut early = rig.watch(0, 1).await;
+        let mut many = rig.watch(0, WATCHES).await;
+        let mut late = rig.watch(0, 1).await;
+        // The first batch begins with a gap.
+        rig.commit(0, false);
+        for _ in 0..2 {
+            settle().await;
+            rig.core.clock.advance(EDGE_PIECE_PAUSE);
+        }
+        rig.commit_values(1, &Bytes::new(), false);
+        early.check_changes(FIRST, FIRST + 1).await;
+        let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+        send(&mut early.requests, progress);
+        let late = tokio::task::spawn_local(async move { late.next().await });
+        settle().await;
+        assert!(!late.is_finished(), "the second slice waits");
+        rig.core.clock.advance(EDGE_PIECE_PAUSE);
+        assert_eq!(late.await.unwrap().events.len(), 1);
+        let progress = early.next().await;
+        assert_eq!(
+            (progress.watch_id, progress.header.unwrap().revision),
+            (-1, FIRST)
+        );
+
+        many.requests.send_reset(h2::Reason::CANCEL);
+        drop((early, many));
+        settle().await;
+        assert!(rig.core.edge.held_bytes() > 0, "the second slice waits");
+        rig.core.clock.advance(EDGE_PIECE_PAUSE);
+        rig.check_empty("two slices").await;
     });
 }

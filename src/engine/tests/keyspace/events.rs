@@ -1,0 +1,133 @@
+//! Pages of events: their cost in steps, their size, and compactions between their slices.
+
+use bytes::Bytes;
+use kontiki_engine::keyspace::events::{Event, EventReader};
+use kontiki_engine::keyspace::request::{DeleteRangeRequest, KeyRange, PutRequest};
+use kontiki_engine::keyspace::revision::Revision;
+use kontiki_engine::keyspace::steps::Steps;
+
+use crate::rig::{Rig, Write};
+
+const SLICE: usize = 16;
+const PAGE_BYTES: usize = 16 << 10;
+
+fn range(key: &'static str, range_end: &'static str) -> KeyRange {
+    KeyRange {
+        key: key.into(),
+        range_end: range_end.into(),
+    }
+}
+
+fn commit(rig: &mut Rig, write: Write) {
+    rig.write(write).expect("a valid write");
+    rig.keyspace.commit(rig.keyspace.applied_index());
+}
+
+fn put(rig: &mut Rig, key: impl Into<Bytes>) {
+    let key = key.into();
+    commit(
+        rig,
+        Write::Put(PutRequest {
+            key,
+            ..PutRequest::default()
+        }),
+    );
+}
+
+/// Reads all events, and checks the size and the ends of each page. Returns them with the number of steps.
+fn read(rig: &Rig, range: &KeyRange) -> (Vec<Event>, usize) {
+    let (mut next, mut events, mut steps) = (Revision::default(), Vec::new(), 0);
+    while next.main <= rig.keyspace.committed_revision() {
+        let (page, slices) = rig.page(range, next, PAGE_BYTES);
+        assert!(page.events.iter().map(Event::size_bytes).sum::<usize>() <= PAGE_BYTES);
+        if let Some(part) = [next, page.next].iter().find(|end| end.sub != 0) {
+            assert!(
+                page.events
+                    .iter()
+                    .all(|event| event.revision.main == part.main)
+            );
+        }
+        events.extend(page.events);
+        (next, steps) = (page.next, steps + slices * SLICE);
+    }
+    assert!(events.is_sorted_by(|one, other| one.revision < other.revision));
+    (events, steps)
+}
+
+/// Goal: the steps of a watch with few keys do not grow with the changes of other keys. Each watch once walked all of them.
+#[test]
+fn resumed_watches_walked_the_whole_history() {
+    let steps = |others: usize| {
+        let mut rig = Rig::new(SLICE);
+        for number in 0..others {
+            put(&mut rig, format!("other/{number}"));
+            if number % (others / 10) == 0 {
+                put(&mut rig, format!("few/{}", number / (others / 10) % 3));
+            }
+        }
+        [("few/0", "", 4), ("few/", "few0", 10), ("none", "", 0)].map(|(key, end, count)| {
+            let (events, steps) = read(&rig, &range(key, end));
+            assert_eq!(events.len(), count, "{key}");
+            steps
+        })
+    };
+    assert_eq!(steps(1_000), steps(10_000));
+}
+
+/// Goal: the steps of a watch with many keys and pages grow linearly, whether its changes are dense or sparse.
+#[test]
+fn many_pages_are_linear() {
+    for others in [0, 3] {
+        let steps = |keys: usize| {
+            let mut rig = Rig::new(SLICE);
+            for number in (0..keys).rev() {
+                put(&mut rig, format!("many/{:05}", number / 4));
+                (0..others).for_each(|_| put(&mut rig, "other"));
+            }
+            let (events, steps) = read(&rig, &range("many/", "many0"));
+            assert_eq!(events.len(), keys);
+            steps
+        };
+        let (few, many) = (steps(400), steps(4_000));
+        assert!(many <= 15 * few, "{few} and {many} steps");
+    }
+}
+
+/// Goal: a revision that exceeds a page is read in parts, and shares none of them with other revisions.
+#[test]
+fn large_revision_in_parts() {
+    let mut rig = Rig::new(SLICE);
+    (0..1_000).for_each(|number| put(&mut rig, format!("k{number:04}")));
+    let deletion = DeleteRangeRequest {
+        range: range("k", "l"),
+        prev_kv: false,
+    };
+    commit(&mut rig, Write::DeleteRange(deletion));
+    put(&mut rig, "k0700");
+    assert_eq!(read(&rig, &range("k", "l")).0.len(), 2_001);
+    assert_eq!(read(&rig, &range("k07", "k08")).0.len(), 201);
+}
+
+/// Goal: after a compaction between any two slices, a page has all events below its end and none above.
+#[test]
+fn compaction_between_slices() {
+    for slices in 0..40 {
+        let mut rig = Rig::new(SLICE);
+        for number in 0..100 {
+            put(&mut rig, if number % 5 == 0 { "few" } else { "other" });
+        }
+        let few = range("few", "");
+        let (mut expected, _) = read(&rig, &few);
+        let mut reader = EventReader::new(&few, true, Revision::default(), PAGE_BYTES);
+        let mut run = |rig: &Rig| reader.run(&rig.keyspace, &mut Steps::new(3));
+        let early = (0..slices).find_map(|_| run(&rig));
+        commit(&mut rig, Write::Compact(50));
+        rig.reclaim_all();
+        let page = early.or_else(|| (0..1_000).find_map(|_| run(&rig)));
+        let page = page.expect("a page ends");
+        expected.retain(|event| event.revision < page.next);
+        let revisions =
+            |events: &[Event]| Vec::from_iter(events.iter().map(|event| event.revision));
+        assert_eq!(revisions(&page.events), revisions(&expected), "{slices}");
+    }
+}

@@ -1,0 +1,195 @@
+//! Peak resident memory of members while much data moves at once.
+//!
+//! `KONTIKI_PEAK_DATA_MIB`, `KONTIKI_PEAK_VALUE_BYTES` and `KONTIKI_PEAK_BUDGET_MIB` change the scale. The tests print their figures.
+
+use std::cell::Cell;
+
+use kontiki_harness::client::{CallStream, Client, block_on};
+use kontiki_harness::messages::watch_request::RequestUnion;
+use kontiki_harness::messages::*;
+
+use super::group::{Group, put};
+
+const MIB: usize = 1 << 20;
+/// Memory of a key and its version beside the value.
+const KEY_BYTES: usize = 48 + 56 + 12;
+
+#[derive(Clone, Copy)]
+struct Scale {
+    data_mib: usize,
+    value_bytes: usize,
+    budget_mib: usize,
+}
+
+impl Scale {
+    /// Returns the scale of the environment, by default 64 MiB under this budget.
+    fn new(budget_mib: usize) -> Scale {
+        let of = |name, default| {
+            std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
+        };
+        Scale {
+            data_mib: of("KONTIKI_PEAK_DATA_MIB", 64),
+            value_bytes: of("KONTIKI_PEAK_VALUE_BYTES", 16 << 10),
+            budget_mib: of("KONTIKI_PEAK_BUDGET_MIB", budget_mib),
+        }
+    }
+
+    fn key_count(self) -> usize {
+        self.data_mib * MIB / (self.value_bytes + KEY_BYTES)
+    }
+
+    fn budget_flag(self) -> String {
+        format!("--memory-budget-bytes={}", self.budget_mib * MIB)
+    }
+
+    /// Puts the keys below `data/`.
+    async fn fill(self, client: &Client) {
+        let numbers: Vec<usize> = (0..self.key_count()).collect();
+        let put = |number: &usize| RequestOp {
+            request: Some(request_op::Request::RequestPut(PutRequest {
+                key: format!("data/{number:07}").into(),
+                value: vec![b'v'; self.value_bytes].into(),
+                ..PutRequest::default()
+            })),
+        };
+        for numbers in numbers.chunks((MIB / self.value_bytes).clamp(1, 128)) {
+            let txn = TxnRequest {
+                success: numbers.iter().map(put).collect(),
+                ..TxnRequest::default()
+            };
+            client.call::<TxnResponse>(TXN, &txn).await.expect("room");
+        }
+    }
+}
+
+/// Returns the peak resident memory of a member, in MiB.
+fn peak_mib(group: &Group, member: usize) -> usize {
+    let pid = group.servers[member].as_ref().expect("it runs").pid();
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a process");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<usize>().ok());
+    kib.expect("a peak") >> 10
+}
+
+/// Opens a stream with `count` watches of the data and their previous values.
+async fn watch(group: &Group, count: usize, fragment: bool) -> CallStream {
+    let create = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: "data/".into(),
+            range_end: "data0".into(),
+            prev_kv: true,
+            fragment,
+            ..WatchCreateRequest::default()
+        })),
+    };
+    let mut stream = group
+        .client(0)
+        .await
+        .stream(WATCH, &create)
+        .await
+        .expect("a stream");
+    (1..count).for_each(|_| stream.send(&create).expect("an open stream"));
+    for _ in 0..count {
+        assert!(
+            stream
+                .next::<WatchResponse>()
+                .await
+                .expect("a response")
+                .created
+        );
+    }
+    stream
+}
+
+/// Reads the deletion of all data, for each watch in turn. Returns the number of responses.
+async fn read_deletion(stream: &mut CallStream, scale: Scale, count: usize) -> usize {
+    let mut responses = 0;
+    for _ in 0..count {
+        let (mut read, mut watch_id) = (0, None);
+        while read < scale.key_count() {
+            let response: WatchResponse = stream.next().await.expect("a response");
+            assert_eq!(
+                *watch_id.get_or_insert(response.watch_id),
+                response.watch_id
+            );
+            for event in response.events {
+                let previous = event.prev_kv.expect("it was asked for");
+                assert_eq!(previous.key, format!("data/{read:07}"));
+                assert_eq!(previous.value.len(), scale.value_bytes);
+                read += 1;
+            }
+            assert_eq!(response.fragment, read < scale.key_count());
+            responses += 1;
+        }
+    }
+    responses
+}
+
+/// Goal: the deletion of all data reaches watchers in one response or in fragments, and is never in memory as a whole.
+/// Stalled watchers hold up nothing. A compaction ends their streams, so that they see no part of the revision.
+#[test]
+fn large_revision_was_built_whole() {
+    let scale = Scale::new(128);
+    let mut group = Group::prepare("large-revision", 1, &[&scale.budget_flag()]);
+    group.start_missing();
+    block_on(async {
+        let client = group.client(0).await;
+        scale.fill(&client).await;
+        let mut whole = watch(&group, 2, false).await;
+        let mut fragments = watch(&group, 1, true).await;
+        let mut stalled = watch(&group, 1, false).await;
+        let mut overtaken = watch(&group, 1, false).await;
+        let before = peak_mib(&group, 0);
+        let deletion = DeleteRangeRequest {
+            key: "data/".into(),
+            range_end: "data0".into(),
+            ..DeleteRangeRequest::default()
+        };
+        let is_read = Cell::new(false);
+        let read = async {
+            let deleted = client.call::<DeleteRangeResponse>(DELETE_RANGE, &deletion);
+            deleted.await.expect("a deletion");
+            let responses = tokio::join!(
+                read_deletion(&mut whole, scale, 2),
+                read_deletion(&mut fragments, scale, 1)
+            );
+            assert!(responses.0 == 2 && responses.1 > 1, "{responses:?}");
+            is_read.set(true);
+        };
+        let write = async {
+            while !is_read.get() {
+                put(&client, "other", "v").await.expect("no failure");
+            }
+        };
+        tokio::join!(read, write);
+        // The cancellation waits for the end of the response.
+        let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 });
+        let request_union = Some(cancel);
+        stalled
+            .send(&WatchRequest { request_union })
+            .expect("an open stream");
+        assert_eq!(read_deletion(&mut stalled, scale, 1).await, 1);
+        assert!(
+            stalled
+                .next::<WatchResponse>()
+                .await
+                .expect("a response")
+                .canceled
+        );
+        let after = peak_mib(&group, 0);
+        println!("peak of {before} MiB before the deletion, {after} MiB after it");
+        // Small values get tombstones of a quarter of their size.
+        assert!(
+            after < before + scale.data_mib / 2,
+            "{before} and {after} MiB"
+        );
+
+        let compaction = CompactionRequest {
+            revision: put(&client, "other", "v").await.expect("a put"),
+            physical: true,
+        };
+        let compacted = client.call::<CompactionResponse>(COMPACT, &compaction);
+        compacted.await.expect("nothing is pinned");
+        assert_eq!(overtaken.next::<WatchResponse>().await, None);
+    });
+}
