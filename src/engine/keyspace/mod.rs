@@ -304,6 +304,24 @@ impl Keyspace {
         self.advance();
     }
 
+    /// Takes all keys and leases away, to be freed. Revisions and digests stay, and commits may follow. Nothing may be
+    /// read or applied afterwards.
+    #[must_use]
+    pub fn take_contents(&mut self) -> Keyspace {
+        let taken = Keyspace {
+            keys: std::mem::take(&mut self.keys),
+            history: std::mem::take(&mut self.history),
+            leases: std::mem::take(&mut self.leases),
+            ..Keyspace::new()
+        };
+        self.size_bytes = 0;
+        self.reclaim = Reclaim::done(self.compacted_revision(), 0);
+        if taken.shares_leases() {
+            self.share_leases();
+        }
+        taken
+    }
+
     fn advance(&mut self) {
         if self.committed.index == self.commit_target {
             return;

@@ -119,6 +119,15 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
         }
     }
 
+    /// Puts at most this many versions in order at a time. Each further round reads the checkpoint again.
+    #[must_use]
+    pub fn sorting(self, versions_max: usize) -> Self {
+        Archive {
+            versions_max,
+            ..self
+        }
+    }
+
     /// Returns the place of the snapshot among those of its cluster. `None` if there is no other shard.
     #[must_use]
     pub fn part(&self) -> Option<Part> {

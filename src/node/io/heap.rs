@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kontiki_engine::base::limits::MIB;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+use tikv_jemalloc_ctl::{Access, AsName};
 
 /// Allocated memory from which new memory has huge pages. The kernel converts the older pages over time.
 const HUGE_PAGES_FROM_BYTES: u64 = 96 * MIB;
@@ -33,4 +34,18 @@ pub fn allocated_bytes() -> u64 {
         let _ = disable_transparent_huge_pages(false);
     }
     bytes
+}
+
+/// Returns the free pages of all arenas to the kernel. Otherwise they stay resident for seconds, and no other arena can use
+/// them. Blocks for as long as that takes.
+pub fn release_free_pages() {
+    let delay: Result<isize, _> = b"opt.dirty_decay_ms\0".name().read();
+    let (Ok(delay), Ok(arenas)) = (delay, tikv_jemalloc_ctl::arenas::narenas::read()) else {
+        return;
+    };
+    for arena in 0..arenas {
+        let name = format!("arena.{arena}.dirty_decay_ms\0");
+        // A delay of zero purges at once. Ignores errors: an arena that was never used has no settings.
+        let _ = [0, delay].map(|delay| name.name().write(delay));
+    }
 }
