@@ -216,6 +216,10 @@ impl Cluster {
                 ("other directory", member.is_wiped() || unsettled)
             }
             EndReason::Diverged { outcome, .. } => ("diverged", self.expects_divergence(outcome)),
+            EndReason::CheckpointUnreadable { .. } => (
+                "checkpoint unreadable",
+                self.members[number].disk.is_damaged(),
+            ),
         };
         self.line(number, What::Ended(words));
         if !expected {
@@ -229,6 +233,8 @@ impl Cluster {
             self.retire(number);
         } else if let EndReason::Diverged { outcome, .. } = reason {
             self.restart_diverged(number, outcome);
+        } else if let EndReason::CheckpointUnreadable { .. } = reason {
+            self.crash(number, None);
         } else {
             self.unwipe(number);
             // The cluster may not have committed this directory everywhere yet.

@@ -126,6 +126,10 @@ impl Cluster {
                 }
                 Notice::BlockRefused { id, .. } => ("block refused", id),
                 Notice::Refused { id, .. } => ("refused", id),
+                Notice::Reloading { id } => {
+                    self.statistics.checkpoint_reloads += 1;
+                    ("reloading", id)
+                }
                 Notice::Installed { id } => {
                     self.statistics.checkpoint_installs += 1;
                     if let Some(process) = &mut self.members[number].process {

@@ -82,6 +82,8 @@ statistics! {
     checkpoints,
     /// Checkpoints that a member installed.
     checkpoint_installs,
+    /// Checkpoints for which a member dropped its keys first.
+    checkpoint_reloads,
     /// Transfers of checkpoints that were given up because the log became too long.
     transfers_abandoned,
     /// Compactions that were acknowledged.

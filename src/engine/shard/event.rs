@@ -275,6 +275,16 @@ pub enum Notice {
         /// Highest index that it had acknowledged to this leader.
         acknowledged: Index,
     },
+    /// This member has dropped its keys, to load the leader's checkpoint from its file.
+    #[error(
+        "loading the leader's checkpoint at index {}: it does not fit into --memory-budget-bytes beside the old state, so \
+         reads wait until it is loaded",
+        id.index
+    )]
+    Reloading {
+        /// The checkpoint.
+        id: CheckpointId,
+    },
     /// This member goes on from the leader's checkpoint.
     #[error("applied snapshot: installed the leader's checkpoint at index {}", id.index)]
     Installed {
@@ -391,6 +401,12 @@ pub enum EndReason {
         leader: MemberId,
         outcome: DivergenceOutcome,
     },
+    /// It has dropped its keys for a received checkpoint, and cannot load that.
+    #[error(
+        "cannot load the received checkpoint at index {index} from the data directory: check the disk, and start the \
+         member again"
+    )]
+    CheckpointUnreadable { index: Index },
 }
 
 /// Result of the wait after a member has diverged.
@@ -523,7 +539,7 @@ pub enum CheckpointEffect {
 /// A part of a checkpoint's file that is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointRead {
-    /// For which follower.
+    /// For which follower; this member for a checkpoint that it loads.
     pub to: MemberId,
     /// The checkpoint.
     pub id: CheckpointId,

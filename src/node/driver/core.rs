@@ -586,6 +586,7 @@ impl Turns {
         for notice in self.effects.notices.drain(..) {
             match notice {
                 Notice::TransferBegins { .. }
+                | Notice::Reloading { .. }
                 | Notice::Installed { .. }
                 | Notice::DiskHasRoom
                 | Notice::Compacting { .. }

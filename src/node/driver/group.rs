@@ -186,7 +186,9 @@ impl Group {
             }
             // Messages and responses about the removal leave first.
             Some(EndReason::Removed) => self.removed = true,
-            Some(reason @ EndReason::OtherDirectory) => fatal(reason),
+            Some(reason @ (EndReason::OtherDirectory | EndReason::CheckpointUnreadable { .. })) => {
+                fatal(reason)
+            }
         }
     }
 
