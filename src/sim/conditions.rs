@@ -232,6 +232,7 @@ impl Conditions {
         let mut checkpoints = CheckpointLimits {
             payload_bytes_min: dice.between(10_000, 400_000),
             log_bytes_max: dice.between(log_bytes_max / 30, log_bytes_max),
+            states_bytes_max: [0, 50_000, u64::MAX][dice.place(3)],
         };
         let segment_size_bytes = [64, 128, 256, 1_024][dice.place(4)] * 1_024;
         checkpoints.log_bytes_max = checkpoints.log_bytes_max.max(4 * segment_size_bytes);

@@ -9,8 +9,8 @@ use crate::checkpoint::format::{
     open_block, parse_header,
 };
 use crate::checkpoint::scan::{Found, Scanner};
-use crate::keyspace::Keyspace;
 use crate::keyspace::state::{StateBuilder, StateError};
+use crate::keyspace::{KEY_OVERHEAD_BYTES, Keyspace, VERSION_OVERHEAD_BYTES};
 
 /// Why bytes are not a checkpoint, or not the one that is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -95,7 +95,10 @@ pub struct Reader {
     shard: ShardId,
     scanner: Scanner,
     rows: Vec<Row>,
-    state: Option<(Origin, StateBuilder)>,
+    origin: Option<Origin>,
+    /// `None` before the origin, and after [`Reader::abandon`].
+    state: Option<StateBuilder>,
+    state_bytes: u64,
 }
 
 impl Reader {
@@ -107,14 +110,22 @@ impl Reader {
             shard,
             scanner: Scanner::default(),
             rows: Vec::new(),
+            origin: None,
             state: None,
+            state_bytes: 0,
         }
     }
 
     /// Returns the origin, once the first block was read.
     #[must_use]
     pub fn origin(&self) -> Option<&Origin> {
-        self.state.as_ref().map(|(origin, _)| origin)
+        self.origin.as_ref()
+    }
+
+    /// Returns the memory of the versions that were read, at most.
+    #[must_use]
+    pub fn state_bytes(&self) -> u64 {
+        self.state_bytes
     }
 
     /// Returns the number of blocks read: the ordinal of the next one.
@@ -140,17 +151,19 @@ impl Reader {
             shard,
             scanner,
             rows,
+            origin,
             state,
+            state_bytes,
         } = self;
         scanner.push(block, |found, _| {
-            let Some((_, state)) = state else {
-                let Found::Origin(origin) = found else {
+            if origin.is_none() {
+                let Found::Origin(found) = found else {
                     return Err(CheckpointError::ItemOrder);
                 };
-                check_origin(&origin, *cluster, *shard)?;
-                *state = Some((origin, StateBuilder::new(origin.mark)?));
+                check_origin(&found, *cluster, *shard)?;
+                (*origin, *state) = (Some(found), Some(StateBuilder::new(found.mark)?));
                 return Ok(());
-            };
+            }
             match found {
                 Found::Origin(_) => return Err(CheckpointError::ItemOrder),
                 Found::Row {
@@ -158,39 +171,48 @@ impl Reader {
                     bytes,
                 } => {
                     let leases = leases_of(bytes).ok_or(CheckpointError::ItemOrder)?;
-                    for (id, lease) in leases {
-                        state.push_lease(id, lease)?;
+                    if let Some(state) = state {
+                        for (id, lease) in leases {
+                            state.push_lease(id, lease)?;
+                        }
                     }
                 }
                 Found::Row { table, bytes } => rows.push(Row {
                     table,
                     bytes: bytes.to_vec(),
                 }),
-                Found::Version(version) => state.push(&version)?,
+                Found::Version(version) => {
+                    let size = (version.key.len() + version.value.len()) as u64;
+                    *state_bytes += size + KEY_OVERHEAD_BYTES + VERSION_OVERHEAD_BYTES;
+                    if let Some(state) = state {
+                        state.push(&version)?;
+                    }
+                }
             }
             Ok(())
         })
     }
 
-    /// The state.
+    /// Returns the state. After [`Self::abandon`] its keyspace is empty.
     ///
     /// # Errors
     /// [`CheckpointError`] when blocks are missing, or what they hold is not what the end says.
     pub fn finish(self) -> Result<Restored, CheckpointError> {
         self.scanner.finish()?;
-        let (origin, state) = self.state.expect("a whole checkpoint has an origin");
+        let keyspace = self.state.map(StateBuilder::finish).transpose()?;
         Ok(Restored {
-            origin,
+            origin: self.origin.expect("a whole checkpoint has an origin"),
             rows: self.rows,
-            keyspace: state.finish()?,
+            keyspace: keyspace.unwrap_or_default(),
             size_bytes: self.scanner.size_bytes(),
         })
     }
 
-    /// The part of the state that was read, for whoever frees it; it is of no other use.
+    /// Returns the part of the keyspace that was read, only to be freed. Further blocks are checked without the rules of a
+    /// keyspace, and only their rows are kept.
     #[must_use]
-    pub fn abandon(self) -> Option<Keyspace> {
-        self.state.map(|(_, state)| state.abandon())
+    pub fn abandon(&mut self) -> Option<Keyspace> {
+        self.state.take().map(StateBuilder::abandon)
     }
 }
 

@@ -89,8 +89,8 @@ impl Feed {
         let mut from = self.from?;
         let keyspace = shard.keyspace();
         let committed = keyspace.committed_revision();
-        self.has_more = from <= committed;
-        if !self.has_more && !self.was_lost {
+        self.has_more = from <= committed && shard.has_keys();
+        if !(self.has_more || self.was_lost && shard.has_keys()) {
             return None;
         }
         let (reader, has_previous) = self.reading.get_or_insert_with(|| {

@@ -50,7 +50,7 @@ impl Shard {
     }
 
     pub(super) fn can_read(&self) -> bool {
-        self.requests.reads.has_work() && self.has_auth()
+        self.requests.reads.has_work() && self.has_auth() && self.has_keys()
     }
 
     fn has_awaited_work(&self) -> bool {

@@ -33,7 +33,7 @@ pub use self::shared::{PacedFile, open_shared};
 use super::directory::{DirectoryError, is_out_of_space, sync_directory};
 use super::{bulk, pace};
 use crate::io::background::{NotTaken, RequestThread};
-use crate::io::mailbox;
+use crate::io::{heap, mailbox};
 
 /// Size of the request queue: the blocks, and the requests around them.
 const REQUESTS_MAX: usize = 2 * CHECKPOINT_BLOCKS_WAITING_MAX;
@@ -178,7 +178,10 @@ impl Worker {
                 self.reading.take_if(|(reading, _)| *reading < index);
                 self.remove_before(index);
             }
-            CheckpointEffect::Free(state) => drop(state),
+            CheckpointEffect::Free(state) => {
+                drop(state);
+                heap::release_free_pages();
+            }
         }
         None
     }

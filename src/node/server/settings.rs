@@ -91,6 +91,7 @@ pub(super) fn shard_settings(
         checkpoints: CheckpointLimits {
             payload_bytes_min: config.placement.checkpoint_payload_bytes,
             log_bytes_max: config.placement.checkpoint_log_bytes,
+            states_bytes_max: config.memory_budget_bytes.unwrap_or(u64::MAX),
         },
         lease_checkpoint_interval: config
             .checkpoints_leases

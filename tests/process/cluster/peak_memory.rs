@@ -8,7 +8,7 @@ use kontiki_harness::client::{CallStream, Client, block_on};
 use kontiki_harness::messages::watch_request::RequestUnion;
 use kontiki_harness::messages::*;
 
-use super::group::{Group, put};
+use super::group::{Group, get, put, wait_for_text};
 
 const MIB: usize = 1 << 20;
 /// Memory of a key and its version beside the value.
@@ -29,7 +29,7 @@ impl Scale {
         };
         Scale {
             data_mib: of("KONTIKI_PEAK_DATA_MIB", 64),
-            value_bytes: of("KONTIKI_PEAK_VALUE_BYTES", 16 << 10),
+            value_bytes: of("KONTIKI_PEAK_VALUE_BYTES", 4_000),
             budget_mib: of("KONTIKI_PEAK_BUDGET_MIB", budget_mib),
         }
     }
@@ -69,6 +69,22 @@ fn peak_mib(group: &Group, member: usize) -> usize {
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<usize>().ok());
     kib.expect("a peak") >> 10
+}
+
+/// Adds more than a segment to the log, and next to nothing to the state.
+async fn grow_log(client: &Client) {
+    let value = "v".repeat(MIB);
+    for _ in 0..66 {
+        let revision = put(client, "other", &value).await.expect("a put");
+        let compaction = CompactionRequest {
+            revision,
+            physical: true,
+        };
+        client
+            .call::<CompactionResponse>(COMPACT, &compaction)
+            .await
+            .expect("a compaction");
+    }
 }
 
 /// Opens a stream with `count` watches of the data and their previous values.
@@ -191,5 +207,52 @@ fn large_revision_was_built_whole() {
         let compacted = client.call::<CompactionResponse>(COMPACT, &compaction);
         compacted.await.expect("nothing is pinned");
         assert_eq!(overtaken.next::<WatchResponse>().await, None);
+    });
+}
+
+/// Goal: a follower that returns with all data and receives a checkpoint never holds both states.
+#[test]
+fn follower_held_two_states() {
+    let scale = Scale::new(72);
+    // The members fill with another budget, because their buffers are large beside this little data.
+    let mut group = Group::start("two-states", &[]);
+    block_on(async {
+        let (leader, _) = group.leader().await;
+        let late = (leader + 1) % 3;
+        let client = group.client(leader).await;
+        scale.fill(&client).await;
+        get(&group.client(late).await, "other")
+            .await
+            .expect("it has the data");
+        // Its next start loads a checkpoint, on a thread with another arena than the shard's.
+        group.ctl(late, "endpoint hashkv").expect("a checkpoint");
+        group.kill(late);
+        // The leader releases a whole segment of the log that the follower lacks.
+        grow_log(&client).await;
+        group.ctl(leader, "endpoint hashkv").expect("a checkpoint");
+        group.options[late].extra.push(scale.budget_flag());
+        group.start_missing();
+        // The start needs a segment of the log beside the data, which would hide a second state of this size.
+        let start = peak_mib(&group, late);
+        let pid = group.servers[late].as_ref().expect("it runs").pid();
+        std::fs::write(format!("/proc/{pid}/clear_refs"), "5").expect("the peak is reset");
+        let before = peak_mib(&group, late);
+        wait_for_text(
+            &group.options[late].log,
+            "installed the leader's checkpoint",
+        );
+        let read = get(&group.client(late).await, "data/0000000").await;
+        assert_eq!(
+            read.expect("a read").expect("a key").0.len(),
+            scale.value_bytes
+        );
+        let peak = peak_mib(&group, late);
+        println!(
+            "peak of {start} MiB in the start, {before} MiB after it, peak of {peak} MiB since"
+        );
+        assert!(
+            peak < before + scale.data_mib / 2,
+            "{before} and {peak} MiB"
+        );
     });
 }

@@ -74,7 +74,7 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 18] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 19] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("held appends", 10_000, |all| all.appends_held),
@@ -82,6 +82,7 @@ const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 18] = [
     ("leader changes", 8_000, |all| all.leader_changes),
     ("truncations", 3_000, |all| all.truncations),
     ("checkpoint installs", 1_000, |all| all.checkpoint_installs),
+    ("checkpoint reloads", 100, |all| all.checkpoint_reloads),
     ("rebuilt members", 400, |all| all.rebuilt),
     ("membership changes", 2_000, |all| all.membership_changes),
     ("compactions", 20_000, |all| all.compactions),

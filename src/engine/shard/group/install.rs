@@ -17,9 +17,14 @@
 //! A log that holds the checkpoint's last entry is kept (Raft paper, section 7): then there is nothing to
 //! replace. The name says that the file was received: only then is a log that does not lead there no damage. Must never
 //! believe a block before its checksum and the state's own rules hold.
+//!
+//! If both states exceed the memory, the second one is loaded from the durable file instead (`reload`).
+
+mod reload;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use self::reload::Reload;
 use crate::base::limits::{
     CHECKPOINT_BLOCK_BYTES, CHECKPOINT_BLOCKS_WAITING_MAX, TRANSFER_BLOCK_STEPS,
     TRANSFER_WINDOW_BLOCKS,
@@ -46,6 +51,8 @@ pub(crate) struct Incoming {
     installing: Option<Box<Replayed>>,
     /// The commit that says that the log begins anew.
     anew: Option<CommitSequence>,
+    /// Set from the drop of the old keys until the install.
+    lacks_keys: bool,
 }
 
 /// A checkpoint that comes.
@@ -65,6 +72,11 @@ struct Receiving {
     /// Blocks handed to the driver and not written.
     blocks_waiting: usize,
     file: File,
+    /// Memory that is left for the second state.
+    room_bytes: u64,
+    /// Set once the second state has exceeded that, until it is loaded from the file.
+    needs_reload: bool,
+    reload: Option<Reload>,
 }
 
 /// Stages of the file.
@@ -104,6 +116,7 @@ impl Incoming {
             receiving.reader.is_some()
                 && receiving.blocks_waiting < CHECKPOINT_BLOCKS_WAITING_MAX
                 && receiving.early.contains_key(&receiving.next_block)
+                || receiving.reload.as_ref().is_some_and(Reload::has_work)
         })
     }
 
@@ -138,7 +151,7 @@ impl Checkpoints {
         self.incoming.draining += receiving.blocks_waiting;
         let state = match (receiving.whole, receiving.reader) {
             (Some(whole), _) => Some(whole.replayed.state.keyspace),
-            (None, reader) => reader.and_then(|reader| reader.abandon()),
+            (None, reader) => reader.and_then(|mut reader| reader.abandon()),
         };
         if let Some(state) = state {
             let free = CheckpointEffect::Free(Box::new(state));
@@ -204,6 +217,9 @@ impl Shard {
             whole: None,
             blocks_waiting: 0,
             file: File::Growing,
+            room_bytes: self.room_for_second_state(),
+            needs_reload: false,
+            reload: None,
         };
         self.group.messages.push(receiving.position());
         self.storage.checkpoints.incoming.receiving = Some(receiving);
@@ -255,6 +271,7 @@ impl Shard {
             let finish = CheckpointEffect::Finish(receiving.id, Source::Member);
             self.storage.checkpoints.effects.push(finish);
         }
+        self.reload(steps);
         self.install(now);
     }
 
@@ -292,6 +309,14 @@ impl Shard {
             receiving.next_block = reader.next_ordinal();
             receiving.blocks_waiting += 1;
             checkpoints.effects.push(CheckpointEffect::Block(block));
+            if reader.state_bytes() > receiving.room_bytes
+                && let Some(part) = reader.abandon()
+            {
+                receiving.needs_reload = true;
+                checkpoints
+                    .effects
+                    .push(CheckpointEffect::Free(Box::new(part)));
+            }
             if reader.is_complete() {
                 let reader = receiving.reader.take().expect("just read with");
                 match Whole::new(*reader) {
@@ -326,8 +351,14 @@ impl Shard {
         let wanted = self.raft.wants_checkpoint(term, base);
         let ready = wanted && leader.is_some() && self.has_room_for_entries();
         // Of a member that leads itself the commit index may lie below, but not the log.
-        if self.raft.commit() < base.index && !ready {
+        let is_early = self.raft.commit() < base.index && !ready;
+        // A log that holds the last entry keeps its state.
+        let needs_reload = receiving.needs_reload && wanted && !self.raft.log().holds(base);
+        if is_early || needs_reload {
             self.storage.checkpoints.incoming.receiving = Some(receiving);
+            if !is_early {
+                self.begin_reload();
+            }
             return;
         }
         let whole = receiving.whole.expect("a file that has its name is whole");
@@ -341,6 +372,7 @@ impl Shard {
         }
         // What consensus did not need goes on a thread.
         self.free_unused();
+        assert!(self.has_keys(), "the log was frozen without {base:?}");
         let anew = self.storage.checkpoints.incoming.anew.take();
         let began = self.log_position();
         self.storage.checkpoints.adopt(whole.summary, began, anew);
@@ -370,6 +402,7 @@ impl Shard {
         self.storage.checkpoints.incoming.anew = Some(commit);
         state.keyspace.plant(self.settings.planted);
         let old = self.state.install(state);
+        self.storage.checkpoints.incoming.lacks_keys = false;
         self.group.recent.clear();
         self.group.sending.clear();
         self.drop_evaluation();

@@ -306,7 +306,8 @@ impl Shard {
         let incoming = match &message.body {
             Body::Append(append) => {
                 // A member that stops would never come to rest. What it does not take it does not acknowledge.
-                if !append.entries.is_empty() && (self.stopping || !self.has_room_for_entries()) {
+                let has_room = self.has_room_for_entries() && self.has_keys();
+                if !append.entries.is_empty() && (self.stopping || !has_room) {
                     // The leader sends them again when it hears nothing.
                     return;
                 }

@@ -252,6 +252,9 @@ impl Shard {
 
     /// A part of a checkpoint was read: it leaves, block by block.
     pub(in crate::shard) fn checkpoint_read(&mut self, read: &CheckpointRead, bytes: &Bytes) {
+        if read.to == self.raft.id() {
+            return self.storage.checkpoints.incoming.take_read(read, bytes);
+        }
         self.group.transfers.reading = false;
         let transfer = self.group.transfers.to.get_mut(&read.to);
         let Some(sending) = transfer.and_then(|transfer| transfer.sending.as_mut()) else {
@@ -261,12 +264,10 @@ impl Shard {
         if !sending.answered || (sending.id, sending.sent) != (read.id, read.first_block) {
             return;
         }
-        for at in 0..read.block_count as usize {
-            let from = bytes.len().min(at * CHECKPOINT_BLOCK_BYTES);
-            let to = bytes.len().min(from + CHECKPOINT_BLOCK_BYTES);
+        for bytes in blocks_of(read, bytes) {
             let expected = sending.sent;
             let is_last = expected + 1 == sending.block_count;
-            let block = Block::parse(bytes.slice(from..to))
+            let block = Block::parse(bytes)
                 .filter(|block| (block.ordinal, block.is_last) == (expected, is_last));
             let Some(block) = block else {
                 let id = sending.id;
@@ -331,6 +332,12 @@ impl Shard {
             }
         }
     }
+}
+
+/// Returns the bytes of each block of a read. They are empty where the file has none.
+pub(super) fn blocks_of(read: &CheckpointRead, bytes: &Bytes) -> impl Iterator<Item = Bytes> {
+    let offset = |block: usize| bytes.len().min(block * CHECKPOINT_BLOCK_BYTES);
+    (0..read.block_count as usize).map(move |block| bytes.slice(offset(block)..offset(block + 1)))
 }
 
 /// A transfer of this checkpoint; none if it has more blocks than can be numbered.

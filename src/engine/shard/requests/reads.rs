@@ -199,6 +199,7 @@ impl Shard {
         let mut started = 0;
         while !steps.spent()
             && self.has_auth()
+            && self.has_keys()
             && self.requests.reads.running.len() < SHARD_RANGE_JOBS_MAX
         {
             let Some(read) = self.requests.reads.waiting.pop_front() else {

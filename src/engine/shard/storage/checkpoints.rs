@@ -32,7 +32,7 @@ use crate::shard::group::install::Incoming;
 use crate::shard::storage::Storage;
 use crate::wal::{CommitSequence, SegmentSequence};
 
-/// Limits that make a checkpoint due.
+/// Limits that make a checkpoint due, and the limit for receiving one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointLimits {
     /// Bytes of entries since the last checkpoint, at least; and at least as many as that one's size, so
@@ -40,6 +40,8 @@ pub struct CheckpointLimits {
     pub payload_bytes_min: u64,
     /// Bytes of the log's segments, from which on a checkpoint is due however few entries are in them.
     pub log_bytes_max: u64,
+    /// Memory up to which a follower loads a received checkpoint beside its old state.
+    pub states_bytes_max: u64,
 }
 
 impl Default for CheckpointLimits {
@@ -47,6 +49,7 @@ impl Default for CheckpointLimits {
         CheckpointLimits {
             payload_bytes_min: CHECKPOINT_PAYLOAD_BYTES_MIN,
             log_bytes_max: LOG_BYTES_MAX,
+            states_bytes_max: u64::MAX,
         }
     }
 }

@@ -23,6 +23,7 @@ fn small() -> Settings {
     let checkpoints = CheckpointLimits {
         payload_bytes_min: PAYLOAD_BYTES,
         log_bytes_max: 8 * SEGMENT_SIZE_BYTES,
+        ..CheckpointLimits::default()
     };
     Settings {
         checkpoints,
@@ -271,6 +272,7 @@ fn damage_is_repaired_by_a_checkpoint() {
             checkpoints: CheckpointLimits {
                 payload_bytes_min: u64::MAX,
                 log_bytes_max: u64::MAX,
+                ..CheckpointLimits::default()
             },
             ..settings()
         },

@@ -7,17 +7,24 @@ use bytes::Bytes;
 use kontiki_engine::base::limits::CHECKPOINT_RETRY_SECONDS;
 use kontiki_engine::base::{Index, MemberId, Term};
 use kontiki_engine::checkpoint::CheckpointId;
+use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{
-    CheckpointEffect, Event, Notice, PeerMessage, Request, Response, WriteRequest,
+    CheckpointEffect, EndReason, Event, Notice, PeerMessage, Request, Response, WriteRequest,
 };
 
-use crate::driver::{Driver, SEGMENT_SIZE_BYTES, put};
+use crate::driver::{Driver, SEGMENT_SIZE_BYTES, everything, put};
 use crate::group::Group;
 
 pub(crate) const LIMITS: CheckpointLimits = CheckpointLimits {
     payload_bytes_min: 200_000,
     log_bytes_max: 8 * SEGMENT_SIZE_BYTES,
+    states_bytes_max: u64::MAX,
+};
+/// No received state fits beside the old one.
+const TIGHT_LIMITS: CheckpointLimits = CheckpointLimits {
+    states_bytes_max: 0,
+    ..LIMITS
 };
 const VALUE_BYTES: usize = 40_000;
 /// Keys in the state that travels: some 20 blocks.
@@ -25,7 +32,11 @@ pub(crate) const KEYS: u64 = 30;
 
 /// A group, and a member of it that is back after the others have released what it needs.
 fn far_behind() -> (Group, MemberId) {
-    let mut group = Group::start_with(3, 0, LIMITS);
+    far_behind_with(LIMITS)
+}
+
+fn far_behind_with(limits: CheckpointLimits) -> (Group, MemberId) {
+    let mut group = Group::start_with(3, 0, limits);
     let late = group.followers()[0];
     let leader = group.leader();
     group
@@ -154,9 +165,19 @@ fn tick(group: &mut Group) {
 /// is there, and ends with the same state.
 #[test]
 fn a_crash_at_every_step() {
+    crash_at_every_step(LIMITS);
+}
+
+/// Goal: the same for a follower that drops its keys and loads the checkpoint from its file.
+#[test]
+fn a_crash_at_every_step_of_a_reload() {
+    crash_at_every_step(TIGHT_LIMITS);
+}
+
+fn crash_at_every_step(limits: CheckpointLimits) {
     let mut installs_cut = 0;
     for crash_after in (1..).step_by(3) {
-        let (mut group, late) = far_behind();
+        let (mut group, late) = far_behind_with(limits);
         let mut performed = 0;
         let mut crashed = false;
         for _ in 0..20 {
@@ -176,6 +197,98 @@ fn a_crash_at_every_step() {
         }
     }
     assert!(installs_cut > 5, "{installs_cut} crashes before an install");
+}
+
+/// Returns a group whose late member has dropped its keys. Its effects on checkpoints are not performed yet.
+fn without_keys() -> (Group, MemberId) {
+    let (mut group, late) = far_behind_with(TIGHT_LIMITS);
+    for round in 0.. {
+        assert!(round < 10_000, "it keeps its keys");
+        if round % 50 == 0 {
+            tick(&mut group);
+        }
+        exchange(&mut group, late);
+        if !group.member(late).shard.has_keys() {
+            break;
+        }
+        group.member(late).perform_checkpoint();
+    }
+    (group, late)
+}
+
+/// Lets each member work and delivers its messages once. The checkpoint thread of the late member stands still.
+fn exchange(group: &mut Group, late: MemberId) {
+    let mut mail = Vec::new();
+    for (&from, driver) in &mut group.members {
+        if from == late {
+            while driver.perform_one() {}
+            driver.hand_in(Event::Continue);
+        } else {
+            driver.settle();
+        }
+        mail.extend(
+            driver
+                .messages
+                .drain(..)
+                .map(|(to, message)| (from, to, message)),
+        );
+    }
+    for (from, to, message) in mail {
+        group.deliver(from, to, message);
+    }
+}
+
+/// Goal: a follower without keys serves no read and keeps its leader in office. Its reads see the new state.
+#[test]
+fn reads_wait_for_a_reload() {
+    let (mut group, late) = without_keys();
+    let leader = group.leader();
+    let other = group.followers().into_iter().find(|id| *id != late);
+    let other = other.expect("three members");
+    let stopped = group.members.remove(&other).expect("a member");
+    let read = RangeRequest {
+        range: everything(),
+        serializable: true,
+        ..RangeRequest::default()
+    };
+    let read = group.ask(late, read.into());
+    for _ in 0..30 {
+        tick(&mut group);
+        (0..2).for_each(|_| exchange(&mut group, late));
+    }
+    assert_eq!(group.member(leader).shard.raft().leader(), Some(leader));
+    assert!(group.member(late).take(read).is_none());
+    group.member(late).settle();
+    let Some((_, Ok(Response::Range(range)))) = group.member(late).take(read) else {
+        panic!("no response after the reload");
+    };
+    assert!(range.kvs.len() > 1);
+    group.members.insert(other, stopped);
+    assert_caught_up(&mut group, late);
+}
+
+/// Goal: a follower without keys exits if the received file is corrupt, and gets it again after its start.
+#[test]
+fn a_reload_of_a_corrupt_file() {
+    let (mut group, late) = without_keys();
+    let driver = group.member(late);
+    let (&index, blocks) = driver
+        .disk
+        .checkpoints
+        .iter_mut()
+        .next_back()
+        .expect("it was received");
+    blocks.pop();
+    driver.may_end = true;
+    driver.settle();
+    assert_eq!(
+        driver.ended,
+        Some(EndReason::CheckpointUnreadable { index })
+    );
+    driver.disk.received.clear();
+    driver.disk.checkpoints.clear();
+    restart(&mut group, late);
+    assert_caught_up(&mut group, late);
 }
 
 /// Goal: a half-read checkpoint whose file cannot be written, and a replaced state, are freed beside the shard's core.
