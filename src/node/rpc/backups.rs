@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::{
-    BACKUPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHOT_MESSAGES_WAITING_MAX,
+    BACKUP_VERSIONS_MAX, BACKUPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHOT_MESSAGES_WAITING_MAX,
 };
 use kontiki_engine::base::{Index, ShardId};
 use kontiki_engine::shard::event::{Header, Identity};
@@ -26,16 +26,25 @@ use sha2::{Digest, Sha256};
 use self::hashes::KnownHashes;
 use crate::datadir::checkpoint::{PacedFile, open_shared};
 use crate::io::background::spawn_background;
+use crate::io::heap;
 use crate::io::mailbox::{Receiver, Sender, mailbox};
 
 /// Memory for the messages of one call.
 pub(super) const BACKUP_HELD_BYTES: u64 =
     (SNAPSHOT_BLOB_BYTES * (SNAPSHOT_MESSAGES_WAITING_MAX + 2)) as u64;
 
+/// Peak memory of a version that is being sorted. A hash has two tables of them, and the first one grows by doubling.
+const SORTED_VERSION_BYTES: u64 = 96;
+/// Part of the memory budget that all calls together take for sorting.
+const SORT_BUDGET_DIVISOR: u64 = 4;
+/// Least number of versions that a call sorts at a time, whatever the budget.
+const SORTED_VERSIONS_MIN: usize = 1 << 16;
+
 /// Checkpoints of the member, and the number of threads that read them. Shared by all cores.
 #[derive(Clone, Debug, Default)]
 pub struct Backups {
     directories: Vec<PathBuf>,
+    memory_budget_bytes: Option<u64>,
     running: Arc<AtomicUsize>,
     hashes: Arc<KnownHashes>,
 }
@@ -71,9 +80,10 @@ impl Drop for Running {
 impl Backups {
     /// Backups of the checkpoints in `directories`, by shard.
     #[must_use]
-    pub fn new(directories: Vec<PathBuf>) -> Backups {
+    pub fn new(directories: Vec<PathBuf>, memory_budget_bytes: Option<u64>) -> Backups {
         Backups {
             directories,
+            memory_budget_bytes,
             running: Arc::default(),
             hashes: Arc::default(),
         }
@@ -106,10 +116,14 @@ impl Backups {
             .ok_or(io::ErrorKind::NotFound)?
             .clone();
         let (shard_count, hashes) = (self.directories.len(), Arc::clone(&self.hashes));
+        let versions_max = versions_max(self.memory_budget_bytes);
         spawn_background("backup", move || {
+            // This thread's arena cannot use the pages that a start or a compaction has freed.
+            heap::release_free_pages();
             let work = Work {
                 running,
                 shard_count,
+                versions_max,
                 hashes,
                 identity,
                 header,
@@ -132,6 +146,13 @@ impl Backups {
         })?;
         Ok(receiver)
     }
+}
+
+/// Returns the number of versions that one call sorts at a time.
+fn versions_max(memory_budget_bytes: Option<u64>) -> usize {
+    let bytes = memory_budget_bytes.unwrap_or(u64::MAX) / SORT_BUDGET_DIVISOR / BACKUPS_MAX as u64;
+    let count = usize::try_from(bytes / SORTED_VERSION_BYTES).unwrap_or(usize::MAX);
+    count.clamp(SORTED_VERSIONS_MIN, BACKUP_VERSIONS_MAX)
 }
 
 enum Failure {
@@ -185,6 +206,7 @@ impl ReadAt for WhileWanted<'_> {
 struct Work {
     running: Running,
     shard_count: usize,
+    versions_max: usize,
     hashes: Arc<KnownHashes>,
     identity: Identity,
     header: Header,
@@ -206,7 +228,7 @@ impl Work {
             file,
             sender: &self.sender,
         };
-        let archive = Archive::open(&file, size_bytes)?;
+        let archive = Archive::open(&file, size_bytes)?.sorting(self.versions_max);
         let message = match backup {
             Backup::Snapshot { is_of_all_shards } => {
                 let archive = archive.of_shards(self.shard_count);

@@ -11,6 +11,8 @@ use kontiki_harness::messages::*;
 use super::group::{Group, get, put, wait_for_text};
 
 const MIB: usize = 1 << 20;
+/// Resident memory of a member beside its budget: what a container of 512 MiB leaves.
+const PEAK_FIXED_MIB: usize = 202;
 /// Memory of a key and its version beside the value.
 const KEY_BYTES: usize = 48 + 56 + 12;
 
@@ -254,5 +256,52 @@ fn follower_held_two_states() {
             peak < before + scale.data_mib / 2,
             "{before} and {peak} MiB"
         );
+    });
+}
+
+/// Goal: a catch-up from the log, a checkpoint, as many snapshots and hashes as may run at once, and a start from checkpoint
+/// and log need a fixed amount of memory beside the data.
+#[test]
+#[ignore = "takes long; tools/test slow runs it"]
+fn slow_maintenance_needs_fixed_memory() {
+    let scale = Scale::new(192);
+    let mut group = Group::start("maintenance", &[&scale.budget_flag()]);
+    let check = |group: &Group, member, after: &str| {
+        let peak = peak_mib(group, member);
+        println!("peak of {peak} MiB after {after}");
+        peak < scale.budget_mib + PEAK_FIXED_MIB
+    };
+    let at_once = |group: &Group, member, words: &(dyn Fn(usize) -> String + Sync)| {
+        std::thread::scope(|scope| {
+            for number in 0..4 {
+                scope.spawn(move || group.ctl(member, &words(number)).expect("a response"));
+            }
+        });
+    };
+    block_on(async {
+        let (leader, _) = group.leader().await;
+        let late = (leader + 1) % 3;
+        group.kill(late);
+        let client = group.client(leader).await;
+        scale.fill(&client).await;
+        let mut fits = check(&group, leader, "the puts");
+        group.start_missing();
+        let late_client = group.client(late).await;
+        while get(&late_client, "other").await.is_err() {}
+        fits &= check(&group, leader, "a catch-up, at the leader");
+        fits &= check(&group, late, "a catch-up, at the follower");
+        // Snapshots and hashes sort the versions below the floor.
+        grow_log(&client).await;
+        let home = group.home().to_owned();
+        let save = |number: usize| format!("snapshot save {}/{number}", home.display());
+        at_once(&group, leader, &save);
+        fits &= check(&group, leader, "a checkpoint and four snapshots");
+        at_once(&group, leader, &|_| "endpoint hashkv".to_owned());
+        fits &= check(&group, leader, "four hashes");
+        grow_log(&client).await;
+        group.kill(leader);
+        group.start_missing();
+        fits &= check(&group, leader, "a start");
+        assert!(fits);
     });
 }
