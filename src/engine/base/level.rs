@@ -51,6 +51,8 @@ pub enum Feature {
     Announcements,
     /// The remaining time of a lease.
     LeaseCheckpoints,
+    /// A follower's notice that it applies entries late.
+    LateFollowers,
 }
 
 impl Feature {
@@ -68,7 +70,8 @@ impl Feature {
             | Feature::AuthDigest
             | Feature::WriteLimits
             | Feature::Announcements
-            | Feature::LeaseCheckpoints => FeatureLevel(7),
+            | Feature::LeaseCheckpoints
+            | Feature::LateFollowers => FeatureLevel(7),
         }
     }
 }

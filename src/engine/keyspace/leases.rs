@@ -300,18 +300,25 @@ impl Leases {
         self.table.insert(id, lease);
     }
 
-    /// Returns the leases at the last committed index, in the order of their ids.
-    pub(super) fn committed(&self, index: Index) -> Vec<LeaseId> {
+    /// Returns about `count` of the leases at the last committed index with higher ids than `last`, in the order of their
+    /// ids. Also returns the `last` of the next call, unless the list is complete.
+    pub(super) fn committed(
+        &self,
+        index: Index,
+        last: Option<LeaseId>,
+        count: usize,
+    ) -> (Vec<LeaseId>, Option<LeaseId>) {
+        let known: Vec<_> = self.table.range(behind(last)).take(count).collect();
+        let end = known.last().filter(|_| known.len() == count);
+        let end = end.map(|(id, _)| **id);
+        let known = known.iter().filter(|(_, lease)| lease.granted <= index);
         let changed = self.changed_after(index);
-        let known = self.table.iter();
-        let known = known.filter(|(_, lease)| lease.granted <= index);
-        let mut ids: Vec<LeaseId> = known
-            .map(|(id, _)| *id)
-            .chain(changed.into_keys())
-            .collect();
+        let changed = changed.range(behind(last)).map(|(id, _)| *id);
+        let changed = changed.take_while(|id| end.is_none_or(|end| *id <= end));
+        let mut ids: Vec<LeaseId> = known.map(|(id, _)| **id).chain(changed).collect();
         ids.sort_unstable();
         ids.dedup();
-        ids
+        (ids, end)
     }
 
     /// Returns the leases that existed at the committed `index` and have ended or changed since, as they were there.
@@ -455,7 +462,14 @@ mod tests {
         assert_eq!(leases.ended_since(Index(0)), Some(Vec::new()));
         leases.checkpoint(Index(3), one, 40);
         leases.checkpoint(Index(4), one, 30);
-        assert_eq!(leases.committed(Index(2)), [one, two]);
+        assert_eq!(leases.committed(Index(2), None, 9), (vec![one, two], None));
+        let (mut paged, mut last) = leases.committed(Index(2), None, 1);
+        while last.is_some() {
+            let page = leases.committed(Index(2), last, 1);
+            paged.extend(page.0);
+            last = page.1;
+        }
+        assert_eq!(paged, [one, two]);
         leases.begin_walk(Index(2));
         leases.checkpoint(Index(5), two, 0);
         leases.checkpoint(Index(6), two, 20);

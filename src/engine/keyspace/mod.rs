@@ -279,7 +279,17 @@ impl Keyspace {
     /// Returns the committed leases, in the order of their ids.
     #[must_use]
     pub fn committed_leases(&self) -> Vec<LeaseId> {
-        self.leases.committed(self.committed.index)
+        self.committed_leases_behind(None, usize::MAX).0
+    }
+
+    /// Returns about `count` of them with higher ids than `last`, and the `last` of the next call unless none is left.
+    #[must_use]
+    pub fn committed_leases_behind(
+        &self,
+        last: Option<LeaseId>,
+        count: usize,
+    ) -> (Vec<LeaseId>, Option<LeaseId>) {
+        self.leases.committed(self.committed.index, last, count)
     }
 
     /// The digest after `index`, if that is among the recent ones.

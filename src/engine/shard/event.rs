@@ -459,6 +459,8 @@ pub enum PeerMessage {
         /// for its client.
         result: Result<Response, Refusal>,
     },
+    /// The sender withholds acknowledgements, because it applies entries late. The receiver leads.
+    Late,
     /// The sender leads and has this checkpoint for the receiver, which needs what the log has not any more.
     /// Answered by [`PeerMessage::CheckpointPosition`]; without an answer it comes again.
     CheckpointOffer {

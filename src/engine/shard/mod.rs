@@ -37,11 +37,11 @@ use self::event::{
 use self::group::Group;
 use self::group::consensus::has_others;
 use self::group::timeouts::Delays;
+use self::requests::Requests;
 pub use self::requests::deadlines::request_time_max;
 use self::requests::members::MembershipRules;
 use self::requests::origin::{Origin, Outgoing};
 use self::requests::pending::{Awaits, RequestKey};
-use self::requests::{Requests, needs};
 pub use self::requests::{members, size};
 use self::sharding::Sharding;
 pub use self::sharding::prefixes::{PrefixError, Prefixes};
@@ -342,11 +342,11 @@ impl Shard {
             Event::KnownMembersStored(stored) => self.known_members_stored(&stored),
             Event::LogRead { read, bytes } => self.log_read(&read, &bytes),
             Event::Tick { memory_used_bytes } => {
-                self.memory_measured(memory_used_bytes);
+                self.memory_measured(memory_used_bytes, now);
                 self.storage.checkpoints.tick(now);
                 self.requests.forwards.tick();
                 self.raft.tick(now, &mut self.outputs);
-                self.group.pace.tick(&self.raft, now);
+                self.tick_pace(now);
                 self.watch_sync(now);
                 self.watch_disk_space(now);
                 self.tick_membership();
@@ -438,9 +438,7 @@ impl Shard {
             return self.refuse(origin, Refusal::NoLeader);
         }
         let cluster = &self.state.cluster;
-        if let Err(refusal) =
-            self.authorize(self.auth(), caller, |check| needs::of_local(request, check))
-        {
+        if let Err(refusal) = self.authorize_local(caller, request) {
             return self.refuse(origin, refusal);
         }
         let response = match request {

@@ -37,6 +37,7 @@ pub(super) fn path_of(message: &PeerMessage) -> (Path, Class) {
             Body::Append(_) | Body::AppendResponse(_) => (Path::Ordered, Class::Consensus),
             _ => (Path::Prompt, Class::Consensus),
         },
+        PeerMessage::Late => (Path::Prompt, Class::Consensus),
         PeerMessage::CheckpointOffer { .. } | PeerMessage::CheckpointPosition { .. } => {
             (Path::Ordered, Class::Consensus)
         }
@@ -135,6 +136,7 @@ fn weight(message: &PeerMessage) -> usize {
             PeerMessage::Forward { body, .. } => of_client(request_bytes(body)),
             PeerMessage::Forwarded { result, .. } => of_client(answer_bytes(result)),
             PeerMessage::Introduce(_)
+            | PeerMessage::Late
             | PeerMessage::CheckpointOffer { .. }
             | PeerMessage::CheckpointPosition { .. } => 0,
         }

@@ -225,11 +225,15 @@ fn full_budget_is_visible() {
     let group = start("budget", 64 * MIB);
     block_on(async {
         let (client, value) = (group.client(0).await, "v".repeat(MIB));
-        let mut rejected = 0;
-        for number in 0..70 {
-            rejected += usize::from(put(&client, &format!("{number}"), &value).await.is_err());
+        // The first rejections may pass, when the member frees other memory.
+        let (mut number, mut rejected) = (0, 0);
+        while rejected < 20 {
+            assert!(number < 70, "the budget has no effect");
+            match put(&client, &format!("{number}"), &value).await {
+                Ok(_) => (number, rejected) = (number + 1, 0),
+                Err(_) => rejected += 1,
+            }
         }
-        assert!(rejected > 1);
     });
     assert!(group.page(0, "/health").contains("NOSPACE"));
     assert!(group.metric(0, "kontiki_memory_rejected_writes_total") > 0.0);

@@ -263,6 +263,7 @@ impl Shard {
                 self.group.pace.note_forward(from, now);
                 self.take_forward(origin, now + patience, user, body);
             }
+            PeerMessage::Late => self.group.pace.note_late(from, now),
             PeerMessage::Forwarded {
                 request,
                 index,

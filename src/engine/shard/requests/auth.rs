@@ -3,9 +3,9 @@
 //! The member that a client reached finds the user of its token. Permissions are checked against the state that the request
 //! runs on: the leader's head for a write, the committed state for a read. So a revocation is linearizable too.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 
-use super::needs::{Check, Verdict};
+use super::needs::{self, Check, Verdict};
 use super::origin::Origin;
 use super::pending::{Awaits, RequestKey};
 use crate::base::Instant;
@@ -19,7 +19,9 @@ use crate::keyspace::steps::Steps;
 use crate::raft::Round;
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterChange;
-use crate::shard::event::{AuthQuery, AuthResponse, Caller, Refusal, Request, Response};
+use crate::shard::event::{
+    AuthQuery, AuthResponse, Caller, LocalRequest, Refusal, Request, Response,
+};
 use crate::shard::state::evaluate::Recipient;
 
 /// Request with a token that is unknown to this member, or newer than its users and roles. The member may merely lag.
@@ -36,8 +38,6 @@ pub(crate) struct Unidentified {
 pub(crate) struct Checks {
     /// Merged permissions of the committed table, and of the head's.
     merged: [RefCell<MergedPermissions>; 2],
-    /// Steps of past checks that no slice has paid for.
-    unpaid_steps: Cell<usize>,
 }
 
 impl Shard {
@@ -123,6 +123,7 @@ impl Shard {
         &self,
         table: &AuthTable,
         caller: &Caller,
+        steps: &mut Steps,
         needs: impl FnOnce(Check<'_>) -> Verdict,
     ) -> Result<(), Refusal> {
         if !table.is_enabled() || *caller == Caller::Member {
@@ -132,13 +133,23 @@ impl Shard {
         let checker = Checker::new(table, caller.user(), &self.state.keyspace, &mut merged);
         let checker = RefCell::new(checker);
         let verdict = needs(&|need| checker.borrow_mut().check(need));
-        let unpaid = &self.requests.checks.unpaid_steps;
-        unpaid.update(|steps| steps + checker.borrow().steps());
+        steps.take_many(checker.borrow().steps());
         Ok(verdict?)
     }
 
-    /// Pays for past checks, and merges the caller's permissions for the rest of the slice. Returns whether
-    /// [`Shard::authorize`] may follow in this slice.
+    /// Decides whether a caller may make a request that this member responds to alone.
+    pub(in crate::shard) fn authorize_local(
+        &self,
+        caller: &Caller,
+        request: LocalRequest,
+    ) -> Result<(), Refusal> {
+        self.authorize(self.auth(), caller, &mut Steps::new(1), |check| {
+            needs::of_local(request, check)
+        })
+    }
+
+    /// Merges the caller's permissions for the rest of the slice. Returns whether [`Shard::authorize`] may follow in this
+    /// slice.
     pub(in crate::shard) fn prepare_check(
         &self,
         table: &AuthTable,
@@ -146,9 +157,8 @@ impl Shard {
         steps: &mut Steps,
     ) -> bool {
         if !table.is_enabled() {
-            return true;
+            return !steps.spent();
         }
-        steps.take_many(self.requests.checks.unpaid_steps.take());
         let mut merged = self.merged_permissions(table).borrow_mut();
         let user = caller.user();
         user.is_none_or(|user| merged.prepare(table, &user.name, steps)) && !steps.spent()

@@ -3,7 +3,6 @@
 //! Each waits for a durable checkpoint with everything that was committed when the request came. One is taken at once if
 //! the last one is older.
 
-use super::needs;
 use super::origin::Origin;
 use super::pending::Awaits;
 use crate::base::limits::SHARD_BACKUPS_WAITING_MAX;
@@ -42,9 +41,7 @@ impl Shard {
                 self.finish(key, Err(Refusal::Stopped));
             } else if index <= last && self.has_auth() {
                 // The checkpoint may be much newer than the state that has permitted the request.
-                let permitted = self.authorize(self.auth(), &caller, |check| {
-                    needs::of_local(LocalRequest::Checkpoint, check)
-                });
+                let permitted = self.authorize_local(&caller, LocalRequest::Checkpoint);
                 self.finish(key, permitted.map(|()| Response::Checkpoint(last)));
             } else {
                 self.requests.backups.push((index, key, caller));

@@ -9,6 +9,7 @@ pub(crate) mod backups;
 pub(crate) mod changes;
 pub(crate) mod deadlines;
 pub(crate) mod forwards;
+mod lease_list;
 pub mod members;
 pub(crate) mod needs;
 pub(crate) mod origin;

@@ -3,7 +3,6 @@
 //! No match here has a catch-all arm: a new kind of request does not compile until its needs are stated.
 
 use crate::base::LeaseId;
-use crate::keyspace::Keyspace;
 use crate::keyspace::auth::{Access, AuthError, Change, Need};
 use crate::keyspace::request::{DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest};
 use crate::shard::event::{
@@ -14,7 +13,7 @@ pub(crate) type Verdict = Result<(), AuthError>;
 /// Decides one need of a request.
 pub(crate) type Check<'a> = &'a dyn Fn(Need<'_>) -> Verdict;
 
-pub(crate) fn of_read(request: &ReadRequest, keyspace: &Keyspace, check: Check<'_>) -> Verdict {
+pub(crate) fn of_read(request: &ReadRequest, check: Check<'_>) -> Verdict {
     match request {
         ReadRequest::Range(range) => check(keys(Access::Read, &range.range)),
         ReadRequest::Changes(changes) => check(keys(Access::Read, &changes.range)),
@@ -23,16 +22,17 @@ pub(crate) fn of_read(request: &ReadRequest, keyspace: &Keyspace, check: Check<'
         ReadRequest::Cursor(_) => Ok(()),
         ReadRequest::Root(_) => check(Need::Root),
         ReadRequest::MayRevoke(id) => check(Need::Lease(Access::Write, *id)),
-        ReadRequest::MemberList => check(Need::AnyUser),
-        ReadRequest::Leases => check(Need::Root).or_else(|_| {
-            check(Need::AnyUser)?;
-            of_leases(Access::Read, &keyspace.committed_leases(), check)
-        }),
+        // The list checks each lease that it finds.
+        ReadRequest::MemberList | ReadRequest::Leases => check(Need::AnyUser),
         ReadRequest::Auth(AuthQuery::Status | AuthQuery::Password(_)) => Ok(()),
         ReadRequest::Auth(AuthQuery::Users | AuthQuery::Roles) => check(Need::Root),
         ReadRequest::Auth(AuthQuery::User(name)) => check(Need::IsUser(name)),
         ReadRequest::Auth(AuthQuery::Role(name)) => check(Need::HasRole(name)),
     }
+}
+
+pub(super) fn of_listed_leases(leases: &[LeaseId], check: Check<'_>) -> Verdict {
+    check(Need::Root).or_else(|_| of_leases(Access::Read, leases, check))
 }
 
 pub(crate) fn of_write(request: &WriteRequest, check: Check<'_>) -> Verdict {

@@ -6,8 +6,10 @@
 //! a slice; new reads have half of the slice, so that a short one passes the long ones.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::changes::ChangesJob;
+use super::lease_list::LeaseList;
 use super::origin::Origin;
 use super::pending::{Awaits, RequestKey};
 use super::{auth, needs};
@@ -54,6 +56,8 @@ pub(crate) struct Reads {
     confirmed: Round,
     /// Started and not finished, in turn.
     running: VecDeque<Running>,
+    /// Token of which the list of leases in progress has a copy.
+    lease_list: Arc<()>,
 }
 
 /// A read that takes more than one slice.
@@ -68,6 +72,7 @@ enum Job {
     Plan(PlanJob),
     Txn(ApplyJob),
     Changes(ChangesJob),
+    Leases(LeaseList),
 }
 
 impl Reads {
@@ -201,10 +206,10 @@ impl Shard {
             && self.has_auth()
             && self.has_keys()
             && self.requests.reads.running.len() < SHARD_RANGE_JOBS_MAX
+            && let Some(first) = self.requests.reads.waiting.front()
+            && self.prepare_check(self.auth(), &first.caller, steps)
+            && let Some(read) = self.requests.reads.waiting.pop_front()
         {
-            let Some(read) = self.requests.reads.waiting.pop_front() else {
-                break;
-            };
             if started % PREFETCH_KEYS_MAX == 0 {
                 let next = self.requests.reads.waiting.iter().take(PREFETCH_KEYS_MAX);
                 let keys = next.filter_map(|read| match &read.request {
@@ -226,8 +231,8 @@ impl Shard {
             request,
         } = read;
         let table = self.auth();
-        if let Err(refusal) = self.authorize(table, &caller, |check| {
-            needs::of_read(&request, &self.state.keyspace, check)
+        if let Err(refusal) = self.authorize(table, &caller, steps, |check| {
+            needs::of_read(&request, check)
         }) {
             return self.finish(key, Err(refusal));
         }
@@ -245,13 +250,7 @@ impl Shard {
             }
             ReadRequest::Txn(txn) => Ok(self.start_txn(txn)),
             ReadRequest::Changes(changes) => Ok(Job::Changes(ChangesJob::new(&changes))),
-            ReadRequest::Leases => {
-                let mut leases = self.state.keyspace.committed_leases();
-                steps.take_many(leases.len());
-                self.leases.sort(&self.state.keyspace, &mut leases);
-                let leases = Response::Lease(LeaseResponse::Leases(leases));
-                return self.finish(key, Ok(leases));
-            }
+            ReadRequest::Leases => Ok(Job::Leases(LeaseList::new(caller))),
             ReadRequest::MemberList => {
                 let members = Response::MemberList(self.state.cluster.members());
                 return self.finish(key, Ok(members));
@@ -322,6 +321,13 @@ impl Shard {
                     let revision = self.state.keyspace.committed_revision();
                     (revision, Ok(Response::Changes(changes)))
                 }),
+            Job::Leases(list) => {
+                let leases = list.run(self, &self.requests.reads.lease_list, &mut slice);
+                leases.transpose().map(|leases| {
+                    let leases = leases.map(LeaseResponse::Leases).map(Response::Lease);
+                    (self.state.keyspace.committed_revision(), leases)
+                })
+            }
             Job::Txn(apply) => apply
                 .run(&mut self.state.keyspace, &[], &mut slice)
                 .map(|applied| (applied.revision, Ok(evaluate::response(applied.answer)))),

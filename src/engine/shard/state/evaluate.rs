@@ -238,7 +238,7 @@ impl Shard {
     pub(in crate::shard) fn start_write(&mut self, write: QueuedWrite, steps: &mut Steps) {
         let recipient = Recipient::of(&write);
         let table = self.auth_at_head();
-        let permitted = self.authorize(table, &write.caller, |check| {
+        let permitted = self.authorize(table, &write.caller, steps, |check| {
             needs::of_write(&write.request, check)
         });
         if let Err(refusal) = permitted.and_then(|()| self.check_state(&write.request)) {

@@ -275,21 +275,19 @@ impl LeaseTimers {
         ttl
     }
 
-    /// Returns the time that is left to a lease.
-    fn left_ms(&self, keyspace: &Keyspace, id: LeaseId) -> u64 {
+    /// Returns the end of a lease on the lease clock. Zero on other members than the leader.
+    pub(crate) fn end_ms(&self, keyspace: &Keyspace, id: LeaseId) -> u64 {
         let lease = self.leading.as_ref().zip(keyspace.lease(id));
         // The timer may not be set yet.
-        let ends_ms = lease.map_or(0, |(leading, lease)| {
+        lease.map_or(0, |(leading, lease)| {
             lease.timer.ends_ms.max(leading.first_end_ms(lease))
-        });
-        ends_ms.saturating_sub(self.clock.now_ms())
+        })
     }
 
-    /// Sorts leases by their ends, the earliest first. Other members than the leader do not know the ends.
-    pub(crate) fn sort(&self, keyspace: &Keyspace, leases: &mut [LeaseId]) {
-        if self.leading.is_some() {
-            leases.sort_by_cached_key(|id| self.left_ms(keyspace, *id));
-        }
+    /// Returns the time that is left to a lease.
+    fn left_ms(&self, keyspace: &Keyspace, id: LeaseId) -> u64 {
+        self.end_ms(keyspace, id)
+            .saturating_sub(self.clock.now_ms())
     }
 }
 
@@ -413,6 +411,10 @@ impl Shard {
         if let LeaseRequest::KeepAlive(ids) = &request
             && let Err(refusal) = self.clear_checkpoints(ids, steps)
         {
+            // The clients are alive, so their leases must not expire when the log has room again.
+            for id in ids {
+                self.leases.renew(&mut self.state.keyspace, *id);
+            }
             return self.wait_at_head(recipient, Err(refusal));
         }
         let keyspace = &mut self.state.keyspace;

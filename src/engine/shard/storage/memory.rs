@@ -9,12 +9,16 @@ use std::time::Duration;
 use crate::base::Instant;
 use crate::base::limits::RECLAIM_HEADROOM_DIVISOR;
 use crate::keyspace::Keyspace;
+use crate::raft::Role;
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterChange;
 use crate::shard::event::{Alarm, AlarmKind, Notice, Refusal};
 
 /// Shortest time between two reports of the same kind.
 const REPORT_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Shortest time for which the alarm shows a rejected write, so that a probe sees it.
+const ALARM_TIME: Duration = Duration::from_secs(10);
 
 /// Memory of the process, and the writes that were rejected for it.
 #[derive(Debug, Default)]
@@ -23,8 +27,9 @@ pub(crate) struct Memory {
     measured_bytes: u64,
     /// Size of the keyspace at that time.
     keyspace_bytes: u64,
-    /// Set from a rejected write until one is accepted, or the memory is well below the budget.
-    is_exhausted: bool,
+    /// Time of the last rejected write. Cleared when a write is accepted, when the memory is well below the budget, and when
+    /// this member no longer leads.
+    exhausted_at: Option<Instant>,
     /// Times of the last reports of a rejected write, and of ended cursors.
     rejected_at: Option<Instant>,
     ended_at: Option<Instant>,
@@ -38,12 +43,12 @@ impl Memory {
 
     /// Returns whether writes are rejected for the budget, although no alarm is in the log.
     pub(in crate::shard) fn is_exhausted(&self) -> bool {
-        self.is_exhausted
+        self.exhausted_at.is_some()
     }
 }
 
 impl Shard {
-    pub(in crate::shard) fn memory_measured(&mut self, used_bytes: u64) {
+    pub(in crate::shard) fn memory_measured(&mut self, used_bytes: u64, now: Instant) {
         let (memory, keyspace) = (&mut self.storage.memory, &self.state.keyspace);
         // A tick for a deadline repeats the last measurement.
         if used_bytes != memory.measured_bytes || used_bytes == 0 {
@@ -53,7 +58,11 @@ impl Shard {
             memory.used_bytes(keyspace),
             self.settings.memory_budget_bytes,
         );
-        memory.is_exhausted &= used >= budget - budget / RECLAIM_HEADROOM_DIVISOR;
+        let has_room = used < budget - budget / RECLAIM_HEADROOM_DIVISOR;
+        let is_leader = self.raft.role() == Role::Leader;
+        memory
+            .exhausted_at
+            .take_if(|at| !is_leader || has_room && now.since(*at) >= ALARM_TIME);
     }
 
     /// Rejects a write that adds `cost` bytes, if they exceed the quota or the budget.
@@ -85,9 +94,9 @@ impl Shard {
             let _raised = self.append_cluster_change(ClusterChange::AlarmRaised(alarm));
         } else if is_above_budget {
             // The rest of the process may shrink by itself, so this alarm is not logged and needs no disarming.
-            self.storage.memory.is_exhausted = true;
+            self.storage.memory.exhausted_at = Some(self.requests.pending.now);
         } else {
-            self.storage.memory.is_exhausted = false;
+            self.storage.memory.exhausted_at = None;
             return Ok(());
         }
         if is_above_budget {

@@ -12,7 +12,9 @@ use kontiki_engine::keyspace::request::{
     RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 use kontiki_engine::keyspace::txn::WriteLimit;
-use kontiki_engine::shard::event::{Caller, Event, LeaseRequest, Refusal, Request, Response};
+use kontiki_engine::shard::event::{
+    Caller, Event, LeaseRequest, LeaseResponse, ReadRequest, Refusal, Request, Response,
+};
 use kontiki_engine::shard::size::answer_bytes;
 
 use crate::driver::{Disk, Driver, settings};
@@ -181,9 +183,34 @@ fn user_with_many_roles() {
         assert!(again.result.is_ok() && again.turns <= 2, "{again:?}");
         let beyond = driver.cost(put_and_reads(read(keys(0, roles + 1))));
         assert_eq!(beyond.result.err(), Some(AuthError::Denied.into()));
+        // Reads have a cache of their own.
+        let read = driver.cost(read(keys(0, roles)));
+        assert!(read.result.is_ok(), "{read:?}");
+        assert!(read.turns > roles / SLICE_STEPS_MAX, "{read:?}");
         first.turns
     });
     assert!(turns[1] <= 15 * turns[0], "{turns:?}");
+}
+
+/// Goal: lists of all leases are made in slices, are complete, and begin with the earliest end.
+#[test]
+fn leases_are_listed_in_slices() {
+    let turns = [2_000, 20_000].map(|count| {
+        let mut driver = fresh();
+        driver.call_all((1..=count).map(|id| LeaseRequest::Grant {
+            id: LeaseId(id),
+            ttl_seconds: 100_000 - id,
+        }));
+        let other = driver.ask(vec![ReadRequest::Leases.into()])[0];
+        let cost = driver.cost(ReadRequest::Leases);
+        assert!(cost.overdraft < SLICE_STEPS_MAX, "{}", cost.overdraft);
+        let expected = LeaseResponse::Leases((1..=count).rev().map(LeaseId).collect());
+        for result in [cost.result, driver.take(other).expect("a response").1] {
+            assert!(matches!(result, Ok(Response::Lease(list)) if list == expected));
+        }
+        cost.turns
+    });
+    assert!(turns[0] > 10 && turns[1] <= 15 * turns[0], "{turns:?}");
 }
 
 /// Goal: a request checks the keys of each lease once, and the lookups of all its leases are bounded.

@@ -92,6 +92,9 @@ fn rejections_are_visible() {
 
     driver.memory_used_bytes = BUDGET_BYTES / 2;
     driver.tick();
+    assert!(!driver.shard.status().alarms.is_empty());
+    driver.now = driver.now + std::time::Duration::from_secs(10);
+    driver.tick();
     assert!(driver.shard.status().alarms.is_empty());
     assert!(driver.call(put("a", "1")).1.is_ok());
 }

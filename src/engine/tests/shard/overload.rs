@@ -80,3 +80,20 @@ fn a_late_follower_without_clients_does_not() {
     let (_, entries) = overload(30, false);
     assert!(entries >= 30 * PUTS as u64, "{entries}");
 }
+
+/// Goal: a follower with clients whose disk is slow applies in time, and does not slow the others down.
+#[test]
+fn a_slow_disk_does_not() {
+    let mut group = Group::start(3, 64 << 20);
+    let (leader, slow) = (group.leader(), group.followers()[0]);
+    group.member(slow).sync_takes = Duration::from_millis(700);
+    for _ in 0..40 {
+        group.member(slow).ask(vec![put("slow", "v")]);
+        let driver = group.member(leader);
+        let count = PUTS.saturating_sub(driver.shard.queued_write_count());
+        driver.ask(vec![put("k", "v"); count]);
+        run_tick(&mut group, MemberId(0));
+    }
+    let entries = group.member(leader).shard.log().last_index().0;
+    assert!(entries >= 40 * PUTS as u64, "{entries}");
+}

@@ -51,6 +51,7 @@ const KIND_CHECKPOINT_OFFER: u8 = 5;
 const KIND_CHECKPOINT_BLOCK: u8 = 6;
 const KIND_CHECKPOINT_POSITION: u8 = 7;
 const KIND_USER_FORWARD: u8 = 8;
+const KIND_LATE: u8 = 9;
 
 /// A client's write on its way to the leader, in version 1.
 #[derive(Archive, Serialize)]
@@ -137,6 +138,7 @@ pub fn encode(
             let body: raft::Message = message.to_mirror();
             encoder.frame(label(KIND_RAFT), &body, records, buffer)
         }
+        PeerMessage::Late => encoder.frame(label(KIND_LATE), &0_u8, &[], buffer),
         PeerMessage::Introduce(member) => {
             let body: Member = member.to_mirror();
             encoder.frame(label(KIND_INTRODUCE), &body, &[], buffer)
@@ -250,6 +252,7 @@ pub fn attachment(message: &PeerMessage) -> &[Bytes] {
         PeerMessage::Raft { records, .. } => records,
         PeerMessage::CheckpointBlock { block, .. } => std::slice::from_ref(&block.bytes),
         PeerMessage::Introduce(_)
+        | PeerMessage::Late
         | PeerMessage::Forward { .. }
         | PeerMessage::Forwarded { .. }
         | PeerMessage::CheckpointOffer { .. }
@@ -274,6 +277,7 @@ pub fn decode(frame: &Frame, version: u8, shard: ShardId) -> Result<PeerMessage,
     }
     match frame.header.kind {
         KIND_RAFT => decode_raft(frame),
+        KIND_LATE => Ok(PeerMessage::Late),
         KIND_INTRODUCE => {
             let member = access::<Member>(&frame.archive)?;
             Ok(PeerMessage::Introduce(member.decode()?))

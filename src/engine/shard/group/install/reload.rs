@@ -70,7 +70,7 @@ impl Shard {
 
     /// Drops the old keys, once no entry is left to apply to them.
     pub(super) fn begin_reload(&mut self) {
-        if !self.has_keys() || self.state.applier.has_work() {
+        if !self.has_keys() || self.state.applier.has_work() || self.has_job() {
             return;
         }
         for key in self.requests.reads.drop_running() {
