@@ -131,6 +131,15 @@ impl Cursor {
     pub fn sort_bytes(&self) -> usize {
         self.sort_bytes
     }
+
+    /// Returns the part of [`Cursor::sort_bytes`] that is certain. Filters may drop the keys that no leg has visited.
+    #[must_use]
+    pub fn sort_bytes_min(&self) -> usize {
+        match &self.scan {
+            Some(scan) => scan.filtered_sort_bytes().unwrap_or(self.sort_bytes),
+            None => 0,
+        }
+    }
 }
 
 /// Reason why a cursor cannot go on.

@@ -190,6 +190,12 @@ impl Scan {
         })
     }
 
+    /// Returns the memory of the keys that are sorted so far, if the read has filters.
+    pub(super) fn filtered_sort_bytes(&self) -> Option<usize> {
+        let collector = &self.collector;
+        (collector.filters.any()).then_some(collector.sorted.len() * SORTED_KEY_BYTES)
+    }
+
     /// Drops the packed keys, and returns the cursor that will find them again.
     #[cold]
     fn make_cursor(&mut self, keyspace: &Keyspace) -> Cursor {

@@ -421,7 +421,18 @@ impl Edge {
         }
     }
 
-    fn bytes_max(&self, share: Share) -> u64 {
+    /// Returns whether the buffers are within their share and its reserve for clients that read.
+    pub(super) fn has_buffer_reserve(&self) -> bool {
+        let share = self.bytes_max(Share::Buffers);
+        self.ledger.bytes(Share::Buffers) <= share + share / EDGE_BUFFERS_SHORT_DIVISOR
+    }
+
+    /// Returns whether stalled connections may be what keeps others from their buffers.
+    pub(super) fn lacks_buffers(&self) -> bool {
+        self.is_half_full(Share::Buffers)
+    }
+
+    pub(super) fn bytes_max(&self, share: Share) -> u64 {
         share.bytes_max(self.config.held_bytes_max)
     }
 

@@ -25,7 +25,7 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use kontiki_engine::base::limits::{
     EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX, EDGE_HTTP1_IDLE_MS_MAX,
-    EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX,
+    EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX, EDGE_STALL_MS_SHORT,
 };
 
 use self::body::ResponseBody;
@@ -84,8 +84,9 @@ pub(super) async fn serve<IO>(
         .max_headers(EDGE_HTTP1_HEADERS_MAX)
         .serve_connection(Line::new(wire, Rc::clone(&requests.progress)), service);
     let idle = Duration::from_millis(EDGE_HTTP1_IDLE_MS_MAX);
-    let mut patience = edge.clock.sleep(idle);
-    let mut finished = 0;
+    let short = Duration::from_millis(EDGE_STALL_MS_SHORT);
+    let mut patience = edge.clock.sleep(short);
+    let (mut finished, mut quiet_since) = (0, edge.clock.now());
     let mut stopping = false;
     let ended = poll_fn(|cx| {
         if !stopping && admission.is_stopping(cx.waker()) {
@@ -96,11 +97,16 @@ pub(super) async fn serve<IO>(
             return Poll::Ready(Some(ended));
         }
         while patience.as_mut().poll(cx).is_ready() {
-            if requests.progress.count() == finished && !requests.progress.waits_for_server() {
+            let (progress, now) = (&requests.progress, edge.clock.now());
+            if progress.count() != finished || progress.waits_for_server() {
+                (finished, quiet_since) = (progress.count(), now);
+            }
+            let is_in_the_way = progress.is_blocked.get()
+                && (edge.lacks_buffers() || edge.turns.pages.is_contended());
+            if now.since(quiet_since) >= if is_in_the_way { short } else { idle } {
                 return Poll::Ready(None);
             }
-            finished = requests.progress.count();
-            patience = edge.clock.sleep(idle);
+            patience = edge.clock.sleep(short);
         }
         Poll::Pending
     })

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::limits::{
-    EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_STALL_MS_MAX, EDGE_TICK_MS,
-    EDGE_TURN_PASSES_MAX,
+    EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
+    EDGE_TICK_MS, EDGE_TURN_PASSES_MAX,
 };
 use kontiki_engine::base::{CoreId, Instant};
 use kontiki_http2::FRAME_BYTES_MAX;
@@ -331,7 +331,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         if self.unsent_bytes() == 0 || self.wire.sent_total != self.drained.1 {
             self.drained = (self.now, self.wire.sent_total);
         }
-        if self.now.since(self.drained.0) >= Duration::from_millis(EDGE_STALL_MS_MAX) {
+        let stall_ms = match self.edge.lacks_buffers() {
+            true => EDGE_STALL_MS_SHORT,
+            false => EDGE_STALL_MS_MAX,
+        };
+        if self.now.since(self.drained.0) >= Duration::from_millis(stall_ms) {
             return Err(Expelled("the client stopped reading"));
         }
         if self.drain_until.is_some_and(|until| until <= self.now) {

@@ -48,6 +48,14 @@ impl Turns {
     }
 }
 
+/// A connection's part in the [`Turns`].
+pub(super) struct OwnTurns {
+    /// Half of the bytes for pages.
+    pub(super) pages: Rc<Room>,
+    /// The gateway may stop its connection at any wait, so that must not hold up the pace of others.
+    pub(super) is_gateway: bool,
+}
+
 /// Messages of a response, as pieces of bytes.
 pub(super) struct LargeResponse {
     outlet: Rc<Outlet>,
@@ -62,10 +70,10 @@ struct Outlet {
 }
 
 impl LargeResponse {
-    /// Begins the only message of a call. `own_turns` limits the pages of the connection.
+    /// Begins the only message of a call.
     pub(super) fn unary(
         edge: &Rc<Edge>,
-        own_turns: Rc<Room>,
+        own_turns: OwnTurns,
         shard: ShardId,
         (header, response): (Header, Response),
         is_write: bool,
@@ -80,7 +88,7 @@ impl LargeResponse {
     /// Begins a streamed read.
     pub(super) fn stream(
         edge: &Rc<Edge>,
-        own_turns: Rc<Room>,
+        own_turns: OwnTurns,
         shard: ShardId,
         caller: Caller,
         range: RangeRequest,
@@ -114,14 +122,14 @@ struct Sender {
     edge: Rc<Edge>,
     client: ShardClient,
     shard: ShardId,
-    own_turns: Rc<Room>,
+    own_turns: OwnTurns,
     /// Turns of the connection and of the core, from the question for a page until that page has left.
-    turn: Option<(Permit, Permit)>,
+    turn: Option<[Permit; 2]>,
     outlet: Rc<Outlet>,
 }
 
 impl Sender {
-    fn new(edge: &Rc<Edge>, own_turns: Rc<Room>, shard: ShardId, caller: Caller) -> Sender {
+    fn new(edge: &Rc<Edge>, own_turns: OwnTurns, shard: ShardId, caller: Caller) -> Sender {
         Sender {
             edge: Rc::clone(edge),
             client: ShardClient::new(Rc::clone(edge), caller),
@@ -138,11 +146,19 @@ impl Sender {
         mut response: Response,
         is_write: bool,
     ) -> Result<(), Status> {
-        let cursors = large::ranges(&mut response).filter_map(|range| range.rest.as_ref());
-        let sort_bytes: usize = cursors.map(|cursor| cursor.sort_bytes()).sum();
-        let _sorting = self.hold_sort(sort_bytes).await?;
+        let (mut sort_bytes, mut certain_bytes) = (0, 0);
+        for cursor in large::ranges(&mut response).filter_map(|range| range.rest.as_ref()) {
+            sort_bytes += cursor.sort_bytes();
+            certain_bytes += cursor.sort_bytes_min();
+        }
+        self.check_sort(certain_bytes)?;
+        let _sorting = self.hold_sort(sort_bytes).await;
+        let mut sorted_bytes = 0;
         for range in large::ranges(&mut response) {
+            let before = sorted_bytes;
             while let Some(cursor) = range.rest.take_if(|cursor| cursor.size_bytes().is_none()) {
+                sorted_bytes = sorted_bytes.max(before + cursor.sort_bytes_min());
+                self.check_sort(sorted_bytes)?;
                 *range = self.ask_leg(cursor).await?;
             }
         }
@@ -159,7 +175,7 @@ impl Sender {
         let mut question = Some(pager.ask());
         while let Some(range) = question.take() {
             let (header, page) = self.ask(range.into(), pager.page_bytes_max()).await?;
-            if let Some((_, permit)) = &mut self.turn {
+            for permit in self.turn.iter_mut().flatten() {
                 permit.shrink_to(page.kvs.iter().map(KeyValue::held_bytes).sum());
             }
             let piece = match pager.answer(&self.edge.identity, header, page) {
@@ -180,26 +196,33 @@ impl Sender {
         Ok(())
     }
 
-    /// Waits for the memory of sorted keys. Other cores free it too, and wake no task of this one.
-    async fn hold_sort(&self, bytes: usize) -> Result<Held, Status> {
+    /// Rejects a read whose sorted keys take more than their whole share.
+    fn check_sort(&self, bytes: usize) -> Result<(), Status> {
         let edge = &self.edge;
-        let bytes_max = Share::Sorts.bytes_max(edge.config.held_bytes_max);
-        if bytes as u64 > bytes_max {
-            edge.note_overload("a sorted read exceeds its memory budget", edge.clock.now());
-            return Err(Status::new(
-                Code::ResourceExhausted,
-                format!(
-                    "kontiki: sorting these keys takes {bytes} bytes, and the memory budget allows {bytes_max}: set a \
-                     limit, sort by key, or raise --memory-budget-bytes"
-                ),
-            ));
+        let bytes_max = edge.bytes_max(Share::Sorts);
+        if bytes as u64 <= bytes_max {
+            return Ok(());
         }
-        while bytes > 0 && !edge.has_spare_room(Share::Sorts, bytes as u64) {
+        edge.note_overload("a sorted read exceeds its memory budget", edge.clock.now());
+        Err(Status::new(
+            Code::ResourceExhausted,
+            format!(
+                "kontiki: sorting these keys takes {bytes} bytes, and the memory budget allows {bytes_max}: set a \
+                 limit, sort by key, or raise --memory-budget-bytes"
+            ),
+        ))
+    }
+
+    /// Waits for the memory of sorted keys. Other cores free it too, and wake no task of this one.
+    async fn hold_sort(&self, bytes: usize) -> Held {
+        let edge = &self.edge;
+        let bytes = edge.bytes_max(Share::Sorts).min(bytes as u64);
+        while bytes > 0 && !edge.has_spare_room(Share::Sorts, bytes) {
             edge.clock.sleep(EDGE_SORT_RETRY).await;
         }
         let mut held = Held::new(edge, Share::Sorts);
-        held.force(bytes);
-        Ok(held)
+        held.force(bytes as usize);
+        held
     }
 
     async fn send_message(&mut self, mut large: Large) -> Result<(), Status> {
@@ -241,9 +264,12 @@ impl Sender {
         if !is_needed {
             return None;
         }
-        let permit = self.edge.turns.pace.take(1).await;
+        let permit = match self.own_turns.is_gateway {
+            true => None,
+            false => Some(self.edge.turns.pace.take(1).await),
+        };
         self.edge.clock.sleep(EDGE_PIECE_PAUSE).await;
-        Some(permit)
+        permit
     }
 
     async fn ask_leg(&mut self, cursor: Box<Cursor>) -> Result<RangeResponse, Status> {
@@ -260,8 +286,8 @@ impl Sender {
         bytes: usize,
     ) -> Result<(Header, RangeResponse), Status> {
         self.turn = None;
-        let own = self.own_turns.take(1).await;
-        self.turn = Some((own, self.edge.turns.pages.take(bytes).await));
+        let own = self.own_turns.pages.take(bytes).await;
+        self.turn = Some([own, self.edge.turns.pages.take(bytes).await]);
         match self.client.ask_shard(self.shard, request).await? {
             (header, Response::Range(page)) => Ok((header, page)),
             _ => Err(status::WRONG_ANSWER),

@@ -6,12 +6,13 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// Units that tasks get in the order of their requests.
+/// Units that tasks get in the order of their requests. They get them without a poll, so a task that its owner does not poll
+/// holds up no other.
 pub(super) struct Room {
     total: usize,
     free: Cell<usize>,
-    /// Waiting tasks, by their place in the line.
-    line: RefCell<BTreeMap<u64, Waker>>,
+    /// Waiting tasks with the units that they want, by their place in the line.
+    line: RefCell<BTreeMap<u64, (usize, Option<Waker>)>>,
     last_place: Cell<u64>,
 }
 
@@ -36,28 +37,26 @@ impl Room {
     pub(super) async fn take(self: &Rc<Self>, units: usize) -> Permit {
         let (units, place) = (units.min(self.total), self.last_place.get() + 1);
         self.last_place.set(place);
-        let mut permit = Permit {
+        self.line.borrow_mut().insert(place, (units, None));
+        let permit = Permit {
             room: Rc::clone(self),
             place,
-            units: 0,
+            units,
         };
-        poll_fn(|cx| {
-            let mut line = self.line.borrow_mut();
-            let is_first = line
-                .first_key_value()
-                .is_none_or(|(first, _)| *first >= place);
-            if is_first && self.free.get() >= units {
-                line.remove(&place);
-                return Poll::Ready(());
+        self.grant();
+        poll_fn(|cx| match self.line.borrow_mut().get_mut(&place) {
+            Some((_, waker)) => {
+                *waker = Some(cx.waker().clone());
+                Poll::Pending
             }
-            line.insert(place, cx.waker().clone());
-            Poll::Pending
+            None => Poll::Ready(()),
         })
         .await;
-        self.free.set(self.free.get() - units);
-        permit.units = units;
-        self.wake_first();
         permit
+    }
+
+    pub(super) fn total(&self) -> usize {
+        self.total
     }
 
     /// Returns whether a task waits.
@@ -65,11 +64,16 @@ impl Room {
         !self.line.borrow().is_empty()
     }
 
-    fn wake_first(&self) {
-        if let Some((_, waker)) = self.line.borrow().first_key_value()
-            && self.free.get() > 0
+    /// Gives the free units to the first tasks in the line.
+    fn grant(&self) {
+        let mut line = self.line.borrow_mut();
+        while let Some(first) = line.first_entry()
+            && let Some(free) = self.free.get().checked_sub(first.get().0)
         {
-            waker.wake_by_ref();
+            self.free.set(free);
+            if let (_, Some(waker)) = first.remove() {
+                waker.wake();
+            }
         }
     }
 }
@@ -80,13 +84,15 @@ impl Permit {
         let spare = self.units.saturating_sub(units);
         self.units -= spare;
         self.room.free.update(|free| free + spare);
-        self.room.wake_first();
+        self.room.grant();
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.room.line.borrow_mut().remove(&self.place);
+        if self.room.line.borrow_mut().remove(&self.place).is_some() {
+            self.units = 0;
+        }
         self.shrink_to(0);
     }
 }
@@ -112,7 +118,8 @@ mod tests {
             drop(huge);
             assert!(poll_once(&mut small).await.is_none());
             first.shrink_to(4);
-            let permits = (first, large.await, small.await);
+            // The large one is not polled before the small one has its units.
+            let permits = (first, small.await, large.await);
             assert_eq!((room.free.get(), room.is_contended()), (0, false));
             drop(permits);
             assert_eq!(room.take(99).await.units, 10);

@@ -27,6 +27,8 @@ pub struct Client {
     pub offer: Offer,
     pub address: Option<SocketAddr>,
     pub has_tls: bool,
+    /// Set for a connection in memory, which runs only while the gateway's client reads.
+    pub is_gateway: bool,
     /// Name in the verified certificate of the client, if that counts as a user.
     pub common_name: Option<Arc<str>>,
 }

@@ -257,6 +257,13 @@ impl Watches {
         output
     }
 
+    /// Notes that the client has taken a part of a frame.
+    pub(super) fn note_reading(&self, stream: u32) {
+        if let Some(found) = self.hub.borrow_mut().streams.get_mut(&stream) {
+            found.stalled = Duration::ZERO;
+        }
+    }
+
     /// Handles a message of a stream.
     pub(super) fn receive(&self, edge: &Edge, stream: u32, request: pb::WatchRequest) {
         let mut hub = self.hub.borrow_mut();

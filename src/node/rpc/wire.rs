@@ -90,7 +90,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
         let has_grown = self
             .held
             .force(self.input.len() + self.output.capacity() + in_tls);
-        !has_grown || self.edge.has_room(Share::Buffers, 0)
+        // A connection whose socket takes bytes holds one incomplete frame, and is not the cause of the shortage.
+        !has_grown
+            || self.edge.has_room(Share::Buffers, 0)
+            || !self.is_blocked && self.edge.has_buffer_reserve()
     }
 
     /// Moves the unread bytes to the front of another buffer.

@@ -26,8 +26,6 @@ pub const CURSOR_PAGE_BYTES: usize = 256 * KIB as usize;
 pub const CURSOR_LEG_STEPS: usize = 8_192;
 /// Memory for the pages of one core's cursors, at most. Further cursors wait for their turn.
 pub const EDGE_CURSOR_PAGES_BYTES_MAX: u64 = 64 * MIB;
-/// Such pages of one connection at a time.
-pub const EDGE_CONNECTION_PAGES_MAX: usize = 8;
 /// Memory of a large response beside its keys: its task and its cursors.
 pub const EDGE_LARGE_BYTES: usize = 4 * KIB as usize;
 /// Time between two attempts of a large sorted read to get memory.
@@ -98,7 +96,7 @@ pub const EDGE_CONNECTIONS_DEFAULT: usize = 16_384;
 pub const EDGE_FIRST_BYTES_MS_MAX: u64 = 20_000;
 /// Without progress for this long, a half-sent request or a half-read answer is given up.
 pub const EDGE_STALL_MS_MAX: u64 = 60_000;
-/// The same for a large response while others wait for the memory of its page.
+/// The same while others wait for the memory that it holds.
 pub const EDGE_STALL_MS_SHORT: u64 = 5_000;
 /// From the start of a shutdown to the end of the last call.
 pub const EDGE_DRAIN_MS_MAX: u64 = 5_000;

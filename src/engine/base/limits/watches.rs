@@ -50,7 +50,7 @@ pub const WATCHES_PER_STREAM_MAX: usize = 1 << 20;
 pub const WATCH_LEADER_LOOK: Duration = Duration::from_secs(1);
 /// Memory that the events of one core may take even if the watches themselves fill their share. Soft by one response.
 pub const WATCH_CORE_BYTES_MIN: usize = 2 * MIB as usize;
-/// Time for which a client may leave its responses unread while other watches wait for that memory. Then its stream ends.
+/// Time for which a client may read nothing while the share of watches is full. Then its stream ends.
 pub const WATCH_STALL_MAX: Duration = Duration::from_secs(5);
-/// The same while the share of watches is full and no event waits for it.
-pub const WATCH_STALL_FULL_MAX: Duration = Duration::from_secs(60);
+/// Divisor for the part of that share that events leave free for new watches.
+pub const WATCH_RESERVE_DIVISOR: u64 = 8;

@@ -15,7 +15,7 @@ use kontiki_engine::base::limits::{
     EDGE_PIECE_PAUSE, GATEWAY_CALL_BYTES, GATEWAY_PIECE_BYTES, GATEWAY_RESPONSE_FACTOR,
     GATEWAY_STEPS_PER_TURN,
 };
-use kontiki_etcd::api::method::Method;
+use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_http2::{Connection, Event, Head, Settings};
 
@@ -45,7 +45,9 @@ pub(super) struct Exchange {
     /// Received bytes, if the caller takes them with [`Exchange::next_part`] instead of as messages.
     part: Option<Vec<u8>>,
     end: Option<Status>,
-    /// Memory of the call, and of its present response to a read, until the next one is asked for.
+    /// Memory of the call, with a response without values.
+    _call: Held,
+    /// Memory of the present response to a read, until the next one is asked for.
     held: Held,
     /// Memory of a large response to a write.
     held_after_write: Held,
@@ -59,14 +61,21 @@ impl Exchange {
         token: Option<&str>,
         needs_leader: bool,
     ) -> Option<Exchange> {
-        let mut held = Held::new(edge, Share::Listings);
-        held.set(GATEWAY_CALL_BYTES).then_some(())?;
+        let share = match method.shape() {
+            Shape::Unary => Share::Calls,
+            _ => Share::Watches,
+        };
+        let mut call = Held::new(edge, share);
+        call.set(GATEWAY_CALL_BYTES).then_some(())?;
         let pipe = Pipe::default();
         let server = Http2::new(
             Wire::new(pipe.clone(), Rc::clone(edge), false),
             Rc::clone(edge),
             edge.admit_in_memory(),
-            Client::default(),
+            Client {
+                is_gateway: true,
+                ..Client::default()
+            },
         );
         let mut fields = grpc::request_head(method, false, "gateway", token);
         fields.extend(needs_leader.then(|| grpc::field("hasleader", "true", false)));
@@ -93,7 +102,8 @@ impl Exchange {
             messages: VecDeque::new(),
             part: None,
             end: None,
-            held,
+            _call: call,
+            held: Held::new(edge, Share::Listings),
             held_after_write: Held::new(edge, Share::Writes),
         })
     }
@@ -164,7 +174,7 @@ impl Exchange {
 
     /// Counts the text of a part of a large response. The server's end has waited for room, so this needs none.
     pub(super) fn hold_part(&mut self, bytes: usize) {
-        self.held.force(GATEWAY_CALL_BYTES + bytes);
+        self.held.force(bytes);
     }
 
     /// Counts the memory of the next message, or of its received part.
@@ -176,13 +186,11 @@ impl Exchange {
 
     /// Counts the memory of the present response.
     pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Status> {
-        let has_room = if self.server.has_written() {
-            // The call has reserved enough for a response without values.
-            self.held_after_write
-                .set(bytes.saturating_sub(GATEWAY_CALL_BYTES))
-        } else {
-            self.held.set(GATEWAY_CALL_BYTES + bytes)
+        let held = match self.server.has_written() {
+            true => &mut self.held_after_write,
+            false => &mut self.held,
         };
+        let has_room = held.set(bytes.saturating_sub(GATEWAY_CALL_BYTES));
         match has_room {
             true => Ok(()),
             false => Err(self.undelivered(status::TOO_LARGE_FOR_JSON)),

@@ -674,7 +674,11 @@ impl Calls {
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);
             let is_stalled = now.since(call.touched) >= stall;
             let is_in_the_way = !call.is_write
-                && self.edge.turns.pages.is_contended()
+                && (self.edge.turns.pages.is_contended()
+                    || self
+                        .page_turns
+                        .as_ref()
+                        .is_some_and(|own| own.is_contended()))
                 && now.since(call.touched) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
             let lacks_leader = is_leaderless
                 && call.needs_leader
@@ -693,7 +697,11 @@ impl Calls {
                 // The shard has the deadline, and responds.
                 State::Page(_) | State::Waiting | State::Cancelled => {}
                 State::PageBody(_) if is_stalled => self.abandon(slot),
-                State::Pieces(rest) if !rest.1.frame.is_empty() && is_stalled => self.abandon(slot),
+                State::Pieces(rest)
+                    if !rest.1.frame.is_empty() && (is_stalled || is_in_the_way) =>
+                {
+                    self.abandon(slot);
+                }
                 State::PageBody(_) | State::Pieces(_) => {}
                 State::Large(large)
                     if !large.1.frame.is_empty() && (is_late || is_stalled || is_in_the_way) =>

@@ -2,14 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::{
-    CHANGES_BYTES_MAX, CHANGES_BYTES_MIN, WATCH_BYTES, WATCH_LEADER_LOOK, WATCH_STALL_FULL_MAX,
-    WATCH_STALL_MAX, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX,
-    WATCHES_READING_MAX,
+    CHANGES_BYTES_MAX, CHANGES_BYTES_MIN, WATCH_BYTES, WATCH_LEADER_LOOK, WATCH_STALL_MAX,
+    WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX, WATCHES_READING_MAX,
 };
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::keyspace::events::Event;
@@ -252,19 +250,14 @@ impl Hub {
 
     /// Ends the streams of stalled clients while memory is short. Called once in each [`WATCH_LEADER_LOOK`].
     pub(super) fn end_stalled_streams(&mut self, edge: &Edge) {
-        let limit = if !self.starved.is_empty() {
-            WATCH_STALL_MAX
-        } else if !self.memory.fits_share(edge, CHANGES_BYTES_MAX) {
-            WATCH_STALL_FULL_MAX
-        } else {
-            Duration::MAX
-        };
+        let is_short = !self.starved.is_empty() || !self.memory.fits_share(edge, CHANGES_BYTES_MAX);
         for stream in self.streams.values_mut() {
-            if stream.unread.bytes + stream.unread.taken_bytes == 0 {
+            let readable = stream.unread.open_bytes().unwrap_or(stream.unread.bytes);
+            if readable + stream.unread.taken_bytes == 0 {
                 continue;
             }
             stream.stalled += WATCH_LEADER_LOOK;
-            if stream.stalled > limit {
+            if is_short && stream.stalled > WATCH_STALL_MAX {
                 edge.note_overload("a watch client does not read its events", edge.clock.now());
                 stream.abort(watch::STALLED);
             }

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use kontiki_engine::base::limits::WATCH_CORE_BYTES_MIN;
+use kontiki_engine::base::limits::{WATCH_CORE_BYTES_MIN, WATCH_RESERVE_DIVISOR};
 
 use crate::rpc::edge::{Edge, Share};
 
@@ -25,10 +25,11 @@ impl Memory {
         self.own_bytes.set(self.own_bytes.get() - bytes);
     }
 
-    /// Returns whether the share of watches has room for `more` bytes.
+    /// Returns whether the share of watches has room for `more` bytes of events.
     pub(super) fn fits_share(&self, edge: &Edge, more: usize) -> bool {
         let more = (self.own_bytes.get() + more).saturating_sub(self.accounted_bytes.get());
-        edge.has_room(Share::Watches, more as u64)
+        let reserve = edge.bytes_max(Share::Watches) / WATCH_RESERVE_DIVISOR;
+        edge.has_room(Share::Watches, more as u64 + reserve)
     }
 
     /// Returns whether events may take `more` bytes. They keep flowing when the watches themselves fill the share.

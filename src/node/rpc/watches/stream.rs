@@ -31,7 +31,7 @@ pub(super) struct Stream {
     /// New watches that wait for those of another shard, because clients expect responses in the order of their requests.
     pub(super) deferred: VecDeque<(ShardId, u32)>,
     pub(super) unread: Unread,
-    /// Time since the connection took a frame, while there are unread responses.
+    /// Time since the client took any byte, while there are unread responses.
     pub(super) stalled: Duration,
     /// Set while one of its watches awaits a full-sized response of a shard. The others ask for small ones.
     pub(super) awaits_much: bool,

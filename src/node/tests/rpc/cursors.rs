@@ -33,7 +33,13 @@ fn done<T>(mut slice: impl FnMut(&mut Steps) -> Option<T>) -> T {
 }
 
 fn keyspace() -> Keyspace {
-    let puts = (0..KEYS).map(|number| Effect::Put {
+    let mut keyspace = Keyspace::new();
+    put_keys(&mut keyspace, 0..KEYS);
+    keyspace
+}
+
+fn put_keys(keyspace: &mut Keyspace, numbers: std::ops::Range<usize>) {
+    let puts = numbers.map(|number| Effect::Put {
         key: format!("{number:05}").into(),
         value: vec![(number % 7) as u8; VALUE_BYTES].into(),
         lease: 0,
@@ -41,12 +47,10 @@ fn keyspace() -> Keyspace {
     let entry = rkyv::to_bytes::<rkyv::rancor::Error>(&puts.collect::<Vec<_>>()).unwrap();
     let effects: &rkyv::vec::ArchivedVec<ArchivedEffect> =
         rkyv::access::<_, rkyv::rancor::Error>(&entry).unwrap();
-    let mut keyspace = Keyspace::new();
     let index = keyspace.applied_index().next();
-    let mut job = ApplyJob::replay(&mut keyspace, index);
-    done(|steps| job.run(&mut keyspace, effects, steps));
+    let mut job = ApplyJob::replay(keyspace, index);
+    done(|steps| job.run(keyspace, effects, steps));
     keyspace.commit(index);
-    keyspace
 }
 
 fn read(keyspace: &mut Keyspace, request: Request) -> Result<Response, Refusal> {
@@ -204,5 +208,21 @@ fn sorted_reads_have_a_budget() {
             reply.message.contains("set a limit, sort by key"),
             "{reply:?}"
         );
+    });
+}
+
+/// Goal: a sorted read whose filter drops most keys needs memory only for the others.
+#[test]
+fn filtered_sorts_count_their_matches() {
+    run(async {
+        let (core, shared) = start(96 * 4 * KEYS as u64);
+        put_keys(&mut shared.borrow_mut(), KEYS..9 * KEYS);
+        let (client, _server) = core.client().await;
+        let request = pb::RangeRequest {
+            max_mod_revision: 2,
+            ..by_value()
+        };
+        let reply = with_time(&core, call(&client, RANGE, &request)).await;
+        assert_eq!(reply.message::<pb::RangeResponse>().kvs.len(), KEYS);
     });
 }

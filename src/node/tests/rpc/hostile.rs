@@ -524,6 +524,36 @@ fn unread_lists() {
     });
 }
 
+/// Goal: unread responses of a moderate size do not take the memory of other clients' requests.
+#[test]
+fn unread_gets() {
+    run(async {
+        let config = EdgeConfig {
+            held_bytes_max: 4 << 20,
+            ..EdgeConfig::default()
+        };
+        let core = Core::start(config, large(60_000));
+        let (stream, _server) = core.connect(1 << 16);
+        let mut builder = h2::client::Builder::new();
+        let handshake = builder.initial_window_size(0).handshake::<_, Bytes>(stream);
+        let (mut client, connection) = handshake.await.unwrap();
+        tokio::task::spawn_local(connection);
+        let request = pb::RangeRequest {
+            key: "k".into(),
+            ..Default::default()
+        };
+        let mut unread = Vec::new();
+        for _ in 0..30 {
+            let (response, mut stream) = client.send_request(head(RANGE), false).unwrap();
+            stream.send_data(frame(&request), true).unwrap();
+            unread.push(response);
+            settle().await;
+        }
+        assert!(core.edge.held_bytes() > 1 << 20);
+        still_serves(&core).await;
+    });
+}
+
 /// Goal: a client that cancels a thousand reads a second does not disturb its puts.
 #[test]
 fn cancelled_reads() {

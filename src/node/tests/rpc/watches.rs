@@ -495,6 +495,42 @@ fn stalled_clients_held_an_event_each() {
     });
 }
 
+/// Goal: while unread events fill their share, a new watch is accepted, and a client that reads slowly keeps its stream.
+#[test]
+fn full_share_spares_other_clients() {
+    run(async {
+        let rig = Rig::start_with(EdgeConfig {
+            held_bytes_max: 16 << 20,
+            ..EdgeConfig::default()
+        });
+        let mut slow = rig.watch(0, 1).await;
+        let mut stalled = Vec::new();
+        for _ in 0..40 {
+            stalled.push(rig.watch(0, 1).await);
+        }
+        for _ in 0..100 {
+            rig.commit(4, false);
+            settle().await;
+        }
+        assert!(rig.core.edge.held_bytes() > 3 << 20);
+        let mut new = rig.watch(0, 1).await;
+        rig.commit(1, false);
+        let read = tokio::task::spawn_local(async move {
+            new.check_changes(FIRST + 400, FIRST + 401).await;
+        });
+        let mut events = 0;
+        while events < 400 {
+            let goal = 400.min(events + 12);
+            while events < goal {
+                events += slow.next().await.events.len();
+            }
+            rig.core.clock.advance(WATCH_LEADER_LOOK);
+            settle().await;
+        }
+        read.await.expect("the event");
+    });
+}
+
 /// Goal: events for more watches than a slice has, and the end of their stream, take several slices. A request for
 /// progress between two slices reports no revision below an event that was sent.
 #[test]

@@ -3,9 +3,7 @@
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use kontiki_engine::base::limits::{
-    EDGE_CONNECTION_PAGES_MAX, READ_WHOLE_BYTES_MAX, READ_WHOLE_BYTES_SHORT,
-};
+use kontiki_engine::base::limits::{READ_WHOLE_BYTES_MAX, READ_WHOLE_BYTES_SHORT};
 use kontiki_engine::keyspace::request::{RangeRequest, RequestOp};
 use kontiki_engine::shard::event::{Header, ReadRequest, Request, Response};
 use kontiki_etcd::api::status;
@@ -13,7 +11,7 @@ use kontiki_etcd::api::status;
 use super::Calls;
 use crate::rpc::call::{Body, State};
 use crate::rpc::edge::Share;
-use crate::rpc::large::LargeResponse;
+use crate::rpc::large::{LargeResponse, OwnTurns};
 use crate::rpc::room::Room;
 
 impl Calls {
@@ -63,9 +61,12 @@ impl Calls {
         self.await_first_piece(slot, large);
     }
 
-    fn page_turns(&mut self) -> Rc<Room> {
-        let new = || Room::new(EDGE_CONNECTION_PAGES_MAX);
-        Rc::clone(self.page_turns.get_or_insert_with(new))
+    fn page_turns(&mut self) -> OwnTurns {
+        let new = || Room::new(self.edge.turns.pages.total().div_ceil(2));
+        OwnTurns {
+            pages: Rc::clone(self.page_turns.get_or_insert_with(new)),
+            is_gateway: self.client.is_gateway,
+        }
     }
 
     fn await_first_piece(&mut self, slot: u32, large: LargeResponse) {

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::{
-    EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAM_TURN_BYTES, EDGE_WRITE_RESPONSES_FACTOR,
+    EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAM_TURN_BYTES,
+    EDGE_WRITE_RESPONSES_FACTOR,
 };
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Status};
@@ -64,7 +65,9 @@ impl Calls {
                 return self.end(slot, &status::OK);
             }
         }
-        if is_small {
+        // Unread responses leave half of the share to requests.
+        let fits = self.has_room(Share::Calls, 0) && !self.edge.is_half_full(Share::Calls);
+        if is_small && (fits || size as u64 <= EDGE_CALL_BYTES) {
             self.hold(slot, Share::Calls, body.held_bytes());
         } else if !self.hold_large(slot, body.held_bytes()) {
             return;
@@ -175,7 +178,12 @@ impl Calls {
             }
         }
         match self.calls[slot as usize].state {
-            State::Stream(_) => self.hold_stream(slot),
+            State::Stream(ref stream) => {
+                if room < share {
+                    self.edge.watches.note_reading(stream.number);
+                }
+                self.hold_stream(slot);
+            }
             State::Recipe(_) => self.hold_recipe(slot),
             // Counted from the beginning.
             State::Backup(_) | State::Large(_) => {}
