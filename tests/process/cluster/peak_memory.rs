@@ -16,6 +16,9 @@ const PEAK_FIXED_MIB: usize = 202;
 /// Memory of a key and its version beside the value.
 const KEY_BYTES: usize = 48 + 56 + 12;
 
+/// Above any scale.
+const QUOTA: &str = "--quota-backend-bytes=8000000000";
+
 #[derive(Clone, Copy)]
 struct Scale {
     data_mib: usize,
@@ -148,7 +151,7 @@ async fn read_deletion(stream: &mut CallStream, scale: Scale, count: usize) -> u
 #[test]
 fn large_revision_was_built_whole() {
     let scale = Scale::new(128);
-    let mut group = Group::prepare("large-revision", 1, &[&scale.budget_flag()]);
+    let mut group = Group::prepare("large-revision", 1, &[&scale.budget_flag(), QUOTA]);
     group.start_missing();
     block_on(async {
         let client = group.client(0).await;
@@ -217,7 +220,7 @@ fn large_revision_was_built_whole() {
 fn follower_held_two_states() {
     let scale = Scale::new(72);
     // The members fill with another budget, because their buffers are large beside this little data.
-    let mut group = Group::start("two-states", &[]);
+    let mut group = Group::start("two-states", &[QUOTA]);
     block_on(async {
         let (leader, _) = group.leader().await;
         let late = (leader + 1) % 3;

@@ -1,11 +1,12 @@
 //! Peak memory of a member under many large reads and many connections.
 
-use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use kontiki_harness::client::{Client, block_on};
 use kontiki_harness::messages::*;
 
@@ -140,35 +141,41 @@ fn lists_keep_the_budget() {
     block_on(async {
         let client = group.client(0).await;
         fill(&client, count, value_bytes).await;
-        let calm = write_while(&client, |done| done < 300).await;
+        let calm = write_while(&client, |done| done < 1_000).await;
         let (before, began) = (memory(&group, "VmHWM"), Instant::now());
-        let is_reading = Cell::new(true);
-        let read = async {
-            let as_json = || tokio::task::spawn_blocking(move || list_as_json(address));
-            let as_json: Vec<_> = (0..json_lists).map(|_| as_json()).collect();
-            let targets = [
-                range_request::SortTarget::Key,
-                range_request::SortTarget::Mod,
-            ];
-            // One in a dozen is sorted by another field.
-            let sizes = join_all(
-                (1..=lists).map(|number| list(address, targets[usize::from(number % 12 == 0)])),
-            )
-            .await;
+        let is_reading = Arc::new(AtomicBool::new(true));
+        let goes_on = Arc::clone(&is_reading);
+        // On a thread of its own, so that its times do not contain the work of the readers.
+        let writer = std::thread::spawn(move || {
+            block_on(async {
+                let client = Client::connect(address).await.expect("a connection");
+                write_while(&client, |_| goes_on.load(Ordering::Relaxed)).await
+            })
+        });
+        let as_json = || tokio::task::spawn_blocking(move || list_as_json(address));
+        let as_json: Vec<_> = (0..json_lists).map(|_| as_json()).collect();
+        let targets = [
+            range_request::SortTarget::Key,
+            range_request::SortTarget::Mod,
+        ];
+        // One in a dozen is sorted by another field.
+        let sizes = join_all(
+            (1..=lists).map(|number| list(address, targets[usize::from(number % 12 == 0)])),
+        )
+        .await;
+        assert!(
+            sizes.iter().all(|size| *size > count * value_bytes),
+            "{sizes:?}"
+        );
+        for end in join_all(as_json).await {
+            let end = end.expect("no panic");
             assert!(
-                sizes.iter().all(|size| *size > count * value_bytes),
-                "{sizes:?}"
+                end.ends_with(&format!(r#"}}],"count":"{count}"}}"#)),
+                "{end}"
             );
-            for end in join_all(as_json).await {
-                let end = end.expect("no panic");
-                assert!(
-                    end.ends_with(&format!(r#"}}],"count":"{count}"}}"#)),
-                    "{end}"
-                );
-            }
-            is_reading.set(false);
-        };
-        let ((), busy) = join(read, write_while(&client, |_| is_reading.get())).await;
+        }
+        is_reading.store(false, Ordering::Relaxed);
+        let busy = writer.join().expect("no put fails");
         let peak = memory(&group, "VmHWM");
         println!(
             "{lists} + {json_lists} lists of {data_mib} MiB took {:.1?}; peak RSS {} MiB, before them {} MiB; \

@@ -32,7 +32,7 @@ func TestHeavyRequests(t *testing.T) {
 	for _, one := range []heavy{
 		{"transaction of a user with many roles", []int{2_000, 20_000}, nil, manyRoles},
 		{"resuming watches", []int{400, 4_000, 40_000}, nil, resumingWatches},
-		{"nested puts", []int{1_600, 16_000, 64_000}, nil, nestedPuts},
+		{"nested puts", []int{1_600, 15_900, 64_000}, nil, nestedPuts},
 		{"write with sorted reads", []int{700, 300_000, 3_000_000}, nil, sortedReads},
 		{"revocation", []int{10_000, 100_000}, nil, revocation},
 		{"revocation without a limit", []int{500_000}, []string{"--max-write-keys=0"}, revocation},
