@@ -16,6 +16,7 @@ const PEAK_FIXED_MIB: usize = 202;
 /// Memory of a key and its version beside the value.
 const KEY_BYTES: usize = 48 + 56 + 12;
 
+const HASH: &str = "endpoint hashkv --command-timeout=10m";
 /// Above any scale.
 const QUOTA: &str = "--quota-backend-bytes=8000000000";
 
@@ -230,11 +231,11 @@ fn follower_held_two_states() {
             .await
             .expect("it has the data");
         // Its next start loads a checkpoint, on a thread with another arena than the shard's.
-        group.ctl(late, "endpoint hashkv").expect("a checkpoint");
+        group.ctl(late, HASH).expect("a checkpoint");
         group.kill(late);
         // The leader releases a whole segment of the log that the follower lacks.
         grow_log(&client).await;
-        group.ctl(leader, "endpoint hashkv").expect("a checkpoint");
+        group.ctl(leader, HASH).expect("a checkpoint");
         group.options[late].extra.push(scale.budget_flag());
         group.start_missing();
         // The start needs a segment of the log beside the data, which would hide a second state of this size.
@@ -299,7 +300,7 @@ fn slow_maintenance_needs_fixed_memory() {
         let save = |number: usize| format!("snapshot save {}/{number}", home.display());
         at_once(&group, leader, &save);
         fits &= check(&group, leader, "a checkpoint and four snapshots");
-        at_once(&group, leader, &|_| "endpoint hashkv".to_owned());
+        at_once(&group, leader, &|_| HASH.to_owned());
         fits &= check(&group, leader, "four hashes");
         grow_log(&client).await;
         group.kill(leader);
