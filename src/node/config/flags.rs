@@ -285,6 +285,7 @@ pub const FLAGS: &[Flag] = &[
     works("auto-promote", Bool, "false", Clustering, "Promote each learner to a voter once it has caught up. The leader's setting applies, so set it on all members."),
     works("bootstrap-with-majority", Bool, "false", Clustering, "Let a new cluster serve once a majority of its members has started. Remove it after the first start: with it, a wiped member and one that never started can found a second cluster."),
     works("force-new-cluster", Bool, "false", Clustering, "Start a new single-member cluster from this member's data, after the old cluster has lost its quorum."),
+    works("import-etcd-data", Bool, "false", Clustering, "Convert the data directory of a stopped single-member etcd at the first start. etcd's files stay unchanged."),
     works("discovery-srv", Text, "", Clustering, "Domain whose SRV records _etcd-server-ssl._tcp and _etcd-server._tcp list the initial members."),
     works("discovery-srv-name", Text, "", Clustering, "Suffix of the SRV service name: _etcd-server-<name>._tcp."),
     no_meaning("discovery-fallback", Text, "exit", Clustering, DISCOVERY),

@@ -79,6 +79,8 @@ pub struct Config {
     pub auth: AuthSettings,
     /// Whether this member becomes the only member of a new cluster.
     pub force_new_cluster: bool,
+    /// Whether etcd's files in the data directory are converted.
+    pub imports_etcd_data: bool,
     /// Whether all memory is locked.
     pub memory_mlock: bool,
     /// Origins of allowed browser calls.

@@ -83,6 +83,7 @@ impl Checker<'_> {
             client_tls: self.client_tls(&urls, data_dir.as_ref()),
             peer_tls: self.peer_tls(&urls, data_dir.as_ref()),
             force_new_cluster: settings.bool("force-new-cluster"),
+            imports_etcd_data: settings.bool("import-etcd-data"),
             memory_mlock: settings.bool("memory-mlock"),
             cors: allow_list(settings, "cors"),
             host_whitelist: allow_list(settings, "host-whitelist"),
