@@ -18,7 +18,7 @@ const LEVELS: &[(&str, &[&[&str]])] = &[
             &["shard"],
         ],
     ),
-    ("etcd", &[&["api", "backup"]]),
+    ("etcd", &[&["api", "backup"], &["migration"]]),
     (
         "node",
         &[

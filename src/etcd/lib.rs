@@ -4,9 +4,11 @@
 //! clock. Start reading at [`api::method`], the table of all calls.
 //!
 //! ```text
-//! api      etcd's messages and checks, from and to the engine's requests and responses
-//! backup   the state in etcd's snapshot format, from and to a checkpoint
+//! api        etcd's messages and checks, from and to the engine's requests and responses
+//! backup     the state in etcd's snapshot format, from and to a checkpoint
+//! migration  the state in the data directory of a stopped etcd
 //! ```
 
 pub mod api;
 pub mod backup;
+pub mod migration;

@@ -14,7 +14,7 @@ use super::pb::etcdserverpb as pb;
 use super::status::{self, Status};
 
 /// Longest time to live that etcd grants.
-const TTL_SECONDS_MAX: i64 = 9_000_000_000;
+pub(crate) const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
 /// Decodes a request for a new lease, and gives it an id if the client has not.
 ///

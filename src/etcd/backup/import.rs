@@ -161,7 +161,7 @@ fn versions<R: ReadAt + ?Sized>(
     found.then_some(()).ok_or(ImportError::NoBucket("key"))
 }
 
-pub(super) fn damaged(bucket: &'static str, key: &[u8]) -> ImportError {
+pub(crate) fn damaged(bucket: &'static str, key: &[u8]) -> ImportError {
     let key = key.to_vec();
     ImportError::Record { bucket, key }
 }

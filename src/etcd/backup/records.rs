@@ -182,7 +182,7 @@ const WIRE_EIGHT_BYTES: u64 = 1;
 const WIRE_TEXT: u64 = 2;
 const WIRE_FOUR_BYTES: u64 = 5;
 
-pub(super) enum Field<'a> {
+pub(crate) enum Field<'a> {
     Number(i64),
     Text(&'a [u8]),
     /// A number of fixed length, which none of these messages has.
@@ -228,14 +228,14 @@ fn text_bytes(text: &[u8]) -> usize {
     }
 }
 
-pub(super) fn put_number(field: u64, number: i64, into: &mut Vec<u8>) {
+pub(crate) fn put_number(field: u64, number: i64, into: &mut Vec<u8>) {
     if number != 0 {
         put_varint(field << 3 | WIRE_NUMBER, into);
         put_varint(number.cast_unsigned(), into);
     }
 }
 
-pub(super) fn put_text(field: u64, text: &[u8], into: &mut Vec<u8>) {
+pub(crate) fn put_text(field: u64, text: &[u8], into: &mut Vec<u8>) {
     if !text.is_empty() {
         put_varint(field << 3 | WIRE_TEXT, into);
         put_varint(text.len() as u64, into);
@@ -243,7 +243,7 @@ pub(super) fn put_text(field: u64, text: &[u8], into: &mut Vec<u8>) {
     }
 }
 
-pub(super) fn next_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {
+pub(crate) fn next_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {
     let tag = take_varint(rest)?;
     let mut take = |length: usize| {
         let (text, after) = rest.split_at_checked(length)?;

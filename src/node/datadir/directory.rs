@@ -1,7 +1,7 @@
 //! Creation, checks and lock of the data directory.
 //!
-//! The lock keeps a second process away. Runs once, before the cores start, and may block. Must never change a
-//! directory with the data of another store.
+//! The lock keeps a second process away. Runs once, before the cores start, and may block. Must never change the
+//! files of another store.
 
 pub mod permission;
 
@@ -14,15 +14,29 @@ use std::time::Duration;
 use kontiki_engine::base::ShardId;
 use rustix::fs::{FlockOperation, flock};
 
+use super::imported::{self, EtcdData};
+
 /// The data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     #[error(
-        "{}: this directory holds the data of an etcd member ({} exists), which kontiki cannot read; \
-         choose another --data-dir. `kontiki restore` imports a snapshot or member/snap/db into a new one",
-        path.display(), evidence.display()
+        "{}: this directory holds the data of an etcd member. To convert a single member, stop etcd and start with \
+         --import-etcd-data. For a cluster, restore a snapshot into another --data-dir with `kontiki restore`",
+        path.display()
     )]
-    EtcdData { path: PathBuf, evidence: PathBuf },
+    EtcdData { path: PathBuf },
+    #[error(
+        "{}: the import of etcd's data was interrupted: start with --import-etcd-data to repeat it",
+        path.display()
+    )]
+    ImportUnfinished { path: PathBuf },
+    #[error(
+        "{0}: this directory has Kontiki's data, and files of etcd that are not imported or have changed since. Either \
+         may have writes that the other lacks. To keep Kontiki's data, move {0}/member away. To keep etcd's, move \
+         everything else away, also shard-0 in a --wal-dir, and start with --import-etcd-data",
+        path.display()
+    )]
+    TwoStores { path: PathBuf },
     #[error(
         "{}: the data directory is locked by another process; only one member may use it at a time",
         path.display()
@@ -65,6 +79,11 @@ impl DataDirectory {
     /// Creates the directory if it is missing (mode 0700), refuses the data of another store, and takes the lock.
     pub fn open(path: &Path) -> Result<DataDirectory, DirectoryError> {
         refuse_etcd(path)?;
+        DataDirectory::open_with_etcd_data(path)
+    }
+
+    /// Opens the directory like [`Self::open`], whatever data it has.
+    pub fn open_with_etcd_data(path: &Path) -> Result<DataDirectory, DirectoryError> {
         let missing = path
             .ancestors()
             .take_while(|one| !one.as_os_str().is_empty() && !one.exists());
@@ -81,7 +100,8 @@ impl DataDirectory {
             .write(true)
             .open(&lock_path)
             .map_err(|source| explain_in(path, &lock_path, "open the lock file", source))?;
-        lock_exclusively(&lock, path, &lock_path)?;
+        let exclusive = FlockOperation::NonBlockingLockExclusive;
+        lock_file(&lock, exclusive, path, &lock_path)?;
         sync_directory(path)?;
         Ok(DataDirectory {
             path: path.to_owned(),
@@ -119,10 +139,15 @@ impl DataDirectory {
     }
 }
 
-/// Takes the lock, and waits a little: a process that was killed holds it until the kernel has freed its memory.
-fn lock_exclusively(lock: &File, path: &Path, lock_path: &Path) -> Result<(), DirectoryError> {
+/// Takes a lock in the directory `path`, and waits a little: a process that was killed holds it until the kernel has freed its memory.
+pub fn lock_file(
+    lock: &File,
+    operation: FlockOperation,
+    path: &Path,
+    lock_path: &Path,
+) -> Result<(), DirectoryError> {
     for _ in 0..LOCK_ATTEMPTS {
-        match flock(lock, FlockOperation::NonBlockingLockExclusive) {
+        match flock(lock, operation) {
             Ok(()) => return Ok(()),
             Err(rustix::io::Errno::WOULDBLOCK) => std::thread::park_timeout(LOCK_RETRY),
             Err(errno) => return Err(explain(lock_path, "lock the directory", errno.into())),
@@ -144,16 +169,14 @@ pub fn check_readable(path: &Path) -> Result<(), DirectoryError> {
 }
 
 fn refuse_etcd(path: &Path) -> Result<(), DirectoryError> {
-    for evidence in ["member/snap", "member/wal"] {
-        let evidence = path.join(evidence);
-        if evidence.exists() {
-            return Err(DirectoryError::EtcdData {
-                path: path.to_owned(),
-                evidence,
-            });
-        }
+    let found = imported::examine(path)?;
+    let path = path.to_owned();
+    match found {
+        EtcdData::Settled => Ok(()),
+        EtcdData::Unconverted => Err(DirectoryError::EtcdData { path }),
+        EtcdData::Unfinished => Err(DirectoryError::ImportUnfinished { path }),
+        EtcdData::Conflicting => Err(DirectoryError::TwoStores { path }),
     }
-    Ok(())
 }
 
 pub(super) fn make_directory(path: &Path) -> Result<(), DirectoryError> {
@@ -271,7 +294,7 @@ mod tests {
         std::fs::create_dir_all(etcd.join("member/snap")).expect("made");
         let error = DataDirectory::open(&etcd).expect_err("refused").to_string();
         assert!(
-            error.contains("etcd member") && error.contains("--data-dir"),
+            error.contains("etcd member") && error.contains("--import-etcd-data"),
             "{error}"
         );
         assert!(!etcd.join("lock").exists(), "nothing was written");

@@ -8,6 +8,7 @@
 //! <data-dir>/            0700, one process at a time
 //!   lock                 held with flock while the member runs
 //!   identity             cluster, member and incarnation; written once, never changed
+//!   imported-from-etcd   only after an import; etcd's own files stay in member/
 //!   shard-0/wal/         segments of the shard's log, and small files: the incarnation of its member (owner), known
 //!                        members (members), a list of cuts (cuts), marks that the log has begun (begun) and that the
 //!                        member was removed (removed)
@@ -23,6 +24,7 @@ pub mod device;
 pub mod directory;
 pub mod diverged;
 pub mod identity;
+pub mod imported;
 pub mod known;
 pub mod log;
 mod log_file;

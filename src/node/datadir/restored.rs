@@ -71,8 +71,14 @@ pub fn set_leftovers_aside(
             )?;
         }
     }
+    Ok(unmark(directory)?)
+}
+
+/// Removes the mark durably.
+pub fn unmark(directory: &DataDirectory) -> Result<(), DirectoryError> {
+    let mark = directory.path().join(FILE);
     std::fs::remove_file(&mark).map_err(|source| explain(&mark, "remove the file", source))?;
-    Ok(sync_directory(directory.path())?)
+    sync_directory(directory.path())
 }
 
 fn keep_only(directory: &Path, kept: &[&str], aside: &str) -> Result<(), DirectoryError> {

@@ -11,6 +11,7 @@ mod birth;
 mod clients;
 mod discovery;
 mod force;
+mod import;
 mod inspect;
 mod join;
 mod manifest;
@@ -106,6 +107,8 @@ pub enum ServerError {
     TwoLogs { inside: PathBuf, apart: PathBuf },
     #[error(transparent)]
     Force(#[from] Box<ForceError>),
+    #[error("--import-etcd-data: {0}")]
+    Import(#[from] Box<ImportError>),
     #[error("{}", client::tls_error_text(.0))]
     Tls(#[from] TlsError),
     #[error("--auth-token: {}: {source}", path.display())]
@@ -127,6 +130,7 @@ pub enum ServerError {
 pub use accept_cut::{AcceptCutError, accept_cut};
 pub use discovery::DiscoveryError;
 pub use force::ForceError;
+pub use import::ImportError;
 pub use inspect::{Report, inspect};
 pub use join::JoinFailure;
 pub use manifest::{Manifest, SavedShard};
@@ -168,6 +172,9 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         .map(settings::signed_tokens)
         .transpose()?;
 
+    if config.imports_etcd_data {
+        import::import_etcd_data(&config).map_err(Box::new)?;
+    }
     if config.force_new_cluster {
         force::force_new_cluster(&config).map_err(Box::new)?;
     }

@@ -168,25 +168,35 @@ pub(super) struct NewMember<'a> {
 
 impl NewMember<'_> {
     /// Makes the directories.
-    pub(super) fn make(self, mut states: Vec<FirstState>) -> Result<Identity, RestoreError> {
+    pub(super) fn make(self, states: Vec<FirstState>) -> Result<Identity, RestoreError> {
+        let directory = DataDirectory::open(self.data_dir)?;
+        let apart = self.wal_dir.map(DataDirectory::open).transpose()?;
+        self.make_in(&directory, apart.as_ref().unwrap_or(&directory), states)
+    }
+
+    /// Fills the directories, which the caller has opened.
+    pub(super) fn make_in(
+        self,
+        directory: &DataDirectory,
+        logs: &DataDirectory,
+        mut states: Vec<FirstState>,
+    ) -> Result<Identity, RestoreError> {
         // The states are of different moments. Without its lease, a key would be deleted before its client could renew that.
         let (root, others) = states.split_first_mut().expect("there is a root shard");
         for other in others {
             root.keyspace.restore_leases_of(&mut other.keyspace);
         }
         let restored_from = FirstState::restored_from(&states);
-        let directory = DataDirectory::open(self.data_dir)?;
-        let apart = self.wal_dir.map(DataDirectory::open).transpose()?;
         for (shard, state) in self.prefixes.shards().zip(states) {
-            self.store(&directory, shard, state)?;
+            self.store(directory, shard, state)?;
         }
         Ok(birth::restored(
             self.founding,
             self.prefixes,
             restored_from,
             self.name,
-            &directory,
-            apart.as_ref().unwrap_or(&directory),
+            directory,
+            logs,
         )?)
     }
 

@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -109,6 +110,7 @@ func read(t *testing.T, m *member.Member) contents {
 		if err != nil {
 			t.Fatal(err)
 		}
+		slices.SortFunc(left.Keys, bytes.Compare)
 		found.Leases = append(found.Leases, fmt.Sprintf("%x %d %s", lease.ID, left.GrantedTTL, left.Keys))
 	}
 	slices.Sort(found.Leases)

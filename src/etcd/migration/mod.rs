@@ -1,0 +1,139 @@
+//! State of a stopped single-member etcd, from its database and its write-ahead log.
+//!
+//! etcd commits its database only every 100 ms, so after a kill the last acknowledged writes are only in the log. The
+//! database names the last entry that it has. Must never guess the outcome of a later entry, and never open a file.
+//!
+//! ```text
+//! member/snap/db -> Database -> backup::import -+-> replay -> FirstState
+//! member/wal/*   -> wal::Reader -> Log ---------+
+//! ```
+
+mod replay;
+pub mod wal;
+
+use kontiki_engine::base::{Index, MemberId, Term};
+use kontiki_engine::checkpoint::CheckpointId;
+use kontiki_engine::shard::FirstState;
+use prost::Message as _;
+
+use self::wal::Log;
+use crate::api::pb::etcdserverpb::{AlarmMember, AlarmType};
+use crate::backup::ReadAt;
+use crate::backup::bbolt::{File, FileError};
+use crate::backup::import::{ImportError, damaged, import};
+
+/// etcd's data cannot be converted.
+#[derive(Debug, thiserror::Error)]
+pub enum MigrationError {
+    #[error("{0}. Restore a snapshot into a new directory with `kontiki restore`")]
+    Database(#[from] ImportError),
+    #[error(
+        "this etcd has {0} members, and only a single member can be imported. Save a snapshot of the running cluster, \
+         and run `kontiki restore` for each member"
+    )]
+    Members(usize),
+    #[error(
+        "the database belongs to member {database}, but the WAL to member {log}. Check --wal-dir, or import a snapshot \
+         with `kontiki restore`"
+    )]
+    OtherMember { database: MemberId, log: MemberId },
+    #[error(
+        "etcd has raised a CORRUPT alarm. Restore a snapshot into a new directory with `kontiki restore`"
+    )]
+    CorruptAlarm,
+    #[error(
+        "etcd was not stopped cleanly, and entry {index} of its WAL is {kind}, which only etcd can apply. Start etcd \
+         once, wait until it is healthy, stop it with SIGTERM, and try again"
+    )]
+    Unapplied { index: u64, kind: &'static str },
+}
+
+impl From<FileError> for MigrationError {
+    fn from(error: FileError) -> MigrationError {
+        MigrationError::Database(error.into())
+    }
+}
+
+/// Database of the only member of a cluster.
+pub struct Database<'a, R: ?Sized> {
+    file: File<'a, R>,
+    member: MemberId,
+    /// Index of the last entry whose effects the database has: etcd's consistent index.
+    pub applied: u64,
+    has_alarm: bool,
+}
+
+impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
+    /// Opens a database of this size.
+    ///
+    /// # Errors
+    /// [`MigrationError`].
+    pub fn open(source: &'a R, size_bytes: u64) -> Result<Database<'a, R>, MigrationError> {
+        let file = File::open(source, size_bytes)?;
+        let (mut member, mut member_count) = (None, 0);
+        file.bucket("members", &mut |key, _| {
+            let id = str::from_utf8(key).ok();
+            let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
+            member = Some(MemberId(id.ok_or_else(|| damaged("members", key))?));
+            member_count += 1;
+            Ok::<_, ImportError>(())
+        })?;
+        let member = member.filter(|_| member_count == 1);
+        let member = member.ok_or(MigrationError::Members(member_count))?;
+        let mut applied = 0;
+        file.bucket("meta", &mut |key, value| {
+            if key == b"consistent_index" {
+                applied = u64::from_be_bytes(value.try_into().map_err(|_| damaged("meta", key))?);
+            }
+            Ok::<_, ImportError>(())
+        })?;
+        let mut has_alarm = false;
+        file.bucket("alarm", &mut |key, _| {
+            has_alarm = true;
+            let alarm = AlarmMember::decode(key).map_err(|_| damaged("alarm", key))?;
+            match alarm.alarm() {
+                AlarmType::Corrupt => Err(MigrationError::CorruptAlarm),
+                _ => Ok(()),
+            }
+        })?;
+        Ok(Database {
+            file,
+            member,
+            applied,
+            has_alarm,
+        })
+    }
+
+    /// Returns the state that etcd would have after a start. A single member commits all entries of its log then.
+    ///
+    /// # Errors
+    /// [`MigrationError`].
+    pub fn convert(&self, log: &Log) -> Result<FirstState, MigrationError> {
+        if log.member != self.member {
+            return Err(MigrationError::OtherMember {
+                database: self.member,
+                log: log.member,
+            });
+        }
+        let first = Index(self.applied).max(FirstState::POSITION.index);
+        let mut state = import(&self.file, first, 0)?;
+        for entry in &log.unapplied {
+            replay::apply(&mut state, entry, self.has_alarm).map_err(|kind| {
+                let index = entry.index;
+                MigrationError::Unapplied { index, kind }
+            })?;
+        }
+        Ok(FirstState {
+            position: CheckpointId {
+                index: state.keyspace.committed_index(),
+                // Clients take a lower term for a stale member.
+                term: Term(log.term).max(FirstState::POSITION.term),
+            },
+            keyspace: state.keyspace,
+            auth: state.auth,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;
