@@ -7,6 +7,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 use kontiki_node::config::{self, ConfigError, EXIT_SETTINGS, EXIT_USAGE};
 
+use crate::etcd_names::Program;
 use crate::help::{self, Shell};
 use crate::output::{exit, finish, print};
 use crate::{
@@ -102,13 +103,21 @@ pub(crate) fn tree() -> clap::Command {
 }
 
 /// Runs a command line without the program's name.
-pub(crate) fn run(words: Vec<OsString>) -> ExitCode {
+pub(crate) fn run(program: Program, words: Vec<OsString>) -> ExitCode {
     // Keys and values need not be UTF-8, and the exit codes are those of etcdctl.
-    if words
-        .first()
-        .is_some_and(|word| word == "ctl" || word == "backup")
-    {
-        return parse(words).map_or_else(ctl::reject, |command| command.run(&[]));
+    match (program, words.first().and_then(|word| word.to_str())) {
+        (Program::Etcdctl, _) => return ctl::run_as_etcdctl(words),
+        (Program::Etcdutl, _) => return ctl::run_as_etcdutl(words),
+        (Program::Kontiki, Some("ctl" | "backup")) => {
+            return parse(words).map_or_else(ctl::reject, |command| command.run(&[]));
+        }
+        (Program::Etcd, Some(name @ ("gateway" | "grpc-proxy"))) => {
+            let text = format!(
+                "`etcd {name}` is not implemented: run etcd's own program, which works in front of Kontiki"
+            );
+            return exit(EXIT_USAGE, text);
+        }
+        _ => {}
     }
     let text = |(position, word): (usize, OsString)| {
         word.into_string()
@@ -118,7 +127,8 @@ pub(crate) fn run(words: Vec<OsString>) -> ExitCode {
         Ok(words) => words,
         Err(error) => return exit(EXIT_USAGE, error),
     };
-    let is_command = |word: &&String| word.starts_with(char::is_alphanumeric);
+    let is_command =
+        |word: &&String| program == Program::Kontiki && word.starts_with(char::is_alphanumeric);
     let Some(name) = words.first().filter(is_command) else {
         return member::run(&words);
     };

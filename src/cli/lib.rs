@@ -4,6 +4,7 @@
 //! them. A member's flags follow Go's rules, so `kontiki_node::config` parses those.
 
 mod command;
+mod etcd_names;
 pub mod help;
 mod syntax;
 
@@ -24,5 +25,6 @@ mod progress;
 
 /// Runs the command that the arguments of this process name.
 pub fn run() -> std::process::ExitCode {
-    command::run(std::env::args_os().skip(1).collect())
+    let words = std::env::args_os().skip(1).collect();
+    command::run(etcd_names::Program::current(), words)
 }

@@ -14,6 +14,7 @@ use kontiki_node::datadir::directory::permission;
 use kontiki_node::logging::{self, LoggingError};
 use kontiki_node::server;
 
+use crate::etcd_names::{self, Program};
 use crate::output::{exit, fail, finish, print};
 use crate::{help, limits};
 
@@ -101,15 +102,33 @@ pub(crate) fn read_configuration(words: &[String]) -> Result<Invocation, ConfigE
         })
         .filter(|(name, _)| name.starts_with("ETCD_") || name.starts_with("KONTIKI_"))
         .collect();
-    let Some(path) = config::config_file(words, &environment) else {
-        return config::parse(words, &environment, None);
-    };
+    let path = config::config_file(words, &environment);
+    let bytes = path.as_deref().map(read_file).transpose()?;
+    let file = path.as_deref().zip(bytes.as_deref());
+    let file = file.map(|(path, bytes)| ConfigFile { path, bytes });
+    let mut invocation = config::parse(words, &environment, file.as_ref())?;
+    match (Program::current(), &mut invocation) {
+        (Program::Etcd, Invocation::Print(text)) => {
+            *text = etcd_names::with_etcd_version_first(text);
+        }
+        (Program::Etcd, Invocation::Run(config, _)) => {
+            let file = String::from_utf8_lossy(bytes.as_deref().unwrap_or_default());
+            let variables = environment.iter().map(|(_, value)| value);
+            let sources = words.iter().chain(variables).map(String::as_str);
+            etcd_names::use_default_of_etcd(config, sources.chain([&*file]));
+        }
+        _ => {}
+    }
+    Ok(invocation)
+}
+
+fn read_file(path: &str) -> Result<Vec<u8>, ConfigErrors> {
     let unreadable = |reason: String| ConfigError::FileUnreadable {
-        path: path.clone(),
+        path: path.to_owned(),
         reason,
     };
     let mut bytes = Vec::new();
-    std::fs::File::open(&path)
+    std::fs::File::open(path)
         .and_then(|file| {
             file.take(CONFIG_FILE_SIZE_BYTES_MAX + 1)
                 .read_to_end(&mut bytes)
@@ -119,14 +138,7 @@ pub(crate) fn read_configuration(words: &[String]) -> Result<Invocation, ConfigE
         let reason = format!("it is larger than {CONFIG_FILE_SIZE_BYTES_MAX} bytes");
         return Err(unreadable(reason).into());
     }
-    config::parse(
-        words,
-        &environment,
-        Some(&ConfigFile {
-            path: &path,
-            bytes: &bytes,
-        }),
-    )
+    Ok(bytes)
 }
 
 /// Computes the memory budget from the limits of this machine and of this process's control groups.

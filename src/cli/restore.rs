@@ -10,6 +10,7 @@ use kontiki_node::config::{self, ConfigError, Given, Place, Url};
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::server::{self, RestoreCommand, RestoreError};
 
+use crate::etcd_names::Program;
 use crate::output::{fail, report};
 use crate::progress;
 
@@ -27,7 +28,7 @@ Example:
 pub(crate) struct Arguments {
     /// Snapshot of Kontiki or etcd, directory of `kontiki backup`, or copy of member/snap/db of a stopped etcd
     file: String,
-    /// New data directory; NAME.kontiki by default
+    /// New data directory; NAME.kontiki by default, or NAME.etcd as etcdutl or etcdctl
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<String>,
     /// New directory for the log, on another disk; inside --data-dir by default
@@ -100,7 +101,8 @@ impl Arguments {
         let path = |text: Option<String>| text.filter(|text| !text.is_empty()).map(PathBuf::from);
         Ok(RestoreCommand {
             file: self.file.into(),
-            data_dir: path(self.data_dir).unwrap_or(format!("{}.kontiki", self.name).into()),
+            data_dir: path(self.data_dir)
+                .unwrap_or_else(|| Program::current().default_data_dir(&self.name)),
             wal_dir: path(self.wal_dir),
             name: self.name,
             founding,

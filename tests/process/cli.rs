@@ -493,3 +493,28 @@ fn configuration_files() {
     std::fs::write(&path, vec![b'#'; 1024 * 1024 + 1]).expect("written");
     check_refused(&[&argument], 1, "larger than 1048576 bytes");
 }
+
+/// Goal: under the name `etcd` the default data directory is etcd's, unless the member names Kontiki's or has data there.
+#[test]
+fn default_data_directory_of_etcd() {
+    let home = tempfile::tempdir().expect("a directory");
+    let check = |flags: &[&str], expected: &str| {
+        // The missing certificate ends the start after the directory is made.
+        let output = Command::new(env!("CARGO_BIN_EXE_kontiki"))
+            .arg0("/usr/local/bin/etcd")
+            .current_dir(&home)
+            .env_clear()
+            .args(flags)
+            .args(["--listen-client-urls=https://127.0.0.1:0"])
+            .args(["--advertise-client-urls=https://127.0.0.1:1"])
+            .args(["--cert-file=missing", "--key-file=missing"])
+            .output()
+            .expect("the binary starts");
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(log.contains(&format!("\"{expected}\"")), "{log}");
+        assert!(home.path().join(expected).join("identity").exists());
+    };
+    check(&["--name=a"], "a.etcd");
+    check(&["--name=b", "--data-dir=b.kontiki"], "b.kontiki");
+    check(&["--name=b"], "b.kontiki");
+}

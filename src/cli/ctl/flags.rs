@@ -221,13 +221,24 @@ pub(super) fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
-/// Adds abbreviated commands, repeated flags, Go's values and the `ETCDCTL_` variables.
+/// Adds the rules of [`with_cobra_rules`] and the `ETCDCTL_` variables.
 pub(crate) fn with_etcdctl_rules(command: Command) -> Command {
+    with_variables(with_cobra_rules(command))
+}
+
+/// Adds abbreviated commands, repeated flags and Go's values.
+pub(super) fn with_cobra_rules(command: Command) -> Command {
     command
         .infer_subcommands(true)
         .args_override_self(true)
-        .mut_args(|flag| with_variable(with_go_values(flag)))
-        .mut_subcommands(with_etcdctl_rules)
+        .mut_args(with_go_values)
+        .mut_subcommands(with_cobra_rules)
+}
+
+fn with_variables(command: Command) -> Command {
+    command
+        .mut_args(with_variable)
+        .mut_subcommands(with_variables)
 }
 
 fn with_variable(flag: Arg) -> Arg {

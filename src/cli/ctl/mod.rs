@@ -23,11 +23,13 @@ mod output;
 mod quoting;
 mod terminal;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::Args;
 use clap::error::ErrorKind;
+use clap::{Args, CommandFactory as _, FromArgMatches};
 
+use self::commands::Etcdutl;
 pub(crate) use self::examples::with_examples;
 use self::failure::{Failure, Outcome};
 pub(crate) use self::flags::with_etcdctl_rules;
@@ -60,6 +62,26 @@ impl Backup {
     pub(crate) fn run(self) -> ExitCode {
         finish(commands::Command::Backup(self.backup).run(&self.flags))
     }
+}
+
+/// Runs the command line of the program under the name `etcdctl`.
+pub(crate) fn run_as_etcdctl(words: Vec<OsString>) -> ExitCode {
+    let tree = crate::command::tree();
+    let ctl = tree.find_subcommand("ctl").expect("a known command");
+    parse(ctl.clone().bin_name("etcdctl"), words).map_or_else(reject, CommandLine::run)
+}
+
+/// Runs the command line of the program under the name `etcdutl`.
+pub(crate) fn run_as_etcdutl(words: Vec<OsString>) -> ExitCode {
+    let command = flags::with_cobra_rules(Etcdutl::command().bin_name("etcdutl"));
+    parse(command, words).map_or_else(reject, |line: Etcdutl| finish(line.run()))
+}
+
+fn parse<T: FromArgMatches>(
+    command: clap::Command,
+    words: Vec<OsString>,
+) -> Result<T, clap::Error> {
+    T::from_arg_matches(&command.no_binary_name(true).try_get_matches_from(words)?)
 }
 
 /// Prints the help that was requested, or the error in the command line.

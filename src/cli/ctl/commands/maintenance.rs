@@ -1,9 +1,12 @@
 //! `alarm`, `defrag` and `downgrade`.
 
+use std::path::{Path, PathBuf};
+
 use clap::{Args, Subcommand};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::alarm_request::AlarmAction;
 use kontiki_etcd::api::pb::etcdserverpb::downgrade_request::DowngradeAction;
+use kontiki_node::datadir::{directory, identity};
 
 use crate::ctl::client::{Client, now};
 use crate::ctl::failure::{Failure, Outcome};
@@ -24,7 +27,7 @@ pub(crate) struct Defrag {
     #[arg(long)]
     cluster: bool,
     #[arg(long, hide = true)]
-    data_dir: Option<String>,
+    data_dir: Option<PathBuf>,
 }
 
 #[derive(Subcommand)]
@@ -66,10 +69,8 @@ impl Alarm {
 
 impl Defrag {
     pub(super) fn run(self, mut client: Client) -> Outcome {
-        if self.data_dir.is_some() {
-            return Err(Failure::unsupported(
-                "defrag --data-dir: a data directory of Kontiki has no pages to defragment",
-            ));
+        if let Some(path) = &self.data_dir {
+            return defrag_directory(path);
         }
         let mut outcome = Ok(());
         // In turn, because a member of etcd serves nothing meanwhile.
@@ -91,6 +92,22 @@ impl Defrag {
         }
         outcome
     }
+}
+
+/// Succeeds for the directory of a member, so that a runbook continues. Changes nothing.
+pub(super) fn defrag_directory(path: &Path) -> Outcome {
+    directory::check_readable(path).map_err(Failure::error)?;
+    if !identity::exists(path) {
+        return Err(Failure::error(format!(
+            "{}: no data of a Kontiki member found. Only etcd's own etcdutl defragments etcd's files",
+            path.display()
+        )));
+    }
+    eprintln!(
+        "{}: Kontiki's data has no pages to defragment",
+        path.display()
+    );
+    Ok(())
 }
 
 impl Downgrade {

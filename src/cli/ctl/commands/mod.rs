@@ -17,6 +17,8 @@ mod snapshot_file;
 mod role;
 mod user;
 
+mod etcdutl;
+
 mod check;
 mod explain;
 mod shards;
@@ -25,10 +27,13 @@ mod top;
 use clap::{Args, Subcommand};
 use kontiki_node::config::{ETCD_VERSION, KONTIKI_VERSION};
 
+pub(super) use self::etcdutl::Etcdutl;
 pub(super) use self::shards::Backup;
 use super::failure::{Failure, Outcome};
 use super::flags::Flags;
 use super::terminal::print;
+
+const TIMEOUT_WARNING: &str = "Warning: --timeout has no effect: snapshots are read without a lock";
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -108,7 +113,7 @@ pub(super) struct Ignored {
 impl Command {
     pub(super) fn run(self, flags: &Flags) -> Outcome {
         if flags.timeout.is_some() {
-            eprintln!("Warning: --timeout has no effect: snapshots are read without a lock");
+            eprintln!("{TIMEOUT_WARNING}");
         }
         let out = flags.printer();
         match self {
@@ -136,21 +141,31 @@ impl Command {
             Command::Backup(backup) => backup.run(flags),
             Command::Top(command) => command.run(flags.client()?, out),
             Command::Explain(command) => command.run(flags.client()?, out),
-            Command::Version => {
-                let (api, _patch) = ETCD_VERSION
-                    .rsplit_once('.')
-                    .expect("a version has three parts");
-                print(format!(
-                    "etcdctl version: {ETCD_VERSION}\nAPI version: {api}\nKontiki release: {KONTIKI_VERSION}\n"
-                ))
-            }
+            Command::Version => print_version("etcdctl"),
             Command::Options => print(crate::help::usage_of(Some("ctl"))),
-            Command::Migrate(_) => Err(Failure::unsupported(
-                "migrate changes a data directory of etcd, which Kontiki does not use; `snapshot restore` imports its data",
-            )),
-            Command::Completion(_) => Err(Failure::unsupported(
-                "completion: shells complete whole programs, and `kontiki completion` prints the script for this one",
-            )),
+            Command::Migrate(_) => Err(no_migration()),
+            Command::Completion(_) => Err(no_completion()),
         }
     }
+}
+
+fn print_version(program: &str) -> Outcome {
+    let (api, _patch) = ETCD_VERSION
+        .rsplit_once('.')
+        .expect("a version has three parts");
+    print(format!(
+        "{program} version: {ETCD_VERSION}\nAPI version: {api}\nKontiki release: {KONTIKI_VERSION}\n"
+    ))
+}
+
+fn no_migration() -> Failure {
+    Failure::unsupported(
+        "migrate changes a data directory of etcd, which Kontiki does not use; `snapshot restore` imports its data",
+    )
+}
+
+fn no_completion() -> Failure {
+    Failure::unsupported(
+        "completion: shells complete whole programs, and `kontiki completion` prints the script for this one",
+    )
 }

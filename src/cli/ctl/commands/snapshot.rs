@@ -57,7 +57,7 @@ impl Snapshot {
 }
 
 impl Restore {
-    fn run(self) -> Outcome {
+    pub(super) fn run(self) -> Outcome {
         if self.initial_memory_map_size.is_some() {
             eprintln!("Warning: --initial-memory-map-size has no effect: no database is mapped");
         }

@@ -162,7 +162,7 @@ func TestCtlErrors(t *testing.T) {
 	missing := "--endpoints=unix://" + filepath.Join(directory, "socket")
 	for reason, line := range map[string]string{
 		"snapshot restore":          "migrate --data-dir d --target-version 3.6",
-		"no pages":                  "defrag --data-dir d",
+		"no data of a Kontiki":      "defrag --data-dir d",
 		"kontiki completion":        "completion bash",
 		"--colour":                  "get a --colour",
 		"must be given together":    "get a --cert c",
