@@ -126,11 +126,12 @@ struct Snapshot {
     index: u64,
 }
 
-#[derive(Default)]
 struct Record<'a> {
     kind: i64,
     crc: u32,
     data: &'a [u8],
+    /// Bytes of these fields in the file.
+    length: usize,
 }
 
 impl Reader {
@@ -181,6 +182,9 @@ impl Reader {
                 }
                 return Err(corrupt("checksum mismatch"));
             };
+            if record.length != length {
+                return Err(corrupt("invalid length"));
+            }
             self.crc = Some(record.crc);
             self.take(&record, corrupt("invalid content"))?;
             offset = begin + padded;
@@ -214,28 +218,33 @@ impl Reader {
     }
 
     /// Parses the record at the start of `bytes`. None unless its checksum continues those of the earlier records.
-    fn verify<'a>(&self, mut bytes: &'a [u8]) -> Option<Record<'a>> {
-        let mut record = Record::default();
-        let (1, Field::Number(kind)) = next_field(&mut bytes)? else {
+    fn verify<'a>(&self, bytes: &'a [u8]) -> Option<Record<'a>> {
+        let mut rest = bytes;
+        let (1, Field::Number(kind)) = next_field(&mut rest)? else {
             return None;
         };
-        let (2, Field::Number(crc)) = next_field(&mut bytes)? else {
+        let (2, Field::Number(crc)) = next_field(&mut rest)? else {
             return None;
         };
-        (record.kind, record.crc) = (kind, u32::try_from(crc).ok()?);
-        if kind == RECORD_CRC {
-            let is_valid = bytes.is_empty() && self.crc.is_none_or(|crc| crc == record.crc);
-            return is_valid.then_some(record);
+        let crc = u32::try_from(crc).ok()?;
+        let mut after_data = rest;
+        let mut data = &[][..];
+        if let Some((3, Field::Text(text))) = next_field(&mut after_data) {
+            (data, rest) = (text, after_data);
         }
-        if let Some((3, Field::Text(data))) = next_field(&mut bytes) {
-            record.data = data;
-        }
-        (continue_crc(self.crc?, record.data) == record.crc).then_some(record)
+        // The first record that is read has the checksum of the files before.
+        let before = self.crc.or((kind == RECORD_CRC).then_some(crc))?;
+        (continue_crc(before, data) == crc).then_some(Record {
+            kind,
+            crc,
+            data,
+            length: bytes.len() - rest.len(),
+        })
     }
 
     fn take(&mut self, record: &Record<'_>, invalid: WalError) -> Result<(), WalError> {
         match record.kind {
-            RECORD_CRC => {}
+            RECORD_CRC if record.data.is_empty() => {}
             RECORD_METADATA => match Metadata::decode(record.data) {
                 Ok(found) if *self.metadata.get_or_insert(found) == found => {}
                 _ => return Err(invalid),
