@@ -67,6 +67,9 @@ impl FileName {
     }
 }
 
+/// Sorted files of a log, each with the caller's handle.
+pub type Files<T> = [(FileName, T)];
+
 /// Entry of etcd's Raft log.
 #[derive(Clone, PartialEq, Message)]
 pub struct Entry {
@@ -135,14 +138,11 @@ struct Record<'a> {
 }
 
 impl Reader {
-    /// Returns a reader for a database that has the entries up to `applied`, and the files to read. `files` are sorted.
+    /// Returns a reader for a database that has the entries up to `applied`, and the files to read.
     ///
     /// # Errors
     /// A file is missing.
-    pub fn new<T>(
-        applied: u64,
-        files: &[(FileName, T)],
-    ) -> Result<(Reader, &[(FileName, T)]), WalError> {
+    pub fn new<T>(applied: u64, files: &Files<T>) -> Result<(Reader, &Files<T>), WalError> {
         let next = applied.saturating_add(1);
         let first = files.iter().rposition(|(name, _)| name.index <= next);
         let files = &files[first.ok_or(WalError::Missing(next))?..];

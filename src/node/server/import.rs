@@ -141,7 +141,7 @@ fn read_wal(config: &Config, applied: u64) -> Result<Log, ImportError> {
 
 fn read_files(
     directory: &Path,
-    files: &[(FileName, PathBuf)],
+    files: &wal::Files<PathBuf>,
     applied: u64,
 ) -> Result<Log, ImportError> {
     let corrupt = |path: &Path| {
