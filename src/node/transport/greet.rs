@@ -225,7 +225,7 @@ async fn welcome(shared: Rc<Shared>, unknown: Unknown, accepted: Accepted) {
     drop(unknown);
     let (socket, hello) = match heard {
         Ok(Some(heard)) => heard,
-        Ok(None) => return tracing::info!(%address, "sent the member list to a joining member"),
+        Ok(None) => return tracing::debug!(%address, "sent the member list"),
         Err((member, error)) => return complain(&shared, member, address, &error),
     };
     let shard = hello.from.shard;

@@ -8,14 +8,21 @@
 //! asks     KTKJOIN? and 8 zero bytes
 //! answers  KTKJOIN! length crc, then a JSON object with the cluster, its first members and its members
 //! ```
+//!
+//! A pod that waits for its place in a cluster responds too. Its list has no members, and its own URL as an uncommitted
+//! one.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_engine::base::checksum::crc32c;
 use kontiki_engine::base::limits::{
-    PEER_CONNECT_TIMEOUT, PEER_HANDSHAKE_TIMEOUT, PEER_JOIN_BYTES_MAX, PEER_SILENCE_MAX,
+    PEER_CONNECT_TIMEOUT, PEER_HANDSHAKE_TIMEOUT, PEER_HANDSHAKES_MAX, PEER_JOIN_BYTES_MAX,
+    PEER_SILENCE_MAX,
 };
 use kontiki_engine::base::url::{Url, UrlFault};
 use kontiki_engine::base::{ClusterId, MemberId};
@@ -25,7 +32,8 @@ use serde::{Deserialize, Serialize};
 
 use super::peer_socket::{PeerSocket, Sender};
 use crate::io::dns::resolve;
-use crate::io::executor::{Elapsed, timeout};
+use crate::io::executor::{Elapsed, Queue, spawn_local, timeout};
+use crate::io::net::{Accepted, Listener};
 use crate::tls::Tls;
 
 /// Size of the question, and of the answer's part before the object.
@@ -94,6 +102,20 @@ impl ClusterView {
             uncommitted_members: admission.uncommitted_members.iter().map(listed).collect(),
             restored_from: admission.history.restored_from,
             prefixes: Vec::new(),
+        }
+    }
+
+    /// Returns the list of a process that is no member yet. `former` is the cluster that has removed the member in its
+    /// data directory, or zero.
+    #[must_use]
+    pub fn of_waiting(peer_url: String, former: ClusterId) -> ClusterView {
+        ClusterView {
+            cluster: former.0,
+            uncommitted_members: vec![ListedMember {
+                peer_urls: vec![peer_url],
+                ..ListedMember::default()
+            }],
+            ..ClusterView::default()
         }
     }
 
@@ -196,11 +218,58 @@ pub(super) async fn answer(sender: Sender, view: &ClusterView) -> io::Result<()>
     send_all(sender, &view.to_bytes(), PEER_HANDSHAKE_TIMEOUT).await
 }
 
+/// Responds to each question with `view`, and closes all other connections, until it is dropped. A peer's certificate
+/// may be for any of `hosts`.
+pub async fn serve(listener: Listener, tls: Arc<Tls>, hosts: Vec<String>, view: ClusterView) {
+    let shared = Rc::new((tls, hosts, view));
+    let mut tasks = VecDeque::new();
+    let accept = move |accepted| {
+        let shared = Rc::clone(&shared);
+        if tasks.len() >= PEER_HANDSHAKES_MAX {
+            tasks.pop_front();
+        }
+        tasks.push_back(spawn_local(Queue::Connections, async move {
+            let (tls, hosts, view) = &*shared;
+            let responding = respond(accepted, tls, hosts.clone(), view);
+            // The peer logs a failure.
+            let _responded = timeout(2 * PEER_HANDSHAKE_TIMEOUT, responding).await;
+        }));
+    };
+    listener.serve(accept).await;
+}
+
+async fn respond(
+    accepted: Accepted,
+    tls: &Tls,
+    hosts: Vec<String>,
+    view: &ClusterView,
+) -> io::Result<()> {
+    let mut socket = PeerSocket::accepted(accepted, PEER_SILENCE_MAX, Some((tls, hosts))).await?;
+    let mut buffer = Vec::new();
+    while is_question(&buffer).is_none() && socket.receiver.receive(&mut buffer).await? > 0 {}
+    if is_question(&buffer) == Some(true) {
+        answer(socket.sender, view).await?;
+    }
+    Ok(())
+}
+
 /// Asks the member at a peer URL for the member list.
 ///
 /// # Errors
 /// The reason why there is no answer.
 pub async fn ask(url: &str, tls: Option<&Tls>) -> Result<ClusterView, JoinError> {
+    let view = probe(url, tls).await?;
+    if view.members.is_empty() || view.first_members.is_empty() {
+        return Err(JoinError::Unknown);
+    }
+    Ok(view)
+}
+
+/// Does the same as [`ask`], and also returns a list without members.
+///
+/// # Errors
+/// The reason why there is no answer.
+pub async fn probe(url: &str, tls: Option<&Tls>) -> Result<ClusterView, JoinError> {
     let url = Url::parse(url)?;
     let addresses = resolve(url.host(), url.port())
         .await
@@ -237,11 +306,7 @@ async fn ask_over(socket: PeerSocket) -> Result<ClusterView, JoinError> {
             }
         }
     };
-    let view = timeout(PEER_HANDSHAKE_TIMEOUT, asking).await??;
-    if view.members.is_empty() || view.first_members.is_empty() {
-        return Err(JoinError::Unknown);
-    }
-    Ok(view)
+    timeout(PEER_HANDSHAKE_TIMEOUT, asking).await?
 }
 
 async fn send_all(sender: Sender, bytes: &[u8], patience: Duration) -> io::Result<()> {
