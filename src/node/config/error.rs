@@ -134,6 +134,8 @@ pub enum ConfigError {
     /// An option that means nothing without another one.
     #[error("{given} needs --{needed}")]
     Needs { given: Given, needed: &'static str },
+    #[error("{given} does not work with {other}: remove one of them")]
+    Conflict { given: Given, other: Given },
     #[error(
         "multiple discovery or bootstrap flags are set: choose one of --initial-cluster, --discovery-srv and \
          --discovery-endpoints{sources}"

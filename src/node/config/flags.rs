@@ -391,6 +391,8 @@ pub const FLAGS: &[Flag] = &[
 
     works("cores", Text, "all", Kontiki, "CPUs to use: all (within a container's quota), a count, or a list such as 0,2-3 (2-2 for CPU 2 alone)."),
     works("discovery-dns-server", Text, "", Kontiki, "Name server for --discovery-srv, as IP:port; those of /etc/resolv.conf by default."),
+    works("replicas-file", Text, "", Kontiki, "File with the wanted number of members, 1 to 9. The pods of a StatefulSet then bootstrap, join, remove and replace members by themselves. Needs --peer-trusted-ca-file."),
+    works("root-password-file", Text, "", Kontiki, "File with the password of the user root. The member enables authentication before it accepts clients, and the leader keeps the password equal to the file."),
     works("adaptive-timeouts", Bool, "false", Kontiki, "Shorten the heartbeat interval and the election timeout according to measured round trips. The configured values are the upper bounds."),
     works("shard-prefixes", Text, "", Kontiki, "Key prefixes that each get a shard with its own log, revisions and core, comma-separated. Applies at the first start of a cluster, and must be equal on all initial members."),
     works("shards", Uint32, "1", Kontiki, "Expected number of shards: one more than the number of --shard-prefixes. 1 skips this check."),

@@ -18,6 +18,7 @@ mod memory;
 mod report;
 mod settle;
 mod sources;
+mod stateful_set;
 mod value;
 mod version;
 
@@ -39,6 +40,7 @@ pub use lists::tidy_list;
 pub use memory::{FixedMemory, MemoryPlan, MemoryShortage, memory_limit};
 use report::Report;
 use sources::Settings;
+pub use stateful_set::{REPLICAS_MAX, StatefulSet};
 pub use value::{Kind, Value, ValueError};
 pub use version::{ETCD_VERSION, KONTIKI_VERSION, version};
 
@@ -118,6 +120,8 @@ pub struct AuthSettings {
     pub bcrypt_cost: u32,
     /// Whether the common name in a client's certificate counts as its user.
     pub certificates_name_users: bool,
+    /// File with the password that the user root must have.
+    pub root_password_file: Option<PathBuf>,
 }
 
 /// Options of `--auth-token=jwt`.
@@ -157,6 +161,8 @@ pub struct InitialCluster {
     pub founding: Result<Founding, ConfigError>,
     /// Way to find the first members. `founding` is an error until they are found.
     pub discovery: Option<Discovery>,
+    /// StatefulSet whose pods manage their membership. `founding` is then an error.
+    pub stateful_set: Option<StatefulSet>,
 }
 
 /// Way to find the first members.

@@ -5,6 +5,7 @@
 mod auth;
 mod discovery;
 mod rotation;
+mod stateful_set;
 mod tls;
 
 use std::path::PathBuf;
@@ -256,13 +257,16 @@ impl Checker<'_> {
             });
         }
         let discovery = self.discovery();
+        let stateful_set = self.stateful_set(urls);
         InitialCluster {
             state,
-            founding: match discovery {
-                Some(_) => Err(ConfigError::Undiscovered),
-                None => founding::founding(&initial, name, &urls.advertise_peer, &token),
+            founding: if discovery.is_some() || stateful_set.is_some() {
+                Err(ConfigError::Undiscovered)
+            } else {
+                founding::founding(&initial, name, &urls.advertise_peer, &token)
             },
             discovery,
+            stateful_set,
             token,
         }
     }

@@ -38,6 +38,7 @@ impl Checker<'_> {
                 seconds => Duration::from_secs(seconds),
             },
             certificates_name_users: self.settings.bool("client-cert-auth"),
+            root_password_file: self.path("root-password-file"),
         }
     }
 }

@@ -3,6 +3,7 @@
 mod deployments;
 mod lists;
 mod page;
+mod stateful_set;
 
 use std::time::Duration;
 
