@@ -1,5 +1,7 @@
 //! List of the snapshots in a directory that `kontiki backup` has made.
 
+mod series;
+
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
