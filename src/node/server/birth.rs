@@ -45,13 +45,9 @@ pub(super) fn load_or_create_identity(
         };
         return Ok((identity, contacts));
     }
-    let path = directory.path().to_path_buf();
-    let has_segments = files_in(log_directory)?.iter().any(|file| {
-        let name = file.file_name().and_then(|name| name.to_str());
-        name.and_then(SegmentSequence::from_file_name).is_some()
-    });
-    if has_segments || begun::is_marked(log_directory)? {
-        return Err(ServerError::IdentityLost { directory: path });
+    if has_log(log_directory)? {
+        let directory = directory.path().to_path_buf();
+        return Err(ServerError::IdentityLost { directory });
     }
     let founding = match &config.initial.discovery {
         Some(discovery) => discover(discovery, config).map_err(Box::new)?,
@@ -64,6 +60,25 @@ pub(super) fn load_or_create_identity(
         ),
         ClusterState::Existing => join(find_place(config, &founding, peer_tls)?)?,
     };
+    Ok((create_identity(place, config, directory, logs)?, contacts))
+}
+
+/// Returns whether a member has begun a log in this directory.
+pub(super) fn has_log(log_directory: &Path) -> Result<bool, ServerError> {
+    let has_segments = files_in(log_directory)?.iter().any(|file| {
+        let name = file.file_name().and_then(|name| name.to_str());
+        name.and_then(SegmentSequence::from_file_name).is_some()
+    });
+    Ok(has_segments || begun::is_marked(log_directory)?)
+}
+
+/// Creates the identity of a member with an empty directory.
+pub(super) fn create_identity(
+    place: Origin,
+    config: &Config,
+    directory: &DataDirectory,
+    logs: &DataDirectory,
+) -> Result<Identity, ServerError> {
     check_prefixes(config, &place.prefixes)?;
     let identity = create(place, &config.name, directory, logs, false)?;
     tracing::info!(
@@ -77,7 +92,7 @@ pub(super) fn load_or_create_identity(
             "bootstrapping a new cluster"
         }
     );
-    Ok((identity, contacts))
+    Ok(identity)
 }
 
 /// Creates the identity of a first member whose directory has a checkpoint and no log.
@@ -138,7 +153,7 @@ fn create(
 }
 
 /// Part of a new member's identity that the cluster decides.
-struct Origin {
+pub(super) struct Origin {
     cluster: ClusterId,
     member: MemberId,
     first_members: Vec<FirstMember>,
@@ -146,7 +161,7 @@ struct Origin {
     restored_from: u64,
 }
 
-fn found(founding: Founding, prefixes: Prefixes) -> Origin {
+pub(super) fn found(founding: Founding, prefixes: Prefixes) -> Origin {
     let first_members = founding.members.into_iter().map(|member| FirstMember {
         id: member.id,
         peer_urls: texts(&member.peer_urls),
@@ -160,7 +175,7 @@ fn found(founding: Founding, prefixes: Prefixes) -> Origin {
     }
 }
 
-fn join(place: Place) -> Result<(Origin, Vec<Member>), JoinFailure> {
+pub(super) fn join(place: Place) -> Result<(Origin, Vec<Member>), JoinFailure> {
     let first_member = |listed: &ListedMember| FirstMember {
         id: listed.id(),
         peer_urls: listed.peer_urls.clone(),

@@ -1,0 +1,76 @@
+//! Asks the pods for their member lists, all at the same time, over the peer port and its TLS.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kontiki_engine::base::ClusterId;
+
+use super::plan::{History, Listed, Obstacle, Pod, View};
+use crate::config::StatefulSet;
+use crate::io::executor::timeout;
+use crate::tls::Tls;
+use crate::transport::join::{ClusterView, JoinError, probe};
+
+/// Time for one pod. Connections have shorter timeouts, so only a lookup takes this long.
+const PROBE_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Responses of the first pods, by ordinal.
+#[derive(Default)]
+pub(super) struct Survey {
+    pub(super) pods: Vec<Pod>,
+    pub(super) responses: Vec<Result<ClusterView, JoinError>>,
+}
+
+impl Survey {
+    /// Asks the pods with the ordinals below `count`.
+    pub(super) async fn take(set: &StatefulSet, tls: &Tls, count: usize) -> Survey {
+        let ask = async |ordinal| {
+            let response = timeout(PROBE_TIME_MAX, probe(&set.peer_url(ordinal), Some(tls))).await;
+            let response = response
+                .unwrap_or_else(|late| Err(JoinError::Resolve(std::io::Error::other(late))));
+            (classify(set, ordinal, &response), response)
+        };
+        let (pods, responses) = join_all((0..count).map(ask)).await.into_iter().unzip();
+        Survey { pods, responses }
+    }
+
+    /// Returns the text of an obstacle, with the error of a silent pod.
+    pub(super) fn explain(&self, obstacle: Obstacle) -> String {
+        if let Obstacle::Silent(ordinal) = obstacle
+            && let Some(Err(error)) = self.responses.get(ordinal)
+        {
+            return format!("{obstacle} ({error})");
+        }
+        obstacle.to_string()
+    }
+}
+
+fn classify(set: &StatefulSet, ordinal: usize, response: &Result<ClusterView, JoinError>) -> Pod {
+    let view = match response {
+        Ok(view) => view,
+        Err(JoinError::Resolve(_)) => return Pod::Unresolved,
+        Err(_) => return Pod::Unreachable,
+    };
+    if view.first_members.is_empty() {
+        // A cached name may lead to an address that another pod has by now. All pods have the same certificate.
+        let own = ClusterView::of_waiting(set.peer_url(ordinal), view.cluster());
+        return match (*view == own, view.cluster()) {
+            (false, _) => Pod::Unreachable,
+            (true, ClusterId(0)) => Pod::Empty,
+            (true, _) => Pod::Removed,
+        };
+    }
+    let members = view.members.iter().map(|member| Listed {
+        id: member.id(),
+        ordinal: set.ordinal_of(&member.peer_urls),
+        has_started: member.has_started,
+    });
+    Pod::Member(View {
+        history: History {
+            cluster: view.cluster(),
+            restored_from: view.restored_from,
+        },
+        index: view.index,
+        members: members.collect(),
+    })
+}
