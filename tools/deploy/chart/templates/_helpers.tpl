@@ -1,0 +1,95 @@
+{{/* Name of the StatefulSet and of the client Service, and prefix of all other names. */}}
+{{- define "kontiki.name" -}}
+{{- $name := contains "kontiki" .Release.Name | ternary .Release.Name (printf "%s-kontiki" .Release.Name) -}}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,44}$" $name) -}}
+{{- fail (printf "the name %s must begin with a letter, and have no dots and at most 45 characters: choose another release name" $name) -}}
+{{- end -}}
+{{- $name -}}
+{{- end }}
+
+{{- define "kontiki.peerDomain" -}}
+{{ include "kontiki.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "kontiki.clientHost" -}}
+{{ include "kontiki.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "kontiki.clientScheme" -}}
+{{ .Values.tls.client.enabled | ternary "https" "http" }}
+{{- end }}
+
+{{- define "kontiki.peerSecret" -}}
+{{ .Values.tls.peer.secretName | default (printf "%s-peer-tls" (include "kontiki.name" .)) }}
+{{- end }}
+
+{{- define "kontiki.clientSecret" -}}
+{{ .Values.tls.client.secretName | default (printf "%s-client-tls" (include "kontiki.name" .)) }}
+{{- end }}
+
+{{- define "kontiki.releaseLabels" -}}
+app.kubernetes.io/name: kontiki
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "kontiki.memberLabels" -}}
+{{ include "kontiki.releaseLabels" . }}
+app.kubernetes.io/component: member
+{{- end }}
+
+{{- define "kontiki.labels" -}}
+{{ include "kontiki.releaseLabels" . }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{/* Fields that the pods of members and of backups share. */}}
+{{- define "kontiki.pod" -}}
+automountServiceAccountToken: false
+# A Service named kontiki would add variables that begin with KONTIKI_.
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* Fields that their containers share. It ends inside securityContext. */}}
+{{- define "kontiki.container" -}}
+{{- $repository := required "set image.repository to your registry's copy of the image" .Values.image.repository -}}
+image: {{ printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+command: [kontiki]
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- end }}
+
+{{- define "kontiki.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .className }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests:
+    storage: {{ .size }}
+{{- end }}

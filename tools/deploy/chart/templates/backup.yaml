@@ -1,0 +1,81 @@
+{{- if .Values.backup.enabled }}
+{{- $name := printf "%s-backup" (include "kontiki.name" .) }}
+{{- $tls := .Values.tls.client }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "kontiki.labels" . | nindent 4 }}
+spec:
+  schedule: {{ quote .Values.backup.schedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      # A job that hangs would block all later ones.
+      activeDeadlineSeconds: 3600
+      template:
+        metadata:
+          labels:
+            {{- include "kontiki.releaseLabels" . | nindent 12 }}
+            app.kubernetes.io/component: backup
+        spec:
+          {{- include "kontiki.pod" . | nindent 10 }}
+          restartPolicy: Never
+          containers:
+            - name: backup
+              {{- include "kontiki.container" . | nindent 14 }}
+              args:
+                - backup
+                - /backups
+                - --keep={{ .Values.backup.keep }}
+                - --endpoints={{ include "kontiki.clientScheme" . }}://{{ include "kontiki.clientHost" . }}:2379
+                {{- if $tls.enabled }}
+                - --cacert=/etc/kontiki/client/ca.crt
+                {{- end }}
+                {{- if $tls.requireCertificates }}
+                - --cert=/etc/kontiki/client/tls.crt
+                - --key=/etc/kontiki/client/tls.key
+                {{- end }}
+              {{- with .Values.rootPassword.secretName }}
+                - --user=root
+              env:
+                - name: ETCDCTL_PASSWORD
+                  valueFrom:
+                    secretKeyRef: {name: {{ quote . }}, key: {{ quote $.Values.rootPassword.key }}}
+              {{- end }}
+              resources: {{ toJson .Values.backup.resources }}
+              volumeMounts:
+                - {name: backups, mountPath: /backups}
+                {{- if $tls.enabled }}
+                - {name: client, mountPath: /etc/kontiki/client, readOnly: true}
+                {{- end }}
+          volumes:
+            - name: backups
+              persistentVolumeClaim:
+                claimName: {{ .Values.backup.claimName | default $name | quote }}
+            {{- if $tls.enabled }}
+            - name: client
+              secret:
+                secretName: {{ include "kontiki.clientSecret" . | quote }}
+                defaultMode: 288 # 0440
+                {{- if not $tls.requireCertificates }}
+                items:
+                  - {key: ca.crt, path: ca.crt}
+                {{- end }}
+            {{- end }}
+{{- if not .Values.backup.claimName }}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "kontiki.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  {{- include "kontiki.claim" .Values.backup.storage | nindent 2 }}
+{{- end }}
+{{- end }}

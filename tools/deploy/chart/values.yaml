@@ -1,0 +1,97 @@
+# The manual is docs/operating/helm.md.
+
+image:
+  # Required. Build the image with tools/deploy/Containerfile, and push it to your registry.
+  repository: ""
+  # The chart's appVersion by default.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets for the registry.
+  pullSecrets: []
+
+# Number of members, 1 to 9. One upgrade must keep a majority of them: 5 to 3 works, 3 to 1 does not.
+replicas: 3
+# Skips that check. Use it only to take back an increase whose pods have never run.
+skipScaleDownCheck: false
+
+# Key prefixes that each get a shard. They cannot change after the installation.
+shardPrefixes: []
+# Further flags of the members, such as --auto-compaction-retention=1h.
+extraArgs: []
+
+# Each member's volume. Kubernetes does not allow changes of these values.
+storage:
+  size: 16Gi
+  # The cluster's default class if empty.
+  className: ""
+
+# The memory limit sets the member's memory budget. A CPU limit pauses the member, so there is none.
+resources:
+  requests:
+    cpu: 500m
+    memory: 1Gi
+  limits:
+    memory: 1Gi
+
+# The certificate of a port comes from its secretName, or else from issuerRef, or else Helm generates it.
+# A Secret needs the keys tls.crt, tls.key and ca.crt.
+tls:
+  # Issuer of cert-manager, such as {name: my-ca, kind: ClusterIssuer}. It must provide ca.crt.
+  issuerRef: {}
+  # Peers always use TLS, and verify each other.
+  peer:
+    secretName: ""
+  client:
+    enabled: false
+    secretName: ""
+    # Requires a certificate of the same CA from each client.
+    requireCertificates: false
+
+# Secret with the password of the user root. If it is set, authentication is enabled.
+rootPassword:
+  secretName: ""
+  key: password
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+# "required" never puts two members into one topology domain. "preferred" does so if there are too few.
+antiAffinity:
+  mode: preferred
+  topologyKey: kubernetes.io/hostname
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+
+# Lets a node drain evict only one member at a time.
+podDisruptionBudget:
+  enabled: true
+
+# Needs the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+
+backup:
+  enabled: false
+  schedule: "17 3 * * *"
+  # Number of backups to keep.
+  keep: 7
+  # Existing PersistentVolumeClaim. If empty, the chart creates one, which outlasts the release.
+  claimName: ""
+  storage:
+    size: 32Gi
+    className: ""
+  resources:
+    requests:
+      cpu: 100m
+      memory: 128Mi
+
+# Path of tools/deploy/seccomp.json on the nodes, relative to the kubelet's seccomp directory. It allows io_uring.
+# If empty, the runtime's default profile applies, and the members use epoll.
+ioUringSeccompProfile: ""
+
+clusterDomain: cluster.local
