@@ -332,6 +332,8 @@ impl World {
                     !self.has_data(member) || ordinal(member) >= leader.replicas,
                     "a wanted member with its data is removed"
                 );
+                let is_running = matches!(pods[ordinal(member)], Pod::Member(_));
+                assert!(!is_running, "a running member is removed");
                 let voters = members.iter().filter(|(_, role)| *role == Role::Voter);
                 let heard = voters.clone().filter(|(one, _)| {
                     one.id == leader.own.id || matches!(pods[ordinal(*one)], Pod::Member(_))
@@ -426,4 +428,68 @@ fn random_interleavings_keep_the_rules() {
         bootstraps > 200 && converged > 100,
         "{bootstraps} {converged}"
     );
+}
+
+const HISTORY: History = History {
+    cluster: ClusterId(1),
+    restored_from: 0,
+};
+
+/// Returns a pod whose list has the first `count` pods, each with its ordinal as its id. None has started.
+fn listing(index: u64, count: usize) -> Pod {
+    let listed = |ordinal| Listed {
+        id: MemberId(ordinal as u64),
+        ordinal: Some(ordinal),
+        has_started: false,
+    };
+    Pod::Member(View {
+        history: HISTORY,
+        index,
+        members: (0..count).map(listed).collect(),
+    })
+}
+
+/// Goal: a member gives up its data neither for lists from before its addition, nor for a single list, nor for another
+/// cluster.
+#[test]
+fn only_later_lists_of_a_majority_prove_a_removal() {
+    let own = Own {
+        history: HISTORY,
+        id: MemberId(3),
+        listed_at: Some(10),
+    };
+    let later = [listing(11, 3), listing(11, 3), Pod::Unreachable];
+    assert!(is_removed(own, &later));
+    assert!(!is_removed(own, &vec![listing(9, 3); 3]));
+    assert!(!is_removed(
+        own,
+        &[listing(99, 3), listing(10, 4), listing(10, 4)]
+    ));
+    let listed_at = None;
+    assert!(!is_removed(Own { listed_at, ..own }, &later));
+    let history = History {
+        restored_from: 1,
+        ..HISTORY
+    };
+    assert!(!is_removed(Own { history, ..own }, &later));
+}
+
+/// Goal: an empty pod does not take an id on the word of one member, which may lag.
+#[test]
+fn joining_needs_the_lists_of_a_majority() {
+    let newcomer = Newcomer {
+        ordinal: 3,
+        replicas: 4,
+        may_bootstrap: true,
+    };
+    let start = |second| {
+        next_start(
+            newcomer,
+            &[],
+            &[listing(5, 4), second, Pod::Unreachable, Pod::Empty],
+        )
+    };
+    assert_eq!(start(Pod::Unreachable), Start::Wait(Obstacle::NotAdded));
+    let (source, id) = (0, MemberId(3));
+    assert_eq!(start(listing(5, 4)), Start::Join { source, id });
 }
