@@ -181,14 +181,16 @@ type listedMember struct {
 // awaitMembers waits until all pods are ready and are the only members. It returns their ids by ordinal.
 func (r *release) awaitMembers() (ids []string) {
 	r.t.Helper()
+	c, period := r.newClient(), time.Tick(200*time.Millisecond)
 	member.Await(r.t, func() error {
+		<-period
 		for _, p := range r.pods {
 			if err := p.isReady(); err != nil {
 				return err
 			}
 		}
 		var list struct{ Members []listedMember }
-		if err := r.newClient().call("cluster/member/list", map[string]bool{"linearizable": true}, &list); err != nil {
+		if err := c.call("cluster/member/list", map[string]bool{"linearizable": true}, &list); err != nil {
 			return err
 		}
 		ids = nil
@@ -272,7 +274,7 @@ func (r *release) startLoad() *load {
 	for _, prefix := range prefixes {
 		c := r.newClient()
 		writers.Go(func() {
-			pace := time.Tick(20 * time.Millisecond)
+			pace := time.Tick(50 * time.Millisecond)
 			for number := 0; ctx.Err() == nil; number++ {
 				key := fmt.Sprint(prefix, number)
 				if c.call("kv/put", map[string][]byte{"key": []byte(key), "value": []byte(key)}, nil) == nil {

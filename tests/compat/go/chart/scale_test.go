@@ -107,7 +107,8 @@ func restoresBackup(t *testing.T, r *release, keys []string) {
 	url := "https://" + r.host(0) + ":2380"
 	restore := &job.Containers[0]
 	restore.Args = []string{"restore", "/backups/" + saved[0].Name(), "--data-dir=/var/lib/kontiki/data", "--initial-advertise-peer-urls=" + url}
-	restore.VolumeMounts = append(restore.VolumeMounts, r.spec.Containers[0].VolumeMounts[0])
+	restore.VolumeMounts = append(restore.VolumeMounts[:1], r.spec.Containers[0].VolumeMounts[0])
+	job.Volumes, restore.Env = nil, nil
 	r.startPod("restore", job, map[string]string{"backups": backups, "data": r.volume(0)}).awaitExit(t, 0)
 	check(t, r.apply("install", append(r.values, "replicas=2")...))
 	if r.tls != nil {
