@@ -135,7 +135,7 @@ pub enum ConfigError {
     #[error("{given} needs --{needed}")]
     Needs { given: Given, needed: &'static str },
     #[error("{given} does not work with {other}: remove one of them")]
-    Conflict { given: Given, other: Given },
+    Conflict { given: Given, other: Box<Given> },
     #[error(
         "multiple discovery or bootstrap flags are set: choose one of --initial-cluster, --discovery-srv and \
          --discovery-endpoints{sources}"

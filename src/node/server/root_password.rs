@@ -1,7 +1,7 @@
 //! `--root-password-file`: enables authentication, and keeps the password of the user root equal to the file.
 //!
-//! Runs on the upkeep thread. The member accepts no client before its own state has authentication enabled. The password
-//! must never reach a log line or an error.
+//! Runs on the upkeep thread. The member accepts no client before its own state has authentication enabled. The
+//! password must never reach a log line or an error.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
 //! The thread that keeps the cluster as the files of `--root-password-file` and `--replicas-file` describe it.
 //!
 //! It reads files, hashes passwords and asks other pods, so it must never run on a core. Its requests reach the root
-//! shard through a task of the first core. They have the member itself as their caller. That caller is anonymous once it
-//! is forwarded, so with authentication only the leader can make changes.
+//! shard through a task of the first core. They have the member itself as their caller. That caller is anonymous once
+//! it is forwarded, so with authentication only the leader can make changes.
 
 use std::future::poll_fn;
 use std::rc::Rc;

@@ -23,7 +23,7 @@ impl Checker<'_> {
         for other in others.chain(import) {
             self.refuse(ConfigError::Conflict {
                 given: settings.given(FLAG),
-                other: settings.given(other),
+                other: Box::new(settings.given(other)),
             });
         }
         // The leader adds and removes members by the responses of the pods, so these must be authentic.

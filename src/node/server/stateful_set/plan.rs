@@ -5,8 +5,8 @@
 //!   running. A majority of the remaining voters must respond.
 //! - A member is added only if its pod is wanted and waiting, as a learner, and while there is no other learner.
 //!
-//! Pods learn a new number of replicas at different times. Leaders with different numbers still cannot undo each other's
-//! changes: an addition needs a running pod, and a removal for the number needs a stopped one.
+//! Pods learn a new number of replicas at different times. Leaders with different numbers still cannot undo each
+//! other's changes: an addition needs a running pod, and a removal for the number needs a stopped one.
 
 #[cfg(test)]
 mod tests;
@@ -17,15 +17,15 @@ use kontiki_engine::raft::majority_size;
 /// Result of asking one pod. A survey has one for each ordinal, from zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Pod {
-    /// Its name has no address.
+    /// The pod's name has no address.
     Unresolved,
-    /// It does not respond, or another pod responds at its address.
+    /// The pod does not respond, or another pod responds at its address.
     Unreachable,
-    /// It waits, and has no data.
+    /// The pod waits, and has no data.
     Empty,
-    /// It waits, and has the data of a removed member.
+    /// The pod waits, and has the data of a removed member.
     Removed,
-    /// It runs a member.
+    /// The pod runs a member.
     Member(View),
 }
 

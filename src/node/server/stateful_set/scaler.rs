@@ -1,7 +1,7 @@
 //! Rounds of a running member, on the upkeep thread.
 //!
-//! The leader makes at most one change in a round. The shard checks that change again, as it does for a client. A member
-//! without a leader looks for proof of its own removal, because all peers that it knows may have been replaced.
+//! The leader makes at most one change in a round. The shard checks that change again, as it does for a client. A
+//! member without a leader looks for proof of its own removal, because all peers that it knows may have been replaced.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
 //! The decisions in a model of a StatefulSet, under random interleavings from a seed.
 //!
-//! Pods crash, lose their volumes, are cut off, learn the number of replicas late, and have missing or outdated names. A
-//! survey asks one pod at a time, with any events in between. The model's log rejects only what consensus cannot do, so
-//! every other guard must be in the decisions.
+//! Pods crash, lose their volumes, are cut off, learn the number of replicas late, and have missing or outdated names.
+//! A survey asks one pod at a time, with any events in between. The model's log rejects only what consensus cannot do,
+//! so every other guard must be in the decisions.
 
 use kontiki_engine::base::prng::Prng;
 
