@@ -13,6 +13,7 @@ use super::ClientListener;
 use super::clients::{Arrival, Clients};
 use super::shards::{self, Line, OpenShard, Requests};
 use super::tls::Handshakes;
+use super::upkeep::Relay;
 use crate::datadir::identity::FirstMember;
 use crate::datadir::log::WriteMode;
 use crate::driver::core::Mail;
@@ -47,6 +48,7 @@ pub(super) struct Shared {
     pub(super) stop: Vec<Sender<Signal>>,
     /// Counts the root shard alone.
     pub(super) root_recovering: Countdown,
+    /// Counts the cores, and with a root password the wait for authentication. Clients are accepted at zero.
     pub(super) starting: Countdown,
     pub(super) handing_over: Countdown,
     pub(super) draining: Countdown,
@@ -82,6 +84,8 @@ pub(super) struct Part {
     pub(super) shared: Arc<Shared>,
     /// Only the first core has any.
     pub(super) listeners: Vec<ClientListener>,
+    /// Requests of the upkeep thread, for the first core.
+    pub(super) upkeep: Option<Relay>,
     pub(super) arrivals: Receiver<Arrival>,
     pub(super) mail: Receiver<Mail>,
     pub(super) stopped: Receiver<Signal>,
@@ -105,6 +109,7 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
     let Part {
         shared,
         listeners,
+        upkeep,
         arrivals,
         mail,
         mut stopped,
@@ -174,6 +179,9 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
         Ok(tasks) => tasks,
         Err(error) => return ready.fail(error),
     };
+    if let Some(relay) = upkeep {
+        spawn_local(Queue::Connections, relay.run(router, Arc::clone(&shared))).detach();
+    }
     shared.starting.complete();
     ready.succeed();
 

@@ -20,10 +20,14 @@ mod mend;
 mod offline;
 mod peers;
 mod restore;
+mod root_password;
 mod salvage;
+mod setting_file;
 mod settings;
 mod shards;
+mod stateful_set;
 mod tls;
+mod upkeep;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -94,6 +98,8 @@ pub enum ServerError {
         "this cluster was created with --shard-prefixes={0:?}, which cannot change: remove the flag, or copy the keys to a new cluster"
     )]
     OtherPrefixes(String),
+    #[error(transparent)]
+    SettingFile(#[from] SettingFileError),
     #[error("discovery failed: {0}")]
     Discovery(#[from] Box<DiscoveryError>),
     #[error(
@@ -137,6 +143,7 @@ pub use manifest::{Manifest, SavedShard};
 pub use offline::OfflineError;
 pub use restore::{RestoreCommand, RestoreError, restore};
 pub use salvage::{SalvageError, salvage};
+pub use setting_file::SettingFileError;
 
 /// Returns the prefixes that a member will have, as far as they are known before it starts.
 pub fn prefixes_of(config: &Config) -> Prefixes {
@@ -172,6 +179,8 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         .map(settings::signed_tokens)
         .transpose()?;
 
+    root_password::check(&config)?;
+
     if config.imports_etcd_data {
         import::import_etcd_data(&config).map_err(Box::new)?;
     }
@@ -181,6 +190,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     let directory = DataDirectory::open(&config.data_dir)?;
     force::complete(&directory, config.force_new_cluster).map_err(Box::new)?;
     let peer_tls = start_peer_tls(&config)?;
+    let exit_on_signal = stateful_set::prepare(&config, &directory, peer_tls.as_ref())?;
     let apart = config
         .wal_dir
         .as_deref()
@@ -224,6 +234,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         .iter()
         .map(|shard| shard.paths.checkpoints.clone())
         .collect();
+    let has_root_password = config.auth.root_password_file.is_some();
     let shared = Arc::new(Shared {
         clock: Clock::new(),
         identity: shards[0].settings.identity,
@@ -243,11 +254,12 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         arrivals,
         stop: stop.clone(),
         root_recovering: Countdown::new(1),
-        starting: Countdown::new(cpus.len()),
+        starting: Countdown::new(cpus.len() + usize::from(has_root_password)),
         handing_over: Countdown::new(cpus.len()),
         draining: Countdown::new(cpus.len()),
         systemd: systemd.clone(),
     });
+    let mut upkeep = upkeep::start(&config, &directory, &identity, &shared)?;
     let mut places = Vec::new();
     let mut fared: Vec<Arc<OnceLock<EdgeReading>>> = Vec::new();
     let mailboxes = received.into_iter().zip(arrived).zip(stopped);
@@ -255,6 +267,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         let part = Part {
             shared: Arc::clone(&shared),
             listeners: std::mem::take(&mut sockets.listeners),
+            upkeep: upkeep.take(),
             arrivals,
             mail,
             stopped,
@@ -269,6 +282,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         places.push((cpus[core], Arc::clone(&stats[core]), part));
     }
     signals::watch(stop).map_err(system("watch signals"))?;
+    drop(exit_on_signal);
     let cores = match placement::start(places, config.placement.busy_poll, core_main) {
         Err(StartError::Work { source, .. }) if source.is::<StoppedEarly>() => {
             if source.downcast_ref() == Some(&StoppedEarly { is_removed: true }) {

@@ -1,6 +1,7 @@
 //! `shards` and `backup`. A backup gets its name only when all its files are complete, checked and durable.
 
 use std::fs;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -22,6 +23,9 @@ use crate::progress;
 pub(crate) struct Backup {
     /// New directory for the snapshots
     directory: PathBuf,
+    /// Save into a new subdirectory backup-TIME of DIRECTORY, and then remove all but this many of them
+    #[arg(long, value_name = "COUNT")]
+    keep: Option<NonZeroUsize>,
     /// Read the data directory of a stopped member instead of an endpoint; needs no leader and no login
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<String>,
@@ -51,16 +55,25 @@ pub(super) fn show(mut client: Client, out: Printer) -> Outcome {
 
 impl Backup {
     pub(super) fn run(self, flags: &Flags) -> Outcome {
+        let series = &self.directory;
+        let Some(keep) = self.keep else {
+            return self.save(flags, &self.directory);
+        };
+        fs::create_dir_all(series).map_err(file_error(series))?;
+        let newest = Manifest::next_in(series);
+        self.save(flags, &newest)?;
+        Manifest::prune(series, &newest, keep).map_err(file_error(series))
+    }
+
+    fn save(&self, flags: &Flags, directory: &Path) -> Outcome {
         if let Some(data_dir) = &self.data_dir {
-            let wal_dir = self.wal_dir.unwrap_or_default();
-            return back_up(&self.directory, |part| {
-                save_stopped(data_dir, &wal_dir, part)
-            });
+            let wal_dir = self.wal_dir.as_deref().unwrap_or_default();
+            return back_up(directory, |part| save_stopped(data_dir, wal_dir, part));
         }
         let mut client = flags.client()?;
         require_single_endpoint(&mut client)?;
         let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
-        back_up(&self.directory, |part| save_running(client, part, due))
+        back_up(directory, |part| save_running(client, part, due))
     }
 }
 
