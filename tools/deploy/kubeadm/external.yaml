@@ -1,0 +1,12 @@
+# A control plane with Kontiki on hosts of its own.
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: ClusterConfiguration
+etcd:
+  external:
+    endpoints:
+      - https://192.0.2.1:2379
+      - https://192.0.2.2:2379
+      - https://192.0.2.3:2379
+    caFile: /etc/kubernetes/pki/etcd/ca.crt
+    certFile: /etc/kubernetes/pki/apiserver-etcd-client.crt
+    keyFile: /etc/kubernetes/pki/apiserver-etcd-client.key
