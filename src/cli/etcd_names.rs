@@ -42,17 +42,13 @@ impl Program {
     }
 }
 
-/// Gives a member without `--data-dir` the default of etcd. `sources` are the texts of its flags, variables and file.
-pub(crate) fn use_default_of_etcd<'a>(
-    config: &mut Config,
-    mut sources: impl Iterator<Item = &'a str>,
-) {
+/// Gives a member without `--data-dir` the default of etcd.
+pub(crate) fn use_default_of_etcd(config: &mut Config) {
     let [own, etcds] =
         [Program::Kontiki, Program::Etcd].map(|program| program.default_data_dir(&config.name));
     // Older versions used their own default under every name.
     let has_older_data = identity::exists(&own) && !identity::exists(&etcds);
-    let is_given = sources.any(|text| text.contains(&*own.to_string_lossy()));
-    if config.data_dir != own || is_given || has_older_data {
+    if !config.has_default_data_dir || has_older_data {
         return;
     }
     for tls in config.client_tls.iter_mut().chain(&mut config.peer_tls) {

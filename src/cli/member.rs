@@ -111,11 +111,10 @@ pub(crate) fn read_configuration(words: &[String]) -> Result<Invocation, ConfigE
         (Program::Etcd, Invocation::Print(text)) => {
             *text = etcd_names::with_etcd_version_first(text);
         }
-        (Program::Etcd, Invocation::Run(config, _)) => {
-            let file = String::from_utf8_lossy(bytes.as_deref().unwrap_or_default());
-            let variables = environment.iter().map(|(_, value)| value);
-            let sources = words.iter().chain(variables).map(String::as_str);
-            etcd_names::use_default_of_etcd(config, sources.chain([&*file]));
+        (program, Invocation::Run(config, _))
+            if program == Program::Etcd || config.imports_etcd_data =>
+        {
+            etcd_names::use_default_of_etcd(config);
         }
         _ => {}
     }

@@ -517,4 +517,5 @@ fn default_data_directory_of_etcd() {
     check(&["--name=a"], "a.etcd");
     check(&["--name=b", "--data-dir=b.kontiki"], "b.kontiki");
     check(&["--name=b"], "b.kontiki");
+    check(&["--name=c", "--initial-cluster-token=c.kontiki"], "c.etcd");
 }

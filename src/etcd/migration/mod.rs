@@ -43,7 +43,8 @@ pub enum MigrationError {
     CorruptAlarm,
     #[error(
         "etcd was not stopped cleanly, and entry {index} of its WAL is {kind}, which only etcd can apply. Start etcd \
-         once, wait until it is healthy, stop it with SIGTERM, and try again"
+         once, with etcd's own program, wait until it is healthy, write one key if it is older than 3.5, stop \
+         it with SIGTERM, and try again"
     )]
     Unapplied { index: u64, kind: &'static str },
 }

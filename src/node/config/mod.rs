@@ -57,6 +57,8 @@ pub struct Config {
     pub name: String,
     /// Directory of its data.
     pub data_dir: PathBuf,
+    /// Whether no setting names that directory.
+    pub has_default_data_dir: bool,
     /// Directory of its log; `None`: inside `data_dir`.
     pub wal_dir: Option<PathBuf>,
     /// Addresses to listen on and to advertise.

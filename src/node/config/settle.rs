@@ -83,6 +83,7 @@ impl Checker<'_> {
             reuse_port: settings.bool("socket-reuse-port"),
             client_tls: self.client_tls(&urls, data_dir.as_ref()),
             peer_tls: self.peer_tls(&urls, data_dir.as_ref()),
+            has_default_data_dir: settings.text("data-dir").is_empty(),
             force_new_cluster: settings.bool("force-new-cluster"),
             imports_etcd_data: settings.bool("import-etcd-data"),
             memory_mlock: settings.bool("memory-mlock"),

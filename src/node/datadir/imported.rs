@@ -55,7 +55,7 @@ pub fn examine(directory: &Path) -> Result<EtcdData, DirectoryError> {
     }
     Ok(match (mark, identity::exists(directory)) {
         (Some(mark), true) if has(ETCD_DATABASE) && mark == hash(directory)? => EtcdData::Settled,
-        (_, false) if !has("shard-0") => EtcdData::Unconverted,
+        (None, false) if !has("shard-0") => EtcdData::Unconverted,
         _ => EtcdData::Conflicting,
     })
 }

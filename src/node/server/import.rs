@@ -21,7 +21,7 @@ use crate::config::{Config, Founding};
 use crate::datadir::checkpoint::PacedFile;
 use crate::datadir::directory::{DataDirectory, DirectoryError, files_in, lock_file, permission};
 use crate::datadir::imported::{self, ETCD_DATABASE, ETCD_FILES, ETCD_WAL, EtcdData};
-use crate::datadir::{begun, restored};
+use crate::datadir::{begun, identity, restored};
 
 /// etcd's data was not imported. Its files are unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +62,9 @@ pub(super) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
     let home = config.data_dir.as_path();
     let directory = DataDirectory::open_with_etcd_data(home)?;
     let found = imported::examine(home)?;
+    if found == EtcdData::Settled && !identity::exists(home) {
+        tracing::warn!(data_dir = %home.display(), "--import-etcd-data found no data of etcd: check --data-dir");
+    }
     if matches!(found, EtcdData::Settled | EtcdData::Conflicting) {
         return Ok(());
     }

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -212,10 +213,11 @@ func TestImportOfKilledEtcd(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var writers sync.WaitGroup
 		var acknowledged, revision atomic.Int64
+		var isCalm atomic.Bool
 		for seed := range uint64(4) {
 			writers.Go(func() {
 				random, leases := rand.New(rand.NewPCG(seed, 0)), []clientv3.LeaseID{1}
-				for ctx.Err() == nil {
+				for !isCalm.Load() {
 					// After a kill, etcd 3.5 itself applies a transaction that had failed for its read. So no read fails here.
 					randomWrite(ctx, client, random, leases, 1)
 				}
@@ -231,18 +233,27 @@ func TestImportOfKilledEtcd(t *testing.T) {
 				acknowledged.Store(next)
 			}
 		})
-		member.Await(t, func() error {
-			if count := acknowledged.Load(); count < 100 {
-				return fmt.Errorf("only %d puts", count)
-			}
-			return nil
-		})
+		awaitPuts := func(count int64) {
+			member.Await(t, func() error {
+				if acknowledged.Load() < count {
+					return fmt.Errorf("fewer than %d puts", count)
+				}
+				return nil
+			})
+		}
+		awaitPuts(100)
+		// etcd commits its database after a revocation or a compaction, so the last puts come without them.
+		isCalm.Store(true)
+		awaitPuts(acknowledged.Load() + 20)
 		etcd.Kill(t)
 		cancel()
 		writers.Wait()
 		own := checkImport(t, etcd, copyOf(t, etcd.DataDir))
 		contains(t, ctl(t, "", "--endpoints", own.Address, "get", fmt.Sprint("count/", acknowledged.Load()), "-w=json"),
 			fmt.Sprintf(`"mod_revision":%d,`, revision.Load()))
+		if !regexp.MustCompile(`"entries_from_wal":"?[1-9]`).MatchString(own.Log()) {
+			t.Error("no entry was only in the WAL")
+		}
 	})
 }
 
