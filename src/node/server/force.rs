@@ -52,17 +52,21 @@ pub enum ForceError {
     Random(io::Error),
 }
 
+/// Returns whether the previous start had the flag too.
+pub(super) fn is_marked(config: &Config) -> bool {
+    config.data_dir.join(MARK).exists()
+}
+
 /// Decides that the member of `config` becomes the only one of a new cluster, unless it is alone already or has no data.
 pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
-    let has = |name| config.data_dir.join(name).exists();
-    if has(MARK) {
+    if is_marked(config) {
         // The cluster may have grown since, and its other members would go on without this one.
         tracing::warn!(
             "--force-new-cluster is ignored, because the previous start had it too: remove it. To force again, start once without it"
         );
         return Ok(());
     }
-    if has(DECIDED) || !identity::exists(&config.data_dir) {
+    if config.data_dir.join(DECIDED).exists() || !identity::exists(&config.data_dir) {
         return Ok(());
     }
     if config.wal_dir.is_some() {

@@ -184,11 +184,13 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     if config.imports_etcd_data {
         import::import_etcd_data(&config).map_err(Box::new)?;
     }
-    if config.force_new_cluster {
+    let has_force = config.force_new_cluster
+        && (force::is_marked(&config) || stateful_set::may_force(&config)?);
+    if has_force {
         force::force_new_cluster(&config).map_err(Box::new)?;
     }
     let directory = DataDirectory::open(&config.data_dir)?;
-    force::complete(&directory, config.force_new_cluster).map_err(Box::new)?;
+    force::complete(&directory, has_force).map_err(Box::new)?;
     let peer_tls = start_peer_tls(&config)?;
     let exit_on_signal = stateful_set::prepare(&config, &directory, peer_tls.as_ref())?;
     let apart = config

@@ -17,4 +17,4 @@ mod survey;
 mod volume;
 
 pub(super) use scaler::Scaler;
-pub(super) use start::prepare;
+pub(super) use start::{may_force, prepare};

@@ -1,6 +1,7 @@
 //! Decisions of the pods, as pure functions of what they have observed.
 //!
 //! - Only pod 0 bootstraps a cluster, and only if every wanted pod has responded that it has no data.
+//! - A pod forces a new cluster only if every other wanted pod has responded that it has no member.
 //! - A member is removed only if its pod has responded that it lost the data, or if the pod is neither wanted nor
 //!   running. A majority of the remaining voters must respond.
 //! - A member is added only if its pod is wanted and waiting, as a learner, and while there is no other learner.
@@ -139,6 +140,8 @@ pub(super) enum Obstacle {
         "pod {0} runs a member that this cluster does not list; if its data is not needed, delete its volume"
     )]
     Foreign(usize),
+    #[error("pod {0} runs a member")]
+    Running(usize),
 }
 
 /// Returns the next step of a pod without a member, from two successive surveys of all ordinals.
@@ -169,6 +172,18 @@ pub(super) fn next_start(newcomer: Newcomer, earlier: &[Pod], pods: &[Pod]) -> S
         (None, None) if newcomer.ordinal == 0 && newcomer.may_bootstrap => Start::Bootstrap,
         (obstacle, _) => Start::Wait(obstacle.unwrap_or(Obstacle::NoCluster)),
     }
+}
+
+/// Returns why the pod `own` must not force a new cluster, from a survey of all ordinals. A silent pod may be forcing
+/// one too.
+pub(super) fn obstacle_to_force(own: usize, replicas: usize, pods: &[Pod]) -> Option<Obstacle> {
+    let mut others = (0..replicas.max(pods.len())).filter(|ordinal| *ordinal != own);
+    others.find_map(|ordinal| match pods.get(ordinal) {
+        Some(Pod::Empty | Pod::Removed) => None,
+        Some(Pod::Unresolved) if ordinal >= replicas => None,
+        Some(Pod::Member(_)) => Some(Obstacle::Running(ordinal)),
+        _ => Some(Obstacle::Silent(ordinal)),
+    })
 }
 
 /// Returns whether a survey proves that a member was removed. An id is never added twice, so any later list without it

@@ -20,7 +20,9 @@ use crate::io::executor::{self, sleep};
 use crate::io::random::random_u128;
 use crate::server::join::Place;
 use crate::server::upkeep::{PAUSE_WAITING, Warning};
-use crate::server::{JoinFailure, ServerError, birth, open_socket, setting_file, system};
+use crate::server::{
+    JoinFailure, ServerError, birth, open_socket, setting_file, start_peer_tls, system,
+};
 use crate::tls::Tls;
 use crate::transport::join::{self, ClusterView};
 
@@ -42,6 +44,25 @@ impl Drop for ExitOnSignal {
     fn drop(&mut self) {
         self.0.store(false, Ordering::SeqCst);
     }
+}
+
+/// Returns whether `--force-new-cluster` may take effect. All pods get the same flags, so with `--replicas-file` it
+/// does only if all other pods respond that they have no member.
+pub(in crate::server) fn may_force(config: &Config) -> Result<bool, ServerError> {
+    let Some(set) = &config.initial.stateful_set else {
+        return Ok(true);
+    };
+    let tls = start_peer_tls(config)?.expect("--replicas-file requires peer TLS");
+    let replicas = setting_file::replicas(&set.replicas_file).unwrap_or(REPLICAS_MAX);
+    let survey = executor::run(Survey::take(set, &tls, REPLICAS_MAX)).map_err(JoinFailure::from)?;
+    let obstacle = plan::obstacle_to_force(set.ordinal, replicas, &survey.pods);
+    if let Some(obstacle) = obstacle {
+        tracing::warn!(
+            "--force-new-cluster is ignored, because {}. It takes effect only at a start while all other pods wait",
+            survey.explain(obstacle)
+        );
+    }
+    Ok(obstacle.is_none())
 }
 
 /// With `--replicas-file`, returns once the directory has a member that is not known to be removed.

@@ -493,3 +493,28 @@ fn joining_needs_the_lists_of_a_majority() {
     let (source, id) = (0, MemberId(3));
     assert_eq!(start(listing(5, 4)), Start::Join { source, id });
 }
+
+/// Goal: a pod forces a new cluster only while no other pod can have a member.
+#[test]
+fn forces_only_beside_waiting_pods() {
+    let member = Pod::Member(View {
+        history: History {
+            cluster: ClusterId(1),
+            restored_from: 0,
+        },
+        index: 1,
+        members: Vec::new(),
+    });
+    let (running, silent) = (Some(Obstacle::Running(2)), Some(Obstacle::Silent(2)));
+    for (third, if_wanted, if_unwanted) in [
+        (Pod::Empty, None, None),
+        (Pod::Removed, None, None),
+        (Pod::Unresolved, silent, None),
+        (Pod::Unreachable, silent, silent),
+        (member, running, running),
+    ] {
+        let pods = [Pod::Empty, Pod::Unreachable, third];
+        assert_eq!(obstacle_to_force(1, 3, &pods), if_wanted, "{pods:?}");
+        assert_eq!(obstacle_to_force(1, 2, &pods), if_unwanted, "{pods:?}");
+    }
+}
