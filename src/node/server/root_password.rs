@@ -45,6 +45,11 @@ enum RoundError {
     Random(#[from] io::Error),
     #[error("there is no leader")]
     NoLeader,
+    #[error(
+        "the user root was added without a password, and cannot get one. Run `etcdctl auth disable` with root's \
+         certificate; a member then creates the user anew and enables authentication"
+    )]
+    NoPassword,
 }
 
 impl RootPassword {
@@ -137,7 +142,11 @@ impl RootPassword {
     async fn update(&mut self, shard: &mut RootShard) -> Result<(), RoundError> {
         let password = setting_file::password(&self.file)?;
         let query = AuthQuery::Password(ROOT.to_owned());
-        let Response::Auth(AuthResponse::Password { hash, .. }) = shard.ask(query).await? else {
+        let response = match shard.ask(query).await {
+            Err(Refusal::Auth(AuthError::NoPassword)) => return Err(RoundError::NoPassword),
+            response => response?,
+        };
+        let Response::Auth(AuthResponse::Password { hash, .. }) = response else {
             unreachable!("the response to a request has its kind");
         };
         let pair = (password, hash);
