@@ -65,7 +65,7 @@ tolerations: []
 priorityClassName: ""
 podAnnotations: {}
 
-# Lets a node drain evict only one member at a time.
+# Lets a node drain evict only one member at a time, and none of two members.
 podDisruptionBudget:
   enabled: true
 
@@ -94,4 +94,5 @@ backup:
 # If empty, the runtime's default profile applies, and the members use epoll.
 ioUringSeccompProfile: ""
 
+# It cannot change once a cluster exists, because it is in the members' URLs.
 clusterDomain: cluster.local

@@ -62,6 +62,7 @@ func TestChart(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *kubernetes){
 		"AcceptedByTheAPIServer": acceptedByTheAPIServer,
 		"RejectsMistakes":        rejectsMistakes,
+		"FollowsUpgrades":        followsUpgrades,
 		"Scales":                 scales,
 		"RejoinsAndUpdates":      rejoinsAndUpdates,
 		"FoundsNoSecondCluster":  foundsNoSecondCluster,

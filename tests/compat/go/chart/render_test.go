@@ -107,3 +107,30 @@ func rejectsMistakes(t *testing.T, k *kubernetes) {
 		checkFails(t, err, text)
 	}
 }
+
+// Goal: an upgrade keeps the generated certificate unless its names change. Two members allow no eviction, and the notes
+// warn of a password without TLS.
+func followsUpgrades(t *testing.T, k *kubernetes) {
+	r := k.install(t, "rootPassword.secretName=root")
+	certificate := func() string { return string(r.secret(setName + "-peer-tls")["tls.crt"]) }
+	expect := func(evictions int, warns bool) {
+		t.Helper()
+		var budget struct{ Spec struct{ MaxUnavailable int } }
+		r.get("/apis/policy/v1", "poddisruptionbudgets/"+setName, &budget)
+		notes, err := r.helm("get", "notes", "db", "--namespace", r.namespace)
+		check(t, err)
+		if budget.Spec.MaxUnavailable != evictions || strings.Contains(notes, "clear text") != warns {
+			t.Fatalf("the budget is %v, and the notes are %s", budget, notes)
+		}
+	}
+	first := certificate()
+	expect(1, true)
+	check(t, r.apply("upgrade", "replicas=2", "tls.client.enabled=true"))
+	if expect(0, false); certificate() != first {
+		t.Fatal("an upgrade has replaced the certificate")
+	}
+	check(t, r.apply("upgrade", "clusterDomain=example.org"))
+	if certificate() == first {
+		t.Fatal("the certificate is still for the old domain")
+	}
+}

@@ -77,6 +77,7 @@ func scales(t *testing.T, k *kubernetes) {
 }
 
 // restoresBackup runs the CronJob, and installs the release anew from its backup, which must have these keys.
+// That is another cluster, whose CronJob must keep the backup.
 func restoresBackup(t *testing.T, r *release, keys []string) {
 	var cron struct {
 		Spec struct {
@@ -105,9 +106,11 @@ func restoresBackup(t *testing.T, r *release, keys []string) {
 		r.names.set(r.host(ordinal), nil, 0)
 	}
 	url := "https://" + r.host(0) + ":2380"
+	backup := job
+	job.Containers = slices.Clone(job.Containers)
 	restore := &job.Containers[0]
 	restore.Args = []string{"restore", "/backups/" + saved[0].Name(), "--data-dir=/var/lib/kontiki/data", "--initial-advertise-peer-urls=" + url}
-	restore.VolumeMounts = append(restore.VolumeMounts[:1], r.spec.Containers[0].VolumeMounts[0])
+	restore.VolumeMounts = append(restore.VolumeMounts[:1:1], r.spec.Containers[0].VolumeMounts[0])
 	job.Volumes, restore.Env = nil, nil
 	r.startPod("restore", job, map[string]string{"backups": backups, "data": r.volume(0)}).awaitExit(t, 0)
 	check(t, r.apply("install", append(r.values, "replicas=2")...))
@@ -117,6 +120,12 @@ func restoresBackup(t *testing.T, r *release, keys []string) {
 	r.start(0, 1)
 	r.awaitMembers()
 	r.checkKeys(keys)
+
+	r.names.set(r.service(), r.pods[1].address, 0)
+	r.startPod("backup", backup, map[string]string{"backups": backups}).awaitExit(t, 0)
+	if now := member.Must(os.ReadDir(backups)); len(now) != 2 || now[0].Name() != saved[0].Name() {
+		t.Fatalf("the backups are %v after %v", now, saved)
+	}
 }
 
 // Goal: a running member that an operator removes joins again. A rolling update enables authentication, and a new password in
@@ -219,9 +228,18 @@ func foundsNoSecondCluster(t *testing.T, k *kubernetes) {
 	r.pods[0].awaitLog(t, "the cluster has not added this pod yet")
 	foundsNothing()
 
+	// The rolling update brings the flag to the other pods when they have data again.
 	check(t, r.apply("upgrade", "extraArgs={--force-new-cluster}"))
-	r.stop(syscall.SIGTERM, 0, 1, 2)
-	r.start(0, 1, 2)
-	r.awaitMembers()
+	r.stop(syscall.SIGTERM, 2)
+	r.start(2)
+	ids = r.awaitMembers()
+	for ordinal := 1; ordinal >= 0; ordinal-- {
+		r.stop(syscall.SIGTERM, ordinal)
+		r.start(ordinal)
+		r.pods[ordinal].awaitLog(t, "--force-new-cluster is ignored, because pod")
+		if now := r.awaitMembers(); !slices.Equal(now, ids) {
+			t.Fatalf("the members are %v after %v", now, ids)
+		}
+	}
 	restoresBackup(t, r, writes.keys())
 }

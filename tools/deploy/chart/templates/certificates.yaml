@@ -43,9 +43,12 @@ metadata:
   name: {{ $secret }}
   labels:
     {{- include "kontiki.labels" $ | nindent 4 }}
+  annotations:
+    kontiki/hosts: {{ join "," $hosts | quote }}
 type: kubernetes.io/tls
-{{- with (lookup "v1" "Secret" $.Release.Namespace $secret).data }}
-data: {{ toJson . }}
+{{- $old := lookup "v1" "Secret" $.Release.Namespace $secret }}
+{{- if eq (dig "metadata" "annotations" "kontiki/hosts" "" $old) (join "," $hosts) }}
+data: {{ toJson $old.data }}
 {{- else }}
 {{- $ca := genCAWithKey (printf "%s-ca" $secret) 3650 (genPrivateKey "ecdsa") }}
 {{- $own := genSignedCertWithKey $secret nil $hosts 3650 $ca (genPrivateKey "ecdsa") }}

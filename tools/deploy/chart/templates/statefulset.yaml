@@ -98,7 +98,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 6
-          # Ready means a voter that has caught up, so a rolling update keeps the majority.
+          # Ready means a voter that has caught up, so a rolling update keeps the majority if all pods were ready before.
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 3
