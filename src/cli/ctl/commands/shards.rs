@@ -5,10 +5,12 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kontiki_engine::base::{Instant, ShardId};
+use kontiki_engine::base::{ClusterId, Instant, ShardId};
 use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_node::config::{self, Invocation};
+use kontiki_node::datadir::directory::DataDirectory;
+use kontiki_node::datadir::identity;
 use kontiki_node::server::{Manifest, SavedShard};
 
 use super::snapshot::{download, file_error, publish, require_single_endpoint};
@@ -23,7 +25,7 @@ use crate::progress;
 pub(crate) struct Backup {
     /// New directory for the snapshots
     directory: PathBuf,
-    /// Save into a new subdirectory backup-TIME of DIRECTORY, and then remove all but this many of them
+    /// Save into a new subdirectory backup-TIME of DIRECTORY, and then remove all but this many of this cluster's
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     /// Read the data directory of a stopped member instead of an endpoint; needs no leader and no login
@@ -68,12 +70,31 @@ impl Backup {
     fn save(&self, flags: &Flags, directory: &Path) -> Outcome {
         if let Some(data_dir) = &self.data_dir {
             let wal_dir = self.wal_dir.as_deref().unwrap_or_default();
-            return back_up(directory, |part| save_stopped(data_dir, wal_dir, part));
+            return back_up(directory, |part| {
+                let manifest = save_stopped(data_dir, wal_dir, part)?;
+                self.label(part, || cluster_of_stopped(data_dir))?;
+                Ok(manifest)
+            });
         }
         let mut client = flags.client()?;
         require_single_endpoint(&mut client)?;
         let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
-        back_up(directory, |part| save_running(client, part, due))
+        back_up(directory, |part| {
+            self.label(part, || {
+                let header = client.call(&ShardsRequest {})?.header;
+                Ok(header.map(|header| ClusterId(header.cluster_id)))
+            })?;
+            save_running(client, part, due)
+        })
+    }
+
+    /// With `--keep`, notes which cluster a backup is from.
+    fn label(&self, part: &Path, cluster: impl FnOnce() -> Outcome<Option<ClusterId>>) -> Outcome {
+        if self.keep.is_none() {
+            return Ok(());
+        }
+        let cluster = cluster()?.ok_or_else(|| Failure::error("the member has no cluster id"))?;
+        Manifest::label(part, cluster).map_err(Failure::error)
     }
 }
 
@@ -126,6 +147,12 @@ fn save_stopped(data_dir: &str, wal_dir: &str, directory: &Path) -> Outcome<Mani
     };
     progress::show_io("saving", || Manifest::save_stopped(&config, directory))
         .map_err(Failure::error)
+}
+
+fn cluster_of_stopped(data_dir: &str) -> Outcome<Option<ClusterId>> {
+    let directory = DataDirectory::open(Path::new(data_dir)).map_err(Failure::error)?;
+    let identity = identity::load(&directory).map_err(Failure::error)?;
+    Ok(identity.map(|identity| identity.cluster))
 }
 
 /// Returns the prefix shard with the keys that begin with `prefix`, if the cluster has such a shard.
