@@ -593,6 +593,8 @@ impl Cluster {
     /// Notes what every client must have at the end. Later changes, such as the end of a lease, may still be on their way.
     pub(super) fn note_last_changes(&mut self) {
         self.watchers.last_revision = self.history.model().revision();
+        // With one revision in each answer, a backlog may outlast the run.
+        self.watchers.answer_bytes_max = CHANGES_BYTES_MAX;
         // A pause of a client may be longer than the rest of the run.
         for place in 0..CLIENTS {
             let client = &mut self.watchers.clients[place];
