@@ -235,13 +235,7 @@ pub fn events(
 ) -> Result<(), Status> {
     let mut rest = events;
     while !rest.is_empty() {
-        let mut bytes = 0;
-        let fits = |event: &&EncodedEvent| {
-            bytes += event.field.len();
-            split_above.is_none_or(|most| bytes < most)
-        };
-        let count = rest.iter().take_while(fits).count().max(1);
-        let (part, after) = rest.split_at(count);
+        let (part, after) = rest.split_at(first_fragment_count(rest, split_above));
         rest = after;
         let size: usize = part.iter().map(|event| event.field.len()).sum();
         let is_fragment = is_continued || !rest.is_empty();
@@ -253,6 +247,28 @@ pub fn events(
         }
     }
     Ok(())
+}
+
+/// Returns the place of the first event in the last response that [`events`] makes.
+#[must_use]
+pub fn last_fragment_start(events: &[EncodedEvent], split_above: Option<usize>) -> usize {
+    let mut start = 0;
+    loop {
+        let end = start + first_fragment_count(&events[start..], split_above);
+        if end >= events.len() {
+            return start;
+        }
+        start = end;
+    }
+}
+
+fn first_fragment_count(events: &[EncodedEvent], split_above: Option<usize>) -> usize {
+    let mut bytes = 0;
+    let fits = |event: &&EncodedEvent| {
+        bytes += event.field.len();
+        split_above.is_none_or(|most| bytes < most)
+    };
+    events.iter().take_while(fits).count().max(1)
 }
 
 /// Encodes a response up to its events, which take `events_bytes`. `buffer` gets the size of that part, and its result is

@@ -16,7 +16,7 @@ use kontiki_etcd::api::watch::{self, EncodedEvent, EncodedHeader, Frames, Wanted
 use super::progress::{LiveWatches, Progress};
 use super::unread::{Pieces, Unread};
 use super::{Inbox, Watch};
-use crate::rpc::edge::Edge;
+use crate::rpc::edge::{Edge, Share};
 
 /// Stream of one call.
 pub(super) struct Stream {
@@ -149,7 +149,7 @@ impl Stream {
                 &mut self.unread,
             )?;
         } else {
-            self.send_piece(header, watch.id, events, split_above, delivery)?;
+            self.send_piece(edge, header, watch.id, events, split_above, delivery)?;
         }
         self.note();
         Ok(())
@@ -158,6 +158,7 @@ impl Stream {
     /// Sends a part of one revision: as fragments if the client takes them, otherwise as a part of one response.
     fn send_piece(
         &mut self,
+        edge: &Edge,
         header: &EncodedHeader,
         watch_id: i64,
         events: &[EncodedEvent],
@@ -168,7 +169,14 @@ impl Stream {
         let mut pieces = Pieces(&mut self.unread);
         if split_above.is_some() {
             pieces.open();
-            watch::events(header, watch_id, events, split_above, !is_last, &mut pieces)?;
+            let mut ready = pieces.0.replace_kept(Vec::new());
+            ready.extend_from_slice(events);
+            // Fragments are as full as etcd's. No client can free what is kept, so that takes at most half of the share.
+            if !is_last && !edge.is_half_full(Share::Watches) {
+                let start = watch::last_fragment_start(&ready, split_above);
+                pieces.0.replace_kept(ready.split_off(start));
+            }
+            watch::events(header, watch_id, &ready, split_above, !is_last, &mut pieces)?;
         } else {
             if let Delivery::First { size_bytes } = delivery {
                 watch::begin_events(header, watch_id, false, size_bytes, |size| {

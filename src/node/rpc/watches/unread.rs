@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::WATCH_JOINED_BYTES_MAX;
-use kontiki_etcd::api::watch::Frames;
+use kontiki_etcd::api::watch::{EncodedEvent, Frames};
 
 use super::memory::Memory;
 
@@ -19,6 +19,8 @@ pub(super) struct Unread {
     last: (Vec<u8>, usize),
     /// Set while a large response lacks pieces: the number and the size of the elements of `full` that may leave.
     open: Option<(usize, usize)>,
+    /// Events of that response that wait for the rest of their fragment.
+    kept: Vec<EncodedEvent>,
     pub(super) bytes: usize,
     pub(super) responses: usize,
     /// Size of the last frame, which the connection may still hold.
@@ -37,6 +39,7 @@ impl Unread {
             full: VecDeque::new(),
             last: (Vec::new(), 0),
             open: None,
+            kept: Vec::new(),
             bytes: 0,
             responses: 0,
             taken_bytes: 0,
@@ -72,6 +75,20 @@ impl Unread {
         self.open = None;
     }
 
+    /// Keeps events for the next fragment, and returns those that were kept before.
+    pub(super) fn replace_kept(&mut self, events: Vec<EncodedEvent>) -> Vec<EncodedEvent> {
+        let size = |events: &[EncodedEvent]| {
+            size_of_val(events)
+                + events
+                    .iter()
+                    .map(|event| event.bytes().len())
+                    .sum::<usize>()
+        };
+        self.memory.add(size(&events));
+        self.memory.release(size(&self.kept));
+        std::mem::replace(&mut self.kept, events)
+    }
+
     /// Drops all responses.
     pub(super) fn clear(&mut self) {
         *self = Unread::new(Rc::clone(&self.memory));
@@ -101,6 +118,7 @@ impl Unread {
 impl Drop for Unread {
     fn drop(&mut self) {
         self.memory.release(self.bytes);
+        self.replace_kept(Vec::new());
         self.set_taken(0);
     }
 }
