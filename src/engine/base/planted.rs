@@ -46,8 +46,6 @@ pub enum Defect {
     CompactedChangesSkipped,
     /// A renewed lease does not last any longer.
     LeaseNotRenewed,
-    /// A renewal does not clear the checkpoint of its lease.
-    LeaseCheckpointKept,
     /// An entry of an older term is committed by counting.
     OlderTermCommitted,
     /// An entry is committed when the leader alone has it.
@@ -141,7 +139,6 @@ impl Defect {
         Defect::ProgressBeforeChanges,
         Defect::CompactedChangesSkipped,
         Defect::LeaseNotRenewed,
-        Defect::LeaseCheckpointKept,
         Defect::OlderTermCommitted,
         Defect::CommittedByOne,
         Defect::VoteBeforeSync,

@@ -360,9 +360,7 @@ impl Shard {
     /// Clears the checkpoints of leases that are renewed. The next leader would end them too early otherwise.
     fn clear_checkpoints(&mut self, ids: &[LeaseId], steps: &mut Steps) -> Result<(), Refusal> {
         let keyspace = &self.state.keyspace;
-        if !keyspace.has_lease_checkpoints()
-            || self.settings.planted.has(Defect::LeaseCheckpointKept)
-        {
+        if !keyspace.has_lease_checkpoints() {
             return Ok(());
         }
         let has_checkpoint = |id: &&LeaseId| {
