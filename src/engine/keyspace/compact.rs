@@ -95,7 +95,7 @@ pub(super) struct Reclaim {
     floor_end: u64,
     /// The highest floor of which everything superseded is freed.
     through: i64,
-    /// The same, apart from what cursors keep.
+    /// Highest floor of which all superseded versions are freed, or kept only by cursors.
     through_but_cursors: i64,
     /// Changes that versions have paid for and that were not looked at yet.
     paid: usize,

@@ -401,7 +401,7 @@ pub enum EndReason {
         leader: MemberId,
         outcome: DivergenceOutcome,
     },
-    /// It has dropped its keys for a received checkpoint, and cannot load that.
+    /// The member has dropped its keys for a received checkpoint, and cannot load that checkpoint.
     #[error(
         "cannot load the received checkpoint at index {index} from the data directory: check the disk, and start the \
          member again"

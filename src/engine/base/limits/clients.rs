@@ -16,7 +16,7 @@ pub const EDGE_PIECE_KEYS_MAX: usize = 2_048;
 pub const EDGE_PIECE_PAUSE: Duration = Duration::from_micros(20);
 /// Memory up to which the response to a read is built whole. A larger one becomes a cursor.
 pub const READ_WHOLE_BYTES_MAX: u32 = 256 * KIB as u32;
-/// The same while unread responses fill half of their share of the memory.
+/// Lower limit for whole responses while unread ones fill half of their share of the memory.
 pub const READ_WHOLE_BYTES_SHORT: u32 = 16 * KIB as u32;
 /// Memory that a shard divides among its running reads: the n-th of them becomes a cursor above an n-th of it.
 pub const SHARD_READS_BYTES: u32 = 4 * MIB as u32;
@@ -42,9 +42,9 @@ pub const EDGE_TURN_UNPACKED_BYTES_MAX: usize = 4 * MIB as usize;
 pub const EDGE_TURN_PASSES_MAX: usize = 8;
 /// Unsent bytes of one connection above which HTTP/2 is told to wait. Soft by one frame.
 pub const EDGE_OUTPUT_BYTES_MAX: usize = 256 * KIB as usize;
-/// The same while the buffers of waiting connections fill a part of their share of the memory.
+/// Lower limit for unsent bytes while the buffers of connections are scarce.
 pub const EDGE_OUTPUT_BYTES_SHORT: usize = 16 * KIB as usize;
-/// That part.
+/// Divisor for the part of their share above which buffers are scarce, and for the reserve beyond that share.
 pub const EDGE_BUFFERS_SHORT_DIVISOR: u64 = 4;
 /// Idle buffers a core keeps for its connections, for input and for output.
 pub const EDGE_IDLE_BUFFERS_MAX: usize = 8;
@@ -53,7 +53,7 @@ pub const EDGE_IDLE_CALLS_MAX: usize = 4;
 /// Memory of an idle connection, and what TLS adds to it.
 pub const EDGE_CONNECTION_BYTES: usize = 4 * KIB as usize;
 pub const EDGE_TLS_BYTES: usize = 8 * KIB as usize;
-/// The same for HTTP/1.1, beside both.
+/// Further memory that is counted for a connection with HTTP/1.1.
 pub const EDGE_HTTP1_BYTES: usize = 24 * KIB as usize;
 /// Memory for connections under any budget, so that an operator can connect.
 pub const EDGE_CONNECTIONS_BYTES_MIN: u64 = 16 * MIB;
@@ -96,7 +96,7 @@ pub const EDGE_CONNECTIONS_DEFAULT: usize = 16_384;
 pub const EDGE_FIRST_BYTES_MS_MAX: u64 = 20_000;
 /// Without progress for this long, a half-sent request or a half-read answer is given up.
 pub const EDGE_STALL_MS_MAX: u64 = 60_000;
-/// The same while others wait for the memory that it holds.
+/// Shorter time without progress while other clients need the memory of the stalled response or connection.
 pub const EDGE_STALL_MS_SHORT: u64 = 5_000;
 /// From the start of a shutdown to the end of the last call.
 pub const EDGE_DRAIN_MS_MAX: u64 = 5_000;

@@ -6,7 +6,7 @@ use super::{KIB, MIB};
 
 /// Memory of the events in one response of the shard to a watch that catches up. A larger revision is read in parts.
 pub const CHANGES_BYTES_MAX: usize = 256 * KIB as usize;
-/// The same while memory for watches is short. A stream without unread responses may always take this much.
+/// Lower limit for such a response while memory is short. A stream without unread responses may always take this much.
 pub const CHANGES_BYTES_MIN: usize = 16 * KIB as usize;
 /// Memory of the events in one batch of changes. Watches read a larger revision from the shard, each at its client's pace.
 pub const FEED_BATCH_BYTES_MAX: usize = 2 * MIB as usize;
