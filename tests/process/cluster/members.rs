@@ -135,8 +135,8 @@ fn prepare_start(options: &mut ServerOptions, added: MemberAddResponse) -> u64 {
 /// then serves without that follower.
 #[test]
 fn added_just_after_a_failure() {
-    // The leader must not notice the failure before the request.
-    let mut group = Group::start("late", &["--election-timeout=3000"]);
+    // The strict check admits the request only until the leader notices the failure, and only if it has heard all others.
+    let mut group = Group::start("late", &["--strict-reconfig-check=false"]);
     let (leader, _) = block_on(group.leader());
     let failed = (leader + 1) % 3;
     let before = block_on(async {
