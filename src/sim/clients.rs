@@ -15,6 +15,7 @@ use super::hung::CALM_HANG_BEGINS;
 use super::operator::OPERATOR_CORE;
 use super::siblings::{SIBLING_CORE, lease_of};
 use super::trace::What;
+use super::v2::V2_CORE;
 use super::workload::LEASES_USED;
 
 /// Grace period after the faults end; from then on every request must succeed.
@@ -124,6 +125,9 @@ impl Cluster {
         if answer.ticket.core == SIBLING_CORE {
             self.siblings.answer(number, answer.clone());
             return Ok(());
+        }
+        if answer.ticket.core == V2_CORE {
+            return self.answered_v2(answer);
         }
         if answer.ticket.core == OPERATOR_CORE {
             return self.obeyed(number, answer);

@@ -39,6 +39,7 @@ use super::runbooks::{Progress, Runbook};
 use super::schedule::Schedule;
 use super::siblings::Siblings;
 use super::trace::{Line, Trace, What};
+use super::v2::V2Clients;
 use super::watchers::Watchers;
 use super::workload::Workload;
 
@@ -91,6 +92,8 @@ pub(super) enum Next {
     CalmSlowLook,
     CalmSlowOver,
     Burst,
+    /// A client of the v2 API makes a request.
+    V2,
     /// The operator tries the next step.
     Runbook(Runbook),
     /// The operator changes users or roles.
@@ -125,6 +128,7 @@ pub(super) struct Cluster {
     pub(super) network_dice: Dice,
     pub(super) workload: Workload,
     pub(super) watchers: Watchers,
+    pub(super) v2: Option<V2Clients>,
     pub(super) replicas: Replicas,
     pub(super) history: History,
     pub(super) leases: Leases,
@@ -186,6 +190,8 @@ impl Cluster {
             now: Moment(0),
             workload: Workload::new(Dice::new(seed, 3), &conditions),
             watchers: Watchers::new(Dice::new(seed, 5), &conditions),
+            v2: (options.has_v2 && shard == ShardId::ROOT)
+                .then(|| V2Clients::new(Dice::new(seed, 9))),
             members,
             conditions,
             schedule: Schedule::new(),
@@ -245,6 +251,9 @@ impl Cluster {
         self.schedule.plan(drain, Next::Drain);
         self.schedule.plan(drain.after(DRAIN_TIME), Next::Over);
         self.plan_in(self.conditions.fault_interval, Next::Fault);
+        if self.v2.is_some() {
+            self.schedule.plan(self.now, Next::V2);
+        }
         if self.conditions.shard == ShardId::ROOT {
             self.plan_in(self.conditions.fault_interval, Next::Auth);
         }
@@ -294,6 +303,7 @@ impl Cluster {
                     return Ok(());
                 }
                 process.tick_planned = None;
+                process.shard.set_wall_time(Duration::from_nanos(now.0));
                 let memory_used_bytes = 0;
                 self.hand_in(member, Event::Tick { memory_used_bytes })
             }
@@ -414,6 +424,7 @@ impl Cluster {
             }
             Next::CalmSlowOver => self.slow_calm_over(),
             Next::Burst => self.burst(),
+            Next::V2 => self.ask_v2(),
             Next::Runbook(runbook) => self.follow_runbook(runbook),
             Next::Auth => {
                 if self.phase == Phase::Faults {

@@ -50,6 +50,7 @@ impl Cluster {
         for number in self.present() {
             self.gone_if_removed(number)?;
         }
+        self.v2_is_complete()?;
         self.watches_are_complete()
     }
 

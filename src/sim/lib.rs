@@ -36,6 +36,7 @@ mod schedule;
 mod shards;
 mod siblings;
 pub mod trace;
+mod v2;
 mod watchers;
 mod workload;
 mod writes;
@@ -62,6 +63,8 @@ pub struct Options {
     pub members: usize,
     /// Number of shards.
     pub shards: usize,
+    /// Whether there are clients of the v2 API too.
+    pub has_v2: bool,
     /// Duration of the faults, in simulated time.
     pub faults_for: Duration,
     /// Duration of the calm after them.
@@ -80,6 +83,7 @@ impl Options {
             seed,
             members: 1,
             shards: 1,
+            has_v2: false,
             faults_for: Duration::from_mins(10),
             calm_for: Duration::from_secs(30),
             planted: Planted::NOTHING,

@@ -43,6 +43,7 @@ impl Cluster {
             .handle(event, now, &mut steps, &mut self.effects);
         self.note(number);
         self.observe(number)?;
+        self.observe_v2(number)?;
         self.end_turn(number)?;
         self.feed_watches(number);
         self.plan_more(number);

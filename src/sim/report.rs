@@ -120,6 +120,10 @@ statistics! {
     grown,
     /// Groups of two voters of which one was left.
     shrunk,
+    /// Acknowledged compare-and-swaps, expired keys and received events of the v2 API.
+    v2_swaps,
+    v2_expired,
+    v2_events,
     /// Streams of watches that clients opened.
     watch_streams,
     /// Events that watches got.

@@ -168,6 +168,20 @@ impl Client {
         Ok((status.is_success(), body))
     }
 
+    /// Makes a request of the v2 API at the endpoint in use. Returns the status and the body of the response.
+    pub(super) fn form(&self, verb: &str, path: &str, form: &str) -> Outcome<(u16, String)> {
+        let (url, access) = (&self.endpoints[0].1, &self.settings.access);
+        let size_bytes_max =
+            usize::try_from(self.settings.response_bytes_max).unwrap_or(usize::MAX);
+        match client::form(url, access, (verb, path, form), size_bytes_max) {
+            Ok((status, body)) => Ok((status.as_u16(), body)),
+            Err(error) => Err(Failure::error(format!(
+                "no response from {}: {error}",
+                self.endpoint()
+            ))),
+        }
+    }
+
     /// Fetches the metrics of the endpoint in use. They are empty if it has none.
     pub(super) fn metrics(&self) -> Metrics {
         Metrics(self.page("/metrics").unwrap_or_default().1)

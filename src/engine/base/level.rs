@@ -53,6 +53,8 @@ pub enum Feature {
     LeaseCheckpoints,
     /// A follower's notice that it applies entries late.
     LateFollowers,
+    /// The store of the v2 API.
+    V2,
 }
 
 impl Feature {
@@ -71,7 +73,8 @@ impl Feature {
             | Feature::WriteLimits
             | Feature::Announcements
             | Feature::LeaseCheckpoints
-            | Feature::LateFollowers => FeatureLevel(7),
+            | Feature::LateFollowers
+            | Feature::V2 => FeatureLevel(7),
         }
     }
 }

@@ -1,11 +1,13 @@
 //! Every bound of the product in one place, tied together at compile time.
 
 mod clients;
+mod v2;
 mod watches;
 
 use std::time::Duration;
 
 pub use self::clients::*;
+pub use self::v2::*;
 pub use self::watches::*;
 
 /// The size of one log segment on disk.

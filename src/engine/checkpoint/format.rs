@@ -72,7 +72,9 @@ const ROW_HEAD_BYTES: usize = 8;
 pub(super) const TABLE_LEASES: u16 = 2;
 /// Table of users and roles. Each row is a [`Change`](crate::keyspace::auth::Change); together they give the table.
 pub const TABLE_AUTH: u16 = 3;
-/// All rows of the table but the last are full.
+/// Table of the v2 store. Each row is an [`Item`](crate::keyspace::v2::Item), a directory before its content.
+pub const TABLE_V2: u16 = 4;
+/// All rows of the table of leases but the last are full.
 pub(super) const LEASES_PER_ROW: usize = 1_024;
 /// i64: id. Then i64: time to live in seconds.
 const LEASE_BYTES: usize = 16;

@@ -23,6 +23,6 @@ pub mod salvage;
 pub mod scan;
 mod write;
 
-pub use format::{CheckpointId, Origin, Row, Source, TABLE_AUTH, leases_of_row};
+pub use format::{CheckpointId, Origin, Row, Source, TABLE_AUTH, TABLE_V2, leases_of_row};
 pub use read::{CheckpointError, Reader, Restored, check_origin, read_header};
 pub use write::{Block, Writer};

@@ -5,12 +5,12 @@
 
 use crate::base::{ClusterId, ShardId};
 use crate::checkpoint::format::{
-    FORMAT_VERSION, HeaderError, Origin, Row, STREAM_HEADER_BYTES, TABLE_LEASES, leases_of,
-    open_block, parse_header,
+    FORMAT_VERSION, HeaderError, Origin, Row, STREAM_HEADER_BYTES, TABLE_LEASES, TABLE_V2,
+    leases_of, open_block, parse_header,
 };
 use crate::checkpoint::scan::{Found, Scanner};
 use crate::keyspace::state::{StateBuilder, StateError};
-use crate::keyspace::{KEY_OVERHEAD_BYTES, Keyspace, VERSION_OVERHEAD_BYTES};
+use crate::keyspace::{KEY_OVERHEAD_BYTES, Keyspace, VERSION_OVERHEAD_BYTES, v2};
 
 /// Why bytes are not a checkpoint, or not the one that is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -175,6 +175,15 @@ impl Reader {
                         for (id, lease) in leases {
                             state.push_lease(id, lease)?;
                         }
+                    }
+                }
+                Found::Row {
+                    table: TABLE_V2,
+                    bytes,
+                } => {
+                    *state_bytes += bytes.len() as u64 + v2::NODE_OVERHEAD_BYTES;
+                    if let Some(state) = state {
+                        state.push_v2(bytes)?;
                     }
                 }
                 Found::Row { table, bytes } => rows.push(Row {

@@ -5,7 +5,7 @@
 //! reader this guesses, so only an operator may ask for it.
 
 use super::format::{
-    End, Item, STREAM_HEADER_BYTES, TABLE_LEASES, is_version, open_block, parse_item,
+    End, Item, STREAM_HEADER_BYTES, TABLE_LEASES, TABLE_V2, is_version, open_block, parse_item,
     stated_checksum,
 };
 use super::read::{CheckpointError, parse_origin};
@@ -13,6 +13,7 @@ use super::scan::{Found, ITEM_BYTES_MAX};
 use crate::base::Index;
 use crate::base::checksum::{Crc32c, flip_back};
 use crate::keyspace::state::check_version;
+use crate::keyspace::v2;
 
 /// Valid versions in a row that show the place of an item. Parts of a value may look like a few.
 const CONFIRMING_VERSIONS: usize = 8;
@@ -116,7 +117,7 @@ impl Salvager {
         while taken < stream.len() {
             let rest = &stream[taken..];
             if self.is_resynchronizing {
-                match self.begins_with_version(rest, is_last) {
+                match self.begins_with_item(rest, is_last) {
                     Some(true) => self.is_resynchronizing = false,
                     Some(false) => taken += 1,
                     None => break,
@@ -148,11 +149,20 @@ impl Salvager {
             && self.revision.is_none_or(|last| main <= last)
     }
 
-    /// Returns whether `stream` begins with a version that the next items confirm. `None` if further bytes have to tell.
-    fn begins_with_version(&self, mut stream: &[u8], is_last: bool) -> Option<bool> {
+    /// Returns whether `stream` begins with a version or a v2 row that the next items confirm. `None` if further bytes have to tell.
+    fn begins_with_item(&self, mut stream: &[u8], is_last: bool) -> Option<bool> {
         for count in 0..CONFIRMING_VERSIONS {
             match parse_item(stream, ITEM_BYTES_MAX) {
                 Ok(Some((item @ Item::Version(_), size))) if self.is_valid(&item) => {
+                    stream = &stream[size..];
+                }
+                Ok(Some((
+                    Item::Row {
+                        table: TABLE_V2,
+                        bytes,
+                    },
+                    size,
+                ))) if v2::Item::from_row(bytes).is_some() => {
                     stream = &stream[size..];
                 }
                 Ok(Some((Item::End(_), size))) => return Some(count > 0 && size == stream.len()),
@@ -167,7 +177,7 @@ impl Salvager {
         match item {
             Item::Row { table, bytes } => {
                 self.counted.rows += 1;
-                self.has_all_rows |= table == TABLE_LEASES;
+                self.has_all_rows |= matches!(table, TABLE_LEASES | TABLE_V2);
                 each(Found::Row { table, bytes });
             }
             Item::Version(version) => {
@@ -251,6 +261,42 @@ mod tests {
             file.extend(block.iter().flat_map(|block| block.bytes.iter()));
         }
         file
+    }
+
+    /// Goal: a lost block costs only the rows of the v2 store that touch it.
+    #[test]
+    fn v2_rows_after_a_lost_block() {
+        let mut keyspace = crate::keyspace::Keyspace::new();
+        for number in 2..302 {
+            let item = v2::Item {
+                path: format!("/{number}").into(),
+                value: Some(vec![1; 1_000].into()),
+                modified: number,
+                ..v2::Item::default()
+            };
+            assert!(keyspace.v2_mut().restore(&item.to_row()));
+        }
+        let walk = StateWalk::new(&mut keyspace);
+        let origin = Origin {
+            cluster: ClusterId(1),
+            shard: ShardId(0),
+            term: Term(1),
+            mark: walk.mark(),
+        };
+        let (mut writer, mut salvager) = (Writer::new(origin, walk, &[]), Salvager::default());
+        let mut count = 0;
+        let mut each = |found: Found<'_>| count += u32::from(matches!(found, Found::Row { .. }));
+        while !writer.is_done() {
+            if let Some(block) = writer.next_block(&mut keyspace, &mut Steps::new(100)) {
+                let mut bytes = block.bytes.to_vec();
+                if block.ordinal == 1 {
+                    bytes.fill(0);
+                }
+                salvager.push(&mut bytes, &mut each).expect("a checkpoint");
+            }
+        }
+        assert_eq!(salvager.finish(&mut each).lost_blocks, 1);
+        assert!((235..245).contains(&count), "{count}");
     }
 
     type Versions = Vec<(i64, Vec<u8>)>;

@@ -12,7 +12,7 @@ use crate::base::limits::{
 };
 use crate::checkpoint::format::{
     BLOCK_BODY_BYTES, BLOCK_HEADER_BYTES, End, Item, ItemError, Origin, Row, STREAM_HEADER_BYTES,
-    TABLE_LEASES, VERSION_HEAD_BYTES, open_block, parse_item,
+    TABLE_LEASES, TABLE_V2, VERSION_HEAD_BYTES, open_block, parse_item,
 };
 use crate::checkpoint::read::{CheckpointError, parse_origin};
 use crate::keyspace::state::StateVersion;
@@ -161,8 +161,8 @@ impl Scanner {
                 if self.counted.versions > 0 {
                     return Err(CheckpointError::ItemOrder);
                 }
-                // Leases are part of the keyspace, as the versions are.
-                if table != TABLE_LEASES {
+                // These tables are part of the keyspace, as the versions are.
+                if !matches!(table, TABLE_LEASES | TABLE_V2) {
                     self.rows_bytes += bytes.len() + size_of::<Row>();
                 }
                 if bytes.len() > CHECKPOINT_ROW_BYTES_MAX
@@ -234,7 +234,7 @@ mod tests {
             let bytes = &[0; 16];
             scanner.check_item(Item::Row { table, bytes }).is_ok()
         };
-        assert!(accepts(TABLE_LEASES));
+        assert!(accepts(TABLE_LEASES) && accepts(TABLE_V2));
         assert!(!accepts(TABLE_LEASES + 1));
     }
 }

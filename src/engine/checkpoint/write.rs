@@ -10,12 +10,15 @@ use bytes::Bytes;
 use crate::base::checksum::Crc32c;
 use crate::base::limits::{CHECKPOINT_BLOCK_BYTES, CHECKPOINT_ROW_BYTES_MAX};
 use crate::checkpoint::format::{
-    BLOCK_BODY_BYTES, BLOCK_HEADER_BYTES, End, LEASES_PER_ROW, Origin, Row, TABLE_LEASES,
+    BLOCK_BODY_BYTES, BLOCK_HEADER_BYTES, End, LEASES_PER_ROW, Origin, Row, TABLE_LEASES, TABLE_V2,
     open_block, put_lease, seal_block, write_end, write_header, write_row, write_version,
 };
 use crate::keyspace::Keyspace;
 use crate::keyspace::state::StateWalk;
 use crate::keyspace::steps::Steps;
+
+/// Steps to find and encode an item of the v2 store.
+const V2_ITEM_STEPS: usize = 8;
 
 /// A piece of a checkpoint's file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,6 +173,19 @@ impl Writer {
             return None;
         }
         let stream = &mut self.stream;
+        while !stream.has_block()
+            && let Some(item) = self.walk.next_v2_item()
+        {
+            let bytes = item.to_row();
+            steps.take_many(V2_ITEM_STEPS + Steps::of_bytes(bytes.len()));
+            stream.add_row(&Row {
+                table: TABLE_V2,
+                bytes,
+            });
+            if steps.spent() {
+                return None;
+            }
+        }
         if !stream.has_block() && !self.walk.is_done() {
             let start = stream.bytes.len();
             self.walk.run(keyspace, steps, &mut |version| {

@@ -17,12 +17,12 @@ use super::leases::lease_of;
 use super::range::Scan;
 use super::record::{Key, Record};
 use super::request::{DeleteRangeResponse, PutResponse, ResponseOp, TxnResponse};
-use super::revision::Revision;
+use super::revision::{Revision, View};
 use super::span::Span;
 use super::steps::{DELETE_STEPS, PUT_STEPS, Steps};
 use super::txn::{Script, Step};
 use super::versions::VersionsMut;
-use super::{Busy, Keyspace, Mark, key_bytes, version_bytes};
+use super::{Busy, Keyspace, Mark, key_bytes, v2, version_bytes};
 use crate::base::planted::Defect;
 use crate::base::{Index, LeaseId};
 
@@ -59,6 +59,8 @@ pub enum ApplyResponse {
     LeaseEnded,
     /// To checkpoints of leases.
     LeasesCheckpointed,
+    /// To a write of the v2 API.
+    V2(Box<v2::Reply>),
 }
 
 /// An apply, or a script that only reads, under way.
@@ -233,6 +235,7 @@ impl ApplyJob {
                 let response = self.open.pop().expect("every end has its beginning");
                 self.respond(ResponseOp::Txn(response));
             }
+            Some(Step::V2Failed(reply)) => self.answer = Some(ApplyResponse::V2(reply.clone())),
             Some(Step::NothingDeleted) => {
                 steps.take();
                 let response = DeleteRangeResponse::default();
@@ -362,11 +365,30 @@ impl ApplyJob {
                 self.digest.lease(id, 0);
                 self.answer(ApplyResponse::LeaseEnded);
             }
+            ArchivedEffect::V2(change) => self.change_v2(keyspace, change, steps),
         }
 
         self.effects_done += 1;
         self.steps_done += 1;
         true
+    }
+
+    #[inline(never)]
+    fn change_v2(
+        &mut self,
+        keyspace: &mut Keyspace,
+        change: &v2::ArchivedChange,
+        steps: &mut Steps,
+    ) {
+        let index = self.index.expect("effects need an index");
+        let event = keyspace.v2.apply(index, change, steps);
+        keyspace.tally.v2_expired += u64::from(event.change.action == v2::Action::Expire);
+        self.digest.v2(&event, keyspace.v2.root(View::Head));
+        self.answer(ApplyResponse::V2(Box::new(v2::Reply {
+            index: event.index(),
+            log_index: index.0,
+            outcome: Ok(v2::Found::Changed(event)),
+        })));
     }
 
     /// Keeps the response to a request that is no operation of a transaction.

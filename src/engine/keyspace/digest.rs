@@ -7,6 +7,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::record::Record;
+use super::v2::{Event, Node};
 use crate::base::{Index, LeaseId};
 
 /// The digest after an index.
@@ -18,6 +19,7 @@ const KIND_FLOOR: u64 = 2;
 const KIND_INDEX: u64 = 3;
 const KIND_LEASE: u64 = 4;
 const KIND_REMAINING: u64 = 5;
+const KIND_V2: u64 = 6;
 
 impl Digest {
     /// Adds a version that was written.
@@ -48,6 +50,21 @@ impl Digest {
     /// Adds the recorded remaining time of a lease.
     pub(super) fn lease_remaining(&mut self, id: LeaseId, seconds: i64) {
         self.chain([KIND_REMAINING, id.0 as u64, seconds as u64, 0, 0, 0, 0, 0]);
+    }
+
+    /// Adds a change of the v2 store, with the tree after it.
+    pub(super) fn v2(&mut self, event: &Event, root: &Node) {
+        let item = &event.change.item;
+        self.chain([
+            KIND_V2,
+            item.modified,
+            item.created,
+            item.deadline.unwrap_or(0),
+            event.previous.as_ref().map_or(0, |item| item.modified),
+            root.content_bytes(),
+            xxh3_64(&item.path),
+            item.value.as_deref().map_or(0, xxh3_64),
+        ]);
     }
 
     /// Ends an entry, with the main revision after it.

@@ -58,6 +58,8 @@ pub enum Effect {
         /// Zero clears the record.
         remaining_seconds: i64,
     },
+    /// Changes the store of the v2 API. Written from [`Feature::V2`](crate::base::Feature::V2) on.
+    V2(Box<super::v2::Change>),
 }
 
 #[cfg(test)]

@@ -43,6 +43,7 @@ pub mod digest;
 pub mod events;
 pub mod live;
 pub mod state;
+pub mod v2;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -54,7 +55,7 @@ use history::History;
 use index::KeyIndex;
 use leases::{Grant, Lease, LeaseTimer, Leases, lease_of};
 use record::Record;
-use revision::{FIRST_MAIN, FLOOR_NONE};
+use revision::{FIRST_MAIN, FLOOR_NONE, View};
 use steps::{Steps, TRUNCATE_STEPS};
 use versions::Versions;
 
@@ -96,6 +97,7 @@ pub struct Tally {
     pub leases_ended: u64,
     /// Versions that compactions have freed.
     pub reclaimed: u64,
+    pub v2_expired: u64,
 }
 
 /// One shard's keys.
@@ -104,6 +106,7 @@ pub struct Keyspace {
     keys: KeyIndex,
     history: History,
     leases: Leases,
+    v2: v2::Store,
     /// One per applied index, oldest first: all uncommitted ones, the last committed one, and recent ones
     /// before it. The last is the head; never empty.
     marks: VecDeque<Mark>,
@@ -140,6 +143,7 @@ impl Keyspace {
             keys: KeyIndex::default(),
             history: History::default(),
             leases: Leases::default(),
+            v2: v2::Store::default(),
             marks: VecDeque::from([mark]),
             committed: mark,
             commit_target: mark.index,
@@ -188,10 +192,10 @@ impl Keyspace {
         self.head().index
     }
 
-    /// Accounted memory of every version held, in bytes: keys, values and what each of them costs beside. And of the leases.
+    /// Returns the accounted memory of all versions, of the leases and of the v2 store, in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
-        self.size_bytes + self.leases.size_bytes()
+        self.size_bytes + self.leases.size_bytes() + self.v2.root(View::Head).content_bytes()
     }
 
     /// Returns a lease, if it exists at the head.
@@ -322,6 +326,7 @@ impl Keyspace {
             keys: std::mem::take(&mut self.keys),
             history: std::mem::take(&mut self.history),
             leases: std::mem::take(&mut self.leases),
+            v2: std::mem::take(&mut self.v2),
             ..Keyspace::new()
         };
         self.size_bytes = 0;
@@ -341,6 +346,7 @@ impl Keyspace {
             .partition_point(|mark| mark.index <= self.commit_target);
         self.committed = self.marks[visible.checked_sub(1).expect("the committed mark is kept")];
         self.leases.commit(self.committed.index);
+        self.v2.commit(self.committed.index);
         for _ in 0..(visible - 1).saturating_sub(KEYSPACE_DIGESTS_KEPT_MAX) {
             self.marks.pop_front();
         }
@@ -388,6 +394,7 @@ impl TruncateJob {
             keyspace.marks.pop_back();
         }
         keyspace.leases.truncate(after);
+        keyspace.v2.truncate(after);
         keyspace.busy = Busy::Truncating;
         TruncateJob {
             main: keyspace.head_revision(),

@@ -24,7 +24,7 @@ use super::record::{Key, Record};
 use super::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use super::span::Span;
 use super::steps::Steps;
-use super::{Keyspace, Mark, key_bytes, version_bytes};
+use super::{Keyspace, Mark, key_bytes, v2, version_bytes};
 use crate::base::{Index, LeaseId};
 
 /// To show a version in key order, beside what [`Steps::of_bytes`] says of its value.
@@ -106,6 +106,8 @@ pub struct StateWalk {
     mark: Mark,
     pin: Option<Pin>,
     phase: Phase,
+    /// Items of the v2 store that were not shown.
+    v2: Option<v2::Walk>,
 }
 
 #[derive(Debug)]
@@ -132,6 +134,7 @@ impl StateWalk {
             mark,
             pin: Some(pin),
             phase: Phase::Base(everything),
+            v2: keyspace.v2.rows(),
         }
     }
 
@@ -145,6 +148,11 @@ impl StateWalk {
     /// before the versions, and to the latest walk only.
     pub fn next_lease(&mut self, keyspace: &mut Keyspace) -> Option<(LeaseId, StoredLease)> {
         keyspace.leases.walk_next()
+    }
+
+    /// Returns the next item of the v2 store. Items are shown after the leases and before the versions.
+    pub fn next_v2_item(&mut self) -> Option<v2::Item> {
+        Some(self.v2.as_mut()?.next()?.1)
     }
 
     /// Whether everything was shown.
@@ -299,6 +307,9 @@ pub enum StateError {
         /// Time to live.
         ttl_seconds: i64,
     },
+    /// A row of the v2 store is invalid.
+    #[error("an item of the v2 store is invalid")]
+    V2,
     /// Versions are missing at the end.
     #[error("the key history ends at revision {last}, expected {revision}")]
     Short {
@@ -361,6 +372,18 @@ impl StateBuilder {
         self.last_lease = Some(id);
         self.keyspace.leases.restore(self.mark.index, id, lease);
         Ok(())
+    }
+
+    /// Takes a row of the v2 store.
+    ///
+    /// # Errors
+    /// [`StateError::V2`].
+    pub fn push_v2(&mut self, row: &[u8]) -> Result<(), StateError> {
+        self.keyspace
+            .v2
+            .restore(row)
+            .then_some(())
+            .ok_or(StateError::V2)
     }
 
     /// Takes the next version.

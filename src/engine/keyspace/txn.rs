@@ -76,6 +76,8 @@ pub(super) enum Step {
     Begin { succeeded: bool },
     /// End of the transaction.
     End,
+    /// The error of a write of the v2 API.
+    V2Failed(Box<super::v2::Reply>),
 }
 
 impl Keyspace {
@@ -198,17 +200,18 @@ impl Keyspace {
         }
     }
 
-    fn plan_one(&self, effect: Effect, prev_kv: bool) -> Plan {
-        let steps = smallvec![Step::Effect { prev_kv }];
+    pub(super) fn plan_one(&self, effect: Effect, prev_kv: bool) -> Plan {
+        self.plan_step(vec![effect], Step::Effect { prev_kv })
+    }
+
+    #[inline]
+    pub(super) fn plan_step(&self, effects: Vec<Effect>, step: Step) -> Plan {
         let script = Script {
-            steps,
+            steps: smallvec![step],
             revision: self.head_revision(),
             pin: None,
         };
-        Plan {
-            effects: vec![effect],
-            script,
-        }
+        Plan { effects, script }
     }
 
     /// Returns what a put of a live key could keep of it at main revision `main`.
@@ -220,7 +223,7 @@ impl Keyspace {
         })
     }
 
-    fn assert_free(&self) {
+    pub(super) fn assert_free(&self) {
         assert_eq!(
             self.busy,
             Busy::Free,

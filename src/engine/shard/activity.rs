@@ -35,6 +35,7 @@ kinds! {
     Auth = "an Auth request",
     Downgrade = "a Downgrade request",
     CatchUp = "a request of another shard",
+    V2 = "a write of the v2 API",
     Read = "a read request",
     Entries = "the apply of log entries",
 }
@@ -63,6 +64,7 @@ impl Work {
             WriteRequest::Auth(_) => Kind::Auth,
             WriteRequest::Downgrade(_) => Kind::Downgrade,
             WriteRequest::CatchUp(_) => Kind::CatchUp,
+            WriteRequest::V2(_) => Kind::V2,
         };
         let size_bytes = super::size::request_bytes(write);
         Work { kind, size_bytes }

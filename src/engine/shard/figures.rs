@@ -15,6 +15,8 @@ pub struct Counts {
     pub writes_above_budget: u64,
     pub leases_renewed: u64,
     pub leases_expired: u64,
+    pub appends_sent: u64,
+    pub appends_received: u64,
 }
 
 /// State of a shard at one moment.
@@ -39,6 +41,7 @@ pub struct Figures {
     pub memory_budget_bytes: u64,
     /// All members. A leader knows the number of entries that each follower lacks.
     pub members: Vec<(MemberId, Option<u64>)>,
+    pub removed: Vec<MemberId>,
 }
 
 impl Shard {
@@ -53,6 +56,7 @@ impl Shard {
         };
         Figures {
             status: self.status(),
+            removed: cluster.removed().iter().copied().collect(),
             counts: self.counts,
             long_reads: self.requests.reads.running_count() as u64,
             is_receiving: self.checkpoint_sender().is_some(),

@@ -357,6 +357,7 @@ impl Shard {
                     self.compactor.tick(kept, now, revision);
                 }
                 self.tick_sharding(now);
+                self.tick_v2(now);
                 self.expire(now);
             }
             Event::LogIdle => {
@@ -461,6 +462,7 @@ impl Shard {
             WriteRequest::Auth(_) => Feature::Auth,
             WriteRequest::Lease(_) => Feature::Leases,
             WriteRequest::Downgrade(_) => Feature::Downgrade,
+            WriteRequest::V2(_) => Feature::V2,
             _ => return Ok(()),
         };
         if !self.may_write(feature) {

@@ -12,6 +12,7 @@ use crate::keyspace::request::{
     DeleteRangeRequest, DeleteRangeResponse, KeyRange, KeyspaceError, PutRequest, PutResponse,
     RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
+use crate::keyspace::v2;
 use crate::raft::{Outage, ReadMode};
 
 /// Address of a response: opaque to the shard, returned unchanged.
@@ -110,6 +111,8 @@ pub enum ReadRequest {
     Root(Box<RootQuestion>),
     /// Succeeds if the caller may delete the keys that this shard has of a lease. Linearizable.
     MayRevoke(LeaseId),
+    /// Read of the v2 API.
+    V2(Box<v2::Read>),
 }
 
 impl ReadRequest {
@@ -203,6 +206,8 @@ pub enum WriteRequest {
     Downgrade(DowngradeRequest),
     /// Succeeds once a prefix shard has followed the present users, roles and floor of the root shard, and the end of this lease.
     CatchUp(LeaseId),
+    /// Write of the v2 API.
+    V2(Box<v2::Write>),
 }
 
 impl WriteRequest {
@@ -485,6 +490,8 @@ pub enum Response {
     Downgrade((u32, u32)),
     /// To a request for figures.
     Figures(Box<Figures>),
+    /// To a request of the v2 API.
+    V2(Box<v2::Reply>),
 }
 
 /// A member's view of a shard.

@@ -50,7 +50,9 @@ impl Shard {
     }
 
     pub(super) fn can_read(&self) -> bool {
-        self.requests.reads.has_work() && self.has_auth() && self.has_keys()
+        (self.requests.reads.has_work() || self.has_due_v2_waiters())
+            && self.has_auth()
+            && self.has_keys()
     }
 
     fn has_awaited_work(&self) -> bool {
@@ -64,8 +66,10 @@ impl Shard {
 
     /// Counts the kinds of work that go on without a client.
     fn background_count(&self) -> usize {
-        let has_leases = self.leases.has_work() && !self.stopping && self.may_evaluate();
-        usize::from(has_leases)
+        let has_timers = (self.leases.has_work() || self.has_v2_expiry())
+            && !self.stopping
+            && self.may_evaluate();
+        usize::from(has_timers)
             + usize::from(self.state.reclaiming)
             + usize::from(self.storage.checkpoints.has_work())
     }
@@ -118,6 +122,7 @@ impl Shard {
         self.state.cluster.members_at_head().count() == 1
             && self.raft.role() == Role::Leader
             && self.state.keyspace.lease_count() == 0
+            && self.state.keyspace.v2().earliest_deadline().is_none()
             && self.is_at_rest()
             && self.is_answered()
             && !self.has_work()

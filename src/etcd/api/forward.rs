@@ -6,12 +6,12 @@
 
 use bytes::Bytes;
 use kontiki_engine::base::{LeaseId, MemberId};
-use kontiki_engine::keyspace::auth;
 use kontiki_engine::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp, SortOrder,
     SortTarget, TxnRequest, TxnResponse,
 };
+use kontiki_engine::keyspace::{auth, v2};
 use kontiki_engine::shard::event::{
     AuthResponse, LeaseRequest, LeaseResponse, Member, MembershipRequest, Response, WriteRequest,
 };
@@ -26,6 +26,9 @@ use super::{admin, cluster, convert, downgrade, lease, maintenance};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a forwarded request or response of an unknown kind")]
 pub struct Unreadable;
+
+/// Path of the writes of the v2 API, which has no gRPC methods. No member forwards a call of this method.
+const V2: Method = Method::Range;
 
 /// Encodes a write for the leader.
 #[must_use]
@@ -48,6 +51,7 @@ pub fn encode_write(write: &WriteRequest) -> (Method, Bytes) {
         WriteRequest::Downgrade(step) => named(Method::Downgrade, &downgrade::message(*step)),
         WriteRequest::Membership(change) => encode_change(change),
         WriteRequest::CatchUp(id) => named(Method::Shards, &pb::LeaseStatus { id: id.0 }),
+        WriteRequest::V2(write) => (V2, write.encode().into()),
         // One path for all changes: etcd has no message for a hashed login.
         WriteRequest::Auth(change) => (Method::AuthEnable, change.encode().into()),
     }
@@ -195,6 +199,7 @@ pub fn decode_write(path: &str, message: Bytes) -> Result<WriteRequest, Unreadab
             WriteRequest::Lease(LeaseRequest::TimeToLive { id, keys })
         }
         Method::Shards => WriteRequest::CatchUp(LeaseId(decode::<pb::LeaseStatus>(message)?.id)),
+        V2 => WriteRequest::V2(Box::new(v2::Write::decode(&message).ok_or(Unreadable)?)),
         Method::AuthEnable => WriteRequest::Auth(auth::Change::decode(&message).ok_or(Unreadable)?),
         Method::Downgrade => {
             WriteRequest::Downgrade(downgrade::request(&decode(message)?).map_err(|_| Unreadable)?)
@@ -255,6 +260,7 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
             nested::encode(&convert::transaction_response(None, txn.clone())),
         ),
         Response::Compact => (Method::Compact, Bytes::new()),
+        Response::V2(reply) => (V2, reply.encode()?.into()),
         Response::Permitted => (Method::Shards, Bytes::new()),
         Response::Lease(response) => return encode_lease_response(response),
         Response::Downgrade(version) => {
@@ -298,6 +304,7 @@ pub fn decode_response(path: &str, message: Bytes) -> Result<Response, Unreadabl
         Method::Txn => Response::Txn(txn_response(decode_txn(message)?)),
         Method::Compact => Response::Compact,
         Method::Shards => Response::Permitted,
+        V2 => Response::V2(Box::new(v2::Reply::decode(&message).ok_or(Unreadable)?)),
         Method::AuthEnable => Response::Auth(AuthResponse::Done),
         Method::LeaseGrant => {
             let pb::LeaseGrantRequest { ttl, id } = decode(message)?;

@@ -331,6 +331,7 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
         // Watches, metrics and backups make responses of their own.
         Response::Changes(_)
         | Response::Figures(_)
+        | Response::V2(_)
         | Response::Checkpoint(_)
         | Response::Root(_) => Err(status::WRONG_ANSWER),
         // Without a header, as etcd's.

@@ -13,6 +13,7 @@
 //! nested             transactions inside transactions, as bytes
 //! kv, lease, lock, election, cluster, maintenance, health, auth, admin    one file a service
 //! large, range_stream                                     responses that leave in pieces
+//! v2                 the v2 API, which is HTTP with forms and JSON
 //! pb                 messages, generated from `proto/`
 //! ```
 
@@ -37,6 +38,7 @@ mod nested;
 pub mod pb;
 pub mod range_stream;
 pub mod status;
+pub mod v2;
 pub mod version;
 pub mod watch;
 

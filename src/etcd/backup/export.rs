@@ -193,6 +193,7 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
                 }
             })
         })?;
+        super::v2::export(self, sink)?;
         sink.bucket("lease");
         for (id, lease) in leases {
             put(sink, lease_key(id), &lease_record(id, lease))?;

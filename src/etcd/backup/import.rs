@@ -78,6 +78,7 @@ pub fn import<R: ReadAt + ?Sized>(
         xxh3_64_with_seed(&lease.grant.ttl_seconds.to_le_bytes(), digest)
             ^ lease.remaining_seconds.cast_unsigned()
     });
+    let mut v2 = super::v2::import(file, &mut digest)?;
     let compacted = compacted(file)?;
     let mut last = FIRST_MAIN;
     versions(file, compacted, &mut |key, record| {
@@ -96,6 +97,7 @@ pub fn import<R: ReadAt + ?Sized>(
     if bump > 0 {
         mark.revision = mark.revision.saturating_add(bump);
         mark.floor = mark.revision;
+        v2.bump(bump.cast_unsigned());
     }
     let mut builder = Builder::new(mark)?;
     for (id, lease) in leases {
@@ -104,8 +106,10 @@ pub fn import<R: ReadAt + ?Sized>(
     versions(file, compacted, &mut |key, record| {
         builder.push(key, record)
     })?;
+    let mut keyspace = builder.finish()?;
+    *keyspace.v2_mut() = v2;
     Ok(Imported {
-        keyspace: builder.finish()?,
+        keyspace,
         revision: mark.revision,
         auth,
     })

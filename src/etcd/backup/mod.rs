@@ -20,6 +20,7 @@ pub mod part;
 pub mod records;
 #[cfg(test)]
 mod tests;
+mod v2;
 
 use std::io;
 

@@ -251,7 +251,7 @@ const OWN_COMPACTION: &str =
 const NO_VERSIONS: &str = "the versions of members are not compared";
 const SLOW_APPLY: &str =
     "slow entries are not logged; --warning-unary-request-duration logs slow requests";
-const V2: &str = "the v2 API was removed in etcd 3.6";
+const V2: &str = "--enable-v2 alone decides whether the v2 API is served";
 const PROXY: &str = "the v2 proxy was removed in etcd 3.6; let clients connect to the members";
 
 use Group::{
@@ -378,6 +378,7 @@ pub const FLAGS: &[Flag] = &[
     works("warning-unary-request-duration", Duration, "300ms", Observability, "Log unary requests that take longer than this, at most one per second; 0: never."),
     works("listen-metrics-urls", Text, "", Observability, "Additional URLs that serve only /metrics, /health, /livez, /readyz and /version."),
     works("listen-client-http-urls", Text, "", Observability, "URLs for the HTTP endpoints and the JSON gateway. If set, --listen-client-urls serve only gRPC."),
+    works("enable-v2", Bool, "false", Observability, "Serve the v2 API of etcd 3.5 at /v2/."),
     works("enable-grpc-gateway", Bool, "true", Observability, "Serve the gRPC calls as JSON at /v3/."),
     works("metrics", Text, "basic", Observability, "Detail of metrics: basic, or extensive for a histogram of call durations."),
     no_meaning("enable-pprof", Bool, "false", Observability, "there is no Go runtime to profile; use `perf`"),
@@ -432,7 +433,6 @@ pub const FLAGS: &[Flag] = &[
     older("experimental-distributed-tracing-instance-id", Text, TRACING_DETAIL),
     older("experimental-distributed-tracing-sampling-rate", Int, TRACING_DETAIL),
     older("experimental-enable-v2v3", Text, V2),
-    older("enable-v2", Bool, V2),
     older("v2-deprecation", Text, V2),
     works("debug", Bool, "false", Older, "Same as --log-level=debug, unless that is set."),
     older("log-package-levels", Text, "there are no per-package log levels; use --log-level"),

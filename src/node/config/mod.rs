@@ -97,6 +97,8 @@ pub struct Config {
     pub has_extensive_metrics: bool,
     /// Whether the calls are offered as JSON.
     pub has_gateway: bool,
+    /// `--enable-v2`.
+    pub has_v2: bool,
     /// Duration above which a unary request is logged; `None`: never.
     pub slow_request: Option<Duration>,
     /// Time after which a watch that wants it gets an empty response.

@@ -90,6 +90,7 @@ impl Checker<'_> {
             cors: allow_list(settings, "cors"),
             host_whitelist: allow_list(settings, "host-whitelist"),
             log: self.log(),
+            has_v2: settings.bool("enable-v2"),
             has_gateway: settings.bool("enable-grpc-gateway"),
             has_extensive_metrics: self.choose("metrics", "basic, extensive", |word| match word {
                 "basic" | "" => Some(false),

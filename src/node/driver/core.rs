@@ -396,6 +396,7 @@ impl Turns {
                 self.measure_memory(now);
             }
             let memory_used_bytes = self.memory_used_bytes;
+            self.core.shard.set_wall_time(crate::io::clock::wall());
             self.hand_in(Event::Tick { memory_used_bytes }, now, steps);
         }
         if tick {

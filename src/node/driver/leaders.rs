@@ -12,6 +12,8 @@ use kontiki_engine::base::{Instant, ShardId, Term};
 #[derive(Debug, Default)]
 pub struct Leaders {
     root_term: AtomicU64,
+    /// Time at which this member has learned of that term.
+    root_term_since: AtomicU64,
     /// Time since which each shard has no leader. Zero, which no clock returns, while it has one.
     lost_at: [AtomicU64; SHARDS_MAX],
 }
@@ -21,6 +23,7 @@ impl Leaders {
     pub fn observe(&self, shard: ShardId, term: Term, has_leader: bool, now: Instant) {
         if shard == ShardId::ROOT && term > self.root_term() {
             self.root_term.store(term.0, Ordering::Release);
+            self.root_term_since.store(now.0, Ordering::Release);
         }
         if has_leader != self.has_leader(shard) {
             let lost_at = if has_leader { 0 } else { now.0.max(1) };
@@ -32,6 +35,12 @@ impl Leaders {
     #[must_use]
     pub fn root_term(&self) -> Term {
         Term(self.root_term.load(Ordering::Acquire))
+    }
+
+    /// Returns the time since the term of the root shard has last risen.
+    #[must_use]
+    pub fn root_term_age(&self, now: Instant) -> Duration {
+        now.since(Instant(self.root_term_since.load(Ordering::Acquire)))
     }
 
     /// Returns whether this member knows the leader of a shard.

@@ -67,6 +67,8 @@ pub struct Router {
     waiting: Cell<usize>,
     /// Connections with such requests.
     waiting_slots: Cell<usize>,
+    /// Those of the requests that wait for an event, each in its own slot. They are no sign of congestion.
+    parked: Cell<usize>,
     /// Changes for the watches of this core, and the task that takes them.
     changes: RefCell<Vec<Arc<Batch>>>,
     watcher: Doorbell,
@@ -83,6 +85,7 @@ impl Router {
             generation: Cell::new(0),
             waiting: Cell::new(0),
             waiting_slots: Cell::new(0),
+            parked: Cell::new(0),
             changes: RefCell::default(),
             watcher: Doorbell::default(),
         })
@@ -166,6 +169,12 @@ impl Router {
         }
     }
 
+    /// Notes that a request that waits for an event begins, or ends.
+    pub fn count_parked(&self, begins: bool) {
+        self.parked
+            .update(|count| if begins { count + 1 } else { count - 1 });
+    }
+
     /// Returns the number of open connections.
     #[must_use]
     pub fn connection_count(&self) -> usize {
@@ -200,8 +209,12 @@ impl Session {
     /// Returns whether the shard is congested and this connection has its share of the requests. A response will wake it.
     pub fn has_used_share(&self) -> bool {
         let router = &self.router;
-        router.waiting.get() >= EDGE_CONGESTED_REQUESTS && {
-            let share = EDGE_CONGESTED_REQUESTS / router.waiting_slots.get().max(1);
+        router.waiting.get() >= EDGE_CONGESTED_REQUESTS + router.parked.get() && {
+            let slots = router
+                .waiting_slots
+                .get()
+                .saturating_sub(router.parked.get());
+            let share = EDGE_CONGESTED_REQUESTS / slots.max(1);
             router.slots.borrow()[self.slot].waiting >= share.max(EDGE_FAIR_REQUESTS_MIN)
         }
     }

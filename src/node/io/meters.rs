@@ -73,6 +73,14 @@ impl Meters {
             active: gauges("etcd_network_active_peers", "1 while a peer is connected.", pair),
         }
     }
+
+    /// Returns the number and the total seconds of the round trips to a peer, and the number of dropped messages.
+    pub fn heartbeats_to(&self, peer: MemberId) -> (u64, f64, u64) {
+        let label = [peer.to_string()];
+        let trips = self.round_trip.with_label_values(&label);
+        let dropped = self.sent_failures.with_label_values(&label).get();
+        (trips.get_sample_count(), trips.get_sample_sum(), dropped)
+    }
 }
 
 impl TransferMeters {

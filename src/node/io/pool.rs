@@ -56,6 +56,12 @@ impl Pool {
         receiver.receive().await.ok_or(PoolBusy)
     }
 
+    /// Frees a large value on one of the threads, or here if too many jobs wait.
+    pub fn free(&self, value: impl Send + 'static) {
+        let jobs = self.jobs.get_or_init(|| self.start());
+        let _sent = jobs.try_send(Box::new(move || drop(value)));
+    }
+
     fn start(&self) -> Sender<Job> {
         let (sender, jobs) = bounded::<Job>(POOL_JOBS_MAX);
         for _ in 0..(cpu_count() / 2).clamp(1, POOL_THREADS_MAX) {

@@ -9,6 +9,7 @@ mod line;
 use std::io;
 use std::sync::Arc;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use http::StatusCode;
 use kontiki_engine::base::limits::{CLIENT_ANSWER_BYTES_MAX, CLIENT_REASON_CHARS_MAX};
 use kontiki_engine::base::url::Url;
@@ -152,15 +153,53 @@ pub fn page(
     access: &ClientAccess,
     path: &str,
 ) -> Result<(StatusCode, String), ClientError> {
+    exchange(url, access, &format!("GET {path}"), "\r\n", PAGE_BYTES_MAX)
+}
+
+/// Sends a form, with the login as Basic credentials. Returns the status and the body of the response.
+pub fn form(
+    url: &Url,
+    access: &ClientAccess,
+    (verb, path, form): (&str, &str, &str),
+    size_bytes_max: usize,
+) -> Result<(StatusCode, String), ClientError> {
+    let credentials = access.login.as_ref().map_or_else(String::new, |login| {
+        let encoded = BASE64_STANDARD.encode(format!("{}:{}", login.user, login.password));
+        format!("Authorization: Basic {encoded}\r\n")
+    });
+    let rest = format!(
+        "{credentials}Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
+        form.len()
+    );
+    exchange(
+        url,
+        access,
+        &format!("{verb} {path}"),
+        &rest,
+        size_bytes_max,
+    )
+}
+
+/// Makes one HTTP request. `rest` follows its field `Host`.
+fn exchange(
+    url: &Url,
+    access: &ClientAccess,
+    verb_and_path: &str,
+    rest: &str,
+    size_bytes_max: usize,
+) -> Result<(StatusCode, String), ClientError> {
     let due = Clock::new().now() + access.call_time;
     let tls = url.is_secure().then(|| load_tls(access, b"http/1.1"));
     let mut line = Line::connect(url, tls.transpose()?.as_ref(), access.connect_time, due)?;
     // With version 1.0 the body has no chunks, and ends with the connection.
-    let mut request =
-        format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", authority(url)).into_bytes();
+    let mut request = format!(
+        "{verb_and_path} HTTP/1.0\r\nHost: {}\r\n{rest}",
+        authority(url)
+    )
+    .into_bytes();
     let mut response = Vec::new();
     while line.exchange(&mut request, &mut response, time_left(due)?)? {
-        if response.len() > PAGE_BYTES_MAX {
+        if response.len() > size_bytes_max {
             return Err(ClientError::Nonsense);
         }
     }

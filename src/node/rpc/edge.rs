@@ -153,6 +153,8 @@ pub struct EdgeConfig {
     pub bcrypt_cost: u32,
     /// `--enable-grpc-gateway`.
     pub has_gateway: bool,
+    /// `--enable-v2`.
+    pub has_v2: bool,
     /// Counters of all cores.
     pub metrics: Arc<Metrics>,
 }
@@ -186,6 +188,7 @@ impl Default for EdgeConfig {
             signed_tokens: None,
             bcrypt_cost: 10,
             has_gateway: true,
+            has_v2: false,
             metrics: Arc::default(),
         }
     }
@@ -204,6 +207,7 @@ pub struct Edge {
     pub(super) watches: Watches,
     pub(super) recipes: Recipes,
     pub(super) spread: Spread,
+    pub(super) v2: super::v2::Shared,
     pub(super) checked_tokens: RefCell<CheckedTokens>,
     counters: Arc<EdgeCounters>,
     slow: RareLog,
@@ -244,6 +248,7 @@ impl Edge {
             ),
             recipes: Recipes::default(),
             spread: Spread::default(),
+            v2: super::v2::Shared::default(),
             checked_tokens: RefCell::default(),
             rejections: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             expulsions: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
@@ -430,6 +435,11 @@ impl Edge {
     /// Returns whether stalled connections may be what keeps others from their buffers.
     pub(super) fn lacks_buffers(&self) -> bool {
         self.is_half_full(Share::Buffers)
+    }
+
+    /// Returns whether large reads wait for memory that stalled clients may hold.
+    pub(super) fn has_waiting_readers(&self) -> bool {
+        self.turns.pages.is_contended() || self.v2.listings.is_contended()
     }
 
     pub(super) fn bytes_max(&self, share: Share) -> u64 {

@@ -25,13 +25,15 @@ use super::http::Page;
 use super::pages::{PageRequest, Reply};
 use crate::io::pool::Pool;
 
-static CONVERTING: Pool = Pool::new("json");
+pub(super) static CONVERTING: Pool = Pool::new("json");
 
 /// Body of a response that is made as fast as its client reads. Dropping it cancels the call.
 pub(super) struct Pieces {
     pub(super) stream: Pin<Box<dyn Stream<Item = Bytes>>>,
     /// `None` for a stream of messages, and for a large message.
     pub(super) size_bytes: Option<u64>,
+    /// Set if the next piece may take for ever.
+    pub(super) may_last: bool,
 }
 
 /// Body of a request, within the budget of its core.
@@ -52,6 +54,11 @@ impl RequestBody {
 
     pub(super) fn size_bytes(&self) -> usize {
         self.bytes.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Returns the bytes or the reason of their rejection, and their share of the budget.
+    pub(super) fn into_parts(self) -> (Result<Vec<u8>, Status>, Held) {
+        (self.bytes, self.held)
     }
 
     /// Adds received bytes. Returns false once the request is refused, and the rest is of no use.
@@ -141,6 +148,7 @@ async fn unary_pieces(mut exchange: Box<Exchange>) -> Result<Pieces, Status> {
         .filter(|text| !text.is_empty());
     Ok(Pieces {
         size_bytes,
+        may_last: false,
         stream: Box::pin(pieces),
     })
 }
@@ -166,6 +174,7 @@ async fn stream_pieces(mut exchange: Box<Exchange>, is_chunked: bool) -> Result<
     let next = move |rest| next_piece(rest, piece_bytes_max);
     Ok(Pieces {
         size_bytes: None,
+        may_last: true,
         stream: Box::pin(stream::unfold((first, Some(exchange)), next)),
     })
 }
@@ -218,7 +227,8 @@ async fn next_text(exchange: &mut Exchange) -> Result<Option<Bytes>, Status> {
     Ok(Some(text))
 }
 
-async fn convert<T: Send + 'static>(
+/// Does work on `size_bytes` of text, on a background thread if it would hold up the core.
+pub(super) async fn convert<T: Send + 'static>(
     size_bytes: usize,
     work: impl FnOnce() -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {

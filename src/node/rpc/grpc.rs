@@ -52,6 +52,7 @@ pub(super) struct PageFields {
     pub(super) token: Option<String>,
     pub(super) needs_leader: bool,
     pub(super) origin: Option<String>,
+    pub(super) content_type: String,
 }
 
 /// Compression of the messages of a request.
@@ -72,6 +73,7 @@ impl Fields for RequestFields {
                 b":authority" | b"host" => page.authority = text.into_owned(),
                 b"authorization" | b"grpc-metadata-token" => page.token = Some(text.into_owned()),
                 b"grpc-metadata-hasleader" => page.needs_leader = value == b"true",
+                b"content-type" => page.content_type = text.into_owned(),
                 b"origin" => page.origin = Some(text.into_owned()),
                 _ => {}
             }
@@ -84,10 +86,17 @@ impl Fields for RequestFields {
                 let path = value.split(|byte| *byte == b'?').next().unwrap_or_default();
                 let path = String::from_utf8_lossy(shown(path));
                 let method = Method::find(&path);
-                if method.is_err() && self.page.is_none() && json::method_path(&path).is_some() {
+                if method.is_err()
+                    && self.page.is_none()
+                    && (json::method_path(&path).is_some() || super::v2::has_path(&path))
+                {
+                    let target = match super::v2::has_path(&path) {
+                        true => String::from_utf8_lossy(value),
+                        false => path,
+                    };
                     self.page = Some(Box::new(PageFields {
                         verb: "POST".to_owned(),
-                        target: path.into_owned(),
+                        target: target.into_owned(),
                         authority: self.authority.take().unwrap_or_default(),
                         ..PageFields::default()
                     }));
@@ -97,11 +106,12 @@ impl Fields for RequestFields {
             b":method" if value == b"POST" => self.has_verb = true,
             b":method" => {
                 self.has_verb = true;
-                self.page = Some(Box::new(PageFields {
-                    verb: String::from_utf8_lossy(shown(value)).into_owned(),
-                    authority: self.authority.take().unwrap_or_default(),
-                    ..PageFields::default()
-                }));
+                // The path may have come first.
+                let page = self.page.get_or_insert_default();
+                page.verb = String::from_utf8_lossy(shown(value)).into_owned();
+                if let Some(authority) = self.authority.take() {
+                    page.authority = authority;
+                }
             }
             b"content-type" => {
                 self.is_plain = value == CONTENT_TYPE;

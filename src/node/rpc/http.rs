@@ -53,6 +53,8 @@ pub(super) struct Page {
     pub(super) allow: Option<&'static str>,
     /// Origin of the web pages that may read the response.
     pub(super) allowed_origin: Option<String>,
+    /// Fields of one route.
+    pub(super) more_fields: Vec<(&'static str, String)>,
     /// The body.
     pub(super) body: String,
 }
@@ -138,6 +140,11 @@ impl Page {
         ]
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)))
+        .chain(
+            self.more_fields
+                .iter()
+                .map(|(name, value)| (*name, value.as_str())),
+        )
     }
 
     pub(super) fn plain(status: u16, body: String) -> Page {
@@ -148,6 +155,7 @@ impl Page {
             allow: None,
             allowed_origin: None,
             is_from_call: false,
+            more_fields: Vec::new(),
             body,
         }
     }
@@ -164,6 +172,7 @@ impl Page {
             allow: None,
             allowed_origin: None,
             is_from_call: false,
+            more_fields: Vec::new(),
             body,
         }
     }
@@ -179,6 +188,7 @@ pub(super) fn route(method: &str, path: &str, query: Option<&str>) -> Route {
             allow: None,
             allowed_origin: None,
             is_from_call: false,
+            more_fields: Vec::new(),
             body: String::new(),
         });
     }

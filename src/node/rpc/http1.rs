@@ -31,7 +31,7 @@ use kontiki_engine::base::limits::{
 use self::body::ResponseBody;
 use self::line::Line;
 use self::progress::{Phase, Progress, Serving};
-use super::Offer;
+use super::Client;
 use super::counters::count;
 use super::edge::{Admission, Edge};
 use super::gateway::{self, WebSocketCall};
@@ -55,7 +55,7 @@ pub(super) async fn serve<IO>(
     wire: Wire<IO>,
     edge: Rc<Edge>,
     mut admission: Admission,
-    offer: Offer,
+    client: Client,
 ) where
     IO: AsyncRead + AsyncWrite + Unpin + 'static,
 {
@@ -63,7 +63,7 @@ pub(super) async fn serve<IO>(
     let requests = Rc::new(Service {
         edge: Rc::clone(&edge),
         upgraded: Cell::new(None),
-        pages: Pages::new(Rc::clone(&edge), offer),
+        pages: Pages::new(Rc::clone(&edge), &client),
         progress: Rc::default(),
         left_body: Cell::new(false),
     });
@@ -101,8 +101,8 @@ pub(super) async fn serve<IO>(
             if progress.count() != finished || progress.waits_for_server() {
                 (finished, quiet_since) = (progress.count(), now);
             }
-            let is_in_the_way = progress.is_blocked.get()
-                && (edge.lacks_buffers() || edge.turns.pages.is_contended());
+            let is_in_the_way =
+                progress.is_blocked.get() && (edge.lacks_buffers() || edge.has_waiting_readers());
             if now.since(quiet_since) >= if is_in_the_way { short } else { idle } {
                 return Poll::Ready(None);
             }
@@ -221,7 +221,11 @@ impl Service {
         {
             self.progress.phase.set(Phase::Calling);
         }
-        let mut response = respond(self.pages.answer(&page_request(&head), kept).await, serving);
+        let reply = self.pages.answer(&page_request(&head), kept).await;
+        if reply.pieces.as_ref().is_some_and(|pieces| pieces.may_last) {
+            self.progress.phase.set(Phase::Calling);
+        }
+        let mut response = respond(reply, serving);
         if !is_read {
             self.left_body.set(true);
             let close = HeaderValue::from_static("close");
@@ -270,6 +274,7 @@ fn page_request(head: &http::request::Parts) -> PageRequest<'_> {
         origin: header("origin"),
         token: header("grpc-metadata-token").or_else(|| header("authorization")),
         needs_leader: header("grpc-metadata-hasleader") == Some("true"),
+        content_type: header("content-type").unwrap_or_default(),
         is_chunked: true,
     }
 }

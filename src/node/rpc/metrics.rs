@@ -51,7 +51,7 @@ pub struct Metrics {
     pub client_memory: Arc<ClientMemory>,
     is_extensive: bool,
     /// Start of the process, since the Unix epoch.
-    started: Duration,
+    pub(super) started: Duration,
 }
 
 /// Type, name, help and value of a series.

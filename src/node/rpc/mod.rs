@@ -10,6 +10,7 @@
 //! recipes             locks and elections, with the requests that clients have     -> ask
 //! pages               /health, /livez, /readyz, /version and /metrics over both   -> metrics
 //! gateway             /v3/...: JSON and WebSockets, as a client of `http2` within the core
+//! v2                  /v2/...: the API of etcd 2                                   -> ask
 //! large               responses that are made as fast as their client reads         -> ask, room
 //! edge                state that the connections of a core share                    -> memory
 //! client              calls to another member, for commands of operators
@@ -34,6 +35,7 @@ mod recipes;
 mod room;
 mod serve;
 mod spread;
+mod v2;
 mod watches;
 mod wire;
 

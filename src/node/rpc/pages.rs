@@ -11,13 +11,13 @@ use kontiki_etcd::api::json;
 use kontiki_etcd::api::status::{self, Status as RpcStatus};
 use rustix::process::{Resource, getrlimit};
 
-use super::Offer;
 use super::ask::ShardClient;
 use super::counters::count;
 use super::edge::Edge;
 use super::gateway::{self, Pieces, RequestBody};
 use super::http::{self, Check, Page, Route};
 use super::metrics::RARE;
+use super::{Client, Offer, v2};
 use crate::io::pool::Pool;
 
 static SCRAPES: Pool = Pool::new("metrics");
@@ -37,6 +37,8 @@ pub(super) struct PageRequest<'a> {
     pub(super) needs_leader: bool,
     /// Web page that the request comes from.
     pub(super) origin: Option<&'a str>,
+    /// Value of `Content-Type`; empty for none.
+    pub(super) content_type: &'a str,
     /// Set if each piece of a stream becomes a chunk of HTTP/1.1.
     pub(super) is_chunked: bool,
 }
@@ -58,24 +60,37 @@ impl From<Page> for Reply {
 pub(super) struct Pages {
     edge: Rc<Edge>,
     offer: Offer,
+    /// User in the certificate of the client.
+    common_name: Option<Arc<str>>,
     shard: ShardClient,
 }
 
 impl Pages {
-    pub(super) fn new(edge: Rc<Edge>, offer: Offer) -> Pages {
+    pub(super) fn new(edge: Rc<Edge>, client: &Client) -> Pages {
         Pages {
-            offer,
+            offer: client.offer,
+            common_name: client.common_name.clone(),
             shard: ShardClient::new(Rc::clone(&edge), Caller::Member),
             edge,
         }
     }
 
-    /// Returns the place for the body of a request, if the request is one for the JSON gateway.
+    /// Returns the place for the body of a request, if the request is one for the JSON gateway or a write of the v2 API.
     pub(super) fn body_for(&self, verb: &str, path: &str) -> Option<RequestBody> {
+        if self.is_for_v2(verb, path) {
+            let has_body = self.edge.config.has_v2 && matches!(verb, "PUT" | "POST");
+            return has_body.then(|| RequestBody::new(&self.edge));
+        }
         let is_offered =
             self.edge.config.has_gateway && matches!(self.offer, Offer::Everything | Offer::Http);
         (is_offered && verb != "OPTIONS" && json::method_path(path).is_some())
             .then(|| RequestBody::new(&self.edge))
+    }
+
+    fn is_for_v2(&self, verb: &str, path: &str) -> bool {
+        v2::has_path(path)
+            && verb != "OPTIONS"
+            && matches!(self.offer, Offer::Everything | Offer::Http)
     }
 
     /// Returns the response to a request. `body` is from [`Pages::body_for`].
@@ -88,7 +103,19 @@ impl Pages {
         if let Some(page) = http::misdirected(&config.hosts, request.authority) {
             return page.into();
         }
+        let is_for_v2 = self.is_for_v2(request.verb, request.path);
         let mut reply = match body {
+            _ if is_for_v2 && !config.has_v2 => v2::disabled().into(),
+            // Boxed, so that other requests do not carry its state.
+            body if is_for_v2 => {
+                Box::pin(v2::answer(
+                    &self.edge,
+                    self.common_name.as_ref(),
+                    request,
+                    body,
+                ))
+                .await
+            }
             Some(body) => gateway::call(&self.edge, request, body).await,
             None if self.offer == Offer::Calls => Page::not_found().into(),
             None => self.page(request).await.into(),

@@ -33,6 +33,7 @@ use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_etcd::api::{form, forward};
 
+pub(super) use self::passwords::{HASHING, is_password};
 use super::ask::ShardClient;
 use super::edge::Edge;
 use super::watches::{Inbox, Output};

@@ -78,7 +78,7 @@ where
                 .serve()
                 .await;
         }
-        Some(Protocol::Http1) => Box::pin(http1::serve(wire, edge, admission, client.offer)).await,
+        Some(Protocol::Http1) => Box::pin(http1::serve(wire, edge, admission, client)).await,
         None => count(&edge.counters().expelled),
     }
     None

@@ -102,6 +102,11 @@ pub(super) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
     .make_in(&directory, logs, vec![state])?;
     restored::unmark(&directory)?;
     imported::finish(home)?;
+    if config.has_v2 {
+        tracing::warn!(
+            "etcd's v2 keys are not imported: copy them from a running etcd with `kontiki ctl copy-v2`"
+        );
+    }
     tracing::warn!(
         revision,
         entries_from_wal = log.unapplied.len(),

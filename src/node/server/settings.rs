@@ -152,6 +152,7 @@ pub(super) fn edge_config(
         demand: Arc::default(),
         leaders: Arc::default(),
         has_gateway: config.has_gateway,
+        has_v2: config.has_v2,
         signed_tokens: signed_tokens.map(Arc::new),
         bcrypt_cost: config.auth.bcrypt_cost,
         watch_notify_interval: config.watch_notify_interval,

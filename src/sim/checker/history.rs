@@ -482,6 +482,7 @@ fn wrote(response: &Response) -> Option<bool> {
         | Response::Root(_)
         | Response::Shards(_)
         | Response::Figures(_)
+        | Response::V2(_)
         | Response::Lease(_)
         | Response::ReadMode(_) => None,
     }

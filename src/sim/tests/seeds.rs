@@ -109,6 +109,26 @@ fn three_members() {
     assert!(all.appends_held > 100 && all.auth_changes > 100, "{all:?}");
 }
 
+/// Goal: under all faults, compare-and-swap of the v2 API is linearizable, no key expires early, and a waiter that resumes
+/// by index misses no event.
+#[test]
+fn v2_clients() {
+    let mut all = Statistics::default();
+    for (seed, members) in (1..).zip([1, 3, 3, 3, 3, 3, 5]) {
+        let report = run(Options {
+            members,
+            has_v2: true,
+            faults_for: Duration::from_mins(1),
+            ..Options::of_seed(seed)
+        });
+        passes(&report);
+        all += &report.statistics;
+    }
+    assert!(all.v2_swaps > 1_000 && all.v2_events > 1_000, "{all:?}");
+    assert!(all.v2_expired > 100 && all.truncations > 0, "{all:?}");
+    assert!(all.checkpoint_installs > 0 && all.crashes > 10, "{all:?}");
+}
+
 /// Goal: every runbook completes with three and with five members, and leaves a cluster that survives faults.
 #[test]
 fn runbooks() {

@@ -65,6 +65,19 @@ func TestGatewayLibrary(t *testing.T) {
 	}
 }
 
+// TestV2Library: python-etcd takes locks through the v2 API, with all members and without each of them.
+func TestV2Library(t *testing.T) {
+	members := member.ClusterOf(t, member.Subject(t), 3, member.Options{AdvertiseOwnURL: true, Flags: []string{"--enable-v2"}})
+	program := map[string][]string{"python": {pythonPath, "python/v2_locks.py"}}
+	endpoints := []string{members[0].Address, members[1].Address, members[2].Address}
+	runAll(t, "three members", program, endpoints)
+	for _, m := range members {
+		m.Kill(t)
+		runAll(t, "one member killed", program, endpoints)
+		m.Restart(t)
+	}
+}
+
 func runAll(t *testing.T, name string, programs map[string][]string, endpoints []string) {
 	t.Run(name, func(t *testing.T) {
 		for language, command := range programs {

@@ -26,9 +26,9 @@ const (
 // patroniConfig has the shortest lease that Patroni allows. Its keys are below /service/.
 const patroniConfig = `
 scope: test
-name: only
+name: %[6]s
 restapi: {listen: "%[1]s", connect_address: "%[1]s"}
-etcd3: {hosts: "%[2]s"}
+%[7]s: {hosts: "%[2]s"}
 bootstrap:
   dcs: {ttl: 20, loop_wait: 1, retry_timeout: 9}
   initdb: [no-sync]
@@ -41,15 +41,23 @@ postgresql:
   authentication:
     superuser: {username: postgres}
     replication: {username: replicator}
+  pg_hba: [local all all trust, host all all 127.0.0.0/8 trust, host replication all 127.0.0.0/8 trust]
+  basebackup: [no-sync, checkpoint: fast]
   parameters: {unix_socket_directories: %[4]s, fsync: "off"}
 `
 
 // patroni is one running Patroni with its PostgreSQL.
 type patroni struct {
-	api, logPath string
+	name, api, logPath string
+	process            *os.Process
 }
 
-func startPatroni(t *testing.T, endpoints []string) patroni {
+// startPatroni starts a node. The section of its configuration is etcd3, or etcd for the v2 API.
+func startPatroni(t *testing.T, name, section string, members []*member.Member) patroni {
+	var endpoints []string
+	for _, m := range members {
+		endpoints = append(endpoints, m.Address)
+	}
 	programs := member.Must(filepath.Glob("/usr/lib/postgresql/*/bin/initdb"))
 	if _, err := os.Stat(patroniPackages); err != nil || len(programs) == 0 {
 		t.Fatal("Patroni or PostgreSQL is missing: run `tools/test clients` once")
@@ -58,8 +66,8 @@ func startPatroni(t *testing.T, endpoints []string) patroni {
 	directory := member.Must(os.MkdirTemp("", "kontiki-patroni-"))
 	t.Cleanup(func() { _ = os.RemoveAll(directory) })
 	member.Must(0, os.CopyFS(directory+"/packages", os.DirFS(patroniPackages)))
-	p := patroni{api: member.FreeAddress(t), logPath: directory + "/log"}
-	config := fmt.Appendf(nil, patroniConfig, p.api, strings.Join(endpoints, ","), member.FreeAddress(t), directory, filepath.Dir(programs[0]))
+	p := patroni{name: name, api: member.FreeAddress(t), logPath: directory + "/log"}
+	config := fmt.Appendf(nil, patroniConfig, p.api, strings.Join(endpoints, ","), member.FreeAddress(t), directory, filepath.Dir(programs[0]), name, section)
 	member.Must(0, os.WriteFile(directory+"/patroni.yml", config, 0o644))
 	log := member.Must(os.Create(p.logPath))
 	defer log.Close()
@@ -74,6 +82,7 @@ func startPatroni(t *testing.T, endpoints []string) patroni {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: unprivileged, Gid: unprivileged}
 	}
 	member.Must(0, cmd.Start())
+	p.process = cmd.Process
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(p.log())
@@ -97,7 +106,7 @@ type primary struct {
 // awaitPrimary waits until Patroni has renewed its leader key three more times.
 func (p patroni) awaitPrimary(t *testing.T) (found primary) {
 	t.Helper()
-	const renewed = "no action. I am (only), the leader with the lock"
+	renewed := "no action. I am (" + p.name + "), the leader with the lock"
 	want := strings.Count(p.log(), renewed) + 3
 	member.Await(t, func() error {
 		log := p.log()
@@ -123,12 +132,9 @@ func (p patroni) awaitPrimary(t *testing.T) (found primary) {
 // TestPatroni: with Patroni's keys in a prefix shard, each member is killed in turn and the primary stays. Patroni rejects
 // every response whose term is lower than that of an earlier one.
 func TestPatroni(t *testing.T) {
+	t.Parallel()
 	members := member.ClusterOf(t, member.Subject(t), 3, member.Options{AdvertiseOwnURL: true, Flags: []string{"--shard-prefixes=/service/"}})
-	var endpoints []string
-	for _, m := range members {
-		endpoints = append(endpoints, m.Address)
-	}
-	p := startPatroni(t, endpoints)
+	p := startPatroni(t, "only", "etcd3", members)
 	first := p.awaitPrimary(t)
 	if first.Started == "" || first.Timeline != 1 {
 		t.Fatalf("the primary is %+v", first)
@@ -140,5 +146,33 @@ func TestPatroni(t *testing.T) {
 			t.Fatalf("the primary was %+v, and is %+v", first, now)
 		}
 		m.Restart(t)
+	}
+}
+
+// TestPatroniV2: with the v2 API, the primary stays while each member is killed in turn. When it stops, its replica takes over.
+func TestPatroniV2(t *testing.T) {
+	t.Parallel()
+	members := member.ClusterOf(t, member.Subject(t), 3, member.Options{AdvertiseOwnURL: true, Flags: []string{"--enable-v2"}})
+	p := startPatroni(t, "first", "etcd", members)
+	first := p.awaitPrimary(t)
+	replica := startPatroni(t, "second", "etcd", members)
+	member.Await(t, func() error {
+		if !strings.Contains(replica.log(), "a secondary, and following a leader (first)") {
+			return fmt.Errorf("the replica does not follow")
+		}
+		return nil
+	})
+	for place, m := range members {
+		m.Kill(t)
+		if now := p.awaitPrimary(t); now != first {
+			t.Fatalf("the primary was %+v, and is %+v", first, now)
+		}
+		if place < len(members)-1 {
+			m.Restart(t)
+		}
+	}
+	member.Must(0, p.process.Signal(syscall.SIGTERM))
+	if now := replica.awaitPrimary(t); now.Timeline != first.Timeline+1 {
+		t.Fatalf("the primary was %+v, and is %+v", first, now)
 	}
 }

@@ -43,6 +43,9 @@ struct Arguments {
     /// Shards of each cluster.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=8))]
     shards: u8,
+    /// Adds clients of the v2 API.
+    #[arg(long)]
+    v2: bool,
     /// Seeds that run at the same time, each on its own thread.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
@@ -147,6 +150,7 @@ impl Arguments {
         Options {
             members: self.members.unwrap_or(1),
             shards: self.shards.into(),
+            has_v2: self.v2,
             faults_for: Duration::from_mins(self.minutes),
             keep,
             ..Options::of_seed(seed)
@@ -352,10 +356,11 @@ impl Findings {
                 }
             }
             println!(
-                "again: cargo run --profile sim -p simrun -- --members {} --shards {} --minutes {} --trace {}",
+                "again: cargo run --profile sim -p simrun -- --members {} --shards {} --minutes {}{} --trace {}",
                 arguments.members.unwrap_or(1),
                 arguments.shards,
                 arguments.minutes,
+                if arguments.v2 { " --v2" } else { "" },
                 report.seed
             );
         }

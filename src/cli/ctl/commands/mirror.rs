@@ -43,6 +43,13 @@ pub(crate) struct Mirror {
     /// Remove the prefix
     #[arg(long)]
     no_dest_prefix: bool,
+    #[command(flatten)]
+    flags: DestinationFlags,
+}
+
+// No doc comment: clap would show it as the help of the command.
+#[derive(Args)]
+pub(super) struct DestinationFlags {
     /// --cacert for the destination
     #[arg(long)]
     dest_cacert: Option<PathBuf>,
@@ -63,6 +70,23 @@ pub(crate) struct Mirror {
     dest_password: Option<String>,
 }
 
+impl DestinationFlags {
+    /// Returns a client of the destination. It has the limits of the source, and none of its credentials.
+    pub(super) fn client(&self, endpoint: &str, mut flags: Flags) -> Outcome<Client> {
+        flags.endpoints = vec![endpoint.to_owned()];
+        flags.discovery_srv = None;
+        flags.cacert = self.dest_cacert.clone();
+        flags.cert = self.dest_cert.clone();
+        flags.key_file = self.dest_key.clone();
+        flags.insecure_transport = self.dest_insecure_transport;
+        flags.insecure_skip_tls_verify = false;
+        flags.login = self.dest_user.clone();
+        flags.password = self.dest_password.clone();
+        flags.auth_jwt_token = None;
+        flags.client()
+    }
+}
+
 struct Destination {
     client: Client,
     change_count: usize,
@@ -71,7 +95,11 @@ struct Destination {
 
 impl Mirror {
     pub(super) fn run(self, flags: &Flags) -> Outcome {
-        let mut destination = self.destination(flags.clone())?;
+        let mut destination = Destination {
+            client: self.flags.client(&self.destination, flags.clone())?,
+            change_count: 0,
+            report_due: now() + REPORT_INTERVAL,
+        };
         let mut source = flags.client()?;
         let start_revision = if self.rev > 1 {
             self.rev
@@ -95,25 +123,6 @@ impl Mirror {
             }
             destination.report()?;
         }
-    }
-
-    /// Returns the destination. It has the limits of the source, and none of its credentials.
-    fn destination(&self, mut flags: Flags) -> Outcome<Destination> {
-        flags.endpoints = vec![self.destination.clone()];
-        flags.discovery_srv = None;
-        flags.cacert = self.dest_cacert.clone();
-        flags.cert = self.dest_cert.clone();
-        flags.key_file = self.dest_key.clone();
-        flags.insecure_transport = self.dest_insecure_transport;
-        flags.insecure_skip_tls_verify = false;
-        flags.login = self.dest_user.clone();
-        flags.password = self.dest_password.clone();
-        flags.auth_jwt_token = None;
-        Ok(Destination {
-            client: flags.client()?,
-            change_count: 0,
-            report_due: now() + REPORT_INTERVAL,
-        })
     }
 
     /// Copies the current keys. Returns their revision.

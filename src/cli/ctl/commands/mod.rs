@@ -4,6 +4,7 @@ mod kv;
 mod txn;
 mod watch;
 
+mod copy_v2;
 mod lease;
 mod lock;
 mod mirror;
@@ -54,6 +55,8 @@ pub(super) enum Command {
     Elect(lock::Elect),
     /// Copy keys to another cluster, and keep them current
     MakeMirror(mirror::Mirror),
+    /// Copy the keys of the v2 API to another cluster, with their TTLs
+    CopyV2(copy_v2::CopyV2),
     /// Show and change the members
     #[command(subcommand)]
     Member(member::Member),
@@ -125,6 +128,7 @@ impl Command {
             Command::Lock(command) => command.run(flags.client()?, out),
             Command::Elect(command) => command.run(flags.client()?, out),
             Command::MakeMirror(command) => command.run(flags),
+            Command::CopyV2(command) => command.run(flags),
             Command::Member(command) => command.run(flags.client()?, out),
             Command::Endpoint(command) => command.run(flags.client()?, out),
             Command::Alarm(command) => command.run(flags.client()?, out),

@@ -8,7 +8,9 @@ use super::{Access, AuthError, AuthTable, MergedPermissions, ROOT, User, require
 use crate::base::LeaseId;
 use crate::base::limits::AUTH_LEASE_LOOKUPS_MAX;
 use crate::keyspace::Keyspace;
+use crate::keyspace::revision::View;
 use crate::keyspace::steps::Steps;
+use crate::keyspace::v2;
 
 /// Authenticated user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +38,9 @@ pub enum Need<'a> {
     Keys(Access, &'a [u8], &'a [u8]),
     /// Use of all keys of a lease.
     Lease(Access, LeaseId),
+    /// Use of a path of the v2 API. A permission for the keys below the path meets it. If a view is given in which the
+    /// path is no directory, so does a permission for the path as a key.
+    Path(Access, &'a [u8], Option<View>),
 }
 
 /// Permission check of one request, while authentication is on.
@@ -76,6 +81,9 @@ impl<'a> Checker<'a> {
 
     /// Decides whether the caller meets a need.
     pub fn check(&mut self, need: Need<'_>) -> Result<(), AuthError> {
+        if let Need::Path(access, path, view) = need {
+            return self.check_path(access, path, view);
+        }
         self.needs += 1;
         let caller = self.caller.ok_or(AuthError::UserEmpty)?;
         let user = self.table.users.get(&*caller.name);
@@ -101,7 +109,7 @@ impl<'a> Checker<'a> {
         let is_allowed = user.roles.contains(ROOT)
             || match need {
                 Need::AnyUser => true,
-                Need::Root => false,
+                Need::Root | Need::Path(..) => false,
                 Need::IsUser(name) => *caller.name == *name,
                 Need::HasRole(role) => user.roles.contains(role),
                 Need::Keys(access, key, range_end) => {
@@ -112,6 +120,22 @@ impl<'a> Checker<'a> {
                 Need::Lease(access, lease) => self.covers_lease(caller, user, access, lease)?,
             };
         require(is_allowed, AuthError::Denied)
+    }
+
+    fn check_path(
+        &mut self,
+        access: Access,
+        path: &[u8],
+        view: Option<View>,
+    ) -> Result<(), AuthError> {
+        let [begin, end] = v2::descendants(path);
+        let node = view.map(|view| self.keyspace.v2().root(view).find(path));
+        match self.check(Need::Keys(access, &begin, &end)) {
+            Err(_) if node.is_some_and(|node| !node.is_ok_and(|node| node.item.is_directory())) => {
+                self.check(Need::Keys(access, path, &[]))
+            }
+            verdict => verdict,
+        }
     }
 
     fn covers_lease(

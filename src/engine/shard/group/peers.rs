@@ -60,6 +60,7 @@ impl Shard {
             self.push_raft(to, message, Vec::new());
             return;
         };
+        self.counts.appends_sent += 1;
         if append.entries.is_empty() {
             self.push_raft(to, message, Vec::new());
             return;
@@ -306,6 +307,7 @@ impl Shard {
         }
         let incoming = match &message.body {
             Body::Append(append) => {
+                self.counts.appends_received += 1;
                 // A member that stops would never come to rest. What it does not take it does not acknowledge.
                 let has_room = self.has_room_for_entries() && self.has_keys();
                 if !append.entries.is_empty() && (self.stopping || !has_room) {

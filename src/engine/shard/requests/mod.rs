@@ -16,6 +16,7 @@ pub(crate) mod origin;
 pub(crate) mod pending;
 pub(crate) mod reads;
 pub mod size;
+mod v2;
 pub(crate) mod waiters;
 pub(crate) mod writes;
 
@@ -28,6 +29,7 @@ use self::members::MemberRequests;
 use self::origin::{Origin, Outgoing};
 use self::pending::{Awaits, Pending, PendingRequest, RequestKey};
 use self::reads::Reads;
+use self::v2::V2Requests;
 use self::waiters::{Teller, Waiter, Waiters};
 use self::writes::{QueuedWrite, Writes};
 use super::activity::{Kind, Work};
@@ -53,6 +55,7 @@ pub(crate) struct Requests {
     /// Changes of the members, and of the leader.
     pub(crate) members: MemberRequests,
     pub(crate) reads: Reads,
+    v2: V2Requests,
     /// Responses that wait for a commit.
     pub(crate) waiters: Waiters,
     /// Responses to compactions that wait until the space below this revision is free.
@@ -77,6 +80,7 @@ impl Requests {
             forwards: Forwards::new(seed),
             members: MemberRequests::default(),
             reads: Reads::default(),
+            v2: V2Requests::default(),
             waiters: Waiters::default(),
             physical: Vec::new(),
             backups: Vec::new(),

@@ -5,6 +5,8 @@
 use crate::base::LeaseId;
 use crate::keyspace::auth::{Access, AuthError, Change, Need};
 use crate::keyspace::request::{DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest};
+use crate::keyspace::revision::View;
+use crate::keyspace::v2::{ReadKind, Verb};
 use crate::shard::event::{
     AlarmRequest, AuthQuery, LeaseRequest, LocalRequest, ReadRequest, WriteRequest,
 };
@@ -21,6 +23,11 @@ pub(crate) fn of_read(request: &ReadRequest, check: Check<'_>) -> Verdict {
         // The read that made the cursor was checked. No message decodes to it.
         ReadRequest::Cursor(_) => Ok(()),
         ReadRequest::Root(_) => check(Need::Root),
+        ReadRequest::V2(read) => {
+            let is_wait = matches!(read.kind, ReadKind::BeginWait(_) | ReadKind::Wait(_));
+            let view = (!(is_wait && read.is_recursive)).then_some(View::Committed);
+            check(Need::Path(Access::Read, &read.path, view))
+        }
         ReadRequest::MayRevoke(id) => check(Need::Lease(Access::Write, *id)),
         // The list checks each lease that it finds.
         ReadRequest::MemberList | ReadRequest::Leases => check(Need::AnyUser),
@@ -40,6 +47,12 @@ pub(crate) fn of_write(request: &WriteRequest, check: Check<'_>) -> Verdict {
         WriteRequest::Put(put) => of_put(put, check),
         WriteRequest::DeleteRange(deletion) => of_deletion(deletion, check),
         WriteRequest::Txn(txn) => of_txn(txn, check),
+        WriteRequest::V2(write) if write.index_min > 0 => check(Need::Root),
+        // The response shows the previous value.
+        WriteRequest::V2(write) => {
+            let view = (write.verb != Verb::Post && !write.is_directory).then_some(View::Head);
+            check(Need::Path(Access::ReadWrite, &write.path, view))
+        }
         WriteRequest::Lease(LeaseRequest::Revoke(id)) => check(Need::Lease(Access::Write, *id)),
         WriteRequest::Lease(LeaseRequest::KeepAlive(ids)) => of_leases(Access::Write, ids, check),
         WriteRequest::Lease(LeaseRequest::TimeToLive { id, keys: true }) => {

@@ -27,6 +27,7 @@ use crate::keyspace::request::{KeyspaceError, RangeRequest, RequestOp, TxnReques
 use crate::keyspace::revision::View;
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::PlanJob;
+use crate::keyspace::v2::ReadKind;
 use crate::raft::Round;
 use crate::shard::Shard;
 use crate::shard::event::{Caller, LeaseResponse, ReadRequest, Refusal, Response};
@@ -124,6 +125,15 @@ impl Reads {
         self.confirmed
     }
 
+    /// Takes back a read that was held after its round.
+    pub(super) fn start_again(&mut self, key: RequestKey, caller: Caller, request: ReadRequest) {
+        self.waiting.push_back(QueuedRead {
+            key,
+            caller,
+            request,
+        });
+    }
+
     pub(crate) fn running_count(&self) -> usize {
         self.running.len()
     }
@@ -148,6 +158,11 @@ impl Shard {
     /// Runs reads for what is left of the turn: new ones first, because most are short, with at most half
     /// of it; then those under way, one after the other.
     pub(in crate::shard) fn run_reads(&mut self, steps: &mut Steps) {
+        if self.has_due_v2_waiters() {
+            let mut half = steps.half();
+            self.wake_v2_waiters(&mut half);
+            steps.put_back(half);
+        }
         let under_way = self.requests.reads.running.len();
         let mut for_new = if under_way == 0 {
             steps.part(usize::MAX)
@@ -241,6 +256,7 @@ impl Shard {
                 let answer = auth::answer(table, &query);
                 return self.finish(key, answer.map(Response::Auth).map_err(Refusal::Auth));
             }
+            ReadRequest::V2(read) => return self.read_v2(key, caller, *read, steps),
             ReadRequest::Range(range) => self.start_range(range),
             ReadRequest::Cursor(cursor) => Ok(Job::Cursor(CursorJob::new(cursor))),
             ReadRequest::MayRevoke(_) => return self.finish(key, Ok(Response::Permitted)),
@@ -349,6 +365,7 @@ fn is_linearizable(request: &ReadRequest) -> bool {
         | ReadRequest::Leases
         | ReadRequest::MayRevoke(_) => true,
         ReadRequest::Root(question) => question.is_linearizable,
+        ReadRequest::V2(read) => read.kind == ReadKind::Quorum,
         ReadRequest::Changes(_) | ReadRequest::Cursor(_) => false,
     }
 }

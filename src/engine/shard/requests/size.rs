@@ -28,6 +28,10 @@ pub fn request_bytes(request: &WriteRequest) -> u64 {
         WriteRequest::Put(put) => put_bytes(put),
         WriteRequest::DeleteRange(deletion) => range_bytes(&deletion.range),
         WriteRequest::Txn(txn) => txn_bytes(txn),
+        WriteRequest::V2(write) => {
+            let compared = write.previous_value.as_ref().map_or(0, Bytes::len);
+            (size_of_val(&**write) + write.path.len() + write.value.len() + compared) as u64
+        }
         WriteRequest::Auth(change) => change.encode().len() as u64,
         WriteRequest::Membership(
             MembershipRequest::Add { peer_urls, .. } | MembershipRequest::Update { peer_urls, .. },
@@ -81,6 +85,7 @@ pub fn answer_bytes(result: &Result<Response, Refusal>) -> u64 {
         Ok(Response::DeleteRange(deletion)) => versions_bytes(&deletion.prev_kvs),
         Ok(Response::Txn(txn)) => operations_bytes(&txn.responses),
         Ok(Response::Lease(lease)) => lease_bytes(lease),
+        Ok(Response::V2(reply)) => reply.written_bytes(),
         _ => 0,
     }
 }

@@ -159,7 +159,8 @@ impl Shard {
             has_done_own = (!has_done_own || self.requests.writes.is_empty() || self.holds_writes)
                 && (self.end_lease(steps)
                     || self.checkpoint_leases(steps)
-                    || self.follow_root(steps));
+                    || self.follow_root(steps)
+                    || self.has_v2_expiry() && self.expire_v2(steps));
             if has_done_own {
                 steps.take_many(WRITE_STEPS);
                 continue;
@@ -430,6 +431,7 @@ impl Shard {
                 PUT_COST_BYTES + put.key.len() as u64 + put.value.len() as u64
             }
             WriteRequest::Txn(txn) => txn_cost_bytes(txn),
+            WriteRequest::V2(write) => write.cost_bytes(),
             WriteRequest::Lease(LeaseRequest::Grant { .. }) => LEASE_COST_BYTES,
             _ => 0,
         };
@@ -561,6 +563,7 @@ pub(crate) fn response(answer: Option<ApplyResponse>) -> Response {
         ApplyResponse::DeleteRange(response) => Response::DeleteRange(response),
         ApplyResponse::Txn(response) => Response::Txn(response),
         ApplyResponse::Compact => Response::Compact,
+        ApplyResponse::V2(reply) => Response::V2(reply),
         ApplyResponse::LeaseGranted { id, ttl_seconds } => {
             Response::Lease(LeaseResponse::Granted { id, ttl_seconds })
         }

@@ -67,7 +67,7 @@ impl State {
 
     /// Frees what compaction gave up, for what is left of the slice.
     pub(crate) fn reclaim(&mut self, steps: &mut Steps) {
-        self.reclaiming = self.keyspace.reclaim(steps);
+        self.reclaiming = self.keyspace.v2_mut().reclaim(steps) | self.keyspace.reclaim(steps);
     }
 
     /// Shows everything up to `index` to readers.

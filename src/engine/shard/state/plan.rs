@@ -35,6 +35,7 @@ pub(crate) enum Planning {
 pub(crate) fn plan(keyspace: &mut Keyspace, write: WriteRequest) -> Planning {
     match write {
         WriteRequest::Put(put) => Planning::Complete(keyspace.plan_put(put)),
+        WriteRequest::V2(write) => Planning::Complete(Ok(keyspace.plan_v2(&write))),
         WriteRequest::Compact { revision, .. } => {
             Planning::Complete(keyspace.plan_compact(revision))
         }

@@ -14,7 +14,7 @@ use super::replay::Entry;
 use crate::base::limits::{SALVAGE_LEASE_SECONDS, SALVAGE_REVISION_BUMP};
 use crate::base::{Index, LeaseId, Term};
 use crate::checkpoint::scan::Found;
-use crate::checkpoint::{TABLE_AUTH, leases_of_row};
+use crate::checkpoint::{TABLE_AUTH, TABLE_V2, leases_of_row};
 use crate::frame::{self, AccessError, Record, RecordKind};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::{AuthTable, Change};
@@ -25,6 +25,8 @@ use crate::keyspace::live::LiveVersion;
 use crate::keyspace::revision::{FIRST_MAIN, Revision};
 use crate::keyspace::span::Span;
 use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
+use crate::keyspace::steps::Steps;
+use crate::keyspace::v2;
 
 /// Key of the deletion that makes the new revision.
 const NO_KEY: &[u8] = b"\0deleted when the state was salvaged";
@@ -38,6 +40,7 @@ pub struct Salvage {
     attached: BTreeSet<(LeaseId, Bytes)>,
     /// Users and roles; `None` if their rows are lost.
     auth: Option<AuthTable>,
+    v2: v2::Store,
     revision: i64,
     /// Index and term up to which entries are applied or lost.
     applied: (Index, Term),
@@ -58,6 +61,7 @@ impl Salvage {
             leases: BTreeMap::new(),
             attached: BTreeSet::new(),
             auth: Some(AuthTable::default()),
+            v2: v2::Store::default(),
             revision: FIRST_MAIN,
             applied: (index, Term(0)),
             committed: index,
@@ -80,6 +84,12 @@ impl Salvage {
                 Some(change) => self.change_auth(&change),
                 None => self.forget_auth(),
             },
+            Found::Row {
+                table: TABLE_V2,
+                bytes,
+            } => {
+                let _is_valid = self.v2.restore(bytes);
+            }
             Found::Row { table, bytes } => {
                 // A part of the row may be of another checkpoint.
                 let is_valid = |(id, seconds): &(LeaseId, i64)| *id != LeaseId(0) && *seconds > 0;
@@ -182,6 +192,12 @@ impl Salvage {
         self.keys.len()
     }
 
+    /// Returns the number of files and directories of the v2 API. `None` if there never were any.
+    #[must_use]
+    pub fn v2_count(&self) -> Option<usize> {
+        Some(self.v2.rows()?.skip(1).count())
+    }
+
     /// Returns the keyspace, committed at `index`, and the users and roles unless they are lost.
     ///
     /// # Errors
@@ -203,7 +219,10 @@ impl Salvage {
         }
         builder.push_live_versions(self.keys)?;
         builder.push(&StateVersion::tombstone(NO_KEY, Revision { main, sub: 0 }))?;
-        Ok((builder.finish()?, self.auth))
+        let mut keyspace = builder.finish()?;
+        self.v2.bump(SALVAGE_REVISION_BUMP.cast_unsigned());
+        *keyspace.v2_mut() = self.v2;
+        Ok((keyspace, self.auth))
     }
 
     fn truncate(&mut self, after: Index) {
@@ -283,6 +302,12 @@ impl Salvage {
                 } => {
                     self.leases
                         .insert(LeaseId(id.to_native()), ttl_seconds.to_native());
+                }
+                ArchivedEffect::V2(change) => {
+                    let steps = &mut Steps::new(usize::MAX);
+                    self.v2.apply(self.applied.0, change, steps);
+                    self.v2.commit(self.applied.0);
+                    self.v2.reclaim(steps);
                 }
                 // The entry that cleared a remaining time may be lost, so leases begin with their whole time.
                 ArchivedEffect::Compact { .. } | ArchivedEffect::CheckpointLease { .. } => {}

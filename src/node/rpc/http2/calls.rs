@@ -674,7 +674,7 @@ impl Calls {
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);
             let is_stalled = now.since(call.touched) >= stall;
             let is_in_the_way = !call.is_write
-                && (self.edge.turns.pages.is_contended()
+                && (self.edge.has_waiting_readers()
                     || self
                         .page_turns
                         .as_ref()

@@ -17,7 +17,12 @@ use super::Run;
 use crate::datadir::identity::random_u128;
 use crate::io::pool::Pool;
 
-static HASHING: Pool = Pool::new("passwords");
+pub(in crate::rpc) static HASHING: Pool = Pool::new("passwords");
+
+/// Returns whether a password has this hash. Takes long.
+pub(in crate::rpc) fn is_password(password: String, hash: &[u8]) -> bool {
+    hash.is_ascii() && bcrypt::verify(password, &String::from_utf8_lossy(hash)).unwrap_or(false)
+}
 
 impl Run {
     /// Responds with a token if the password is right.
@@ -79,10 +84,7 @@ impl Run {
         let (header, Response::Auth(AuthResponse::Password { hash, revision })) = answer else {
             return Err(status::WRONG_ANSWER);
         };
-        let compare = move || {
-            hash.is_ascii()
-                && bcrypt::verify(password, &String::from_utf8_lossy(&hash)).unwrap_or(false)
-        };
+        let compare = move || is_password(password, &hash);
         Ok(self
             .in_background(compare)
             .await?

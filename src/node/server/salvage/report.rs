@@ -54,5 +54,8 @@ impl Salvaged {
             "keys, leases and permissions may be missing, out of date, or back after their deletion"
         };
         let _ = writeln!(lines, "keys        {}; {outcome}", self.state.key_count());
+        if let Some(count) = self.state.v2_count() {
+            let _ = writeln!(lines, "v2 keys     {count}");
+        }
     }
 }

@@ -168,6 +168,7 @@ pub fn encode(
                 | WriteRequest::Auth(_)
                 | WriteRequest::Downgrade(_)
                 | WriteRequest::CatchUp(_)
+                | WriteRequest::V2(_)
                 | WriteRequest::Membership(MembershipRequest::Replace { .. }),
             ..
         } => Err(EncodeError::Body),

@@ -198,6 +198,7 @@ impl ToMirror<Request> for event::WriteRequest {
             | Asked::Auth(_)
             | Asked::Downgrade(_)
             | Asked::CatchUp(_)
+            | Asked::V2(_)
             | Asked::Membership(MembershipRequest::Replace { .. }) => {
                 unreachable!("version 1 does not forward it")
             }

@@ -192,7 +192,8 @@ impl ToMirror<Answer> for Result<event::Response, event::Refusal> {
                 | Given::Permitted
                 | Given::Root(_)
                 | Given::Shards(_)
-                | Given::Figures(_),
+                | Given::Figures(_)
+                | Given::V2(_),
             ) => {
                 unreachable!("version 1 does not forward that")
             }

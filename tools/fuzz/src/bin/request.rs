@@ -1,5 +1,5 @@
 //! Messages of all methods: decoding, checks of form and conversion return a request or a status and never panic. The
-//! first byte chooses the method. The rest is read as protobuf and as JSON.
+//! first byte chooses the method. The rest is read as protobuf, as JSON, and as the parts of a request of the v2 API.
 
 #![no_main]
 
@@ -8,8 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_engine::base::MemberId;
 use kontiki_engine::base::limits::TXN_NESTING_MAX;
+use kontiki_engine::keyspace::v2::{Store, Verb};
 use kontiki_etcd::api::form::FormLimits;
-use kontiki_etcd::api::json;
+use kontiki_etcd::api::{json, v2};
 use kontiki_etcd::api::method::{Context, Method};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_fuzz::write_seeds_if_asked;
@@ -30,7 +31,18 @@ fuzz_target!(
         };
         if let Ok(path) = std::str::from_utf8(message) {
             std::hint::black_box(Method::find(path).is_ok());
+            std::hint::black_box(v2::decode_path(path).is_ok());
         }
+        let (path, form) = message.split_at(message.len().min(usize::from(method / 4)));
+        let request = v2::KeysRequest {
+            verb: [None, Some(Verb::Put), Some(Verb::Post), Some(Verb::Delete)][usize::from(method % 4)],
+            is_head: false,
+            path,
+            query: b"",
+            form,
+        };
+        std::hint::black_box(v2::keys_request(&request, Duration::from_secs(1), 4096).is_ok());
+        std::hint::black_box(Store::default().restore(message));
         let message = Bytes::copy_from_slice(message);
         let context = Context {
             limits: &LIMITS,

@@ -17,7 +17,7 @@ use crate::rpc::pages::{PageRequest, Pages, Reply};
 impl Calls {
     /// Begins the response to a request for a page.
     pub(super) fn begin_page(&mut self, stream: u32, fields: PageFields, end: bool) {
-        let texts = [&fields.target, &fields.authority]
+        let texts = [&fields.target, &fields.authority, &fields.content_type]
             .into_iter()
             .chain(&fields.origin)
             .chain(&fields.token);
@@ -30,7 +30,7 @@ impl Calls {
                 .note_overload("too many concurrent HTTP requests", self.now);
             return self.connection.reset(stream, Reason::REFUSED_STREAM);
         }
-        let pages = Pages::new(Rc::clone(&self.edge), self.client.offer);
+        let pages = Pages::new(Rc::clone(&self.edge), &self.client);
         let state = match pages.body_for(&fields.verb, &fields.target) {
             Some(body) if !end => State::PageBody(Box::new((pages, fields, body))),
             body => State::Page(Box::pin(answer(pages, fields, body))),
@@ -160,6 +160,7 @@ async fn answer(pages: Pages, fields: PageFields, body: Option<RequestBody>) -> 
         origin: fields.origin.as_deref(),
         token: fields.token.as_deref(),
         needs_leader: fields.needs_leader,
+        content_type: &fields.content_type,
         is_chunked: false,
     };
     let mut reply = pages.answer(&request, body).await;

@@ -1,0 +1,86 @@
+//! Basic credentials: each request brings a password, and a core remembers those that it has compared.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use kontiki_engine::base::limits::V2_LOGINS_MAX;
+use kontiki_engine::keyspace::auth::{AuthError, Principal, Proof, TokenDigest};
+use kontiki_engine::shard::event::{
+    AuthQuery, AuthResponse, Caller, Header, Refusal, Request, Response,
+};
+
+use super::Call;
+use crate::rpc::recipes::{HASHING, is_password};
+
+/// Users by the digest of their credentials. The shard rejects a user whose password has changed since.
+#[derive(Default)]
+pub(super) struct Logins(RefCell<BTreeMap<TokenDigest, Principal>>);
+
+impl Call {
+    /// Asks the root shard as the client's user. Credentials count before a certificate.
+    pub(super) async fn ask(&mut self, request: Request) -> Result<(Header, Response), Refusal> {
+        let Some(credentials) = self.credentials.clone() else {
+            return self.shard.ask(request).await;
+        };
+        let digest = TokenDigest::of(credentials.as_bytes());
+        let known = self.edge.v2.logins.0.borrow().get(&digest).cloned();
+        self.shard.caller = known.map_or(Caller::Anonymous, Caller::User);
+        // While authentication is off, nothing is compared. A request that fails this way has had no effect.
+        match self.shard.ask(request.clone()).await {
+            Err(Refusal::Auth(AuthError::UserEmpty | AuthError::InvalidToken)) => {}
+            answer => return answer,
+        }
+        self.edge.v2.logins.0.borrow_mut().remove(&digest);
+        let user = self.log_in(&credentials).await?;
+        self.edge.v2.logins.remember(digest, user.clone());
+        self.shard.caller = Caller::User(user);
+        self.shard.ask(request).await
+    }
+
+    async fn log_in(&self, credentials: &str) -> Result<Principal, Refusal> {
+        let (user, password) = parse(credentials).ok_or(AuthError::LoginFailed)?;
+        let is_right = async {
+            let (_, response) = self
+                .shard
+                .ask(AuthQuery::Password(user.clone()).into())
+                .await?;
+            let Response::Auth(AuthResponse::Password { hash, revision }) = response else {
+                return Err(AuthError::LoginFailed.into());
+            };
+            match HASHING.run(move || is_password(password, &hash)).await {
+                Ok(true) => Ok(revision),
+                Ok(false) => Err(AuthError::LoginFailed.into()),
+                Err(_) => Err(Refusal::TooManyRequests),
+            }
+        };
+        let revision = is_right.await.inspect_err(|refusal| {
+            if *refusal == AuthError::LoginFailed.into() {
+                self.edge.note_failed_login(&user);
+            }
+        })?;
+        Ok(Principal {
+            name: user.into(),
+            proof: Proof::SimpleToken(revision),
+        })
+    }
+}
+
+impl Logins {
+    fn remember(&self, digest: TokenDigest, user: Principal) {
+        let mut logins = self.0.borrow_mut();
+        if logins.len() >= V2_LOGINS_MAX {
+            logins.pop_first();
+        }
+        logins.insert(digest, user);
+    }
+}
+
+/// Returns user and password.
+fn parse(credentials: &str) -> Option<(String, String)> {
+    let (scheme, encoded) = credentials.split_once(' ')?;
+    let decoded = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+    let (user, password) = decoded.split_once(':')?;
+    let is_basic = scheme.eq_ignore_ascii_case("basic");
+    is_basic.then(|| (user.to_owned(), password.to_owned()))
+}
