@@ -9,6 +9,7 @@ use kontiki_harness::messages::watch_request::RequestUnion;
 use kontiki_harness::messages::*;
 
 use super::group::{Group, get, put, wait_for_text};
+use super::readers::memory;
 
 const MIB: usize = 1 << 20;
 /// Resident memory of a member beside its budget: what a container of 512 MiB leaves.
@@ -70,11 +71,7 @@ impl Scale {
 
 /// Returns the peak resident memory of a member, in MiB.
 fn peak_mib(group: &Group, member: usize) -> usize {
-    let pid = group.servers[member].as_ref().expect("it runs").pid();
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a process");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<usize>().ok());
-    kib.expect("a peak") >> 10
+    memory(group, member, "VmHWM") / MIB
 }
 
 /// Adds more than a segment to the log, and next to nothing to the state.

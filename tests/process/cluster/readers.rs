@@ -31,9 +31,9 @@ fn start(name: &str, budget_bytes: usize) -> Group {
     group
 }
 
-/// Returns a size in the process's status, in bytes.
-fn memory(group: &Group, name: &str) -> usize {
-    let pid = group.servers[0].as_ref().expect("it runs").pid();
+/// Returns a size in the status of a member's process, in bytes.
+pub(super) fn memory(group: &Group, member: usize, name: &str) -> usize {
+    let pid = group.servers[member].as_ref().expect("it runs").pid();
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     let kib = line.and_then(|line| {
@@ -142,7 +142,7 @@ fn lists_keep_the_budget() {
         let client = group.client(0).await;
         fill(&client, count, value_bytes).await;
         let calm = write_while(&client, |done| done < 1_000).await;
-        let (before, began) = (memory(&group, "VmHWM"), Instant::now());
+        let (before, began) = (memory(&group, 0, "VmHWM"), Instant::now());
         let is_reading = Arc::new(AtomicBool::new(true));
         let goes_on = Arc::clone(&is_reading);
         // On a thread of its own, so that its times do not contain the work of the readers.
@@ -176,7 +176,7 @@ fn lists_keep_the_budget() {
         }
         is_reading.store(false, Ordering::Relaxed);
         let busy = writer.join().expect("no put fails");
-        let peak = memory(&group, "VmHWM");
+        let peak = memory(&group, 0, "VmHWM");
         println!(
             "{lists} + {json_lists} lists of {data_mib} MiB took {:.1?}; peak RSS {} MiB, before them {} MiB; \
              p99 of puts {busy:.2?}, before them {calm:.2?}",
@@ -215,11 +215,11 @@ fn idle_connections_are_small() {
             (greeted, used)
         };
         let mut open = vec![connect().await];
-        let before = memory(&group, "RssAnon");
+        let before = memory(&group, 0, "RssAnon");
         for _ in 0..COUNT / 2 {
             open.push(connect().await);
         }
-        let each = memory(&group, "RssAnon").saturating_sub(before) / COUNT;
+        let each = memory(&group, 0, "RssAnon").saturating_sub(before) / COUNT;
         println!("{each} bytes for each connection");
         assert!(each <= 16 << 10, "{each} bytes for each connection");
     });

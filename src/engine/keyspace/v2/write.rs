@@ -12,7 +12,7 @@ pub struct Write {
     pub verb: Verb,
     pub path: Bytes,
     pub value: Bytes,
-    /// As in [`Item`]. The member with the client has fixed it.
+    /// Time of expiry, in nanoseconds since the Unix epoch. The member with the client has fixed it.
     pub deadline: Option<u64>,
     pub is_directory: bool,
     pub is_recursive: bool,
