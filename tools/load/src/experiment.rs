@@ -56,7 +56,13 @@ pub trait Found: Default + Serialize + DeserializeOwned {
     /// Returns the reasons why the cluster has failed.
     fn failures(&self) -> Vec<String>;
 
-    /// Adds its sections to a report.
+    /// Returns the result as one sentence, without a full stop.
+    fn sentence(&self) -> String;
+
+    /// Returns the figures that follow the sentence in the summary.
+    fn opening(&self) -> Vec<Block>;
+
+    /// Adds its sections of details to a report.
     fn show(&self, report: &mut Report);
 
     fn csv(&self) -> String;
@@ -162,7 +168,7 @@ impl<F: Found> Outcome<F> {
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 
-    /// Creates the report: the reasons of a failure, the origin, and the findings.
+    /// Creates the report: the result, the reasons of a failure, the findings, and the origin.
     pub fn report(&self) -> Report {
         let origin = &self.origin;
         let Target {
@@ -184,10 +190,21 @@ impl<F: Found> Outcome<F> {
             &origin.generator_version,
             &origin.command,
         );
-        let warnings = self.failures().into_iter().map(Block::Warning);
+        let doubt = match (self.found.failures().is_empty(), &self.partial) {
+            (false, _) => ", but the run failed",
+            (true, Some(_)) => ", but the run ended early",
+            (true, None) => "",
+        };
+        let mut opening = vec![Block::Headline(format!(
+            "{}{doubt}.",
+            self.found.sentence()
+        ))];
+        opening.extend(self.failures().into_iter().map(Block::Warning));
+        opening.extend(self.found.opening());
         let mut report = Report::new(title);
-        report.push("", warnings.chain([Block::Facts(facts)]).collect());
+        report.lead("", opening);
         self.found.show(&mut report);
+        report.push("Setup", vec![Block::Facts(facts)]);
         report
     }
 

@@ -6,7 +6,7 @@
 //! elections  failover  slow            spurious elections; failed members; a slow follower
 //! experiment cluster                   common flags, result and report of these three; servers under control
 //! run                                  one run of load from start to result
-//! report                               text, HTML, CSV and HdrHistogram logs
+//! report     progress                  text, HTML, CSV and HdrHistogram logs; the time left
 //! shape      workload                  start times of operations; their choice and bytes
 //! measure    result                    histograms during a run; results and their files
 //! wire                                 HTTP/2 and gRPC client without blocking calls
@@ -31,6 +31,7 @@ pub mod failover;
 pub mod flags;
 pub mod measure;
 mod output;
+mod progress;
 pub mod report;
 pub mod result;
 pub mod run;

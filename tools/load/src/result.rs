@@ -130,6 +130,14 @@ pub struct Workload {
     pub parameters: BTreeMap<String, String>,
 }
 
+impl Workload {
+    /// Returns whether the number of operations in flight was fixed, and not their rate.
+    pub fn is_closed_loop(&self) -> bool {
+        let shape = self.parameters.get("shape");
+        shape.is_some_and(|shape| shape.ends_with(" in flight"))
+    }
+}
+
 /// Position of a run in a comparison.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pairing {

@@ -217,6 +217,7 @@ fn absurd_rates() {
     let mut rest = String::new();
     said.read_to_string(&mut rest).expect("its last words");
     let status = child.wait().expect("an end");
+    assert!(line.starts_with('[') && line.contains(" s left]"), "{line}");
     assert!(rest.contains("partial result: interrupted"), "{line}{rest}");
     assert_eq!(status.code(), Some(1));
     assert!(begin.elapsed() < Duration::from_secs(20));

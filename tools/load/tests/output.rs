@@ -75,3 +75,31 @@ fn results_of_released_versions() {
         assert_eq!(run_unread(&["report", paths[0], paths[0]]).code(), Some(1));
     }
 }
+
+/// Goal: every kind of result is printed as one screen. `--verbose` prints what summary.txt has.
+#[test]
+fn one_screen_unless_verbose() {
+    let results = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/results");
+    for name in ["compare", "failover", "elections", "slow-follower"] {
+        let out = tempfile::tempdir().expect("a directory");
+        let printed = |flags: &[&str]| {
+            let output = Command::new(env!("CARGO_BIN_EXE_kontiki-load"))
+                .arg("report")
+                .arg(results.join(name).with_extension("json"))
+                .arg("--out")
+                .arg(out.path())
+                .args(flags)
+                .output()
+                .expect("the program runs");
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).expect("text")
+        };
+        let summary = printed(&[]);
+        let kept = std::fs::read_to_string(out.path().join("summary.txt")).expect("a file");
+        let hint = format!("{}\n", out.path().join("report.html").display());
+        assert!(summary.ends_with(&hint), "{summary}");
+        assert!(summary.lines().count() < 30, "{summary}");
+        assert!(kept.contains("\nSetup\n") && !summary.contains("\nSetup\n"));
+        assert_eq!(printed(&["--verbose"]), kept);
+    }
+}

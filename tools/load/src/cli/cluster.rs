@@ -11,9 +11,12 @@ use crate::flags::Failure;
 pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<ExitCode, Failure> {
     let sides = spec.sides()?;
     spec.servers.bind_generator()?;
-    let outcome = compare::compare(spec, &sides, &stop_at_signals()?);
+    let mut outcome = compare::compare(spec, &sides, &stop_at_signals()?);
     let failure = outcome.failure();
-    if !outcome.runs.is_empty() {
+    if let Some(first) = outcome.runs.first_mut() {
+        // The report must also tell of runs that are missing.
+        let note = |why| format!("the comparison failed: {why}");
+        first.notes.extend(failure.as_ref().map(note));
         outputs.deliver(outcome.runs)?;
     }
     ended(failure)
@@ -26,8 +29,12 @@ pub(super) fn experiment<E: Experiment>(spec: &E, outputs: &Outputs) -> Result<E
         spec.setup().servers.bind_generator()?;
     }
     let outcome = Outcome::measure(spec, &cluster, outputs.out.as_deref(), &stop_at_signals()?)?;
-    outputs.deliver(&outcome)?;
-    ended(outcome.failure())
+    let failure = outcome.failure();
+    match failure {
+        None => outputs.deliver(&outcome)?,
+        Some(_) => outputs.after_failure().deliver(&outcome)?,
+    }
+    ended(failure)
 }
 
 /// Returns exit code 0 without a failure.

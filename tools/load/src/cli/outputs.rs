@@ -1,4 +1,4 @@
-//! Destinations of results: the table on stdout, and the files.
+//! Destinations of results: the summary on stdout, and the files.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -13,6 +13,9 @@ use crate::result::{ResultFile, RunResult, write_whole};
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Results")]
 pub(super) struct Outputs {
+    /// Prints the whole report, as in summary.txt, instead of one screen.
+    #[arg(long)]
+    verbose: bool,
     /// Writes summary.txt, report.html, raw.csv and result.json into this directory. The JSON of failover and
     /// slow-follower is raw.json.
     #[arg(long, value_name = "DIRECTORY")]
@@ -54,6 +57,15 @@ impl Outputs {
         made.map_err(|error| format!("{}: {error}", directory.display()).into())
     }
 
+    /// Returns the outputs for a failed experiment. If no file keeps its violations, all of them are printed.
+    pub(super) fn after_failure(&self) -> Outputs {
+        let is_kept = self.out.is_some() || self.json.is_some() || self.html.is_some();
+        Outputs {
+            verbose: self.verbose || !is_kept,
+            ..self.clone()
+        }
+    }
+
     /// Prints the report of an experiment, and writes the requested files.
     pub(super) fn deliver<F: Found>(&self, outcome: &Outcome<F>) -> Result<(), Failure> {
         let json = || serde_json::to_string_pretty(outcome).expect("maps have text keys only");
@@ -75,7 +87,10 @@ impl Outputs {
         csv: Content<'_>,
     ) -> Result<io::Result<()>, Failure> {
         let text = report.to_text();
-        let printed = write_to(&mut to, &text);
+        let printed = match self.verbose {
+            true => write_to(&mut to, &text),
+            false => write_to(&mut to, &report.to_summary()),
+        };
         self.make_directory()?;
         let files: [(&Option<PathBuf>, &str, Content<'_>); 4] = [
             (&None, "summary.txt", &|| text.clone()),
@@ -89,7 +104,17 @@ impl Outputs {
                 write_whole(path, content().as_bytes())?;
             }
         }
-        Ok(printed)
+        Ok(printed.and_then(|()| write_to(&mut to, &self.hint())))
+    }
+
+    /// Returns the last line of a summary, which says where the rest is.
+    fn hint(&self) -> String {
+        let kept = self.out.as_ref().map(|out| out.join("report.html"));
+        match kept.as_ref().or(self.html.as_ref()) {
+            _ if self.verbose => String::new(),
+            Some(page) => format!("\nDetails and charts: {}\n", page.display()),
+            None => "\nFor details use --verbose, for charts --html FILE.\n".to_owned(),
+        }
     }
 }
 
@@ -144,6 +169,15 @@ mod tests {
         check("d/a.hlog", 0, "d/a.hlog");
         check("d/a.hlog", 1, "d/a-2.hlog");
         check("a", 9, "a-10");
+    }
+
+    // Goal: the evidence of a failure is never cut without a file that has it.
+    #[test]
+    fn failures_are_printed_or_kept() {
+        let mut outputs = Outputs::default();
+        assert!(outputs.after_failure().verbose);
+        outputs.json = Some("kept.json".into());
+        assert!(!outputs.after_failure().verbose);
     }
 
     // Goal: a directory of kept results holds what can be read back, and nothing is left half written.

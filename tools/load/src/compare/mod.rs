@@ -22,6 +22,7 @@ use thiserror::Error;
 use crate::cluster::{ClusterError, ClusterOptions, Kind, MEMBERS_MAX, Program, Servers};
 use crate::flags::{Failure, at_least, duration, within};
 use crate::output::note;
+use crate::progress::Progress;
 use crate::result::{Pairing, RunResult};
 use crate::run::RunError;
 
@@ -107,6 +108,23 @@ impl Spec {
             Kind::Etcd => self.servers.options(Kind::Etcd, &self.etcd_flags),
         };
         Ok([side(Kind::Kontiki)?, side(Kind::Etcd)?])
+    }
+
+    /// Estimates the time under load of one run, for the time left.
+    fn planned(&self, point: &Point) -> Duration {
+        let load = self.warm_up + self.duration;
+        match point {
+            Point::Closed(_) | Point::OneClient | Point::WatchEvents(..) | Point::WatchMemory => {
+                load
+            }
+            Point::Idle { .. } => self.idle_duration,
+            // A closed loop finds the rate first, once for each pair or for each run.
+            Point::Open(open) if open.rate == Rate::HighestOfTheirs => load * 3 / 2,
+            Point::Open(_) => load * 2,
+            Point::WatchedPuts(..) => load * 3,
+            // Each rate takes two loads, and a search tries two to five rates.
+            Point::LeaseExpiries(_) => load * 8,
+        }
     }
 
     fn points(&self) -> Vec<Point> {
@@ -287,17 +305,24 @@ fn run_all(
     outcome: &mut Outcome,
 ) -> Result<(), CompareError> {
     let mut unserved: Vec<Operation> = Vec::new();
+    let mut progress = Progress::start(spec.quiet);
     for point in spec.points() {
+        progress.plan(2 * spec.pairs, spec.planned(&point));
+    }
+    for point in spec.points() {
+        let planned = spec.planned(&point);
         for (pair, index) in (0..spec.pairs).flat_map(|pair| [(pair, 0), (pair, 1)]) {
             if stop.load(Ordering::Relaxed) {
                 return Err(CompareError::Interrupted);
             }
             let operation = point.operation();
             if operation.is_some_and(|operation| unserved.contains(&operation)) {
+                progress.skip(1, planned);
                 continue;
             }
             let result = match run(index, &point, pair) {
                 Err(marred @ CompareError::Marred { .. }) => {
+                    progress.step(planned, &marred);
                     outcome.failed.push(marred);
                     continue;
                 }
@@ -307,6 +332,7 @@ fn run_all(
             if let Some(operation) = operation
                 && let Some(why) = judge::refusal(operation, &result)
             {
+                progress.skip(1, planned);
                 unserved.push(operation);
                 let operation = operation.name().to_owned();
                 outcome.failed.push(CompareError::Unserved {
@@ -316,9 +342,7 @@ fn run_all(
                 });
                 continue;
             }
-            if !spec.quiet {
-                note(progress_line(&result));
-            }
+            progress.step(planned, progress_line(&result));
             if !result.is_clean() {
                 let (point, why) = (point.to_string(), judge::failures(&result));
                 outcome
@@ -400,6 +424,11 @@ mod tests {
             asked.push(format!("{} {}", names[side], operation.name()));
             let watches = operation == Operation::Watch;
             let mut result = judge::tests::result(&[("put", 10)]);
+            result.pairing = Some(Pairing {
+                point: point.to_string(),
+                side: names[side].clone(),
+                pair: 0,
+            });
             match (watches, side) {
                 (true, _) => result.operations[0].add_error("Unimplemented", "no watch"),
                 (false, 0) => result.operations[0].add_error("Unavailable", "gone"),

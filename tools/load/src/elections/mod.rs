@@ -23,7 +23,8 @@ use crate::cluster::{Cluster, ClusterOptions, Timing};
 use crate::experiment::{Experiment, Found, Setup};
 use crate::flags::{Failure, at_least, duration, within};
 use crate::output::note;
-use crate::report::{Facts, Report};
+use crate::progress::time_left;
+use crate::report::{Block, Facts, Report};
 use crate::run::{Background, RunSpec, SuccessCounter, WRONG_ANSWER, whole_ns};
 use crate::shape::Shape;
 use crate::workload::WorkloadSpec;
@@ -127,6 +128,14 @@ impl Found for Elections {
 
     fn is_empty(&self) -> bool {
         self.seen.duration_ns == 0
+    }
+
+    fn sentence(&self) -> String {
+        report::sentence(&self.seen)
+    }
+
+    fn opening(&self) -> Vec<Block> {
+        report::opening(self)
     }
 
     fn show(&self, report: &mut Report) {
@@ -266,8 +275,8 @@ impl Spec {
                         (successes.count() - printed.1) as f64 / (now - printed.0).as_secs_f64();
                     let (elections, changes) = (seen.count.elections(), seen.count.leader_changes);
                     note(format_args!(
-                        "{now:.0?} of {:.0?}: {rate:.0} puts/s, {elections} elections, {changes} leader changes",
-                        self.duration
+                        "[{}] {rate:.0} puts/s, {elections} elections, {changes} leader changes",
+                        time_left(self.duration.saturating_sub(now))
                     ));
                     printed = (now, successes.count());
                 }

@@ -4,16 +4,29 @@ use serde_json::json;
 
 use super::count::KEPT_MAX;
 use super::{Compactions, Count, Elections, Seen};
-use crate::report::number::{time, whole};
+use crate::report::number::{counted, time, whole};
 use crate::report::{Block, Facts, Report, Table, Unit, csv};
 use crate::result::sum;
 
+pub(super) fn sentence(seen: &Seen) -> String {
+    let failed = match sum(seen.puts.failed.values().map(|(count, _)| *count)) {
+        0 => String::new(),
+        count => format!(", and {} failed", counted(count, "put")),
+    };
+    format!(
+        "The cluster had {} in {} at {} puts per second{failed}",
+        counted(seen.count.elections(), "spurious election"),
+        seconds(seen.duration_ns),
+        whole(seen.puts.per_second as u64)
+    )
+}
+
+pub(super) fn opening(found: &Elections) -> Vec<Block> {
+    vec![Block::Facts(facts(&found.seen, found.elections_max))]
+}
+
 pub(super) fn show(found: &Elections, report: &mut Report) {
     let seen = &found.seen;
-    report.push(
-        "Summary",
-        vec![Block::Facts(facts(seen, found.elections_max))],
-    );
     let kept = &seen.count.kept;
     if !kept.is_empty() {
         let table = Table::of(kept)
@@ -155,6 +168,7 @@ mod tests {
         assert_eq!(read, found);
         let text = found.report().to_text();
         for expected in [
+            "had 2 spurious elections in 20.0 s at 0 puts per second, and 3 puts failed, but the run failed.",
             "2 in 20.0 s, 0 allowed",
             "member 1 -> 3, 1 changes",
             "1.6 s",

@@ -9,6 +9,7 @@
 mod check;
 mod follower_puts;
 mod history;
+mod opening;
 mod outcome;
 mod read_back;
 mod report;
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{ClusterOptions, Timing};
 use crate::experiment::{Experiment, Setup};
 use crate::flags::{Failure, at_least, duration, within};
+use crate::progress::Progress;
 use crate::report::Facts;
 use crate::run::whole_ns;
 
@@ -160,6 +162,11 @@ impl Spec {
         })
     }
 
+    /// Returns the mean time of a trial under load, without its failover.
+    fn trial_time(&self) -> Duration {
+        self.before * 3 / 2 + self.after
+    }
+
     /// Returns the puts in flight beside the probes. The load of a recorded history replaces them.
     fn in_flight(&self) -> usize {
         self.in_flight
@@ -214,7 +221,9 @@ impl Experiment for Spec {
         if self.sweep {
             return sweep::sweep(self, options, &mut found.cells, stop);
         }
-        let mut trials = Trials::start(self, options, stop)?;
+        let mut progress = Progress::start(self.setup.quiet);
+        progress.plan(self.trials(), self.trial_time());
+        let mut trials = Trials::start(self, options, &mut progress, stop)?;
         let cell = found.cells.push_mut(Cell::of(options.settings));
         match &self.history {
             None => trials.run(&mut cell.trials),

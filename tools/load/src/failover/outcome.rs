@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Fault, FollowerPut, History, report};
+use super::{Change, Fault, FollowerPut, History, opening, report};
 use crate::cluster::Settings;
 use crate::experiment::Found;
-use crate::report::Report;
+use crate::report::{Block, Report};
 use crate::result::sum;
 
 /// Findings of a run or a sweep.
@@ -147,6 +147,14 @@ impl Found for Failovers {
         // A recorded history is a result even without a complete trial.
         let is_empty = |cell: &Cell| cell.trials.is_empty() && cell.history.is_none();
         self.cells.iter().all(is_empty)
+    }
+
+    fn sentence(&self) -> String {
+        opening::sentence(self)
+    }
+
+    fn opening(&self) -> Vec<Block> {
+        [report::violations(self), opening::blocks(self)].concat()
     }
 
     fn show(&self, report: &mut Report) {

@@ -39,7 +39,7 @@ const FIGURES: [Figure; 5] = [
 
 /// Adds the sections of trials, or of a sweep if there is more than one cell.
 pub(super) fn show(found: &Failovers, report: &mut Report) {
-    report.push("Summary", summary(found));
+    report.push("Checks", checks(found));
     let percentiles = Block::Text(format!(
         "Percentiles are values that occurred. \"= max\" means too few trials to tell one from the maximum. \
          \"never\" means not within the trial, for puts within {}; it ranks above all times.",
@@ -94,7 +94,7 @@ pub(super) fn csv(found: &Failovers) -> String {
 }
 
 /// Formats the line of progress after a trial.
-pub(super) fn progress(trial: &Trial, trials: u32) -> String {
+pub(super) fn progress(trial: &Trial) -> String {
     let Trial {
         number,
         term_before,
@@ -111,7 +111,7 @@ pub(super) fn progress(trial: &Trial, trials: u32) -> String {
     let follower = follower.map(|slowest| format!(", slowest put through a follower {slowest}"));
     let (fault, member, role) = (fault_of(trial), trial.member + 1, trial.role());
     format!(
-        "trial {number} of {trials}, {fault} member {member} ({role}): put {put}, read {read}, all endpoints {all}, \
+        "trial {number}, {fault} member {member} ({role}): put {put}, read {read}, all endpoints {all}, \
          longest gap {gap}{}, term {term_before} -> {term_after}, {acknowledged} puts, {unanswered} unanswered, \
          {lost} lost, {stale} stale",
         follower.unwrap_or_default()
@@ -125,15 +125,20 @@ fn fault_of(trial: &Trial) -> String {
     }
 }
 
-/// Violations, totals, and the method.
-fn summary(found: &Failovers) -> Vec<Block> {
+/// Returns the first violations as warnings.
+pub(super) fn violations(found: &Failovers) -> Vec<Block> {
     let history = found.cells.iter().find_map(|cell| cell.history.as_ref());
     let of_trials = found.trials().flat_map(|trial| &trial.examples);
     let examples = of_trials
         .take(EXAMPLES_MAX)
         .chain(history.iter().flat_map(|history| &history.examples));
     let lines = examples.flat_map(|example| example.lines());
-    let mut blocks: Vec<Block> = lines.map(|line| Block::Warning(line.to_owned())).collect();
+    lines.map(|line| Block::Warning(line.to_owned())).collect()
+}
+
+/// Totals, and the method.
+fn checks(found: &Failovers) -> Vec<Block> {
+    let history = found.cells.iter().find_map(|cell| cell.history.as_ref());
     let total = |of: fn(&Trial) -> u64| whole(sum(found.trials().map(of)));
     let faults = by_fault(found.trials()).map(|(name, trials)| format!("{name}: {}", trials.len()));
     let mut facts = Facts::default();
@@ -159,13 +164,13 @@ fn summary(found: &Failovers) -> Vec<Block> {
         );
         add("checks skipped because of these", history.unjudged);
     }
-    blocks.extend([Block::Facts(facts), Block::Text(METHOD.to_owned())]);
+    let mut blocks = vec![Block::Facts(facts), Block::Text(METHOD.to_owned())];
     blocks.extend(history.map(|_| Block::Text(HISTORY.to_owned())));
     blocks
 }
 
 /// Groups trials by their fault, and by the role of the victim.
-fn by_fault<'a>(
+pub(super) fn by_fault<'a>(
     trials: impl Iterator<Item = &'a Trial> + Clone,
 ) -> impl Iterator<Item = (String, Vec<&'a Trial>)> {
     let faults = Fault::value_variants().iter();
@@ -240,13 +245,22 @@ fn follower_puts(cell: &Cell) -> Vec<Block> {
     ]
 }
 
-/// Table and charts of the time to the first put, for each pair of settings.
-fn grid(found: &Failovers) -> Vec<Block> {
-    let rows = found.cells.iter().take(CELLS_MAX).filter_map(|cell| {
-        let times = Times::new(cell.trials.iter().map(|trial| trial.first_put_ns));
+/// Returns the cells of a sweep, each with one time of its trials.
+pub(super) fn sweep_rows(
+    found: &Failovers,
+    of: fn(&Trial) -> Option<u64>,
+) -> Vec<((Settings, &Cell), Times)> {
+    let cells = found.cells.iter().take(CELLS_MAX);
+    let rows = cells.filter_map(|cell| {
+        let times = Times::new(cell.trials.iter().map(of));
         Some(((cell.settings?, cell), times))
     });
-    let rows: Vec<_> = rows.collect();
+    rows.collect()
+}
+
+/// Table and charts of the time to the first put, for each pair of settings.
+fn grid(found: &Failovers) -> Vec<Block> {
+    let rows = sweep_rows(found, |trial| trial.first_put_ns);
     let table = Table::of(&rows)
         .name("heartbeat", |((both, _), _)| {
             format!("{} ms", both.heartbeat_ms)
@@ -327,7 +341,7 @@ fn heat(
 }
 
 /// Adds the columns of the percentiles.
-fn quantiles<T>(table: Columns<'_, (T, Times)>) -> Columns<'_, (T, Times)> {
+pub(super) fn quantiles<T>(table: Columns<'_, (T, Times)>) -> Columns<'_, (T, Times)> {
     let high = |times: &Times, quantile| match times.count() > 0 && times.is_maximum(quantile) {
         true => "= max".to_owned(),
         false => times.at(quantile),
@@ -341,7 +355,7 @@ fn quantiles<T>(table: Columns<'_, (T, Times)>) -> Columns<'_, (T, Times)> {
 
 /// Times of several trials. A trial that never got there counts as longer than all others. Without it, a cluster that
 /// sometimes never recovers would look faster than one that always does.
-struct Times {
+pub(super) struct Times {
     /// Reached times, ascending.
     reached_ns: Vec<u64>,
     /// Number of trials that never got there.
@@ -349,28 +363,35 @@ struct Times {
 }
 
 impl Times {
-    fn new(trials: impl Iterator<Item = Option<u64>> + Clone) -> Times {
+    pub(super) fn new(trials: impl Iterator<Item = Option<u64>> + Clone) -> Times {
         let never = trials.clone().filter(Option::is_none).count() as u64;
         let mut reached_ns: Vec<u64> = trials.flatten().collect();
         reached_ns.sort_unstable();
         Times { reached_ns, never }
     }
 
-    fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         self.reached_ns.len() as u64 + self.never
     }
 
     /// Returns the smallest time that at least the share `quantile` of all trials do not exceed; `Some(None)` if it was
     /// never reached, `None` without trials.
-    fn quantile(&self, quantile: f64) -> Option<Option<u64>> {
+    pub(super) fn quantile(&self, quantile: f64) -> Option<Option<u64>> {
         let place = self.rank(quantile).checked_sub(1)?;
         Some(self.reached_ns.get(place as usize).copied())
     }
 
     /// Formats a quantile.
-    fn at(&self, quantile: f64) -> String {
+    pub(super) fn at(&self, quantile: f64) -> String {
         let shown = |ns: Option<u64>| ns.map_or("never".to_owned(), time);
         self.quantile(quantile).map_or("-".to_owned(), shown)
+    }
+
+    /// Returns whether each median lies outside the other sample's range. A single trial has no range, and never differs.
+    pub(super) fn differs_from(&self, other: &Times) -> bool {
+        let ns = |times: &Times, quantile| times.quantile(quantile).flatten().unwrap_or(u64::MAX);
+        let is_outside = |a, b| !(ns(b, 0.0)..=ns(b, 1.0)).contains(&ns(a, 0.5));
+        self.count().min(other.count()) > 1 && is_outside(self, other) && is_outside(other, self)
     }
 
     /// Returns whether this quantile is only the maximum, because there are too few trials.
@@ -386,12 +407,12 @@ impl Times {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::experiment::Outcome;
     use crate::failover::{Change, History};
 
-    fn outcome(cells: Vec<Cell>) -> Outcome<Failovers> {
+    pub(in crate::failover) fn outcome(cells: Vec<Cell>) -> Outcome<Failovers> {
         Outcome {
             found: Failovers {
                 recovery_max_ns: 30_000_000_000,
@@ -401,7 +422,7 @@ mod tests {
         }
     }
 
-    fn trial(number: u32, first_put_ns: Option<u64>) -> Trial {
+    pub(in crate::failover) fn trial(number: u32, first_put_ns: Option<u64>) -> Trial {
         Trial {
             number,
             fault: Fault::Kill,

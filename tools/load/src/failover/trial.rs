@@ -18,6 +18,7 @@ use crate::experiment::check_stop;
 use crate::flags::Failure;
 use crate::history::{Operation, RecordBuffer, Request};
 use crate::output::note;
+use crate::progress::Progress;
 use crate::run::{RecordClock, whole_ns};
 
 /// Interval of checks of the stream's records, which have exact times.
@@ -39,6 +40,7 @@ pub(super) struct Trials<'a> {
     /// Direction and program of each trial of an upgrade.
     replacements: Vec<(Change, PathBuf)>,
     random: fastrand::Rng,
+    pub(super) progress: &'a mut Progress,
     stop: &'a AtomicBool,
 }
 
@@ -47,6 +49,7 @@ impl<'a> Trials<'a> {
     pub(super) fn start(
         spec: &'a Spec,
         options: &ClusterOptions,
+        progress: &'a mut Progress,
         stop: &'a AtomicBool,
     ) -> Result<Trials<'a>, Failure> {
         let mut replacements = Vec::new();
@@ -68,6 +71,7 @@ impl<'a> Trials<'a> {
             overflowed: false,
             replacements,
             random: fastrand::Rng::with_seed(spec.setup.seed),
+            progress,
             stop,
         })
     }
@@ -83,9 +87,8 @@ impl<'a> Trials<'a> {
                 ..Trial::default()
             };
             digests.push(self.run_one(&mut trial)?);
-            if !self.spec.setup.quiet {
-                note(report::progress(&trial, self.spec.trials()));
-            }
+            self.progress
+                .step(self.spec.trial_time(), report::progress(&trial));
             if !trials.push_mut(trial).recovered() {
                 // Otherwise the next trial would measure the rest of this recovery.
                 self.cluster.wait_agreed()?;

@@ -37,6 +37,15 @@ impl Collector {
         self.0.values().map(OpResult::error_count).sum()
     }
 
+    /// Returns the number of requests that have ended. Events and expiries are not requests.
+    pub(crate) fn requests(&self) -> u64 {
+        let all = self.0.iter();
+        let requests = all.filter(|(kind, _)| !matches!(kind, Kind::Event | Kind::Expiry));
+        requests
+            .map(|(_, all)| all.count() + all.error_count())
+            .sum()
+    }
+
     /// Returns the latencies of one second, for a line of progress.
     pub(crate) fn second(&self, second: u32) -> impl Iterator<Item = (Kind, &Summary)> {
         self.0.iter().filter_map(move |(kind, all)| {

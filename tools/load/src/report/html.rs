@@ -44,6 +44,7 @@ fn section(section: &Section) -> Element {
 
 fn block(block: &Block) -> Element {
     match block {
+        Block::Headline(text) => Element::new("p").attribute("class", "headline").text(text),
         Block::Text(text) => Element::new("p").text(text),
         Block::Warning(text) => Element::new("p")
             .attribute("class", "warning")

@@ -1,7 +1,7 @@
 //! Presentation of results: text, HTML with charts, CSV, and HdrHistogram's interval log.
 //!
 //! A [`Report`] is a list of sections with text, tables and charts. Runs become a report in [`runs`] and [`pairs`];
-//! other results use the same parts. Text and HTML are two renderings of one report, so they cannot disagree. Must
+//! other results use the same parts. Summary, text and HTML are renderings of one report, so they cannot disagree. Must
 //! never measure, and never put a text from outside into HTML unescaped: everything goes through `markup`.
 
 pub mod chart;
@@ -12,6 +12,7 @@ mod markup;
 pub mod number;
 pub mod pairs;
 pub mod runs;
+mod screen;
 pub mod table;
 
 use std::fmt::Display;
@@ -33,10 +34,14 @@ pub struct Section {
     /// Heading; empty for the first section.
     pub heading: String,
     pub blocks: Vec<Block>,
+    /// Whether the section is part of the summary.
+    pub leads: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Block {
+    /// Result in one sentence.
+    Headline(String),
     Text(String),
     /// Reason for doubt about the figures: a partial result, a failed check.
     Warning(String),
@@ -75,17 +80,32 @@ impl Report {
         }
     }
 
-    /// Adds a section, unless it is empty.
+    /// Adds a section of details, unless it is empty.
     pub fn push(&mut self, heading: impl Into<String>, blocks: Vec<Block>) {
+        self.add(heading.into(), blocks, false);
+    }
+
+    /// Adds a section that is also part of the summary, unless it is empty.
+    pub fn lead(&mut self, heading: impl Into<String>, blocks: Vec<Block>) {
+        self.add(heading.into(), blocks, true);
+    }
+
+    fn add(&mut self, heading: String, blocks: Vec<Block>, leads: bool) {
         if !blocks.is_empty() {
             self.sections.push(Section {
-                heading: heading.into(),
+                heading,
                 blocks,
+                leads,
             });
         }
     }
 
-    /// Renders text for a terminal, without charts: their figures are in tables.
+    /// Renders the leading sections for one screen of a terminal.
+    pub fn to_summary(&self) -> String {
+        screen::summary(self)
+    }
+
+    /// Renders all sections as text, without charts: their figures are in tables.
     pub fn to_text(&self) -> String {
         let mut text = line(&self.title);
         for section in &self.sections {
@@ -111,7 +131,7 @@ impl Report {
 /// Renders a block as text; `None` for a chart.
 fn block_text(block: &Block) -> Option<String> {
     Some(match block {
-        Block::Text(paragraph) => line(paragraph),
+        Block::Headline(paragraph) | Block::Text(paragraph) => line(paragraph),
         Block::Warning(warning) => line(&format!("!! {warning}")),
         Block::Facts(facts) => {
             let width = facts.shown().map(|(name, _)| name.chars().count()).max();

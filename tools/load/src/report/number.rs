@@ -18,6 +18,8 @@ pub enum Unit {
     Ratio,
     /// A share, from 0 to 1: `12 %`.
     Share,
+    /// A number of things: `1,250`.
+    Count,
 }
 
 impl Unit {
@@ -31,6 +33,7 @@ impl Unit {
             Unit::Bytes => "bytes",
             Unit::Ratio => "ratio",
             Unit::Share => "share",
+            Unit::Count => "count",
         }
     }
 
@@ -45,7 +48,7 @@ impl Unit {
             Unit::Microseconds => format!("{} us", digits(value)),
             Unit::PerSecond => format!("{}/s", digits(value)),
             Unit::Bytes => bytes(value),
-            Unit::Ratio => digits(value),
+            Unit::Ratio | Unit::Count => digits(value),
             Unit::Share => format!("{} %", digits(value * 100.0)),
         }
     }
@@ -81,6 +84,20 @@ pub fn whole(value: u64) -> String {
         text.push(digit);
     }
     text
+}
+
+/// Formats a number with its noun: `1 pair`, `1,200 pairs`.
+pub fn counted(count: u64, noun: &str) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{} {noun}{plural}", whole(count))
+}
+
+/// Joins the parts of a sentence: `a, b and c`.
+pub fn listed(parts: &[String]) -> String {
+    match parts {
+        [front @ .., last] if !front.is_empty() => format!("{} and {last}", front.join(", ")),
+        _ => parts.concat(),
+    }
 }
 
 /// Formats three significant digits, or all digits before the point, without trailing zeros of a fraction.

@@ -2,7 +2,7 @@
 //!
 //! Owns the compared figures, each with the median, the lowest and the highest ratio of the pairs. A pair with a
 //! missing or partial run, or without acknowledged operations, is left out and counted. Never divides medians, and
-//! never averages ratios: only the two runs of a pair had the same conditions.
+//! never shows a mean of ratios: only the two runs of a pair had the same conditions.
 
 use std::collections::BTreeMap;
 
@@ -19,42 +19,49 @@ pub struct Comparison {
     pub ours: String,
     /// Divisor.
     pub theirs: String,
-    /// Figures that were measured on both sides, each with the ratios of the pairs in order.
-    pub rows: Vec<(Figure, Unit, Vec<f64>)>,
+    /// Whether the servers determined the rate.
+    pub closed_loop: bool,
+    /// Figures that were measured on both sides.
+    pub rows: Vec<Row>,
     /// Pairs with a missing, partial or empty run.
     pub pairs_left_out: usize,
+}
+
+/// Figure with its unit, and the ratios of the pairs in order.
+pub type Row = (Figure, Unit, Vec<f64>);
+
+impl Comparison {
+    pub(super) fn row(&self, name: &str) -> Option<&Row> {
+        self.rows.iter().find(|(figure, ..)| figure.name == name)
+    }
 }
 
 /// Figure of a run that can be compared: name, unit, and value; `None` if it was not measured.
 type Metric = (&'static str, Unit, fn(&RunResult) -> Option<f64>);
 
+// Names of the figures that the opening of a report uses.
+pub(super) const CPU: &str = "server CPU per operation";
+pub(super) const IDLE_CPU: &str = "server CPU while idle, of one CPU";
+pub(super) const RATE: &str = "operations per second";
+pub(super) const EXPIRIES: &str = "lease expiries per second";
+pub(super) const P50: &str = "latency p50";
+pub(super) const P99: &str = "latency p99";
+pub(super) const MEMORY: &str = "server memory";
+pub(super) const STREAM_MEMORY: &str = "server memory per idle watch stream";
+
 /// Compared figures, the most important first.
 const METRICS: [Metric; 16] = [
-    (
-        "server CPU per operation",
-        Unit::Microseconds,
-        RunResult::server_us_per_operation,
-    ),
+    (CPU, Unit::Microseconds, RunResult::server_us_per_operation),
     (
         "server CPU per watch event",
         Unit::Microseconds,
         server_us_per_event,
     ),
-    (
-        "server CPU while idle, of one CPU",
-        Unit::Share,
-        RunResult::idle_cpu_share,
-    ),
-    ("operations per second", Unit::PerSecond, |run| {
-        Some(run.rate_per_second())
-    }),
-    (
-        "lease expiries per second",
-        Unit::PerSecond,
-        RunResult::expiries_per_second,
-    ),
-    ("latency p50", Unit::Nanoseconds, |run| latency(run, 0.5)),
-    ("latency p99", Unit::Nanoseconds, |run| latency(run, 0.99)),
+    (IDLE_CPU, Unit::Share, RunResult::idle_cpu_share),
+    (RATE, Unit::PerSecond, |run| Some(run.rate_per_second())),
+    (EXPIRIES, Unit::PerSecond, RunResult::expiries_per_second),
+    (P50, Unit::Nanoseconds, |run| latency(run, 0.5)),
+    (P99, Unit::Nanoseconds, |run| latency(run, 0.99)),
     ("latency p99.9", Unit::Nanoseconds, |run| {
         latency(run, 0.999)
     }),
@@ -68,10 +75,10 @@ const METRICS: [Metric; 16] = [
         put_p99_to_baseline,
     ),
     (OPTIMUM, Unit::Share, RunResult::share_of_optimum),
-    ("server memory", Unit::Bytes, |run| {
+    (MEMORY, Unit::Bytes, |run| {
         Some(run.server_rss_bytes()? as f64)
     }),
-    ("server memory per idle watch stream", Unit::Bytes, |run| {
+    (STREAM_MEMORY, Unit::Bytes, |run| {
         run.watch_memory?.bytes_per_stream()
     }),
     ("server memory per further idle watch", Unit::Bytes, |run| {
@@ -87,16 +94,16 @@ const METRICS: [Metric; 16] = [
 /// Names under which scripts find figures in result files of released versions: alias, figure, prefix of the point.
 #[rustfmt::skip]
 const ALIASES: [(&str, &str, &str); 11] = [
-    ("CPU per put, all members", "server CPU per operation", "put, "),
-    ("CPU per linearizable get, all members", "server CPU per operation", "get, "),
-    ("CPU per lease renewal, all members", "server CPU per operation", "lease renew, "),
+    ("CPU per put, all members", CPU, "put, "),
+    ("CPU per linearizable get, all members", CPU, "get, "),
+    ("CPU per lease renewal, all members", CPU, "lease renew, "),
     ("CPU per delivered event, all members", "server CPU per watch event", "watch events, "),
-    ("CPU of idle members", "server CPU while idle, of one CPU", "idle, "),
-    ("puts per second", "operations per second", "put, "),
-    ("put p99", "latency p99", "put, "),
+    ("CPU of idle members", IDLE_CPU, "idle, "),
+    ("puts per second", RATE, "put, "),
+    ("put p99", P99, "put, "),
     ("longest latency of a put", "latency max", "put, "),
-    ("memory of idle, empty members", "server memory", "idle, no client"),
-    ("memory per idle watch stream", "server memory per idle watch stream", "idle watches"),
+    ("memory of idle, empty members", MEMORY, "idle, no client"),
+    ("memory per idle watch stream", STREAM_MEMORY, "idle watches"),
     ("memory per further watch", "server memory per further idle watch", "idle watches"),
 ];
 
@@ -258,6 +265,7 @@ fn compare_point(runs: &[RunResult], point: &str) -> Option<Comparison> {
         point: point.to_owned(),
         ours: ours.clone(),
         theirs: theirs.clone(),
+        closed_loop: whole.iter().all(|(run, _)| run.workload.is_closed_loop()),
         rows: METRICS.into_iter().filter_map(row).collect(),
         pairs_left_out: pairs.len() - whole.len(),
     })

@@ -1,15 +1,19 @@
 //! Report of runs: load, latency, errors and cost of one run, of several side by side, or of pairs.
 //!
-//! Owns the choice and the order of the figures. Figures are shown as measured, without smoothing. Warnings about
-//! doubtful figures (a partial run, a failed check) stand above them.
+//! Owns the choice and the order of the figures. Figures are shown as measured, without smoothing. The result stands
+//! first, in one sentence. Warnings about doubtful figures (a partial run, a failed check) follow it.
 
 mod curves;
+mod headline;
+mod throughput;
 
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
 
 use super::chart::{Axis, Bar, BarChart, Line, LineChart, Scale, Stroke};
+use super::number::counted;
+use super::pairs::Comparison;
 use super::{Block, Chart, Columns, Facts, Report, Table, Unit, pairs};
 use crate::result::{CpuCost, Machine, OpResult, RampStep, RunResult, Summary, us_per};
 
@@ -24,34 +28,62 @@ pub fn report(runs: &[RunResult]) -> Report {
     let left_out = runs.len().saturating_sub(RUNS_MAX);
     let runs = &runs[..runs.len() - left_out];
     let shown = Shown::new(runs);
-    let mut report = Report::new(match runs {
-        [run] => format!("kontiki-load: {}", run.workload.summary),
-        _ => format!("kontiki-load: {} runs", runs.len()),
+    let comparisons = pairs::compare(runs);
+    // Several files may compare different sides. The opening is about those of the first file.
+    let mut leading = comparisons.clone();
+    leading.retain(|each| {
+        (&each.ours, &each.theirs) == (&comparisons[0].ours, &comparisons[0].theirs)
     });
-    let mut head = warnings(&shown);
+    let mut report = Report::new(title(runs, &comparisons));
+    let mut opening = vec![headline::sentence(runs, &leading)];
+    opening.extend(warnings(&shown));
     if left_out > 0 {
-        head.push(Block::Warning(format!(
+        opening.push(Block::Warning(format!(
             "{left_out} further runs are not shown"
         )));
     }
-    match runs {
-        [run] => head.push(Block::Facts(facts(run))),
-        _ => head.push(overview(&shown)),
+    let mut percentiles = curves::percentiles(&shown);
+    if comparisons.is_empty() {
+        opening.extend(percentiles.drain(..percentiles.len().min(1)));
+        opening.extend(throughput::of_runs(runs));
+        report.lead("", opening);
+        report.lead("Operations", operations(&shown));
+        report.lead("Cost", cost(&shown));
+    } else {
+        let mut charts = throughput::of_comparison(runs, &leading);
+        opening.extend(charts.drain(..charts.len().min(2)));
+        opening.extend(headline::table(&leading));
+        report.lead("", opening);
+        report.push("Further loads", charts);
+        for comparison in &comparisons {
+            let heading = format!("Compared: {}", comparison.point);
+            report.push(heading, pairs::blocks(comparison));
+        }
+        report.push("Operations", operations(&shown));
+        report.push("Cost", cost(&shown));
     }
-    report.push("", head);
-    for comparison in pairs::compare(runs) {
-        let heading = format!("Compared: {}", comparison.point);
-        report.push(heading, pairs::blocks(&comparison));
-    }
-    report.push("Operations", operations(&shown));
-    report.push("Cost", cost(&shown));
     report.push("Highest sustained rate", steps(&shown));
-    report.push("Latency by percentile", curves::percentiles(&shown));
+    report.push("Latency by percentile", percentiles);
     report.push("Over time", curves::over_time(&shown));
-    if let [_, _, ..] = runs {
+    if let [run] = runs {
+        report.push("Setup", vec![Block::Facts(facts(run))]);
+    } else {
+        report.push("Setup", vec![overview(&shown)]);
         report.push("Each run", details(&shown));
     }
     report
+}
+
+fn title(runs: &[RunResult], comparisons: &[Comparison]) -> String {
+    let count = counted(runs.len() as u64, "run");
+    match (runs, comparisons) {
+        ([run], _) => format!("kontiki-load: {}", run.workload.summary),
+        (_, []) => format!("kontiki-load: {count}"),
+        _ => {
+            let targets = pairs::distinct(runs.iter().map(target));
+            format!("kontiki-load: {count} of {}", targets.join(" beside "))
+        }
+    }
 }
 
 /// Runs with the names and colours by which a report knows them.

@@ -8,6 +8,8 @@ use super::{Block, Unit, line, number};
 
 /// Length up to which a cell of a page is never broken into lines.
 const CELL_CHARACTERS_IN_ONE_LINE: usize = 56;
+/// Length below which a name is not shortened to fit a screen.
+const NAME_CHARACTERS_MIN: usize = 24;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Table {
@@ -118,6 +120,35 @@ impl Table {
             }
         }
         lines.iter().map(|text| line(text.trim_end())).collect()
+    }
+
+    /// Returns the text of the first rows. If it exceeds `columns_max`, the widest column of names is shortened.
+    pub(super) fn cut(&self, rows_max: usize, columns_max: usize) -> String {
+        let mut table = self.clone();
+        // The line about missing rows takes the room of one.
+        if self.rows.len() > rows_max + 1 {
+            table.rows.truncate(rows_max);
+        }
+        let width = table
+            .to_text()
+            .lines()
+            .map(|line| line.chars().count())
+            .max();
+        let excess = width.unwrap_or(0).saturating_sub(columns_max);
+        let names = (0..table.headings.len()).filter(|at| !table.headings[*at].number);
+        let cells = names.flat_map(|at| table.rows.iter().map(move |row| (&row[at].text, at)));
+        if let Some((widest, at)) = cells.map(|(text, at)| (text.chars().count(), at)).max() {
+            let room = widest.saturating_sub(excess).max(NAME_CHARACTERS_MIN);
+            for text in table.rows.iter_mut().map(|row| &mut row[at].text) {
+                if text.chars().count() > room {
+                    *text = text.chars().take(room - 3).collect::<String>() + "...";
+                }
+            }
+        }
+        match self.rows.len() - table.rows.len() {
+            0 => table.to_text(),
+            more => format!("{}and {more} more rows\n", table.to_text()),
+        }
     }
 
     pub(super) fn to_element(&self) -> Element {

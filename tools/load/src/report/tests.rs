@@ -114,7 +114,7 @@ fn parsed(html: &str) -> String {
         .join("\n")
 }
 
-// Goal: the table of one run, exactly as a terminal shows it.
+// Goal: the report of one run, exactly as a terminal shows it. Scripts in benches/ read the columns of its summary.
 #[test]
 fn one_run_as_text() {
     let mut run = sample("etcd", 10_000);
@@ -123,17 +123,10 @@ fn one_run_as_text() {
     let expected = "\
 kontiki-load: put, 64 in flight, 256 B values
 
-!! PARTIAL RESULT: the server went away. All figures are of the 4.0 s that ran.
+The servers completed 750 operations per second, with p50 5 ms and p99 9.90 ms, but 1 operation failed and the run ended
+early.
 
-target     etcd 3.5.30, 1 member
-endpoints  http://127.0.0.1:2379
-workload   put, 64 in flight, 256 B values
-keys       100,000, uniform
-started    2026-09-21 14:13:20 UTC
-measured   4.0 s after 1.0 s of warm-up
-machine    2 CPUs, Some CPU, 24 GiB, Linux 6.1
-generator  kontiki-load 0.1.0
-command    kontiki-load put --in-flight 64
+!! PARTIAL RESULT: the server went away. All figures are of the 4.0 s that ran.
 
 Operations
 operation  count   rate     mean   p50   p90      p99    p99.9    max  errors
@@ -147,7 +140,159 @@ process        CPU per op   user  system      CPU  memory
 etcd (pid 42)       40 us  30 us   10 us      3 %  50 MiB
 generator            3 us   2 us    1 us  0.225 %       -
 ";
-    assert_eq!(runs::report(&[run]).to_text(), expected);
+    let setup = "
+Setup
+target     etcd 3.5.30, 1 member
+endpoints  http://127.0.0.1:2379
+workload   put, 64 in flight, 256 B values
+keys       100,000, uniform
+started    2026-09-21 14:13:20 UTC
+measured   4.0 s after 1.0 s of warm-up
+machine    2 CPUs, Some CPU, 24 GiB, Linux 6.1
+generator  kontiki-load 0.1.0
+command    kontiki-load put --in-flight 64
+";
+    let report = runs::report(&[run]);
+    assert_eq!(report.to_summary(), expected);
+    assert_eq!(
+        report.to_text(),
+        expected.replace("\nearly", " early") + setup
+    );
+}
+
+/// Pairs of closed loops at one point. Ours takes the given percentage of the latency of theirs.
+fn pairs_at(point: &str, percents: &[u64]) -> Vec<RunResult> {
+    let mut runs = Vec::new();
+    for (pair, percent) in (0..).zip(percents) {
+        for (side, step_ns) in [("kontiki", percent * 10), ("etcd", 1_000)] {
+            let mut run = sample(side, step_ns);
+            run.duration = Duration::from_millis(step_ns);
+            let shape = ("shape".to_owned(), "64 in flight".to_owned());
+            run.workload.parameters.extend([shape]);
+            run.pairing = Some(Pairing {
+                point: point.to_owned(),
+                side: side.to_owned(),
+                pair,
+            });
+            runs.push(run);
+        }
+    }
+    runs
+}
+
+// Goal: the sentence names a difference only with its noise, covers losses as well as wins, and tells of errors.
+#[test]
+fn sentences_are_honest() {
+    let check = |runs: &[RunResult], expected: &[&str]| {
+        let report = runs::report(runs);
+        let Block::Headline(sentence) = &report.sections[0].blocks[0] else {
+            panic!("{report:?}");
+        };
+        for part in expected {
+            assert!(sentence.contains(part), "{part} is not in: {sentence}");
+        }
+    };
+    let (faster, noisy) = (pairs_at("a", &[50, 50, 50]), pairs_at("b", &[70, 80, 99]));
+    check(
+        &faster,
+        &[
+            "Compared with etcd, kontiki had 2 times the rate and 0.500 times the p99 latency; ",
+            "the difference in CPU time per operation is within the noise.",
+        ],
+    );
+    check(
+        &noisy,
+        &[
+            "The difference between kontiki and etcd in rate, p99 latency and CPU time per operation is within the noise.",
+        ],
+    );
+    check(
+        &[faster.clone(), noisy, pairs_at("c", &[200, 200, 200])].concat(),
+        &["0.500 to 2 times the rate (within the noise at 1 of 3 loads)"],
+    );
+    check(
+        &faster[..2],
+        &["(one pair of runs cannot tell this from noise)."],
+    );
+    let mut open = faster.clone();
+    open.iter_mut()
+        .for_each(|run| run.workload.parameters.clear());
+    check(&open, &["kontiki had 0.500 times the p99 latency;"]);
+    let mut others = pairs_at("d", &[10, 10, 10]);
+    others.reverse();
+    check(
+        &[faster.clone(), others].concat(),
+        &["kontiki had 2 times the rate"],
+    );
+    let mut marred = faster;
+    marred[0].operations[0].add_errors("Unavailable", "gone", 1_200);
+    marred[1].partial = Some("cut".to_owned());
+    check(
+        &marred,
+        &[", but 1,200 operations failed, 1 of 6 runs ended early and 1 pair had to be left out."],
+    );
+    check(&marred[..2], &["There is no complete pair"]);
+    check(&[sample("a", 1_000), sample("b", 2_000)], &["may be noise"]);
+}
+
+// Goal: a comparison opens with both sides' percentiles and their latency over throughput. A line never mixes shared
+// connections with one for each operation.
+#[test]
+fn comparisons_open_with_two_charts() {
+    let loads = [(1, 1, 50), (256, 10, 10), (64, 10, 25), (64, 64, 40)];
+    let runs = loads.map(|(in_flight, connections, percent)| {
+        let point = format!("put, {in_flight} in flight, {connections} connections");
+        pairs_at(&point, &[percent])
+    });
+    let report = runs::report(&runs.concat());
+    let [
+        _,
+        Block::Chart(Chart::Line(curve)),
+        Block::Chart(Chart::Line(over)),
+        Block::Table(_),
+        ..,
+    ] = &report.sections[0].blocks[..]
+    else {
+        panic!("{:?}", report.sections[0]);
+    };
+    assert!(curve.title.ends_with("put, 64 in flight, 10 connections"));
+    let slowest_us = |line: &chart::Line| (line.points.last().expect("drawn").1 / 1e3).round();
+    assert!(curve.lines.iter().map(slowest_us).eq([250.0, 1_000.0]));
+    let rates = |line: &chart::Line| {
+        line.points
+            .iter()
+            .map(|at| at.0.round())
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(over.lines[0].name, "kontiki p99");
+    assert_eq!(rates(&over.lines[0]), [6_000.0, 12_000.0, 30_000.0]);
+    assert_eq!(over.lines[2].name, "etcd p99");
+    assert_eq!(rates(&over.lines[2]), [3_000.0; 3]);
+    let [Block::Chart(further)] = &report.sections[1].blocks[..] else {
+        panic!("{:?}", report.sections[1]);
+    };
+    assert!(
+        further
+            .title()
+            .ends_with("1 and 64 in flight, one connection each")
+    );
+}
+
+// Goal: a summary of many long points and many warnings fits the screen, and says what it leaves out.
+#[test]
+fn summaries_fit_one_screen() {
+    let point = |number| pairs_at(&format!("{number} {}", "long ".repeat(20)), &[50]);
+    let mut runs: Vec<RunResult> = (0..30).flat_map(point).collect();
+    runs[0].notes = vec!["many words ".repeat(15); 9];
+    let summary = runs::report(&runs).to_summary();
+    assert_eq!(summary.lines().count(), 27, "{summary}");
+    assert!(summary.lines().all(|line| line.len() <= 120), "{summary}");
+    let shown = summary.matches("...").count();
+    let more = format!("and {} more rows", 30 - shown);
+    assert!(
+        summary.contains(&more) && summary.contains("!! and 5 more"),
+        "{summary}"
+    );
 }
 
 // Goal: pairs are compared by the median of their ratios, and a run that is partial takes its pair away.
@@ -268,7 +413,7 @@ fn hostile_texts_stay_texts() {
             "shown as text"
         );
         assert!(!page.contains("<script"));
-        let text = report.to_text();
+        let text = report.to_text() + &report.to_summary();
         let bad = |c: char| c.is_control() && c != '\n';
         assert!(!text.contains(bad), "{text:?}");
         let row = csv::operations(&runs);

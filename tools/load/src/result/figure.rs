@@ -33,11 +33,21 @@ pub enum Better {
     Higher,
 }
 
+/// Student's t for a confidence of 95 %, for two ratios, three, and so on. The last value serves all larger samples.
+const T_95: [f64; 10] = [12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23];
+
 impl Better {
-    /// Returns whether all ratios are on the better side of one, or all on the worse side; `None` if they disagree.
+    /// Returns whether the ratios are better or worse than one; `None` if that cannot be told from noise.
+    ///
+    /// All ratios must be on the same side of one, and so must the confidence interval of their geometric mean. The
+    /// first rule alone would find a difference between equal programs in every fourth sample of three pairs.
     pub fn verdict(self, ratios: &[f64]) -> Option<bool> {
-        let all = |holds: fn(&f64) -> bool| !ratios.is_empty() && ratios.iter().all(holds);
-        let (below, above) = (all(|ratio| *ratio < 1.0), all(|ratio| *ratio > 1.0));
-        (below || above).then_some(below == (self == Better::Lower))
+        let t = T_95[ratios.len().checked_sub(2)?.min(T_95.len() - 1)];
+        let (logs, count) = (ratios.iter().map(|ratio| ratio.ln()), ratios.len() as f64);
+        let mean = logs.clone().sum::<f64>() / count;
+        let variance = logs.clone().map(|log| (log - mean).powi(2)).sum::<f64>() / (count - 1.0);
+        let agree = logs.clone().all(|log| log * mean > 0.0);
+        let is_clear = agree && mean.abs() > t * (variance / count).sqrt();
+        is_clear.then_some((mean < 0.0) == (self == Better::Lower))
     }
 }

@@ -24,6 +24,7 @@ use thiserror::Error;
 use crate::history::RecordWriter;
 use crate::measure::{Collector, Watched};
 use crate::output::note;
+use crate::progress::time_left;
 use crate::report::Facts;
 use crate::result::{Latency, OpResult, RampStep, RunResult, Workload};
 use crate::shape::{Ramp, RampSpec, Shape};
@@ -268,8 +269,12 @@ pub fn ramp(spec: &RunSpec, ramp: RampSpec, stop: &Arc<AtomicBool>) -> Result<Ru
         let held = search.tried(rate, in_time, p99, result.errors());
         if spec.progress {
             let sign = if held { "holds" } else { "does not hold" };
+            let left = search.steps_left().map_or_else(String::new, |steps| {
+                let time = time_left((spec.warm_up + spec.duration) * steps);
+                format!("; the search has about {time}")
+            });
             note(format_args!(
-                "{rate:>10.0}/s offered, {achieved:>10.0}/s done, p99 {p99:>10.1?}: {sign}"
+                "{rate:>10.0}/s offered, {achieved:>10.0}/s done, p99 {p99:>10.1?}: {sign}{left}"
             ));
         }
         steps.push(RampStep {
@@ -589,7 +594,14 @@ impl Coordinator<'_> {
 
     /// Prints one line about a complete second.
     fn print(&self, second: u32) {
-        let mut line = format!("{:>5} s", second + 1);
+        let (spec, elapsed) = (&self.plan.spec, Duration::from_secs(u64::from(second) + 1));
+        let mut left = spec.duration.saturating_sub(elapsed);
+        if let Some(total) = spec.operations_max {
+            let done = self.collector.requests();
+            let seconds = elapsed.as_secs_f64() * total.saturating_sub(done) as f64 / done as f64;
+            left = left.min(Duration::try_from_secs_f64(seconds).unwrap_or(left));
+        }
+        let mut line = format!("[{} s, {}]", second + 1, time_left(left));
         for (kind, all) in self.collector.second(second) {
             let [p50, p99] = [all.p50_ns, all.p99_ns].map(Duration::from_nanos);
             line += &format!("  {kind} {}/s p50 {p50:.1?} p99 {p99:.1?}", all.count);

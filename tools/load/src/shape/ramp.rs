@@ -73,6 +73,14 @@ impl Ramp {
         held
     }
 
+    /// Estimates the number of further rates; `None` at the end, and until one rate has held and another has not.
+    pub fn steps_left(&self) -> Option<u32> {
+        self.next_rate()?;
+        let (held, missed) = self.held.zip(self.missed)?;
+        let halvings = ((missed - held) / (held * self.spec.precision)).log2();
+        Some((halvings.ceil() as u32).min((STEPS_MAX - self.steps) as u32))
+    }
+
     /// Returns the highest rate that held.
     pub fn knee(&self) -> Option<f64> {
         self.held
@@ -90,12 +98,14 @@ mod tests {
             precision: 0.05,
             p99_max: Duration::from_millis(5),
         });
-        let mut steps = 0;
+        let (mut steps, mut ends) = (0, Vec::new());
         while let Some(rate) = ramp.next_rate() {
+            ends.extend(ramp.steps_left().map(|left| steps + left as usize));
             let p99 = Duration::from_millis(if rate <= capacity { 2 } else { 50 });
             ramp.tried(rate, rate.min(capacity), p99, 0);
             steps += 1;
         }
+        assert!(ends.iter().all(|end| end.abs_diff(steps) <= 1), "{ends:?}");
         (ramp.knee(), steps)
     }
 

@@ -21,7 +21,8 @@ use crate::experiment::{Experiment, Found, Setup, check_stop};
 use crate::flags::{Failure, check_rate, duration, within};
 use crate::measure::rss_bytes;
 use crate::output::note;
-use crate::report::{Facts, Report};
+use crate::progress::Progress;
+use crate::report::{Block, Facts, Report};
 use crate::run::{RunSpec, SUCCEEDED_ALL, run, whole_ns};
 use crate::shape::Shape;
 use crate::workload::WorkloadSpec;
@@ -157,6 +158,14 @@ impl Found for Slowness {
         self.samples.is_empty()
     }
 
+    fn sentence(&self) -> String {
+        report::sentence(self)
+    }
+
+    fn opening(&self) -> Vec<Block> {
+        report::opening(self)
+    }
+
     fn show(&self, report: &mut Report) {
         report::show(self, report);
     }
@@ -270,12 +279,13 @@ impl Experiment for Spec {
             }
         }
         found.sync_time = throttle.as_ref().map(SyncThrottle::sync_time);
+        let mut progress = Progress::start(self.setup.quiet);
+        let phase_time = self.warm_up + self.duration;
+        progress.plan(self.rounds * phases.len() as u32, phase_time);
         for round in 1..=self.rounds {
             for phase in order(&phases, round) {
                 let sample = self.run_phase(&mut cluster, throttle.as_ref(), round, phase, stop)?;
-                if !self.setup.quiet {
-                    note(report::progress(&sample, self.rounds));
-                }
+                progress.step(phase_time, report::progress(&sample));
                 found.samples.push(sample);
             }
         }

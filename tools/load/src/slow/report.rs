@@ -3,20 +3,50 @@
 use serde_json::json;
 
 use super::{Phase, Sample, Slowness, median};
-use crate::report::number::time;
+use crate::report::number::{listed, time};
 use crate::report::{Block, Report, Table, Unit, csv};
-use crate::result::sum;
+use crate::result::{Better, sum};
 
 const METHOD: &str = "Medians over the rounds. A ratio compares a phase with the healthy phase of the same round: median, \
-    lowest and highest. Memory is the leader's. It grows with every put, so compare its growth per put with that of the \
+    lowest and highest.";
+const MEMORY: &str = "Memory is the leader's. It grows with every put, so compare its growth per put with that of the \
     healthy phase.";
 
-pub(super) fn show(found: &Slowness, report: &mut Report) {
-    let mut blocks = vec![Block::Text(METHOD.to_owned()), summary(found)];
-    for (phase, why) in &found.left_out {
-        blocks.push(Block::Warning(format!("left out: {}: {why}", phase.name())));
+pub(super) fn sentence(found: &Slowness) -> String {
+    let effect = |phase: Phase| {
+        let ratios = found.ratios(phase, |sample| sample.p99_ns);
+        let noise = match Better::Lower.verdict(&ratios) {
+            Some(_) => "",
+            None => ", within the noise",
+        };
+        Some(format!("{:.2} ({}{noise})", median(ratios)?, phase.name()))
+    };
+    let faults = found
+        .phases()
+        .into_iter()
+        .filter(|phase| *phase != Phase::Healthy);
+    let effects: Vec<String> = faults.filter_map(effect).collect();
+    match effects.is_empty() {
+        true => "No fault of a follower was measured beside a healthy phase".to_owned(),
+        false => format!(
+            "One faulty follower changed the p99 latency of puts by a factor of {}",
+            listed(&effects)
+        ),
     }
-    report.push("One follower", blocks);
+}
+
+pub(super) fn opening(found: &Slowness) -> Vec<Block> {
+    let left_out = found.left_out.iter();
+    let warnings = left_out.map(|(phase, why)| format!("left out: {}: {why}", phase.name()));
+    let figures = [latencies(found), Block::Text(METHOD.to_owned())];
+    warnings.map(Block::Warning).chain(figures).collect()
+}
+
+pub(super) fn show(found: &Slowness, report: &mut Report) {
+    report.push(
+        "Recovery",
+        vec![Block::Text(MEMORY.to_owned()), recovery(found)],
+    );
     let rounds = Table::of(&found.samples)
         .name("round", |sample| sample.round.to_string())
         .name("follower", |sample| sample.phase.name())
@@ -47,7 +77,7 @@ pub(super) fn csv(found: &Slowness) -> String {
 }
 
 /// Formats the line of progress after a phase.
-pub(super) fn progress(sample: &Sample, rounds: u32) -> String {
+pub(super) fn progress(sample: &Sample) -> String {
     let Sample {
         round,
         rate,
@@ -59,24 +89,21 @@ pub(super) fn progress(sample: &Sample, rounds: u32) -> String {
     let [before, after] =
         [sample.rss_before, sample.rss_after].map(|rss| Unit::Bytes.format(rss as f64));
     format!(
-        "round {round} of {rounds}, {}: {rate:.0} puts/s, p50 {p50}, p99 {p99}, max {max}, {errors} errors; \
+        "round {round}, {}: {rate:.0} puts/s, p50 {p50}, p99 {p99}, max {max}, {errors} errors; \
          leader {before} -> {after}; caught up after {level}",
         sample.phase.name()
     )
 }
 
-fn summary(found: &Slowness) -> Block {
-    let sorted = |phase: &Phase, figure: fn(&Sample) -> u64| {
-        let mut values: Vec<u64> = found.of(*phase).map(figure).collect();
-        values.sort_unstable();
-        values
-    };
-    let middle = |figure| move |phase| median(sorted(phase, figure)).unwrap_or(0);
-    let total = |figure| move |phase| sum(sorted(phase, figure).into_iter());
-    let (rss_max, growth) = (
-        |phase| sorted(phase, |sample| sample.rss_max).pop(),
-        middle(growth_per_put),
-    );
+fn sorted(found: &Slowness, phase: Phase, figure: fn(&Sample) -> u64) -> Vec<u64> {
+    let mut values: Vec<u64> = found.of(phase).map(figure).collect();
+    values.sort_unstable();
+    values
+}
+
+fn latencies(found: &Slowness) -> Block {
+    let middle = |figure| move |phase: &Phase| median(sorted(found, *phase, figure));
+    let total = |figure| move |phase: &Phase| sum(sorted(found, *phase, figure).into_iter());
     let phases = found.phases();
     let table = Table::of(&phases)
         .name("follower", |phase| phase.name())
@@ -90,13 +117,26 @@ fn summary(found: &Slowness) -> Block {
         .number("p99 ratio", |phase| {
             ratio(found, *phase, |sample| sample.p99_ns)
         })
-        .number("growth per put", |phase| format!("{} B", growth(phase)))
-        .figure("highest RSS", Unit::Bytes, |phase| {
-            rss_max(phase).unwrap_or(0) as f64
-        })
-        .time("caught up after", middle(|sample| sample.level_ns))
         .count("errors", total(|sample| sample.errors))
         .count("elections", total(|sample| sample.elections));
+    table.block()
+}
+
+fn recovery(found: &Slowness) -> Block {
+    let phases = found.phases();
+    let table = Table::of(&phases)
+        .name("follower", |phase| phase.name())
+        .number("growth per put", |phase| {
+            let growth = median(sorted(found, *phase, growth_per_put));
+            format!("{} B", growth.unwrap_or(0))
+        })
+        .figure("highest RSS", Unit::Bytes, |phase| {
+            let highest = found.of(*phase).map(|sample| sample.rss_max).max();
+            highest.unwrap_or(0) as f64
+        })
+        .time("caught up after", |phase| {
+            median(sorted(found, *phase, |sample| sample.level_ns))
+        });
     table.block()
 }
 
@@ -143,6 +183,7 @@ mod tests {
         assert_eq!(read, outcome);
         let text = outcome.report().to_text();
         for expected in [
+            "by a factor of 1.50 (stopped, within the noise).",
             "1.50 (1.50 to 1.50)",
             "left out: slow syncs: no right to it",
             "209 B",

@@ -9,6 +9,7 @@ use plotters::coord::ranged1d::{KeyPointHint, NoDefaultFormatting, ValueFormatte
 use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::{IntoLogRange, LogCoord, Ranged};
 
+use super::canvas::CHARACTER_WIDTH;
 use crate::report::Unit;
 
 /// Spacing of values on an axis.
@@ -85,7 +86,8 @@ impl Ruler {
             Scale::Nines => (value, percent(value)),
             _ => (value, axis.unit.format_round(value)),
         };
-        let ticks = ticks.into_iter().map(tick).collect();
+        let is_possible = |value: &f64| axis.unit != Unit::Count || value.fract() == 0.0;
+        let ticks = ticks.into_iter().filter(is_possible).map(tick).collect();
         Some(Ruler {
             name: axis.name.clone(),
             ticks,
@@ -93,6 +95,30 @@ impl Ruler {
             range,
             scale: axis.scale,
         })
+    }
+
+    /// Removes the ticks whose texts would overlap on an axis of `length`. Named columns keep all of them.
+    pub(super) fn thin(&mut self, length: u32) {
+        if !self.grid {
+            return;
+        }
+        let mut ticks = std::mem::take(&mut self.ticks);
+        ticks.sort_by(|a, b| a.0.total_cmp(&b.0));
+        // The median matters more than the zero beside it.
+        if self.scale == Scale::Nines {
+            ticks.reverse();
+        }
+        let place = |tick: &(f64, String)| self.map(&tick.0, (0, length as i32));
+        let overlap = |a: &(f64, String), b: &(f64, String)| {
+            let characters = (a.1.chars().count() + b.1.chars().count()) as u32;
+            place(a).abs_diff(place(b)) < (characters + 2) * CHARACTER_WIDTH / 2
+        };
+        // A linear axis keeps equal steps.
+        while self.scale == Scale::Linear && ticks.windows(2).any(|two| overlap(&two[0], &two[1])) {
+            ticks = ticks.into_iter().step_by(2).collect();
+        }
+        ticks.dedup_by(|next, kept| overlap(next, kept));
+        self.ticks = ticks;
     }
 
     /// Makes named columns from the left. Column `n` has its middle at `n`.

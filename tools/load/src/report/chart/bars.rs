@@ -1,7 +1,7 @@
 //! Horizontal bars, each made of parts: what an operation costs, and where.
 
 use super::axis::Ruler;
-use super::canvas::{INK, plot, series};
+use super::canvas::{INK, WIDE, plot, series};
 use super::{Axis, Scale};
 use crate::report::Unit;
 
@@ -28,7 +28,7 @@ impl BarChart {
         let axis = Axis::new("", self.unit, Scale::Linear);
         let x = Ruler::fit(&axis, self.bars.iter().map(total).filter(drawable))?;
         let y = Ruler::rows("", self.bars.iter().map(|bar| &bar.name));
-        Some(plot(x, y, 52 * self.bars.len(), 140, |canvas| {
+        Some(plot(x, y, (WIDE, 52 * self.bars.len()), 140, |canvas| {
             for (bar, y) in self.bars.iter().zip((0..).map(f64::from)) {
                 let mut end = 0.0;
                 for (part, value) in bar.values.iter().enumerate() {

@@ -25,28 +25,32 @@ pub(super) fn heat(shade: u8) -> RGBColor {
     RGBColor(0, 2, shade)
 }
 
-/// Width of every chart; the page scales it.
-const WIDTH: u32 = 1520;
+/// Width of a chart across the page, which scales it.
+pub(super) const WIDE: u32 = 1520;
+/// Width of a chart that takes half of the page, or the whole screen of a phone.
+pub(super) const NARROW: u32 = 800;
 
 /// Estimated width of a character: the reader's browser chooses the font.
-const CHARACTER_WIDTH: u32 = 15;
+pub(super) const CHARACTER_WIDTH: u32 = 15;
 
 const INFALLIBLE: &str = "drawing into a string does not fail";
 
-/// Draws axes around an area of `height`, then `marks`, and returns the SVG. `right` is the room beside the area.
+/// Draws axes around an area of `height` in a chart of `width`, then `marks`, and returns the SVG.
+/// `right` is the room beside the area.
 pub(super) fn plot(
-    x: Ruler,
+    mut x: Ruler,
     y: Ruler,
-    height: usize,
+    (width, height): (u32, usize),
     right: u32,
     marks: impl FnOnce(&Canvas<'_>),
 ) -> String {
     let room = |ruler: &Ruler| if ruler.name.is_empty() { 0 } else { 40 };
     let characters = y.ticks.iter().map(|tick| tick.1.chars().count() as u32);
-    let left = characters.fold(9, u32::max) * CHARACTER_WIDTH + 20 + room(&y);
+    let left = characters.fold(4, u32::max) * CHARACTER_WIDTH + 20 + room(&y);
+    x.thin(width.saturating_sub(left + right + 16));
     let bottom = 44 + room(&x);
     let mut svg = String::new();
-    let size = (WIDTH, height as u32 + bottom + 32);
+    let size = (width, height as u32 + bottom + 32);
     let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
     let mut chart = ChartBuilder::on(&root)
         .margin(16)

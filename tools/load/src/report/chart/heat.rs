@@ -1,7 +1,7 @@
 //! A grid of values over two settings, darker where there is more.
 
 use super::axis::{Ruler, bounds};
-use super::canvas::{INK, INVERSE, heat, plot};
+use super::canvas::{INK, INVERSE, WIDE, heat, plot};
 use crate::report::Unit;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -33,22 +33,29 @@ impl HeatMap {
         let x = Ruler::columns(&self.x.0, self.x.1.iter());
         let y = Ruler::rows(&self.y.0, self.y.1.iter());
         // Even a single row is as high as the name of its axis is long.
-        Some(plot(x, y, (88 * self.y.1.len()).max(264), 20, |canvas| {
-            for (cells, y) in self.cells.iter().zip((0..).map(f64::from)) {
-                for (cell, x) in cells.iter().zip((0..).map(f64::from)) {
-                    let Some(cell) = cell else {
-                        canvas.text("-", (x, y), (0, 0), INK);
-                        continue;
-                    };
-                    let shade = shade(cell.value, low, high);
-                    canvas.rectangle([(x - 0.495, y - 0.48), (x + 0.495, y + 0.48)], heat(shade));
-                    let ink = if shade > SHADES / 2 { INVERSE } else { INK };
-                    let up = if cell.note.is_empty() { 0 } else { -15 };
-                    canvas.text(&self.unit.format(cell.value), (x, y), (0, up), ink);
-                    canvas.text(&cell.note, (x, y), (0, 15), ink);
+        Some(plot(
+            x,
+            y,
+            (WIDE, (88 * self.y.1.len()).max(264)),
+            20,
+            |canvas| {
+                for (cells, y) in self.cells.iter().zip((0..).map(f64::from)) {
+                    for (cell, x) in cells.iter().zip((0..).map(f64::from)) {
+                        let Some(cell) = cell else {
+                            canvas.text("-", (x, y), (0, 0), INK);
+                            continue;
+                        };
+                        let shade = shade(cell.value, low, high);
+                        canvas
+                            .rectangle([(x - 0.495, y - 0.48), (x + 0.495, y + 0.48)], heat(shade));
+                        let ink = if shade > SHADES / 2 { INVERSE } else { INK };
+                        let up = if cell.note.is_empty() { 0 } else { -15 };
+                        canvas.text(&self.unit.format(cell.value), (x, y), (0, up), ink);
+                        canvas.text(&cell.note, (x, y), (0, 15), ink);
+                    }
                 }
-            }
-        }))
+            },
+        ))
     }
 }
 

@@ -4,8 +4,11 @@
 //! interrupts its line.
 
 use super::axis::Ruler;
-use super::canvas::{plot, series};
+use super::canvas::{NARROW, plot, series};
 use super::{Axis, SERIES_COLOURS};
+
+/// Points of a line up to which each one is marked.
+const MARKED_POINTS_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct LineChart {
@@ -23,7 +26,7 @@ pub struct Line {
     /// Index of the page's colour; repeats after [`SERIES_COLOURS`].
     pub colour: usize,
     pub stroke: Stroke,
-    /// By ascending x.
+    /// Points in the order in which they are joined.
     pub points: Vec<(f64, f64)>,
 }
 
@@ -46,7 +49,7 @@ impl LineChart {
             .filter(drawable);
         let x = Ruler::fit(&self.x, points.clone().map(|point| point.0))?;
         let y = Ruler::fit(&self.y, points.map(|point| point.1))?;
-        Some(plot(x, y, 500, 72, |canvas| {
+        Some(plot(x, y, (NARROW, 420), 56, |canvas| {
             for line in &self.lines {
                 let colour = series(line.colour);
                 // The style sheet dashes lines of width 3. Plotters would write an element for each dash.
@@ -55,20 +58,21 @@ impl LineChart {
                     Stroke::Dashed => 3,
                 };
                 for piece in line.points.split(|point| !drawable(point)) {
-                    match piece {
-                        [] => {}
-                        [point] => canvas.dot(*point, colour),
-                        _ => canvas.line(piece, colour, width),
+                    if piece.len() > 1 {
+                        canvas.line(piece, colour, width);
+                    }
+                    if piece.len() == 1 || line.points.len() <= MARKED_POINTS_MAX {
+                        piece.iter().for_each(|point| canvas.dot(*point, colour));
                     }
                 }
             }
         }))
     }
 
-    pub(super) fn legend(&self) -> Vec<(&String, usize)> {
+    pub(super) fn legend(&self) -> Vec<(&String, usize, Stroke)> {
         let mut entries = Vec::new();
         for line in &self.lines {
-            let entry = (&line.name, line.colour % SERIES_COLOURS);
+            let entry = (&line.name, line.colour % SERIES_COLOURS, line.stroke);
             if !entries.contains(&entry) {
                 entries.push(entry);
             }

@@ -52,12 +52,21 @@ impl Chart {
     pub(super) fn to_element(&self) -> Element {
         let (drawing, names) = match self {
             Chart::Line(chart) => (chart.draw(), chart.legend()),
-            Chart::Bars(chart) => (chart.draw(), chart.parts.iter().zip(0..).collect()),
+            Chart::Bars(chart) => {
+                let parts = chart.parts.iter().zip(0..);
+                let names = parts.map(|(name, colour)| (name, colour, Stroke::Solid));
+                (chart.draw(), names.collect())
+            }
             Chart::Ratios(chart) => (chart.draw(), Vec::new()),
             Chart::Strips(chart) => (chart.draw(), Vec::new()),
             Chart::Heat(chart) => (chart.draw(), Vec::new()),
         };
+        let width = match self {
+            Chart::Line(_) => "half",
+            _ => "whole",
+        };
         let figure = Element::new("figure")
+            .attribute("class", width)
             .child(Element::new("figcaption").text(self.title()))
             .children(drawing.as_ref().and(legend(&names)));
         match drawing {
@@ -77,13 +86,17 @@ impl Chart {
 }
 
 /// Draws names beside their colours; `None` for a single name, which the title already gives.
-fn legend(entries: &[(&String, usize)]) -> Option<Element> {
+fn legend(entries: &[(&String, usize, Stroke)]) -> Option<Element> {
     if entries.len() < 2 {
         return None;
     }
-    let entry = |(name, colour): &(&String, usize)| {
-        let swatch =
-            Element::new("span").attribute("class", format!("swatch b{}", colour % SERIES_COLOURS));
+    let entry = |(name, colour, stroke): &(&String, usize, Stroke)| {
+        let dashed = match stroke {
+            Stroke::Solid => "",
+            Stroke::Dashed => " dashed",
+        };
+        let class = format!("swatch b{}{dashed}", colour % SERIES_COLOURS);
+        let swatch = Element::new("span").attribute("class", class);
         Element::new("span")
             .attribute("class", "key")
             .child(swatch)

@@ -1,7 +1,7 @@
 //! Ratios of one side to the other, each with its median and spread, on a logarithmic axis around one.
 
 use super::axis::{Ruler, bounds};
-use super::canvas::{BAD, Canvas, GOOD, INK, SOFT, plot};
+use super::canvas::{BAD, Canvas, GOOD, INK, SOFT, WIDE, plot};
 use super::{Axis, Scale};
 use crate::report::Unit;
 use crate::result::Better;
@@ -30,7 +30,7 @@ impl RatioChart {
         let axis = Axis::new("", Unit::Ratio, Scale::Log);
         let x = Ruler::fit(&axis, [low, high, 1.0].into_iter())?;
         let y = Ruler::rows("", self.rows.iter().map(|row| &row.name));
-        Some(plot(x, y, 52 * self.rows.len(), 200, |canvas| {
+        Some(plot(x, y, (WIDE, 52 * self.rows.len()), 200, |canvas| {
             canvas.line(&[(1.0, f64::MIN), (1.0, f64::MAX)], SOFT, 2);
             for (index, row) in self.rows.iter().enumerate() {
                 row.draw(canvas, index as f64);

@@ -2,7 +2,7 @@
 
 use super::Axis;
 use super::axis::Ruler;
-use super::canvas::{Canvas, INK, SOFT, plot, series};
+use super::canvas::{Canvas, INK, SOFT, WIDE, plot, series};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct StripChart {
@@ -22,7 +22,7 @@ impl StripChart {
         let values = self.strips.iter().flat_map(|strip| &strip.values);
         let x = Ruler::fit(&self.axis, values.copied())?;
         let y = Ruler::rows("", self.strips.iter().map(|strip| &strip.name));
-        Some(plot(x, y, 124 * self.strips.len(), 172, |canvas| {
+        Some(plot(x, y, (WIDE, 124 * self.strips.len()), 172, |canvas| {
             (0..self.strips.len()).for_each(|row| self.draw_strip(canvas, row));
         }))
     }

@@ -36,11 +36,33 @@ fn ticks() {
     );
 }
 
+// Goal: on a short axis no two texts overlap, and a count has no fractions.
+#[test]
+fn ticks_with_little_room() {
+    let check = |unit: Unit, scale: Scale, high: f64, expected: &str| {
+        let axis = Axis::new("", unit, scale);
+        let mut ruler = Ruler::fit(&axis, [high].into_iter()).expect("drawable");
+        ruler.thin(500);
+        let texts: Vec<String> = ruler.ticks.into_iter().map(|tick| tick.1).collect();
+        assert_eq!(texts.join(" "), expected);
+    };
+    let rates = "0/s 20,000/s 40,000/s 60,000/s";
+    check(Unit::PerSecond, Scale::Linear, 65e3, rates);
+    check(
+        Unit::Share,
+        Scale::Nines,
+        0.999995,
+        "99.999% 99.9% 99% 90% 50%",
+    );
+    check(Unit::Count, Scale::Linear, 1.0, "0 1");
+}
+
 // Goal: a value that the axis cannot show interrupts its line, and a point between two gaps is a dot.
 #[test]
 fn gaps() {
     for gap in [f64::NAN, f64::INFINITY, 0.0, -1.0] {
-        let [line, ..] = charts("a", Scale::Log, &[1.0, 2.0, gap, 3.0, gap, 4.0, 5.0]);
+        let values = [1.0, 2.0, gap, 3.0, gap, 4.0, 5.0, 6.0, 7.0];
+        let [line, ..] = charts("a", Scale::Log, &values);
         let page = page(&line);
         assert_eq!(page.matches("stroke=\"#000101\"").count(), 2, "{page}");
         assert_eq!(page.matches("<circle").count(), 1, "{page}");
@@ -125,14 +147,17 @@ fn quantiles() {
     assert_eq!(quantile(&[], 0.5), None);
 }
 
-// Goal: a ratio is good or bad only if all pairs agree.
+// Goal: a ratio is good or bad only if all pairs agree, and their spread is small against the difference.
 #[test]
 fn verdicts() {
     let check = |better: Better, ratios: &[f64], expected: Option<bool>| {
         assert_eq!(better.verdict(ratios), expected, "{better:?} {ratios:?}");
     };
-    check(Better::Lower, &[0.2, 0.3], Some(true));
-    check(Better::Lower, &[2.0, 3.0], Some(false));
+    check(Better::Lower, &[0.2, 0.3, 0.25], Some(true));
+    check(Better::Lower, &[0.2], None);
+    check(Better::Lower, &[0.7, 0.99, 0.9], None);
+    check(Better::Lower, &[0.2, 0.2, 0.2, 0.2, 0.2, 0.2, 1.01], None);
+    check(Better::Lower, &[2.0, 3.0, 2.5], Some(false));
     check(Better::Lower, &[0.9, 1.1], None);
     check(Better::Higher, &[5.0, 4.0], Some(true));
     check(Better::Higher, &[1.0, 1.0], None);

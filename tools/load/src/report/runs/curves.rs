@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::{Run, Shown};
 use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke};
-use crate::report::pairs::distinct;
+use crate::report::pairs::{Comparison, distinct};
 use crate::report::{Block, Chart, Unit};
-use crate::result::{INTERVALS_MAX, Interval, Latency, OpResult, Packed, sum};
+use crate::result::{INTERVALS_MAX, Interval, Latency, OpResult, Packed, Pairing, RunResult, sum};
 
 /// Limit of points of one time series.
 const POINTS_MAX: usize = 300;
@@ -40,14 +40,39 @@ pub(super) fn percentiles(shown: &Shown<'_>) -> Vec<Block> {
         points: curve(&drawn.operation.latency),
     };
     let chart = |(title, drawn): (String, Vec<Drawn<'_>>)| {
-        Block::Chart(Chart::Line(LineChart {
-            title,
-            x: Axis::new("share of operations", Unit::Share, Scale::Nines),
-            y: Axis::new("latency", Unit::Nanoseconds, Scale::Log),
-            lines: drawn.iter().map(curve).collect(),
-        }))
+        percentile_chart(&title, drawn.iter().map(curve).collect())
     };
     charts(shown).into_iter().map(chart).collect()
+}
+
+/// Draws one curve for each side, from all of its complete runs at a point.
+pub(super) fn percentiles_of_sides(runs: &[RunResult], point: &Comparison) -> Block {
+    let line = |(colour, side): (usize, &String)| {
+        let is_meant = |pairing: &Pairing| pairing.point == point.point && pairing.side == *side;
+        let mut all = Latency::new();
+        for run in runs {
+            if run.partial.is_none() && run.pairing.as_ref().is_some_and(is_meant) {
+                all.add(&run.latency());
+            }
+        }
+        Line {
+            name: side.clone(),
+            colour,
+            stroke: Stroke::Solid,
+            points: curve(&all),
+        }
+    };
+    let sides = [&point.ours, &point.theirs].into_iter().enumerate();
+    percentile_chart(&point.point, sides.map(line).collect())
+}
+
+fn percentile_chart(load: &str, lines: Vec<Line>) -> Block {
+    Block::Chart(Chart::Line(LineChart {
+        title: format!("Latency by percentile: {load}"),
+        x: Axis::new("share of operations", Unit::Share, Scale::Nines),
+        y: Axis::new("latency", Unit::Nanoseconds, Scale::Log),
+        lines,
+    }))
 }
 
 pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
@@ -83,7 +108,7 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
                 latency(interval, interval.latency.summary().p99_ns)
             }));
             if with_median {
-                let name = format!("{} p50 (dashed)", drawn.name);
+                let name = format!("{} p50", drawn.name);
                 latencies.push(line(name, Stroke::Dashed, |interval| {
                     latency(interval, interval.latency.summary().p50_ns)
                 }));

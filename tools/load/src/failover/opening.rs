@@ -1,0 +1,282 @@
+//! Opening of the report about failovers: the result in one sentence, and the figures behind it.
+
+use std::collections::BTreeSet;
+
+use super::report::{Times, by_fault, quantiles, sweep_rows};
+use super::{Cell, Failovers, Fault, Trial};
+use crate::cluster::Settings;
+use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke};
+use crate::report::number::{counted, listed, whole};
+use crate::report::pairs::distinct;
+use crate::report::{Block, Chart, Table, Unit};
+use crate::result::sum;
+
+const FAILOVER: &str = "Failover is the time to the first acknowledged put; after terminate, the longest gap between puts.";
+
+type SweepRow<'a> = ((Settings, &'a Cell), Times);
+
+pub(super) fn sentence(found: &Failovers) -> String {
+    match &found.cells[..] {
+        [cell] => of_trials(cell),
+        _ => of_sweep(&sweep_rows(found, failover_ns)),
+    }
+}
+
+pub(super) fn blocks(found: &Failovers) -> Vec<Block> {
+    let mut blocks = match &found.cells[..] {
+        [cell] => vec![faults(cell)],
+        _ => sweep(found),
+    };
+    let total = |of: fn(&Trial) -> u64| whole(sum(found.trials().map(of)));
+    let histories = found.cells.iter().filter_map(|cell| cell.history.as_ref());
+    let histories = histories.map(|history| {
+        let violations = sum([history.violations, history.wrong_answers].into_iter());
+        format!(
+            " The history of {} has {}.",
+            counted(history.operations, "operation"),
+            counted(violations, "violation")
+        )
+    });
+    blocks.push(Block::Text(format!(
+        "{FAILOVER} Acknowledged puts: {}; lost: {}; stale results: {}.{}",
+        total(|trial| trial.acknowledged),
+        total(|trial| trial.lost),
+        total(|trial| trial.stale),
+        histories.collect::<String>()
+    )));
+    blocks
+}
+
+/// Returns the time for which a fault stopped the writes. A terminated member may serve for a while before it does.
+fn failover_ns(trial: &Trial) -> Option<u64> {
+    match trial.fault {
+        Fault::Terminate => trial.longest_gap_ns,
+        Fault::Kill | Fault::Stop | Fault::Isolate => trial.first_put_ns,
+    }
+}
+
+fn times(trials: &[&Trial]) -> Times {
+    Times::new(trials.iter().copied().map(failover_ns))
+}
+
+fn of_trials(cell: &Cell) -> String {
+    let led = cell.trials.iter().any(|trial| trial.led);
+    let trials = cell.trials.iter().filter(|trial| trial.led == led);
+    let count = trials.clone().count() as u64;
+    if count == 0 {
+        return "No trial was completed".to_owned();
+    }
+    let median = |(_, trials): (_, Vec<&Trial>)| {
+        format!(
+            "{} after {}",
+            times(&trials).at(0.5),
+            trials[0].fault.name()
+        )
+    };
+    let medians: Vec<String> = by_fault(trials).map(median).collect();
+    let role = if led { "the leader" } else { "a follower" };
+    format!(
+        "In {} of {role}, the median failover was {}",
+        counted(count, "fault"),
+        listed(&medians)
+    )
+}
+
+fn faults(cell: &Cell) -> Block {
+    let rows = by_fault(cell.trials.iter()).map(|(name, trials)| (name, times(&trials)));
+    let rows: Vec<_> = rows.collect();
+    let table = Table::of(&rows)
+        .name("fault", |(name, _)| name.as_str())
+        .count("trials", |(_, times)| times.count());
+    quantiles(table).block()
+}
+
+/// Returns the spurious elections of a cell; `None` if none were counted.
+fn spurious(cell: &Cell) -> Option<u64> {
+    let phases = [cell.elections_quiet, cell.elections_loaded];
+    phases.into_iter().flatten().reduce(u64::saturating_add)
+}
+
+/// Names the shortest timeout from which on no heartbeat interval had a spurious election, and its failover time.
+fn of_sweep(rows: &[SweepRow<'_>]) -> String {
+    let measured = rows.iter().filter(|(_, times)| times.count() > 0);
+    let timeouts: BTreeSet<u64> = measured.map(|((both, _), _)| both.election_ms).collect();
+    let Some(&longest) = timeouts.last() else {
+        return "No trial was completed".to_owned();
+    };
+    let cells = || rows.iter().map(|(row, _)| row);
+    let at = |ms: u64| {
+        let here = cells().filter(move |(both, _)| both.election_ms == ms);
+        Times::new(here.flat_map(|(_, cell)| &cell.trials).map(failover_ns))
+    };
+    let trials = cells().flat_map(|(_, cell)| &cell.trials);
+    let faults = distinct(trials.map(|trial| trial.fault.name())).join(" or ");
+    let failover = format!("the median failover after {faults} was");
+    let count = sum(cells().filter_map(|(_, cell)| spurious(cell)));
+    let elections = counted(count, "spurious election");
+    let unstable = cells().filter(|(_, cell)| spurious(cell) > Some(0));
+    let unstable = unstable.map(|(both, _)| both.election_ms).max();
+    let Some(&stable) = timeouts.iter().find(|ms| Some(**ms) > unstable) else {
+        return format!(
+            "The sweep had {elections}, even at the longest timeout; {failover} {} at {longest} ms",
+            at(longest).at(0.5)
+        );
+    };
+    let seen = match count {
+        0 => format!("No spurious election was seen, down to a timeout of {stable} ms"),
+        _ => format!("The sweep had {elections}, all at timeouts below {stable} ms"),
+    };
+    let (short, long) = (at(stable), at(longest));
+    let noise = match short.differs_from(&long) {
+        true => "",
+        false => " (a difference within the noise)",
+    };
+    let against = match stable == longest {
+        true => String::new(),
+        false => format!(", and {} at {longest} ms{noise}", long.at(0.5)),
+    };
+    format!(
+        "{seen}; {failover} {} at {stable} ms{against}",
+        short.at(0.5)
+    )
+}
+
+/// Returns the charts over the election timeout, and their table. Settings that servers refuse are left out.
+fn sweep(found: &Failovers) -> Vec<Block> {
+    let mut rows = sweep_rows(found, failover_ns);
+    rows.retain(|((_, cell), _)| cell.refused.is_none());
+    rows.sort_by_key(|((both, _), _)| (both.election_ms, both.heartbeat_ms));
+    // A failover that never ended is drawn at the limit of its trial. A gap would make the settings look good.
+    let median = |(_, times): &SweepRow<'_>| {
+        let ns = times.quantile(0.5)?;
+        Some(ns.unwrap_or(found.recovery_max_ns))
+    };
+    let failover = Axis::new("median failover", Unit::Nanoseconds, Scale::Linear);
+    let elections = Axis::new("spurious elections", Unit::Count, Scale::Linear);
+    let table = Table::of(&rows)
+        .number("timeout", |((both, _), _)| {
+            format!("{} ms", both.election_ms)
+        })
+        .number("heartbeat", |((both, _), _)| {
+            format!("{} ms", both.heartbeat_ms)
+        })
+        .number("failover p50", |(_, times)| times.at(0.5))
+        .number("max", |(_, times)| times.at(1.0))
+        .count("trials", |(_, times)| times.count())
+        .count("spurious, idle", |((_, cell), _)| cell.elections_quiet)
+        .count("under load", |((_, cell), _)| cell.elections_loaded);
+    vec![
+        over_timeout(&rows, "Failover time", failover, median),
+        over_timeout(&rows, "Spurious elections", elections, |((_, cell), _)| {
+            spurious(cell)
+        }),
+        table.block(),
+    ]
+}
+
+/// Draws one line for each heartbeat interval.
+fn over_timeout(
+    rows: &[SweepRow<'_>],
+    what: &str,
+    y: Axis,
+    of: impl Fn(&SweepRow<'_>) -> Option<u64>,
+) -> Block {
+    let heartbeats: BTreeSet<u64> = rows
+        .iter()
+        .map(|((both, _), _)| both.heartbeat_ms)
+        .collect();
+    let point = |row: &SweepRow<'_>| {
+        let value = of(row).map_or(f64::NAN, |value| value as f64);
+        (row.0.0.election_ms as f64 * 1e6, value)
+    };
+    let line = |(colour, ms)| {
+        let alike = rows.iter().filter(|((both, _), _)| both.heartbeat_ms == ms);
+        Line {
+            name: format!("heartbeat {ms} ms"),
+            colour,
+            stroke: Stroke::Solid,
+            points: alike.map(point).collect(),
+        }
+    };
+    Block::Chart(Chart::Line(LineChart {
+        title: format!("{what} over the election timeout"),
+        x: Axis::new("election timeout", Unit::Nanoseconds, Scale::Linear),
+        y,
+        lines: heartbeats.into_iter().enumerate().map(line).collect(),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::report::tests::{outcome, trial};
+    use super::*;
+
+    fn cell(election_ms: u64, failovers_ms: &[u64], elections: u64) -> Cell {
+        let trials = failovers_ms.iter().map(|ms| trial(1, Some(ms * 1_000_000)));
+        Cell {
+            settings: Some(Settings {
+                heartbeat_ms: 10,
+                election_ms,
+            }),
+            trials: trials.collect(),
+            elections_quiet: Some(0),
+            elections_loaded: Some(elections),
+            ..Cell::default()
+        }
+    }
+
+    fn check(cells: Vec<Cell>, expected: &str) {
+        let opening = &outcome(cells).report().sections[0];
+        assert_eq!(opening.blocks[0], Block::Headline(expected.to_owned()));
+    }
+
+    /// Goal: a timeout is named as stable only if no longer one had a spurious election, and noise is called noise.
+    #[test]
+    fn sentences_of_sweeps() {
+        let at = |ms, elections| cell(ms, &[ms + 10, ms + 20, ms + 30], elections);
+        check(
+            vec![at(50, 0), at(100, 3), at(250, 0), at(500, 0)],
+            "The sweep had 3 spurious elections, all at timeouts below 250 ms; the median failover after kill was 270 ms at \
+             250 ms, and 520 ms at 500 ms.",
+        );
+        check(
+            vec![at(100, 0), at(500, 1)],
+            "The sweep had 1 spurious election, even at the longest timeout; the median failover after kill was \
+             520 ms at 500 ms.",
+        );
+        check(
+            vec![cell(100, &[9, 11, 14], 0), cell(500, &[10, 12, 13], 0)],
+            "No spurious election was seen, down to a timeout of 100 ms; the median failover after kill was 11 ms at \
+             100 ms, and 12 ms at 500 ms (a difference within the noise).",
+        );
+    }
+
+    /// Goal: a planned stop counts by its longest gap, and a lost put is never hidden behind good times.
+    #[test]
+    fn sentences_of_trials() {
+        let mut cell = cell(100, &[10, 1], 0);
+        cell.trials[1].fault = Fault::Terminate;
+        cell.trials[1].longest_gap_ns = Some(30_000_000);
+        let times = "In 2 faults of the leader, the median failover was 10 ms after kill and 30 ms after terminate";
+        check(vec![cell.clone()], &format!("{times}."));
+        cell.trials[0].lost = 1;
+        check(vec![cell], &format!("{times}, but the run failed."));
+    }
+
+    /// Goal: a sweep opens with both charts over the timeout, in whatever order the timeouts were given.
+    #[test]
+    fn charts_of_a_sweep() {
+        let report = outcome(vec![cell(500, &[600], 0), cell(100, &[150], 4)]).report();
+        let [
+            _,
+            Block::Chart(Chart::Line(times)),
+            Block::Chart(Chart::Line(elections)),
+            ..,
+        ] = &report.sections[0].blocks[..]
+        else {
+            panic!("{report:?}");
+        };
+        assert_eq!(times.lines[0].points, [(100e6, 150e6), (500e6, 600e6)]);
+        assert_eq!(elections.lines[0].points, [(100e6, 4.0), (500e6, 0.0)]);
+    }
+}

@@ -1,0 +1,180 @@
+//! Result of runs in one sentence, and the table of a comparison with one row for each point.
+//!
+//! Must never name a difference without saying that it is within the noise, and never hide errors or an early end. A
+//! range covers all points that have the figure, whichever side they favour.
+
+use crate::report::number::{counted, listed, time};
+use crate::report::pairs::{self, Comparison, Row};
+use crate::report::{Block, Cell, Table, Unit};
+use crate::result::{RunResult, sum};
+use crate::workload::Kind;
+
+/// Figures for the sentence with their names in it, the most important first.
+const SPOKEN: [(&str, &str); 6] = [
+    (pairs::RATE, "rate"),
+    (pairs::EXPIRIES, "rate of lease expiries"),
+    (pairs::P99, "p99 latency"),
+    (pairs::CPU, "CPU time per operation"),
+    (pairs::IDLE_CPU, "idle CPU time"),
+    (pairs::STREAM_MEMORY, "memory per watch stream"),
+];
+const SPOKEN_MAX: usize = 3;
+
+/// Columns of the table. Each shows the first of its figures that a point has.
+const COLUMNS: [(&str, &[&str]); 4] = [
+    ("rate", &[pairs::EXPIRIES, pairs::RATE]),
+    ("p99", &[pairs::P99]),
+    ("CPU", &[pairs::CPU, pairs::IDLE_CPU]),
+    ("memory", &[pairs::MEMORY]),
+];
+
+pub(super) fn sentence(runs: &[RunResult], comparisons: &[Comparison]) -> Block {
+    let result = match (runs, comparisons) {
+        ([run], _) => of_one(run),
+        (_, []) => of_unpaired(runs),
+        (_, [first, ..]) => of_pairs(first, comparisons),
+    };
+    let doubts = doubts(runs, comparisons);
+    Block::Headline(match doubts.is_empty() {
+        true => format!("{result}."),
+        false => format!("{result}, but {}.", listed(&doubts)),
+    })
+}
+
+/// Returns the table of all points, and its explanation.
+pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
+    let Some(Comparison { ours, theirs, .. }) = comparisons.first() else {
+        return Vec::new();
+    };
+    let mut table = Table::of(comparisons).name("load", |each| each.point.as_str());
+    for (heading, names) in COLUMNS {
+        let row = |each| names.iter().find_map(|name| Comparison::row(each, name));
+        table = table
+            .number(heading, |each| {
+                row(each).map_or("-".to_owned(), |(figure, unit, _)| unit.format(figure.ours))
+            })
+            .number("ratio", |each| row(each).map_or("-".into(), ratio));
+    }
+    let explanation = format!(
+        "Medians of {ours}, and their ratios to {theirs}; ~ marks a ratio that cannot be told from noise. CPU is that \
+         of all servers per operation, or their share of one CPU while idle."
+    );
+    vec![table.block(), Block::Text(explanation)]
+}
+
+fn ratio((figure, _, ratios): &Row) -> Cell {
+    let better = figure.wanted.verdict(ratios);
+    let mark = if better.is_some() { "" } else { "~" };
+    Cell {
+        text: format!("{mark}{}", Unit::Ratio.format(figure.value)),
+        better,
+    }
+}
+
+fn of_one(run: &RunResult) -> String {
+    let kinds = run.operations.iter().filter(|done| done.count() > 0);
+    let slowest = kinds
+        .clone()
+        .max_by_key(|done| done.latency.quantile_ns(0.99));
+    let Some(slowest) = slowest else {
+        return "No operation succeeded".to_owned();
+    };
+    let rate = Unit::Count.format(run.rate_per_second());
+    let what = match run.latency_of(Kind::Event.name()).count() {
+        0 => "operations",
+        _ => "operations and events",
+    };
+    let at = match run.steps.iter().any(|step| step.held) {
+        true => "At the highest rate that held, the",
+        false => "The",
+    };
+    let [p50, p99] = [0.5, 0.99].map(|share| time(slowest.latency.quantile_ns(share)));
+    let of = match kinds.count() {
+        1 => String::new(),
+        _ => format!(" for the slowest kind ({})", slowest.name),
+    };
+    format!("{at} servers completed {rate} {what} per second, with p50 {p50} and p99 {p99}{of}")
+}
+
+fn of_unpaired(runs: &[RunResult]) -> String {
+    let served = runs.iter().filter(|run| run.count() > 0);
+    let rates = range(Unit::Count, served.clone().map(RunResult::rate_per_second));
+    let p99s = served.map(|run| run.latency().quantile_ns(0.99) as f64);
+    let (Some(rates), Some(p99s)) = (rates, range(Unit::Nanoseconds, p99s)) else {
+        return "No operation succeeded".to_owned();
+    };
+    format!(
+        "The runs completed {rates} operations per second with p99 {p99s} (they are not paired, so a difference may \
+         be noise)"
+    )
+}
+
+fn of_pairs(first: &Comparison, comparisons: &[Comparison]) -> String {
+    let Comparison { ours, theirs, .. } = first;
+    let figures = SPOKEN.iter().filter_map(|(figure, name)| {
+        // The rate of an open loop is a setting, and no result.
+        let points = comparisons
+            .iter()
+            .filter(|each| each.closed_loop || *figure != pairs::RATE);
+        let rows: Vec<&Row> = points.filter_map(|each| each.row(figure)).collect();
+        (!rows.is_empty()).then_some((*name, rows))
+    });
+    let figures: Vec<_> = figures.take(SPOKEN_MAX).collect();
+    let mut rows = figures.iter().flat_map(|(_, rows)| rows);
+    let single = rows.all(|(figure, ..)| figure.pairs == 1);
+    let (mut differences, mut noise) = (Vec::new(), Vec::new());
+    for (name, rows) in &figures {
+        let is_noise = |(figure, _, ratios): &&&Row| figure.wanted.verdict(ratios).is_none();
+        let noisy = rows.iter().filter(is_noise).count();
+        let ratios = range(Unit::Ratio, rows.iter().map(|(figure, ..)| figure.value));
+        let difference = format!("{} times the {name}", ratios.unwrap_or_default());
+        match noisy {
+            _ if single || noisy == 0 => differences.push(difference),
+            _ if noisy == rows.len() => noise.push((*name).to_owned()),
+            _ => differences.push(format!(
+                "{difference} (within the noise at {noisy} of {} loads)",
+                rows.len()
+            )),
+        }
+    }
+    let had = format!(
+        "Compared with {theirs}, {ours} had {}",
+        listed(&differences)
+    );
+    let within = format!("in {} is within the noise", listed(&noise));
+    match (differences.is_empty(), noise.is_empty()) {
+        (true, true) => format!("There is no complete pair of runs of {ours} and {theirs}"),
+        (true, false) => format!("The difference between {ours} and {theirs} {within}"),
+        (false, true) if single => format!("{had} (one pair of runs cannot tell this from noise)"),
+        (false, true) => had,
+        (false, false) => format!("{had}; the difference {within}"),
+    }
+}
+
+/// Returns the reasons to doubt the figures.
+fn doubts(runs: &[RunResult], comparisons: &[Comparison]) -> Vec<String> {
+    let errors = sum(runs.iter().map(RunResult::errors));
+    let partial = runs.iter().filter(|run| run.partial.is_some()).count();
+    let left_out: usize = comparisons.iter().map(|each| each.pairs_left_out).sum();
+    let noted = runs.iter().any(|run| !run.notes.is_empty());
+    let doubts = [
+        (errors > 0).then(|| format!("{} failed", counted(errors, "operation"))),
+        (partial > 0).then(|| match runs.len() {
+            1 => "the run ended early".to_owned(),
+            all => format!("{partial} of {all} runs ended early"),
+        }),
+        (left_out > 0).then(|| format!("{} had to be left out", counted(left_out as u64, "pair"))),
+        noted.then(|| "the warnings below apply".to_owned()),
+    ];
+    doubts.into_iter().flatten().collect()
+}
+
+/// Formats the lowest and the highest value, or one if they read the same; `None` without values.
+fn range(unit: Unit, values: impl Iterator<Item = f64> + Clone) -> Option<String> {
+    let low = unit.format(values.clone().reduce(f64::min)?);
+    let high = unit.format(values.reduce(f64::max)?);
+    Some(match low == high {
+        true => low,
+        false => format!("{low} to {high}"),
+    })
+}

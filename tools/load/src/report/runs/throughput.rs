@@ -1,0 +1,152 @@
+//! Latency over throughput: of a comparison, of a ramp, or of separate runs.
+//!
+//! A line joins only loads that differ in their intensity. Partial runs are left out.
+
+use super::curves;
+use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke};
+use crate::report::number::{counted, listed};
+use crate::report::pairs::{self, Comparison, distinct};
+use crate::report::{Block, Chart, Unit};
+use crate::result::RunResult;
+
+/// Rate, and the latencies at p50 and p99.
+type Load = (f64, [f64; 2]);
+
+/// Points of a comparison that differ only in the operations in flight, by ascending load.
+struct Series<'a> {
+    title: String,
+    points: Vec<&'a Comparison>,
+}
+
+/// Returns the percentile curves at the middle load of the first series, and then one chart for each series.
+pub(super) fn of_comparison(runs: &[RunResult], comparisons: &[Comparison]) -> Vec<Block> {
+    let all = series(comparisons);
+    let middle = all
+        .first()
+        .map(|first| first.points[first.points.len() / 2]);
+    let percentiles = middle.map(|point| curves::percentiles_of_sides(runs, point));
+    let charts = all.into_iter().map(|Series { title, points }| {
+        let side = |of: fn(&pairs::Row) -> f64| {
+            let load = |point: &&Comparison| {
+                let [rate, p50, p99] =
+                    [pairs::RATE, pairs::P50, pairs::P99].map(|name| point.row(name).map(of));
+                Some((rate?, [p50?, p99?]))
+            };
+            points.iter().filter_map(load).collect()
+        };
+        let sides = [
+            (points[0].ours.as_str(), side(|row| row.0.ours)),
+            (points[0].theirs.as_str(), side(|row| row.0.theirs)),
+        ];
+        chart(format!("Latency over throughput: {title}"), sides)
+    });
+    percentiles.into_iter().chain(charts).collect()
+}
+
+/// Returns one line for each label, through its runs and the steps of its ramps; `None` for a single load.
+pub(super) fn of_runs(runs: &[RunResult]) -> Option<Block> {
+    let line = |label| {
+        let named = runs.iter().filter(|run| run.label == label);
+        let mut loads: Vec<Load> = named.flat_map(loads).collect();
+        loads.sort_by(|a, b| a.0.total_cmp(&b.0));
+        (label, loads)
+    };
+    let labels = distinct(runs.iter().map(|run| run.label.as_str()));
+    let lines: Vec<_> = labels.into_iter().map(line).collect();
+    let count: usize = lines.iter().map(|(_, loads)| loads.len()).sum();
+    (count > 1).then(|| chart("Latency over throughput".to_owned(), lines))
+}
+
+fn loads(run: &RunResult) -> Vec<Load> {
+    let steps = run.steps.iter();
+    let mut loads: Vec<_> = steps
+        .map(|step| (step.achieved_per_second, *step.latency.summary()))
+        .collect();
+    if loads.is_empty() && run.partial.is_none() {
+        loads.push((run.rate_per_second(), run.latency().summary()));
+    }
+    let served = loads.into_iter().filter(|(_, all)| all.count > 0);
+    served
+        .map(|(rate, all)| (rate, [all.p50_ns as f64, all.p99_ns as f64]))
+        .collect()
+}
+
+fn chart<'a>(title: String, sides: impl IntoIterator<Item = (&'a str, Vec<Load>)>) -> Block {
+    let mut lines = Vec::new();
+    for (colour, (side, loads)) in sides.into_iter().enumerate() {
+        for (at, name, stroke) in [(1, "p99", Stroke::Solid), (0, "p50", Stroke::Dashed)] {
+            lines.push(Line {
+                name: format!("{side} {name}"),
+                colour,
+                stroke,
+                points: loads.iter().map(|(rate, ns)| (*rate, ns[at])).collect(),
+            });
+        }
+    }
+    Block::Chart(Chart::Line(LineChart {
+        title,
+        x: Axis::new("throughput", Unit::PerSecond, Scale::Linear),
+        y: Axis::new("latency", Unit::Nanoseconds, Scale::Log),
+        lines,
+    }))
+}
+
+/// Groups the closed loops by operation and connections. Without any, the first point with latencies stands alone.
+fn series(comparisons: &[Comparison]) -> Vec<Series<'_>> {
+    let served = comparisons
+        .iter()
+        .filter(|point| point.row(pairs::P99).is_some());
+    let mut loops: Vec<_> = served
+        .clone()
+        .filter_map(|point| Some((closed_loop(&point.point)?, point)))
+        .collect();
+    // `None` stands for one connection for each operation in flight.
+    let kinds = loops
+        .iter()
+        .map(|((name, in_flight, shared), _)| (*name, (shared < in_flight).then_some(*shared)));
+    let operations = distinct(loops.iter().map(|((name, ..), _)| *name));
+    let mut kinds = distinct(kinds);
+    kinds.sort_by_key(|(name, shared)| {
+        let operation = operations.iter().position(|other| other == name);
+        (operation, shared.is_none())
+    });
+    loops.sort_by_key(|((_, in_flight, _), _)| *in_flight);
+    let mut all: Vec<Series<'_>> = Vec::new();
+    for (operation, shared) in kinds {
+        // A load never has more connections than operations in flight.
+        let alike = loops.iter().filter(|((name, in_flight, connections), _)| {
+            *name == operation && *connections == shared.unwrap_or(u64::MAX).min(*in_flight)
+        });
+        let (counts, points): (Vec<_>, Vec<_>) = alike
+            .map(|((_, in_flight, _), point)| (in_flight.to_string(), *point))
+            .unzip();
+        let is_drawn = |point| all.iter().any(|series| series.points.contains(point));
+        if points.iter().all(is_drawn) {
+            continue;
+        }
+        let over = shared.map_or("one connection each".to_owned(), |count| {
+            format!("up to {}", counted(count, "connection"))
+        });
+        let title = format!("{operation} with {} in flight, {over}", listed(&counts));
+        all.push(Series { title, points });
+    }
+    if all.is_empty() {
+        all.extend(served.take(1).map(|point| Series {
+            title: point.point.clone(),
+            points: vec![point],
+        }));
+    }
+    all
+}
+
+/// Parses `put, 64 in flight, 10 connections`. Result files identify a point only by this name.
+fn closed_loop(point: &str) -> Option<(&str, u64, u64)> {
+    let (operation, rest) = point.split_once(", ")?;
+    let (in_flight, rest) = rest.split_once(" in flight, ")?;
+    let (connections, _) = rest.split_once(" connection")?;
+    Some((
+        operation,
+        in_flight.parse().ok()?,
+        connections.parse().ok()?,
+    ))
+}
