@@ -19,9 +19,10 @@ mod restore;
 mod tune;
 
 mod limits;
-mod metrics;
 mod output;
 mod progress;
+
+use kontiki_node::rpc::advice::metrics;
 
 /// Runs the command that the arguments of this process name.
 pub fn run() -> std::process::ExitCode {

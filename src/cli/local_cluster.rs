@@ -15,6 +15,7 @@ use kontiki_node::datadir::directory::permission;
 use kontiki_node::io::clock::Clock;
 use kontiki_node::io::net::{self, ListenError, Sharing};
 use kontiki_node::io::placement::{self, CoreRequest, PlacementError};
+use kontiki_node::rpc::advice::metrics::Metrics;
 use kontiki_node::rpc::client;
 use kontiki_node::tls::{SelfSigned, TlsError};
 
@@ -85,7 +86,7 @@ pub fn run(cluster: &LocalCluster) -> Result<(), LocalClusterError> {
     let mut members = Processes::new(std::env::current_exe()?)?;
     plans.into_iter().try_for_each(|plan| members.start(plan))?;
     if await_start(&mut members, &access)? {
-        print_endpoints(&members.running, access.files.ca_file.as_deref());
+        print_endpoints(&members.running, &access);
     }
     supervise(&mut members, shape.members)
 }
@@ -133,17 +134,40 @@ fn await_start(members: &mut Processes, access: &ClientAccess) -> Result<bool, L
 
 /// Returns whether a member has a leader and can serve a read.
 fn is_healthy(member: &Process, access: &ClientAccess) -> bool {
+    page(member, access, "/health").is_some()
+}
+
+/// Returns the body of a member's page, if the request succeeds.
+fn page(member: &Process, access: &ClientAccess, path: &str) -> Option<String> {
     let url = Url::parse_endpoint(&member.plan.endpoint, access.files.ca_file.is_some());
-    client::page(&url.expect("a loopback address"), access, "/health")
-        .is_ok_and(|(status, _)| status.is_success())
+    let (status, body) = client::page(&url.expect("a loopback address"), access, path).ok()?;
+    status.is_success().then_some(body)
+}
+
+/// Returns the address of a console, unless flags have turned it off. Prefers the leader, which knows the lags.
+fn console_url(members: &[Process], access: &ClientAccess) -> Option<String> {
+    let is_leader = |member: &&Process| {
+        page(member, access, "/metrics")
+            .is_some_and(|text| Metrics(text).sum("etcd_server_is_leader") > Some(0.0))
+    };
+    let member = members.iter().find(is_leader).or(members.first())?;
+    let scheme = match access.files.ca_file {
+        Some(_) => "https",
+        None => "http",
+    };
+    page(member, access, "/ui").map(|_| format!("{scheme}://{}/ui", member.plan.endpoint))
 }
 
 /// Prints the members, and commands that use the cluster.
-fn print_endpoints(members: &[Process], ca_file: Option<&Path>) {
+fn print_endpoints(members: &[Process], access: &ClientAccess) {
     for member in members {
         let LocalMember { endpoint, log, .. } = &member.plan;
         say!("{member} serves at {endpoint}; log: {}", log.display());
     }
+    if let Some(url) = console_url(members, access) {
+        say!("console: {url}");
+    }
+    let ca_file = access.files.ca_file.as_deref();
     let endpoints: Vec<&str> = members.iter().map(|one| &*one.plan.endpoint).collect();
     let mut flags = format!("--endpoints {}", endpoints.join(","));
     flags.extend(ca_file.map(|path| format!(" --cacert {}", path.display())));

@@ -2,26 +2,20 @@
 //!
 //! Only reads from that cluster. The experiment of `--prove` has members of its own.
 
-mod histogram;
 mod prove;
 
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
-use histogram::Histogram;
-use kontiki_engine::base::advice::{Advice, Latencies, TAIL, USUAL};
 use kontiki_node::config::{ClientAccess, Url, UrlFault};
+use kontiki_node::rpc::advice::metrics::Metrics;
+use kontiki_node::rpc::advice::timeouts::{Delays, SAMPLES_ADVISED, SHARES};
 use kontiki_node::rpc::client::{self, ClientError};
 use kontiki_node::tls::ClientFiles;
 
-use crate::metrics::Metrics;
 use crate::output::say;
 
-const ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
-const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
-/// With fewer samples, the advice comes with a warning.
-const SAMPLES_ADVISED: u64 = 10_000;
 /// Longest commit of which the wakes of sleeping CPUs can be a noticeable part.
 const BUSY_POLL_COMMIT_MS_MAX: f64 = 1.0;
 
@@ -78,7 +72,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     let mut access = ClientAccess::default();
     access.files.ca_file = arguments.cacert;
     access.files.own = arguments.cert.zip(arguments.key);
-    let (mut links, mut disks) = (Vec::new(), Vec::new());
+    let mut delays = Delays::default();
     for endpoint in &arguments.endpoints {
         let url = Url::parse_endpoint(endpoint, access.files != ClientFiles::default())
             .map_err(|fault| Error::Endpoint(endpoint.clone(), fault))?;
@@ -87,35 +81,25 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
             Ok((status, _)) => return Err(Error::Status(endpoint.clone(), status.as_u16())),
             Err(error) => return Err(Error::Scrape(endpoint.clone(), error)),
         };
-        let syncs = Histogram::parse(&page, SYNCS)
-            .remove("")
-            .ok_or_else(|| Error::NoSyncs(endpoint.clone()))?;
-        disks.push((format!("sync at {endpoint}"), syncs));
-        for (peer, round_trips) in Histogram::parse(&page, ROUND_TRIPS) {
-            links.push((format!("round trip from {endpoint} to {peer}"), round_trips));
+        if !delays.add_disk(&page, format!("sync at {endpoint}")) {
+            return Err(Error::NoSyncs(endpoint.clone()));
         }
+        delays.add_links(&page, |peer| {
+            format!("round trip from {endpoint} to {peer}")
+        });
     }
-    if links.is_empty() {
+    if delays.links.is_empty() {
         return Err(Error::NoRoundTrips);
     }
-    let rows = || links.iter().chain(&disks);
-    print_table(rows());
-    let latencies = Latencies {
-        round_trip_ms_usual: slowest(&links, USUAL),
-        round_trip_ms_tail: slowest(&links, TAIL),
-        sync_ms_tail: slowest(&disks, TAIL),
-    };
-    let advice = Advice::new(latencies).ok_or(Error::TooSlow)?;
+    print_table(&delays);
+    let advice = delays.advice().ok_or(Error::TooSlow)?;
     say!("\n{advice}");
-    if rows().any(|(_, histogram)| histogram.count() < SAMPLES_ADVISED) {
+    if delays.lacks_samples() {
         say!(
             "Rows with fewer than {SAMPLES_ADVISED} samples may miss rare stalls. Run it again after the cluster has served its usual load."
         );
     }
-    say!(
-        "{}",
-        busy_poll_advice(slowest(&links, 0.5) + slowest(&disks, 0.5))
-    );
+    say!("{}", busy_poll_advice(delays.commit_ms()));
     arguments.experiment.run(&advice)
 }
 
@@ -129,16 +113,10 @@ fn busy_poll_advice(commit_ms: f64) -> String {
     format!("A commit takes up to {commit_ms:.1} ms at the median. --busy-poll {verdict}.")
 }
 
-fn slowest(rows: &[(String, Histogram)], share: f64) -> f64 {
-    rows.iter()
-        .map(|(_, histogram)| histogram.quantile_ms(share))
-        .fold(0.0, f64::max)
-}
-
-fn print_table<'a>(rows: impl Iterator<Item = &'a (String, Histogram)>) {
+fn print_table(delays: &Delays) {
     say!("   samples     p50     p99  p99.99  (upper bounds in ms)");
-    for (name, histogram) in rows {
-        let [median, usual, tail] = [0.5, USUAL, TAIL].map(|share| histogram.quantile_ms(share));
+    for (name, histogram) in delays.rows() {
+        let [median, usual, tail] = SHARES.map(|share| histogram.quantile_ms(share));
         say!(
             "{:10}{median:8.1}{usual:8.1}{tail:8.1}  {name}",
             histogram.count()

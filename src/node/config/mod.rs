@@ -99,6 +99,8 @@ pub struct Config {
     pub has_gateway: bool,
     /// `--enable-v2`.
     pub has_v2: bool,
+    /// Whether `/ui` is served.
+    pub has_console: bool,
     /// Duration above which a unary request is logged; `None`: never.
     pub slow_request: Option<Duration>,
     /// Time after which a watch that wants it gets an empty response.

@@ -92,6 +92,7 @@ impl Checker<'_> {
             log: self.log(),
             has_v2: settings.bool("enable-v2"),
             has_gateway: settings.bool("enable-grpc-gateway"),
+            has_console: settings.bool("console"),
             has_extensive_metrics: self.choose("metrics", "basic, extensive", |word| match word {
                 "basic" | "" => Some(false),
                 "extensive" => Some(true),

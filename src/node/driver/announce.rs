@@ -9,6 +9,8 @@ use kontiki_engine::base::{FeatureLevel, Instant, MemberId, Term};
 use kontiki_engine::raft::{ReadMode, majority_size};
 use kontiki_engine::shard::Shard;
 
+use super::elections::Observer;
+
 /// Time between two lines about a condition that lasts.
 const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -26,6 +28,7 @@ pub(super) struct Announcer {
     /// Time of the last line about a voter that has not started.
     missing_voter: Option<Instant>,
     has_announced_peer: bool,
+    pub(super) elections: Observer,
 }
 
 impl Announcer {
@@ -33,7 +36,7 @@ impl Announcer {
     pub(super) fn observe(&mut self, shard: &Shard, now: Instant) {
         self.observe_confirmation(shard, now);
         self.observe_rebuild(shard, now);
-        self.observe_leader(shard);
+        self.observe_leader(shard, now);
         self.observe_first_peer(shard);
         self.observe_new_voters(shard, now);
         self.observe_read_mode(shard);
@@ -168,7 +171,7 @@ impl Announcer {
         }
     }
 
-    fn observe_leader(&mut self, shard: &Shard) {
+    fn observe_leader(&mut self, shard: &Shard, now: Instant) {
         let raft = shard.raft();
         let (leader, term) = (raft.leader(), raft.term());
         if leader == self.leader && (leader.is_none() || term == self.term) {
@@ -193,6 +196,7 @@ impl Announcer {
             ),
         }
         (self.leader, self.term) = (leader, term);
+        self.elections.observe(shard, now);
     }
 }
 

@@ -143,6 +143,7 @@ impl Group {
     /// Returns the next event.
     pub(super) fn next_event(&mut self) -> Option<Event<'static>> {
         if let Some(event) = self.events.pop_front() {
+            self.announcer.elections.note(&event);
             return Some(match event {
                 PeerEvent::Received {
                     from,

@@ -8,6 +8,7 @@ mod announce;
 mod checkpoint_reserve;
 pub mod core;
 pub mod demand;
+pub mod elections;
 pub mod group;
 pub mod leaders;
 mod log_reads;

@@ -6,6 +6,8 @@ use std::time::Duration;
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status::Code;
 
+use super::console::Latencies;
+
 /// Number with a single writer, and so without locked instructions.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
@@ -38,10 +40,9 @@ impl Durations {
 
     pub(super) fn observe(&self, took: Duration) {
         let micros = took.as_micros() as u64;
-        let bucket = micros
-            .div_ceil(Self::FIRST_BOUND_MICROS)
-            .next_power_of_two()
-            .ilog2();
+        // A bound belongs to the bucket below it.
+        let bounds_exceeded = micros.saturating_sub(1) / Self::FIRST_BOUND_MICROS;
+        let bucket = u64::BITS - bounds_exceeded.leading_zeros();
         count(&self.buckets[Self::BOUNDS.min(bucket as usize)]);
         self.sum_micros.add(micros as usize);
     }
@@ -124,6 +125,7 @@ pub struct EdgeCounters {
     pub(super) watches: Counter,
     pub(super) slow_watches: Counter,
     pub(super) unread_watch_responses: Counter,
+    pub(super) latencies: Latencies,
     by_method: ByMethod,
 }
 
@@ -166,4 +168,28 @@ impl EdgeCounters {
 /// Adds one to a counter.
 pub(super) fn count(counter: &Counter) {
     counter.add(1);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a duration counts in the first bucket whose bound it does not exceed.
+    #[test]
+    fn bucket_bounds() {
+        let last = Durations::BOUNDS;
+        for (micros, bucket) in [
+            (0, 0),
+            (100, 0),
+            (101, 1),
+            (200, 1),
+            (201, 2),
+            (401, 3),
+            (1 << 40, last),
+        ] {
+            let durations = Durations::default();
+            durations.observe(Duration::from_micros(micros));
+            assert_eq!(durations.buckets[bucket].get(), 1, "{micros}");
+        }
+    }
 }

@@ -155,6 +155,8 @@ pub struct EdgeConfig {
     pub has_gateway: bool,
     /// `--enable-v2`.
     pub has_v2: bool,
+    /// `None` with `--console=false`, and without the gateway.
+    pub console: Option<Arc<super::Console>>,
     /// Counters of all cores.
     pub metrics: Arc<Metrics>,
 }
@@ -189,6 +191,7 @@ impl Default for EdgeConfig {
             bcrypt_cost: 10,
             has_gateway: true,
             has_v2: false,
+            console: None,
             metrics: Arc::default(),
         }
     }

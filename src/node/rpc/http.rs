@@ -127,6 +127,7 @@ impl Page {
                 Some("accept, content-type, authorization"),
             ),
             ("content-type", self.content_type),
+            ("content-security-policy", super::console::policy(self)),
             ("allow", self.allow),
             (
                 "grpc-metadata-content-type",

@@ -86,14 +86,7 @@ impl Metrics {
 
     /// Returns the page. Reads files of `/proc`, so it must not run on a core. A shard that is overloaded gives no figures.
     pub(super) fn page(&self, own: MemberId, figures: &[(ShardId, Figures)]) -> String {
-        let mut sheet = Sheet::default();
-        for (shard, figures) in figures {
-            let number = shard.to_string();
-            // The root shard has the series of etcd, without a further label.
-            let label = (*shard != ShardId::ROOT).then_some(("shard", number.as_str()));
-            sheet.add_all(label.as_slice(), shard_rows(own, figures));
-            sheet.add_members(own, label.as_slice(), figures);
-        }
+        let mut sheet = self.sheet(own, figures);
         sheet.add_all(&[], self.client_rows());
         for (share, name) in Share::ALL {
             let (help, bytes) = (
@@ -113,13 +106,11 @@ impl Metrics {
             sheet: &mut sheet,
         }
         .add_all();
-        for (core, (clients, turns)) in self.cores.iter().filter_map(OnceLock::get).enumerate() {
-            sheet.add_all(&[("core", &core.to_string())], core_rows(clients, turns));
+        for (core, (_, turns)) in self.cores().enumerate() {
             sheet.add_core_time(core, turns);
         }
         sheet.add_process(self.started);
         for (name, label, value) in [
-            ("etcd_server_id", "server_id", own.to_string().as_str()),
             ("etcd_server_version", "server_version", version::SERVER),
             (
                 "etcd_cluster_version",
@@ -134,26 +125,38 @@ impl Metrics {
             ("kontiki_version", "version", env!("CARGO_PKG_VERSION")),
             ("kontiki_io_backend", "backend", Backend::current().name()),
         ] {
-            sheet.add(
-                GAUGE,
-                name,
-                "1, with the value in the label.",
-                &[(label, value)],
-                1.0,
-            );
+            sheet.add_text(name, label, value);
         }
-        LazyLock::force(&METERS);
-        LazyLock::force(&RARE);
-        let families: Vec<_> = sheet.0.into_values().chain(prometheus::gather()).collect();
-        TextEncoder::new()
-            .encode_to_string(&families)
-            .expect("each family has a name and a series")
+        sheet.encode()
     }
 
-    fn sum(&self, counter: impl Fn(&EdgeCounters) -> &Counter) -> u64 {
-        self.cores
-            .iter()
-            .filter_map(OnceLock::get)
+    /// Returns the series that [`super::advice`] reads. They are a small part of the page.
+    pub(super) fn summary(&self, own: MemberId, figures: &[(ShardId, Figures)]) -> String {
+        self.sheet(own, figures).encode()
+    }
+
+    fn sheet(&self, own: MemberId, figures: &[(ShardId, Figures)]) -> Sheet {
+        let mut sheet = Sheet::default();
+        for (shard, figures) in figures {
+            let number = shard.to_string();
+            // The root shard has the series of etcd, without a further label.
+            let label = (*shard != ShardId::ROOT).then_some(("shard", number.as_str()));
+            sheet.add_all(label.as_slice(), shard_rows(own, figures));
+            sheet.add_members(own, label.as_slice(), figures);
+        }
+        for (core, (clients, turns)) in self.cores().enumerate() {
+            sheet.add_all(&[("core", &core.to_string())], core_rows(clients, turns));
+        }
+        sheet.add_text("etcd_server_id", "server_id", &own.to_string());
+        sheet
+    }
+
+    pub(super) fn cores(&self) -> impl Iterator<Item = &(Arc<EdgeCounters>, Arc<CoreStats>)> {
+        self.cores.iter().filter_map(OnceLock::get)
+    }
+
+    pub(super) fn sum(&self, counter: impl Fn(&EdgeCounters) -> &Counter) -> u64 {
+        self.cores()
             .map(|(clients, _)| counter(clients).get())
             .sum()
     }
@@ -251,6 +254,21 @@ fn call_labels(method: Method) -> [&'static str; 3] {
 }
 
 impl Sheet {
+    /// Returns these series, and those that all threads share.
+    fn encode(self) -> String {
+        LazyLock::force(&METERS);
+        LazyLock::force(&RARE);
+        let families: Vec<_> = self.0.into_values().chain(prometheus::gather()).collect();
+        TextEncoder::new()
+            .encode_to_string(&families)
+            .expect("each family has a name and a series")
+    }
+
+    fn add_text(&mut self, name: &'static str, label: &str, value: &str) {
+        let help = "1, with the value in the label.";
+        self.add(GAUGE, name, help, &[(label, value)], 1.0);
+    }
+
     fn add_members(&mut self, own: MemberId, shard: &[(&str, &str)], figures: &Figures) {
         for (id, lag) in &figures.members {
             let (own, id) = (own.to_string(), id.to_string());

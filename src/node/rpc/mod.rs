@@ -11,6 +11,7 @@
 //! pages               /health, /livez, /readyz, /version and /metrics over both   -> metrics
 //! gateway             /v3/...: JSON and WebSockets, as a client of `http2` within the core
 //! v2                  /v2/...: the API of etcd 2                                   -> ask
+//! console             /ui: its files, and the state that they show                  -> advice
 //! large               responses that are made as fast as their client reads         -> ask, room
 //! edge                state that the connections of a core share                    -> memory
 //! client              calls to another member, for commands of operators
@@ -20,6 +21,7 @@ mod ask;
 mod backups;
 mod call;
 mod callers;
+mod console;
 mod counters;
 mod edge;
 mod gateway;
@@ -39,10 +41,12 @@ mod v2;
 mod watches;
 mod wire;
 
+pub mod advice;
 pub mod client;
 
 pub use backups::Backups;
 pub use callers::SignedTokens;
+pub use console::Console;
 pub use counters::{EdgeCounters, EdgeReading};
 pub use edge::{Allowed, Clock, CoreClock, Edge, EdgeConfig};
 pub use http2::Moving;

@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::shard::event::{AlarmKind, Caller, LocalRequest, Request, Response, Status};
+use kontiki_engine::shard::figures::Figures;
 use kontiki_etcd::api::json;
 use kontiki_etcd::api::status::{self, Status as RpcStatus};
 use rustix::process::{Resource, getrlimit};
 
 use super::ask::ShardClient;
+use super::console;
 use super::counters::count;
 use super::edge::Edge;
 use super::gateway::{self, Pieces, RequestBody};
@@ -20,7 +22,7 @@ use super::metrics::RARE;
 use super::{Client, Offer, v2};
 use crate::io::pool::Pool;
 
-static SCRAPES: Pool = Pool::new("metrics");
+pub(super) static SCRAPES: Pool = Pool::new("metrics");
 
 /// Request for a page.
 #[derive(Clone, Copy, Debug)]
@@ -118,6 +120,12 @@ impl Pages {
             }
             Some(body) => gateway::call(&self.edge, request, body).await,
             None if self.offer == Offer::Calls => Page::not_found().into(),
+            None if self.offer != Offer::Probes && console::has_page(request) => {
+                // Boxed, so that other requests do not carry its state.
+                Box::pin(console::page(&self.edge, self, request))
+                    .await
+                    .into()
+            }
             None => self.page(request).await.into(),
         };
         reply.page.allowed_origin =
@@ -172,7 +180,8 @@ impl Pages {
         }
     }
 
-    async fn metrics(&self) -> Option<String> {
+    /// Returns the figures of the shards, except those that are overloaded.
+    pub(super) async fn figures(&self) -> Vec<(ShardId, Figures)> {
         let mut figures = Vec::new();
         for shard in self.edge.config.prefixes.shards() {
             if let Ok(Response::Figures(found)) =
@@ -181,6 +190,11 @@ impl Pages {
                 figures.push((shard, *found));
             }
         }
+        figures
+    }
+
+    async fn metrics(&self) -> Option<String> {
+        let figures = self.figures().await;
         let (metrics, own) = (
             Arc::clone(&self.edge.config.metrics),
             self.edge.identity.member,
@@ -219,7 +233,7 @@ impl Pages {
         read.err().map(|status| http::read_reason(&status))
     }
 
-    async fn check(&self, check: Check) -> Result<(), String> {
+    pub(super) async fn check(&self, check: Check) -> Result<(), String> {
         for shard in self.edge.config.prefixes.shards() {
             self.check_shard(shard, check)
                 .await

@@ -153,6 +153,8 @@ pub(super) fn edge_config(
         leaders: Arc::default(),
         has_gateway: config.has_gateway,
         has_v2: config.has_v2,
+        console: (config.has_console && config.has_gateway)
+            .then(|| Arc::new(crate::rpc::Console::new(config.raft.heartbeat_interval))),
         signed_tokens: signed_tokens.map(Arc::new),
         bcrypt_cost: config.auth.bcrypt_cost,
         watch_notify_interval: config.watch_notify_interval,

@@ -43,13 +43,15 @@ fn one_command() {
             .expect("it starts");
         let stdout = starter.stdout.take().expect("piped");
         let mut lines = BufReader::new(stdout).lines().map_while(Result::ok);
-        let mut pids = Vec::new();
+        let (mut pids, mut has_console) = (Vec::new(), false);
         let usage = lines
             .by_ref()
             .inspect(|line| pids.extend(pid(line)))
+            .inspect(|line| has_console |= line.starts_with("console: http://127.0.0.1:"))
             .find(|line| line.starts_with("etcdctl "))
             .expect("it says how to use it");
         assert_eq!(pids.len(), 3, "{usage}");
+        assert!(has_console);
         assert!(usage.contains(&format!("127.0.0.1:{port},")), "{usage}");
         let addresses = usage.split_whitespace().nth(2).expect("endpoints");
         let addresses: Vec<_> = addresses

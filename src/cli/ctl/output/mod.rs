@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
+pub(super) use kontiki_node::rpc::advice::findings::size;
 
 pub(super) use self::table::Table;
 use super::calls::Response;
@@ -85,20 +86,6 @@ impl Printer {
         }
         text
     }
-}
-
-/// Returns a size with a decimal unit: `25 kB`, `2.1 GB`.
-pub(super) fn size(bytes: i64) -> String {
-    if bytes < 1_000 {
-        return format!("{bytes} B");
-    }
-    let power = bytes.ilog(1_000);
-    let number = (bytes as f64 / 1_000_i64.pow(power) as f64 * 10.0).round() / 10.0;
-    let decimals = usize::from(number < 10.0);
-    format!(
-        "{number:.decimals$} {}B",
-        char::from(b" kMGTPE"[power as usize])
-    )
 }
 
 /// Returns a span of time that Go can parse: `1.25ms`.

@@ -819,7 +819,9 @@ impl Calls {
         self.page_count -= usize::from(call.method.is_none());
         self.renewal_streams -= usize::from(call.method == Some(Method::LeaseKeepAlive));
         if let Some(method) = call.method {
-            let counters = self.edge.counters().of(method);
+            let core = self.edge.counters();
+            core.latencies.observe(method, call.began, self.now);
+            let counters = core.of(method);
             count(&counters.handled[code as usize]);
             counters.durations[usize::from(code == Code::Ok)].observe(self.now.since(call.began));
             // etcd counts an error as a message too.

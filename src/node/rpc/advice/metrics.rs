@@ -1,7 +1,7 @@
 //! Parser for the page `/metrics` of a member, in the text format of Prometheus.
 
 /// Text of the page. Malformed lines are skipped.
-pub(crate) struct Metrics(pub(crate) String);
+pub struct Metrics(pub String);
 
 /// Returns the value of a label among the labels of a series.
 pub(crate) fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
@@ -16,7 +16,7 @@ pub(crate) fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
 
 impl Metrics {
     /// Returns the labels and the value of each series of a metric.
-    pub(crate) fn series<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a str, f64)> {
+    pub fn series<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a str, f64)> {
         self.0.lines().filter_map(move |line| {
             let (labels, value) = line.strip_prefix(name)?.rsplit_once(' ')?;
             (labels.is_empty() || labels.starts_with('{')).then_some((labels, value.parse().ok()?))
@@ -24,7 +24,8 @@ impl Metrics {
     }
 
     /// Returns the values of two metrics in the shard in which their ratio is highest.
-    pub(crate) fn highest_ratio(&self, part: &str, whole: &str) -> Option<(f64, f64)> {
+    #[must_use]
+    pub fn highest_ratio(&self, part: &str, whole: &str) -> Option<(f64, f64)> {
         let pairs = self
             .series(part)
             .zip(self.series(whole))
@@ -33,7 +34,8 @@ impl Metrics {
     }
 
     /// Returns the sum of all series of a metric, or `None` if there is none.
-    pub(crate) fn sum(&self, name: &str) -> Option<f64> {
+    #[must_use]
+    pub fn sum(&self, name: &str) -> Option<f64> {
         self.series(name)
             .map(|(_, value)| value)
             .reduce(|sum, value| sum + value)

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::metrics::{Metrics, label};
+use super::metrics::{Metrics, label};
 
 #[derive(Default)]
-pub(super) struct Histogram {
+pub struct Histogram {
     /// Upper bounds in seconds, ascending, each with the number of all samples up to it.
     buckets: Vec<(f64, u64)>,
 }
@@ -29,12 +29,14 @@ impl Histogram {
         histograms
     }
 
-    pub(super) fn count(&self) -> u64 {
+    #[must_use]
+    pub fn count(&self) -> u64 {
         self.buckets.last().map_or(0, |&(_, count)| count)
     }
 
     /// Returns the upper bound of the bucket with this quantile.
-    pub(super) fn quantile_ms(&self, share: f64) -> f64 {
+    #[must_use]
+    pub fn quantile_ms(&self, share: f64) -> f64 {
         let rank = share * self.count() as f64;
         let bucket = self
             .buckets

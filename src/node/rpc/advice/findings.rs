@@ -1,0 +1,254 @@
+//! Problems of one member, each with its remedy.
+
+use kontiki_etcd::api::pb::etcdserverpb::{Member, StatusResponse};
+
+use super::metrics::Metrics;
+
+/// Share of the quota or of the memory budget above which there is a warning.
+const FULL_SHARE: f64 = 0.8;
+/// Mean time of a sync above which there is a warning.
+const SLOW_SYNC_SECONDS: f64 = 0.1;
+
+/// Facts that a member knows without a majority.
+pub struct Facts {
+    /// The status, or the reason why it is unknown.
+    pub status: Result<StatusResponse, String>,
+    /// Empty if the member does not list them.
+    pub members: Vec<Member>,
+    pub metrics: Metrics,
+    /// Failed checks of `/readyz` and `/health`, and errors in the status.
+    pub complaints: Vec<String>,
+}
+
+#[derive(serde::Serialize)]
+pub struct Finding {
+    pub fact: String,
+    pub advice: String,
+}
+
+impl Facts {
+    /// Returns false for a port that has only gRPC, because of `--listen-client-http-urls`.
+    #[must_use]
+    pub fn has_pages(&self) -> bool {
+        self.metrics.sum("etcd_server_id").is_some()
+    }
+
+    /// Returns the reasons why the member is not ready.
+    #[must_use]
+    pub fn problems(&self) -> Vec<Finding> {
+        let mentions = |word| {
+            self.complaints
+                .iter()
+                .any(|complaint| complaint.contains(word))
+        };
+        let mut found = Vec::new();
+        if self.lacks_leader() {
+            found.push(self.no_leader());
+        }
+        let memory = self
+            .metrics
+            .highest_ratio("kontiki_memory_used_bytes", "kontiki_memory_budget_bytes");
+        let has_rejected = self.metrics.sum("kontiki_memory_rejected_writes_total") > Some(0.0);
+        if mentions("NOSPACE")
+            && has_rejected
+            && memory.is_some_and(|(used, budget)| used > FULL_SHARE * budget)
+        {
+            found.push(finding(
+                "its memory budget is exhausted, so writes that need space are refused with NOSPACE",
+                "Delete keys and run `compaction`, or raise --memory-budget-bytes. If `alarm list` still shows the \
+                 alarm then, run `alarm disarm`.",
+            ));
+        } else if mentions("NOSPACE") {
+            found.push(finding(
+                "the alarm NOSPACE is raised, so writes that need space are refused",
+                "Delete keys and run `compaction`, or give the members more quota, memory or disk. \
+                 Then run `alarm disarm`.",
+            ));
+        }
+        if mentions("CORRUPT") {
+            found.push(finding(
+                "the alarm CORRUPT is raised: the members do not have the same data",
+                "`alarm list` names the member. Remove it, add it again with an empty directory, and run `alarm disarm`.",
+            ));
+        }
+        if let Ok(status) = &self.status
+            && status.is_learner
+        {
+            let id = status.header.unwrap_or_default().member_id;
+            found.push(finding(
+                "it is a learner, which serves only serializable reads",
+                format!("When it has caught up, run `member promote {id:x}` at a voter."),
+            ));
+        }
+        if mentions("cannot vote yet") {
+            found.push(finding(
+                "it has no vote yet: its log is being rebuilt, or it has just joined",
+                "Stop no other member until it is ready. Its log says what it waits for.",
+            ));
+        }
+        if found.is_empty() {
+            let advice = "Read its log. If reads time out, check its disk and its connections to the other members.";
+            found.extend(
+                self.complaints
+                    .iter()
+                    .map(|complaint| finding(complaint, advice)),
+            );
+        }
+        found
+    }
+
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Finding> {
+        let mut found = Vec::new();
+        if let Err(failure) = &self.status {
+            found.push(finding(
+                format!("its status is unknown: {failure}"),
+                "If authentication is on, check --user. A login needs a leader.",
+            ));
+        }
+        for member in self.members.iter().filter(|member| !self.reaches(member)) {
+            let (id, urls) = (member.id, member.peer_ur_ls.join(","));
+            let fact = match member.name.as_str() {
+                "" => format!("member {id:x} at {urls} has never started"),
+                name => format!("it has no connection to member {name} at {urls}"),
+            };
+            let mut advice =
+                "Start that member, or check the network and the peer certificates.".to_owned();
+            if !self.lacks_leader() {
+                advice += &format!(" If it is gone for good, run `member remove {id:x}`.");
+            }
+            found.push(finding(fact, advice));
+        }
+        let pair = |first, second| self.metrics.highest_ratio(first, second);
+        for (flag, sizes) in [
+            (
+                "--quota-backend-bytes",
+                pair(
+                    "etcd_mvcc_db_total_size_in_bytes",
+                    "etcd_server_quota_backend_bytes",
+                ),
+            ),
+            (
+                "--memory-budget-bytes",
+                pair("kontiki_memory_used_bytes", "kontiki_memory_budget_bytes"),
+            ),
+        ] {
+            if let Some((used, limit)) = sizes
+                && limit > 0.0
+                && used > FULL_SHARE * limit
+            {
+                found.push(finding(
+                    format!(
+                        "it uses {} of the {} of {flag}",
+                        size(used as i64),
+                        size(limit as i64)
+                    ),
+                    "Delete keys and run `compaction`, or raise the flag.",
+                ));
+            }
+        }
+        if let Some(count) = self.metrics.sum("kontiki_calls_overloaded_total")
+            && count > 0.0
+        {
+            found.push(finding(
+                format!("it has rejected {count} calls with `too many requests` since its start"),
+                "Its log names the queue or the share of memory that was full. Find the client that sends too much or \
+                 reads slowly, or raise --memory-budget-bytes.",
+            ));
+        }
+        let syncs = pair(
+            "etcd_disk_wal_fsync_duration_seconds_sum",
+            "etcd_disk_wal_fsync_duration_seconds_count",
+        );
+        if let Some((seconds, count)) = syncs
+            && seconds > SLOW_SYNC_SECONDS * count
+        {
+            found.push(finding(
+                format!(
+                    "a sync of its log takes {:.0} ms on average",
+                    seconds / count * 1e3
+                ),
+                "Every write waits for a sync: give the log a faster disk, or a disk of its own.",
+            ));
+        }
+        found
+    }
+
+    #[must_use]
+    pub fn lacks_leader(&self) -> bool {
+        self.status.as_ref().is_ok_and(|status| status.leader == 0)
+            || self
+                .metrics
+                .series("etcd_server_has_leader")
+                .any(|(_, value)| value == 0.0)
+    }
+
+    fn no_leader(&self) -> Finding {
+        let voters: Vec<_> = self
+            .members
+            .iter()
+            .filter(|member| !member.is_learner)
+            .collect();
+        let reached = voters.iter().filter(|voter| self.reaches(voter)).count();
+        let majority = voters.len() / 2 + 1;
+        // A member gets its name from the first leader.
+        let is_new = voters.iter().all(|voter| voter.name.is_empty());
+        if is_new && reached < voters.len() {
+            return finding(
+                format!(
+                    "the cluster has never had a leader: this member reaches {reached} of {} voters",
+                    voters.len()
+                ),
+                "Start the missing members. A new cluster needs a majority besides each member. To found it with a bare \
+                 majority, restart its members with --bootstrap-with-majority.",
+            );
+        }
+        if voters.is_empty() || reached >= majority {
+            return finding(
+                "it has no leader",
+                "If this lasts longer than an election, read its log, and check that the other members run.",
+            );
+        }
+        finding(
+            format!(
+                "it has no leader: it reaches {reached} of {} voters, and needs {majority}",
+                voters.len()
+            ),
+            "Bring the missing members back. Only if they are lost for good, start this one with --force-new-cluster.",
+        )
+    }
+
+    /// Returns whether a member is the asked member itself, or connected to it. Without metrics all count as connected.
+    pub(crate) fn reaches(&self, member: &Member) -> bool {
+        let own = self.status.as_ref().ok().and_then(|status| status.header);
+        let label = format!("Remote=\"{:x}\"", member.id);
+        own.is_some_and(|header| header.member_id == member.id)
+            || !self.has_pages()
+            || self
+                .metrics
+                .series("etcd_network_active_peers")
+                .any(|(labels, count)| labels.contains(&label) && count > 0.0)
+    }
+}
+
+pub fn finding(fact: impl Into<String>, advice: impl Into<String>) -> Finding {
+    Finding {
+        fact: fact.into(),
+        advice: advice.into(),
+    }
+}
+
+/// Returns a size with a decimal unit: `25 kB`, `2.1 GB`.
+#[must_use]
+pub fn size(bytes: i64) -> String {
+    if bytes < 1_000 {
+        return format!("{bytes} B");
+    }
+    let power = bytes.ilog(1_000);
+    let number = (bytes as f64 / 1_000_i64.pow(power) as f64 * 10.0).round() / 10.0;
+    let decimals = usize::from(number < 10.0);
+    format!(
+        "{number:.decimals$} {}B",
+        char::from(b" kMGTPE"[power as usize])
+    )
+}

@@ -1,0 +1,9 @@
+//! Advice for operators, as functions of a member's status and metrics.
+//!
+//! `kontiki ctl explain`, `kontiki tune` and the console gather the facts in their own ways, and share these rules. Must
+//! never do I/O.
+
+pub mod findings;
+pub mod histogram;
+pub mod metrics;
+pub mod timeouts;

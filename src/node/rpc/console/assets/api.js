@@ -1,0 +1,131 @@
+// Requests to the member that served the page, and the token that they carry. Nothing here writes a key.
+
+/**
+ * @typedef {object} State The response of /ui/state.
+ * @property {number} time_ms
+ * @property {string} version
+ * @property {string} id
+ * @property {string | null} leader
+ * @property {number} term
+ * @property {number} revision
+ * @property {number} keys
+ * @property {number} size_bytes
+ * @property {number} quota_bytes
+ * @property {number} memory_bytes
+ * @property {number} memory_budget_bytes
+ * @property {number} leases
+ * @property {number} watches
+ * @property {number} connections
+ * @property {string[]} shard_prefixes
+ * @property {Member[]} members
+ * @property {Finding[]} problems
+ * @property {Finding[]} warnings
+ * @property {number} heartbeat_ms
+ * @property {number} election_ms
+ * @property {number} adapted_election_ms
+ * @property {{links: Delay[], disks: Delay[], advice: string | null, lacks_samples: boolean}} delays
+ * @property {Election[]} elections
+ * @property {Sample | null} sample
+ *
+ * @typedef {object} Member
+ * @property {string} id
+ * @property {string} name
+ * @property {string[]} client_urls
+ * @property {boolean} is_learner
+ * @property {boolean} is_connected
+ * @property {number | null} lag_entries
+ *
+ * @typedef {object} Election
+ * @property {number} time_ms
+ * @property {number} shard
+ * @property {number} term
+ * @property {string} leader
+ * @property {string | null} previous
+ * @property {"start" | "transfer" | "disconnect" | "timeout" | "step_down"} cause
+ * @property {number | null} leaderless_ms
+ *
+ * @typedef {object} Sample
+ * @property {number} time_ms
+ * @property {number} reads_per_second
+ * @property {number} writes_per_second
+ * @property {number} errors_per_second
+ * @property {number[] | null} read_ms
+ * @property {number[] | null} write_ms
+ * @property {number | null} sync_ms
+ * @property {number[]} core_loads
+ *
+ * @typedef {{fact: string, advice: string}} Finding
+ * @typedef {{id: string, samples: number, ms: (number | null)[]}} Delay
+ *
+ * @typedef {object} View
+ * @property {HTMLElement} element
+ * @property {(state: State, samples: Sample[]) => void} [update] Called with each new state.
+ */
+
+const TOKEN = "kontiki-token";
+const STATE_TIMEOUT_MS = 5_000;
+
+/** gRPC's codes. */
+export const PERMISSION_DENIED = 7;
+export const OUT_OF_RANGE = 11;
+
+/** An error that the member has responded with. */
+export class CallError extends Error {
+  /** @param {number} status @param {string} body */
+  constructor(status, body) {
+    const error = body.startsWith("{") ? JSON.parse(body) : { message: body.trim() || `HTTP status ${status}` };
+    super(error.message);
+    this.status = status;
+    /** @type {number | undefined} */
+    this.code = error.code;
+  }
+}
+
+/** @param {string} path @param {RequestInit} options */
+async function request(path, options) {
+  const response = await fetch(path, { cache: "no-store", ...options });
+  if (!response.ok) throw new CallError(response.status, await response.text());
+  return response.json();
+}
+
+/** @returns {Record<string, string>} */
+function authorization() {
+  const token = sessionStorage.getItem(TOKEN);
+  return token ? { Authorization: token } : {};
+}
+
+/** @returns {Promise<State>} */
+export function fetchState() {
+  return request("/ui/state", { headers: authorization(), signal: AbortSignal.timeout(STATE_TIMEOUT_MS) });
+}
+
+/** Makes a call through the JSON gateway. @param {"kv/range" | "kontiki/usage"} path @param {object} message */
+export function call(path, message) {
+  return request(`/v3/${path}`, { method: "POST", headers: authorization(), body: JSON.stringify(message) });
+}
+
+/** @param {string} name @param {string} password */
+export async function logIn(name, password) {
+  const body = JSON.stringify({ name, password });
+  const { token } = await request("/v3/auth/authenticate", { method: "POST", body });
+  sessionStorage.setItem(TOKEN, token);
+}
+
+export function forgetToken() {
+  sessionStorage.removeItem(TOKEN);
+}
+
+export function hasToken() {
+  return sessionStorage.getItem(TOKEN) !== null;
+}
+
+/** @param {State} state @param {string} id */
+export function memberName(state, id) {
+  return state.members.find((member) => member.id === id)?.name || id;
+}
+
+/** Returns the address of another member's console, if it advertises an HTTP URL. @param {Member} [member] */
+export function consoleUrl(member) {
+  const url = member?.client_urls.find((url) => /^https?:\/\//.test(url));
+  return url && `${url}/ui`;
+}

@@ -1,0 +1,116 @@
+// The frame of the console: polls the member's state, asks for a login, and opens the view that the address names.
+
+/** @import { Sample, State, View } from "./api.js" */
+import { CallError, fetchState, forgetToken, hasToken, logIn, memberName } from "./api.js";
+import { badge, html, notice, show } from "./dom.js";
+import { keysView } from "./keys.js";
+import { CHART_SPAN_MS, overviewView } from "./overview.js";
+import { timeoutsView } from "./timeouts.js";
+import { usageView } from "./usage.js";
+
+const POLL_INTERVAL_MS = 500;
+
+/** @type {Map<string, (parameters: URLSearchParams, state: State) => View>} */
+const VIEWS = new Map([
+  ["#overview", overviewView],
+  ["#timeouts", timeoutsView],
+  ["#usage", usageView],
+  ["#keys", keysView],
+]);
+
+const find = (/** @type {string} */ selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
+const login = /** @type {HTMLFormElement} */ (find("#login"));
+
+/** @type {State | undefined} */
+let state;
+/** @type {View | undefined} */
+let view;
+/** @type {Sample[]} */
+let samples = [];
+
+function openView() {
+  if (!state) return;
+  const [name = "", query] = location.hash.split(/\?(.*)/);
+  const known = VIEWS.has(name) ? name : "#overview";
+  for (const link of find("nav").querySelectorAll("a")) link.ariaCurrent = link.hash === known ? "page" : null;
+  view = (VIEWS.get(known) ?? overviewView)(new URLSearchParams(query), state);
+  find("main").replaceChildren(view.element);
+  view.update?.(state, samples);
+}
+
+/** @param {State} fresh */
+function showState(fresh) {
+  state = fresh;
+  const { sample, time_ms: now, problems, warnings } = state;
+  if (sample && sample.time_ms !== samples.at(-1)?.time_ms) samples.push(sample);
+  samples = samples.filter(({ time_ms }) => Math.abs(now - time_ms) <= CHART_SPAN_MS);
+  const name = memberName(state, state.id);
+  document.title = `${name} · Kontiki`;
+  let health = badge("good", "Healthy");
+  if (warnings.length > 0) health = badge("warning", "Warning");
+  if (problems.length > 0) health = badge("problem", "Not ready");
+  show(find("#status"), html("span", { class: "own", title: `Kontiki ${state.version}` }, name), health);
+  if (view) view.update?.(state, samples);
+  else openView();
+}
+
+/** Removes all data from the page. */
+function showLogin() {
+  [state, view, samples] = [undefined, undefined, []];
+  document.title = "Kontiki";
+  find("main").replaceChildren();
+  show(find("#status"));
+}
+
+/** Polls until the member asks for a login. */
+async function poll() {
+  /** @type {Node | undefined} */
+  let outage;
+  let needsLogin = false;
+  try {
+    showState(await fetchState());
+  } catch (error) {
+    needsLogin = error instanceof CallError && error.status === 401;
+    if (needsLogin) {
+      forgetToken();
+      showLogin();
+    } else {
+      const reason = error instanceof CallError ? error.message : "There is no response";
+      const advice = `${reason}. The figures below are old. The console keeps trying; other members serve it too.`;
+      outage = notice("problem", "This member does not report its state", advice);
+      show(find("#status"), badge("problem", "Unreachable"));
+    }
+  }
+  show(find("#outage"), outage);
+  find("main").classList.toggle("stale", Boolean(outage));
+  find("nav").hidden = !state;
+  find("#logout").hidden = !hasToken();
+  login.hidden = !needsLogin;
+  if (needsLogin) login.querySelector("input")?.focus();
+  else setTimeout(poll, POLL_INTERVAL_MS);
+}
+
+login.addEventListener("submit", async (event) => {
+  event.preventDefault();
+  const fields = new FormData(login);
+  // A second login at the same time would start a second loop of polls.
+  login.inert = true;
+  try {
+    await logIn(String(fields.get("user")), String(fields.get("password")));
+    login.reset();
+    show(find("#login-error"));
+    await poll();
+  } catch (error) {
+    show(find("#login-error"), notice("problem", "The login failed", error instanceof Error && error.message));
+  }
+  login.inert = false;
+  login.querySelector("input")?.focus();
+});
+
+find("#logout").addEventListener("click", () => {
+  forgetToken();
+  location.reload();
+});
+
+addEventListener("hashchange", openView);
+poll();

@@ -1,0 +1,275 @@
+// The console in headless Chromium, against real members. `tools/test console` installs the tools and runs this file.
+
+const assert = require("node:assert/strict");
+const { execFileSync } = require("node:child_process");
+const { after, before, describe, test } = require("node:test");
+const { chromium } = require("playwright-core");
+const { PATIENCE_MS, ctl, eventually, freePort, start } = require("./members.cjs");
+
+/** @import { TestContext } from "node:test" */
+/** @import { Locator, Page } from "playwright-core" */
+/** @import { Member } from "./members.cjs" */
+
+const MARKUP = "<img src=x onerror=alert(1)>";
+
+/** @type {import("playwright-core").Browser} */
+let browser;
+before(async () => {
+  const find = "command -v chromium || { echo 'chromium is missing: install it, or set CHROMIUM_BIN' >&2; exit 1; }";
+  const executablePath = process.env.CHROMIUM_BIN ?? String(execFileSync("sh", ["-c", find])).trim();
+  browser = await chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
+});
+after(() => browser.close());
+
+describe("the console", { concurrency: true }, () => {
+  test("three members", { concurrency: 1 }, threeMembers);
+  test("login and permissions, over TLS and with shards", logins);
+  test("the policy, the metrics port and the flag", guards);
+});
+
+/** Opens a console, and collects its errors and its requests to other origins. @param {Member} member */
+async function open(member) {
+  const page = await browser.newPage({ ignoreHTTPSErrors: true });
+  page.setDefaultTimeout(PATIENCE_MS);
+  /** @type {string[]} */
+  const errors = [];
+  page.on("console", (message) => message.type() === "error" && errors.push(message.text()));
+  page.on("pageerror", (error) => errors.push(error.message));
+  page.on("request", (request) => request.url().startsWith(`${member.url}/`) || errors.push(request.url()));
+  await page.goto(`${member.url}/ui`);
+  return { page, errors };
+}
+
+/** @param {Page} page @param {string} name */
+const card = (page, name) => page.getByRole("region", { name, exact: true });
+
+/** Waits until an element has a text. @param {Locator} element @param {string | RegExp} text */
+const shows = (element, text) => element.filter({ hasText: text }).first().waitFor();
+
+/** @param {Page} page @param {string} view */
+const visit = (page, view) => page.getByRole("navigation").getByRole("link", { name: view }).click();
+
+/** @param {Page} page @param {string} prefix */
+async function search(page, prefix) {
+  await page.getByRole("textbox", { name: "Prefix" }).fill(prefix);
+  await page.keyboard.press("Enter");
+}
+
+/** @param {Member} member @param {string} path @param {object} message */
+function call(member, path, message) {
+  return eventually(async () => {
+    const response = await fetch(`${member.url}/v3/${path}`, { method: "POST", body: JSON.stringify(message) });
+    assert.equal(response.status, 200);
+    return response.json();
+  });
+}
+
+/** Returns the leader and the followers, once all agree. @param {Member[]} members */
+function roles(members) {
+  return eventually(async () => {
+    const statuses = await Promise.all(members.map((member) => call(member, "maintenance/status", {})));
+    assert.equal(new Set(statuses.map((status) => status.leader)).size, 1);
+    const leader = members[statuses.findIndex((status) => status.leader === status.header.member_id)];
+    const [follower, other] = members.filter((member) => member !== leader);
+    assert(leader && follower && other);
+    const id = BigInt(statuses[members.indexOf(follower)].header.member_id).toString(16);
+    return { leader, follower, other, followerId: id };
+  });
+}
+
+/** @param {TestContext} t */
+async function threeMembers(t) {
+  // With this timeout, a busy machine causes no election of its own.
+  const members = await start(t, ["<img>", "<i>m2</i>", "m3&amp;"], "--election-timeout=5000");
+  const { leader } = await roles(members);
+  const put = (/** @type {string} */ key, value = "") => call(leader, "kv/put", { key: btoa(key), value: btoa(value) });
+  const { page, errors } = await open(leader);
+  const assertNoMarkup = async () =>
+    assert.equal(await page.locator("main :is(img, i), #status :is(img, i)").count(), 0);
+
+  await t.test("the overview has the members, and charts that follow the load", async () => {
+    const rows = card(page, "Members").getByRole("row");
+    for (const member of members) {
+      await shows(rows.filter({ hasText: member.name }), member === leader ? /Leader.*Ready/ : /FollowerConnected\d/);
+    }
+    for (const [title, legend] of Object.entries({
+      "Requests per second": /writes (?!0r)[\d.]+reads (?!0e)\d/,
+      "Write latency": /p50 \d.*p99 \d.*p99\.9 \d/,
+      "Read latency": /p50 \d/,
+      "Log sync time": /mean \d/,
+      "Load of each core": /core 0 \d+%/,
+    })) {
+      await eventually(async () => {
+        await put("/load");
+        await call(leader, "kv/range", { key: btoa("/load") });
+        assert.match(String(await card(page, title).locator(".legend").textContent()), legend);
+      });
+      assert.match(
+        String(await card(page, title).locator("path.c0:not(.dots)").first().getAttribute("d")),
+        /^M[\d.]+ [\d.]+/,
+      );
+    }
+    await assertNoMarkup();
+  });
+
+  await t.test("the timeouts have delays, limits and advice", async () => {
+    await visit(page, "Timeouts");
+    const delays = card(page, "Delays and timeouts");
+    for (const member of members) {
+      await shows(delays, `${member === leader ? "Log sync at" : "Round trip to"} ${member.name}`);
+    }
+    await shows(delays, "heartbeat interval 100 mselection timeout 5 s");
+    await shows(card(page, "Advice"), /--heartbeat-interval=\d+ --election-timeout=\d+|too long for any timeout/);
+    await shows(card(page, "Recent elections"), "First leader");
+    await assertNoMarkup();
+  });
+
+  await t.test("the key browser has pages of keys, and their versions as text", async () => {
+    await Promise.all(Array.from({ length: 120 }, (_, number) => put(`/many/${1000 + number}`)));
+    await put(`/app/${MARKUP}`, "first");
+    await put(`/app/${MARKUP}`, MARKUP);
+    await put("/app/\xff\\\xc3\xa9", "\0binary");
+    await visit(page, "Keys");
+    await search(page, "/many/");
+    const keys = card(page, "Keys").getByRole("link");
+    await page.getByRole("button", { name: "More keys" }).click();
+    await shows(keys, "/many/1119");
+    assert.equal(await keys.count(), 120);
+
+    await search(page, "/app/");
+    await keys.filter({ hasText: MARKUP }).click();
+    const values = card(page, "History").locator("pre");
+    await shows(values, "first");
+    // A retried put adds an equal version.
+    assert.deepEqual([...new Set(await values.allTextContents())], [MARKUP, "first"]);
+    await assertNoMarkup();
+    await keys.filter({ hasText: "/app/\\xff\\x5cé" }).click();
+    await page.reload();
+    await shows(values, "\\x00binary");
+  });
+
+  await t.test("the usage has sizes by prefix, and the busiest key", async () => {
+    await visit(page, "Usage");
+    const sizes = card(page, "Size by prefix");
+    await shows(sizes.getByRole("row"), /^\/many\/120/);
+    await sizes.getByRole("link", { name: "/app/" }).click();
+    await shows(sizes.getByRole("row"), `/app/${MARKUP}`);
+    await eventually(async () => {
+      await Promise.all(Array.from({ length: 20 }, () => put(`/app/${MARKUP}`)));
+      assert((await card(page, "Busiest keys").textContent())?.includes(`/app/${MARKUP}`));
+    });
+    await assertNoMarkup();
+  });
+
+  await t.test("the leader marks a frozen follower", async (t) => {
+    const { leader, follower } = await roles(members);
+    const watching = await open(leader);
+    t.after(() => watching.page.close());
+    t.after(() => follower.process.kill("SIGCONT"));
+    follower.process.kill("SIGSTOP");
+    await shows(card(watching.page, "Members").getByRole("row").filter({ hasText: follower.name }), "Silent");
+  });
+
+  await t.test("a handover and a killed leader appear with their causes", async (t) => {
+    await page.close();
+    const { leader: first, follower: second, other, followerId } = await roles(members);
+    const watching = await open(other);
+    await visit(watching.page, "Timeouts");
+    await ctl(first, "move-leader", followerId);
+    await shows(card(watching.page, "Recent elections"), `${second.name}${first.name} handed over`);
+
+    await visit(watching.page, "Overview");
+    await shows(card(watching.page, "Leader"), second.name);
+    const killed = Date.now();
+    second.process.kill("SIGKILL");
+    await shows(card(watching.page, "Members").getByRole("row").filter({ hasText: second.name }), "Unreachable");
+    t.diagnostic(`the killed leader appeared after ${Date.now() - killed} ms`);
+    await shows(watching.page.getByRole("alert"), `no connection to member ${second.name}`);
+    await visit(watching.page, "Timeouts");
+    await shows(card(watching.page, "Recent elections"), `The connection to ${second.name} was closed`);
+    assert.deepEqual([...errors, ...watching.errors], []);
+
+    await visit(watching.page, "Overview");
+    first.process.kill("SIGKILL");
+    await shows(watching.page.getByRole("alert"), "has no leader: it reaches 1 of 3 voters, and needs 2");
+    other.process.kill("SIGKILL");
+    await shows(watching.page.getByRole("alert"), "does not report its state");
+  });
+}
+
+/** @param {TestContext} t */
+async function logins(t) {
+  const [member] = await start(t, ["m1"], "--auto-tls", "--bcrypt-cost=4", "--shard-prefixes=/app/");
+  assert(member);
+  for (const line of [
+    "put /a old",
+    "put /a new",
+    "compaction 3",
+    "put /app value",
+    "put /app/open readable",
+    "put /secret classified",
+    "user add root:root-password",
+    "user grant-role root root",
+    "user add ann:ann-password",
+    "role add app",
+    "role grant-permission app read /app/ --prefix",
+    "user grant-role ann app",
+    "auth enable",
+  ]) {
+    await ctl(member, ...line.split(" "));
+  }
+  const { page, errors } = await open(member);
+  const logIn = async (/** @type {string} */ user, /** @type {string} */ password) => {
+    await page.locator("#login:not([inert])").getByLabel("User").fill(user);
+    await page.getByLabel("Password").fill(password);
+    await page.getByRole("button", { name: "Log in" }).click();
+  };
+  for (const headers of [undefined, { Authorization: "expired.1" }]) {
+    assert.equal((await page.request.get(`${member.url}/ui/state`, { headers })).status(), 401);
+  }
+  await logIn("ann", "wrong");
+  await shows(page.getByRole("alert"), "invalid user ID or password");
+  assert.equal(await page.locator("main").textContent(), "");
+
+  await logIn("ann", "ann-password");
+  await shows(card(page, "Members"), "m1");
+  await visit(page, "Usage");
+  await shows(page.getByRole("alert"), "Usage needs a user with the role root");
+  await page.goto(`${member.url}/ui#keys?prefix=/app/&key=/secret`);
+  await shows(card(page, "History"), "Permission denied");
+  await card(page, "Keys").getByRole("link", { name: "/app/open" }).click();
+  await shows(card(page, "History"), "readable");
+
+  await page.getByRole("button", { name: "Log out" }).click();
+  await logIn("root", "root-password");
+  await visit(page, "Keys");
+  const keys = card(page, "Keys").getByRole("link");
+  await shows(keys, "/secret");
+  assert.deepEqual(await keys.allTextContents(), ["/a", "/app", "/app/open", "/secret"]);
+  await keys.first().click();
+  await shows(card(page, "History"), "newOlder versions were compacted");
+  // The browser logs each response with an error status.
+  assert.deepEqual(
+    errors.filter((error) => !/status of 40[013]/.test(error)),
+    [],
+  );
+}
+
+/** @param {TestContext} t */
+async function guards(t) {
+  const metrics = `http://127.0.0.1:${await freePort()}`;
+  const [on] = await start(t, ["on"], `--listen-metrics-urls=${metrics}`);
+  const [off] = await start(t, ["off"], "--console=false");
+  assert(on && off);
+  const policy = (await fetch(`${on.url}/ui/`)).headers.get("content-security-policy");
+  assert.match(String(policy), /^default-src 'none'; script-src 'self';/);
+  const { page } = await open(on);
+  await assert.rejects(page.evaluate("document.body.innerHTML = '<i>'"), /TrustedHTML/);
+  assert.equal((await fetch(`${on.url}/ui/state`, { method: "POST" })).status, 405);
+  assert.equal((await fetch(`${metrics}/metrics`)).status, 200);
+  for (const path of ["/ui", "/ui/main.js", "/ui/state"]) {
+    /** @type {number[]} */
+    const statuses = await Promise.all([on.url, metrics, off.url].map(async (url) => (await fetch(url + path)).status));
+    assert.deepEqual(statuses, [200, 404, 404], path);
+  }
+}
