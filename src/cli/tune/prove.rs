@@ -65,7 +65,6 @@ impl Experiment {
         if !status.success() {
             return Err(Error::Experiment(status));
         }
-        say!("Charts: {}", self.out.join("report.html").display());
         Ok(())
     }
 }

@@ -29,6 +29,9 @@ pub use watch_memory::WatchMemory;
 /// Version of the file format. A file of a later version is refused.
 pub const FORMAT_VERSION: u32 = 1;
 
+/// Begin of a note that concerns a whole comparison, although its first run holds it.
+pub const COMPARISON_FAILED: &str = "the comparison failed";
+
 /// Limit of seconds with a histogram of their own. Later seconds count in the totals only.
 pub const INTERVALS_MAX: usize = 7_200;
 

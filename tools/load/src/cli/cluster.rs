@@ -15,7 +15,7 @@ pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<Exit
     let failure = outcome.failure();
     if let Some(first) = outcome.runs.first_mut() {
         // The report must also tell of runs that are missing.
-        let note = |why| format!("the comparison failed: {why}");
+        let note = |why| format!("{}: {why}", crate::result::COMPARISON_FAILED);
         first.notes.extend(failure.as_ref().map(note));
         outputs.deliver(outcome.runs)?;
     }

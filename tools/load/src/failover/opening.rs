@@ -15,17 +15,25 @@ const FAILOVER: &str = "Failover is the time to the first acknowledged put; afte
 
 type SweepRow<'a> = ((Settings, &'a Cell), Times);
 
-pub(super) fn sentence(found: &Failovers) -> String {
+/// Returns the cell of a run that is no sweep. A sweep may have a single cell too, but it counts elections.
+pub(super) fn only_cell(found: &Failovers) -> Option<&Cell> {
     match &found.cells[..] {
-        [cell] => of_trials(cell),
-        _ => of_sweep(&sweep_rows(found, failover_ns)),
+        [cell] if cell.elections_quiet.is_none() && cell.refused.is_none() => Some(cell),
+        _ => None,
+    }
+}
+
+pub(super) fn sentence(found: &Failovers) -> String {
+    match only_cell(found) {
+        Some(cell) => of_trials(cell),
+        None => of_sweep(&sweep_rows(found, failover_ns)),
     }
 }
 
 pub(super) fn blocks(found: &Failovers) -> Vec<Block> {
-    let mut blocks = match &found.cells[..] {
-        [cell] => vec![faults(cell)],
-        _ => sweep(found),
+    let mut blocks = match only_cell(found) {
+        Some(cell) => vec![faults(cell)],
+        None => sweep(found),
     };
     let total = |of: fn(&Trial) -> u64| whole(sum(found.trials().map(of)));
     let histories = found.cells.iter().filter_map(|cell| cell.history.as_ref());
@@ -239,11 +247,13 @@ mod tests {
             "The sweep had 3 spurious elections, all at timeouts below 250 ms; the median failover after kill was 270 ms at \
              250 ms, and 520 ms at 500 ms.",
         );
-        check(
-            vec![at(100, 0), at(500, 1)],
-            "The sweep had 1 spurious election, even at the longest timeout; the median failover after kill was \
+        for cells in [vec![at(100, 0), at(500, 1)], vec![at(500, 1)]] {
+            check(
+                cells,
+                "The sweep had 1 spurious election, even at the longest timeout; the median failover after kill was \
              520 ms at 500 ms.",
-        );
+            );
+        }
         check(
             vec![cell(100, &[9, 11, 14], 0), cell(500, &[10, 12, 13], 0)],
             "No spurious election was seen, down to a timeout of 100 ms; the median failover after kill was 11 ms at \
@@ -255,6 +265,7 @@ mod tests {
     #[test]
     fn sentences_of_trials() {
         let mut cell = cell(100, &[10, 1], 0);
+        (cell.elections_quiet, cell.elections_loaded) = (None, None);
         cell.trials[1].fault = Fault::Terminate;
         cell.trials[1].longest_gap_ns = Some(30_000_000);
         let times = "In 2 faults of the leader, the median failover was 10 ms after kill and 30 ms after terminate";

@@ -45,7 +45,7 @@ pub(super) fn show(found: &Failovers, report: &mut Report) {
          \"never\" means not within the trial, for puts within {}; it ranks above all times.",
         time(found.recovery_max_ns)
     ));
-    let [cell] = &found.cells[..] else {
+    let Some(cell) = super::opening::only_cell(found) else {
         let blocks = [vec![percentiles], grid(found)].concat();
         return report.push("Heartbeat interval and election timeout", blocks);
     };

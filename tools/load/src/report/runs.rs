@@ -187,6 +187,11 @@ fn warnings(shown: &Shown<'_>) -> Vec<Block> {
             )));
         }
         for note in &run.result.notes {
+            let name = if note.starts_with(crate::result::COMPARISON_FAILED) {
+                ""
+            } else {
+                &name
+            };
             warnings.push(Block::Warning(format!("{name}{note}")));
         }
         let dropped = |operation: &OpResult| operation.intervals_dropped > 0;
