@@ -44,7 +44,17 @@ async function eventually(attempt) {
 function ctl(member, ...words) {
   const tls = member.url.startsWith("https") ? ["--insecure-skip-tls-verify"] : [];
   const line = ["ctl", `--endpoints=${member.url}`, "--command-timeout=60s", ...tls, ...words];
-  return eventually(async () => (await promisify(execFile)(PROGRAM, line)).stdout);
+  let isRetry = false;
+  return eventually(async () => {
+    try {
+      return (await promisify(execFile)(PROGRAM, line)).stdout;
+    } catch (error) {
+      // An attempt that has timed out may have taken effect.
+      if (isRetry && /already exists|has been compacted|leader is not among/.test(String(error))) return "";
+      isRetry = true;
+      throw error;
+    }
+  });
 }
 
 /**

@@ -30,19 +30,21 @@ export function usageView(parameters) {
   const request = { prefix: btoa(parseKey(prefix)), limit: PREFIXES_MAX };
   const refuse = (/** @type {unknown} */ error) => failure(error, "Usage needs a user with the role root.");
 
-  /** The scan of all keys runs once. Only the busiest lists are live. @param {Usage} usage */
-  function followBusy(usage) {
-    show(busyPart, ...busy(usage));
-    setTimeout(() => {
+  /** The scan of all keys runs once. Only the busiest lists are live, also after an error. */
+  function followBusy() {
+    setTimeout(async () => {
       if (!element.isConnected) return;
-      call("kontiki/usage", { ...request, skip_scan: true }).then(followBusy, (error) => show(busyPart, refuse(error)));
+      const parts = await call("kontiki/usage", { ...request, skip_scan: true }).then(busy, (error) => [refuse(error)]);
+      show(busyPart, ...parts);
+      followBusy();
     }, BUSY_INTERVAL_MS);
   }
 
   call("kontiki/usage", request).then(
     (usage) => {
       show(sizePart, sizes(usage, prefix));
-      followBusy(usage);
+      show(busyPart, ...busy(usage));
+      followBusy();
     },
     (error) => show(sizePart, refuse(error)),
   );
