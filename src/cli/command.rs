@@ -45,14 +45,15 @@ Example:
     /// Show or change how a cluster confirms linearizable reads
     #[command(after_help = read_mode::NOTES)]
     ReadMode(read_mode::ReadModeCommand),
-    /// Save a snapshot of each shard of a member in a new directory
+    /// Save a snapshot of each shard of a member in a new directory, or follow a cluster and save every revision
     #[command(after_help = "Examples:
   kontiki backup /backups/monday --endpoints 10.0.0.1:2379
-  kontiki backup /backups/last --data-dir /var/lib/kontiki/data")]
+  kontiki backup /backups/last --data-dir /var/lib/kontiki/data
+  kontiki backup --follow s3://backups/production --endpoints 10.0.0.1:2379,10.0.0.2:2379")]
     Backup(Box<ctl::Backup>),
     /// Create the data directory of a new member from a snapshot or a backup
     #[command(after_help = restore::NOTES)]
-    Restore(restore::Arguments),
+    Restore(Box<restore::Restore>),
     /// Show the contents of a stopped member's data directory
     #[command(after_help = "Accepts all flags and variables of a member.
 

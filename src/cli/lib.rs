@@ -8,6 +8,8 @@ mod etcd_names;
 pub mod help;
 mod syntax;
 
+mod archive;
+mod changes;
 mod ctl;
 mod deploy;
 pub mod local_cluster;

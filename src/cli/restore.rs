@@ -10,6 +10,7 @@ use kontiki_node::config::{self, ConfigError, Given, Place, Url};
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::server::{self, RestoreCommand, RestoreError};
 
+use crate::archive::PointFlags;
 use crate::etcd_names::Program;
 use crate::output::{fail, report};
 use crate::progress;
@@ -21,8 +22,19 @@ const BUMP_MAX: u64 = 1 << 60;
 pub(crate) const NOTES: &str = "\
 For a cluster of several members, run it once for each member, with the same file.
 
-Example:
-  kontiki restore snapshot.db --data-dir /var/lib/kontiki/data";
+Examples:
+  kontiki restore snapshot.db --data-dir /var/lib/kontiki/data
+  kontiki restore s3://backups/production --list
+  kontiki restore s3://backups/production --to-time 2027-01-31T14:05:00Z --data-dir /var/lib/kontiki/data";
+
+// Only `kontiki restore` reads archives; `ctl snapshot restore` keeps the flags of etcdutl.
+#[derive(clap::Args)]
+pub(crate) struct Restore {
+    #[command(flatten)]
+    arguments: Arguments,
+    #[command(flatten)]
+    point: PointFlags,
+}
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -73,12 +85,17 @@ fn part_of(path: &Path) -> Option<Part> {
     Part::of(&database).ok()?
 }
 
-impl Arguments {
+impl Restore {
     pub(crate) fn run(self) -> ExitCode {
-        self.check()
-            .map_or_else(fail, |command| report(restore(&command)))
+        match self.arguments.check() {
+            Err(error) => fail(error),
+            Ok(command) if self.point.apply_to(&command.file) => report(self.point.run(&command)),
+            Ok(command) => report(restore(&command)),
+        }
     }
+}
 
+impl Arguments {
     pub(crate) fn check(self) -> Result<RestoreCommand, ConfigError> {
         let bump_revision = self.bump_revision()?;
         let parse = |url: &str| {

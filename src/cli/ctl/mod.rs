@@ -12,8 +12,10 @@
 mod commands;
 mod examples;
 mod flags;
+mod follow;
 
 mod calls;
+mod change_stream;
 mod client;
 mod watches;
 
@@ -49,6 +51,8 @@ pub(crate) struct Backup {
     #[command(flatten)]
     backup: commands::Backup,
     #[command(flatten)]
+    follow: follow::FollowFlags,
+    #[command(flatten)]
     flags: flags::Flags,
 }
 
@@ -60,6 +64,9 @@ impl CommandLine {
 
 impl Backup {
     pub(crate) fn run(self) -> ExitCode {
+        if self.follow.follow {
+            return finish(self.follow.run(&self.backup.directory, &self.flags));
+        }
         finish(commands::Command::Backup(self.backup).run(&self.flags))
     }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kontiki_engine::base::ShardId;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::keyspace::request::KeyRange;
@@ -38,6 +39,22 @@ pub const INTERRUPTED: Status = Status {
         "kontiki: watch stream closed: a revision was compacted while its events were being sent",
     ),
 };
+
+/// Watch id that selects the root shard; the following ids select the prefix shards. With such an id, a watch whose keys
+/// lie in several shards gets the events of the selected one, and is not cancelled.
+pub const SHARD_WATCH_ID_FIRST: i64 = 1 << 62;
+
+/// Returns the shard that a watch id selects.
+#[must_use]
+pub fn selected_shard(watch_id: i64, shard_count: usize) -> Option<ShardId> {
+    let shard = ShardId(
+        watch_id
+            .checked_sub(SHARD_WATCH_ID_FIRST)?
+            .try_into()
+            .ok()?,
+    );
+    (shard.place() < shard_count).then_some(shard)
+}
 
 /// Decodes a message of a watch stream.
 ///

@@ -338,13 +338,11 @@ impl Watches {
             wanted = wanted.and(Err(WatchRefusal::TooMany));
         }
         let placed = wanted.and_then(|wanted| {
-            Ok((
-                edge.config
-                    .prefixes
-                    .shard_of_range(&wanted.range)
-                    .map_err(WatchRefusal::Shards)?,
-                wanted,
-            ))
+            let prefixes = &edge.config.prefixes;
+            let shard = prefixes.shard_of_range(&wanted.range).or_else(|refusal| {
+                watch::selected_shard(wished_id, prefixes.shard_count()).ok_or(refusal)
+            });
+            Ok((shard.map_err(WatchRefusal::Shards)?, wanted))
         });
         let refusal = placed.as_ref().err().copied();
         let (shard, wanted) = placed.unwrap_or_default();

@@ -7,6 +7,7 @@ mod backends;
 mod birth;
 mod certificates;
 mod damaged_files;
+mod follow;
 mod group;
 mod leaders;
 mod local;

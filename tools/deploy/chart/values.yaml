@@ -90,6 +90,19 @@ backup:
       cpu: 100m
       memory: 128Mi
 
+# A Deployment that runs `kontiki backup --follow`.
+continuousBackup:
+  # s3://BUCKET/PREFIX. If empty, there is no such Deployment.
+  target: ""
+  # Secret whose keys become variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, AWS_REGION.
+  secretName: ""
+  # Further flags, such as --retention=168h.
+  extraArgs: []
+  resources:
+    requests:
+      cpu: 100m
+      memory: 256Mi
+
 # Path of tools/deploy/seccomp.json on the nodes, relative to the kubelet's seccomp directory. It allows io_uring.
 # If empty, the runtime's default profile applies, and the members use epoll.
 ioUringSeccompProfile: ""

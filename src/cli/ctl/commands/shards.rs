@@ -23,8 +23,8 @@ use crate::progress;
 
 #[derive(Args)]
 pub(crate) struct Backup {
-    /// New directory for the snapshots
-    directory: PathBuf,
+    /// New directory for the snapshots, or the archive of --follow
+    pub(in crate::ctl) directory: PathBuf,
     /// Save into a new subdirectory backup-TIME of DIRECTORY, and then remove all but this many of this cluster's
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
@@ -58,6 +58,11 @@ pub(super) fn show(mut client: Client, out: Printer) -> Outcome {
 impl Backup {
     pub(super) fn run(self, flags: &Flags) -> Outcome {
         let series = &self.directory;
+        if series.starts_with("s3:") {
+            return Err(Failure::arguments(
+                "only `kontiki backup --follow` writes to a bucket",
+            ));
+        }
         let Some(keep) = self.keep else {
             return self.save(flags, &self.directory);
         };

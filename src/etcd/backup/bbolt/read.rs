@@ -165,6 +165,21 @@ impl<'a, R: ReadAt + ?Sized> File<'a, R> {
         Ok(true)
     }
 
+    /// Returns the names of all buckets, in their order.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn bucket_names(&self) -> Result<Vec<String>, FileError> {
+        let mut names = Vec::new();
+        self.walk(self.root, &mut |item: Item<'_>| {
+            if item.is_bucket {
+                names.push(String::from_utf8_lossy(item.key).into_owned());
+            }
+            Ok::<_, FileError>(())
+        })?;
+        Ok(names)
+    }
+
     fn walk<E: From<FileError>>(
         &self,
         root: u64,

@@ -160,7 +160,9 @@ impl Watches {
         encoded: &mut Encoded<'_>,
     ) {
         let number = events[0].0;
-        let Some(watch) = hub.watches.get_mut(&number) else {
+        let watch = hub.watches.get_mut(&number);
+        // The range of a watch that has selected its shard also covers keys of other shards.
+        let Some(watch) = watch.filter(|watch| watch.shard == batch.shard) else {
             return;
         };
         let Some(stream) = hub.streams.get_mut(&watch.stream) else {

@@ -40,10 +40,11 @@ func acceptedByTheAPIServer(t *testing.T, k *kubernetes) {
 
 	for expected, values := range map[string][]string{
 		"ConfigMap PodDisruptionBudget Secret Service Service StatefulSet": nil,
-		"Certificate Certificate ConfigMap CronJob PersistentVolumeClaim PodDisruptionBudget Service Service ServiceMonitor StatefulSet": {
+		"Certificate Certificate ConfigMap CronJob Deployment PersistentVolumeClaim PodDisruptionBudget Service Service ServiceMonitor StatefulSet": {
 			"replicas=5", "tls.issuerRef.name=ca", "tls.issuerRef.kind=ClusterIssuer", "tls.client.enabled=true", "tls.client.requireCertificates=true",
 			"rootPassword.secretName=root", "backup.enabled=true", "serviceMonitor.enabled=true", "serviceMonitor.labels.release=prometheus",
 			"ioUringSeccompProfile=kontiki.json", "antiAffinity.mode=required", "shardPrefixes={/a:#b/,/c/}", "storage.className=fast",
+			"continuousBackup.target=s3://backups/db", "continuousBackup.secretName=s3", "continuousBackup.extraArgs={--retention=168h}",
 		},
 		"ConfigMap CronJob Service Service StatefulSet": {
 			"tls.peer.secretName=peers", "tls.client.enabled=true", "tls.client.secretName=clients", "podDisruptionBudget.enabled=false",
@@ -90,17 +91,18 @@ func podOf(template map[string]any) string {
 // Goal: a mistake in the values fails before anything is installed, with an error that names it.
 func rejectsMistakes(t *testing.T, k *kubernetes) {
 	for value, text := range map[string]string{
-		"image.repository=":           "set image.repository",
-		"image.repository=kontiki:1":  "/image/repository",
-		"replicaCount=3":              "'replicaCount' not allowed",
-		"replicas=0":                  "/replicas",
-		"replicas=10":                 "/replicas",
-		"tls.client.enable=true":      "'enable' not allowed",
-		"tls.client.secretName=mine":  "need tls.client.enabled",
-		"tls.issuerRef.kind=Issuer":   "/tls/issuerRef",
-		"storage.size=8GB":            "/storage/size",
-		"backup.schedule=daily":       "/backup/schedule",
-		"extraArgs={--data-dir=/tmp}": "/extraArgs/0",
+		"image.repository=":              "set image.repository",
+		"image.repository=kontiki:1":     "/image/repository",
+		"replicaCount=3":                 "'replicaCount' not allowed",
+		"replicas=0":                     "/replicas",
+		"replicas=10":                    "/replicas",
+		"tls.client.enable=true":         "'enable' not allowed",
+		"tls.client.secretName=mine":     "need tls.client.enabled",
+		"tls.issuerRef.kind=Issuer":      "/tls/issuerRef",
+		"storage.size=8GB":               "/storage/size",
+		"backup.schedule=daily":          "/backup/schedule",
+		"continuousBackup.target=s3://a": "set continuousBackup.secretName",
+		"extraArgs={--data-dir=/tmp}":    "/extraArgs/0",
 		"tls.client.requireCertificates=true,tls.client.enabled=true": "needs a CA that can sign",
 	} {
 		_, err := k.helm(append([]string{"template", "db", chartPath}, sets(image, value)...)...)

@@ -93,3 +93,38 @@ resources:
   requests:
     storage: {{ .size }}
 {{- end }}
+
+{{/* Flags, variables and volume by which a backup reaches the cluster. */}}
+{{- define "kontiki.backupArgs" -}}
+- --endpoints={{ include "kontiki.clientScheme" . }}://{{ include "kontiki.clientHost" . }}:2379
+{{- if .Values.tls.client.enabled }}
+- --cacert=/etc/kontiki/client/ca.crt
+{{- end }}
+{{- if .Values.tls.client.requireCertificates }}
+- --cert=/etc/kontiki/client/tls.crt
+- --key=/etc/kontiki/client/tls.key
+{{- end }}
+{{- if .Values.rootPassword.secretName }}
+- --user=root
+{{- end }}
+{{- end }}
+
+{{- define "kontiki.backupEnv" -}}
+{{- with .Values.rootPassword.secretName -}}
+env:
+  - name: ETCDCTL_PASSWORD
+    valueFrom:
+      secretKeyRef: {name: {{ quote . }}, key: {{ quote $.Values.rootPassword.key }}}
+{{- end }}
+{{- end }}
+
+{{- define "kontiki.backupVolume" -}}
+- name: client
+  secret:
+    secretName: {{ include "kontiki.clientSecret" . | quote }}
+    defaultMode: 288 # 0440
+    {{- if not .Values.tls.client.requireCertificates }}
+    items:
+      - {key: ca.crt, path: ca.crt}
+    {{- end }}
+{{- end }}

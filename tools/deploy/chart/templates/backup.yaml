@@ -30,21 +30,8 @@ spec:
                 - backup
                 - /backups
                 - --keep={{ .Values.backup.keep }}
-                - --endpoints={{ include "kontiki.clientScheme" . }}://{{ include "kontiki.clientHost" . }}:2379
-                {{- if $tls.enabled }}
-                - --cacert=/etc/kontiki/client/ca.crt
-                {{- end }}
-                {{- if $tls.requireCertificates }}
-                - --cert=/etc/kontiki/client/tls.crt
-                - --key=/etc/kontiki/client/tls.key
-                {{- end }}
-              {{- with .Values.rootPassword.secretName }}
-                - --user=root
-              env:
-                - name: ETCDCTL_PASSWORD
-                  valueFrom:
-                    secretKeyRef: {name: {{ quote . }}, key: {{ quote $.Values.rootPassword.key }}}
-              {{- end }}
+                {{- include "kontiki.backupArgs" . | nindent 16 }}
+              {{- include "kontiki.backupEnv" . | nindent 14 }}
               resources: {{ toJson .Values.backup.resources }}
               volumeMounts:
                 - {name: backups, mountPath: /backups}
@@ -56,14 +43,7 @@ spec:
               persistentVolumeClaim:
                 claimName: {{ .Values.backup.claimName | default $name | quote }}
             {{- if $tls.enabled }}
-            - name: client
-              secret:
-                secretName: {{ include "kontiki.clientSecret" . | quote }}
-                defaultMode: 288 # 0440
-                {{- if not $tls.requireCertificates }}
-                items:
-                  - {key: ca.crt, path: ca.crt}
-                {{- end }}
+            {{- include "kontiki.backupVolume" . | nindent 12 }}
             {{- end }}
 {{- if not .Values.backup.claimName }}
 ---

@@ -1,0 +1,160 @@
+//! `kontiki restore --list`: the points that an archive can restore, and the faults of its objects.
+
+use std::collections::BTreeSet;
+
+use super::replay::{READ_AHEAD_COUNT, Replay};
+use super::{Archive, ArchiveError, Catalog, Manifest, Name, Result, with_retries};
+use crate::changes::{numbers_text, time_text};
+use crate::output::say;
+
+/// Points of one shard without a gap between them. Each pair is the first and the last one.
+pub(super) struct Range {
+    pub(super) revisions: (i64, i64),
+    times_ms: (i64, i64),
+}
+
+/// Prints the listing, and returns the number of faults. With `verifies`, reads every object.
+pub(super) fn print(archive: &Archive, mut catalog: Catalog, verifies: bool) -> Result<usize> {
+    let timelines = BTreeSet::from_iter(catalog.snapshots().iter().map(|snapshot| snapshot.0));
+    let mut fault_count = 0;
+    for timeline in timelines {
+        let mut faults = Vec::new();
+        if verifies {
+            verify(archive, &mut catalog, timeline, &mut faults)?;
+        }
+        let snapshots = intact_snapshots(archive, &catalog, timeline, &mut faults)?;
+        let shards = snapshots.first().map_or(&[][..], |first| &first.1.shards);
+        let cluster = shards.first().map_or(0, |(root, _)| root.cluster);
+        say!("timeline {timeline}, cluster {cluster:x}");
+        for (taken_ms, manifest) in &snapshots {
+            let revisions = numbers_text(manifest.positions().map(|shard| shard.revision));
+            say!(
+                "  snapshot of {} at revision {revisions}",
+                time_text(*taken_ms)
+            );
+        }
+        for shard in shards.iter().map(|(position, _)| position.shard) {
+            if catalog.heads.get(&(timeline, shard)) == Some(&None) {
+                faults.push(ArchiveError::Damaged(Name::Head { timeline, shard }));
+            }
+            for range in ranges(&catalog, timeline, shard, &snapshots, &mut faults) {
+                let (first, last) = range.revisions;
+                let (begin, end) = (time_text(range.times_ms.0), time_text(range.times_ms.1));
+                say!("  shard {shard}: revisions {first} to {last}, times {begin} to {end}");
+            }
+        }
+        for fault in &faults {
+            say!("  fault: {fault}");
+        }
+        fault_count += faults.len();
+    }
+    Ok(fault_count)
+}
+
+/// Returns the snapshots of a timeline whose objects are all listed, each with its time.
+pub(super) fn intact_snapshots(
+    archive: &Archive,
+    catalog: &Catalog,
+    timeline: i64,
+    faults: &mut Vec<ArchiveError>,
+) -> Result<Vec<(i64, Manifest)>> {
+    let mut intact = Vec::new();
+    for (_, taken_ms) in catalog
+        .snapshots()
+        .into_iter()
+        .filter(|one| one.0 == timeline)
+    {
+        let manifest = with_retries(|| archive.read_manifest(timeline, taken_ms));
+        let checked = manifest.and_then(|manifest| {
+            catalog.require(&manifest.all_parts(timeline, taken_ms))?;
+            Ok(manifest)
+        });
+        match checked {
+            Ok(manifest) => intact.push((taken_ms, manifest)),
+            Err(error) if error.is_transient() => return Err(error),
+            Err(fault) => faults.push(fault),
+        }
+    }
+    Ok(intact)
+}
+
+pub(super) fn ranges(
+    catalog: &Catalog,
+    timeline: i64,
+    shard: u32,
+    snapshots: &[(i64, Manifest)],
+    faults: &mut Vec<ArchiveError>,
+) -> Vec<Range> {
+    let mut ranges: Vec<Range> = Vec::new();
+    for (taken_ms, manifest) in snapshots {
+        let Some(first) = manifest
+            .positions()
+            .nth(shard as usize)
+            .map(|at| at.revision)
+        else {
+            continue;
+        };
+        if let Some(range) = ranges.last_mut().filter(|range| first <= range.revisions.1) {
+            range.times_ms.1 = range.times_ms.1.max(*taken_ms);
+            continue;
+        }
+        let (chain, gap) = catalog.chain(timeline, shard, first);
+        let (last, seen_ms) = chain
+            .last()
+            .map_or((first, 0), |span| (span.last, span.seen_ms));
+        let head = catalog.head(timeline, shard);
+        let head = head.filter(|head| head.revision <= last);
+        let end_ms = seen_ms.max(head.map_or(0, |head| head.current_ms));
+        ranges.push(Range {
+            revisions: (first, last),
+            times_ms: (*taken_ms, end_ms.max(*taken_ms)),
+        });
+        faults.extend(gap);
+    }
+    ranges
+}
+
+/// Reads the parts and segments of a timeline. Takes the damaged ones out of the catalog.
+fn verify(
+    archive: &Archive,
+    catalog: &mut Catalog,
+    timeline: i64,
+    faults: &mut Vec<ArchiveError>,
+) -> Result<()> {
+    let mut note = |read: Result<()>| match read {
+        Err(error) if error.is_transient() => Err(error),
+        read => {
+            faults.extend(read.err());
+            Ok(())
+        }
+    };
+    let mut shards = BTreeSet::new();
+    for name in catalog
+        .names
+        .iter()
+        .filter(|name| name.timeline() == timeline)
+    {
+        match name {
+            Name::Part { .. } => note(with_retries(|| archive.read(*name)).map(drop))?,
+            Name::Segment { shard, .. } => shards.extend([*shard]),
+            Name::Manifest { .. } | Name::Head { .. } => {}
+        }
+    }
+    let replay = Replay {
+        archive,
+        catalog,
+        timeline,
+    };
+    for shard in shards {
+        for spans in Vec::from_iter(catalog.spans(timeline, shard)).chunks(READ_AHEAD_COUNT) {
+            let mut reads = replay.read_all(shard, spans).into_iter();
+            reads.try_for_each(|read| note(read.map(drop)))?;
+        }
+    }
+    for fault in faults {
+        if let ArchiveError::Damaged(name) | ArchiveError::Missing(name) = fault {
+            catalog.names.remove(name);
+        }
+    }
+    Ok(())
+}

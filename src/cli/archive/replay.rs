@@ -1,0 +1,107 @@
+//! Replay of a shard's segments up to a goal. Must never pass a missing, damaged or foreign segment.
+
+use super::segment::Segment;
+use super::state::State;
+use super::{Archive, ArchiveError, Catalog, Name, Result, Span, with_retries};
+use crate::changes::Position;
+
+/// Segments that are read at the same time.
+pub(super) const READ_AHEAD_COUNT: usize = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Goal {
+    Revision(i64),
+    /// The last revision that was received by this wall time.
+    Time(i64),
+    Newest,
+}
+
+pub(super) struct Replay<'a> {
+    pub(super) archive: &'a Archive,
+    pub(super) catalog: &'a Catalog,
+    pub(super) timeline: i64,
+}
+
+impl Replay<'_> {
+    /// Moves `state` and `position` to the goal. Returns false if the timeline ends before it.
+    pub(super) fn run(
+        &self,
+        goal: Goal,
+        state: &mut State,
+        position: &mut Position,
+    ) -> Result<bool> {
+        let (timeline, shard) = (self.timeline, position.shard);
+        let (chain, gap) = self.catalog.chain(timeline, shard, position.revision);
+        for spans in chain.chunks(READ_AHEAD_COUNT) {
+            for (&span, segment) in spans.iter().zip(self.read_all(shard, spans)) {
+                if goal == Goal::Revision(position.revision) {
+                    return Ok(true);
+                }
+                let name = Name::Segment {
+                    timeline,
+                    shard,
+                    span,
+                };
+                if apply(&segment?, goal, state, position).ok_or(ArchiveError::Foreign(name))? {
+                    return Ok(true);
+                }
+            }
+        }
+        let head = self.catalog.head(timeline, shard);
+        if let Some(head) = head.filter(|head| head.revision <= position.revision) {
+            position.current_ms = position.current_ms.max(head.current_ms);
+        }
+        let is_reached = match goal {
+            Goal::Revision(number) => number == position.revision,
+            Goal::Time(time_ms) => time_ms <= position.current_ms.max(position.seen_ms),
+            Goal::Newest => gap.is_none(),
+        };
+        match gap {
+            Some(gap) if !is_reached => Err(gap),
+            _ => Ok(is_reached),
+        }
+    }
+
+    pub(super) fn read_all(&self, shard: u32, spans: &[Span]) -> Vec<Result<Segment>> {
+        let read = |span| with_retries(|| self.archive.read_segment(self.timeline, shard, span));
+        std::thread::scope(|scope| {
+            let threads = spans.iter().map(|span| scope.spawn(move || read(*span)));
+            let threads: Vec<_> = threads.collect();
+            let results = threads.into_iter().map(std::thread::ScopedJoinHandle::join);
+            results.map(|read| read.expect("no read panics")).collect()
+        })
+    }
+}
+
+/// Returns whether the segment has a revision beyond the goal, or `None` if it does not continue the state.
+fn apply(
+    segment: &Segment,
+    goal: Goal,
+    state: &mut State,
+    position: &mut Position,
+) -> Option<bool> {
+    let is_adjacent = segment.revisions.first()?.number - 1 == position.revision;
+    let fingerprints = segment.previous.zip(position.recent.back().copied());
+    if is_adjacent && fingerprints.is_some_and(|(previous, known)| previous != known) {
+        return None;
+    }
+    for revision in &segment.revisions {
+        if revision.number <= position.revision {
+            if position.contradicts(revision) {
+                return None;
+            }
+            continue;
+        }
+        let is_beyond = match goal {
+            Goal::Revision(number) => revision.number > number,
+            Goal::Time(time_ms) => revision.seen_ms > time_ms,
+            Goal::Newest => false,
+        };
+        if is_beyond {
+            position.current_ms = position.current_ms.max(revision.after_ms);
+            return Some(true);
+        }
+        state.apply(revision).then(|| position.advance(revision))?;
+    }
+    Some(false)
+}

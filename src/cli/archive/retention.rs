@@ -1,0 +1,77 @@
+//! Removal of old objects. Must never remove what a point after the cutoff needs, or a timeline of another cluster.
+
+use std::collections::BTreeSet;
+
+use super::{Archive, Catalog, Manifest, Name, Result};
+
+impl Archive {
+    /// Removes what only the points before `cutoff_ms` need, and abandoned parts. Returns the number of removed objects.
+    pub(crate) fn prune(&self, cutoff_ms: i64, is_cancelled: impl Fn() -> bool) -> Result<usize> {
+        let catalog = Catalog::list(self)?;
+        let mut snapshots = Vec::new();
+        for (timeline, taken_ms) in catalog.snapshots() {
+            snapshots.push((timeline, taken_ms, self.read_manifest(timeline, taken_ms)?));
+        }
+        // Manifests come first. So after a kill, no snapshot lacks its parts or its segments.
+        let names = expired(&catalog, &snapshots, cutoff_ms);
+        for name in names.iter().take_while(|_| !is_cancelled()) {
+            self.store.remove(&name.to_string())?;
+        }
+        Ok(names.len())
+    }
+}
+
+/// `snapshots` are in their order, each with its timeline and time.
+pub(super) fn expired(
+    catalog: &Catalog,
+    snapshots: &[(i64, i64, Manifest)],
+    cutoff_ms: i64,
+) -> Vec<Name> {
+    let Some((_, newest_ms, newest)) = snapshots.last() else {
+        return Vec::new();
+    };
+    let cluster_of = |manifest: &Manifest| manifest.positions().next().map(|root| root.cluster);
+    let is_own = |manifest| cluster_of(manifest) == cluster_of(newest);
+    // The point at the cutoff needs the last snapshot before it. So an ended timeline stays until its successor is that old.
+    let oldest_needed = snapshots.iter().rfind(|(timeline, taken_ms, manifest)| {
+        let parts = manifest.all_parts(*timeline, *taken_ms);
+        *taken_ms <= cutoff_ms && is_own(manifest) && catalog.require(&parts).is_ok()
+    });
+    let begin = oldest_needed.map_or((0, 0), |(timeline, taken_ms, _)| (*timeline, *taken_ms));
+    let kept: Vec<_> = snapshots
+        .iter()
+        .filter(|(timeline, taken_ms, manifest)| {
+            (*timeline, *taken_ms) >= begin || !is_own(manifest)
+        })
+        .collect();
+    let times: BTreeSet<_> = kept
+        .iter()
+        .map(|snapshot| (snapshot.0, snapshot.1))
+        .collect();
+    let timelines: BTreeSet<_> = kept.iter().map(|snapshot| snapshot.0).collect();
+    let is_before_all_snapshots = |shard: u32, revision: i64| {
+        let mut own = kept.iter().filter(|snapshot| snapshot.0 == begin.0);
+        own.all(|(_, _, manifest)| {
+            let position = manifest.positions().nth(shard as usize);
+            position.is_some_and(|position| revision <= position.revision)
+        })
+    };
+    let is_expired = |name: &Name| match *name {
+        _ if name.timeline() < begin.0 && !timelines.contains(&name.timeline()) => true,
+        Name::Manifest { timeline, taken_ms } => !times.contains(&(timeline, taken_ms)),
+        Name::Part {
+            timeline, taken_ms, ..
+        } => taken_ms < *newest_ms && !times.contains(&(timeline, taken_ms)),
+        Name::Segment {
+            timeline,
+            shard,
+            span,
+        } => {
+            oldest_needed.is_some()
+                && timeline == begin.0
+                && is_before_all_snapshots(shard, span.last)
+        }
+        Name::Head { .. } => false,
+    };
+    catalog.names.iter().copied().filter(is_expired).collect()
+}

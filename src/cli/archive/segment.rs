@@ -1,0 +1,60 @@
+//! The bytes of objects. Each is its body and a trailer. The checksum covers the name too, so a renamed object is damaged.
+//!
+//! ```text
+//! | body | "\nkontiki-1 " | CRC-32C of name and body, 8 hex digits | "\n" |
+//! ```
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use kontiki_engine::base::checksum::Crc32c;
+use prost::Message;
+
+use crate::changes::Revision;
+
+/// Consecutive revisions of one shard.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Segment {
+    /// Fingerprint of the revision before the first, if the writer knew it.
+    #[prost(fixed32, optional, tag = "1")]
+    pub(crate) previous: Option<u32>,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) revisions: Vec<Revision>,
+}
+
+impl Segment {
+    pub(crate) fn seal(&self, name: &str) -> Vec<u8> {
+        seal(name, self.encode_to_vec())
+    }
+
+    /// Decodes a body. Returns `None` unless it has exactly the revisions `numbers`, each with changes of its own.
+    pub(crate) fn decode(body: Vec<u8>, numbers: RangeInclusive<i64>) -> Option<Segment> {
+        let segment = <Segment as Message>::decode(Bytes::from(body)).ok()?;
+        let is_whole = |revision: &Revision| {
+            let mut changes = revision.changes.iter();
+            changes.len() > 0 && changes.all(|change| change.mod_revision == revision.number)
+        };
+        let found = segment.revisions.iter().map(|revision| revision.number);
+        (found.eq(numbers) && segment.revisions.iter().all(is_whole)).then_some(segment)
+    }
+}
+
+pub(crate) fn seal(name: &str, mut body: Vec<u8>) -> Vec<u8> {
+    let trailer = trailer(name, &body);
+    body.extend_from_slice(trailer.as_bytes());
+    body
+}
+
+/// Returns the body of an object, or `None` if its trailer does not match.
+pub(crate) fn unseal(name: &str, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
+    let body_bytes = sealed.len().checked_sub(trailer("", &[]).len())?;
+    let found = sealed.split_off(body_bytes);
+    (found == trailer(name, &sealed).as_bytes()).then_some(sealed)
+}
+
+fn trailer(name: &str, body: &[u8]) -> String {
+    let mut sum = Crc32c::new();
+    sum.update(name.as_bytes());
+    sum.update(body);
+    format!("\nkontiki-1 {:08x}\n", sum.finish())
+}

@@ -1,0 +1,234 @@
+//! The place of an archive's objects: a directory or a bucket. Also the claim that keeps a second follower out.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kontiki_node::datadir::directory::{DirectoryError, lock_file};
+use kontiki_node::io::clock::Clock;
+use kontiki_node::io::random::random_u64;
+use rustix::fs::FlockOperation;
+
+use super::bucket::{Bucket, BucketFlags};
+use super::{ArchiveError, Name, Result, file_error, with_retries};
+use crate::output::say;
+
+/// Largest object: a segment that ends with the largest revision.
+pub(super) const OBJECT_BYTES_MAX: u64 = 1 << 30;
+/// File that a follower locks, or object that it keeps changing.
+const CLAIM: &str = "follower.lock";
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
+/// Time without a renewal after which the claim of a bucket is free.
+const CLAIM_TIME: Duration = Duration::from_secs(12);
+const CLAIM_LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const TEMPORARY: &str = ".tmp";
+
+pub(crate) enum Store {
+    Directory(PathBuf),
+    Bucket(Box<Bucket>),
+}
+
+/// Right to write to an archive. In a bucket, two followers may both hold it until their next renewals. That does no
+/// harm: the name of a segment says what it has, and a restore accepts segments that overlap.
+pub(crate) enum Claim<'a> {
+    Directory {
+        _lock: File,
+    },
+    Bucket {
+        store: &'a Store,
+        /// Begin of the object's content. A counter follows.
+        id: String,
+        renewal_count: u64,
+    },
+}
+
+impl Store {
+    pub(super) fn new(target: &Path, flags: &BucketFlags) -> Result<Store> {
+        Ok(match target.to_str().filter(|text| text.contains("://")) {
+            Some(url) => Store::Bucket(Box::new(Bucket::new(url, flags)?)),
+            None => Store::Directory(target.to_owned()),
+        })
+    }
+
+    pub(super) fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let path = match self {
+            Store::Bucket(bucket) => return Ok(bucket.get(name)?),
+            Store::Directory(directory) => directory.join(name),
+        };
+        let mut bytes = Vec::new();
+        match File::open(&path).and_then(|file| file.take(OBJECT_BYTES_MAX).read_to_end(&mut bytes))
+        {
+            Ok(_) => Ok(Some(bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(file_error(&path)(error)),
+        }
+    }
+
+    /// Stores an object durably, and whole or not at all.
+    pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        let directory = match self {
+            Store::Bucket(bucket) => return Ok(bucket.put(name, bytes)?),
+            Store::Directory(directory) => directory,
+        };
+        let temporary = directory.join(format!("{name}{TEMPORARY}"));
+        let write = || {
+            let mut file = private_file()
+                .create(true)
+                .truncate(true)
+                .open(&temporary)?;
+            file.write_all(bytes)?;
+            file.sync_all()?;
+            fs::rename(&temporary, directory.join(name))?;
+            File::open(directory)?.sync_all()
+        };
+        write().map_err(file_error(directory))
+    }
+
+    pub(super) fn remove(&self, name: &str) -> Result<()> {
+        let path = match self {
+            Store::Bucket(bucket) => return Ok(bucket.remove(name)?),
+            Store::Directory(directory) => directory.join(name),
+        };
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(&path)(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Calls `each` with the name of every object.
+    pub(super) fn list(&self, each: &mut dyn FnMut(&str)) -> Result<()> {
+        let directory = match self {
+            Store::Bucket(bucket) => return Ok(bucket.list(each)?),
+            Store::Directory(directory) => directory,
+        };
+        for entry in directory.read_dir().map_err(file_error(directory))? {
+            let name = entry.map_err(file_error(directory))?.file_name();
+            each(&name.to_string_lossy());
+        }
+        Ok(())
+    }
+
+    pub(super) fn scratch_directory(&self) -> PathBuf {
+        match self {
+            Store::Directory(directory) => directory.clone(),
+            Store::Bucket(_) => std::env::temp_dir(),
+        }
+    }
+
+    pub(super) fn claim(&self, is_cancelled: impl Fn() -> bool) -> Result<Option<Claim<'_>>> {
+        if let Store::Directory(directory) = self {
+            return self.claim_directory(directory).map(Some);
+        }
+        let read = || with_retries(|| self.get(CLAIM));
+        if let Some(other) = read()? {
+            let seconds = CLAIM_TIME.as_secs();
+            say!("the archive is claimed: waiting {seconds} s to see whether that follower runs");
+            let clock = Clock::new();
+            let due = clock.now() + CLAIM_TIME;
+            while clock.now() < due {
+                std::thread::park_timeout(CLAIM_LOOK_INTERVAL);
+                match read()? {
+                    _ if is_cancelled() => return Ok(None),
+                    Some(renewed) if renewed != other => return Err(ArchiveError::Taken),
+                    Some(_) => {}
+                    None => break,
+                }
+            }
+        }
+        let random = random_u64().map_err(file_error(Path::new(CLAIM)))?;
+        let id = format!("{random:016x} ");
+        with_retries(|| self.put(CLAIM, id.as_bytes()))?;
+        Ok(Some(Claim::Bucket {
+            store: self,
+            id,
+            renewal_count: 0,
+        }))
+    }
+
+    /// Also removes the temporary files of a killed follower.
+    fn claim_directory(&self, directory: &Path) -> Result<Claim<'_>> {
+        let path = directory.join(CLAIM);
+        let mut builder = DirBuilder::new();
+        let made = builder.recursive(true).mode(0o700).create(directory);
+        let lock = made
+            .and_then(|()| private_file().create(true).open(&path))
+            .map_err(file_error(directory))?;
+        match lock_file(
+            &lock,
+            FlockOperation::NonBlockingLockExclusive,
+            directory,
+            &path,
+        ) {
+            Err(DirectoryError::Locked { .. }) => return Err(ArchiveError::Taken),
+            locked => locked
+                .map_err(io::Error::other)
+                .map_err(file_error(&path))?,
+        }
+        let mut abandoned = Vec::new();
+        self.list(&mut |name| {
+            let object = name.strip_suffix(TEMPORARY).and_then(Name::parse);
+            abandoned.extend(object.map(|_| name.to_owned()));
+        })?;
+        abandoned.iter().try_for_each(|name| self.remove(name))?;
+        Ok(Claim::Directory { _lock: lock })
+    }
+}
+
+impl Claim<'_> {
+    /// Time between two calls of [`Claim::renew`].
+    pub(crate) fn renewal_interval(&self) -> Duration {
+        match self {
+            Claim::Directory { .. } => Duration::MAX,
+            Claim::Bucket { .. } => RENEWAL_INTERVAL,
+        }
+    }
+
+    /// Fails with [`ArchiveError::Taken`] if another follower has taken the claim.
+    pub(crate) fn renew(&mut self) -> Result<()> {
+        let Claim::Bucket {
+            store,
+            id,
+            renewal_count,
+        } = self
+        else {
+            return Ok(());
+        };
+        let found = store.get(CLAIM)?;
+        if found.is_some_and(|found| !found.starts_with(id.as_bytes())) {
+            return Err(ArchiveError::Taken);
+        }
+        *renewal_count += 1;
+        store.put(CLAIM, format!("{id}{renewal_count}\n").as_bytes())
+    }
+
+    /// Lets the next follower start at once.
+    pub(crate) fn release(self) -> Result<()> {
+        match self {
+            Claim::Bucket { store, id, .. }
+                if store
+                    .get(CLAIM)?
+                    .is_some_and(|found| found.starts_with(id.as_bytes())) =>
+            {
+                store.remove(CLAIM)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns a new file in `directory` that has no name, so that a kill leaves nothing behind.
+pub(super) fn scratch_file(directory: &Path) -> io::Result<File> {
+    let path = directory.join(format!("kontiki-{:016x}{TEMPORARY}", random_u64()?));
+    let file = private_file().create_new(true).open(&path)?;
+    fs::remove_file(path)?;
+    Ok(file)
+}
+
+/// Options of a file that only its owner can read, because it gets values and the hashes of passwords.
+pub(super) fn private_file() -> fs::OpenOptions {
+    let mut options = File::options();
+    options.read(true).write(true).mode(0o600);
+    options
+}

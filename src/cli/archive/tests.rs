@@ -1,0 +1,204 @@
+//! Names, objects, retention and replay, without a cluster.
+
+use kontiki_etcd::api::pb::mvccpb::KeyValue;
+
+use super::replay::{Goal, Replay};
+use super::retention::expired;
+use super::state::State;
+use super::*;
+
+/// Returns the revision that puts `value` under the only key, which revision 2 creates.
+fn put(number: i64, value: &'static str) -> Revision {
+    let change = KeyValue {
+        key: "k".into(),
+        create_revision: 2,
+        mod_revision: number,
+        version: number - 1,
+        value: value.into(),
+        lease: 0,
+    };
+    Revision {
+        number,
+        seen_ms: number * 100,
+        changes: vec![change],
+        ..Revision::default()
+    }
+}
+
+/// Goal: the bytes of a segment never change, and every flipped bit, cut or other name is detected.
+#[test]
+fn segments_are_checked() {
+    let segment = Segment {
+        previous: Some(7),
+        revisions: vec![put(2, "v")],
+    };
+    let sealed = segment.seal("name");
+    let body = b"\x0d\x07\0\0\0\x12\x13\x08\x02\x18\xc8\x01\x22\x0c\x0a\x01k\x10\x02\x18\x02\x20\x01\x2a\x01v";
+    assert_eq!(sealed, [&body[..], b"\nkontiki-1 79afcd17\n"].concat());
+    let read = |name, bytes, numbers| Segment::decode(segment::unseal(name, bytes)?, numbers);
+    assert_eq!(read("name", sealed.clone(), 2..=2), Some(segment));
+    assert_eq!(read("name", sealed.clone(), 2..=3), None);
+    assert_eq!(read("other", sealed.clone(), 2..=2), None);
+    for bit in 0..sealed.len() * 8 {
+        let mut flipped = sealed.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        assert_eq!(read("name", flipped, 2..=2), None);
+        assert_eq!(read("name", sealed[..bit / 8].to_vec(), 2..=2), None);
+    }
+}
+
+/// Goal: only the exact names of an archive are recognised, so that no other file is removed.
+#[test]
+fn names() {
+    for name in [
+        "1-snapshot-2.manifest",
+        "1-snapshot-2-shard-0-00003.part",
+        "1-shard-4.head",
+        "1-shard-0-000000000002-000000000009-77.changes",
+    ] {
+        assert_eq!(Name::parse(name).expect(name).to_string(), name);
+        for other in [
+            format!("0{name}"),
+            format!("{name}.old"),
+            format!("-{name}"),
+        ] {
+            assert_eq!(Name::parse(&other), None);
+        }
+    }
+    assert_eq!(Name::parse("."), None);
+    assert_eq!(Name::parse("9223372036854775807-shard-4.head"), None);
+}
+
+/// Goal: retention keeps every point after the cutoff, an ended timeline until its successor is that old, and other clusters.
+#[test]
+fn retention() {
+    // Timeline, time, cluster and revision.
+    let taken = [
+        (5, 5, 9, 1),
+        (10, 10, 1, 1),
+        (20, 20, 1, 1),
+        (20, 30, 1, 5),
+        (20, 40, 1, 9),
+    ];
+    let segment =
+        |timeline, first, last| format!("{timeline}-shard-0-{first:012}-{last:012}-1.changes");
+    let part = |timeline, time| format!("{timeline}-snapshot-{time}-shard-0-00000.part");
+    let manifest = |timeline, time| format!("{timeline}-snapshot-{time}.manifest");
+    let mut names = vec![
+        segment(5, 2, 3),
+        segment(10, 2, 3),
+        segment(20, 2, 4),
+        segment(20, 5, 6),
+        segment(20, 7, 9),
+    ];
+    names.extend([part(20, 35), part(20, 45)]);
+    let mut snapshots = Vec::new();
+    for (timeline, time, cluster, revision) in taken {
+        names.extend([manifest(timeline, time), part(timeline, time)]);
+        let position = Position {
+            cluster,
+            revision,
+            ..Position::default()
+        };
+        let shards = vec![(position, 1)];
+        snapshots.push((timeline, time, Manifest { shards }));
+    }
+    let check = |lost: &str, cutoff_ms, expected: &[String]| {
+        let names = names.iter().filter(|name| *name != lost);
+        let catalog = Catalog {
+            names: names.map(|name| Name::parse(name).expect(name)).collect(),
+            ..Catalog::default()
+        };
+        let found = expired(&catalog, &snapshots, cutoff_ms);
+        assert_eq!(Vec::from_iter(found.iter().map(Name::to_string)), expected);
+    };
+    check("", 19, &[part(20, 35)]);
+    let ended = [
+        manifest(10, 10),
+        part(10, 10),
+        part(20, 35),
+        segment(10, 2, 3),
+    ];
+    check("", 29, &ended);
+    check(&part(20, 30), 39, &ended);
+    let manifests = [manifest(10, 10), manifest(20, 20)];
+    let rest = [
+        part(10, 10),
+        part(20, 20),
+        part(20, 35),
+        segment(10, 2, 3),
+        segment(20, 2, 4),
+    ];
+    check("", 39, &[&manifests[..], &rest].concat());
+}
+
+/// Replays segments from an empty state. Each is written by a follower that has seen the revisions in its first list.
+fn replay(segments: &[(&[Revision], &[Revision])], goal: Goal) -> Result<Option<i64>> {
+    let directory = tempfile::tempdir().expect("a directory");
+    let archive = Archive {
+        store: Store::Directory(directory.path().to_owned()),
+    };
+    let empty = Position {
+        revision: 1,
+        ..Position::default()
+    };
+    for (before, revisions) in segments {
+        let mut position = empty.clone();
+        before
+            .iter()
+            .for_each(|revision| position.advance(revision));
+        let encoded = Archive::encode_segment(1, &position, revisions.to_vec());
+        let (name, sealed) = encoded.expect("revisions");
+        archive.write_segment(name, &sealed)?;
+    }
+    let replay = Replay {
+        archive: &archive,
+        catalog: &Catalog::load(&archive)?,
+        timeline: 1,
+    };
+    let mut position = empty;
+    let is_reached = replay.run(goal, &mut State::default(), &mut position)?;
+    Ok(is_reached.then_some(position.revision))
+}
+
+/// Goal: segments of two followers may overlap. A gap, or a segment of another history, stops a replay that has to pass it.
+#[test]
+fn replay_accepts_only_one_history() {
+    let all = [2, 3, 4, 5].map(|number| put(number, "a"));
+    let other = [2, 3, 4, 5].map(|number| put(number, "b"));
+    let overlapping = [(&all[..0], &all[..2]), (&all[..1], &all[1..])];
+    for (goal, expected) in [
+        (Goal::Newest, Some(5)),
+        (Goal::Revision(3), Some(3)),
+        (Goal::Revision(6), None),
+        (Goal::Time(499), Some(4)),
+        (Goal::Time(500), Some(5)),
+        (Goal::Time(501), None),
+    ] {
+        assert_eq!(replay(&overlapping, goal).expect("intact"), expected);
+    }
+    let gap = [(&all[..0], &all[..1]), (&all[..3], &all[3..])];
+    assert_eq!(
+        replay(&gap, Goal::Revision(2)).expect("before the gap"),
+        Some(2)
+    );
+    let error = replay(&gap, Goal::Newest).expect_err("a gap");
+    assert!(matches!(
+        error,
+        ArchiveError::Gap {
+            first: 3,
+            last: 4,
+            ..
+        }
+    ));
+    let mut wrong_version = [put(4, "a")];
+    wrong_version[0].changes[0].version = 9;
+    for foreign in [
+        (&other[..2], &other[2..]),
+        (&other[..1], &other[1..]),
+        (&all[..2], &wrong_version[..]),
+    ] {
+        let error = replay(&[(&all[..0], &all[..2]), foreign], Goal::Newest);
+        assert!(matches!(error, Err(ArchiveError::Foreign(_))), "{error:?}");
+    }
+}

@@ -1,0 +1,478 @@
+//! The change stream of a Kontiki or an etcd: snapshots of all shards, and then each later revision of a shard.
+//!
+//! Uses only the client API. Must never skip or repeat a revision, and never continue with another history. So after
+//! each new connection it compares the cluster with its [`Position`], and reads the last revisions again.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_engine::base::Instant;
+use kontiki_engine::keyspace::revision::FIRST_MAIN;
+use kontiki_etcd::api::maintenance::SnapshotRequest;
+use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
+use kontiki_etcd::api::pb::etcdserverpb::{self as pb, WatchRequest, WatchResponse};
+use kontiki_etcd::api::pb::kontiki::ShardsRequest;
+use kontiki_etcd::api::pb::mvccpb::KeyValue;
+use kontiki_etcd::api::status::Code;
+use kontiki_etcd::api::watch::SHARD_WATCH_ID_FIRST;
+use kontiki_etcd::backup::bbolt;
+use kontiki_node::datadir::checkpoint::PacedFile;
+use kontiki_node::rpc::client::{ClientError, shown};
+use sha2::{Digest as _, Sha256};
+
+use super::calls::Request as _;
+use super::client::{Client, TICK, now};
+use super::failure::{Failure, Outcome};
+use crate::changes::{Lease, Position, Revision, wall_ms};
+
+/// Time between two reads of the source's current revision.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// Probes that wait for the stream to reach their revision.
+const PROBES_MAX: usize = 256;
+/// Silence of a watch that owes events, before the stream leaves its member: one minute.
+const STALL_TICKS_MAX: u32 = 600;
+/// Silence of a snapshot. A member may wait ten minutes for its checkpoint.
+const SNAPSHOT_SILENCE_MAX: Duration = Duration::from_mins(11);
+/// Memory of one revision.
+const REVISION_BYTES_MAX: usize = 512 << 20;
+/// Remembered TTLs, and their age. A lease id may be granted again, with another TTL.
+const LEASES_MAX: usize = 100_000;
+const LEASE_AGE_MAX: Duration = Duration::from_mins(1);
+
+/// Snapshots of all shards, taken one after the other.
+pub(super) struct Snapshot {
+    /// Wall time at which the last file was complete.
+    pub(super) taken_ms: i64,
+    /// Ends of the files.
+    pub(super) positions: Vec<Position>,
+    pub(super) files: Vec<File>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StreamError {
+    /// The next call connects again.
+    #[error(transparent)]
+    Source(#[from] Failure),
+    /// Only a new snapshot leads on.
+    #[error(transparent)]
+    Broken(#[from] Break),
+}
+
+/// Reason why the source cannot continue a position.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Break {
+    #[error("the source has compacted revisions {first} to {last} before they were read")]
+    Compacted { first: i64, last: i64 },
+    #[error("the source has compacted revision {0}, so its history cannot be compared")]
+    Unverified(i64),
+    #[error("the source has skipped revisions {first} to {last}")]
+    Skipped { first: i64, last: i64 },
+    #[error("revision {0} exceeds {mib} MiB", mib = REVISION_BYTES_MAX >> 20)]
+    TooLarge(i64),
+    #[error("the source has another history: its cluster id is {0:x}")]
+    OtherCluster(u64),
+    #[error("the source has another history: its revision has fallen to {0}")]
+    LowerRevision(i64),
+    #[error("the source has another history: its Raft index has started again")]
+    LowerIndex,
+    #[error("the source has another history: its revision {0} has other changes")]
+    OtherChanges(i64),
+}
+
+/// Downloads a snapshot of each shard into a file of `create`. Fails soon after `is_cancelled` returns true.
+pub(super) fn take_snapshot(
+    client: &Client,
+    create: impl Fn() -> io::Result<File>,
+    is_cancelled: impl Fn() -> bool,
+) -> Outcome<Snapshot> {
+    let client = &mut client.fork();
+    let prefixes = match client.call(&ShardsRequest {}) {
+        Err(Failure::Call(ClientError::Refused { code, .. }))
+            if code == Code::Unimplemented as u32 =>
+        {
+            vec![String::new()]
+        }
+        response => Vec::from_iter(response?.shards.into_iter().map(|shard| shard.prefix)),
+    };
+    let (mut positions, mut files) = (Vec::<Position>::new(), Vec::new());
+    for (shard, prefix) in (0..).zip(prefixes) {
+        client.settings.shard = None;
+        let current_ms = wall_ms();
+        let (cluster, index_surplus, _) = identify(client)?;
+        if positions.iter().any(|other| other.cluster != cluster) {
+            return Err(Failure::error("the endpoints belong to different clusters"));
+        }
+        client.settings.shard = Some(shard);
+        let file = PacedFile(create().map_err(scratch_error)?);
+        let size_bytes = download(client, &file.0, &is_cancelled)?;
+        let mut position = Position {
+            cluster,
+            shard,
+            prefix,
+            index_surplus,
+            current_ms,
+            seen_ms: wall_ms(),
+            ..Position::default()
+        };
+        let database = bbolt::File::open(&file, size_bytes).map_err(Failure::error)?;
+        position.read_snapshot(&database).map_err(Failure::error)?;
+        positions.push(position);
+        files.push(file.0);
+    }
+    if positions.is_empty() {
+        return Err(ClientError::Nonsense.into());
+    }
+    Ok(Snapshot {
+        taken_ms: wall_ms(),
+        positions,
+        files,
+    })
+}
+
+/// Revisions of one shard. Reads from the source only while its caller does.
+pub(super) struct ChangeStream {
+    position: Position,
+    watcher: Client,
+    /// Makes the unary calls, because a client has one call at a time.
+    caller: Client,
+    watch: Option<Watch>,
+    /// Whether the position is that of a new snapshot, and no connection has been lost since.
+    is_fresh: bool,
+    /// Compacted revision, as far as the source has reported it.
+    floor: i64,
+    probe_due: Instant,
+    /// Granted TTLs by lease id; zero for a lease that has ended.
+    leases: BTreeMap<i64, i64>,
+    leases_due: Instant,
+}
+
+/// State of one connection.
+#[derive(Default)]
+struct Watch {
+    /// Whether the source is known to have the history of the position.
+    is_verified: bool,
+    /// Changes that were received and not yet returned, and their memory.
+    changes: VecDeque<KeyValue>,
+    size_bytes: usize,
+    /// Whether the last of these revisions may continue in the next response.
+    is_fragment: bool,
+    received_ms: i64,
+    /// Wall times, each with the revision that the source had then.
+    probes: VecDeque<(i64, i64)>,
+    stall_ticks: u32,
+}
+
+impl ChangeStream {
+    /// Connects at the first [`ChangeStream::poll`]. `is_fresh` says that [`take_snapshot`] has just returned the position.
+    pub(super) fn new(client: &Client, position: Position, is_fresh: bool) -> ChangeStream {
+        ChangeStream {
+            position,
+            watcher: client.fork(),
+            caller: client.fork(),
+            watch: None,
+            is_fresh,
+            floor: FIRST_MAIN,
+            probe_due: now(),
+            leases: BTreeMap::new(),
+            leases_due: now(),
+        }
+    }
+
+    pub(super) fn position(&self) -> &Position {
+        &self.position
+    }
+
+    /// Returns the next revision, or `None` after about a tick.
+    pub(super) fn poll(&mut self) -> Result<Option<Revision>, StreamError> {
+        let polled = self.try_poll();
+        if let Err(StreamError::Source(_)) = polled {
+            self.is_fresh = false;
+            self.watcher.fail_over();
+            self.caller.disconnect();
+        }
+        polled
+    }
+
+    /// Drops the watch at an error.
+    fn try_poll(&mut self) -> Result<Option<Revision>, StreamError> {
+        let mut watch = match self.watch.take() {
+            Some(watch) => watch,
+            None => self.open()?,
+        };
+        if now() >= self.probe_due {
+            self.probe(&mut watch)?;
+        }
+        if !watch.has_whole_revision() && !self.receive(&mut watch)? {
+            return Ok(None);
+        }
+        self.settle(&mut watch);
+        let revision = match watch.take_revision() {
+            Some(revision) => self.accept(&mut watch, revision)?,
+            None => None,
+        };
+        self.settle(&mut watch);
+        self.watch = Some(watch);
+        Ok(revision)
+    }
+
+    fn open(&mut self) -> Result<Watch, StreamError> {
+        let (cluster, surplus_min, surplus_max) = identify(&mut self.caller)?;
+        let position = &mut self.position;
+        if cluster != position.cluster {
+            return Err(Break::OtherCluster(cluster).into());
+        }
+        if surplus_max < position.index_surplus {
+            return Err(Break::LowerIndex.into());
+        }
+        position.index_surplus = position.index_surplus.max(surplus_min);
+        // Some etcds lose the deletions at the floor. That must not fail a new snapshot, or no timeline could start.
+        let floor = self.floor.saturating_add(self.is_fresh.into());
+        let start_revision = position.oldest_known().max(floor);
+        let has_overlap = start_revision <= position.revision;
+        // Every history continues an empty one.
+        if !has_overlap && !self.is_fresh && position.revision > FIRST_MAIN {
+            return Err(Break::Unverified(position.revision).into());
+        }
+        let create = pb::WatchCreateRequest {
+            key: Bytes::from_static(&[0]),
+            range_end: Bytes::from_static(&[0]),
+            start_revision,
+            watch_id: SHARD_WATCH_ID_FIRST + i64::from(position.shard),
+            fragment: true,
+            ..pb::WatchCreateRequest::default()
+        };
+        let request = WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        };
+        self.watcher
+            .stream(WatchRequest::PATH, &[("hasleader", "true")])?;
+        self.watcher.send(&request, false).map_err(Failure::Call)?;
+        self.probe_due = now();
+        Ok(Watch {
+            is_verified: !has_overlap,
+            ..Watch::default()
+        })
+    }
+
+    fn probe(&mut self, watch: &mut Watch) -> Result<(), StreamError> {
+        let time_ms = wall_ms();
+        let header = read_header(&mut self.caller, &self.position.prefix)?;
+        if header.cluster_id != self.position.cluster {
+            return Err(Break::OtherCluster(header.cluster_id).into());
+        }
+        if header.revision < self.position.revision {
+            return Err(Break::LowerRevision(header.revision).into());
+        }
+        watch.probes.truncate(PROBES_MAX - 1);
+        watch.probes.push_back((time_ms, header.revision));
+        self.probe_due = now() + PROBE_INTERVAL;
+        Ok(())
+    }
+
+    /// Notes the time of the last probe that the stream has reached.
+    fn settle(&mut self, watch: &mut Watch) {
+        let position = &mut self.position;
+        while watch.is_verified
+            && let Some(&(time_ms, revision)) = watch.probes.front()
+            && revision <= position.revision
+        {
+            position.current_ms = position.current_ms.max(time_ms);
+            watch.probes.pop_front();
+        }
+    }
+
+    /// Waits a tick for a response. Returns false if the watch has to start again at a later revision.
+    fn receive(&mut self, watch: &mut Watch) -> Result<bool, StreamError> {
+        let response: WatchResponse = match self.watcher.receive(now() + TICK) {
+            Ok(Some(response)) => response,
+            Err(ClientError::Late) => return self.note_silence(watch).map(|()| true),
+            Ok(None) => return Err(Failure::Call(ClientError::Closed).into()),
+            Err(error) => return Err(Failure::Call(error).into()),
+        };
+        if response.compact_revision > self.position.revision.saturating_add(1) {
+            let (first, last) = (self.position.revision + 1, response.compact_revision - 1);
+            return Err(Break::Compacted { first, last }.into());
+        }
+        if response.compact_revision > self.position.revision {
+            return Err(Break::Unverified(self.position.revision).into());
+        }
+        if response.compact_revision > self.floor {
+            self.floor = response.compact_revision;
+            return Ok(false);
+        }
+        if response.canceled {
+            return Err(self.cancellation(&response.cancel_reason).into());
+        }
+        let cluster = response.header.unwrap_or_default().cluster_id;
+        if cluster != self.position.cluster {
+            return Err(Break::OtherCluster(cluster).into());
+        }
+        if !response.events.is_empty() {
+            (watch.stall_ticks, watch.received_ms) = (0, wall_ms());
+            watch.is_fragment = response.fragment;
+        }
+        for event in response.events {
+            let mut change = event.kv.ok_or(Failure::Call(ClientError::Nonsense))?;
+            // Copies, because a part of the response would keep its whole buffer in memory.
+            change.key = Bytes::copy_from_slice(&change.key);
+            change.value = Bytes::copy_from_slice(&change.value);
+            watch.size_bytes += Revision::change_bytes(&change);
+            watch.changes.push_back(change);
+        }
+        if watch.size_bytes > REVISION_BYTES_MAX && !watch.has_whole_revision() {
+            return Err(Break::TooLarge(watch.changes[0].mod_revision).into());
+        }
+        Ok(true)
+    }
+
+    fn note_silence(&self, watch: &mut Watch) -> Result<(), StreamError> {
+        let is_owed = |&(_, revision): &(i64, i64)| revision > self.position.revision;
+        if !watch.is_verified || watch.probes.back().is_some_and(is_owed) {
+            watch.stall_ticks += 1;
+        }
+        match (watch.stall_ticks < STALL_TICKS_MAX, watch.is_verified) {
+            (true, _) => Ok(()),
+            (false, true) => Err(Failure::Call(ClientError::Late).into()),
+            (false, false) => Err(Break::Unverified(self.position.revision).into()),
+        }
+    }
+
+    fn cancellation(&self, reason: &str) -> Failure {
+        if self.watcher.needs_login(reason) {
+            return Failure::Call(ClientError::Closed);
+        }
+        Failure::error(format!(
+            "the source has cancelled the watch of all keys: {}",
+            shown(reason)
+        ))
+    }
+
+    /// Compares a revision that the position already has, or moves the position behind a new one.
+    fn accept(
+        &mut self,
+        watch: &mut Watch,
+        mut revision: Revision,
+    ) -> Result<Option<Revision>, StreamError> {
+        let (known, number) = (self.position.revision, revision.number);
+        if number <= known {
+            if self.position.contradicts(&revision) {
+                return Err(Break::OtherChanges(number).into());
+            }
+            watch.is_verified |= number == known;
+            return Ok(None);
+        }
+        if !watch.is_verified {
+            return Err(Break::Unverified(known).into());
+        }
+        if number > known + 1 {
+            let (first, last) = (known + 1, number - 1);
+            return Err(Break::Skipped { first, last }.into());
+        }
+        revision.leases = self.look_up_leases(&revision.changes)?;
+        revision.after_ms = self.position.current_ms;
+        revision.seen_ms = watch.received_ms.max(self.position.seen_ms);
+        self.position.advance(&revision);
+        Ok(Some(revision))
+    }
+
+    fn look_up_leases(&mut self, changes: &[KeyValue]) -> Outcome<Vec<Lease>> {
+        if self.leases.len() >= LEASES_MAX || now() >= self.leases_due {
+            (self.leases, self.leases_due) = (BTreeMap::new(), now() + LEASE_AGE_MAX);
+        }
+        let ids = changes.iter().map(|change| change.lease);
+        let mut leases = Vec::new();
+        for id in ids.filter(|id| *id != 0).collect::<BTreeSet<_>>() {
+            let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+            let ttl_seconds = match self.leases.get(&id) {
+                Some(known) => *known,
+                None => self.caller.call(&request)?.granted_ttl,
+            };
+            self.leases.insert(id, ttl_seconds);
+            leases.extend((ttl_seconds > 0).then_some(Lease { id, ttl_seconds }));
+        }
+        Ok(leases)
+    }
+}
+
+impl Watch {
+    fn has_whole_revision(&self) -> bool {
+        let ends = self.changes.front().zip(self.changes.back());
+        ends.is_some_and(|(first, last)| {
+            !self.is_fragment || first.mod_revision != last.mod_revision
+        })
+    }
+
+    fn take_revision(&mut self) -> Option<Revision> {
+        if !self.has_whole_revision() {
+            return None;
+        }
+        let number = self.changes.front()?.mod_revision;
+        let is_part = |change: &&KeyValue| change.mod_revision == number;
+        let count = self.changes.iter().take_while(is_part).count();
+        let changes: Vec<_> = self.changes.drain(..count).collect();
+        self.size_bytes -= changes.iter().map(Revision::change_bytes).sum::<usize>();
+        Some(Revision {
+            number,
+            changes,
+            ..Revision::default()
+        })
+    }
+}
+
+/// Returns the cluster id, and a lower and an upper bound of [`Position::index_surplus`].
+fn identify(client: &mut Client) -> Outcome<(u64, i64, i64)> {
+    let before = client.call(&pb::StatusRequest {})?.raft_index;
+    let header = read_header(client, "")?;
+    let after = client.call(&pb::StatusRequest {})?.raft_index;
+    let surplus = |index: u64| index.cast_signed().saturating_sub(header.revision);
+    Ok((header.cluster_id, surplus(before), surplus(after)))
+}
+
+/// Makes a linearizable read of the shard with this prefix.
+fn read_header(client: &mut Client, prefix: &str) -> Outcome<pb::ResponseHeader> {
+    let request = pb::RangeRequest {
+        key: [prefix.as_bytes(), &[0]].concat().into(),
+        count_only: true,
+        ..pb::RangeRequest::default()
+    };
+    let header = client.call(&request)?.header;
+    Ok(header.ok_or(ClientError::Nonsense)?)
+}
+
+/// Writes a snapshot without its last message, which is the digest of the earlier ones. Returns the size.
+fn download(client: &mut Client, mut file: &File, is_cancelled: impl Fn() -> bool) -> Outcome<u64> {
+    let request = SnapshotRequest {
+        is_of_all_shards: true,
+    };
+    client.stream(pb::SnapshotRequest::PATH, &[])?;
+    client.send(&request, true)?;
+    let (mut digest, mut last, mut size_bytes) = (Sha256::new(), Bytes::new(), 0);
+    let mut due = now() + SNAPSHOT_SILENCE_MAX;
+    loop {
+        if is_cancelled() || now() >= due {
+            return Err(ClientError::Late.into());
+        }
+        match client.receive::<pb::SnapshotResponse>(now() + TICK) {
+            Ok(Some(message)) => {
+                file.write_all(&last).map_err(scratch_error)?;
+                digest.update(&last);
+                size_bytes += last.len() as u64;
+                (last, due) = (message.blob, now() + SNAPSHOT_SILENCE_MAX);
+            }
+            Ok(None) if digest.clone().finalize()[..] == last[..] => return Ok(size_bytes),
+            Ok(None) => return Err(Failure::error("snapshot checksum mismatch")),
+            Err(ClientError::Late) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+fn scratch_error(error: impl Display) -> Failure {
+    Failure::error(format!(
+        "cannot write the temporary file of a snapshot: {error}"
+    ))
+}

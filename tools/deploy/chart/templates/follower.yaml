@@ -1,0 +1,55 @@
+{{- /* `helm upgrade --reuse-values` from an older chart has no such values. */}}
+{{- $backup := .Values.continuousBackup | default dict }}
+{{- if $backup.target }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ include "kontiki.name" . }}-follower
+  labels:
+    {{- include "kontiki.labels" . | nindent 4 }}
+spec:
+  replicas: 1
+  # An archive admits one follower.
+  strategy:
+    type: Recreate
+  selector:
+    matchLabels:
+      {{- include "kontiki.releaseLabels" . | nindent 6 }}
+      app.kubernetes.io/component: follower
+  template:
+    metadata:
+      labels:
+        {{- include "kontiki.releaseLabels" . | nindent 8 }}
+        app.kubernetes.io/component: follower
+    spec:
+      {{- include "kontiki.pod" . | nindent 6 }}
+      containers:
+        - name: follower
+          {{- include "kontiki.container" . | nindent 10 }}
+          args:
+            - backup
+            - --follow
+            - {{ quote $backup.target }}
+            - --listen-metrics=0.0.0.0:2390
+            {{- include "kontiki.backupArgs" . | nindent 12 }}
+            {{- range $backup.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          {{- include "kontiki.backupEnv" . | nindent 10 }}
+          envFrom:
+            - secretRef:
+                name: {{ required "set continuousBackup.secretName to a Secret with the S3 keys" $backup.secretName | quote }}
+          ports:
+            - {name: metrics, containerPort: 2390}
+          resources: {{ toJson $backup.resources }}
+          volumeMounts:
+            - {name: snapshots, mountPath: /tmp}
+            {{- if .Values.tls.client.enabled }}
+            - {name: client, mountPath: /etc/kontiki/client, readOnly: true}
+            {{- end }}
+      volumes:
+        - {name: snapshots, emptyDir: {}}
+        {{- if .Values.tls.client.enabled }}
+        {{- include "kontiki.backupVolume" . | nindent 8 }}
+        {{- end }}
+{{- end }}
