@@ -4,6 +4,7 @@
 //! bounded queue. When it is full, lines are dropped and counted, and no core waits. Must not be used for every request,
 //! because formatting allocates.
 
+pub(crate) mod audit;
 mod rotation;
 
 use std::fmt::{self, Write as _};
@@ -426,6 +427,8 @@ mod tests {
             format,
             outputs: vec![LogOutput::Stderr],
             rotation: None,
+            audit: None,
+            audits_reads: false,
         };
         let (layer, logging) = layer(&settings, output.clone());
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), log);

@@ -13,3 +13,4 @@ mod locks;
 mod manual;
 mod million;
 mod systemd;
+mod usage;

@@ -1,7 +1,7 @@
 //! Table of requests: the path of each, its response, and whether it may be sent twice.
 
 use kontiki_etcd::api::json::DESCRIPTORS;
-use kontiki_etcd::api::pb::kontiki::{ShardsRequest, ShardsResponse};
+use kontiki_etcd::api::pb::kontiki::{ShardsRequest, ShardsResponse, UsageRequest, UsageResponse};
 use kontiki_etcd::api::pb::{Message, etcdserverpb as pb};
 use prost_reflect::DynamicMessage;
 
@@ -85,6 +85,18 @@ impl Request for ShardsRequest {
 impl Response for ShardsResponse {
     fn reflect(&self) -> DynamicMessage {
         reflect("ShardsResponse", &self.encode_to_vec())
+    }
+}
+
+impl Request for UsageRequest {
+    type Response = UsageResponse;
+    const PATH: &str = "/kontiki.Admin/Usage";
+    const IS_REPEATABLE: bool = true;
+}
+
+impl Response for UsageResponse {
+    fn reflect(&self) -> DynamicMessage {
+        reflect("UsageResponse", &self.encode_to_vec())
     }
 }
 

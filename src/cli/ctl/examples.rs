@@ -59,6 +59,7 @@ check datascale --load s
 shards -w table
 backup /backups/monday
 top --endpoints 10.0.0.1:2379
+usage /registry/ --depth 2 --cluster
 explain --endpoints 10.0.0.1:2379
 version";
 

@@ -35,6 +35,7 @@ pub mod auth;
 mod count;
 pub mod cursor;
 pub mod range;
+pub mod usage;
 
 mod answer;
 

@@ -164,7 +164,7 @@ impl<'a> Versions<'a> {
 
     /// Returns the last version of those that main revision `main` sees: a transaction may write a key more
     /// than once, and only what it leaves behind can be read.
-    fn last_until(self, main: i64) -> Option<&'a Record> {
+    pub(super) fn last_until(self, main: i64) -> Option<&'a Record> {
         if self.newest.main() <= main {
             return Some(self.newest);
         }
@@ -177,6 +177,14 @@ impl<'a> Versions<'a> {
     pub(super) fn all(self) -> impl Iterator<Item = &'a Record> {
         let older = self.older().into_iter().flatten();
         older.chain([self.newest])
+    }
+
+    /// Returns the versions at or after `from`, oldest first.
+    pub(super) fn since(self, from: Revision) -> impl Iterator<Item = &'a Record> {
+        let older = self.older().into_iter().flat_map(move |older| {
+            older.range(older.partition_point(|record| record.revision() < from)..)
+        });
+        older.chain((self.newest.revision() >= from).then_some(self.newest))
     }
 
     /// Returns the version written first of those that are held.

@@ -12,6 +12,7 @@ use crate::keyspace::request::{
     DeleteRangeRequest, DeleteRangeResponse, KeyRange, KeyspaceError, PutRequest, PutResponse,
     RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
+use crate::keyspace::usage::{UsagePage, UsageScan};
 use crate::keyspace::v2;
 use crate::raft::{Outage, ReadMode};
 
@@ -99,6 +100,8 @@ pub enum ReadRequest {
     Txn(TxnRequest),
     /// Next leg of the cursor of an earlier response of this shard.
     Cursor(Box<Cursor>),
+    /// Next leg of a scan for Admin.Usage, from this member's own state.
+    Usage(Box<UsageScan>),
     /// Cluster.MemberList, linearizable.
     MemberList,
     /// Changes for a watch, from this member's own state.
@@ -445,6 +448,8 @@ pub struct Header {
 pub enum Response {
     /// To a range.
     Range(RangeResponse),
+    /// To [`ReadRequest::Usage`].
+    Usage(UsagePage),
     /// To a put.
     Put(PutResponse),
     /// To a deletion.

@@ -286,6 +286,7 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
         | Response::Root(_)
         | Response::Shards(_)
         | Response::Figures(_)
+        | Response::Usage(_)
         | Response::MemberList(_)
         | Response::Changes(_)
         | Response::Checkpoint(_)

@@ -21,6 +21,7 @@ use super::pb::etcdserverpb::{
 use super::pb::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest};
 use super::pb::v3lockpb::{LockRequest, UnlockRequest};
 use super::status::{self, Code, Status};
+use super::usage::{self, UsageQuery};
 use super::{
     admin, auth, cluster, convert, downgrade, election, health, kv, lease, lock, maintenance,
     nested, watch,
@@ -47,7 +48,7 @@ pub enum Call {
     Recipe(Recipe),
 }
 
-/// Call of the Lock or the Election service, or one with a password.
+/// Call of the Lock or the Election service, one with a password, or one for the usage.
 #[derive(Debug)]
 pub enum Recipe {
     /// Lock.Lock.
@@ -75,6 +76,8 @@ pub enum Recipe {
     AddUser(Credentials),
     /// Auth.UserChangePassword.
     SetPassword(Credentials),
+    /// Admin.Usage.
+    Usage(UsageQuery),
 }
 
 impl Recipe {
@@ -90,7 +93,7 @@ impl Recipe {
 
 impl Call {
     /// Returns whether a learner accepts it. As in etcd, that is Status, Snapshot and serializable ranges, and here also
-    /// the read mode and the shards.
+    /// the read mode, the shards and the usage.
     #[must_use]
     pub fn suits_learner(&self) -> bool {
         match self {
@@ -98,7 +101,7 @@ impl Call {
                 LocalRequest::Status | LocalRequest::ReadMode | LocalRequest::Shards,
             )) => true,
             Call::Ask(Request::Read(ReadRequest::Range(range))) => range.serializable,
-            Call::Backup(Backup::Snapshot { .. }) => true,
+            Call::Backup(Backup::Snapshot { .. }) | Call::Recipe(Recipe::Usage(_)) => true,
             _ => false,
         }
     }
@@ -201,6 +204,7 @@ methods! {
     SetReadMode "/kontiki.Admin/SetReadMode" admin::set_read_mode;
     ReplaceMember "/kontiki.Admin/ReplaceMember" admin::replace_member;
     Shards "/kontiki.Admin/Shards" admin::shards;
+    Usage "/kontiki.Admin/Usage" usage::read, "kontiki/usage";
     Watch "/etcdserverpb.Watch/Watch" watch::request, "watch";
     LeaseGrant "/etcdserverpb.Lease/LeaseGrant" lease::grant, "lease/grant";
     LeaseRevoke "/etcdserverpb.Lease/LeaseRevoke" lease::revoke, "lease/revoke", "kv/lease/revoke";
@@ -264,7 +268,7 @@ impl Method {
         self.shape() != Shape::Unary
             || matches!(
                 self,
-                Method::Lock | Method::Campaign | Method::Hash | Method::HashKv
+                Method::Lock | Method::Campaign | Method::Hash | Method::HashKv | Method::Usage
             )
     }
 
@@ -332,6 +336,7 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
         Response::Changes(_)
         | Response::Figures(_)
         | Response::V2(_)
+        | Response::Usage(_)
         | Response::Checkpoint(_)
         | Response::Root(_) => Err(status::WRONG_ANSWER),
         // Without a header, as etcd's.

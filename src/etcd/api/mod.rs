@@ -12,6 +12,7 @@
 //! jwt                signed tokens
 //! nested             transactions inside transactions, as bytes
 //! kv, lease, lock, election, cluster, maintenance, health, auth, admin    one file a service
+//! usage              Admin.Usage: its request, and the order of its lists
 //! large, range_stream                                     responses that leave in pieces
 //! v2                 the v2 API, which is HTTP with forms and JSON
 //! pb                 messages, generated from `proto/`
@@ -38,6 +39,7 @@ mod nested;
 pub mod pb;
 pub mod range_stream;
 pub mod status;
+pub mod usage;
 pub mod v2;
 pub mod version;
 pub mod watch;

@@ -291,6 +291,10 @@ pub struct LogSettings {
     pub outputs: Vec<LogOutput>,
     /// Rules for the outputs that are files. Without any, they grow.
     pub rotation: Option<LogRotation>,
+    /// `--audit-log`.
+    pub audit: Option<LogOutput>,
+    /// `--audit-log-reads`.
+    pub audits_reads: bool,
 }
 
 /// Rules for rotating log files, and for keeping the old ones.

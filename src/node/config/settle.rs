@@ -434,12 +434,39 @@ impl Checker<'_> {
             _ => None,
         });
         let outputs = self.log_outputs();
+        let audit = self.audit_log(&outputs);
         LogSettings {
             level,
             format,
-            rotation: self.log_rotation(&outputs),
+            rotation: self.log_rotation(outputs.iter().chain(&audit)),
             outputs,
+            audit,
+            audits_reads: self.settings.bool("audit-log-reads"),
         }
+    }
+
+    fn audit_log(&mut self, outputs: &[LogOutput]) -> Option<LogOutput> {
+        let output = match self.settings.text("audit-log").as_str() {
+            "" => None,
+            "stdout" => Some(LogOutput::Stdout),
+            "stderr" => Some(LogOutput::Stderr),
+            path => Some(LogOutput::File(PathBuf::from(path))),
+        };
+        match &output {
+            None if self.settings.bool("audit-log-reads") => self.refuse(ConfigError::Needs {
+                given: self.settings.given("audit-log-reads"),
+                needed: "audit-log",
+            }),
+            // Two writers would rotate the file under each other.
+            Some(file @ LogOutput::File(_)) if outputs.contains(file) => {
+                self.refuse(ConfigError::Conflict {
+                    given: self.settings.given("audit-log"),
+                    other: Box::new(self.settings.given("log-outputs")),
+                });
+            }
+            _ => {}
+        }
+        output
     }
 
     fn log_outputs(&mut self) -> Vec<LogOutput> {

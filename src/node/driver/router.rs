@@ -21,6 +21,12 @@ use slab::Slab;
 
 pub use crate::io::doorbell::Doorbell;
 
+/// Lowest generation of a ticket that the observer has marked. Slots have lower generations.
+pub const OBSERVED: u32 = 1 << 31;
+
+/// Takes the response to a marked ticket, and restores the ticket.
+type Observe = Box<dyn Fn(&mut Answer)>;
+
 /// Requests of this core's connections that a shard has not taken yet.
 pub struct Outbound {
     requests: RefCell<Vec<ClientRequest>>,
@@ -72,6 +78,7 @@ pub struct Router {
     /// Changes for the watches of this core, and the task that takes them.
     changes: RefCell<Vec<Arc<Batch>>>,
     watcher: Doorbell,
+    observer: RefCell<Option<Observe>>,
 }
 
 impl Router {
@@ -88,6 +95,7 @@ impl Router {
             parked: Cell::new(0),
             changes: RefCell::default(),
             watcher: Doorbell::default(),
+            observer: RefCell::default(),
         })
     }
 
@@ -97,10 +105,15 @@ impl Router {
         self.core
     }
 
+    /// Sets the observer, which also gets the responses for closed connections. It must not call the router.
+    pub fn observe(&self, observer: Observe) {
+        self.observer.replace(Some(observer));
+    }
+
     /// Opens a slot for a connection.
     #[must_use]
     pub fn open(self: &Rc<Self>) -> Session {
-        let generation = self.generation.get().wrapping_add(1);
+        let generation = (self.generation.get() + 1) % OBSERVED;
         self.generation.set(generation);
         let slot = self.slots.borrow_mut().insert(Slot {
             generation,
@@ -116,7 +129,12 @@ impl Router {
     /// Puts responses into their slots and wakes each connection once. Drops responses for closed connections.
     pub fn deliver(&self, answers: impl IntoIterator<Item = Answer>) {
         let mut slots = self.slots.borrow_mut();
-        for answer in answers {
+        for mut answer in answers {
+            if answer.ticket.generation >= OBSERVED
+                && let Some(observe) = &*self.observer.borrow()
+            {
+                observe(&mut answer);
+            }
             self.waiting.set(self.waiting.get().saturating_sub(1));
             let ticket = answer.ticket;
             debug_assert_eq!(ticket.core, self.core.0, "answers are sorted by core");

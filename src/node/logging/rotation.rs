@@ -15,9 +15,10 @@ use jiff::{SignedDuration, Timestamp};
 use crate::config::LogRotation;
 
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
+const MODE_DEFAULT: u32 = 0o666;
 
 pub(super) fn append_to(path: &Path) -> io::Result<File> {
-    append_with(0o666, path)
+    append_with(MODE_DEFAULT, path)
 }
 
 /// Opens a file of a log, with no more permissions than the first one has.
@@ -29,7 +30,7 @@ fn append_with(mode: u32, path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Takes whole lines, one for each write.
+/// Takes whole lines with each write. A write that fails leaves no part of them in a file.
 pub(super) struct RotatingFile {
     path: PathBuf,
     rules: LogRotation,
@@ -42,7 +43,16 @@ pub(super) struct RotatingFile {
 
 impl RotatingFile {
     pub(super) fn open(path: &Path, rules: LogRotation) -> io::Result<RotatingFile> {
-        let file = append_to(path)?;
+        RotatingFile::open_with(MODE_DEFAULT, path, rules)
+    }
+
+    /// Opens a file. A new one gets the permissions `mode`.
+    pub(super) fn open_with(
+        mode: u32,
+        path: &Path,
+        rules: LogRotation,
+    ) -> io::Result<RotatingFile> {
+        let file = append_with(mode, path)?;
         let found = file.metadata()?;
         Ok(RotatingFile {
             // A link stays in place. Pipes and devices have no size, and are never rotated.
@@ -110,7 +120,7 @@ impl Write for RotatingFile {
             .file
             .take()
             .map_or_else(|| append_with(self.mode, &self.path), Ok)?;
-        self.file.insert(file).write_all(line)?;
+        append_whole(self.file.insert(file), line)?;
         Ok(line.len())
     }
 
@@ -123,6 +133,32 @@ impl Drop for RotatingFile {
     fn drop(&mut self) {
         self.await_tidying();
     }
+}
+
+/// Appends all bytes or none. A full disk would otherwise leave half a line, and corrupt the next one.
+fn append_whole(file: &mut File, bytes: &[u8]) -> io::Result<()> {
+    let mut rest = bytes;
+    while !rest.is_empty() {
+        let error = match file.write(rest) {
+            Ok(0) => io::ErrorKind::WriteZero.into(),
+            Ok(written) => {
+                rest = &rest[written..];
+                continue;
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Err(error) => error,
+        };
+        let written = (bytes.len() - rest.len()) as u64;
+        if written > 0
+            && let Ok(found) = file.metadata()
+            && let Some(size) = found.len().checked_sub(written)
+        {
+            // Ignore errors: the first error matters, and a pipe cannot be truncated.
+            let _truncated = file.set_len(size);
+        }
+        return Err(error);
+    }
+    Ok(())
 }
 
 /// Returns the parts of an old file's name before and after its time.

@@ -6,9 +6,12 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use kontiki_engine::base::ShardId;
-use kontiki_engine::shard::event::{Answer, Caller, Header, Refusal, Request, Response};
+use kontiki_engine::shard::event::{
+    Answer, Caller, ClientRequest, Header, Refusal, Request, Response,
+};
 
 use super::edge::Edge;
+use super::observer::Source;
 use crate::driver::router::Session;
 
 /// Way to the shard for one question after the other.
@@ -16,6 +19,7 @@ pub(super) struct ShardClient {
     edge: Rc<Edge>,
     session: Session,
     pub(super) caller: Caller,
+    pub(super) source: Source,
     /// Number of the last question.
     last: Cell<u32>,
 }
@@ -26,8 +30,14 @@ impl ShardClient {
             session: edge.router.open(),
             edge,
             caller,
+            source: Source::default(),
             last: Cell::new(0),
         }
+    }
+
+    /// Names the client and the call of the requests, for the audit log and the busy lists.
+    pub(super) fn serving(self, source: Source) -> ShardClient {
+        ShardClient { source, ..self }
     }
 
     /// Asks the shard that has the keys of the request.
@@ -45,15 +55,14 @@ impl ShardClient {
         let number = self.last.get().wrapping_add(1);
         self.last.set(number);
         let ticket = self.session.ticket(number);
-        let deadline = self.edge.clock.now() + self.edge.config.request_timeout;
-        if !self.edge.submit(
-            &self.session,
-            shard,
-            number,
-            deadline,
-            self.caller.clone(),
+        let request = ClientRequest {
+            ticket,
+            deadline: self.edge.clock.now() + self.edge.config.request_timeout,
+            caller: self.caller.clone(),
             request,
-        ) {
+        };
+        let source = || self.source.clone();
+        if !self.edge.submit(&self.session, shard, request, source) {
             return Err(Refusal::TooManyRequests);
         }
         let mut answers: Vec<Answer> = Vec::new();

@@ -24,20 +24,23 @@ use kontiki_engine::base::limits::{
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::shard::Prefixes;
-use kontiki_engine::shard::event::{Caller, ClientRequest, Header, Identity, Refusal, Request};
+use kontiki_engine::shard::event::{ClientRequest, Header, Identity, Refusal};
 use kontiki_etcd::api::form::FormLimits;
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status::{Code, Status};
 use slab::Slab;
 
 use super::Client;
+use super::audit::AuditLog;
 use super::backups::Backups;
+use super::busy::Samples;
 use super::callers::{CheckedTokens, SignedTokens};
 use super::counters::{EdgeCounters, Stages, count};
 use super::large::Turns;
 use super::memory::{Buffers, ClientMemory, Ledger};
 pub(super) use super::memory::{Held, Share};
 use super::metrics::Metrics;
+use super::observer::{Observer, Source};
 use super::recipes::Recipes;
 use super::spread::{Loads, Spread};
 use super::watches::Watches;
@@ -159,6 +162,10 @@ pub struct EdgeConfig {
     pub console: Option<Arc<super::Console>>,
     /// Counters of all cores.
     pub metrics: Arc<Metrics>,
+    /// `--audit-log`.
+    pub audit: Option<Arc<AuditLog>>,
+    /// Samples of all cores, for the busy lists.
+    pub samples: Arc<Samples>,
 }
 
 impl Default for EdgeConfig {
@@ -193,6 +200,8 @@ impl Default for EdgeConfig {
             has_v2: false,
             console: None,
             metrics: Arc::default(),
+            audit: None,
+            samples: Arc::default(),
         }
     }
 }
@@ -209,6 +218,7 @@ pub struct Edge {
     pub(super) turns: Turns,
     pub(super) watches: Watches,
     pub(super) recipes: Recipes,
+    pub(super) observer: Rc<Observer>,
     pub(super) spread: Spread,
     pub(super) v2: super::v2::Shared,
     pub(super) checked_tokens: RefCell<CheckedTokens>,
@@ -250,6 +260,7 @@ impl Edge {
                 seed,
             ),
             recipes: Recipes::default(),
+            observer: Observer::new(&config, &router, Rc::clone(&clock), seed),
             spread: Spread::default(),
             v2: super::v2::Shared::default(),
             checked_tokens: RefCell::default(),
@@ -272,26 +283,23 @@ impl Edge {
         })
     }
 
-    /// Submits a request to the shard, with the number that its answer brings back. Returns false if the queue is full.
+    /// Submits a request to the shard. Returns false if the queue is full. `source` is called if the request is observed.
     pub(super) fn submit(
         &self,
         session: &Session,
         shard: ShardId,
-        number: u32,
-        deadline: Instant,
-        caller: Caller,
-        request: Request,
+        mut request: ClientRequest,
+        source: impl FnOnce() -> Source,
     ) -> bool {
-        let request = ClientRequest {
-            ticket: session.ticket(number),
-            deadline,
-            caller,
-            request,
-        };
-        if self.watches.delays(&request.request) && !self.is_stopping() {
-            return session.submit_delayed(shard, request).is_ok();
+        if self.observer.wants_next() {
+            self.observer.begin(self, shard, &mut request, source());
         }
-        session.submit(shard, request).is_ok()
+        let ticket = request.ticket;
+        let submitted = match self.watches.delays(&request.request) && !self.is_stopping() {
+            true => session.submit_delayed(shard, request),
+            false => session.submit(shard, request),
+        };
+        submitted.map_err(|_| self.observer.cancel(ticket)).is_ok()
     }
 
     /// Returns a shard's header as clients get it: with the present term of the root shard.

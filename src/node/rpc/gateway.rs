@@ -193,8 +193,14 @@ async fn open(
     }
     let text = body.bytes?;
     let frames = convert(text.len(), move || json::requests(method, &text)).await?;
-    let mut exchange = Exchange::open(edge, method, request.token, request.needs_leader)
-        .ok_or(status::TOO_MANY_REQUESTS)?;
+    let mut exchange = Exchange::open(
+        edge,
+        method,
+        request.address,
+        request.token,
+        request.needs_leader,
+    )
+    .ok_or(status::TOO_MANY_REQUESTS)?;
     exchange.send(frames, true);
     Ok(Box::new(exchange))
 }

@@ -13,6 +13,7 @@ use std::cell::Cell;
 use std::error::Error;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Poll, ready};
@@ -42,6 +43,7 @@ use super::wire::Wire;
 /// Requests of one connection.
 struct Service {
     edge: Rc<Edge>,
+    address: Option<SocketAddr>,
     pages: Pages,
     progress: Rc<Progress>,
     /// Set when the body of a request was not read to its end.
@@ -63,6 +65,7 @@ pub(super) async fn serve<IO>(
     let requests = Rc::new(Service {
         edge: Rc::clone(&edge),
         upgraded: Cell::new(None),
+        address: client.address,
         pages: Pages::new(Rc::clone(&edge), &client),
         progress: Rc::default(),
         left_body: Cell::new(false),
@@ -221,7 +224,10 @@ impl Service {
         {
             self.progress.phase.set(Phase::Calling);
         }
-        let reply = self.pages.answer(&page_request(&head), kept).await;
+        let reply = self
+            .pages
+            .answer(&page_request(&head, self.address), kept)
+            .await;
         if reply.pieces.as_ref().is_some_and(|pieces| pieces.may_last) {
             self.progress.phase.set(Phase::Calling);
         }
@@ -241,7 +247,7 @@ impl Service {
         head: &http::request::Parts,
         serving: Serving,
     ) -> http::Response<ResponseBody> {
-        let (request, config) = (page_request(head), &self.edge.config);
+        let (request, config) = (page_request(head, self.address), &self.edge.config);
         let accepted = match rules::misdirected(&config.hosts, request.authority) {
             Some(page) => Err(page),
             None => upgrade::accept(head, &request, &config.origins),
@@ -259,7 +265,7 @@ impl Service {
     }
 }
 
-fn page_request(head: &http::request::Parts) -> PageRequest<'_> {
+fn page_request(head: &http::request::Parts, address: Option<SocketAddr>) -> PageRequest<'_> {
     let header = |name: &str| {
         let value = head.headers.get(name);
         value.and_then(|value| value.to_str().ok())
@@ -267,6 +273,7 @@ fn page_request(head: &http::request::Parts) -> PageRequest<'_> {
     // The target counts before the header when it names a host itself.
     let authority = head.uri.authority().map(http::uri::Authority::as_str);
     PageRequest {
+        address,
         verb: head.method.as_str(),
         path: head.uri.path(),
         query: head.uri.query(),

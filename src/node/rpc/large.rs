@@ -26,6 +26,7 @@ use super::ask::ShardClient;
 use super::counters::count;
 use super::edge::{Edge, EdgeConfig};
 use super::memory::{Held, Share};
+use super::observer::Source;
 use super::room::{Permit, Room};
 
 /// Turns of the large responses of one core.
@@ -75,10 +76,11 @@ impl LargeResponse {
         edge: &Rc<Edge>,
         own_turns: OwnTurns,
         shard: ShardId,
+        source: Source,
         (header, response): (Header, Response),
         is_write: bool,
     ) -> LargeResponse {
-        let sender = Sender::new(edge, own_turns, shard, Caller::Member);
+        let sender = Sender::new(edge, own_turns, shard, source, Caller::Member);
         let outlet = Rc::clone(&sender.outlet);
         outlet.held_bytes.set(large::held_bytes_min(&response));
         let task = Box::pin(sender.send_unary(header, response, is_write));
@@ -90,10 +92,11 @@ impl LargeResponse {
         edge: &Rc<Edge>,
         own_turns: OwnTurns,
         shard: ShardId,
+        source: Source,
         caller: Caller,
         range: RangeRequest,
     ) -> LargeResponse {
-        let sender = Sender::new(edge, own_turns, shard, caller);
+        let sender = Sender::new(edge, own_turns, shard, source, caller);
         let outlet = Rc::clone(&sender.outlet);
         let task = Box::pin(sender.send_stream(range));
         LargeResponse { outlet, task }
@@ -129,10 +132,16 @@ struct Sender {
 }
 
 impl Sender {
-    fn new(edge: &Rc<Edge>, own_turns: OwnTurns, shard: ShardId, caller: Caller) -> Sender {
+    fn new(
+        edge: &Rc<Edge>,
+        own_turns: OwnTurns,
+        shard: ShardId,
+        source: Source,
+        caller: Caller,
+    ) -> Sender {
         Sender {
             edge: Rc::clone(edge),
-            client: ShardClient::new(Rc::clone(edge), caller),
+            client: ShardClient::new(Rc::clone(edge), caller).serving(source),
             shard,
             own_turns,
             turn: None,

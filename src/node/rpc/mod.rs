@@ -14,11 +14,14 @@
 //! console             /ui: its files, and the state that they show                  -> advice
 //! large               responses that are made as fast as their client reads         -> ask, room
 //! edge                state that the connections of a core share                    -> memory
+//! observer            requests with their responses, for the audit log and samples  -> audit, busy
 //! client              calls to another member, for commands of operators
 //! ```
 
 mod ask;
+mod audit;
 mod backups;
+mod busy;
 mod call;
 mod callers;
 mod console;
@@ -32,6 +35,7 @@ mod http2;
 mod large;
 mod memory;
 mod metrics;
+mod observer;
 mod pages;
 mod recipes;
 mod room;
@@ -44,7 +48,10 @@ mod wire;
 pub mod advice;
 pub mod client;
 
+pub(crate) use audit::AuditEntry;
+pub use audit::AuditLog;
 pub use backups::Backups;
+pub use busy::Samples;
 pub use callers::SignedTokens;
 pub use console::Console;
 pub use counters::{EdgeCounters, EdgeReading};

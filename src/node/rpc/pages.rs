@@ -2,6 +2,7 @@
 //!
 //! `http` decides which path has which page, and what it says.
 
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -27,6 +28,8 @@ pub(super) static SCRAPES: Pool = Pool::new("metrics");
 /// Request for a page.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PageRequest<'a> {
+    /// Address of the client.
+    pub(super) address: Option<SocketAddr>,
     /// HTTP method.
     pub(super) verb: &'a str,
     pub(super) path: &'a str,

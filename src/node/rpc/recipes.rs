@@ -1,4 +1,4 @@
-//! Calls for locks, elections and logins. Each is a future that uses the ordinary requests and watches, as a client would.
+//! Calls for locks, elections, logins and the usage. Each is a future that uses the ordinary requests and watches, as a client would.
 //!
 //! One task of the core runs them, apart from the connections: after its client has gone, a call still has to leave the queue
 //! of its lock, so that others get their turn.
@@ -7,6 +7,7 @@ mod election;
 mod lock;
 mod passwords;
 mod queue;
+mod usage;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -36,6 +37,7 @@ use kontiki_etcd::api::{form, forward};
 pub(super) use self::passwords::{HASHING, is_password};
 use super::ask::ShardClient;
 use super::edge::Edge;
+use super::observer::Source;
 use super::watches::{Inbox, Output};
 use crate::driver::router::Doorbell;
 
@@ -47,6 +49,8 @@ pub(super) struct Recipes {
     doorbell: Doorbell,
     /// Recipes that have not ended.
     count: Cell<usize>,
+    /// Token of which each running Usage call has a copy.
+    usage_calls: Rc<()>,
 }
 
 type Running = Pin<Box<dyn Future<Output = ()>>>;
@@ -58,6 +62,7 @@ pub(super) struct CallPlace {
     pub(super) slot: u32,
     /// Set if the call is to fail while there is no leader.
     pub(super) needs_leader: bool,
+    pub(super) source: Source,
 }
 
 impl Recipes {
@@ -80,7 +85,7 @@ impl Recipes {
             waker: RefCell::new(None),
         });
         let mut run = Run {
-            shard: ShardClient::new(Rc::clone(edge), caller),
+            shard: ShardClient::new(Rc::clone(edge), caller).serving(link.place.source.clone()),
             edge: Rc::clone(edge),
             link: Rc::clone(&link),
         };
@@ -238,6 +243,7 @@ impl Run {
             Recipe::Authenticate(given) => self.authenticate(given).await,
             Recipe::AddUser(given) => self.add_user(given).await,
             Recipe::SetPassword(given) => self.set_password(given).await,
+            Recipe::Usage(query) => self.until_ended(self.usage(query)).await,
         }
     }
 
@@ -304,11 +310,9 @@ impl Run {
         from: i64,
         ignored: &[FilterType],
     ) -> Result<Option<pb::WatchResponse>, Status> {
-        let watch = Watch::open(
-            &self.edge,
-            self.link.place.needs_leader,
-            self.shard.caller.clone(),
-        );
+        let (caller, source) = (&self.shard.caller, self.shard.source.clone());
+        let client = (caller.clone(), self.edge.with_user(source, caller));
+        let watch = Watch::open(&self.edge, self.link.place.needs_leader, client);
         watch.create(pb::WatchCreateRequest {
             key: range.key,
             range_end: range.range_end,
@@ -342,10 +346,10 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    fn open(edge: &Edge, needs_leader: bool, caller: Caller) -> Watch<'_> {
+    fn open(edge: &Edge, needs_leader: bool, client: (Caller, Source)) -> Watch<'_> {
         let inbox = Rc::default();
         Watch {
-            stream: edge.watches.open(&inbox, 0, needs_leader, caller),
+            stream: edge.watches.open(&inbox, 0, needs_leader, client),
             edge,
             inbox,
             rest: RefCell::default(),

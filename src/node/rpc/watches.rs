@@ -34,7 +34,9 @@ use kontiki_engine::base::limits::{
 };
 use kontiki_engine::base::planted::Planted;
 use kontiki_engine::keyspace::events::EventsCompacted;
-use kontiki_engine::shard::event::{Answer, Caller, Changes, Header, Refusal, Request, Response};
+use kontiki_engine::shard::event::{
+    Answer, Caller, Changes, ClientRequest, Header, Refusal, Request, Response,
+};
 use kontiki_engine::shard::watch::{Delivery, State, WatchCursor};
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
@@ -52,6 +54,7 @@ pub use self::serve::serve_watches;
 use self::stream::{Encoded, Stream};
 use self::unread::Unread;
 use super::edge::{Edge, Share};
+use super::observer;
 use crate::driver::demand::Demand;
 use crate::driver::router::{Doorbell, Router, Session};
 
@@ -138,7 +141,7 @@ impl Watches {
         inbox: &Rc<Inbox>,
         slot: u32,
         needs_leader: bool,
-        caller: Caller,
+        (caller, source): (Caller, observer::Source),
     ) -> u32 {
         let mut hub = self.hub.borrow_mut();
         let number = hub.next_number();
@@ -159,6 +162,7 @@ impl Watches {
             is_noted: false,
             needs_leader,
             caller,
+            source,
             end: None,
             progress: Progress::Dropped,
         };
@@ -408,15 +412,19 @@ impl Watches {
             } else {
                 Caller::Member
             };
-        let deadline = edge.clock.now() + PATIENCE;
-        if !edge.submit(
-            &self.session,
-            watch.shard,
-            number,
-            deadline,
+        let request = ClientRequest {
+            ticket: self.session.ticket(number),
+            deadline: edge.clock.now() + PATIENCE,
             caller,
-            request.into(),
-        ) {
+            request: request.into(),
+        };
+        let source = || {
+            let stream = hub.streams.get(&watch.stream);
+            stream
+                .map(|stream| stream.source.clone())
+                .unwrap_or_default()
+        };
+        if !edge.submit(&self.session, watch.shard, request, source) {
             hub.refused.push(number);
         }
     }

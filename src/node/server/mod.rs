@@ -58,6 +58,7 @@ use crate::io::signals::{self, Signal};
 use crate::io::stats::CoreStats;
 use crate::io::systemd::Systemd;
 use crate::io::{background, fatal};
+use crate::logging::audit::{AuditError, AuditThread};
 use crate::rpc::{EdgeReading, Loads, Offer, client};
 use crate::tls::{Tls, TlsError};
 
@@ -122,6 +123,8 @@ pub enum ServerError {
     #[error("--auth-token: {0}")]
     TokenKey(#[from] KeyError),
     #[error(transparent)]
+    Audit(#[from] AuditError),
+    #[error(transparent)]
     Listen(#[from] ListenError),
     #[error(transparent)]
     Start(#[from] StartError),
@@ -180,6 +183,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         .transpose()?;
 
     root_password::check(&config)?;
+    let audit = AuditThread::start(&config.log)?;
 
     if config.imports_etcd_data {
         import::import_etcd_data(&config).map_err(Box::new)?;
@@ -249,6 +253,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
             &identity.prefixes,
             checkpoints,
             signed_tokens,
+            audit.as_ref().map(|audit| Arc::clone(&audit.log)),
         ),
         mode,
         requests,
@@ -313,6 +318,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         identity.member, identity.cluster
     ));
     cores.join();
+    drop(audit);
     for (core, (stats, clients)) in stats.iter().zip(fared).enumerate() {
         let reading = stats.read();
         let clients = clients.get().copied().unwrap_or_default();

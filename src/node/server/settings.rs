@@ -26,7 +26,7 @@ use crate::config::{AllowList, Config, JwtSettings};
 use crate::datadir::directory::permission;
 use crate::datadir::identity::Identity;
 use crate::io::clock;
-use crate::rpc::{Allowed, Backups, EdgeConfig, Loads, Metrics, SignedTokens};
+use crate::rpc::{Allowed, AuditLog, Backups, EdgeConfig, Loads, Metrics, SignedTokens};
 
 /// The shard's settings; `seed` decides its random choices, `known` is what is stored beside its log, and `contacts`
 /// are the members that an empty log gets its first entries from.
@@ -121,6 +121,7 @@ pub(super) fn edge_config(
     prefixes: &Prefixes,
     checkpoints: Vec<PathBuf>,
     signed_tokens: Option<SignedTokens>,
+    audit: Option<Arc<AuditLog>>,
 ) -> EdgeConfig {
     const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
     let core_count = loads.core_count();
@@ -142,6 +143,8 @@ pub(super) fn edge_config(
             .min(config.memory_budget_bytes.unwrap_or(u64::MAX) / EDGE_HELD_BUDGET_DIVISOR),
         memory: Arc::clone(&metrics.client_memory),
         metrics: Arc::new(metrics),
+        audit,
+        samples: Arc::default(),
         keepalive_min_time: config.keepalive.min_time,
         keepalive_interval: config.keepalive.interval.unwrap_or(NEVER),
         keepalive_timeout: config.keepalive.timeout.unwrap_or(NEVER),

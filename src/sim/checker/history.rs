@@ -483,6 +483,7 @@ fn wrote(response: &Response) -> Option<bool> {
         | Response::Shards(_)
         | Response::Figures(_)
         | Response::V2(_)
+        | Response::Usage(_)
         | Response::Lease(_)
         | Response::ReadMode(_) => None,
     }

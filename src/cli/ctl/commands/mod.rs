@@ -24,6 +24,7 @@ mod check;
 mod explain;
 mod shards;
 mod top;
+mod usage;
 
 use clap::{Args, Subcommand};
 use kontiki_node::config::{ETCD_VERSION, KONTIKI_VERSION};
@@ -95,6 +96,8 @@ pub(super) enum Command {
     Backup(Backup),
     /// Show the live activity of the members
     Top(top::Top),
+    /// Show the sizes by prefix, and the busiest prefixes, keys and clients
+    Usage(usage::Usage),
     /// Explain why a member is not ready, and what to do
     Explain(explain::Explain),
     /// Print the versions of this program
@@ -144,6 +147,7 @@ impl Command {
             Command::Shards => shards::show(flags.client()?, out),
             Command::Backup(backup) => backup.run(flags),
             Command::Top(command) => command.run(flags.client()?, out),
+            Command::Usage(command) => command.run(flags),
             Command::Explain(command) => command.run(flags.client()?, out),
             Command::Version => print_version("etcdctl"),
             Command::Options => print(crate::help::usage_of(Some("ctl"))),

@@ -6,6 +6,7 @@ pub(crate) struct Table {
     titles: Vec<String>,
     /// Cells of each row, as many as there are titles.
     rows: Vec<Vec<String>>,
+    has_names_first: bool,
 }
 
 impl Table {
@@ -15,6 +16,15 @@ impl Table {
         Table {
             titles: titles.split(", ").map(str::to_uppercase).collect(),
             rows: rows.into_iter().map(escape).collect(),
+            has_names_first: false,
+        }
+    }
+
+    /// Aligns the first column to the left.
+    pub(crate) fn with_names_first(self) -> Table {
+        Table {
+            has_names_first: true,
+            ..self
         }
     }
 
@@ -36,7 +46,7 @@ impl Table {
             text += &format!("├{}┤\n", bars.join("┼"));
         }
         for row in &self.rows {
-            text += &format!("│ {} │\n", aligned(row, &widths).join(" │ "));
+            text += &format!("│ {} │\n", self.aligned(row, &widths).join(" │ "));
         }
         text + &format!("└{}┘\n", bars.join("┴"))
     }
@@ -46,7 +56,7 @@ impl Table {
         [&self.titles]
             .into_iter()
             .chain(&self.rows)
-            .map(|row| aligned(row, &widths).join("  ") + "\n")
+            .map(|row| self.aligned(row, &widths).join("  ") + "\n")
             .collect()
     }
 
@@ -59,11 +69,14 @@ impl Table {
         };
         self.titles.iter().enumerate().map(width).collect()
     }
-}
 
-fn aligned(row: &[String], widths: &[usize]) -> Vec<String> {
-    row.iter()
-        .zip(widths)
-        .map(|(cell, width)| format!("{:>width$}", cell.trim()))
-        .collect()
+    fn aligned(&self, row: &[String], widths: &[usize]) -> Vec<String> {
+        let cells = row.iter().map(|cell| cell.trim()).zip(widths).enumerate();
+        cells
+            .map(|(column, (cell, width))| match column {
+                0 if self.has_names_first => format!("{cell:<width$}"),
+                _ => format!("{cell:>width$}"),
+            })
+            .collect()
+    }
 }

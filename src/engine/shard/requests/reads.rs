@@ -259,6 +259,10 @@ impl Shard {
             ReadRequest::V2(read) => return self.read_v2(key, caller, *read, steps),
             ReadRequest::Range(range) => self.start_range(range),
             ReadRequest::Cursor(cursor) => Ok(Job::Cursor(CursorJob::new(cursor))),
+            ReadRequest::Usage(scan) => {
+                let page = scan.run(&self.state.keyspace, steps);
+                return self.finish(key, page.map(Response::Usage).map_err(cursor_error));
+            }
             ReadRequest::MayRevoke(_) => return self.finish(key, Ok(Response::Permitted)),
             ReadRequest::Root(question) => {
                 let view = self.root_view(*question, steps);
@@ -309,10 +313,7 @@ impl Shard {
                 .run(&self.state.keyspace, &mut slice)
                 .map(|answer| (answer.revision, Ok(Response::Range(answer.response)))),
             Job::Cursor(leg) => leg.run(&self.state.keyspace, &mut slice).map(|page| {
-                let page = page.map(Response::Range).map_err(|ended| match ended {
-                    CursorEnded::Compacted => KeyspaceError::Compacted.into(),
-                    CursorEnded::Replaced => Refusal::LeaderChanged,
-                });
+                let page = page.map(Response::Range).map_err(cursor_error);
                 (self.state.keyspace.committed_revision(), page)
             }),
             Job::Plan(plan) => match plan.run(&mut self.state.keyspace, &mut slice) {
@@ -356,6 +357,13 @@ impl Shard {
     }
 }
 
+fn cursor_error(ended: CursorEnded) -> Refusal {
+    match ended {
+        CursorEnded::Compacted => KeyspaceError::Compacted.into(),
+        CursorEnded::Replaced => Refusal::LeaderChanged,
+    }
+}
+
 fn is_linearizable(request: &ReadRequest) -> bool {
     match request {
         ReadRequest::Range(range) => !range.serializable,
@@ -366,7 +374,7 @@ fn is_linearizable(request: &ReadRequest) -> bool {
         | ReadRequest::MayRevoke(_) => true,
         ReadRequest::Root(question) => question.is_linearizable,
         ReadRequest::V2(read) => read.kind == ReadKind::Quorum,
-        ReadRequest::Changes(_) | ReadRequest::Cursor(_) => false,
+        ReadRequest::Changes(_) | ReadRequest::Cursor(_) | ReadRequest::Usage(_) => false,
     }
 }
 

@@ -49,6 +49,84 @@ pub struct Shard {
     #[prost(bool, tag = "6")]
     pub is_learner: bool,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UsageRequest {
+    /// Only keys that begin with it count, in the busy lists too. At most 512 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// Levels below the prefix that a row has; 1 by default.
+    #[prost(uint32, tag = "2")]
+    pub depth: u32,
+    /// End of a level, at most 16 bytes; "/" by default.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub separator: ::prost::bytes::Bytes,
+    /// Rows of each list; 20 by default, and at most 1000.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    /// Return only the busy lists.
+    #[prost(bool, tag = "5")]
+    pub skip_scan: bool,
+    /// Order of the busy lists.
+    #[prost(enumeration = "BusyOrder", tag = "6")]
+    pub order: i32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UsageResponse {
+    /// Has the revision at which the root shard was scanned.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// Sum of all keys with the prefix, also of those without a row.
+    #[prost(message, optional, tag = "2")]
+    pub total: ::core::option::Option<PrefixUsage>,
+    /// Largest first, by the sum of bytes and history_bytes.
+    #[prost(message, repeated, tag = "3")]
+    pub prefixes: ::prost::alloc::vec::Vec<PrefixUsage>,
+    /// Set if the limit has cut rows from prefixes.
+    #[prost(bool, tag = "4")]
+    pub truncated: bool,
+    #[prost(message, repeated, tag = "5")]
+    pub busy_prefixes: ::prost::alloc::vec::Vec<Busy>,
+    #[prost(message, repeated, tag = "6")]
+    pub busy_keys: ::prost::alloc::vec::Vec<Busy>,
+    #[prost(message, repeated, tag = "7")]
+    pub busy_clients: ::prost::alloc::vec::Vec<Busy>,
+    /// Period that the busy lists cover.
+    #[prost(uint64, tag = "8")]
+    pub window_seconds: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrefixUsage {
+    /// Ends with the separator, or is a whole key with fewer levels.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub keys: u64,
+    /// Size of those keys and their values.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// Older versions and deletions that no compaction has freed.
+    #[prost(uint64, tag = "4")]
+    pub history_versions: u64,
+    /// Size of their values, and of the keys that are deleted.
+    #[prost(uint64, tag = "5")]
+    pub history_bytes: u64,
+}
+/// Estimates from a sample, for the whole window.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Busy {
+    /// A prefix, a key, or a client as "user@address" or "address".
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub writes: u64,
+    #[prost(uint64, tag = "3")]
+    pub reads: u64,
+    /// Size of the keys and values that were written, read or sent to watches.
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub watch_events: u64,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ReadMode {
@@ -77,6 +155,42 @@ impl ReadMode {
             "READ_MODE_UNSPECIFIED" => Some(Self::Unspecified),
             "INDEX" => Some(Self::Index),
             "LEASE" => Some(Self::Lease),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BusyOrder {
+    /// Sum of writes, reads, watch events and KiB.
+    Load = 0,
+    Writes = 1,
+    Reads = 2,
+    Bytes = 3,
+    WatchEvents = 4,
+}
+impl BusyOrder {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Load => "LOAD",
+            Self::Writes => "WRITES",
+            Self::Reads => "READS",
+            Self::Bytes => "BYTES",
+            Self::WatchEvents => "WATCH_EVENTS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOAD" => Some(Self::Load),
+            "WRITES" => Some(Self::Writes),
+            "READS" => Some(Self::Reads),
+            "BYTES" => Some(Self::Bytes),
+            "WATCH_EVENTS" => Some(Self::WatchEvents),
             _ => None,
         }
     }

@@ -20,17 +20,17 @@ struct Rules {
 }
 
 impl Checker<'_> {
-    pub(super) fn log_rotation(&mut self, outputs: &[LogOutput]) -> Option<LogRotation> {
+    pub(super) fn log_rotation<'a>(
+        &mut self,
+        mut outputs: impl Iterator<Item = &'a LogOutput>,
+    ) -> Option<LogRotation> {
         if !self.settings.bool("enable-log-rotation") {
             return None;
         }
-        if !outputs
-            .iter()
-            .any(|output| matches!(output, LogOutput::File(_)))
-        {
+        if !outputs.any(|output| matches!(output, LogOutput::File(_))) {
             self.refuse(ConfigError::Needs {
                 given: self.settings.given("enable-log-rotation"),
-                needed: "log-outputs with a file",
+                needed: "log-outputs with a file, or --audit-log with a file",
             });
         }
         let choices = "the JSON objects with maxsize, maxage, maxbackups (numbers) and compress";

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::{self, Read};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -58,6 +59,7 @@ impl Exchange {
     pub(super) fn open(
         edge: &Rc<Edge>,
         method: Method,
+        address: Option<SocketAddr>,
         token: Option<&str>,
         needs_leader: bool,
     ) -> Option<Exchange> {
@@ -74,6 +76,7 @@ impl Exchange {
             edge.admit_in_memory(),
             Client {
                 is_gateway: true,
+                address,
                 ..Client::default()
             },
         );

@@ -1,6 +1,7 @@
 //! One call of the gateway over a WebSocket: each message of the client is a request, and each response a text message.
 
 use std::future::{pending, poll_fn};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -24,6 +25,7 @@ const STOP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Call that the upgrade of a connection has named.
 pub(in crate::rpc) struct WebSocketCall {
+    pub(in crate::rpc) address: Option<SocketAddr>,
     pub(in crate::rpc) path: String,
     pub(in crate::rpc) token: Option<String>,
     pub(in crate::rpc) needs_leader: bool,
@@ -65,9 +67,15 @@ impl WebSocketCall {
         socket: &mut Socket<'_, IO>,
     ) -> Result<(), End> {
         let method = find_method(&self.path)?;
-        let mut exchange = Exchange::open(edge, method, self.token.as_deref(), self.needs_leader)
-            .map(Box::new)
-            .ok_or(status::TOO_MANY_REQUESTS)?;
+        let mut exchange = Exchange::open(
+            edge,
+            method,
+            self.address,
+            self.token.as_deref(),
+            self.needs_leader,
+        )
+        .map(Box::new)
+        .ok_or(status::TOO_MANY_REQUESTS)?;
         let takes_many = method.shape() == Shape::BothStreams;
         if !takes_many {
             let late = async {

@@ -24,7 +24,8 @@ use kontiki_engine::base::limits::{
 };
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::event::{
-    Answer, Caller, LeaseResponse, LocalRequest, Refusal, Request, Response, WriteRequest,
+    Answer, Caller, ClientRequest, LeaseResponse, LocalRequest, Refusal, Request, Response,
+    WriteRequest,
 };
 use kontiki_etcd::api::form;
 use kontiki_etcd::api::large::{self as large_message, Returned};
@@ -41,6 +42,7 @@ use crate::rpc::counters::{Stages, count};
 use crate::rpc::edge::{Edge, Share};
 use crate::rpc::grpc::{self, Assembler, RequestFields};
 use crate::rpc::metrics::RARE;
+use crate::rpc::observer::Source;
 use crate::rpc::room::Room;
 use crate::rpc::watches::Inbox;
 use crate::rpc::{Client, Offer};
@@ -261,7 +263,7 @@ impl Calls {
     /// Begins a call.
     fn begin(&mut self, stream: u32, fields: &RequestFields, end: bool) {
         count(&self.edge.counters().calls);
-        if 2 * self.connection.stream_count() >= self.calls_max && self.client.address.is_some() {
+        if 2 * self.connection.stream_count() >= self.calls_max && !self.client.is_gateway {
             let streams_max = self.calls_max / 2;
             self.edge
                 .note_stream_limit(self.client.address, streams_max);
@@ -436,7 +438,12 @@ impl Calls {
             call.caller = self.edge.caller(Some(token), None);
         }
         let watches = &self.edge.watches;
-        let number = watches.open(&self.inbox, slot, call.needs_leader, call.caller.clone());
+        let source = Source::new(Method::Watch.path(), self.client.address);
+        let client = (
+            call.caller.clone(),
+            self.edge.with_user(source, &call.caller),
+        );
+        let number = watches.open(&self.inbox, slot, call.needs_leader, client);
         call.state = State::Stream(Box::new(Stream {
             number,
             assembler,
@@ -573,14 +580,21 @@ impl Calls {
         let call = &mut self.calls[slot as usize];
         call.shard = shard;
         let own = self.now + time_max;
-        let deadline = call.deadline.map_or(own, |deadline| deadline.min(own));
-        let number = u32::from(call.generation) << 16 | slot;
-        if !self
-            .edge
-            .submit(&self.session, shard, number, deadline, caller, request)
-        {
+        let request = ClientRequest {
+            ticket: self.session.ticket(u32::from(call.generation) << 16 | slot),
+            deadline: call.deadline.map_or(own, |deadline| deadline.min(own)),
+            caller,
+            request,
+        };
+        let source = || self.source(slot);
+        if !self.edge.submit(&self.session, shard, request, source) {
             self.refuse(slot, "the shard's request queue is full");
         }
+    }
+
+    fn source(&self, slot: u32) -> Source {
+        let path = self.calls[slot as usize].method.map_or("", Method::path);
+        Source::new(path, self.client.address)
     }
 
     /// Takes the responses of shards. Returns whether there were any.

@@ -27,7 +27,13 @@ pub(in crate::rpc) fn is_password(password: String, hash: &[u8]) -> bool {
 impl Run {
     /// Responds with a token if the password is right.
     pub(super) async fn authenticate(&self, given: Credentials) -> Result<Bytes, Status> {
-        let Credentials { user, password } = given;
+        let result = self.log_in(given.user.clone(), given.password).await;
+        let observer = &self.edge.observer;
+        observer.note_login(&self.shard.source, &given.user, result.as_ref().err());
+        result
+    }
+
+    async fn log_in(&self, user: String, password: String) -> Result<Bytes, Status> {
         let Some((header, revision)) = self.compare_password(&user, password).await? else {
             self.edge.note_failed_login(&user);
             return Err(AuthError::LoginFailed.into());

@@ -192,10 +192,10 @@ impl Run {
         self.ask(grant.into()).await?;
         Ok(CallLease {
             id,
-            renewals: Some(ShardClient::new(
-                self.edge.clone(),
-                self.shard.caller.clone(),
-            )),
+            renewals: Some(
+                ShardClient::new(self.edge.clone(), self.shard.caller.clone())
+                    .serving(self.shard.source.clone()),
+            ),
         })
     }
 

@@ -9,13 +9,15 @@ use kontiki_engine::keyspace::auth::{AuthError, Principal, Proof, TokenDigest};
 use kontiki_engine::shard::event::{
     AuthQuery, AuthResponse, Caller, Header, Refusal, Request, Response,
 };
+use kontiki_etcd::api::status::Status;
 
 use super::Call;
 use crate::rpc::recipes::{HASHING, is_password};
 
-/// Users by the digest of their credentials. The shard rejects a user whose password has changed since.
+/// Callers by the digest of their credentials. The shard rejects a user whose password has changed since, and an
+/// anonymous caller once authentication is on.
 #[derive(Default)]
-pub(super) struct Logins(RefCell<BTreeMap<TokenDigest, Principal>>);
+pub(super) struct Logins(RefCell<BTreeMap<TokenDigest, Caller>>);
 
 impl Call {
     /// Asks the root shard as the client's user. Credentials count before a certificate.
@@ -25,54 +27,66 @@ impl Call {
         };
         let digest = TokenDigest::of(credentials.as_bytes());
         let known = self.edge.v2.logins.0.borrow().get(&digest).cloned();
-        self.shard.caller = known.map_or(Caller::Anonymous, Caller::User);
-        // While authentication is off, nothing is compared. A request that fails this way has had no effect.
-        match self.shard.ask(request.clone()).await {
-            Err(Refusal::Auth(AuthError::UserEmpty | AuthError::InvalidToken)) => {}
-            answer => return answer,
+        if let Some(caller) = known {
+            self.shard.caller = caller;
+            match self.shard.ask(request.clone()).await {
+                // The request has had no effect.
+                Err(Refusal::Auth(AuthError::UserEmpty | AuthError::InvalidToken)) => {}
+                answer => return answer,
+            }
+            self.edge.v2.logins.0.borrow_mut().remove(&digest);
         }
-        self.edge.v2.logins.0.borrow_mut().remove(&digest);
-        let user = self.log_in(&credentials).await?;
-        self.edge.v2.logins.remember(digest, user.clone());
-        self.shard.caller = Caller::User(user);
+        self.shard.caller = self.log_in(&credentials).await?;
+        self.edge
+            .v2
+            .logins
+            .remember(digest, self.shard.caller.clone());
         self.shard.ask(request).await
     }
 
-    async fn log_in(&self, credentials: &str) -> Result<Principal, Refusal> {
-        let (user, password) = parse(credentials).ok_or(AuthError::LoginFailed)?;
-        let is_right = async {
-            let (_, response) = self
-                .shard
-                .ask(AuthQuery::Password(user.clone()).into())
-                .await?;
-            let Response::Auth(AuthResponse::Password { hash, revision }) = response else {
-                return Err(AuthError::LoginFailed.into());
-            };
-            match HASHING.run(move || is_password(password, &hash)).await {
-                Ok(true) => Ok(revision),
-                Ok(false) => Err(AuthError::LoginFailed.into()),
-                Err(_) => Err(Refusal::TooManyRequests),
-            }
-        };
-        let revision = is_right.await.inspect_err(|refusal| {
-            if *refusal == AuthError::LoginFailed.into() {
-                self.edge.note_failed_login(&user);
-            }
-        })?;
-        Ok(Principal {
+    async fn log_in(&self, credentials: &str) -> Result<Caller, Refusal> {
+        let (user, password) = parse(credentials).unwrap_or_default();
+        let revision = self.compare(&user, password).await;
+        if revision == Err(AuthError::NotEnabled.into()) {
+            return Ok(Caller::Anonymous);
+        }
+        if revision == Err(AuthError::LoginFailed.into()) {
+            self.edge.note_failed_login(&user);
+        }
+        let error = revision.err().map(Status::from);
+        self.edge
+            .observer
+            .note_login(&self.shard.source, &user, error.as_ref());
+        Ok(Caller::User(Principal {
             name: user.into(),
-            proof: Proof::SimpleToken(revision),
-        })
+            proof: Proof::SimpleToken(revision?),
+        }))
+    }
+
+    /// Returns the revision of users and roles at which the password was right.
+    async fn compare(&self, user: &str, password: String) -> Result<u64, Refusal> {
+        let (_, response) = self
+            .shard
+            .ask(AuthQuery::Password(user.to_owned()).into())
+            .await?;
+        let Response::Auth(AuthResponse::Password { hash, revision }) = response else {
+            return Err(AuthError::LoginFailed.into());
+        };
+        match HASHING.run(move || is_password(password, &hash)).await {
+            Ok(true) => Ok(revision),
+            Ok(false) => Err(AuthError::LoginFailed.into()),
+            Err(_) => Err(Refusal::TooManyRequests),
+        }
     }
 }
 
 impl Logins {
-    fn remember(&self, digest: TokenDigest, user: Principal) {
+    fn remember(&self, digest: TokenDigest, caller: Caller) {
         let mut logins = self.0.borrow_mut();
         if logins.len() >= V2_LOGINS_MAX {
             logins.pop_first();
         }
-        logins.insert(digest, user);
+        logins.insert(digest, caller);
     }
 }
 

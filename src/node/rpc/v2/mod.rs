@@ -18,8 +18,18 @@ use super::ask::ShardClient;
 use super::edge::Edge;
 use super::gateway::RequestBody;
 use super::http::Page;
+use super::observer::Source;
 use super::pages::{PageRequest, Reply};
 use super::room::Room;
+
+/// Names of the routes in the audit log.
+const ROUTES: [&str; 5] = [
+    "/v2/keys",
+    "/v2/members",
+    "/v2/machines",
+    "/v2/stats",
+    "/v2/auth",
+];
 
 /// State that the v2 requests of one core share.
 pub(super) struct Shared {
@@ -74,9 +84,13 @@ pub(super) async fn answer(
     // A browser sends its certificate along with the request of any page.
     let common_name = common_name.filter(|_| request.origin.is_none());
     let caller: Caller = edge.caller(None, common_name);
+    let route = ROUTES
+        .into_iter()
+        .find(|route| path.starts_with(route.as_bytes()));
+    let source = Source::new(route.unwrap_or("/v2"), request.address);
     let call = Call {
         edge: Rc::clone(edge),
-        shard: ShardClient::new(Rc::clone(edge), caller),
+        shard: ShardClient::new(Rc::clone(edge), caller).serving(source),
         credentials: request.token.map(str::to_owned),
     };
     let key = path.strip_prefix(b"/v2/keys");

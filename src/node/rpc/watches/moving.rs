@@ -14,6 +14,7 @@ use super::progress::Progress;
 use super::{Inbox, Watches};
 use crate::driver::demand::Demand;
 use crate::rpc::edge::Edge;
+use crate::rpc::observer::Source;
 
 /// A stream without anything of a core.
 pub(in crate::rpc) struct MovingStream {
@@ -21,7 +22,7 @@ pub(in crate::rpc) struct MovingStream {
     watches: Vec<(Watch, Header)>,
     next_id: i64,
     needs_leader: bool,
-    caller: Caller,
+    client: (Caller, Source),
     /// Counts the watches on their way, so that the shard goes on sending changes.
     demand: Arc<Demand>,
 }
@@ -78,7 +79,7 @@ impl Watches {
             watches: stream.watches.into_values().map(pack).collect(),
             next_id: stream.next_id,
             needs_leader: stream.needs_leader,
-            caller: stream.caller,
+            client: (stream.caller, stream.source),
             demand: Arc::clone(&self.demand),
         }
     }
@@ -91,7 +92,7 @@ impl Watches {
         slot: u32,
         mut moving: MovingStream,
     ) -> u32 {
-        let stream = self.open(inbox, slot, moving.needs_leader, moving.caller.clone());
+        let stream = self.open(inbox, slot, moving.needs_leader, moving.client.clone());
         let hub = &mut *self.hub.borrow_mut();
         for (mut watch, header) in std::mem::take(&mut moving.watches) {
             let number = hub.next_number();

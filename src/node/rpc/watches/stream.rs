@@ -17,6 +17,7 @@ use super::progress::{LiveWatches, Progress};
 use super::unread::{Pieces, Unread};
 use super::{Inbox, Watch};
 use crate::rpc::edge::{Edge, Share};
+use crate::rpc::observer::Source;
 
 /// Stream of one call.
 pub(super) struct Stream {
@@ -44,6 +45,7 @@ pub(super) struct Stream {
     pub(super) is_noted: bool,
     pub(super) needs_leader: bool,
     pub(super) caller: Caller,
+    pub(super) source: Source,
     pub(super) end: Option<Status>,
     /// Set if responses were dropped. Nothing may follow them but the end.
     pub(super) is_aborted: bool,
@@ -127,6 +129,8 @@ impl Stream {
         };
         watch.has_events = true;
         edge.counters().watch_events.add(events.len());
+        let event = |index: usize| &encoded.events[encoded.places[index]];
+        edge.observer.note_events(&self.source, events.len(), event);
         let revision = watch.cursor.header_revision(last);
         let header = encoded.headers.entry(revision).or_insert_with(|| {
             EncodedHeader::new(
@@ -211,6 +215,8 @@ pub(super) struct Encoded<'a> {
     with_previous: Vec<Option<EncodedEvent>>,
     /// Events for the watch at hand.
     chosen: Vec<EncodedEvent>,
+    /// Their places in `events`.
+    places: Vec<usize>,
     /// Headers by their revision.
     headers: HashMap<i64, EncodedHeader, FixedState>,
 }
@@ -222,6 +228,7 @@ impl Encoded<'_> {
             plain: vec![None; events.len()],
             with_previous: vec![None; events.len()],
             chosen: Vec::new(),
+            places: Vec::new(),
             headers: HashMap::default(),
         }
     }
@@ -235,12 +242,14 @@ impl Encoded<'_> {
             &mut self.plain
         };
         self.chosen.clear();
+        self.places.clear();
         let mut size = 0;
         for place in places.filter(|place| wanted.reports(&events[*place])) {
             let encode = || EncodedEvent::new(&events[place], wanted.with_previous);
             let event = known[place].get_or_insert_with(encode);
             size += event.bytes().len();
             self.chosen.push(event.clone());
+            self.places.push(place);
         }
         size
     }

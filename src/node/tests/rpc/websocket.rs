@@ -100,7 +100,9 @@ fn origins_and_cookies() {
             assert!(head.starts_with(&format!("HTTP/1.1 {status}")), "{head}");
             settle().await;
             let asked = core.unanswered.borrow();
-            assert_eq!(asked.len(), usize::from(status == "101"));
+            // A new token adds a request for the name of its user.
+            let count = usize::from(status == "101") + usize::from(has_token);
+            assert_eq!(asked.len(), count);
             let mut callers = asked.iter().map(|request| &request.caller);
             let is_token = |caller: &Caller| matches!(caller, Caller::Token(_));
             assert_eq!(callers.any(is_token), has_token, "{origin}");

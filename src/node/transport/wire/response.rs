@@ -192,6 +192,7 @@ impl ToMirror<Answer> for Result<event::Response, event::Refusal> {
                 | Given::Permitted
                 | Given::Root(_)
                 | Given::Shards(_)
+                | Given::Usage(_)
                 | Given::Figures(_)
                 | Given::V2(_),
             ) => {

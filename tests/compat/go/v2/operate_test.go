@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -214,8 +215,8 @@ func TestMembersAndStatistics(t *testing.T) {
 // TestPermissions: with authentication on, a call needs the password or the certificate of a v3 user with permission.
 func TestPermissions(t *testing.T) {
 	t.Parallel()
-	ca := member.NewAuthority(t)
-	flags := append(ca.Flags("", ca.Issue("host", "127.0.0.1")), "--enable-v2")
+	ca, audit := member.NewAuthority(t), filepath.Join(t.TempDir(), "audit")
+	flags := append(ca.Flags("", ca.Issue("host", "127.0.0.1")), "--enable-v2", "--audit-log", audit)
 	m := member.Start(t, member.Subject(t), member.Options{Secure: true, Flags: flags})
 	as := func(login string) string { return "http://" + login + "@" + m.Address }
 	expect(t, 201, as("any:thing"), "PUT /single/secret value=s")
@@ -259,6 +260,13 @@ func TestPermissions(t *testing.T) {
 	ctl(t, m, "--user=root:r", "user", "grant-role", "ann", "app")
 	expect(t, 401, as("ann:a"), "GET /app/k")
 	expect(t, 200, as("ann:b"), "GET /app/k")
+	m.Stop(t)
+	log := string(member.Must(os.ReadFile(audit)))
+	for _, line := range []string{`"ann".*"/v2/keys".*"put","key":"/app/k".*"index":\d+,"outcome":"ok"`, `"ann".*"/apple".*"denied"`} {
+		if count := len(regexp.MustCompile(line).FindAllString(log, -1)); count != 1 {
+			t.Errorf("the audit log has %d lines with %s", count, line)
+		}
+	}
 }
 
 // TestCopyAndRestore: etcd's tree is copied with its TTLs and its order, survives a snapshot, and etcd starts on that snapshot.

@@ -45,6 +45,7 @@ impl Calls {
             &self.edge,
             turns,
             call.shard,
+            self.edge.with_user(self.source(slot), &call.caller),
             (header, response),
             call.is_write,
         );
@@ -57,7 +58,8 @@ impl Calls {
             Err(refusal) => return self.end(slot, &self.edge.explain(refusal)),
         };
         let (turns, caller) = (self.page_turns(), self.calls[slot as usize].caller.clone());
-        let large = LargeResponse::stream(&self.edge, turns, shard, caller, range);
+        let source = self.source(slot);
+        let large = LargeResponse::stream(&self.edge, turns, shard, source, caller, range);
         self.await_first_piece(slot, large);
     }
 

@@ -1,5 +1,6 @@
 //! Requests for pages, such as `/health`, among the calls of a connection.
 
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
@@ -33,7 +34,7 @@ impl Calls {
         let pages = Pages::new(Rc::clone(&self.edge), &self.client);
         let state = match pages.body_for(&fields.verb, &fields.target) {
             Some(body) if !end => State::PageBody(Box::new((pages, fields, body))),
-            body => State::Page(Box::pin(answer(pages, fields, body))),
+            body => State::Page(Box::pin(answer(pages, self.client.address, fields, body))),
         };
         let slot = self.insert(Call::new(stream, state, self.now));
         self.page_count += 1;
@@ -63,7 +64,12 @@ impl Calls {
                     State::PageBody(request)
                 } else {
                     let (pages, fields, body) = *request;
-                    State::Page(Box::pin(answer(pages, fields, Some(body))))
+                    State::Page(Box::pin(answer(
+                        pages,
+                        self.client.address,
+                        fields,
+                        Some(body),
+                    )))
                 }
             }
             other => other,
@@ -147,12 +153,18 @@ impl Calls {
     }
 }
 
-async fn answer(pages: Pages, fields: PageFields, body: Option<RequestBody>) -> Reply {
+async fn answer(
+    pages: Pages,
+    address: Option<SocketAddr>,
+    fields: PageFields,
+    body: Option<RequestBody>,
+) -> Reply {
     let (path, query) = match fields.target.split_once('?') {
         Some((path, query)) => (path, Some(query)),
         None => (&*fields.target, None),
     };
     let request = PageRequest {
+        address,
         verb: &fields.verb,
         path,
         query,

@@ -14,7 +14,10 @@ use crate::rpc::watches::Output;
 
 impl Calls {
     pub(super) fn begin_recipe(&mut self, slot: u32, recipe: Recipe) {
-        self.has_written |= !matches!(recipe, Recipe::Leader(_) | Recipe::Observe(_));
+        self.has_written |= !matches!(
+            recipe,
+            Recipe::Leader(_) | Recipe::Observe(_) | Recipe::Usage(_)
+        );
         let call = &self.calls[slot as usize];
         // The keys of the recipe repeat the name from the message.
         let recipe_bytes = RECIPE_BYTES + 4 * (call.held.1 - EDGE_CALL_BYTES);
@@ -22,6 +25,7 @@ impl Calls {
             inbox: Rc::clone(&self.inbox),
             slot,
             needs_leader: call.needs_leader,
+            source: self.source(slot),
         };
         // Those that wait leave room for those that release.
         let share = if recipe.may_wait() {

@@ -1,0 +1,208 @@
+//! `usage`: sizes by prefix, and the busiest prefixes, keys and clients.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum, value_parser};
+use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
+use kontiki_etcd::api::pb::kontiki::{Busy, BusyOrder, PrefixUsage, UsageRequest, UsageResponse};
+use kontiki_etcd::api::usage::{ROWS_DEFAULT, ROWS_MAX, busiest};
+
+use crate::ctl::client::{Client, in_parallel};
+use crate::ctl::failure::{Failure, Outcome};
+use crate::ctl::flags::Flags;
+use crate::ctl::keys::bytes;
+use crate::ctl::output::{Format, Table, size};
+use crate::ctl::quoting::quote;
+use crate::ctl::terminal::print;
+
+/// Time for a scan, unless `--command-timeout` is given.
+const SCAN_TIME_DEFAULT: Duration = Duration::from_mins(10);
+
+#[derive(Args)]
+pub(crate) struct Usage {
+    /// Count only the keys that begin with this
+    prefix: Option<OsString>,
+    /// Levels below the prefix that a row has
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
+    depth: u32,
+    /// End of a level
+    #[arg(long, default_value = "/")]
+    separator: OsString,
+    /// Rows of each table
+    #[arg(long, default_value_t = ROWS_DEFAULT, value_parser = value_parser!(u32).range(1..=i64::from(ROWS_MAX)))]
+    limit: u32,
+    /// Order of the busiest; load is the sum of writes, reads, watch events and KiB
+    #[arg(long, value_enum, default_value = "load")]
+    sort_by: Order,
+    /// Show only the busiest, and scan no keys
+    #[arg(long)]
+    skip_scan: bool,
+    /// Add up the busiest of all members of the cluster
+    #[arg(long)]
+    cluster: bool,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Order {
+    Load,
+    Writes,
+    Reads,
+    Bytes,
+    WatchEvents,
+}
+
+impl Usage {
+    pub(super) fn run(self, flags: &Flags) -> Outcome {
+        let (mut client, out) = (flags.client()?, flags.printer());
+        let mut request = UsageRequest {
+            prefix: bytes(&self.prefix.unwrap_or_default()),
+            depth: self.depth,
+            separator: bytes(&self.separator),
+            limit: self.limit,
+            skip_scan: self.skip_scan,
+            order: 0,
+        };
+        request.set_order(match self.sort_by {
+            Order::Load => BusyOrder::Load,
+            Order::Writes => BusyOrder::Writes,
+            Order::Reads => BusyOrder::Reads,
+            Order::Bytes => BusyOrder::Bytes,
+            Order::WatchEvents => BusyOrder::WatchEvents,
+        });
+        let mut members = match self.cluster {
+            true => client.split(true)?,
+            false => Vec::new(),
+        };
+        if !self.skip_scan && flags.command_timeout.is_none() {
+            // An unreachable endpoint fails within the usual time.
+            client.call(&StatusRequest {})?;
+            client.settings.access.call_time = SCAN_TIME_DEFAULT;
+        }
+        let mut response = client.call(&request)?;
+        let (place, gathered) = match self.cluster {
+            true => (
+                "in the cluster".to_owned(),
+                gather(&mut members, request, &mut response),
+            ),
+            false => (format!("at {}", client.endpoint()), Ok(())),
+        };
+        match out.format {
+            Format::Table => print(report(&response, &place, Table::with_frame)),
+            _ => out.show(&response, report(&response, &place, Table::bare)),
+        }?;
+        gathered
+    }
+}
+
+/// Replaces the busy lists by the sums of all members. Fails if a member is missing from them.
+fn gather(members: &mut [Client], request: UsageRequest, whole: &mut UsageResponse) -> Outcome {
+    let (order, rows_max) = (request.order(), request.limit as usize);
+    let request = UsageRequest {
+        limit: ROWS_MAX,
+        skip_scan: true,
+        ..request
+    };
+    let responses = in_parallel(members, |member| member.call(&request));
+    let (mut parts, mut missing) = (Vec::new(), Vec::new());
+    for (member, response) in members.iter().zip(responses) {
+        match response {
+            Ok(part) => parts.push(part),
+            Err(_) => missing.push(member.endpoint()),
+        }
+    }
+    // A member may have several client URLs.
+    let id = |part: &UsageResponse| part.header.map(|header| header.member_id);
+    parts.sort_by_key(id);
+    parts.dedup_by_key(|part| id(part));
+    let window = whole.window_seconds;
+    let sum = |list: fn(&UsageResponse) -> &[Busy]| {
+        let rows = parts.iter().flat_map(|part| {
+            // The windows of the members differ.
+            let scale = |count: u64| count.saturating_mul(window) / part.window_seconds.max(1);
+            list(part).iter().map(move |row| Busy {
+                name: row.name.clone(),
+                writes: scale(row.writes),
+                reads: scale(row.reads),
+                bytes: scale(row.bytes),
+                watch_events: scale(row.watch_events),
+            })
+        });
+        busiest(rows, order, rows_max)
+    };
+    whole.busy_prefixes = sum(|part| &part.busy_prefixes);
+    whole.busy_keys = sum(|part| &part.busy_keys);
+    whole.busy_clients = sum(|part| &part.busy_clients);
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::error(format!(
+            "the busy lists lack the clients of {}: see `kontiki ctl explain --cluster`",
+            missing.join(", ")
+        ))),
+    }
+}
+
+fn report(response: &UsageResponse, place: &str, draw: fn(&Table) -> String) -> String {
+    let mut parts = Vec::new();
+    if let Some(total) = &response.total {
+        let row = |name, usage: &PrefixUsage| {
+            vec![
+                name,
+                usage.keys.to_string(),
+                size(usage.bytes.cast_signed()),
+                usage.history_versions.to_string(),
+                size(usage.history_bytes.cast_signed()),
+            ]
+        };
+        let rows = response.prefixes.iter();
+        let rows = rows.map(|usage| row(shown(&usage.prefix), usage));
+        let table = Table::new(
+            "prefix, keys, size, old versions, history size",
+            rows.chain([row("(total)".to_owned(), total)]),
+        );
+        let mut text = draw(&table.with_names_first());
+        if response.truncated {
+            text += "Smaller prefixes are only in the total: raise --limit, or name a prefix.\n";
+        }
+        parts.push(text);
+    }
+    let seconds = response.window_seconds.max(1);
+    parts.push(match response.busy_clients.is_empty() {
+        true => format!("Too few requests for an estimate {place} in the last {seconds} s.\n"),
+        false => format!("Busiest {place} in the last {seconds} s, estimated from a sample:\n"),
+    });
+    let rate = |count: u64| match count as f64 / seconds as f64 {
+        rate if count > 0 && rate < 10.0 => format!("{rate:.1}"),
+        rate => format!("{rate:.0}"),
+    };
+    let row = |busy: &Busy| {
+        vec![
+            shown(&busy.name),
+            rate(busy.writes),
+            rate(busy.reads),
+            size((busy.bytes / seconds).cast_signed()),
+            rate(busy.watch_events),
+        ]
+    };
+    for (title, list) in [
+        ("prefix", &response.busy_prefixes),
+        ("key", &response.busy_keys),
+        ("client", &response.busy_clients),
+    ] {
+        if !list.is_empty() {
+            let titles = format!("{title}, writes/s, reads/s, bytes/s, watch events/s");
+            let table = Table::new(&titles, list.iter().map(row));
+            parts.push(draw(&table.with_names_first()));
+        }
+    }
+    parts.join("\n")
+}
+
+/// Returns a name, in quotes if it has blanks or needs escapes.
+fn shown(name: &[u8]) -> String {
+    let quoted = quote(name);
+    match &quoted[1..quoted.len() - 1] {
+        bare if bare.as_bytes() == name && !bare.contains(' ') => bare.to_owned(),
+        _ => quoted,
+    }
+}
