@@ -96,6 +96,9 @@ continuousBackup:
   target: ""
   # Secret whose keys become variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, AWS_REGION.
   secretName: ""
+  # Secret with the CAs of the S3 service as ca.crt. The image has no CAs, so this is required unless extraArgs has
+  # --s3-endpoint=http://...
+  caSecretName: ""
   # Further flags, such as --retention=168h.
   extraArgs: []
   resources:

@@ -45,6 +45,7 @@ func acceptedByTheAPIServer(t *testing.T, k *kubernetes) {
 			"rootPassword.secretName=root", "backup.enabled=true", "serviceMonitor.enabled=true", "serviceMonitor.labels.release=prometheus",
 			"ioUringSeccompProfile=kontiki.json", "antiAffinity.mode=required", "shardPrefixes={/a:#b/,/c/}", "storage.className=fast",
 			"continuousBackup.target=s3://backups/db", "continuousBackup.secretName=s3", "continuousBackup.extraArgs={--retention=168h}",
+			"continuousBackup.caSecretName=s3-ca",
 		},
 		"ConfigMap CronJob Service Service StatefulSet": {
 			"tls.peer.secretName=peers", "tls.client.enabled=true", "tls.client.secretName=clients", "podDisruptionBudget.enabled=false",
@@ -103,7 +104,8 @@ func rejectsMistakes(t *testing.T, k *kubernetes) {
 		"backup.schedule=daily":          "/backup/schedule",
 		"continuousBackup.target=s3://a": "set continuousBackup.secretName",
 		"extraArgs={--data-dir=/tmp}":    "/extraArgs/0",
-		"tls.client.requireCertificates=true,tls.client.enabled=true": "needs a CA that can sign",
+		"tls.client.requireCertificates=true,tls.client.enabled=true":   "needs a CA that can sign",
+		"continuousBackup.target=s3://a,continuousBackup.secretName=s3": "set continuousBackup.caSecretName",
 	} {
 		_, err := k.helm(append([]string{"template", "db", chartPath}, sets(image, value)...)...)
 		checkFails(t, err, text)
