@@ -52,6 +52,10 @@ pub(crate) enum BucketError {
     #[error("invalid S3 endpoint {0:?}: write a URL such as https://s3.example.com:9000")]
     Endpoint(String),
     #[error(
+        "the {0} contains an @: remove the credentials from it, and set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-credentials"
+    )]
+    UserInfo(&'static str),
+    #[error(
         "no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-credentials"
     )]
     NoCredentials,
@@ -88,6 +92,10 @@ pub(crate) struct Bucket {
 
 impl Bucket {
     pub(super) fn new(target: &str, flags: &BucketFlags) -> Result<Bucket> {
+        // Other errors print the target and the endpoint.
+        if target.contains('@') {
+            return Err(BucketError::UserInfo("target"));
+        }
         let (name, prefix) = split(target).ok_or_else(|| BucketError::Target(target.to_owned()))?;
         let or_variables = |flag: &Option<String>, names: [&str; 2]| {
             flag.clone()
@@ -106,6 +114,9 @@ impl Bucket {
             UrlStyle::Path
         };
         let endpoint = given.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
+        if endpoint.contains('@') {
+            return Err(BucketError::UserInfo("S3 endpoint"));
+        }
         let url = endpoint.parse().ok();
         let signer = url.and_then(|url| rusty_s3::Bucket::new(url, style, name, region).ok());
         let signer = signer.ok_or(BucketError::Endpoint(endpoint))?;

@@ -11,7 +11,7 @@ const TAIL_COUNT: usize = 4;
 #[derive(Default)]
 pub(crate) struct Catalog {
     pub(super) names: BTreeSet<Name>,
-    /// Heads by timeline and shard. `None` for a damaged one.
+    /// Heads by timeline and shard. `None` if it is damaged, or if the shard has segments and no head.
     pub(super) heads: BTreeMap<(i64, u32), Option<Position>>,
 }
 
@@ -36,11 +36,16 @@ impl Catalog {
     pub(crate) fn load(archive: &Archive) -> Result<Catalog> {
         let mut catalog = Catalog::list(archive)?;
         let mut is_stale = false;
-        for name in &catalog.names {
-            let Name::Head { timeline, shard } = *name else {
-                continue;
-            };
-            let head = match archive.read_json::<Position>(*name) {
+        // A follower stores a head before the first segment.
+        let lanes = catalog.names.iter().filter_map(|name| match *name {
+            Name::Head { timeline, shard }
+            | Name::Segment {
+                timeline, shard, ..
+            } => Some((timeline, shard)),
+            Name::Manifest { .. } | Name::Part { .. } => None,
+        });
+        for (timeline, shard) in lanes.collect::<BTreeSet<_>>() {
+            let head = match archive.read_json::<Position>(Name::Head { timeline, shard }) {
                 Err(error) if error.is_transient() => return Err(error),
                 head => head.ok(),
             };
@@ -146,6 +151,10 @@ impl Catalog {
             }
             if let Some(head) = self.head(timeline, position.shard) {
                 position.current_ms = position.current_ms.max(head.current_ms);
+                // A snapshot that is compacted at its end has no fingerprints.
+                if head.revision == position.revision && position.recent.is_empty() {
+                    position.recent.clone_from(&head.recent);
+                }
             }
             positions.push(position);
         }

@@ -35,7 +35,9 @@ pub(super) fn print(archive: &Archive, mut catalog: Catalog, verifies: bool) -> 
         }
         for shard in shards.iter().map(|(position, _)| position.shard) {
             if catalog.heads.get(&(timeline, shard)) == Some(&None) {
-                faults.push(ArchiveError::Damaged(Name::Head { timeline, shard }));
+                let name = Name::Head { timeline, shard };
+                let missing = catalog.require(&[name]).err();
+                faults.push(missing.unwrap_or(ArchiveError::Damaged(name)));
             }
             for range in ranges(&catalog, timeline, shard, &snapshots, &mut faults) {
                 let (first, last) = range.revisions;

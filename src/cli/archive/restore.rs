@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
-use std::io::{self, BufWriter};
+use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -179,7 +179,13 @@ impl PointFlags {
             .filter(|one| is_early(one.1));
         let mut timelines: BTreeSet<i64> = early.map(|(timeline, _)| timeline).collect();
         timelines.retain(|timeline| self.timeline.is_none_or(|chosen| chosen == *timeline));
-        if self.to_time.is_some() {
+        if self.to_revision.is_empty() {
+            if self.to_time.is_none() && timelines.len() > 1 {
+                warn(&format!(
+                    "the archive has the timelines {}: using the newest. Choose another with --timeline",
+                    numbers_text(timelines.iter().copied())
+                ));
+            }
             timelines = timelines.pop_last().into_iter().collect();
         }
         let (mut candidates, mut shard_counts) = (Vec::new(), Vec::new());
@@ -286,6 +292,13 @@ impl PointFlags {
                 time_ms: position.current_ms.max(position.seen_ms),
             });
         }
+        if goal == Goal::Newest && replay.catalog.head(replay.timeline, shard).is_none() {
+            warn(&format!(
+                "the head of shard {shard} is missing or damaged, so segments after revision {} may be lost. Check \
+                 that this is the revision that you expect",
+                position.revision
+            ));
+        }
         if let Goal::Time(time_ms) = goal
             && time_ms.saturating_sub(position.current_ms) > UNCERTAINTY_MS_MAX
         {
@@ -330,7 +343,8 @@ fn warn_of_snapshot(fault: &ArchiveError) {
 
 fn warn(text: &str) {
     let _hidden = progress::hide();
-    eprintln!("Warning: {text}");
+    // Ignore errors: the restore matters more than its log.
+    let _ = writeln!(io::stderr(), "Warning: {text}");
 }
 
 fn parse_time(text: &str) -> Result<i64, &'static str> {

@@ -2,18 +2,34 @@
 
 use std::collections::BTreeSet;
 
-use super::{Archive, Catalog, Manifest, Name, Result};
+use super::{Archive, ArchiveError, Catalog, Manifest, Name, Result};
 
 impl Archive {
     /// Removes what only the points before `cutoff_ms` need, and abandoned parts. Returns the number of removed objects.
-    pub(crate) fn prune(&self, cutoff_ms: i64, is_cancelled: impl Fn() -> bool) -> Result<usize> {
+    ///
+    /// `unfinished_ms` is the time of a snapshot that is being stored. `note` gets the error of each unreadable manifest.
+    pub(crate) fn prune(
+        &self,
+        cutoff_ms: i64,
+        unfinished_ms: Option<i64>,
+        is_cancelled: impl Fn() -> bool,
+        note: impl Fn(ArchiveError),
+    ) -> Result<usize> {
         let catalog = Catalog::list(self)?;
         let mut snapshots = Vec::new();
         for (timeline, taken_ms) in catalog.snapshots() {
-            snapshots.push((timeline, taken_ms, self.read_manifest(timeline, taken_ms)?));
+            match self.read_manifest(timeline, taken_ms) {
+                Ok(manifest) => snapshots.push((timeline, taken_ms, manifest)),
+                Err(error @ ArchiveError::Bucket(_)) => return Err(error),
+                Err(fault) => note(fault),
+            }
         }
         // Manifests come first. So after a kill, no snapshot lacks its parts or its segments.
-        let names = expired(&catalog, &snapshots, cutoff_ms);
+        let mut names = expired(&catalog, &snapshots, cutoff_ms);
+        // After the clock was set back, its parts look abandoned.
+        names.retain(
+            |name| !matches!(name, Name::Part { taken_ms, .. } if Some(*taken_ms) == unfinished_ms),
+        );
         for name in names.iter().take_while(|_| !is_cancelled()) {
             self.store.remove(&name.to_string())?;
         }
@@ -21,7 +37,7 @@ impl Archive {
     }
 }
 
-/// `snapshots` are in their order, each with its timeline and time.
+/// `snapshots` are the readable ones in their order, each with its timeline and time.
 pub(super) fn expired(
     catalog: &Catalog,
     snapshots: &[(i64, i64, Manifest)],
@@ -44,11 +60,13 @@ pub(super) fn expired(
             (*timeline, *taken_ms) >= begin || !is_own(manifest)
         })
         .collect();
-    let times: BTreeSet<_> = kept
-        .iter()
-        .map(|snapshot| (snapshot.0, snapshot.1))
-        .collect();
-    let timelines: BTreeSet<_> = kept.iter().map(|snapshot| snapshot.0).collect();
+    // An unreadable manifest has the cluster of its timeline. If that is unknown, the whole timeline stays.
+    let own = snapshots.iter().filter(|snapshot| is_own(&snapshot.2));
+    let own: BTreeSet<_> = own.map(|snapshot| snapshot.0).collect();
+    let mut times = BTreeSet::from_iter(catalog.snapshots());
+    times.retain(|time| *time >= begin || !own.contains(&time.0));
+    times.extend(kept.iter().map(|snapshot| (snapshot.0, snapshot.1)));
+    let timelines: BTreeSet<_> = times.iter().map(|time| time.0).collect();
     let is_before_all_snapshots = |shard: u32, revision: i64| {
         let mut own = kept.iter().filter(|snapshot| snapshot.0 == begin.0);
         own.all(|(_, _, manifest)| {

@@ -83,7 +83,9 @@ impl Store {
             fs::rename(&temporary, directory.join(name))?;
             File::open(directory)?.sync_all()
         };
-        write().map_err(file_error(directory))
+        // Frees the space on a full disk. Ignore errors: the next start removes the file.
+        let written = write().inspect_err(|_| drop(fs::remove_file(&temporary)));
+        written.map_err(file_error(directory))
     }
 
     pub(super) fn remove(&self, name: &str) -> Result<()> {

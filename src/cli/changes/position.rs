@@ -32,6 +32,9 @@ pub(crate) struct Position {
     pub(crate) seen_ms: i64,
     /// Fingerprints of the last revisions, up to `revision`.
     pub(crate) recent: VecDeque<u32>,
+    /// Fingerprint of what a snapshot has of `revision`, if it is compacted there. It may lack deletions, so only the
+    /// source is compared with it, and never a segment.
+    pub(crate) remnant: Option<u32>,
 }
 
 impl Position {
@@ -50,9 +53,14 @@ impl Position {
             Ok::<_, ImportError>(())
         })?;
         (self.revision, self.recent) = (floor.max(FIRST_MAIN), VecDeque::new());
+        self.remnant = None;
         let mut sum = Crc32c::new();
         read_records(file, &mut |key, record| {
             // The revision at the floor may have lost its deletions.
+            if key.revision.main == floor {
+                fold(&mut sum, record);
+                self.remnant = Some(sum.finish());
+            }
             if key.revision.main <= floor {
                 return;
             }
@@ -88,6 +96,12 @@ impl Position {
         known.is_some_and(|known| *known != revision.fingerprint())
     }
 
+    /// Returns whether the source has other changes at its floor than the snapshot had.
+    pub(crate) fn contradicts_remnant(&self, revision: &Revision) -> bool {
+        let known = self.remnant.filter(|_| revision.number == self.revision);
+        known.is_some_and(|known| known != revision.fingerprint())
+    }
+
     fn push(&mut self, number: i64, fingerprint: u32) {
         if Some(number) != self.revision.checked_add(1) {
             self.recent.clear();
@@ -96,7 +110,7 @@ impl Position {
             self.recent.pop_front();
         }
         self.recent.push_back(fingerprint);
-        self.revision = number;
+        (self.revision, self.remnant) = (number, None);
     }
 }
 

@@ -35,6 +35,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const PROBES_MAX: usize = 256;
 /// Silence of a watch that owes events, before the stream leaves its member: one minute.
 const STALL_TICKS_MAX: u32 = 600;
+/// Least number of silent watches that end a comparison, because one endpoint may stand for several members.
+const SILENT_WATCHES_MIN: usize = 3;
 /// Silence of a snapshot. A member may wait ten minutes for its checkpoint.
 const SNAPSHOT_SILENCE_MAX: Duration = Duration::from_mins(11);
 /// Memory of one revision.
@@ -69,6 +71,8 @@ pub(super) enum Break {
     Compacted { first: i64, last: i64 },
     #[error("the source has compacted revision {0}, so its history cannot be compared")]
     Unverified(i64),
+    #[error("no endpoint has sent revision {0} again, so the source's history cannot be compared")]
+    Silent(i64),
     #[error("the source has skipped revisions {first} to {last}")]
     Skipped { first: i64, last: i64 },
     #[error("revision {0} exceeds {mib} MiB", mib = REVISION_BYTES_MAX >> 20)]
@@ -144,6 +148,8 @@ pub(super) struct ChangeStream {
     is_fresh: bool,
     /// Compacted revision, as far as the source has reported it.
     floor: i64,
+    /// Watches that have stalled since the last successful comparison.
+    silent_count: usize,
     probe_due: Instant,
     /// Granted TTLs by lease id; zero for a lease that has ended.
     leases: BTreeMap<i64, i64>,
@@ -176,6 +182,7 @@ impl ChangeStream {
             watch: None,
             is_fresh,
             floor: FIRST_MAIN,
+            silent_count: 0,
             probe_due: now(),
             leases: BTreeMap::new(),
             leases_due: now(),
@@ -231,7 +238,11 @@ impl ChangeStream {
         position.index_surplus = position.index_surplus.max(surplus_min);
         // Some etcds lose the deletions at the floor. That must not fail a new snapshot, or no timeline could start.
         let floor = self.floor.saturating_add(self.is_fresh.into());
-        let start_revision = position.oldest_known().max(floor);
+        let oldest = match position.remnant {
+            Some(_) if !self.is_fresh => position.revision,
+            _ => position.oldest_known(),
+        };
+        let start_revision = oldest.max(floor);
         let has_overlap = start_revision <= position.revision;
         // Every history continues an empty one.
         if !has_overlap && !self.is_fresh && position.revision > FIRST_MAIN {
@@ -329,16 +340,25 @@ impl ChangeStream {
         Ok(true)
     }
 
-    fn note_silence(&self, watch: &mut Watch) -> Result<(), StreamError> {
+    fn note_silence(&mut self, watch: &mut Watch) -> Result<(), StreamError> {
         let is_owed = |&(_, revision): &(i64, i64)| revision > self.position.revision;
         if !watch.is_verified || watch.probes.back().is_some_and(is_owed) {
             watch.stall_ticks += 1;
         }
-        match (watch.stall_ticks < STALL_TICKS_MAX, watch.is_verified) {
-            (true, _) => Ok(()),
-            (false, true) => Err(Failure::Call(ClientError::Late).into()),
-            (false, false) => Err(Break::Unverified(self.position.revision).into()),
+        if watch.stall_ticks < STALL_TICKS_MAX {
+            return Ok(());
         }
+        if !watch.is_verified {
+            if self.floor >= self.position.revision {
+                return Err(Break::Unverified(self.position.revision).into());
+            }
+            // The member may only be behind.
+            self.silent_count += 1;
+            if self.silent_count >= self.watcher.endpoint_count().max(SILENT_WATCHES_MIN) {
+                return Err(Break::Silent(self.position.revision).into());
+            }
+        }
+        Err(Failure::Call(ClientError::Late).into())
     }
 
     fn cancellation(&self, reason: &str) -> Failure {
@@ -359,10 +379,13 @@ impl ChangeStream {
     ) -> Result<Option<Revision>, StreamError> {
         let (known, number) = (self.position.revision, revision.number);
         if number <= known {
-            if self.position.contradicts(&revision) {
+            if self.position.contradicts(&revision) || self.position.contradicts_remnant(&revision)
+            {
                 return Err(Break::OtherChanges(number).into());
             }
-            watch.is_verified |= number == known;
+            if number == known {
+                (watch.is_verified, self.silent_count) = (true, 0);
+            }
             return Ok(None);
         }
         if !watch.is_verified {

@@ -2,6 +2,7 @@
 //!
 //! Must never send a write again that a member may have received.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -209,6 +210,10 @@ impl Client {
         self.endpoints.rotate_left(1);
     }
 
+    pub(super) fn endpoint_count(&self) -> usize {
+        self.endpoints.len()
+    }
+
     /// Returns whether a new login cures the error with this text.
     pub(super) fn needs_login(&self, text: &str) -> bool {
         let errors = [
@@ -329,7 +334,9 @@ impl Client {
     /// Writes a line of JSON, as etcdctl does, so that the same filters remove it.
     fn log(&self, level: &str, text: &str) {
         let _hidden = progress::hide();
-        eprintln!(
+        // Ignore errors: a full or closed log must not end a backup.
+        let _ = writeln!(
+            std::io::stderr(),
             "{}",
             serde_json::json!({"level": level, "endpoint": self.endpoint(), "msg": text})
         );

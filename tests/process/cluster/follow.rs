@@ -249,6 +249,15 @@ fn faults_are_named() {
     restore(&source, "--verify").expect("no fault");
     let segments = files(&archive(&source), ".changes");
     fs::remove_file(&segments[2]).expect("removed");
+    let (head, aside) = (
+        &files(&archive(&source), ".head")[0],
+        source.home().join("head"),
+    );
+    fs::rename(head, &aside).expect("moved");
+    check_refused(&source, "--list", "shard-0.head is missing");
+    let text = restore(&source, "--save=headless").expect("a restore");
+    assert!(text.contains("after revision 3 may be lost"), "{text}");
+    fs::rename(aside, head).expect("moved back");
     check_refused(
         &source,
         "--name=default",
@@ -310,6 +319,7 @@ fn breaks_start_timelines() {
     follower.expect("saved a snapshot at revision 26").stop();
     check_refused(&source, "--to-revision=4", "does not have this point");
     check_refused(&source, "--to-revision=26", "choose one with --timeline");
+    assert_eq!(everything(&restored(&source, "")), everything(&source));
     let listing = listed(&source, "revisions 26 to 26,");
     let second = listing.split("timeline ").nth(2).expect("three timelines");
     let (id, _) = second.split_once(',').expect("an id");
@@ -369,6 +379,46 @@ fn shards_at_a_time() {
     assert!(ctl(&copy, &[&format!("lease timetolive {lease}")]).contains("TTL(5000s)"));
     check_refused(&source, "--to-revision=3", "pass one revision for each");
     restore(&source, "--to-revision=2,5 --save=mixed").expect("a revision for each shard");
+}
+
+/// Goal: a timeline continues although its snapshot has each shard compacted at its last revision, a put or a deletion.
+#[test]
+fn quiet_compacted_shards_resume() {
+    let source = single("quiet", &["--shard-prefixes=m/"]);
+    ctl(&source, &["put a 1", "put m/1 1", "del m/1"]);
+    ctl(&source, &["compaction 3 --shard=1", "compaction 2"]);
+    Follower::start(&source, &[])
+        .expect("saved a snapshot at revision 2,3")
+        .stop();
+    ctl(&source, &["put a 2", "put m/1 2"]);
+    let follower = Follower::start(&source, &[]);
+    listed(&source, "shard 0: revisions 2 to 3,");
+    listed(&source, "shard 1: revisions 3 to 4,");
+    let log = follower.stop();
+    assert!(!log.contains("starting timeline"), "{log}");
+}
+
+/// Goal: retention passes a damaged manifest, and runs although no snapshot can be taken.
+#[test]
+fn retention_survives_faults() {
+    let mut source = single("retention", &[]);
+    let follower = Follower::start(&source, &["--snapshot-interval=1ms"]);
+    let follower = follower.expect("saved a snapshot at revision 1");
+    ctl(&source, &["put a 1"]);
+    follower.expect("saved a snapshot at revision 2").stop();
+    let manifests = files(&archive(&source), ".manifest");
+    fs::write(&manifests[0], "damaged").expect("written");
+    // The follower cannot resume from a damaged newest manifest.
+    let last = manifests.last().expect("a manifest").to_string_lossy();
+    let (stem, _) = last.rsplit_once('-').expect("a time");
+    fs::write(format!("{stem}-9999999999999.manifest"), "damaged").expect("written");
+    source.kill(0);
+    Follower::start(&source, &["--retention=1ms"]).expect("expired objects");
+    let left = files(&archive(&source), ".manifest");
+    assert!(
+        left.len() == 2 && left.first() == manifests.last(),
+        "{left:?}"
+    );
 }
 
 /// Goal: kills at any step of snapshots, segments and retention leave an archive without faults. Other files stay.

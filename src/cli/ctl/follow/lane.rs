@@ -98,7 +98,14 @@ impl Lane {
 
     /// Stores the queue until the reader has ended and the queue is empty.
     pub(super) fn write(&self, follower: &Follower<'_>, timeline: &Timeline) {
-        let (mut head_due, mut head_ms) = (now(), 0);
+        let write_head = |stored: &Position| {
+            let write = || follower.archive.write_head(timeline.id, stored);
+            follower.retry("cannot store the head", || follower.is_stopping(), write);
+        };
+        // The head comes first, so that segments without a head prove a loss.
+        let start = self.stored();
+        write_head(&start);
+        let (mut head_due, mut head_ms) = (now(), start.current_ms);
         let mut begun = now();
         loop {
             let left = follower
@@ -118,8 +125,7 @@ impl Lane {
             let stored = self.stored();
             follower.publish(timeline);
             if is_last || now() >= head_due && stored.current_ms > head_ms {
-                let write = || follower.archive.write_head(timeline.id, &stored);
-                follower.retry("cannot store the head", || follower.is_stopping(), write);
+                write_head(&stored);
                 (head_due, head_ms) = (now() + HEAD_INTERVAL, stored.current_ms);
             }
             if is_last {

@@ -10,14 +10,14 @@ mod metrics;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 
-use self::lane::Lane;
+use self::lane::{Lane, lock};
 use self::metrics::Metrics;
 use super::change_stream::{Snapshot, take_snapshot};
 use super::client::{Client, TICK, now, pause};
@@ -34,6 +34,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause after a failed snapshot or a short timeline. It doubles, so that the source is not flooded with snapshots.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_mins(1);
+/// Least time between a removal of expired objects and one that follows a failed write.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 const HEADING: &str = "Continuous backup";
 
 #[derive(clap::Args)]
@@ -65,6 +67,9 @@ struct Follower<'a> {
     interrupt: Interrupt,
     /// Whether a stream has caught up once. Until then, an error of the settings ends the command.
     has_started: AtomicBool,
+    /// Whether a write has failed since the last removal of expired objects, and the earliest time of the next one.
+    needs_room: AtomicBool,
+    prune_due: Mutex<Instant>,
     /// Error that ends the command.
     fatal: OnceLock<String>,
 }
@@ -92,6 +97,8 @@ impl FollowFlags {
             metrics: &metrics,
             interrupt: Interrupt::catch()?,
             has_started: AtomicBool::new(false),
+            needs_room: AtomicBool::new(false),
+            prune_due: Mutex::default(),
             fatal: OnceLock::new(),
         };
         let claim = archive.claim(|| follower.is_stopping());
@@ -123,6 +130,7 @@ impl FollowFlags {
 impl Follower<'_> {
     /// Runs one timeline after the other. Returns when the command has to end.
     fn follow(&self, client: &Client) -> Option<()> {
+        self.prune(None);
         let catalog = with_retries(|| Catalog::load(self.archive));
         let catalog = catalog.map_err(|error| self.fail(error)).ok()?;
         let mut id_max = catalog.timeline_max();
@@ -169,12 +177,19 @@ impl Follower<'_> {
         };
         self.publish(timeline);
         std::thread::scope(|scope| {
+            let mut writers = Vec::new();
             for lane in &timeline.lanes {
                 let client = client.fork();
                 scope.spawn(move || lane.read(self, timeline, &client, is_fresh));
-                scope.spawn(move || lane.write(self, timeline));
+                writers.push(scope.spawn(move || lane.write(self, timeline)));
             }
             self.save_snapshots(client, timeline, first);
+            let is_stored = || {
+                writers
+                    .iter()
+                    .all(std::thread::ScopedJoinHandle::is_finished)
+            };
+            wait(Duration::MAX, self.making_room(None, is_stored));
         });
         if let Some(reason) = timeline.end.get() {
             let revisions = revisions_text(&timeline.stored());
@@ -197,12 +212,13 @@ impl Follower<'_> {
             let manifest = self.write_parts(timeline.id, &snapshot, || self.is_stopping())?;
             self.write_manifest(timeline.id, snapshot.taken_ms, &manifest)?;
             timeline.has_snapshot.store(true, Relaxed);
+            self.prune(None);
         }
         loop {
-            self.prune(is_over);
             let due_ms = self.metrics.snapshot_ms.load(Relaxed);
             let due_ms = due_ms.saturating_add(milliseconds(self.flags.snapshot_interval));
-            wait(Duration::MAX, || is_over() || wall_ms() >= due_ms);
+            let is_due = || is_over() || wall_ms() >= due_ms;
+            wait(Duration::MAX, self.making_room(None, is_due));
             let snapshot = self.take_snapshot(client, is_over)?;
             let mut pairs = snapshot.positions.iter().zip(&timeline.lanes);
             if pairs.any(|(end, lane)| end.cluster != lane.stored().cluster) {
@@ -223,9 +239,14 @@ impl Follower<'_> {
                         stored.current_ms > snapshot.taken_ms && stored.revision >= end.revision
                     })
             };
-            wait(Duration::MAX, || is_over() || is_confirmed());
+            let is_decided = || is_over() || is_confirmed();
+            wait(
+                Duration::MAX,
+                self.making_room(Some(snapshot.taken_ms), is_decided),
+            );
             is_confirmed().then_some(())?;
             self.write_manifest(timeline.id, snapshot.taken_ms, &manifest)?;
+            self.prune(None);
         }
     }
 
@@ -240,12 +261,13 @@ impl Follower<'_> {
                     self.note_failure(&mut warnings, "cannot take a snapshot", &failure);
                     // A source that is down suffers no load, and needs a snapshot soon after its return.
                     if !failure.is_transient() {
+                        self.needs_room.store(true, Relaxed);
                         delay = SNAPSHOT_PAUSE_MAX.min(delay * 2);
                     }
                 }
             }
             client.fail_over();
-            wait(delay, &is_over);
+            wait(delay, self.making_room(None, &is_over));
         }
         None
     }
@@ -256,6 +278,7 @@ impl Follower<'_> {
         snapshot: &Snapshot,
         is_over: impl Fn() -> bool,
     ) -> Option<Manifest> {
+        let is_over = self.making_room(Some(snapshot.taken_ms), is_over);
         let mut shards = Vec::new();
         for (position, file) in snapshot.positions.iter().zip(&snapshot.files) {
             let write = |part| {
@@ -285,7 +308,8 @@ impl Follower<'_> {
             self.archive
                 .write_json(Name::Manifest { timeline, taken_ms }, manifest)
         };
-        self.retry("cannot store a snapshot", || self.is_stopping(), write)?;
+        let is_over = self.making_room(Some(taken_ms), || self.is_stopping());
+        self.retry("cannot store a snapshot", is_over, write)?;
         self.metrics.snapshot_ms.store(taken_ms, Relaxed);
         let positions = Vec::from_iter(manifest.shards.iter().map(|shard| shard.0.clone()));
         log(&format!(
@@ -295,17 +319,45 @@ impl Follower<'_> {
         Some(())
     }
 
-    fn prune(&self, is_over: impl Fn() -> bool) {
+    /// Extends the condition of a wait, so that it removes expired objects after failed writes: the archive may be full.
+    ///
+    /// Only for the main thread, so that no snapshot is completed during a removal.
+    fn making_room(
+        &self,
+        unfinished_ms: Option<i64>,
+        is_over: impl Fn() -> bool,
+    ) -> impl Fn() -> bool {
+        move || {
+            if self.needs_room.load(Relaxed)
+                && !self.is_stopping()
+                && now() >= *lock(&self.prune_due)
+            {
+                self.prune(unfinished_ms);
+            }
+            is_over()
+        }
+    }
+
+    /// `unfinished_ms` is the time of a snapshot that is being stored.
+    fn prune(&self, unfinished_ms: Option<i64>) {
+        self.needs_room.store(false, Relaxed);
+        let is_over = || self.is_stopping();
+        let note = |fault| {
+            warn(&format!(
+                "{fault}; retention does not count on its snapshot"
+            ))
+        };
         let cutoff_ms = wall_ms().saturating_sub(milliseconds(self.flags.retention));
-        match self.archive.prune(cutoff_ms, &is_over) {
+        match self.archive.prune(cutoff_ms, unfinished_ms, is_over, note) {
             Ok(count) if count > 0 && !is_over() => {
-                log(&format!("removed {count} expired objects"))
+                log(&format!("removed {count} expired objects"));
             }
             Ok(_) => {}
             Err(error) => {
-                Warnings::default().note(self.metrics, "cannot remove expired objects", error)
+                Warnings::default().note(self.metrics, "cannot remove expired objects", error);
             }
         }
+        *lock(&self.prune_due) = now() + PRUNE_INTERVAL;
     }
 
     /// Repeats a write until it succeeds. Returns `None` after a failure if `is_over` returns true.
@@ -321,6 +373,7 @@ impl Follower<'_> {
                 Ok(value) => return Some(value),
                 Err(error) => warnings.note(self.metrics, action, error),
             }
+            self.needs_room.store(true, Relaxed);
             wait(RETRY_INTERVAL, &is_over).then_some(())?;
         }
     }

@@ -114,6 +114,15 @@ func TestBucket(t *testing.T) {
 	wrong := writeFile(t, "[default]\naws_access_key_id = key\naws_secret_access_key = wrong\n")
 	inBackground(t, kind.Binary, append(follow, "--s3-credentials", wrong)...).await(t, "SignatureDoesNotMatch")
 	inBackground(t, kind.Binary, append(follow, "--s3-cacert", member.NewAuthority(t).CertFile)...).await(t, "certificate")
+	for _, arguments := range [][]string{
+		append(follow[:len(follow):len(follow)], "--s3-endpoint", "http://key:hidden@"+s3.address),
+		append([]string{"restore", "s3://key:hidden@backups"}, s3.flags...),
+	} {
+		rejected := inBackground(t, kind.Binary, arguments...)
+		if rejected.await(t, "contains an @"); strings.Contains(rejected.text(), "hidden") {
+			t.Error("the error shows the secret")
+		}
+	}
 	follower := inBackground(t, kind.Binary, append(follow, "--listen-metrics", metrics)...)
 	follower.await(t, "saved a snapshot")
 	inBackground(t, kind.Binary, follow...).await(t, "another follower writes to this archive")
@@ -176,5 +185,5 @@ func TestBucket(t *testing.T) {
 		follower.await(t, "resuming timeline")
 	}
 	follower.stop()
-	prints(t, fmt.Sprintf("revisions %[1]d to %[1]d,", want.Header.Revision), kind.Binary, command("restore", "--verify")...)
+	printsAlone(t, fmt.Sprintf("revisions %[1]d to %[1]d,", want.Header.Revision), kind.Binary, command("restore", "--verify")...)
 }

@@ -76,11 +76,17 @@ func awaitRestorable(t *testing.T, metrics string, revision int64) {
 	})
 }
 
+// printsAlone is like prints, with an empty environment: no proxy or AWS profile of the user applies.
+func printsAlone(t *testing.T, want, program string, arguments ...string) {
+	t.Helper()
+	prints(t, want, "env", append([]string{"-i", "TMPDIR=" + t.TempDir(), program}, arguments...)...)
+}
+
 // restoredFrom starts a member whose directory the program has restored.
 func restoredFrom(t *testing.T, kind member.Kind, program string, arguments ...string) *member.Member {
 	t.Helper()
 	return member.Start(t, kind, member.Options{Prepare: func(directory string, cluster []string) {
-		prints(t, "", program, append(append(arguments, "--data-dir", directory), cluster...)...)
+		printsAlone(t, "", program, append(append(arguments, "--data-dir", directory), cluster...)...)
 	}})
 }
 
