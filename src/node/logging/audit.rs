@@ -125,6 +125,8 @@ impl Writer {
 
     fn run(mut self, log: &AuditLog, entries: &Receiver<AuditEntry>) {
         let mut is_stopping = false;
+        // Lines of the batch. They count as queued until it is written, so that a shutdown waits for them.
+        let mut lines = Vec::new();
         while !is_stopping {
             let first = match self.unmarked {
                 0 => entries.recv().ok(),
@@ -135,23 +137,25 @@ impl Writer {
             for entry in first.into_iter().chain(entries.try_iter()) {
                 match entry {
                     AuditEntry::Line(line) => {
-                        log.release(&line);
                         self.mark_gap();
                         self.begin_line(line.time);
                         line.append_to(&mut self.batch);
                         self.batch.extend_from_slice(b"}\n");
                         self.batch_lines += 1;
+                        lines.push(line);
                     }
                     AuditEntry::Gap(lines) => self.unmarked += lines,
                     AuditEntry::Stop => is_stopping = true,
                 }
                 if self.batch.len() >= BATCH_BYTES {
                     self.write_batch();
+                    lines.drain(..).for_each(|line| log.release(&line));
                 }
             }
             self.unmarked += log.take_unreported();
             self.mark_gap();
             self.write_batch();
+            lines.drain(..).for_each(|line| log.release(&line));
         }
         if self.unmarked > 0 {
             tracing::warn!(lines = self.unmarked, "the audit log lacks its last lines");

@@ -25,7 +25,7 @@ use crate::io::meters::counters;
 
 /// Memory of the lines that wait for the thread.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
-/// Size of a line above which it lists no further keys.
+/// Size of a line above which it lists only the keys of writes.
 const LINE_BYTES_MAX: usize = 256 << 10;
 /// Leading bytes of a key or a name that a line has.
 const TEXT_BYTES_MAX: usize = 1_024;
@@ -72,7 +72,7 @@ impl AuditLine {
         text.extend_from_slice(&self.fields);
     }
 
-    fn size_bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         let user = self.user.as_ref().map_or(0, |user| user.len());
         size_of::<AuditEntry>() + user + self.fields.capacity()
     }
@@ -261,7 +261,9 @@ impl Fields<'_> {
     fn keys(&mut self, request: &Request, response: Option<&Response>) {
         let (mut listed, mut omitted) = (0_usize, 0_usize);
         operations(request, response, &mut |operation| {
-            if self.0.len() > LINE_BYTES_MAX {
+            // Compares and reads must not hide a write. The size of a request bounds the keys of its writes.
+            let is_write = matches!(operation.action, Action::Put | Action::Delete);
+            if self.0.len() > LINE_BYTES_MAX && !is_write {
                 omitted += 1;
                 return;
             }

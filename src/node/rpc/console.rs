@@ -25,6 +25,7 @@ use super::ask::ShardClient;
 use super::callers::Token;
 use super::edge::Edge;
 use super::http::{Check, Page};
+use super::observer::Source;
 use super::pages::{PageRequest, Pages, SCRAPES};
 use crate::driver::elections::Election;
 
@@ -94,7 +95,7 @@ pub(super) async fn page(edge: &Rc<Edge>, pages: &Pages, request: &PageRequest<'
     }
     let name = request.path.strip_prefix("/ui/").unwrap_or_default();
     if name == "state" {
-        return state_page(edge, pages, console, request.token).await;
+        return state_page(edge, pages, console, request).await;
     }
     match FILES.iter().find(|file| file.0 == name) {
         Some(&(_, content_type, text)) => Page {
@@ -109,13 +110,14 @@ async fn state_page(
     edge: &Rc<Edge>,
     pages: &Pages,
     console: &Arc<Console>,
-    token: Option<&str>,
+    request: &PageRequest<'_>,
 ) -> Page {
     let error = |code, status: Status| Page::json(code, json::error(&status, Shape::Unary));
     let failure = |status: Status| error(json::http_status(status.code), status);
     // As in the gateway, the browser's certificate names no user.
-    let token = token.map(|text| Token::new(text.as_bytes()));
-    let client = ShardClient::new(Rc::clone(edge), edge.caller(token.as_ref(), None));
+    let token = request.token.map(|text| Token::new(text.as_bytes()));
+    let client = ShardClient::new(Rc::clone(edge), edge.caller(token.as_ref(), None))
+        .serving(Source::new("/ui/state", request.address));
     // This request decides the permission for all of the state.
     let list = client.ask_shard(ShardId::ROOT, LocalRequest::MemberList.into());
     let members = match list.await {

@@ -32,8 +32,10 @@ use crate::driver::router::{OBSERVED, Router};
 
 /// Size of the cache from simple tokens to users.
 const TOKENS_MAX: usize = 4_096;
-/// Lines that wait for the name of their user. Further ones are written without it.
-const UNNAMED_LINES_MAX: usize = 4_096;
+/// Memory of the lines that wait for the name of their user. Further ones are written without it.
+const UNNAMED_BYTES_MAX: usize = 4 << 20;
+/// Path of a [`Source`] whose requests only prepare those of a client, and are not observed.
+pub(super) const UNOBSERVED: &str = "unobserved";
 
 /// Client and call that a request comes from. The default is the member itself.
 #[derive(Clone, Debug, Default)]
@@ -89,6 +91,7 @@ pub(super) struct Observer {
     pending: RefCell<Slab<(Ticket, Pending)>>,
     users: RefCell<BTreeMap<TokenDigest, User>>,
     unnamed: RefCell<Vec<(User, AuditLine)>>,
+    unnamed_bytes: Cell<usize>,
 }
 
 enum Pending {
@@ -124,6 +127,7 @@ impl Observer {
             pending: RefCell::default(),
             users: RefCell::default(),
             unnamed: RefCell::default(),
+            unnamed_bytes: Cell::new(0),
         });
         let own = Rc::clone(&observer);
         router.observe(Box::new(move |answer| own.finish(answer)));
@@ -159,7 +163,7 @@ impl Observer {
             Request::Read(ReadRequest::V2(read)) if matches!(read.kind, ReadKind::Wait(_)) => {
                 return;
             }
-            _ if asked.caller == Caller::Member => return,
+            _ if asked.caller == Caller::Member || source.path == UNOBSERVED => return,
             request => Some(request.clone()),
         };
         let observed = Observed {
@@ -251,6 +255,7 @@ impl Observer {
                     }
                     _ => None,
                 });
+                self.unnamed_bytes.set(0);
                 for (user, line) in self.unnamed.take() {
                     self.write(Some(&user), line);
                 }
@@ -263,8 +268,9 @@ impl Observer {
         let mut unnamed = self.unnamed.borrow_mut();
         if let Some(user) = user
             && user.is_awaited()
-            && unnamed.len() < UNNAMED_LINES_MAX
+            && self.unnamed_bytes.get() < UNNAMED_BYTES_MAX
         {
+            self.unnamed_bytes.update(|bytes| bytes + line.size_bytes());
             unnamed.push((user.clone(), line));
         } else if let Some(log) = &self.audit {
             let user = user.and_then(User::name).cloned();
@@ -274,11 +280,19 @@ impl Observer {
 }
 
 impl Edge {
-    /// Returns whether the audit log has unwritten lines, or pending requests. Their clients may have disconnected.
+    /// Returns whether the audit log has unwritten lines, or pending writes. Their clients may have disconnected.
     #[must_use]
     pub fn awaits_audited(&self) -> bool {
         let observer = &self.observer;
-        let awaits = |log: &AuditLog| log.has_queued() || !observer.pending.borrow().is_empty();
+        let is_write = |pending: &Pending| matches!(pending, Pending::Client(observed) if matches!(observed.request, Some(Request::Write(_))));
+        let has_writes = || {
+            observer
+                .pending
+                .borrow()
+                .iter()
+                .any(|(_, (_, pending))| is_write(pending))
+        };
+        let awaits = |log: &AuditLog| log.has_queued() || has_writes();
         observer.audit.as_deref().is_some_and(awaits)
     }
 
@@ -291,6 +305,11 @@ impl Edge {
         for ticket in tickets {
             self.observer
                 .finish(&mut Answer::refused(ticket, Refusal::TimedOut));
+        }
+        // Another core may have asked for their users.
+        for (user, line) in self.observer.unnamed.take() {
+            user.0.get_or_init(|| None);
+            self.observer.write(Some(&user), line);
         }
     }
 

@@ -133,6 +133,24 @@ fn reads_on_request() {
     );
 }
 
+/// Goal: compares that fill a line do not hide the key of a write.
+#[test]
+fn writes_are_never_omitted() {
+    let member = Member::start(new_home(), &[AUDIT_LOG]);
+    let compare = Compare {
+        key: vec![1; 1_024].into(),
+        ..Compare::default()
+    };
+    let mut txn = transaction([Request::RequestPut(put_request("hidden", ""))].into_iter());
+    txn.compare = vec![compare; 100];
+    let _: TxnResponse =
+        block_on(async { member.connect().await.call(TXN, &txn).await }).expect("a transaction");
+    let lines = audit_lines(member.stop().path());
+    assert!(lines[0]["omitted_keys"].as_u64() > Some(0));
+    let last = lines[0]["keys"].as_array().and_then(|keys| keys.last());
+    assert_eq!(last, Some(&json!({"op": "put", "key": "hidden"})));
+}
+
 /// Goal: each write has exactly one line across rotations, also if its client has disconnected before the response.
 #[test]
 fn one_line_for_each_write() {

@@ -3,7 +3,7 @@
 use kontiki_engine::keyspace::request::{
     KeyRange, KeyValue, PutRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
-use kontiki_engine::keyspace::v2::{ReadKind, Verb};
+use kontiki_engine::keyspace::v2::{Found, ReadKind, Verb};
 use kontiki_engine::shard::event::{ReadRequest, Request, Response, WriteRequest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,11 +60,14 @@ pub(in crate::rpc) fn operations<'a>(
             } else {
                 Action::Put
             };
-            visit(of_path(
-                action,
-                &write.path,
-                write.path.len() + write.value.len(),
-            ));
+            // An in-order key gets its name from the shard.
+            let path = match response {
+                Some(Response::V2(reply)) if let Ok(Found::Changed(event)) = &reply.outcome => {
+                    &event.change.item.path
+                }
+                _ => &write.path,
+            };
+            visit(of_path(action, path, write.path.len() + write.value.len()));
         }
         Request::Read(ReadRequest::V2(read)) => {
             let waits = matches!(read.kind, ReadKind::BeginWait(_));

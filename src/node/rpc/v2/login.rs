@@ -2,22 +2,24 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use kontiki_engine::base::limits::V2_LOGINS_MAX;
 use kontiki_engine::keyspace::auth::{AuthError, Principal, Proof, TokenDigest};
 use kontiki_engine::shard::event::{
-    AuthQuery, AuthResponse, Caller, Header, Refusal, Request, Response,
+    AuthQuery, AuthResponse, Caller, Header, LocalRequest, Refusal, Request, Response,
 };
 use kontiki_etcd::api::status::Status;
 
 use super::Call;
+use crate::rpc::ask::ShardClient;
+use crate::rpc::observer::{Source, UNOBSERVED};
 use crate::rpc::recipes::{HASHING, is_password};
 
-/// Callers by the digest of their credentials. The shard rejects a user whose password has changed since, and an
-/// anonymous caller once authentication is on.
+/// Users by the digest of their credentials. The shard rejects a user whose password has changed since.
 #[derive(Default)]
-pub(super) struct Logins(RefCell<BTreeMap<TokenDigest, Caller>>);
+pub(super) struct Logins(RefCell<BTreeMap<TokenDigest, Principal>>);
 
 impl Call {
     /// Asks the root shard as the client's user. Credentials count before a certificate.
@@ -27,29 +29,37 @@ impl Call {
         };
         let digest = TokenDigest::of(credentials.as_bytes());
         let known = self.edge.v2.logins.0.borrow().get(&digest).cloned();
-        if let Some(caller) = known {
-            self.shard.caller = caller;
+        if let Some(user) = known {
+            self.shard.caller = Caller::User(user);
             match self.shard.ask(request.clone()).await {
                 // The request has had no effect.
-                Err(Refusal::Auth(AuthError::UserEmpty | AuthError::InvalidToken)) => {}
+                Err(Refusal::Auth(AuthError::InvalidToken)) => {}
                 answer => return answer,
             }
             self.edge.v2.logins.0.borrow_mut().remove(&digest);
         }
-        self.shard.caller = self.log_in(&credentials).await?;
-        self.edge
-            .v2
-            .logins
-            .remember(digest, self.shard.caller.clone());
+        self.shard.caller = Caller::Anonymous;
+        if self.needs_user().await? {
+            let user = self.log_in(&credentials).await?;
+            self.edge.v2.logins.remember(digest, user.clone());
+            self.shard.caller = Caller::User(user);
+        }
         self.shard.ask(request).await
     }
 
-    async fn log_in(&self, credentials: &str) -> Result<Caller, Refusal> {
+    /// Returns whether authentication is on at this member. Unlike a login, this needs no leader.
+    async fn needs_user(&self) -> Result<bool, Refusal> {
+        let probe = ShardClient::new(Rc::clone(&self.edge), Caller::Anonymous)
+            .serving(Source::new(UNOBSERVED, None));
+        match probe.ask(LocalRequest::User.into()).await {
+            Err(Refusal::Auth(_)) => Ok(true),
+            answer => answer.map(|_| false),
+        }
+    }
+
+    async fn log_in(&self, credentials: &str) -> Result<Principal, Refusal> {
         let (user, password) = parse(credentials).unwrap_or_default();
         let revision = self.compare(&user, password).await;
-        if revision == Err(AuthError::NotEnabled.into()) {
-            return Ok(Caller::Anonymous);
-        }
         if revision == Err(AuthError::LoginFailed.into()) {
             self.edge.note_failed_login(&user);
         }
@@ -57,10 +67,10 @@ impl Call {
         self.edge
             .observer
             .note_login(&self.shard.source, &user, error.as_ref());
-        Ok(Caller::User(Principal {
+        Ok(Principal {
             name: user.into(),
             proof: Proof::SimpleToken(revision?),
-        }))
+        })
     }
 
     /// Returns the revision of users and roles at which the password was right.
@@ -81,12 +91,12 @@ impl Call {
 }
 
 impl Logins {
-    fn remember(&self, digest: TokenDigest, caller: Caller) {
+    fn remember(&self, digest: TokenDigest, user: Principal) {
         let mut logins = self.0.borrow_mut();
         if logins.len() >= V2_LOGINS_MAX {
             logins.pop_first();
         }
-        logins.insert(digest, caller);
+        logins.insert(digest, user);
     }
 }
 
