@@ -53,7 +53,7 @@ pub(super) fn print(archive: &Archive, mut catalog: Catalog, verifies: bool) -> 
     Ok(fault_count)
 }
 
-/// Returns the snapshots of a timeline whose objects are all listed, each with its time.
+/// Returns a timeline's snapshots that lack no object, each with its time.
 pub(super) fn intact_snapshots(
     archive: &Archive,
     catalog: &Catalog,

@@ -73,7 +73,7 @@ pub struct Router {
     waiting: Cell<usize>,
     /// Connections with such requests.
     waiting_slots: Cell<usize>,
-    /// Those of the requests that wait for an event, each in its own slot. They are no sign of congestion.
+    /// Open v2 waits. Each has one slot and one request, which do not count as congestion.
     parked: Cell<usize>,
     /// Changes for the watches of this core, and the task that takes them.
     changes: RefCell<Vec<Arc<Batch>>>,

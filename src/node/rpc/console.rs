@@ -72,11 +72,6 @@ impl Console {
     }
 }
 
-/// Returns the content security policy of a response, if it needs one.
-pub(super) fn policy(page: &Page) -> Option<&'static str> {
-    (page.content_type == Some(HTML)).then_some(POLICY)
-}
-
 pub(super) fn has_page(request: &PageRequest<'_>) -> bool {
     request.verb != "OPTIONS" && (request.path == "/ui" || request.path.starts_with("/ui/"))
 }
@@ -88,10 +83,7 @@ pub(super) async fn page(edge: &Rc<Edge>, pages: &Pages, request: &PageRequest<'
         return Page::plain(404, reason.to_owned());
     };
     if !matches!(request.verb, "GET" | "HEAD") {
-        return Page {
-            allow: Some("GET, HEAD"),
-            ..Page::plain(405, "Method Not Allowed\n".to_owned())
-        };
+        return Page::not_allowed("GET, HEAD");
     }
     let name = request.path.strip_prefix("/ui/").unwrap_or_default();
     if name == "state" {
@@ -100,6 +92,9 @@ pub(super) async fn page(edge: &Rc<Edge>, pages: &Pages, request: &PageRequest<'
     match FILES.iter().find(|file| file.0 == name) {
         Some(&(_, content_type, text)) => Page {
             content_type: Some(content_type),
+            more_fields: Vec::from_iter(
+                (content_type == HTML).then(|| ("content-security-policy", POLICY.to_owned())),
+            ),
             ..Page::plain(200, text.to_owned())
         },
         None => Page::not_found(),

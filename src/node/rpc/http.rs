@@ -127,7 +127,6 @@ impl Page {
                 Some("accept, content-type, authorization"),
             ),
             ("content-type", self.content_type),
-            ("content-security-policy", super::console::policy(self)),
             ("allow", self.allow),
             (
                 "grpc-metadata-content-type",
@@ -158,6 +157,13 @@ impl Page {
             is_from_call: false,
             more_fields: Vec::new(),
             body,
+        }
+    }
+
+    pub(super) fn not_allowed(verbs: &'static str) -> Page {
+        Page {
+            allow: Some(verbs),
+            ..Page::plain(405, "Method Not Allowed\n".to_owned())
         }
     }
 
@@ -201,10 +207,7 @@ pub(super) fn route(method: &str, path: &str, query: Option<&str>) -> Route {
         if method == "GET" {
             return route;
         }
-        Route::Page(Page {
-            allow: Some("GET"),
-            ..Page::plain(405, "Method Not Allowed\n".to_owned())
-        })
+        Route::Page(Page::not_allowed("GET"))
     };
     match path {
         "/metrics" => Route::Metrics,

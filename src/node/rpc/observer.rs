@@ -34,7 +34,7 @@ use crate::driver::router::{OBSERVED, Router};
 const TOKENS_MAX: usize = 4_096;
 /// Memory of the lines that wait for the name of their user. Further ones are written without it.
 const UNNAMED_BYTES_MAX: usize = 4 << 20;
-/// Path of a [`Source`] whose requests only prepare those of a client, and are not observed.
+/// [`Source`] path for the member's own probes. The observer skips their requests.
 pub(super) const UNOBSERVED: &str = "unobserved";
 
 /// Client and call that a request comes from. The default is the member itself.

@@ -13,7 +13,7 @@ use crate::api::cluster::check_peer_urls;
 
 pub fn member(member: &Member) -> Value {
     json!({
-        "id": format!("{:x}", member.id.0),
+        "id": member.id.to_string(),
         "name": member.name,
         "peerURLs": member.peer_urls,
         "clientURLs": member.client_urls,

@@ -48,7 +48,7 @@ pub fn event_line(event: &Event, omits_nodes: bool, wall: Duration) -> String {
 /// Response to a GET, in pieces of about [`V2_PIECE_BYTES`].
 pub struct Listing {
     walk: Peekable<Walk>,
-    /// Directories whose `nodes` are not closed.
+    /// Directories with an open `nodes` array.
     open: Vec<Item>,
     wall: Duration,
 }

@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kontiki_engine::base::MemberId;
 use kontiki_engine::shard::event::{
     AuthQuery, AuthResponse, Caller, LocalRequest, Member, MembershipRequest, Response,
 };
@@ -11,8 +10,8 @@ use kontiki_engine::shard::figures::Figures;
 use kontiki_etcd::api::v2::{Failure, members};
 use serde_json::{Map, Value, json};
 
+use super::Call;
 use super::keys::{COUNTS, KINDS, WAITS};
-use super::{Call, not_allowed};
 use crate::io::meters::METERS;
 use crate::rpc::ask::ShardClient;
 use crate::rpc::gateway::RequestBody;
@@ -38,21 +37,21 @@ impl Call {
         let found = match (route, request.verb) {
             ("/v2/members", "GET") => self.list(rest).await?,
             ("/v2/members", "PUT" | "DELETE") if rest.is_empty() => {
-                return Ok(not_allowed("GET,POST"));
+                return Ok(Page::not_allowed("GET,POST"));
             }
             ("/v2/members", "POST" | "PUT" | "DELETE") => {
                 return self.change(request, rest, body).await;
             }
-            ("/v2/members", _) => return Ok(not_allowed("GET,POST,DELETE,PUT")),
+            ("/v2/members", _) => return Ok(Page::not_allowed("GET,POST,DELETE,PUT")),
             ("/v2/machines", "GET" | "HEAD") => {
                 return Ok(Page::plain(200, members::machines(&self.members().await?)));
             }
-            ("/v2/machines", _) => return Ok(not_allowed("GET,HEAD")),
+            ("/v2/machines", _) => return Ok(Page::not_allowed("GET,HEAD")),
             ("/v2/stats/self", "GET") => self.own_statistics().await?,
             ("/v2/stats/leader", "GET") => self.leader_statistics().await?,
             ("/v2/stats/store", "GET") => self.store_statistics().await?,
             ("/v2/stats/self" | "/v2/stats/leader" | "/v2/stats/store", _) => {
-                return Ok(not_allowed("GET"));
+                return Ok(Page::not_allowed("GET"));
             }
             ("/v2/auth/enable", "GET") => match self.shard.ask(AuthQuery::Status.into()).await? {
                 (_, Response::Auth(AuthResponse::Status { is_enabled, .. })) => {
@@ -120,11 +119,11 @@ impl Call {
         let term_age = edge.config.leaders.root_term_age(edge.clock.now());
         Ok(json!({
             "name": own.map_or("", |member| &member.name),
-            "id": hex(edge.identity.member),
+            "id": edge.identity.member.to_string(),
             "state": if leader == edge.identity.member { "StateLeader" } else { "StateFollower" },
             "startTime": time(edge.config.metrics.started),
             "leaderInfo": {
-                "leader": hex(leader),
+                "leader": leader.to_string(),
                 "uptime": format!("{}s", term_age.as_secs_f64()),
                 "startTime": time(edge.clock.wall().saturating_sub(term_age)),
             },
@@ -144,14 +143,14 @@ impl Call {
                 "latency": { "average": 1e3 * seconds / count.max(1) as f64 },
                 "counts": { "fail": failures, "success": count },
             });
-            (hex(member.id), statistics)
+            (member.id.to_string(), statistics)
         };
         let followers: Map<_, _> = all
             .iter()
             .filter(|member| member.id != own)
             .map(follower)
             .collect();
-        Ok(json!({ "leader": hex(own), "followers": followers }))
+        Ok(json!({ "leader": own.to_string(), "followers": followers }))
     }
 
     async fn store_statistics(&mut self) -> Result<Value, Failure> {
@@ -188,10 +187,6 @@ impl Call {
 
 fn unexpected() -> Failure {
     Failure::new(500, &kontiki_etcd::api::status::WRONG_ANSWER.message)
-}
-
-fn hex(id: MemberId) -> String {
-    format!("{:x}", id.0)
 }
 
 fn time(wall: Duration) -> String {

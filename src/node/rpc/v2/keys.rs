@@ -13,7 +13,7 @@ use kontiki_engine::keyspace::v2::{
 use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response, WriteRequest};
 use kontiki_etcd::api::v2::{self, Code, Failure, KeysCall, KeysRequest, Listing};
 
-use super::{Call, not_allowed};
+use super::Call;
 use crate::rpc::edge::{Edge, Held, Share};
 use crate::rpc::gateway::{CONVERTING, Pieces, RequestBody, convert};
 use crate::rpc::http::Page;
@@ -49,7 +49,7 @@ impl Call {
             "PUT" => (Some(Verb::Put), false),
             "POST" => (Some(Verb::Post), false),
             "DELETE" => (Some(Verb::Delete), false),
-            _ => return Ok(not_allowed("HEAD,GET,PUT,POST,DELETE").into()),
+            _ => return Ok(Page::not_allowed("HEAD,GET,PUT,POST,DELETE").into()),
         };
         // The memory of the body counts until the response is there.
         let (form, _held) = body.map(RequestBody::into_parts).unzip();
@@ -177,7 +177,7 @@ impl Call {
         or(async { Ok(room.take(units).await) }, late).await
     }
 
-    /// Sends the head at once, and then one event or all of them.
+    /// Sends the headers at once, and then one event or all of them.
     async fn wait(mut self, read: Read, is_stream: bool) -> Result<Reply, Failure> {
         let (page, reply) = self.read(&read).await?;
         let from = match reply.outcome {
@@ -229,7 +229,7 @@ impl Call {
     }
 }
 
-/// Listing whose head has left.
+/// Body of a listing, after its headers were sent.
 struct Sending {
     rest: Option<Listing>,
     /// Memory of the last piece.
@@ -254,7 +254,7 @@ impl Drop for Sending {
     }
 }
 
-/// Wait whose head has left.
+/// Body of a wait, after its headers were sent.
 struct Wait {
     call: Call,
     read: Read,

@@ -102,7 +102,7 @@ pub(super) async fn answer(
         }
     };
     let mut reply = reply.unwrap_or_else(|failure| failed(failure).into());
-    let cluster = format!("{:x}", edge.identity.cluster.0);
+    let cluster = edge.identity.cluster.to_string();
     reply.page.more_fields.push(("x-etcd-cluster-id", cluster));
     reply
 }
@@ -114,13 +114,6 @@ fn failed(failure: Failure) -> Page {
         .map(|index| ("x-etcd-index", index.to_string()));
     page.more_fields.extend(index);
     page
-}
-
-fn not_allowed(verbs: &'static str) -> Page {
-    Page {
-        allow: Some(verbs),
-        ..Page::plain(405, "Method Not Allowed\n".to_owned())
-    }
 }
 
 fn redirection(path: String, query: Option<&str>) -> Page {
