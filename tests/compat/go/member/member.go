@@ -26,8 +26,10 @@ import (
 const (
 	// readyTimeout bounds the wait for a member to serve; generous, for loaded machines.
 	readyTimeout = 60 * time.Second
-	// stopTimeout bounds the wait after SIGTERM before SIGKILL.
+	// stopTimeout is the time within which Kontiki must exit after SIGTERM.
 	stopTimeout = 15 * time.Second
+	// etcdStopTimeout bounds the wait for a real etcd after SIGTERM. Its shutdown is not under test.
+	etcdStopTimeout = 45 * time.Second
 	// readyLine is the log message of etcd that other tools wait for, too.
 	readyLine = "ready to serve client requests"
 	// FixedClientURL is advertised by all kinds where a test compares responses that hold the URL.
@@ -70,6 +72,8 @@ func Subject(t testing.TB) Kind {
 	}
 	return Kind{Name: "kontiki", Binary: path}
 }
+
+func (k Kind) isEtcd() bool { return k.Name != "kontiki" }
 
 // Same reports whether two kinds are the same program. With an etcd as the server under test, the tests check
 // themselves: no difference is allowed.
@@ -414,6 +418,9 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 	}
 	p.start(t)
 	t.Cleanup(func() {
+		if kind.isEtcd() {
+			member.Kill(t)
+		}
 		p.stop(t)
 		if t.Failed() {
 			t.Logf("%s %s\n%s", kind.Binary, strings.Join(arguments, " "), p.log.tail())
@@ -447,13 +454,23 @@ func (p *process) start(t testing.TB) {
 	}()
 }
 
-// stop ends the process by its id: SIGTERM, then SIGKILL after stopTimeout.
+// stop ends the process by its id: SIGTERM, then SIGKILL after a timeout. The timeout fails the test only for Kontiki.
 func (p *process) stop(t testing.TB) {
+	timeout, report := stopTimeout, t.Errorf
+	if p.member.Kind.isEtcd() {
+		timeout, report = etcdStopTimeout, t.Logf
+		select {
+		case <-p.exited:
+		default:
+			// A connection that has not sent a request yet can block etcd's shutdown. Go's pool keeps such connections.
+			http.DefaultClient.CloseIdleConnections()
+		}
+	}
 	_ = p.cmd.Process.Signal(syscall.SIGTERM)
 	select {
 	case <-p.exited:
-	case <-time.After(stopTimeout):
-		t.Errorf("%s did not stop within %v of SIGTERM", p.member.Kind.Name, stopTimeout)
+	case <-time.After(timeout):
+		report("%s did not stop within %v of SIGTERM", p.member.Kind.Name, timeout)
 		_ = p.cmd.Process.Kill()
 		<-p.exited
 	}
