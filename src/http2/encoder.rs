@@ -8,7 +8,7 @@ use super::table::{ENTRY_BYTES, FIXED, TABLE_BYTES};
 /// Field to send.
 #[derive(Clone, Copy, Debug)]
 pub struct Field<'a> {
-    pub name: &'static str,
+    pub name: &'a str,
     pub value: &'a [u8],
     /// Set if the same field will often be sent again.
     pub repeats: bool,
@@ -31,7 +31,7 @@ impl Head<'_> {
 #[derive(Debug)]
 pub(crate) struct Encoder {
     /// Content of the peer's table, oldest first.
-    entries: Vec<(&'static str, Box<[u8]>)>,
+    entries: Vec<(Box<str>, Box<[u8]>)>,
     bytes: usize,
     bytes_max: usize,
     /// Set if the next block must begin with the new size of the table.
@@ -103,7 +103,7 @@ impl Encoder {
             return put_integer(out, 0x80, 7, place + 1);
         }
         let is_entry =
-            |entry: &(&str, Box<[u8]>)| entry.0 == field.name && *entry.1 == *field.value;
+            |entry: &(Box<str>, Box<[u8]>)| *entry.0 == *field.name && *entry.1 == *field.value;
         if let Some(place) = self.entries.iter().rev().position(is_entry) {
             return put_integer(out, 0x80, 7, FIXED.len() + 1 + place);
         }
@@ -120,7 +120,7 @@ impl Encoder {
         put_string(out, field.value);
         if is_kept {
             self.bytes += bytes;
-            self.entries.push((field.name, field.value.into()));
+            self.entries.push((field.name.into(), field.value.into()));
         }
     }
 }

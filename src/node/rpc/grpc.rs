@@ -255,7 +255,7 @@ impl RequestFields {
 
 /// Field of a response.
 pub(super) fn field<'a>(
-    name: &'static str,
+    name: &'a str,
     value: &'a (impl AsRef<[u8]> + ?Sized),
     repeats: bool,
 ) -> Field<'a> {
