@@ -191,6 +191,7 @@ pub(super) fn kind_of(result: &Result<Response, Refusal>) -> &'static str {
         Err(Refusal::LeaderFailedInEvaluation) => "leader failed in evaluation",
         Err(Refusal::TimedOut) => "timed out",
         Err(Refusal::TimedOutBy(_)) => "timed out by an outage",
+        Err(Refusal::Migration(_)) => "migrating",
         Err(Refusal::OldBuild) => "older build",
         Err(Refusal::DowngradeTarget | Refusal::Downgraded) => "no downgrade",
         Err(Refusal::Auth(_)) => "not permitted",

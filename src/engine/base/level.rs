@@ -55,6 +55,8 @@ pub enum Feature {
     LateFollowers,
     /// The store of the v2 API.
     V2,
+    /// The migration from another cluster, and its copied revisions.
+    Migration,
 }
 
 impl Feature {
@@ -74,7 +76,8 @@ impl Feature {
             | Feature::Announcements
             | Feature::LeaseCheckpoints
             | Feature::LateFollowers
-            | Feature::V2 => FeatureLevel(7),
+            | Feature::V2
+            | Feature::Migration => FeatureLevel(7),
         }
     }
 }

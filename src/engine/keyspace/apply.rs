@@ -1,4 +1,4 @@
-//! The apply: applies an entry's effects at the next revision, in slices.
+//! The apply: applies an entry's effects at the next revision, in slices. Copied versions bring their own revisions.
 //!
 //! Reads nothing but the archived effects, so a leader, a follower and a replay run the same code and end
 //! in the same state. A leader gives the plan's script beside: reads and previous values of the answer are
@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::answer::{self, Packer, Parts};
+use super::copy::ArchivedVersion;
 use super::digest::Digest;
 use super::effects::ArchivedEffect;
 use super::history::ChangeKind;
@@ -61,6 +62,8 @@ pub enum ApplyResponse {
     LeasesCheckpointed,
     /// To a write of the v2 API.
     V2(Box<v2::Reply>),
+    /// To a batch of copied revisions.
+    Copied,
 }
 
 /// An apply, or a script that only reads, under way.
@@ -236,6 +239,7 @@ impl ApplyJob {
                 self.respond(ResponseOp::Txn(response));
             }
             Some(Step::V2Failed(reply)) => self.answer = Some(ApplyResponse::V2(reply.clone())),
+            Some(Step::Copied) => self.answer = Some(ApplyResponse::Copied),
             Some(Step::NothingDeleted) => {
                 steps.take();
                 let response = DeleteRangeResponse::default();
@@ -366,6 +370,7 @@ impl ApplyJob {
                 self.answer(ApplyResponse::LeaseEnded);
             }
             ArchivedEffect::V2(change) => self.change_v2(keyspace, change, steps),
+            ArchivedEffect::Copy(version) => self.copy(keyspace, version, steps),
         }
 
         self.effects_done += 1;
@@ -389,6 +394,19 @@ impl ApplyJob {
             log_index: index.0,
             outcome: Ok(v2::Found::Changed(event)),
         })));
+    }
+
+    #[inline(never)]
+    fn copy(&mut self, keyspace: &mut Keyspace, version: &ArchivedVersion, steps: &mut Steps) {
+        let ArchivedVersion { key, value, .. } = version;
+        steps.take_many(PUT_STEPS + Steps::of_bytes(value.len()) + keyspace.reclaim.charge());
+        (self.before, self.sub) = (version.main.to_native() - 1, version.sub.to_native());
+        let at = self.next_revision();
+        let numbers = (version.create.to_native(), version.version.to_native());
+        let record = Record::restored(at, numbers, LeaseId(version.lease.to_native()), value);
+        self.digest.version(key, &record);
+        let pushed = keyspace.push_record(key, record);
+        keyspace.history.push_any(at, pushed.key, pushed.kind);
     }
 
     /// Keeps the response to a request that is no operation of a transaction.

@@ -60,6 +60,9 @@ pub enum Effect {
     },
     /// Changes the store of the v2 API. Written from [`Feature::V2`](crate::base::Feature::V2) on.
     V2(Box<super::v2::Change>),
+    /// Writes a version of another store at its own revision. Later effects of the entry continue that revision. Written
+    /// from [`Feature::Migration`](crate::base::Feature::Migration) on.
+    Copy(Box<super::copy::Version>),
 }
 
 #[cfg(test)]

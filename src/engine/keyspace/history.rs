@@ -3,7 +3,8 @@
 //! A change is one word here, a handle of its key; what it wrote is found in the index. Every main
 //! revision has at least one change and mains follow each other without a gap, so a bit per change ("first
 //! of its main") and the revision of a chunk's first change give every revision. Grows and shrinks by
-//! chunks, so that no append ever moves the whole.
+//! chunks, so that no append ever moves the whole. Only a copy of a compacted store has gaps, below the floor: a chunk
+//! with a gap lists its revisions.
 //!
 //! Two more bits tell the *lifecycle* changes, which create or delete their key, from those that only give it another
 //! value. A count at an old revision looks at no others.
@@ -44,6 +45,8 @@ struct Chunk {
     /// Revision of its first change, whether or not that has been dropped.
     first: Revision,
     keys: Vec<Key>,
+    /// Revisions of the first changes, up to the last one that does not follow its predecessor. Mostly empty.
+    listed: Vec<Revision>,
     /// Bit n: change n is the first of its main revision.
     starts: [u64; WORDS],
     /// Bit n: change n created its key.
@@ -70,13 +73,18 @@ impl Chunk {
     }
 
     fn revision(&self, at: usize) -> Revision {
-        let mut main = self.first.main;
+        if let Some(listed) = self.listed.get(at) {
+            return *listed;
+        }
+        // The last change with a known revision.
+        let known_at = self.listed.len().saturating_sub(1);
+        let known = self.listed.last().unwrap_or(&self.first);
+        let mut main = known.main;
         let mut start = None;
-        // Change 0 is counted by `first` already.
-        for word in 0..=at / 64 {
+        for word in known_at / 64..=at / 64 {
             let mut bits = self.starts[word];
-            if word == 0 {
-                bits &= !1;
+            if word == known_at / 64 {
+                bits &= u64::MAX << (known_at % 64) << 1;
             }
             if word == at / 64 {
                 bits &= u64::MAX >> (63 - at % 64);
@@ -88,7 +96,7 @@ impl Chunk {
         }
         let sub = match start {
             Some(start) => at - start,
-            None => self.first.sub as usize + at,
+            None => known.sub as usize + at - known_at,
         };
         Revision {
             main,
@@ -210,8 +218,25 @@ impl History {
         )
     }
 
-    /// Adds a change after all others.
+    /// Adds the change that follows the newest one.
     pub(super) fn push(&mut self, revision: Revision, key: Key, kind: ChangeKind) {
+        let (chunk, at) = self.append(revision, key, kind);
+        debug_assert_eq!(chunk.revision(at), revision, "revisions follow each other");
+    }
+
+    /// Adds a change with any revision above the newest one.
+    pub(super) fn push_any(&mut self, revision: Revision, key: Key, kind: ChangeKind) {
+        let (chunk, at) = self.append(revision, key, kind);
+        if chunk.revision(at) != revision {
+            let between = (chunk.listed.len()..at).map(|before| chunk.revision(before));
+            let between: Vec<_> = between.chain([revision]).collect();
+            chunk.listed.extend(between);
+        }
+    }
+
+    /// Returns the chunk of the new change, and its position there.
+    #[inline]
+    fn append(&mut self, revision: Revision, key: Key, kind: ChangeKind) -> (&mut Chunk, usize) {
         if self
             .chunks
             .back()
@@ -225,6 +250,7 @@ impl History {
             self.chunks.push_back(Chunk {
                 first: revision,
                 keys,
+                listed: Vec::new(),
                 starts: [0; WORDS],
                 created: [0; WORDS],
                 deleted: [0; WORDS],
@@ -242,7 +268,7 @@ impl History {
             ChangeKind::Updated => {}
         }
         chunk.keys.push(key);
-        debug_assert_eq!(chunk.revision(at), revision, "revisions follow each other");
+        (chunk, at)
     }
 
     /// Takes the newest change off, if there is one that was not dropped.
@@ -253,6 +279,7 @@ impl History {
         let chunk = self.chunks.back_mut().expect("it is not empty");
         let key = chunk.keys.pop().expect("no chunk is empty");
         let at = chunk.keys.len();
+        chunk.listed.truncate(at);
         for bits in [&mut chunk.starts, &mut chunk.created, &mut chunk.deleted] {
             bits[at / 64] &= !(1 << (at % 64));
         }

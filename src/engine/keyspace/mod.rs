@@ -40,6 +40,7 @@ pub mod usage;
 mod answer;
 
 pub mod compact;
+pub mod copy;
 pub mod digest;
 pub mod events;
 pub mod live;
@@ -53,7 +54,7 @@ use bytes::Bytes;
 use compact::{Pins, Reclaim};
 use digest::Digest;
 use history::History;
-use index::KeyIndex;
+use index::{KeyIndex, Pushed};
 use leases::{Grant, Lease, LeaseTimer, Leases, lease_of};
 use record::Record;
 use revision::{FIRST_MAIN, FLOOR_NONE, View};
@@ -355,6 +356,19 @@ impl Keyspace {
 
     fn head(&self) -> &Mark {
         self.marks.back().expect("the committed mark is kept")
+    }
+
+    /// Adds a finished record as the newest version of its key. The caller adds it to the history.
+    fn push_record(&mut self, key: &[u8], record: Record) -> Pushed {
+        let (lease, size_bytes) = (record.lease(), version_bytes(record.value()));
+        let mut left = LeaseId(0);
+        let pushed = self.keys.push(key, |newest| {
+            left = lease_of(newest);
+            record
+        });
+        self.leases.moved(&pushed.key, left, lease);
+        self.size_bytes += size_bytes + if pushed.is_new { key_bytes(key) } else { 0 };
+        pushed
     }
 
     /// Accounts for a version that is no longer held.

@@ -19,12 +19,12 @@ use bytes::Bytes;
 
 use super::compact::{Pin, Reclaim};
 use super::digest::Digest;
-use super::leases::{StoredLease, lease_of};
+use super::leases::StoredLease;
 use super::record::{Key, Record};
 use super::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use super::span::Span;
 use super::steps::Steps;
-use super::{Keyspace, Mark, key_bytes, v2, version_bytes};
+use super::{Keyspace, Mark, v2};
 use crate::base::{Index, LeaseId};
 
 /// To show a version in key order, beside what [`Steps::of_bytes`] says of its value.
@@ -420,18 +420,7 @@ impl StateBuilder {
             version.lease,
             version.value,
         );
-        let mut left = LeaseId(0);
-        let pushed = self.keyspace.keys.push(version.key, |newest| {
-            left = lease_of(newest);
-            record
-        });
-        self.keyspace.leases.moved(&pushed.key, left, version.lease);
-        self.keyspace.size_bytes += version_bytes(version.value)
-            + if pushed.is_new {
-                key_bytes(version.key)
-            } else {
-                0
-            };
+        let pushed = self.keyspace.push_record(version.key, record);
         if in_base {
             self.base_key = Some(pushed.key);
         } else {

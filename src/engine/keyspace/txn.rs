@@ -78,6 +78,8 @@ pub(super) enum Step {
     End,
     /// The error of a write of the v2 API.
     V2Failed(Box<super::v2::Reply>),
+    /// End of a batch of copied revisions.
+    Copied,
 }
 
 impl Keyspace {

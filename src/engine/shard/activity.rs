@@ -36,6 +36,7 @@ kinds! {
     Downgrade = "a Downgrade request",
     CatchUp = "a request of another shard",
     V2 = "a write of the v2 API",
+    Migrate = "a step of a migration",
     Read = "a read request",
     Entries = "the apply of log entries",
 }
@@ -65,6 +66,7 @@ impl Work {
             WriteRequest::Downgrade(_) => Kind::Downgrade,
             WriteRequest::CatchUp(_) => Kind::CatchUp,
             WriteRequest::V2(_) => Kind::V2,
+            WriteRequest::Migrate(_) => Kind::Migrate,
         };
         let size_bytes = super::size::request_bytes(write);
         Work { kind, size_bytes }

@@ -463,6 +463,7 @@ impl Shard {
             WriteRequest::Lease(_) => Feature::Leases,
             WriteRequest::Downgrade(_) => Feature::Downgrade,
             WriteRequest::V2(_) => Feature::V2,
+            WriteRequest::Migrate(_) => Feature::Migration,
             _ => return Ok(()),
         };
         if !self.may_write(feature) {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::figures::Figures;
 use super::sharding::root::{RootQuestion, RootView};
+use super::state::migration::{Migration, MigrationRefusal, MigrationStep};
 use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, ShardId, Term};
 use crate::keyspace::auth::{self, AuthError, Permission, Principal, TokenDigest};
 use crate::keyspace::cursor::Cursor;
@@ -116,6 +117,8 @@ pub enum ReadRequest {
     MayRevoke(LeaseId),
     /// Read of the v2 API.
     V2(Box<v2::Read>),
+    /// Admin.Migration, linearizable.
+    Migration,
 }
 
 impl ReadRequest {
@@ -211,6 +214,8 @@ pub enum WriteRequest {
     CatchUp(LeaseId),
     /// Write of the v2 API.
     V2(Box<v2::Write>),
+    /// Admin.Migrate.
+    Migrate(Box<MigrationStep>),
 }
 
 impl WriteRequest {
@@ -497,6 +502,8 @@ pub enum Response {
     Figures(Box<Figures>),
     /// To a request of the v2 API.
     V2(Box<v2::Reply>),
+    /// To [`ReadRequest::Migration`], with the compacted revision.
+    Migration { migration: Migration, floor: i64 },
 }
 
 /// A member's view of a shard.
@@ -614,6 +621,9 @@ pub enum Refusal {
     /// The caller lacks a permission, or users and roles cannot be changed so.
     #[error(transparent)]
     Auth(#[from] AuthError),
+    /// The phase of a migration does not allow this.
+    #[error(transparent)]
+    Migration(#[from] MigrationRefusal),
 }
 
 impl Refusal {

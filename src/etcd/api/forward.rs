@@ -13,7 +13,8 @@ use kontiki_engine::keyspace::request::{
 };
 use kontiki_engine::keyspace::{auth, v2};
 use kontiki_engine::shard::event::{
-    AuthResponse, LeaseRequest, LeaseResponse, Member, MembershipRequest, Response, WriteRequest,
+    AuthResponse, LeaseRequest, LeaseResponse, Member, MembershipRequest, MigrationStep, Response,
+    WriteRequest,
 };
 use prost::Message;
 
@@ -52,6 +53,7 @@ pub fn encode_write(write: &WriteRequest) -> (Method, Bytes) {
         WriteRequest::Membership(change) => encode_change(change),
         WriteRequest::CatchUp(id) => named(Method::Shards, &pb::LeaseStatus { id: id.0 }),
         WriteRequest::V2(write) => (V2, write.encode().into()),
+        WriteRequest::Migrate(step) => (Method::Migrate, step.encode().into()),
         // One path for all changes: etcd has no message for a hashed login.
         WriteRequest::Auth(change) => (Method::AuthEnable, change.encode().into()),
     }
@@ -200,6 +202,9 @@ pub fn decode_write(path: &str, message: Bytes) -> Result<WriteRequest, Unreadab
         }
         Method::Shards => WriteRequest::CatchUp(LeaseId(decode::<pb::LeaseStatus>(message)?.id)),
         V2 => WriteRequest::V2(Box::new(v2::Write::decode(&message).ok_or(Unreadable)?)),
+        Method::Migrate => {
+            WriteRequest::Migrate(Box::new(MigrationStep::decode(&message).ok_or(Unreadable)?))
+        }
         Method::AuthEnable => WriteRequest::Auth(auth::Change::decode(&message).ok_or(Unreadable)?),
         Method::Downgrade => {
             WriteRequest::Downgrade(downgrade::request(&decode(message)?).map_err(|_| Unreadable)?)
@@ -287,6 +292,7 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
         | Response::Shards(_)
         | Response::Figures(_)
         | Response::Usage(_)
+        | Response::Migration { .. }
         | Response::MemberList(_)
         | Response::Changes(_)
         | Response::Checkpoint(_)

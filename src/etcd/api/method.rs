@@ -24,7 +24,7 @@ use super::status::{self, Code, Status};
 use super::usage::{self, UsageQuery};
 use super::{
     admin, auth, cluster, convert, downgrade, election, health, kv, lease, lock, maintenance,
-    nested, watch,
+    migration, nested, watch,
 };
 
 /// Request of a client, as its message was read.
@@ -205,6 +205,8 @@ methods! {
     ReplaceMember "/kontiki.Admin/ReplaceMember" admin::replace_member;
     Shards "/kontiki.Admin/Shards" admin::shards;
     Usage "/kontiki.Admin/Usage" usage::read, "kontiki/usage";
+    Migration "/kontiki.Admin/Migration" migration::state;
+    Migrate "/kontiki.Admin/Migrate" migration::step;
     Watch "/etcdserverpb.Watch/Watch" watch::request, "watch";
     LeaseGrant "/etcdserverpb.Lease/LeaseGrant" lease::grant, "lease/grant";
     LeaseRevoke "/etcdserverpb.Lease/LeaseRevoke" lease::revoke, "lease/revoke", "kv/lease/revoke";
@@ -293,6 +295,20 @@ impl Method {
         )
     }
 
+    /// Returns whether a call may change users or roles.
+    pub fn changes_users(self) -> bool {
+        self.names().0 == "etcdserverpb.Auth"
+            && !matches!(
+                self,
+                Method::Authenticate
+                    | Method::AuthStatus
+                    | Method::RoleGet
+                    | Method::RoleList
+                    | Method::UserGet
+                    | Method::UserList
+            )
+    }
+
     /// Returns the names of its service and of itself.
     #[must_use]
     pub fn names(self) -> (&'static str, &'static str) {
@@ -332,6 +348,9 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
         Response::Alarm(alarms) => convert::frame(&maintenance::alarm_response(header, &alarms)),
         Response::Downgrade(version) => convert::frame(&downgrade::response(header, version)),
         Response::ReadMode(mode) => convert::frame(&admin::read_mode_response(header, mode)),
+        Response::Migration { migration, floor } => {
+            convert::frame(&migration::response(header, migration, floor))
+        }
         // Watches, metrics and backups make responses of their own.
         Response::Changes(_)
         | Response::Figures(_)

@@ -35,6 +35,7 @@ pub mod lease;
 pub mod lock;
 pub mod maintenance;
 pub mod method;
+mod migration;
 mod nested;
 pub mod pb;
 pub mod range_stream;

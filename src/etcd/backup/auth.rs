@@ -57,7 +57,7 @@ fn user_record(name: &str, user: &User) -> Vec<u8> {
     record
 }
 
-pub(super) fn import<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<AuthTable, ImportError> {
+pub fn import<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<AuthTable, ImportError> {
     let (mut is_enabled, mut revision) = (false, 1);
     file.bucket("auth", &mut |key, value| {
         match (key, value) {

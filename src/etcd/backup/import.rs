@@ -22,7 +22,7 @@ use super::bbolt::{File, FileError};
 use super::records::{Record, RecordKey, parse_lease};
 
 /// Key of the deletions that replace lost ones.
-const NO_KEY: &[u8] = b"\0deleted before the snapshot was restored";
+pub const NO_KEY: &[u8] = b"\0deleted before the snapshot was restored";
 
 /// A state cannot be made of a file.
 #[derive(Debug, thiserror::Error)]
@@ -116,7 +116,7 @@ pub fn import<R: ReadAt + ?Sized>(
 }
 
 /// Returns the leases in the order of their ids.
-fn leases<R: ReadAt + ?Sized>(
+pub fn leases<R: ReadAt + ?Sized>(
     file: &File<'_, R>,
 ) -> Result<Vec<(LeaseId, StoredLease)>, ImportError> {
     let mut leases = Vec::new();
@@ -130,7 +130,7 @@ fn leases<R: ReadAt + ?Sized>(
 }
 
 /// Returns the revision of the last compaction, whether or not it was finished.
-fn compacted<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<i64, ImportError> {
+pub fn compacted<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<i64, ImportError> {
     let mut compacted = FLOOR_NONE;
     let found = file.bucket("meta", &mut |key, value| {
         if matches!(key, b"finishedCompactRev" | b"scheduledCompactRev") {
@@ -145,7 +145,7 @@ fn compacted<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<i64, ImportError>
 }
 
 /// Shows the versions in their order.
-fn versions<R: ReadAt + ?Sized>(
+pub fn versions<R: ReadAt + ?Sized>(
     file: &File<'_, R>,
     compacted: i64,
     each: &mut dyn FnMut(RecordKey, &Record<'_>) -> Result<(), ImportError>,

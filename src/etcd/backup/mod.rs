@@ -10,7 +10,7 @@
 //!                  +---> hash
 //! ```
 
-mod auth;
+pub mod auth;
 pub mod bbolt;
 pub mod export;
 pub mod hash;

@@ -14,8 +14,8 @@ use crossbeam::channel::{Receiver, Sender, unbounded};
 use kontiki_engine::base::ShardId;
 use kontiki_engine::keyspace::auth::{AuthError, Change};
 use kontiki_engine::shard::event::{
-    AlarmRequest, Answer, AuthQuery, LeaseRequest, LocalRequest, MembershipRequest, ReadRequest,
-    Refusal, Request, Response, WriteRequest,
+    AlarmRequest, Answer, AuthQuery, LeaseRequest, LocalRequest, MembershipRequest, MigrationStep,
+    ReadRequest, Refusal, Request, Response, WriteRequest,
 };
 use kontiki_etcd::api::status::Status;
 use prometheus::IntCounter;
@@ -143,6 +143,10 @@ fn kind(request: &Request) -> Option<Kind> {
     Some(match request {
         Request::Write(write) => match write {
             WriteRequest::Auth(Change::Login { .. }) => return None,
+            // The source's own audit log has these writes.
+            WriteRequest::Migrate(step) if matches!(**step, MigrationStep::Copy(_)) => {
+                Kind::Renewal
+            }
             WriteRequest::Put(_)
             | WriteRequest::DeleteRange(_)
             | WriteRequest::Txn(_)
@@ -158,6 +162,7 @@ fn kind(request: &Request) -> Option<Kind> {
             | WriteRequest::Membership(_)
             | WriteRequest::Auth(_)
             | WriteRequest::Downgrade(_)
+            | WriteRequest::Migrate(_)
             | WriteRequest::CatchUp(_) => Kind::Admin,
         },
         Request::Read(ReadRequest::Auth(AuthQuery::Password(_))) => return None,
@@ -310,6 +315,7 @@ impl Fields<'_> {
             Request::Write(WriteRequest::Downgrade(step)) => {
                 self.shown("action", format_args!("{step:?}"));
             }
+            Request::Write(WriteRequest::Migrate(step)) => self.text("action", step.name()),
             Request::Write(WriteRequest::Membership(change)) => self.membership(change),
             Request::Write(WriteRequest::Auth(change)) => self.auth(change),
             Request::Local(LocalRequest::MoveLeader(member)) => self.shown("member", member),

@@ -484,6 +484,7 @@ fn wrote(response: &Response) -> Option<bool> {
         | Response::Figures(_)
         | Response::V2(_)
         | Response::Usage(_)
+        | Response::Migration { .. }
         | Response::Lease(_)
         | Response::ReadMode(_) => None,
     }

@@ -46,6 +46,7 @@ pub fn weigh(effects: &[ArchivedEffect]) -> u64 {
                 sum(key) + sum(value) + lease.to_native().unsigned_abs() % 7
             }
             ArchivedEffect::DeleteRange { key, range_end } => sum(key) + sum(range_end),
+            ArchivedEffect::Copy(version) => sum(&version.key) + sum(&version.value),
             ArchivedEffect::V2(change) => sum(&change.item.path),
             ArchivedEffect::Compact { revision } => revision.to_native().unsigned_abs() % 7,
             ArchivedEffect::GrantLease { id, ttl_seconds }

@@ -16,7 +16,6 @@ use crate::shard::Shard;
 use crate::shard::event::{EndReason, KnownMembers, Notice, PeerMessage, Refusal};
 use crate::shard::state::cluster::ClusterChange;
 use crate::shard::state::entry::{ClusterEffect, EntryBody};
-use crate::shard::state::leases::CheckpointTimes;
 use crate::shard::state::replay::Entry;
 use crate::wal::{StageError, Staged};
 
@@ -122,11 +121,7 @@ impl Shard {
     /// to say about itself.
     fn lead(&mut self) {
         if self.settings.shard == ShardId::ROOT {
-            let times = CheckpointTimes {
-                interval: self.settings.lease_checkpoint_interval,
-                grace_seconds: self.lease_seconds_min(),
-            };
-            self.leases.lead(times, self.settings.planted);
+            self.lead_leases();
         } else {
             self.sharding.following.lead(self.requests.pending.now);
         }

@@ -28,6 +28,7 @@ pub(crate) fn of_read(request: &ReadRequest, check: Check<'_>) -> Verdict {
             let view = (!(is_wait && read.is_recursive)).then_some(View::Committed);
             check(Need::Path(Access::Read, &read.path, view))
         }
+        ReadRequest::Migration => check(Need::AnyUser),
         ReadRequest::MayRevoke(id) => check(Need::Lease(Access::Write, *id)),
         // The list checks each lease that it finds.
         ReadRequest::MemberList | ReadRequest::Leases => check(Need::AnyUser),
@@ -67,6 +68,7 @@ pub(crate) fn of_write(request: &WriteRequest, check: Check<'_>) -> Verdict {
         WriteRequest::Compact { .. }
         | WriteRequest::Alarm(_)
         | WriteRequest::Downgrade(_)
+        | WriteRequest::Migrate(_)
         | WriteRequest::Membership(_)
         | WriteRequest::Auth(_) => check(Need::Root),
     }

@@ -30,7 +30,9 @@ use crate::keyspace::txn::PlanJob;
 use crate::keyspace::v2::ReadKind;
 use crate::raft::Round;
 use crate::shard::Shard;
-use crate::shard::event::{Caller, LeaseResponse, ReadRequest, Refusal, Response};
+use crate::shard::event::{
+    Caller, LeaseResponse, MigrationRefusal, ReadRequest, Refusal, Response,
+};
 use crate::shard::state::evaluate;
 
 /// Steps one long read may take before the next one has its turn.
@@ -251,7 +253,15 @@ impl Shard {
         }) {
             return self.finish(key, Err(refusal));
         }
+        let migration = self.state.cluster.migration();
+        if migration.is_copy() && caller != Caller::Member && needs_newest_keys(&request) {
+            return self.finish(key, Err(MigrationRefusal::IsCopy.into()));
+        }
         let job = match request {
+            ReadRequest::Migration => {
+                let floor = self.state.keyspace.compacted_revision();
+                return self.finish(key, Ok(Response::Migration { migration, floor }));
+            }
             ReadRequest::Auth(query) => {
                 let answer = auth::answer(table, &query);
                 return self.finish(key, answer.map(Response::Auth).map_err(Refusal::Auth));
@@ -364,6 +374,10 @@ fn cursor_error(ended: CursorEnded) -> Refusal {
     }
 }
 
+fn needs_newest_keys(request: &ReadRequest) -> bool {
+    matches!(request, ReadRequest::Range(_) | ReadRequest::Txn(_)) && is_linearizable(request)
+}
+
 fn is_linearizable(request: &ReadRequest) -> bool {
     match request {
         ReadRequest::Range(range) => !range.serializable,
@@ -371,6 +385,7 @@ fn is_linearizable(request: &ReadRequest) -> bool {
         ReadRequest::MemberList
         | ReadRequest::Auth(_)
         | ReadRequest::Leases
+        | ReadRequest::Migration
         | ReadRequest::MayRevoke(_) => true,
         ReadRequest::Root(question) => question.is_linearizable,
         ReadRequest::V2(read) => read.kind == ReadKind::Quorum,

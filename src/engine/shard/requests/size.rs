@@ -32,6 +32,7 @@ pub fn request_bytes(request: &WriteRequest) -> u64 {
             let compared = write.previous_value.as_ref().map_or(0, Bytes::len);
             (size_of_val(&**write) + write.path.len() + write.value.len() + compared) as u64
         }
+        WriteRequest::Migrate(step) => step.size_bytes(),
         WriteRequest::Auth(change) => change.encode().len() as u64,
         WriteRequest::Membership(
             MembershipRequest::Add { peer_urls, .. } | MembershipRequest::Update { peer_urls, .. },

@@ -15,7 +15,7 @@ use crate::keyspace::revision::View;
 use crate::keyspace::steps::Steps;
 use crate::keyspace::v2::{Event, Found, Read, ReadKind, descendants};
 use crate::shard::Shard;
-use crate::shard::event::{AlarmKind, Caller, ReadRequest, Refusal, Response};
+use crate::shard::event::{Caller, ReadRequest, Refusal, Response};
 use crate::shard::state::evaluate::Recipient;
 
 /// Steps to respond to a waiter, which then asks again.
@@ -95,9 +95,7 @@ impl Shard {
     #[cold]
     pub(in crate::shard) fn expire_v2(&mut self, steps: &mut Steps) -> bool {
         let now = self.requests.v2.expires_through.take();
-        let is_blocked = self.stopping
-            || self.state.cluster.in_force(AlarmKind::Corrupt)
-            || self.storage.check_room(0).is_err();
+        let is_blocked = self.stopping || self.check_writable(0).is_err();
         let plan = now.and_then(|now| self.state.keyspace.plan_v2_expiry(now));
         let Some(plan) = plan.filter(|_| !is_blocked) else {
             return false;

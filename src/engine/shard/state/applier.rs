@@ -192,6 +192,7 @@ impl Applier {
             | Planning::Alarm(_)
             | Planning::Downgrade(_)
             | Planning::CatchUp
+            | Planning::Migrate(_)
             | Planning::Membership(_)
             | Planning::Auth(_) => None,
         };

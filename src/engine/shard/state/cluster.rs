@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::migration::Migration;
 use super::revision_pairs::{RevisionPair, RevisionPairs};
 use super::tokens::Tokens;
 use crate::base::{FeatureLevel, Incarnation, Index, MemberId};
@@ -82,6 +83,8 @@ pub enum ClusterChange {
     Founding(u64),
     /// A prefix shard notes a pair of revisions, and forgets those up to its floor.
     Revisions { pair: RevisionPair, floor: i64 },
+    /// The migration from another cluster has a new state.
+    Migration(Migration),
 }
 
 /// One copy of the state.
@@ -99,6 +102,7 @@ struct Copy {
     root_auth: Index,
     silence_ms: u64,
     founding: u64,
+    migration: Migration,
     revisions: RevisionPairs,
     /// Shared, because copies are made for questions about the membership.
     auth: Arc<AuthTable>,
@@ -162,6 +166,7 @@ impl Copy {
                 self.leaving.insert(*id);
             }
             ClusterChange::Founding(number) => self.founding = *number,
+            ClusterChange::Migration(migration) => self.migration = *migration,
             ClusterChange::Silence(ms) => self.silence_ms = *ms,
             ClusterChange::RootAuth(index) => self.root_auth = *index,
             ClusterChange::Revisions { pair, floor } => self.revisions.push(*pair, *floor),
@@ -232,6 +237,7 @@ impl ClusterChange {
             | ClusterChange::RootAuth(_)
             | ClusterChange::Silence(_)
             | ClusterChange::Founding(_)
+            | ClusterChange::Migration(_)
             | ClusterChange::Revisions { .. }
             | ClusterChange::Auth(_)
             | ClusterChange::MemberReplaces { .. } => return None,
@@ -352,6 +358,7 @@ impl ClusterState {
             root_auth,
             silence_ms,
             founding,
+            migration,
             revisions,
             membership_index: _,
             auth: _,
@@ -395,6 +402,8 @@ impl ClusterState {
         );
         changes.extend((*silence_ms > 0).then_some(ClusterChange::Silence(*silence_ms)));
         changes.extend((*founding > 0).then_some(ClusterChange::Founding(*founding)));
+        let has_started = *migration != Migration::default();
+        changes.extend(has_started.then_some(ClusterChange::Migration(*migration)));
         changes.extend(is_downgraded.then_some(ClusterChange::Downgraded(true)));
         changes.extend(alarms.iter().copied().map(ClusterChange::AlarmRaised));
         changes
@@ -430,6 +439,14 @@ impl ClusterState {
 
     pub(crate) fn founding_at_head(&self) -> u64 {
         self.head.founding
+    }
+
+    pub(crate) fn migration(&self) -> Migration {
+        self.committed.migration
+    }
+
+    pub(crate) fn migration_at_head(&self) -> Migration {
+        self.head.migration
     }
 
     pub(crate) fn silence_ms_at_head(&self) -> u64 {

@@ -3,8 +3,10 @@
 //! An archived type never changes once it is released. A new meaning is a new record version
 //! ([`crate::frame::header::RECORD_VERSION`]), so that old logs stay readable.
 
+use rkyv::rancor::Infallible;
 use rkyv::{Archive, Serialize};
 
+use super::migration::Migration;
 use super::revision_pairs::RevisionPair;
 use crate::base::{FeatureLevel, Incarnation, Index, MemberId, Term};
 use crate::keyspace::auth;
@@ -156,6 +158,7 @@ pub(crate) enum ClusterEffect {
     Founding {
         number: u64,
     },
+    Migration(Box<Migration>),
 }
 
 // Archives of earlier builds are read with these types.
@@ -216,6 +219,7 @@ impl From<&ClusterChange> for ClusterEffect {
             &ClusterChange::Downgraded(is_enabled) => ClusterEffect::Downgraded { is_enabled },
             ClusterChange::MemberLeaves(id) => ClusterEffect::MemberLeaves { id: id.0 },
             &ClusterChange::Founding(number) => ClusterEffect::Founding { number },
+            &ClusterChange::Migration(state) => ClusterEffect::Migration(Box::new(state)),
             &ClusterChange::Silence(ms) => ClusterEffect::Silence { ms },
             ClusterChange::RootAuth(index) => ClusterEffect::RootAuth { index: index.0 },
             &ClusterChange::Revisions {
@@ -333,6 +337,10 @@ impl TryFrom<&ArchivedClusterEffect> for ClusterChange {
             }
             ArchivedClusterEffect::Founding { number } => {
                 ClusterChange::Founding(number.to_native())
+            }
+            ArchivedClusterEffect::Migration(state) => {
+                let Ok(state) = rkyv::deserialize::<Migration, Infallible>(state.get());
+                ClusterChange::Migration(state)
             }
             ArchivedClusterEffect::Silence { ms } => ClusterChange::Silence(ms.to_native()),
             ArchivedClusterEffect::RootAuth { index } => {

@@ -22,13 +22,15 @@ use crate::base::limits::{
 };
 use crate::base::planted::Defect;
 use crate::keyspace::apply::{Applied, ApplyJob, ApplyResponse};
+use crate::keyspace::auth;
 use crate::keyspace::request::{RequestOp, TxnRequest};
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::{Plan, PlanJob};
 use crate::shard::Shard;
 use crate::shard::activity::{Kind, Work};
 use crate::shard::event::{
-    Alarm, AlarmKind, AlarmRequest, LeaseRequest, LeaseResponse, Refusal, Response, WriteRequest,
+    Alarm, AlarmKind, AlarmRequest, LeaseRequest, LeaseResponse, MigrationRefusal, MigrationStep,
+    Refusal, Response, WriteRequest,
 };
 use crate::shard::requests::needs;
 use crate::shard::requests::pending::RequestKey;
@@ -264,6 +266,7 @@ impl Shard {
             Planning::Lease(request) => self.answer_lease(recipient, request, steps),
             Planning::Auth(change) => self.change_auth(recipient, change),
             Planning::Downgrade(step) => self.downgrade(recipient, step),
+            Planning::Migrate(step) => self.migrate(recipient, *step, steps),
             Planning::CatchUp => self.wait_at_head(recipient, Ok(Response::Permitted)),
             Planning::Alarm(alarm) => self.change_alarm(recipient, alarm),
             Planning::Membership(request) => self.take_change(QueuedWrite {
@@ -410,6 +413,9 @@ impl Shard {
     /// Refuses by alarms, quota, memory and disk. What raises the first two is what would grow the
     /// keyspace; whatever frees space goes on.
     pub(in crate::shard) fn check_state(&mut self, request: &WriteRequest) -> Result<(), Refusal> {
+        if self.state.cluster.migration_at_head().is_copy() && !suits_copy(request) {
+            return Err(MigrationRefusal::IsCopy.into());
+        }
         if matches!(
             request,
             WriteRequest::Alarm(_)
@@ -423,9 +429,6 @@ impl Shard {
             // Operators must log in to clear an alarm.
             return self.storage.check_room(0);
         }
-        if self.state.cluster.in_force(AlarmKind::Corrupt) {
-            return Err(Refusal::Corrupt);
-        }
         let cost = match request {
             WriteRequest::Put(put) => {
                 PUT_COST_BYTES + put.key.len() as u64 + put.value.len() as u64
@@ -433,9 +436,12 @@ impl Shard {
             WriteRequest::Txn(txn) => txn_cost_bytes(txn),
             WriteRequest::V2(write) => write.cost_bytes(),
             WriteRequest::Lease(LeaseRequest::Grant { .. }) => LEASE_COST_BYTES,
+            WriteRequest::Migrate(step) if let MigrationStep::Copy(batch) = &**step => {
+                batch.size_bytes() as u64
+            }
             _ => 0,
         };
-        self.storage.check_room(cost)?;
+        self.check_writable(cost)?;
         if cost == 0 {
             return Ok(());
         }
@@ -443,6 +449,14 @@ impl Shard {
             return Err(Refusal::NoSpace);
         }
         self.check_memory(cost)
+    }
+
+    /// Refuses by what stops even the writes that free space: corruption, and a full disk.
+    pub(in crate::shard) fn check_writable(&self, cost_bytes: u64) -> Result<(), Refusal> {
+        if self.state.cluster.in_force(AlarmKind::Corrupt) {
+            return Err(Refusal::Corrupt);
+        }
+        self.storage.check_room(cost_bytes)
     }
 
     /// An answer that changed nothing is a read at the head: it leaves when the head is committed and this
@@ -545,6 +559,18 @@ fn waiter(
     }
 }
 
+/// Returns whether a cluster accepts a write while it is the copy of another one.
+fn suits_copy(write: &WriteRequest) -> bool {
+    matches!(
+        write,
+        WriteRequest::Migrate(_)
+            | WriteRequest::Alarm(_)
+            | WriteRequest::Membership(_)
+            | WriteRequest::Downgrade(_)
+            | WriteRequest::Auth(auth::Change::Login { .. })
+    )
+}
+
 /// Revision below which the space must be free before a write is answered.
 fn reclaim_through(write: &WriteRequest) -> Option<i64> {
     match write {
@@ -567,7 +593,7 @@ pub(crate) fn response(answer: Option<ApplyResponse>) -> Response {
         ApplyResponse::LeaseGranted { id, ttl_seconds } => {
             Response::Lease(LeaseResponse::Granted { id, ttl_seconds })
         }
-        ApplyResponse::LeasesCheckpointed => Response::Permitted,
+        ApplyResponse::LeasesCheckpointed | ApplyResponse::Copied => Response::Permitted,
         ApplyResponse::LeaseEnded => Response::Lease(LeaseResponse::Revoked),
     }
 }

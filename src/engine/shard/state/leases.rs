@@ -300,6 +300,18 @@ fn millis(ttl_seconds: i64) -> u64 {
 }
 
 impl Shard {
+    /// Gives every lease its whole time. The leases of a copy have no timers, because their clients renew at the source.
+    pub(in crate::shard) fn lead_leases(&mut self) {
+        if self.state.cluster.migration_at_head().is_copy() {
+            return self.leases.step_down();
+        }
+        let times = CheckpointTimes {
+            interval: self.settings.lease_checkpoint_interval,
+            grace_seconds: self.lease_seconds_min(),
+        };
+        self.leases.lead(times, self.settings.planted);
+    }
+
     /// Sets timers of leases. Called when nothing is left to apply: then every lease that this leader did not grant is in the
     /// table.
     pub(in crate::shard) fn run_lease_timers(&mut self, steps: &mut Steps) {

@@ -11,6 +11,7 @@ pub(crate) mod entry;
 pub(crate) mod evaluate;
 pub(crate) mod first;
 pub(crate) mod leases;
+pub(crate) mod migration;
 pub(crate) mod plan;
 pub mod replay;
 pub(crate) mod revision_pairs;

@@ -5,7 +5,7 @@ use crate::keyspace::revision::View;
 use crate::keyspace::txn::{Plan, PlanJob};
 use crate::keyspace::{Keyspace, auth};
 use crate::shard::event::{
-    AlarmRequest, DowngradeRequest, LeaseRequest, MembershipRequest, WriteRequest,
+    AlarmRequest, DowngradeRequest, LeaseRequest, MembershipRequest, MigrationStep, WriteRequest,
 };
 
 /// Plan of a write against the head.
@@ -29,6 +29,8 @@ pub(crate) enum Planning {
     Downgrade(DowngradeRequest),
     /// Adds no entry of its own.
     CatchUp,
+    /// Depends on the state of the migration, which only the leader checks.
+    Migrate(Box<MigrationStep>),
 }
 
 /// Begins the plan of a write.
@@ -55,10 +57,11 @@ pub(crate) fn plan(keyspace: &mut Keyspace, write: WriteRequest) -> Planning {
         WriteRequest::Auth(change) => Planning::Auth(change),
         WriteRequest::Downgrade(step) => Planning::Downgrade(step),
         WriteRequest::CatchUp(_) => Planning::CatchUp,
+        WriteRequest::Migrate(step) => Planning::Migrate(step),
     }
 }
 
-/// Whether a write changes keys or leases, if it changes anything.
+/// Whether the member that forwards a write can find its response from the entry.
 pub(crate) fn is_of_keys(write: &WriteRequest) -> bool {
     !matches!(
         write,
@@ -66,6 +69,7 @@ pub(crate) fn is_of_keys(write: &WriteRequest) -> bool {
             | WriteRequest::Membership(_)
             | WriteRequest::Auth(_)
             | WriteRequest::Downgrade(_)
+            | WriteRequest::Migrate(_)
     )
 }
 

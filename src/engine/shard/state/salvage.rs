@@ -270,7 +270,7 @@ impl Salvage {
     }
 
     fn apply(&mut self, effects: &[ArchivedEffect]) {
-        let (main, mut sub) = (self.revision.saturating_add(1), 0);
+        let (mut main, mut sub) = (self.revision.saturating_add(1), 0);
         for effect in effects {
             match effect {
                 ArchivedEffect::Put { key, value, lease } => {
@@ -283,6 +283,21 @@ impl Salvage {
                         value: value[..].into(),
                     };
                     self.insert(key, live);
+                    sub += 1;
+                }
+                ArchivedEffect::Copy(copy) => {
+                    (main, sub) = (copy.main.to_native(), copy.sub.to_native());
+                    self.remove(&copy.key);
+                    if copy.create != 0 {
+                        let live = LiveVersion {
+                            revision: Revision { main, sub },
+                            create: copy.create.to_native(),
+                            version: copy.version.to_native(),
+                            lease: LeaseId(copy.lease.to_native()),
+                            value: copy.value[..].into(),
+                        };
+                        self.insert(&copy.key, live);
+                    }
                     sub += 1;
                 }
                 ArchivedEffect::DeleteRange { key, range_end } => {

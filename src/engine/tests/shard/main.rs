@@ -14,6 +14,7 @@ mod leases;
 mod level;
 mod members;
 mod memory;
+mod migration;
 mod overload;
 mod prefixes;
 mod read_mode;

@@ -127,6 +127,35 @@ pub struct Busy {
     #[prost(uint64, tag = "5")]
     pub watch_events: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MigrationRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MigrationResponse {
+    /// Has the last copied revision.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(enumeration = "MigrationPhase", tag = "2")]
+    pub phase: i32,
+    /// Cluster id of the source.
+    #[prost(uint64, tag = "3")]
+    pub source: u64,
+    /// Member id of the alarm that stops the source's writes.
+    #[prost(uint64, tag = "4")]
+    pub alarm_id: u64,
+    /// Below this revision, a snapshot is only partly loaded.
+    #[prost(int64, tag = "5")]
+    pub whole_from: i64,
+    #[prost(int64, tag = "6")]
+    pub compact_revision: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MigrateRequest {
+    /// Archive that only `kontiki migrate` writes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub step: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MigrateResponse {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ReadMode {
@@ -191,6 +220,45 @@ impl BusyOrder {
             "READS" => Some(Self::Reads),
             "BYTES" => Some(Self::Bytes),
             "WATCH_EVENTS" => Some(Self::WatchEvents),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MigrationPhase {
+    Unstarted = 0,
+    /// The source serves, and this cluster copies its revisions.
+    Following = 1,
+    /// The source's writes are being stopped, and members hold new calls.
+    Holding = 2,
+    /// This cluster serves.
+    Promoted = 3,
+    /// The source serves, and nothing is copied.
+    Aborted = 4,
+}
+impl MigrationPhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unstarted => "UNSTARTED",
+            Self::Following => "FOLLOWING",
+            Self::Holding => "HOLDING",
+            Self::Promoted => "PROMOTED",
+            Self::Aborted => "ABORTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UNSTARTED" => Some(Self::Unstarted),
+            "FOLLOWING" => Some(Self::Following),
+            "HOLDING" => Some(Self::Holding),
+            "PROMOTED" => Some(Self::Promoted),
+            "ABORTED" => Some(Self::Aborted),
             _ => None,
         }
     }

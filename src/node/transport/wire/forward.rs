@@ -6,10 +6,11 @@ use bytes::Bytes;
 use kontiki_engine::base::{Index, Term};
 use kontiki_engine::frame::access;
 use kontiki_engine::keyspace::auth::{AuthError, Principal, Proof};
+use kontiki_engine::keyspace::copy::CopyError;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::txn::WriteLimit;
 use kontiki_engine::shard::event::{
-    Header, MembershipRefusal, PeerMessage, Refusal, Response, WriteRequest,
+    Header, MembershipRefusal, MigrationRefusal, PeerMessage, Refusal, Response, WriteRequest,
 };
 use kontiki_etcd::api::forward::{decode_response, decode_write, encode_response, encode_write};
 use rkyv::{Archive, Serialize};
@@ -54,7 +55,7 @@ enum Outcome {
 }
 
 /// Numbers of refusals. A number is never used again for another one.
-const REFUSALS: [(u8, Refusal); 51] = [
+const REFUSALS: [(u8, Refusal); 62] = [
     (1, Refusal::NoLeader),
     (2, Refusal::LeaderChanged),
     (3, Refusal::TimedOut),
@@ -115,6 +116,23 @@ const REFUSALS: [(u8, Refusal); 51] = [
     (76, Refusal::Auth(AuthError::InvalidChange)),
     (77, Refusal::Auth(AuthError::TooMany)),
     (78, Refusal::Auth(AuthError::TooManyLookups)),
+    (90, Refusal::Migration(MigrationRefusal::IsCopy)),
+    (91, Refusal::Migration(MigrationRefusal::NotEmpty)),
+    (92, Refusal::Migration(MigrationRefusal::Shards)),
+    (93, Refusal::Migration(MigrationRefusal::OtherSource)),
+    (94, Refusal::Migration(MigrationRefusal::Unstarted)),
+    (95, Refusal::Migration(MigrationRefusal::Aborted)),
+    (96, Refusal::Migration(MigrationRefusal::Promoted)),
+    (97, Refusal::Migration(MigrationRefusal::OtherAlarm)),
+    (98, Refusal::Migration(MigrationRefusal::Partial)),
+    (
+        99,
+        Refusal::Migration(MigrationRefusal::Copy(CopyError::Moved)),
+    ),
+    (
+        100,
+        Refusal::Migration(MigrationRefusal::Copy(CopyError::Invalid)),
+    ),
 ];
 
 /// Number of [`Refusal::TimedOut`], also for a refusal without a number: the outcome is unknown.

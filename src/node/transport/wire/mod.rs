@@ -169,6 +169,7 @@ pub fn encode(
                 | WriteRequest::Downgrade(_)
                 | WriteRequest::CatchUp(_)
                 | WriteRequest::V2(_)
+                | WriteRequest::Migrate(_)
                 | WriteRequest::Membership(MembershipRequest::Replace { .. }),
             ..
         } => Err(EncodeError::Body),

@@ -199,6 +199,7 @@ impl ToMirror<Request> for event::WriteRequest {
             | Asked::Downgrade(_)
             | Asked::CatchUp(_)
             | Asked::V2(_)
+            | Asked::Migrate(_)
             | Asked::Membership(MembershipRequest::Replace { .. }) => {
                 unreachable!("version 1 does not forward it")
             }

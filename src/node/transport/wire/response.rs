@@ -193,6 +193,7 @@ impl ToMirror<Answer> for Result<event::Response, event::Refusal> {
                 | Given::Root(_)
                 | Given::Shards(_)
                 | Given::Usage(_)
+                | Given::Migration { .. }
                 | Given::Figures(_)
                 | Given::V2(_),
             ) => {
@@ -244,6 +245,7 @@ impl ToMirror<Refusal> for event::Refusal {
             | Of::OldBuild
             | Of::DowngradeTarget
             | Of::Downgraded
+            | Of::Migration(_)
             | Of::SpansShards(..)
             | Of::LeaderFailedInEvaluation
             | Of::Auth(_)
