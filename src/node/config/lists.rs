@@ -9,7 +9,7 @@ use super::report::Report;
 use super::sources::no_effect;
 
 /// Flags with a list of URLs.
-const URL_LISTS: [&str; 7] = [
+const URL_LISTS: [&str; 8] = [
     "advertise-client-urls",
     "discovery-endpoints",
     "initial-advertise-peer-urls",
@@ -17,6 +17,7 @@ const URL_LISTS: [&str; 7] = [
     "listen-client-urls",
     "listen-metrics-urls",
     "listen-peer-urls",
+    "migrate-from",
 ];
 
 /// Returns the text to parse for a flag, if it is a list. An empty list of URLs means the default.

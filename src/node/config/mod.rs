@@ -48,7 +48,7 @@ pub use crate::datadir::log::WriteMode as WalWrite;
 pub use crate::io::backend::Backend as IoBackend;
 pub use crate::io::placement::CoreRequest as Cores;
 pub use crate::tls::access::{ClientAccess, Login};
-pub use crate::tls::{TlsSettings, TlsVersion};
+pub use crate::tls::{ClientFiles, TlsSettings, TlsVersion};
 
 /// Settings of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +85,8 @@ pub struct Config {
     pub force_new_cluster: bool,
     /// Whether etcd's files in the data directory are converted.
     pub imports_etcd_data: bool,
+    /// Cluster that clients are passed through to until a migration is finished.
+    pub migration: Option<MigrationSettings>,
     /// Whether all memory is locked.
     pub memory_mlock: bool,
     /// Origins of allowed browser calls.
@@ -113,6 +115,15 @@ pub struct Config {
     pub checkpoints_leases: bool,
     /// Bytes of memory above which writes get NOSPACE; `None`: see [`MemoryPlan`].
     pub memory_budget_bytes: Option<u64>,
+}
+
+/// Source of a migration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MigrationSettings {
+    /// Its client URLs; never empty.
+    pub urls: Vec<Url>,
+    /// Files of each certificate, or only the CAs if there is none. Empty if no URL uses https.
+    pub files: Vec<ClientFiles>,
 }
 
 /// Tokens and passwords.

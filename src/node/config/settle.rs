@@ -4,6 +4,7 @@
 
 mod auth;
 mod discovery;
+mod migration;
 mod rotation;
 mod stateful_set;
 mod tls;
@@ -86,6 +87,7 @@ impl Checker<'_> {
             has_default_data_dir: settings.text("data-dir").is_empty(),
             force_new_cluster: settings.bool("force-new-cluster"),
             imports_etcd_data: settings.bool("import-etcd-data"),
+            migration: self.migration(),
             memory_mlock: settings.bool("memory-mlock"),
             cors: allow_list(settings, "cors"),
             host_whitelist: allow_list(settings, "host-whitelist"),

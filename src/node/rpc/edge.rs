@@ -42,6 +42,7 @@ pub(super) use super::memory::{Held, Share};
 use super::metrics::Metrics;
 use super::observer::{Observer, Source};
 use super::recipes::Recipes;
+use super::relay::MigrationSource;
 use super::spread::{Loads, Spread};
 use super::watches::Watches;
 use crate::driver::demand::Demand;
@@ -166,6 +167,8 @@ pub struct EdgeConfig {
     pub audit: Option<Arc<AuditLog>>,
     /// Samples of all cores, for the busy lists.
     pub samples: Arc<Samples>,
+    /// `--migrate-from`.
+    pub migration_source: Option<Arc<MigrationSource>>,
 }
 
 impl Default for EdgeConfig {
@@ -202,6 +205,7 @@ impl Default for EdgeConfig {
             metrics: Arc::default(),
             audit: None,
             samples: Arc::default(),
+            migration_source: None,
         }
     }
 }
@@ -229,6 +233,7 @@ pub struct Edge {
     expulsions: RareLog,
     overloads: RareLog,
     stream_limits: RareLog,
+    source_failures: RareLog,
     /// Source of ids that clients leave to the server.
     random: RefCell<Prng>,
     stopping: Cell<bool>,
@@ -277,6 +282,7 @@ impl Edge {
             slow: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             overloads: RareLog::new(EDGE_OVERLOAD_LOG_INTERVAL),
             stream_limits: RareLog::new(EDGE_OVERLOAD_LOG_INTERVAL),
+            source_failures: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             random: RefCell::new(Prng::from_seed(seed ^ identity.member.0)),
             stopping: Cell::new(false),
             connections: RefCell::default(),
@@ -314,6 +320,12 @@ impl Edge {
             false => root,
         };
         Header { term, ..header }
+    }
+
+    /// Returns the cluster that new connections pass their calls to, until this process has seen the promotion.
+    pub(super) fn migration_source(&self) -> Option<Arc<MigrationSource>> {
+        let source = self.config.migration_source.as_ref();
+        source.filter(|source| !source.is_promoted()).cloned()
     }
 
     /// Returns whether a new stream that requires a leader is rejected.
@@ -542,6 +554,18 @@ impl Edge {
                 unlogged,
                 "a client connection has reached --max-concurrent-streams: its further calls wait until a stream \
                  ends; put several watches on one stream, or use more connections"
+            );
+        }
+    }
+
+    /// Logs that a connection to the source of a migration has failed, at a limited rate.
+    pub(super) fn note_source_failure(&self, url: &str, error: &std::io::Error) {
+        if let Some(unlogged) = self.source_failures.may_log(self.clock.now()) {
+            tracing::warn!(
+                url,
+                %error,
+                unlogged,
+                "a connection to the migration's source failed; check the source, --migrate-from and its certificates"
             );
         }
     }

@@ -20,6 +20,7 @@ use kontiki_engine::base::limits::{
 use kontiki_engine::base::{CoreId, Instant};
 use kontiki_http2::FRAME_BYTES_MAX;
 
+pub(super) use self::calls::server_settings;
 use self::calls::{Calls, MovingCalls};
 use super::Client;
 use super::edge::{Admission, Edge};

@@ -7,6 +7,7 @@
 //! serve  -> wire     the socket behind buffers; one send per turn
 //!        -> http2    calls: read all, ask the shard, respond to all   -> call, grpc
 //!        -> http1    one request at a time                    -> pages, http
+//!        -> relay    during a migration: to the source, or to `http2`  -> pipe, ask
 //! recipes             locks and elections, with the requests that clients have     -> ask
 //! pages               /health, /livez, /readyz, /version and /metrics over both   -> metrics
 //! gateway             /v3/...: JSON and WebSockets, as a client of `http2` within the core
@@ -37,7 +38,9 @@ mod memory;
 mod metrics;
 mod observer;
 mod pages;
+mod pipe;
 mod recipes;
+mod relay;
 mod room;
 mod serve;
 mod spread;
@@ -60,6 +63,7 @@ pub use http2::Moving;
 pub use memory::ClientMemory;
 pub use metrics::Metrics;
 pub use recipes::serve_recipes;
+pub use relay::MigrationSource;
 pub use serve::{Client, Offer, serve_connection, speaks_tls};
 pub use spread::Loads;
 pub use watches::{catch_up, serve_watches};

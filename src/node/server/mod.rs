@@ -59,7 +59,7 @@ use crate::io::stats::CoreStats;
 use crate::io::systemd::Systemd;
 use crate::io::{background, fatal};
 use crate::logging::audit::{AuditError, AuditThread};
-use crate::rpc::{EdgeReading, Loads, Offer, client};
+use crate::rpc::{EdgeConfig, EdgeReading, Loads, Offer, client};
 use crate::tls::{Tls, TlsError};
 
 /// Version of the API that the members agree on.
@@ -181,6 +181,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         .as_ref()
         .map(settings::signed_tokens)
         .transpose()?;
+    let migration_source = settings::migration_source(&config)?;
 
     root_password::check(&config)?;
     let audit = AuditThread::start(&config.log)?;
@@ -246,15 +247,18 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         identity: shards[0].settings.identity,
         first_members: identity.first_members.clone(),
         peer_tls,
-        edge: settings::edge_config(
-            &config,
-            process.descriptors,
-            Loads::new(&stats, &cpus),
-            &identity.prefixes,
-            checkpoints,
-            signed_tokens,
-            audit.as_ref().map(|audit| Arc::clone(&audit.log)),
-        ),
+        edge: EdgeConfig {
+            migration_source,
+            ..settings::edge_config(
+                &config,
+                process.descriptors,
+                Loads::new(&stats, &cpus),
+                &identity.prefixes,
+                checkpoints,
+                signed_tokens,
+                audit.as_ref().map(|audit| Arc::clone(&audit.log)),
+            )
+        },
         mode,
         requests,
         mail,

@@ -26,7 +26,10 @@ use crate::config::{AllowList, Config, JwtSettings};
 use crate::datadir::directory::permission;
 use crate::datadir::identity::Identity;
 use crate::io::clock;
-use crate::rpc::{Allowed, AuditLog, Backups, EdgeConfig, Loads, Metrics, SignedTokens};
+use crate::rpc::{
+    Allowed, AuditLog, Backups, EdgeConfig, Loads, Metrics, MigrationSource, SignedTokens,
+};
+use crate::tls::{Connector, TlsError};
 
 /// The shard's settings; `seed` decides its random choices, `known` is what is stored beside its log, and `contacts`
 /// are the members that an empty log gets its first entries from.
@@ -163,7 +166,20 @@ pub(super) fn edge_config(
         watch_notify_interval: config.watch_notify_interval,
         backups: Backups::new(checkpoints, config.memory_budget_bytes),
         prefixes: prefixes.clone(),
+        migration_source: None,
     }
+}
+
+/// Reads the certificates for `--migrate-from`.
+pub(super) fn migration_source(config: &Config) -> Result<Option<Arc<MigrationSource>>, TlsError> {
+    let Some(settings) = &config.migration else {
+        return Ok(None);
+    };
+    let connectors: Result<_, _> = settings.files.iter().map(Connector::load).collect();
+    Ok(Some(Arc::new(MigrationSource::new(
+        &settings.urls,
+        connectors?,
+    ))))
 }
 
 fn allowed(list: &AllowList) -> Allowed {

@@ -5,6 +5,7 @@
 
 pub mod access;
 mod certificate;
+mod connector;
 mod expiry;
 mod files;
 mod handshake;
@@ -32,6 +33,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, CommonState, ServerConfig, ServerConnection};
 
 use self::certificate::Certificate;
+pub use self::connector::Connector;
 pub use self::files::ClientFiles;
 use self::files::{CIPHERS, load, provider};
 use self::identity::Identity;

@@ -1,17 +1,14 @@
 //! One gRPC call over a connection in memory. The caller's task drives both of its ends.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use futures_lite::{AsyncRead, AsyncWrite, FutureExt};
+use futures_lite::FutureExt;
 use kontiki_engine::base::limits::{
     EDGE_PIECE_PAUSE, GATEWAY_CALL_BYTES, GATEWAY_PIECE_BYTES, GATEWAY_RESPONSE_FACTOR,
     GATEWAY_STEPS_PER_TURN,
@@ -25,12 +22,14 @@ use crate::rpc::client::ResponseFields;
 use crate::rpc::edge::{Edge, Held, Share};
 use crate::rpc::grpc::{self, Assembler};
 use crate::rpc::http2::Http2;
+use crate::rpc::pipe::Pipe;
+use crate::rpc::relay::Relay;
 use crate::rpc::wire::Wire;
 
 pub(super) struct Exchange {
     pub(super) method: Method,
     edge: Rc<Edge>,
-    server: Http2<Pipe>,
+    server: Server,
     pipe: Pipe,
     client: Connection<ResponseFields>,
     stream: u32,
@@ -70,16 +69,7 @@ impl Exchange {
         let mut call = Held::new(edge, share);
         call.set(GATEWAY_CALL_BYTES).then_some(())?;
         let pipe = Pipe::default();
-        let server = Http2::new(
-            Wire::new(pipe.clone(), Rc::clone(edge), false),
-            Rc::clone(edge),
-            edge.admit_in_memory(),
-            Client {
-                is_gateway: true,
-                address,
-                ..Client::default()
-            },
-        );
+        let server = Server::new(edge, &pipe, address);
         let mut fields = grpc::request_head(method, false, "gateway", token);
         fields.extend(needs_leader.then(|| grpc::field("hasleader", "true", false)));
         let mut client = Connection::client(Settings::default(), time(edge));
@@ -219,14 +209,9 @@ impl Exchange {
             self.unsent = self.unsent.slice(sent..);
             self.must_end &= !self.unsent.is_empty();
         }
-        self.pipe
-            .0
-            .to_server
-            .borrow_mut()
-            .extend(std::mem::take(self.client.output()));
+        self.pipe.send(self.client.output());
         let is_over = self.server.poll(cx).is_ready();
-        // The server writes whole frames.
-        let received = self.pipe.0.to_client.take();
+        let received = self.pipe.receive();
         let mut input = &received[..];
         while let Some(event) = self
             .client
@@ -269,50 +254,48 @@ impl Exchange {
     }
 }
 
+/// Server's end of the connection.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "the usual variant saves an allocation for each call"
+)]
+enum Server {
+    Direct(Http2<Pipe>),
+    Migrating(Box<Relay<Pipe>>),
+}
+
+impl Server {
+    fn new(edge: &Rc<Edge>, pipe: &Pipe, address: Option<SocketAddr>) -> Server {
+        let wire = Wire::new(pipe.clone(), Rc::clone(edge), false);
+        let (edge, admission) = (Rc::clone(edge), edge.admit_in_memory());
+        let client = Client {
+            is_gateway: true,
+            address,
+            ..Client::default()
+        };
+        match edge.migration_source() {
+            None => Server::Direct(Http2::new(wire, edge, admission, client)),
+            Some(source) => {
+                Server::Migrating(Box::new(Relay::new(wire, edge, admission, client, source)))
+            }
+        }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match self {
+            Server::Direct(server) => server.poll(cx),
+            Server::Migrating(server) => server.poll(cx),
+        }
+    }
+
+    fn has_written(&self) -> bool {
+        match self {
+            Server::Direct(server) => server.has_written(),
+            Server::Migrating(server) => server.has_written(),
+        }
+    }
+}
+
 fn time(edge: &Edge) -> Duration {
     Duration::from_nanos(edge.clock.now().0)
-}
-
-/// Socket of the server's end. It wakes no task, because [`Exchange::step`] polls the server after each write.
-#[derive(Clone, Default)]
-struct Pipe(Rc<InFlight>);
-
-#[derive(Default)]
-struct InFlight {
-    to_server: RefCell<VecDeque<u8>>,
-    to_client: RefCell<Vec<u8>>,
-}
-
-impl AsyncRead for Pipe {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-        into: &mut [u8],
-    ) -> Poll<io::Result<usize>> {
-        let mut waiting = self.0.to_server.borrow_mut();
-        if waiting.is_empty() {
-            waiting.shrink_to_fit();
-            return Poll::Pending;
-        }
-        Poll::Ready(waiting.read(into))
-    }
-}
-
-impl AsyncWrite for Pipe {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.0.to_client.borrow_mut().extend_from_slice(bytes);
-        Poll::Ready(Ok(bytes.len()))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
 }

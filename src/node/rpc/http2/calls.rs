@@ -95,26 +95,32 @@ fn time(now: Instant) -> Duration {
     Duration::from_nanos(now.0)
 }
 
+/// Returns the settings of a client's connection.
+pub(in crate::rpc) fn server_settings(edge: &Edge, client: &Client) -> Settings {
+    let streams_max = edge
+        .config
+        .streams_per_connection_max
+        .clamp(1, EDGE_STREAMS_MAX);
+    // etcd serves gRPC through its HTTP server on such a port, and that has no rule for pings.
+    let ping_interval_min = match client.has_tls && client.offer != Offer::Calls {
+        true => Duration::ZERO,
+        false => edge.config.keepalive_min_time,
+    };
+    Settings {
+        streams_max,
+        stream_window_bytes: EDGE_STREAM_WINDOW_BYTES,
+        connection_window_bytes: EDGE_CONNECTION_WINDOW_BYTES,
+        header_list_bytes_max: EDGE_HEADER_LIST_BYTES_MAX,
+        ping_interval_min,
+        seed: edge.clock.wall().as_nanos() as u64,
+        ..Settings::default()
+    }
+}
+
 impl Calls {
     pub(super) fn new(edge: Rc<Edge>, client: Client, now: Instant) -> Calls {
-        let streams_max = edge
-            .config
-            .streams_per_connection_max
-            .clamp(1, EDGE_STREAMS_MAX);
-        // etcd serves gRPC through its HTTP server on such a port, and that has no rule for pings.
-        let ping_interval_min = match client.has_tls && client.offer != Offer::Calls {
-            true => Duration::ZERO,
-            false => edge.config.keepalive_min_time,
-        };
-        let settings = Settings {
-            streams_max,
-            stream_window_bytes: EDGE_STREAM_WINDOW_BYTES,
-            connection_window_bytes: EDGE_CONNECTION_WINDOW_BYTES,
-            header_list_bytes_max: EDGE_HEADER_LIST_BYTES_MAX,
-            ping_interval_min,
-            seed: edge.clock.wall().as_nanos() as u64,
-            ..Settings::default()
-        };
+        let settings = server_settings(&edge, &client);
+        let streams_max = settings.streams_max;
         Calls {
             client,
             session: edge.router.open(),

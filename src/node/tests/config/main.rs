@@ -2,6 +2,7 @@
 
 mod deployments;
 mod lists;
+mod migration;
 mod page;
 mod stateful_set;
 

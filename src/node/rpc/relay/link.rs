@@ -1,0 +1,299 @@
+//! A connection on which the relay is the client: to a member of the source, or to this member's own server in memory.
+
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_lite::{AsyncRead, AsyncWrite, FutureExt};
+use kontiki_engine::base::Instant;
+use kontiki_engine::base::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
+use kontiki_engine::base::url::Url;
+use kontiki_http2::{Connection, Event, Head, Settings};
+
+use super::route::{self, Certificate, Headers};
+use super::{MigrationSource, time};
+use crate::io::dns::resolve;
+use crate::io::executor::timeout;
+use crate::io::net::TcpStream;
+use crate::rpc::Client;
+use crate::rpc::edge::{Admission, Edge};
+use crate::rpc::http2::Http2;
+use crate::rpc::pipe::Pipe;
+use crate::rpc::wire::Wire;
+use crate::tls::Connector;
+
+/// Bytes of one response that may wait for the client.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
+/// Time for TCP to connect to one address.
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
+/// Time for the name, TCP and TLS of one URL, and again for its first frame.
+const DIAL_TIME_MAX: Duration = Duration::from_secs(3);
+/// Silence of the source before a ping, and time for the response. By default, etcd allows one ping in 5 seconds.
+const PINGS: (Duration, Duration) = (Duration::from_secs(6), Duration::from_secs(4));
+
+pub(super) struct Link {
+    pub(super) connection: Connection<Headers>,
+    /// Place of the source's URL. `None` for the connection in memory.
+    pub(super) url: Option<usize>,
+    server: Server,
+    is_retired: bool,
+}
+
+enum Server {
+    Local(Box<Http2<Pipe>>, Pipe),
+    Source(Box<Remote>),
+}
+
+struct Remote {
+    wire: Wire<Box<dyn Socket>>,
+    url: Url,
+    certificate: Certificate,
+    began: Instant,
+    liveness: Liveness,
+    /// Counts the file descriptor among those of clients, so that the log never lacks one.
+    _admission: Admission,
+}
+
+trait Socket: AsyncRead + AsyncWrite + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Socket for S {}
+
+impl Link {
+    pub(super) fn local(edge: &Rc<Edge>, client: &Client) -> Link {
+        let pipe = Pipe::default();
+        let wire = Wire::new(pipe.clone(), Rc::clone(edge), false);
+        let server = Http2::new(
+            wire,
+            Rc::clone(edge),
+            edge.admit_in_memory(),
+            client.clone(),
+        );
+        Link::new(edge, None, Server::Local(Box::new(server), pipe))
+    }
+
+    /// Connects to a URL of the source, for a client with this verified name.
+    pub(super) async fn dial(
+        edge: Rc<Edge>,
+        source: Arc<MigrationSource>,
+        place: usize,
+        name: Option<Arc<str>>,
+    ) -> io::Result<Link> {
+        let admission = edge.reserve(None);
+        let admission =
+            admission.ok_or_else(|| io::Error::other("this member has too many connections"))?;
+        let with_certificate = source.connectors.iter().filter(|tls| tls.has_certificate());
+        let names: Vec<_> = with_certificate.map(Connector::common_name).collect();
+        let certificate = route::certificate(&names, name.as_deref());
+        let url = source.url(place).clone();
+        let tls = url
+            .is_secure()
+            .then(|| &source.connectors[certificate.place]);
+        let socket = timeout(DIAL_TIME_MAX, connect(&url, tls))
+            .await
+            .map_err(io::Error::other)??;
+        let now = edge.clock.now();
+        let remote = Remote {
+            wire: Wire::new(socket, Rc::clone(&edge), url.is_secure()),
+            url,
+            certificate,
+            began: now,
+            liveness: Liveness::new(now),
+            _admission: admission,
+        };
+        Ok(Link::new(
+            &edge,
+            Some(place),
+            Server::Source(Box::new(remote)),
+        ))
+    }
+
+    fn new(edge: &Edge, url: Option<usize>, server: Server) -> Link {
+        let settings = Settings {
+            stream_window_bytes: STREAM_WINDOW_BYTES,
+            connection_window_bytes: CONNECTION_WINDOW_BYTES,
+            ..Settings::default()
+        };
+        Link {
+            connection: Connection::client(settings, time(edge.clock.now())),
+            url,
+            server,
+            is_retired: false,
+        }
+    }
+
+    /// Makes new calls use another link.
+    pub(super) fn retire(&mut self) {
+        self.is_retired = true;
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.is_retired || self.connection.farewell().is_some()
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.connection.stream_count() > 0
+    }
+
+    /// Opens a stream. Returns it, and whether its call got a token that is never valid.
+    pub(super) fn open(&mut self, headers: &Headers, token: u32) -> Option<(u32, bool)> {
+        let (fields, is_masked) = match &self.server {
+            Server::Local(..) => (headers.fields(), false),
+            // The source may still reject the certificate. The call can then try the next URL.
+            Server::Source(_) if !self.connection.is_ready() => return None,
+            Server::Source(remote) => route::for_source(headers, &remote.url, remote.certificate),
+        };
+        let head = Head {
+            fields: &fields,
+            number: None,
+        };
+        Some((self.connection.open(&head, false, token.into())?, is_masked))
+    }
+
+    /// Returns the bytes of a request that a stream may send now.
+    pub(super) fn room(&self) -> usize {
+        let in_wire = match &self.server {
+            Server::Local(_, pipe) => pipe.unread_bytes(),
+            Server::Source(remote) => remote.wire.unsent_bytes(),
+        };
+        let room = EDGE_OUTPUT_BYTES_MAX.saturating_sub(in_wire + self.connection.unsent_bytes());
+        room.min(EDGE_STREAM_TURN_BYTES)
+    }
+
+    /// Sends and receives, and calls `take` with the token, the stream and the event. Returns whether bytes have moved.
+    pub(super) fn exchange(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+        may_read: bool,
+        mut take: impl FnMut(u32, u32, Event<'_, Headers>),
+    ) -> io::Result<bool> {
+        let connection = &mut self.connection;
+        let mut receive = |connection: &mut Connection<Headers>, input: &mut &[u8]| {
+            while let Some(event) = connection
+                .poll(input, time(now))
+                .map_err(io::Error::other)?
+            {
+                let (Event::Head { stream, token, .. }
+                | Event::Data { stream, token, .. }
+                | Event::Trailers { stream, token, .. }
+                | Event::Reset { stream, token, .. }) = event;
+                take(token as u32, stream, event);
+            }
+            io::Result::Ok(())
+        };
+        match &mut self.server {
+            Server::Local(server, pipe) => {
+                pipe.send(connection.output());
+                let unread = pipe.unread_bytes();
+                let is_over = server.poll(cx).is_ready();
+                let received = if may_read || is_over {
+                    pipe.receive()
+                } else {
+                    Vec::new()
+                };
+                receive(connection, &mut &received[..])?;
+                match is_over {
+                    true => Err(io::ErrorKind::UnexpectedEof.into()),
+                    false => Ok(!received.is_empty() || pipe.unread_bytes() < unread),
+                }
+            }
+            Server::Source(remote) => {
+                let wire = &mut remote.wire;
+                let before = (wire.read_total, wire.sent_total);
+                wire.begin_turn();
+                if may_read && wire.poll_more(cx)? == Poll::Ready(false) {
+                    return Err(io::Error::other("the server has closed the connection"));
+                }
+                wire.read_with(|input| receive(connection, input))?;
+                remote.check(connection, now, may_read)?;
+                let wire = &mut remote.wire;
+                wire.append(connection.output());
+                let _is_blocked = wire.poll_send(cx)?.is_pending();
+                // The limits of `room` and of the read buffer bound this wire, so it is only counted.
+                wire.end_turn();
+                Ok((wire.read_total, wire.sent_total) != before)
+            }
+        }
+    }
+}
+
+impl Remote {
+    /// Fails if the source is silent for too long.
+    fn check(
+        &mut self,
+        connection: &mut Connection<Headers>,
+        now: Instant,
+        may_read: bool,
+    ) -> io::Result<()> {
+        if !may_read {
+            (self.began, self.liveness) = (now, Liveness::new(now));
+        }
+        let is_alive = match connection.is_ready() {
+            false => now.since(self.began) < DIAL_TIME_MAX,
+            // etcd allows no pings without a stream.
+            true if connection.stream_count() == 0 => true,
+            true => self
+                .liveness
+                .check(connection, self.wire.read_total, now, PINGS),
+        };
+        match is_alive {
+            true => Ok(()),
+            false => Err(io::Error::other("timed out waiting for the server")),
+        }
+    }
+}
+
+async fn connect(url: &Url, tls: Option<&Connector>) -> io::Result<Box<dyn Socket>> {
+    let mut failure = io::ErrorKind::NotFound.into();
+    for address in resolve(url.host(), url.port()).await? {
+        match (
+            timeout(CONNECT_TIME_MAX, TcpStream::connect(address)).await,
+            tls,
+        ) {
+            (Ok(Ok(stream)), Some(tls)) => {
+                return Ok(Box::new(tls.connect(url.host(), stream).await?));
+            }
+            (Ok(Ok(stream)), None) => return Ok(Box::new(stream)),
+            (Ok(Err(error)), _) => failure = error,
+            (Err(elapsed), _) => failure = io::Error::other(elapsed),
+        }
+    }
+    Err(failure)
+}
+
+/// Pings for the other side of a connection.
+pub(super) struct Liveness {
+    /// Time at which it was last heard, and the bytes that it had sent then.
+    heard: (Instant, u64),
+    /// Time of a ping without a response.
+    pinged: Option<Instant>,
+}
+
+impl Liveness {
+    pub(super) fn new(now: Instant) -> Liveness {
+        Liveness {
+            heard: (now, 0),
+            pinged: None,
+        }
+    }
+
+    /// Pings after `interval` of silence. Returns false if a ping has had no response for `timeout`.
+    pub(super) fn check(
+        &mut self,
+        connection: &mut Connection<Headers>,
+        read_total: u64,
+        now: Instant,
+        (interval, timeout): (Duration, Duration),
+    ) -> bool {
+        if read_total != self.heard.1 {
+            (self.heard, self.pinged) = ((now, read_total), None);
+        } else if self.pinged.is_none() && now.since(self.heard.0) >= interval {
+            connection.ping();
+            self.pinged = Some(now);
+        }
+        self.pinged.is_none_or(|pinged| now.since(pinged) < timeout)
+    }
+}

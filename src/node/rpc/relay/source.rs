@@ -1,0 +1,105 @@
+//! The source of a migration as all cores share it: its URLs, the certificates for it, and whether it is still needed.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::time::Duration;
+
+use kontiki_engine::base::Instant;
+use kontiki_engine::base::url::Url;
+
+use crate::tls::Connector;
+
+/// Time between two checks for the promotion while calls are open at the source.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for which a URL that has failed is tried last.
+const AVOID_TIME: Duration = Duration::from_secs(10);
+
+/// Cluster that `--migrate-from` names.
+#[derive(Debug)]
+pub struct MigrationSource {
+    /// Each with the time until which it is tried last.
+    urls: Vec<(Url, AtomicU64)>,
+    /// One for each certificate, or one without a certificate. Empty if no URL uses https.
+    pub(super) connectors: Vec<Connector>,
+    /// Spreads the connections over the URLs.
+    dial_count: AtomicUsize,
+    /// Start of the last check of any connection.
+    checked: AtomicU64,
+    is_promoted: AtomicBool,
+}
+
+impl MigrationSource {
+    #[must_use]
+    pub fn new(urls: &[Url], connectors: Vec<Connector>) -> MigrationSource {
+        assert!(!urls.is_empty(), "a source has no URL");
+        MigrationSource {
+            urls: urls
+                .iter()
+                .map(|url| (url.clone(), AtomicU64::new(0)))
+                .collect(),
+            connectors,
+            dial_count: AtomicUsize::new(0),
+            checked: AtomicU64::new(0),
+            is_promoted: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns whether this process has seen the promotion, which is final.
+    pub(in crate::rpc) fn is_promoted(&self) -> bool {
+        self.is_promoted.load(Relaxed)
+    }
+
+    pub(super) fn note_promotion(&self) {
+        if !self.is_promoted.swap(true, Relaxed) {
+            tracing::info!(
+                "the migration is finished: this member serves its clients itself; remove --migrate-from"
+            );
+        }
+    }
+
+    /// Returns whether a check for the promotion is due. One check serves all connections.
+    pub(super) fn needs_check(&self, now: Instant) -> bool {
+        now.since(Instant(self.checked.load(Relaxed))) >= CHECK_INTERVAL
+    }
+
+    pub(super) fn note_check(&self, now: Instant) {
+        self.checked.store(now.0, Relaxed);
+    }
+
+    pub(super) fn url(&self, place: usize) -> &Url {
+        &self.urls[place].0
+    }
+
+    pub(super) fn url_count(&self) -> usize {
+        self.urls.len()
+    }
+
+    pub(super) fn avoid(&self, place: usize, now: Instant) {
+        self.urls[place].1.store((now + AVOID_TIME).0, Relaxed);
+    }
+
+    /// Returns the places of all URLs, the first one to try last.
+    pub(super) fn dial_order(&self, now: Instant) -> Vec<usize> {
+        let mut places: Vec<_> = (0..self.urls.len()).rev().collect();
+        places.rotate_right(self.dial_count.fetch_add(1, Relaxed) % self.urls.len());
+        places.sort_by_cached_key(|place| self.urls[*place].1.load(Relaxed) <= now.0);
+        places
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: connections rotate through the URLs, and try one that has failed last for a while.
+    #[test]
+    fn failed_urls_come_last() {
+        let urls = ["http://a:1", "http://b:1", "http://c:1"].map(|url| Url::parse(url).unwrap());
+        let (source, now) = (MigrationSource::new(&urls, Vec::new()), Instant(1));
+        assert_eq!(source.dial_order(now), [2, 1, 0]);
+        source.avoid(1, now);
+        assert_eq!(source.dial_order(now), [1, 0, 2]);
+        assert_eq!(source.dial_order(now + AVOID_TIME), [1, 0, 2]);
+        assert_eq!(source.dial_order(now + AVOID_TIME), [2, 1, 0]);
+    }
+}

@@ -1,0 +1,55 @@
+//! `--migrate-from`.
+
+use super::{errors, run};
+
+/// Goal: each certificate gets its own key, and a source without TLS needs no files.
+#[test]
+fn pairs_certificates_with_keys() {
+    assert_eq!(run("--name=a").migration, None);
+    let plain = run("--migrate-from=http://a:2379,,http://b:2379")
+        .migration
+        .expect("a source");
+    assert_eq!((plain.urls.len(), plain.files.len()), (2, 0));
+    let check = |flags: &str, expected: &[Option<(&str, &str)>]| {
+        let source = run(&format!("--migrate-from=https://a:2379 {flags}"))
+            .migration
+            .expect("a source");
+        let pairs: Vec<_> = source.files.into_iter().map(|files| files.own).collect();
+        let expected = expected
+            .iter()
+            .map(|pair| pair.map(|(cert, key)| (cert.into(), key.into())));
+        assert_eq!(pairs, expected.collect::<Vec<_>>());
+    };
+    check("--migrate-trusted-ca-file=ca", &[None]);
+    check(
+        "--migrate-cert-file=a.crt,b.crt --migrate-key-file=a.key,b.key",
+        &[Some(("a.crt", "a.key")), Some(("b.crt", "b.key"))],
+    );
+}
+
+/// Goal: combinations that cannot work are rejected with the flag to change.
+#[test]
+fn rejects_what_cannot_work() {
+    let check = |flags: &str, expected: &str| {
+        let text = errors(flags, &[], None).to_string();
+        assert!(text.contains(expected), "{flags}: {text}");
+    };
+    check("--migrate-trusted-ca-file=ca", "needs --migrate-from");
+    check("--migrate-from=a:2379", "a:2379");
+    check(
+        "--migrate-from=http://a:2379 --shard-prefixes=/a/",
+        "does not work with --shard-prefixes",
+    );
+    check(
+        "--migrate-from=http://a:2379 --migrate-trusted-ca-file=ca",
+        "all https",
+    );
+    check(
+        "--migrate-from=https://a:2379 --migrate-cert-file=a",
+        "needs --migrate-key-file",
+    );
+    check(
+        "--migrate-from=https://a:2379 --migrate-cert-file=a,b --migrate-key-file=a",
+        "one file for each",
+    );
+}
