@@ -51,6 +51,10 @@ Example:
   kontiki backup /backups/last --data-dir /var/lib/kontiki/data
   kontiki backup --follow s3://backups/production --endpoints 10.0.0.1:2379,10.0.0.2:2379")]
     Backup(Box<ctl::Backup>),
+    /// Move in from a running etcd or Kontiki without downtime
+    #[command(after_help = "Example:
+  kontiki migrate start --from 10.0.0.1:2379 --endpoints 10.0.1.1:2379")]
+    Migrate(Box<ctl::Migrate>),
     /// Create the data directory of a new member from a snapshot or a backup
     #[command(after_help = restore::NOTES)]
     Restore(Box<restore::Restore>),
@@ -96,7 +100,7 @@ pub(crate) fn tree() -> clap::Command {
         .args(help::member_flags())
         .mut_subcommands(|command| match command.get_name() {
             "ctl" => ctl::with_examples(ctl::with_etcdctl_rules(command)),
-            "backup" => ctl::with_etcdctl_rules(command),
+            "backup" | "migrate" => ctl::with_etcdctl_rules(command),
             "local-cluster" | "read-mode" | "restore" => command.mut_args(syntax::with_go_values),
             "inspect" | "verify" | "recover" => command.args(help::directory_flags()),
             _ => command,
@@ -109,7 +113,7 @@ pub(crate) fn run(program: Program, words: Vec<OsString>) -> ExitCode {
     match (program, words.first().and_then(|word| word.to_str())) {
         (Program::Etcdctl, _) => return ctl::run_as_etcdctl(words),
         (Program::Etcdutl, _) => return ctl::run_as_etcdutl(words),
-        (Program::Kontiki, Some("ctl" | "backup")) => {
+        (Program::Kontiki, Some("ctl" | "backup" | "migrate")) => {
             return parse(words).map_or_else(ctl::reject, |command| command.run(&[]));
         }
         (Program::Etcd, Some(name @ ("gateway" | "grpc-proxy"))) => {
@@ -177,6 +181,7 @@ impl Command {
             Command::Tune(arguments) => finish(tune::run(arguments)),
             Command::ReadMode(command) => finish(read_mode::run(&command)),
             Command::Backup(backup) => backup.run(),
+            Command::Migrate(migrate) => migrate.run(),
             Command::Restore(arguments) => arguments.run(),
             Command::Inspect => offline::inspect("inspect", member_flags, ExitCode::SUCCESS),
             Command::Verify => offline::inspect("verify", member_flags, ExitCode::FAILURE),

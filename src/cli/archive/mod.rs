@@ -35,6 +35,7 @@ pub(crate) use self::name::{Name, Span};
 pub(crate) use self::restore::PointFlags;
 use self::segment::Segment;
 use self::store::Store;
+pub(crate) use self::store::scratch_file;
 use crate::changes::{Position, Revision};
 
 /// Bytes of a snapshot in one object.
@@ -186,7 +187,7 @@ impl Archive {
     /// Returns a new file without a name, for a snapshot on its way into the archive.
     pub(crate) fn scratch_file(&self) -> io::Result<File> {
         let directory = self.store.scratch_directory();
-        let file = store::scratch_file(&directory);
+        let file = scratch_file(&directory);
         file.map_err(|error| io::Error::other(file_error(&directory)(error)))
     }
 

@@ -221,7 +221,7 @@ impl Claim<'_> {
 }
 
 /// Returns a new file in `directory` that has no name, so that a kill leaves nothing behind.
-pub(super) fn scratch_file(directory: &Path) -> io::Result<File> {
+pub(crate) fn scratch_file(directory: &Path) -> io::Result<File> {
     let path = directory.join(format!("kontiki-{:016x}{TEMPORARY}", random_u64()?));
     let file = private_file().create_new(true).open(&path)?;
     fs::remove_file(path)?;

@@ -1,8 +1,7 @@
 //! Table of requests: the path of each, its response, and whether it may be sent twice.
 
 use kontiki_etcd::api::json::DESCRIPTORS;
-use kontiki_etcd::api::pb::kontiki::{ShardsRequest, ShardsResponse, UsageRequest, UsageResponse};
-use kontiki_etcd::api::pb::{Message, etcdserverpb as pb};
+use kontiki_etcd::api::pb::{Message, etcdserverpb, kontiki};
 use prost_reflect::DynamicMessage;
 
 pub(super) trait Request: Message {
@@ -18,14 +17,14 @@ pub(super) trait Response: Message + Default {
 }
 
 macro_rules! calls {
-    ($($service:ident $method:ident $request:ident $response:ident $is_repeatable:literal;)+) => {$(
-        impl Request for pb::$request {
-            type Response = pb::$response;
-            const PATH: &str = concat!("/etcdserverpb.", stringify!($service), "/", stringify!($method));
+    ($package:ident; $($service:ident $method:ident $request:ident $response:ident $is_repeatable:literal;)+) => {$(
+        impl Request for $package::$request {
+            type Response = $package::$response;
+            const PATH: &str = concat!("/", stringify!($package), ".", stringify!($service), "/", stringify!($method));
             const IS_REPEATABLE: bool = $is_repeatable;
         }
 
-        impl Response for pb::$response {
+        impl Response for $package::$response {
             fn reflect(&self) -> DynamicMessage {
                 reflect(stringify!($response), &self.encode_to_vec())
             }
@@ -34,6 +33,7 @@ macro_rules! calls {
 }
 
 calls! {
+    etcdserverpb;
     KV Range RangeRequest RangeResponse true;
     KV Put PutRequest PutResponse false;
     KV DeleteRange DeleteRangeRequest DeleteRangeResponse false;
@@ -76,28 +76,12 @@ calls! {
     Auth RoleRevokePermission AuthRoleRevokePermissionRequest AuthRoleRevokePermissionResponse false;
 }
 
-impl Request for ShardsRequest {
-    type Response = ShardsResponse;
-    const PATH: &str = "/kontiki.Admin/Shards";
-    const IS_REPEATABLE: bool = true;
-}
-
-impl Response for ShardsResponse {
-    fn reflect(&self) -> DynamicMessage {
-        reflect("ShardsResponse", &self.encode_to_vec())
-    }
-}
-
-impl Request for UsageRequest {
-    type Response = UsageResponse;
-    const PATH: &str = "/kontiki.Admin/Usage";
-    const IS_REPEATABLE: bool = true;
-}
-
-impl Response for UsageResponse {
-    fn reflect(&self) -> DynamicMessage {
-        reflect("UsageResponse", &self.encode_to_vec())
-    }
+calls! {
+    kontiki;
+    Admin Shards ShardsRequest ShardsResponse true;
+    Admin Usage UsageRequest UsageResponse true;
+    Admin Migration MigrationRequest MigrationResponse true;
+    Admin Migrate MigrateRequest MigrateResponse true;
 }
 
 fn reflect(name: &str, encoded: &[u8]) -> DynamicMessage {

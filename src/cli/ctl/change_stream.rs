@@ -456,7 +456,7 @@ fn identify(client: &mut Client) -> Outcome<(u64, i64, i64)> {
 }
 
 /// Makes a linearizable read of the shard with this prefix.
-fn read_header(client: &mut Client, prefix: &str) -> Outcome<pb::ResponseHeader> {
+pub(super) fn read_header(client: &mut Client, prefix: &str) -> Outcome<pb::ResponseHeader> {
     let request = pb::RangeRequest {
         key: [prefix.as_bytes(), &[0]].concat().into(),
         count_only: true,

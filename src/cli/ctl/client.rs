@@ -37,6 +37,8 @@ pub(super) struct Settings {
     pub(super) token: Option<String>,
     pub(super) logs_calls: bool,
     pub(super) shard: Option<u32>,
+    /// Whether calls are for the member itself, and not for the source of its migration.
+    pub(super) is_local: bool,
 }
 
 pub(super) struct Client {
@@ -296,6 +298,10 @@ impl Client {
             shard
                 .as_deref()
                 .map(|shard| ("kontiki-shard", shard))
+                .as_slice(),
+            self.settings
+                .is_local
+                .then_some(("kontiki-local", "true"))
                 .as_slice(),
             token.as_deref().map(|token| ("token", token)).as_slice(),
         ]

@@ -92,6 +92,9 @@ pub(super) struct Flags {
     /// Shard for compactions, hashes and snapshots; the root shard by default
     #[arg(long, global = true)]
     shard: Option<u32>,
+    /// During a migration, call the new cluster itself and not its source
+    #[arg(long, global = true)]
+    local: bool,
     /// Print each call and its endpoint to standard error
     #[arg(long, global = true)]
     debug: bool,
@@ -143,6 +146,7 @@ impl Flags {
             token: self.auth_jwt_token.clone(),
             logs_calls: self.debug,
             shard: self.shard,
+            is_local: self.local,
         };
         match self.discovery_srv.as_deref() {
             None | Some("") => {

@@ -13,6 +13,7 @@ mod commands;
 mod examples;
 mod flags;
 mod follow;
+mod migrate;
 
 mod calls;
 mod change_stream;
@@ -35,6 +36,7 @@ use self::commands::Etcdutl;
 pub(crate) use self::examples::with_examples;
 use self::failure::{Failure, Outcome};
 pub(crate) use self::flags::with_etcdctl_rules;
+pub(crate) use self::migrate::Migrate;
 
 #[derive(Args)]
 pub(crate) struct CommandLine {

@@ -13,6 +13,7 @@ mod leaders;
 mod local;
 mod locks;
 mod members;
+mod migrate;
 mod peak_memory;
 mod read_mode;
 mod readers;

@@ -1,0 +1,396 @@
+//! Keeps the copy up to date: revisions come from the change stream; compactions, leases and users are polled.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use kontiki_engine::base::Instant;
+use kontiki_engine::keyspace::copy::Version;
+use kontiki_engine::keyspace::request::KeyspaceError;
+use kontiki_engine::keyspace::revision::FIRST_MAIN;
+use kontiki_engine::shard::event::{MigrationStep, Refusal};
+use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_etcd::api::pb::mvccpb::KeyValue;
+use kontiki_etcd::backup::{auth, import};
+use kontiki_node::datadir::checkpoint::PacedFile;
+use kontiki_node::rpc::client::ClientError;
+
+use super::load::{Database, load};
+use super::patience::Patience;
+use super::target::{Setback, Target};
+use super::{check_history, note};
+use crate::archive::scratch_file;
+use crate::changes::Revision;
+use crate::ctl::calls::Request;
+use crate::ctl::change_stream::{ChangeStream, StreamError, read_header, take_snapshot};
+use crate::ctl::client::{Client, now, pause};
+use crate::ctl::failure::{Failure, Outcome};
+use crate::ctl::keys::ZERO;
+use crate::progress;
+
+const SOURCE: &str = "the source";
+/// Time for which revisions are collected before they are sent.
+const BATCH_TIME: Duration = Duration::from_millis(20);
+/// Time between two looks at the phase and at the source's floor, and between two at its leases and users.
+const FLOOR_INTERVAL: Duration = Duration::from_secs(1);
+const LEASES_INTERVAL: Duration = Duration::from_secs(5);
+/// Least age of a snapshot before a change of users causes another one.
+const USERS_INTERVAL: Duration = Duration::from_mins(1);
+/// Pause before a snapshot that follows another one. It doubles, so that the source is not flooded with snapshots.
+const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(100);
+const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_mins(1);
+/// Timeout of a hash, which reads the whole store.
+const HASH_TIME_MAX: Duration = Duration::from_mins(10);
+/// Comparisons that compactions may spoil.
+const HASH_ATTEMPTS_MAX: usize = 20;
+/// TTL of a lease that the source no longer has. Its keys then expire even if their deletion is never copied.
+const ENDED_LEASE_SECONDS: i64 = 1;
+
+pub(super) struct Copier {
+    source: Client,
+    pub(super) target: Target,
+    /// Patience with the source.
+    patience: Patience,
+    /// Whether the next snapshot may start the migration.
+    starts: bool,
+    /// `None` while a snapshot is needed.
+    stream: Option<ChangeStream>,
+    /// Revision of the last snapshot's users, and whether authentication is enabled there.
+    users: (u64, bool),
+    snapshot_at: Instant,
+    snapshot_pause: Duration,
+    /// Whether a snapshot has continued an earlier copy, and no hash has confirmed that they have the same history.
+    is_unverified: bool,
+    /// Time at which the collected revisions are sent.
+    batch_due: Option<Instant>,
+}
+
+impl Copier {
+    pub(super) fn new(source: Client, target: Target, starts: bool) -> Copier {
+        Copier {
+            source,
+            patience: target.patience.clone(),
+            target,
+            starts,
+            stream: None,
+            users: (0, false),
+            snapshot_at: now(),
+            snapshot_pause: Duration::ZERO,
+            is_unverified: false,
+            batch_due: None,
+        }
+    }
+
+    /// Copies until the new cluster rejects a step, as it does when the migration has ended.
+    pub(super) fn follow(&mut self, checks_hashes: bool) -> Outcome<Infallible> {
+        let revision = self.catch_up()?;
+        note(&format!(
+            "Following from revision {revision}. Move the clients to the new members, then run `kontiki migrate finish`"
+        ));
+        let (mut floor_due, mut leases_due) = (now(), now());
+        loop {
+            if self.is_unverified && checks_hashes {
+                self.compare_hashes()?;
+            }
+            self.advance(i64::MAX)?;
+            if now() >= floor_due {
+                self.copy_floor()?;
+                floor_due = now() + FLOOR_INTERVAL;
+            }
+            if now() >= leases_due {
+                self.copy_leases()?;
+                if now().since(self.snapshot_at) > USERS_INTERVAL {
+                    self.copy_users()?;
+                }
+                leases_due = now() + LEASES_INTERVAL;
+            }
+        }
+    }
+
+    /// Copies everything up to the source's present revision, and returns that.
+    pub(super) fn catch_up(&mut self) -> Outcome<i64> {
+        let goal = self.source_revision()?;
+        while self.stream.is_none() || self.target.revision < goal {
+            self.advance(goal)?;
+        }
+        Ok(goal)
+    }
+
+    /// Makes a call of the source, and retries after errors that may pass.
+    pub(super) fn call<R: Request>(&mut self, request: &R) -> Outcome<R::Response> {
+        self.retry(|source| source.call(request))
+    }
+
+    fn retry<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Outcome<T>) -> Outcome<T> {
+        loop {
+            match attempt(&mut self.source) {
+                Err(error) if error.is_transient() || error.is(Refusal::TooManyRequests) => {
+                    self.endure(&error)?;
+                }
+                outcome => {
+                    self.patience.succeed();
+                    return outcome;
+                }
+            }
+        }
+    }
+
+    fn endure(&mut self, error: &Failure) -> Outcome {
+        // Fails if the migration has ended meanwhile.
+        if !self.starts {
+            self.flush()?;
+        }
+        self.patience.endure(SOURCE, error)
+    }
+
+    pub(super) fn source_revision(&mut self) -> Outcome<i64> {
+        Ok(self.retry(|source| read_header(source, ""))?.revision)
+    }
+
+    /// Loads a snapshot if one is needed, or else takes the next revision. Sends `goal` without delay.
+    fn advance(&mut self, goal: i64) -> Outcome {
+        let outcome = match self.stream.as_mut().map(ChangeStream::poll) {
+            None => self.load_snapshot(),
+            Some(Ok(revision)) => {
+                self.patience.succeed();
+                self.collect(revision, goal)
+            }
+            Some(Err(StreamError::Source(error))) => return self.endure(&error),
+            Some(Err(StreamError::Broken(reason))) => {
+                Err(Setback::NeedsSnapshot(reason.to_string()))
+            }
+        };
+        self.settle(outcome)
+    }
+
+    /// Prepares a new snapshot after a setback that allows one.
+    fn settle(&mut self, outcome: Result<(), Setback>) -> Outcome {
+        match outcome {
+            Ok(()) => Ok(()),
+            Err(Setback::Fatal(failure)) => Err(failure),
+            Err(reason) => {
+                note(&format!("Starting over: {reason}"));
+                self.stream = None;
+                self.target.rewind().map(drop)
+            }
+        }
+    }
+
+    fn flush(&mut self) -> Outcome {
+        self.batch_due = None;
+        let flushed = self.target.flush();
+        self.settle(flushed)
+    }
+
+    fn collect(&mut self, revision: Option<Revision>, goal: i64) -> Result<(), Setback> {
+        if let Some(revision) = revision.filter(|revision| revision.number > self.target.last()) {
+            for change in revision.changes.iter().filter(|change| change.lease != 0) {
+                let found = revision
+                    .leases
+                    .binary_search_by_key(&change.lease, |lease| lease.id);
+                let ttl = found.map_or(ENDED_LEASE_SECONDS, |at| revision.leases[at].ttl_seconds);
+                self.target.add_lease(change.lease, ttl)?;
+            }
+            self.target.add(versions(revision))?;
+            self.batch_due.get_or_insert(now() + BATCH_TIME);
+        }
+        let is_due = |due: &mut Instant| now() >= *due || self.target.last() >= goal;
+        match self.batch_due.take_if(is_due) {
+            Some(_) => self.target.flush(),
+            None => Ok(()),
+        }
+    }
+
+    fn load_snapshot(&mut self) -> Result<(), Setback> {
+        if now().since(self.snapshot_at) > 2 * SNAPSHOT_PAUSE_MAX {
+            self.snapshot_pause = Duration::ZERO;
+        }
+        pause(self.snapshot_pause);
+        self.snapshot_pause =
+            (2 * self.snapshot_pause).clamp(SNAPSHOT_PAUSE_MIN, SNAPSHOT_PAUSE_MAX);
+        let state = self.target.rewind()?;
+        let header = self.retry(|source| read_header(source, ""))?;
+        check_history(header.cluster_id, header.revision, &state)?;
+        note("Taking a snapshot of the source");
+        let mut snapshot = self.retry(|source| {
+            let create = || scratch_file(&std::env::temp_dir());
+            let taken =
+                progress::show_io("Downloading", || take_snapshot(source, create, || false));
+            taken.inspect_err(|_| source.fail_over())
+        })?;
+        if snapshot.files.len() > 1 {
+            let text = "the source has shards, and a migration copies only one: use `kontiki backup` and `kontiki restore`";
+            return Err(Failure::error(text).into());
+        }
+        let (position, file) = (snapshot.positions.remove(0), snapshot.files.remove(0));
+        let size_bytes = file.metadata().map_err(Failure::error)?.len();
+        let file = PacedFile(file);
+        let database = Database::open(&file, size_bytes).map_err(Failure::error)?;
+        let (floor, users) = (import::compacted(&database)?, auth::import(&database)?);
+        self.target.step(&MigrationStep::Snapshot {
+            source: position.cluster,
+            floor,
+            users: users.changes(),
+            starts: self.starts,
+        })?;
+        self.starts = false;
+        self.users = (users.revision(), users.is_enabled());
+        self.is_unverified |= self.target.revision > FIRST_MAIN;
+        note(&format!("Copying up to revision {}", position.revision));
+        let load = || loop {
+            match load(&mut self.target, &database, floor) {
+                Err(Setback::Overtaken) => pause(SNAPSHOT_PAUSE_MIN),
+                outcome => return outcome,
+            }
+        };
+        progress::show_io("Copying", load)?;
+        self.snapshot_at = now();
+        self.stream = Some(ChangeStream::new(&self.source, position, true));
+        Ok(())
+    }
+
+    /// Finds the source's compacted revision by bisection, because no cheap call reports it.
+    pub(super) fn copy_floor(&mut self) -> Outcome {
+        let mut low = self.target.source_floor.max(FIRST_MAIN);
+        if self.is_compacted(low)? {
+            let mut high = self.source_revision()?;
+            while low + 1 < high {
+                let middle = low.midpoint(high);
+                match self.is_compacted(middle)? {
+                    true => low = middle,
+                    false => high = middle,
+                }
+            }
+            // The source may have compacted again, but never less.
+            self.target.source_floor = low + 1;
+        }
+        self.flush()
+    }
+
+    fn is_compacted(&mut self, revision: i64) -> Outcome<bool> {
+        let request = pb::RangeRequest {
+            key: ZERO,
+            revision,
+            count_only: true,
+            serializable: true,
+            ..pb::RangeRequest::default()
+        };
+        match self.call(&request) {
+            Err(error) if error.is(Refusal::Keyspace(KeyspaceError::Compacted)) => Ok(true),
+            Err(error) if !error.is(Refusal::Keyspace(KeyspaceError::FutureRevision)) => Err(error),
+            _ => Ok(false),
+        }
+    }
+
+    /// Copies the grants and ends of leases, which the change stream does not carry.
+    pub(super) fn copy_leases(&mut self) -> Outcome {
+        let ids = |list: pb::LeaseLeasesResponse| -> BTreeSet<i64> {
+            list.leases.iter().map(|lease| lease.id).collect()
+        };
+        // In this order, a lease that only the copy has is known to have ended.
+        let copied = ids(self.target.call(&pb::LeaseLeasesRequest {})?);
+        let present = ids(self.retry(|source| {
+            // etcd lists what the member has applied. A fail-over between the calls would return an older list.
+            let member = read_header(source, "")?.member_id;
+            let list = source.call(&pb::LeaseLeasesRequest {})?;
+            let is_same = list.header.unwrap_or_default().member_id == member;
+            is_same
+                .then_some(list)
+                .ok_or(Failure::Call(ClientError::Closed))
+        })?);
+        for &id in present.difference(&copied) {
+            let lease = self.call(&pb::LeaseTimeToLiveRequest { id, keys: false })?;
+            let added = self
+                .target
+                .add_lease(id, lease.granted_ttl.max(ENDED_LEASE_SECONDS));
+            self.settle(added)?;
+        }
+        self.flush()?;
+        let ended = Vec::from_iter(copied.difference(&present).copied());
+        self.target.end_leases(&ended)
+    }
+
+    /// Takes snapshots until the copy has the source's users. No other call returns the hashes of passwords.
+    pub(super) fn copy_users(&mut self) -> Outcome {
+        let status = self.call(&pb::AuthStatusRequest {})?;
+        while self.users < (status.auth_revision, status.enabled) {
+            note("Users or roles have changed");
+            self.stream = None;
+            self.catch_up()?;
+        }
+        Ok(())
+    }
+
+    /// Catches up, and fails unless both sides have the same history up to that revision.
+    pub(super) fn compare_hashes(&mut self) -> Outcome {
+        note("Comparing hashes");
+        for _ in 0..HASH_ATTEMPTS_MAX {
+            let revision = self.catch_up()?;
+            self.copy_floor()?;
+            // At a compacted revision, etcd returns the hash from before that compaction. Zero means the newest revision.
+            let is_compacted = self.target.source_floor >= revision;
+            let request = pb::HashKvRequest {
+                revision: if is_compacted { 0 } else { revision },
+            };
+            let theirs = self.retry(|source| hash(source, &request))?;
+            // Linearizable, so that the member has the revision and the floor.
+            self.target.state()?;
+            let ours = match hash(&self.target.client, &request) {
+                Err(error) if error.is_transient() => None,
+                ours => ours?,
+            };
+            let Some((theirs, ours)) = theirs.zip(ours) else {
+                continue;
+            };
+            let scope = |hash: &pb::HashKvResponse| {
+                let newest = hash.header.unwrap_or_default().revision;
+                (hash.compact_revision.max(0), is_compacted.then_some(newest))
+            };
+            if scope(&theirs) != scope(&ours) {
+                self.target.source_floor = self.target.source_floor.max(theirs.compact_revision);
+                continue;
+            }
+            self.is_unverified = false;
+            return (theirs.hash == ours.hash).then_some(()).ok_or_else(|| {
+                Failure::error(format!(
+                    "hash mismatch at revision {revision}: the source has {} and the copy {}. Check the source with \
+                     `etcdctl endpoint hashkv --cluster`, and start the new members again with empty data directories",
+                    theirs.hash, ours.hash
+                ))
+            });
+        }
+        Err(Failure::error(
+            "cannot compare hashes, because a compaction or an error has interrupted each attempt: try again, or add \
+             --skip-hash-check",
+        ))
+    }
+}
+
+/// Returns `None` if the member has compacted the revision, or does not have it yet.
+fn hash(client: &Client, request: &pb::HashKvRequest) -> Outcome<Option<pb::HashKvResponse>> {
+    let mut client = client.fork();
+    client.settings.access.call_time = client.settings.access.call_time.max(HASH_TIME_MAX);
+    let is_missing = |error: &Failure| {
+        let errors = [KeyspaceError::Compacted, KeyspaceError::FutureRevision];
+        errors
+            .into_iter()
+            .any(|kind| error.is(Refusal::Keyspace(kind)))
+    };
+    match client.call(request) {
+        Err(error) if is_missing(&error) => Ok(None),
+        response => response.map(Some),
+    }
+}
+
+fn versions(revision: Revision) -> Vec<Version> {
+    let version = |(sub, change): (u32, KeyValue)| Version {
+        main: revision.number,
+        sub,
+        key: change.key,
+        value: change.value,
+        create: change.create_revision,
+        version: change.version,
+        lease: change.lease,
+    };
+    (0..).zip(revision.changes).map(version).collect()
+}

@@ -1,0 +1,210 @@
+//! The end of a migration: `finish` and `abort`. The engine's `migration` module says why at most one side is writable.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use kontiki_engine::keyspace::copy::CopyError;
+use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep};
+use kontiki_etcd::api::pb::etcdserverpb::alarm_request::AlarmAction;
+use kontiki_etcd::api::pb::etcdserverpb::{AlarmRequest, AlarmType};
+use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
+use kontiki_node::io::random::random_u64;
+
+use super::copier::Copier;
+use super::target::Target;
+use super::{check_source, note, refusal};
+use crate::ctl::change_stream::read_header;
+use crate::ctl::client::{Client, now};
+use crate::ctl::failure::{Failure, Outcome};
+use crate::ctl::terminal::{print, print_line, read_line};
+
+/// Time of a round of catching up that is short enough to hold calls after it.
+const ROUND_TIME_MAX: Duration = Duration::from_millis(250);
+
+const FINISH_WARNING: &str = "\
+This raises a CORRUPT alarm at the source, which stops its writes and fails its health probes. It cannot be undone once
+the new cluster serves. Clients that still use the source's endpoints will get errors for writes and stale data for
+reads, so move them all first.";
+const FORCE_WARNING: &str = "\
+This lets the new cluster serve without stopping the source. Revisions that were not copied are lost. If the source
+comes back, both clusters accept writes.";
+const STOP_SOURCE: &str = "\
+Stop the source now: it still serves stale reads, and `alarm disarm` would let it accept writes again.
+Remove --migrate-from from the members at their next restart.";
+
+pub(super) fn finish(
+    mut target: Target,
+    mut source: Client,
+    is_confirmed: bool,
+    checks_hashes: bool,
+) -> Outcome {
+    let Some(state) = unfinished_state(&mut target)? else {
+        return Ok(());
+    };
+    check_source(&mut source, &state)?;
+    confirm(FINISH_WARNING, is_confirmed)?;
+    let mut copier = Copier::new(source.fork(), target, false);
+    let outcome = prepare(&mut copier, &state, checks_hashes).and_then(|()| cut(&mut copier));
+    let state = copier.target.state()?;
+    match (outcome, state.phase()) {
+        (Ok(revision), _) => print_line(format!(
+            "The new cluster serves, after revision {revision} of the source.\n{STOP_SOURCE}"
+        )),
+        (Err(_), MigrationPhase::Promoted) => print_finished(),
+        (Err(error), MigrationPhase::Holding) => Err(Failure::error(format!(
+            "{error}\nThe members still hold all calls: run `kontiki migrate finish` again, or `kontiki migrate abort`"
+        ))),
+        (Err(error), _) => {
+            // An abort may have cleared the alarm before this command raised it.
+            clear_alarm(&mut source, &state)?;
+            Err(error)
+        }
+    }
+}
+
+/// Does all that can be done while clients write.
+fn prepare(copier: &mut Copier, state: &MigrationResponse, checks_hashes: bool) -> Outcome {
+    // Calls are held only after a comparison, and would wait for a second one.
+    if checks_hashes && state.phase() != MigrationPhase::Holding {
+        copier.compare_hashes()?;
+    }
+    copier.catch_up()?;
+    // Clients wait for what the source has written during the last round, so that round must be short.
+    let mut shortest = Duration::MAX;
+    loop {
+        let begun = now();
+        copier.copy_users()?;
+        copier.copy_leases()?;
+        copier.catch_up()?;
+        let took = now().since(begun);
+        if took <= ROUND_TIME_MAX || took >= shortest {
+            return Ok(());
+        }
+        shortest = took;
+    }
+}
+
+/// Returns the source's last revision.
+fn cut(copier: &mut Copier) -> Outcome<i64> {
+    note("Holding calls");
+    let begun = now();
+    let alarm_id = hold(&mut copier.target)?.alarm_id;
+    note("Stopping the source's writes");
+    copier.call(&alarm(AlarmAction::Activate, alarm_id))?;
+    let revision = copier.catch_up()?;
+    copier.copy_users()?;
+    copier.copy_leases()?;
+    copier.copy_floor()?;
+    let alarms = copier.call(&alarm(AlarmAction::Get, 0))?.alarms;
+    let is_stopped = alarms.iter().any(|alarm| alarm.member_id == alarm_id);
+    if !is_stopped || copier.source_revision()? != revision {
+        return Err(Failure::error(
+            "the source accepts writes again: check what has disarmed its CORRUPT alarm",
+        ));
+    }
+    note("Promoting");
+    copier
+        .target
+        .step(&MigrationStep::Promote { alarm_id, revision })?;
+    note(&format!("Calls were held for {:.2?}", now().since(begun)));
+    Ok(revision)
+}
+
+/// Returns the state with the alarm of this cut-over, or with that of an interrupted one.
+fn hold(target: &mut Target) -> Outcome<MigrationResponse> {
+    let alarm_id = random_u64().map_err(Failure::error)?.max(1);
+    target.step(&MigrationStep::Hold { alarm_id })?;
+    let state = target.state()?;
+    (state.phase() == MigrationPhase::Holding)
+        .then_some(state)
+        .ok_or_else(|| Failure::error(MigrationRefusal::OtherAlarm))
+}
+
+/// Promotes the copy as it is.
+pub(super) fn force(mut target: Target, source: Option<Client>, is_confirmed: bool) -> Outcome {
+    if unfinished_state(&mut target)?.is_none() {
+        return Ok(());
+    }
+    if source.is_some_and(|mut source| read_header(&mut source, "").is_ok()) {
+        return Err(Failure::error(
+            "the source still serves: finish without --force, so that no write is lost",
+        ));
+    }
+    confirm(FORCE_WARNING, is_confirmed)?;
+    loop {
+        let state = hold(&mut target)?;
+        let (alarm_id, revision) = (state.alarm_id, state.header.unwrap_or_default().revision);
+        match target.step(&MigrationStep::Promote { alarm_id, revision }) {
+            // `migrate start` has copied its last batch meanwhile.
+            Err(error) if error.is(refusal(CopyError::Moved)) => {}
+            outcome => {
+                outcome?;
+                return print_line(format!(
+                    "The new cluster serves, after revision {revision} of the source. Later revisions are lost.\n\
+                     Make sure that the source never serves again."
+                ));
+            }
+        }
+    }
+}
+
+pub(super) fn abort(mut target: Target, mut source: Client) -> Outcome {
+    target.step(&MigrationStep::Abort)?;
+    clear_alarm(&mut source, &target.state()?).map_err(|error| {
+        Failure::error(format!(
+            "the migration is aborted, but the source may still reject writes: {error}\nRun `kontiki migrate abort` again"
+        ))
+    })?;
+    print_line(
+        "The migration is aborted. The members still pass clients through: move the clients back before you stop them.",
+    )
+}
+
+/// Lets the source accept writes again, if the alarm of `state` can no longer lead to a promotion.
+pub(super) fn clear_alarm(source: &mut Client, state: &MigrationResponse) -> Outcome {
+    let is_void = matches!(
+        state.phase(),
+        MigrationPhase::Following | MigrationPhase::Aborted
+    );
+    if is_void && state.alarm_id != 0 {
+        check_source(source, state)?;
+        source.call(&alarm(AlarmAction::Deactivate, state.alarm_id))?;
+    }
+    Ok(())
+}
+
+/// Returns `None` if the new cluster serves already.
+fn unfinished_state(target: &mut Target) -> Outcome<Option<MigrationResponse>> {
+    let state = target.state()?;
+    match state.phase() {
+        MigrationPhase::Unstarted => Err(Failure::error(MigrationRefusal::Unstarted)),
+        MigrationPhase::Aborted => Err(Failure::error(MigrationRefusal::Aborted)),
+        MigrationPhase::Promoted => print_finished().map(|()| None),
+        MigrationPhase::Following | MigrationPhase::Holding => Ok(Some(state)),
+    }
+}
+
+fn print_finished() -> Outcome {
+    print_line(format!("The new cluster serves.\n{STOP_SOURCE}"))
+}
+
+fn alarm(action: AlarmAction, alarm_id: u64) -> AlarmRequest {
+    AlarmRequest {
+        action: action.into(),
+        member_id: alarm_id,
+        alarm: AlarmType::Corrupt.into(),
+    }
+}
+
+fn confirm(warning: &str, is_confirmed: bool) -> Outcome {
+    if is_confirmed {
+        return Ok(());
+    }
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::error(format!("{warning}\nAdd --yes to confirm")));
+    }
+    print(format!("{warning}\nContinue? [y/N] "))?;
+    matches!(read_line()?.to_lowercase().as_str(), "y" | "yes")
+        .then_some(())
+        .ok_or_else(|| Failure::error("not confirmed; nothing was changed"))
+}

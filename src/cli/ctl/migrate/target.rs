@@ -1,0 +1,293 @@
+//! The new cluster: collects revisions of the source into batches, and sends these and the other steps.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kontiki_engine::base::limits::RESTORED_DELETIONS_MAX;
+use kontiki_engine::keyspace::copy::{Batch, CopyError, Version};
+use kontiki_engine::shard::event::{MigrationStep, Refusal};
+use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
+use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrationRequest, MigrationResponse};
+use kontiki_etcd::api::status::Code;
+use kontiki_etcd::backup::import::NO_KEY;
+use kontiki_node::rpc::client::ClientError;
+
+use super::patience::Patience;
+use super::refusal;
+use crate::ctl::calls::Request;
+use crate::ctl::client::Client;
+use crate::ctl::failure::{Failure, Outcome};
+use crate::ctl::keys::ZERO;
+
+/// Size of a batch of several revisions. It fits into a message whatever `--max-request-bytes` is.
+pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
+/// Leases in one batch.
+const BATCH_LEASES_MAX: usize = 4_096;
+/// Keys in one read of the new cluster.
+const PAGE_KEYS_MAX: i64 = 10_000;
+
+/// Reason why copying cannot continue as it is.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Setback {
+    /// Ends the command.
+    #[error(transparent)]
+    Fatal(#[from] Failure),
+    #[error("another command has changed the copy during the load of a snapshot")]
+    Overtaken,
+    /// Only a new snapshot leads on.
+    #[error("{0}")]
+    NeedsSnapshot(String),
+}
+
+pub(super) struct Target {
+    pub(super) client: Client,
+    pub(super) patience: Patience,
+    /// Last revision that the cluster is known to have.
+    pub(super) revision: i64,
+    /// Compacted revision of the source, as far as it is known.
+    pub(super) source_floor: i64,
+    /// Versions and leases that are not sent yet, and the size of the versions.
+    versions: Vec<Version>,
+    leases: BTreeMap<i64, i64>,
+    size_bytes: usize,
+}
+
+impl Target {
+    pub(super) fn new(mut client: Client) -> Target {
+        (client.settings.is_local, client.settings.shard) = (true, None);
+        client.settings.request_bytes_max = u64::MAX;
+        Target {
+            client,
+            patience: Patience::default(),
+            revision: 0,
+            source_floor: 0,
+            versions: Vec::new(),
+            leases: BTreeMap::new(),
+            size_bytes: 0,
+        }
+    }
+
+    pub(super) fn call<R: Request>(&mut self, request: &R) -> Outcome<R::Response> {
+        loop {
+            match self.client.call(request) {
+                Err(error) if error.is_transient() || error.is(Refusal::TooManyRequests) => {
+                    self.patience.endure("the new cluster", &error)?;
+                }
+                outcome => {
+                    self.patience.succeed();
+                    return outcome;
+                }
+            }
+        }
+    }
+
+    pub(super) fn state(&mut self) -> Outcome<MigrationResponse> {
+        self.call(&MigrationRequest {}).map_err(|error| {
+            if !has_code(&error, Code::Unimplemented) {
+                return error;
+            }
+            Failure::error(format!(
+                "{} is not a Kontiki that can migrate: --endpoints names the new cluster, and --from the source",
+                self.client.endpoint()
+            ))
+        })
+    }
+
+    pub(super) fn step(&mut self, step: &MigrationStep) -> Outcome {
+        let step = step.encode().into();
+        self.call(&MigrateRequest { step }).map(drop)
+    }
+
+    /// Drops what is not sent, and continues at the cluster's revision.
+    pub(super) fn rewind(&mut self) -> Outcome<MigrationResponse> {
+        let state = self.state()?;
+        (self.versions, self.leases, self.size_bytes) = Default::default();
+        self.revision = state.header.unwrap_or_default().revision;
+        Ok(state)
+    }
+
+    /// Returns the last revision that is sent or collected.
+    pub(super) fn last(&self) -> i64 {
+        self.versions.last().map_or(self.revision, |last| last.main)
+    }
+
+    /// Collects a lease, for the next batch.
+    pub(super) fn add_lease(&mut self, id: i64, ttl_seconds: i64) -> Result<(), Setback> {
+        if self.leases.len() >= BATCH_LEASES_MAX {
+            self.flush()?;
+        }
+        self.leases.insert(id, ttl_seconds);
+        Ok(())
+    }
+
+    pub(super) fn end_leases(&mut self, ids: &[i64]) -> Outcome {
+        ids.chunks(BATCH_LEASES_MAX).try_for_each(|ids| {
+            self.step(&MigrationStep::Copy(Batch {
+                ended: ids.to_vec(),
+                ..Batch::default()
+            }))
+        })
+    }
+
+    /// Collects the versions of one revision, unless the cluster has it.
+    pub(super) fn add(&mut self, versions: Vec<Version>) -> Result<(), Setback> {
+        let Some(main) = versions.first().map(|first| first.main) else {
+            return Ok(());
+        };
+        let size_bytes = size_bytes(&versions);
+        if main > self.last() && self.size_bytes + size_bytes > BATCH_BYTES_MAX {
+            self.flush()?;
+        }
+        if main <= self.last() {
+            return Ok(());
+        }
+        if size_bytes > BATCH_BYTES_MAX && main == self.revision + 1 && is_deletion(&versions) {
+            let deleted = self.ranges_of(&versions)?;
+            return self.send(deleted, main);
+        }
+        self.size_bytes += size_bytes;
+        self.versions.extend(versions);
+        Ok(())
+    }
+
+    /// Sends what is collected, and the source's floor.
+    pub(super) fn flush(&mut self) -> Result<(), Setback> {
+        self.send(Vec::new(), self.last())
+    }
+
+    /// Sends what is collected, and deletes key ranges in the revision `last`.
+    pub(super) fn send(&mut self, deleted: Vec<(Bytes, Bytes)>, last: i64) -> Result<(), Setback> {
+        let floor = self.source_floor.min(self.last());
+        let mut batch = Batch {
+            after: self.revision,
+            versions: fill(std::mem::take(&mut self.versions), floor),
+            deleted,
+            floor,
+            leases: std::mem::take(&mut self.leases).into_iter().collect(),
+            ended: Vec::new(),
+        };
+        self.size_bytes = 0;
+        while let Err(error) = self.step(&MigrationStep::Copy(batch.clone())) {
+            if has_code(&error, Code::ResourceExhausted) && batch.size_bytes() > BATCH_BYTES_MAX
+                || error.is(Refusal::TooLarge)
+            {
+                return Err(Failure::error(format!(
+                    "cannot copy revision {last}, which has {} bytes: {error}. Raise --max-request-bytes of the new \
+                     members, or compact the source past that revision",
+                    batch.size_bytes()
+                ))
+                .into());
+            }
+            if !error.is(refusal(CopyError::Moved)) {
+                return Err(error.into());
+            }
+            // Another command was faster, or the response to this batch was lost.
+            let state = self.state()?;
+            let head = state.header.unwrap_or_default().revision;
+            if head < state.whole_from.max(batch.after) {
+                return Err(Setback::Overtaken);
+            }
+            batch.after = head;
+            batch.versions.retain(|version| version.main > head);
+            batch.deleted.retain(|_| last > head);
+        }
+        self.revision = last.max(batch.after);
+        Ok(())
+    }
+
+    /// Returns few ranges that delete exactly the keys of `deletions`.
+    fn ranges_of(&mut self, deletions: &[Version]) -> Result<Vec<(Bytes, Bytes)>, Setback> {
+        let keys: BTreeSet<_> = deletions.iter().map(|version| &version.key).collect();
+        let after = |key: &Bytes| Bytes::from([&key[..], &[0]].concat());
+        let (first, last) = (&deletions[0].key, &deletions[deletions.len() - 1].key);
+        let (mut ranges, mut is_open) = (Vec::<(Bytes, Bytes)>::new(), false);
+        self.scan(first.clone(), after(last), &mut |key| {
+            let is_deleted = keys.contains(&key);
+            match ranges.last_mut() {
+                Some((_, end)) if is_open && is_deleted => *end = after(&key),
+                _ => ranges.extend(is_deleted.then(|| (key.clone(), after(&key)))),
+            }
+            is_open = is_deleted;
+        })?;
+        Ok(ranges)
+    }
+
+    /// Returns ranges that delete all keys of the cluster that are not in `kept`, and contain no key of `kept`.
+    pub(super) fn ranges_without(
+        &mut self,
+        kept: &BTreeSet<Bytes>,
+    ) -> Result<Vec<(Bytes, Bytes)>, Setback> {
+        let mut ranges = Vec::<(Bytes, Bytes)>::new();
+        self.scan(ZERO, ZERO, &mut |key| {
+            let end = kept.range(key.clone()..).next();
+            let is_covered = |(_, last): &(Bytes, Bytes)| last == end.unwrap_or(&ZERO);
+            if end != Some(&key) && !ranges.last().is_some_and(is_covered) {
+                ranges.push((Bytes::copy_from_slice(&key), end.cloned().unwrap_or(ZERO)));
+            }
+        })?;
+        Ok(ranges)
+    }
+
+    /// Shows the keys of a range at [`Target::revision`], in their order.
+    fn scan(&mut self, key: Bytes, end: Bytes, each: &mut dyn FnMut(Bytes)) -> Result<(), Setback> {
+        let mut request = RangeRequest {
+            key,
+            range_end: end,
+            revision: self.revision,
+            limit: PAGE_KEYS_MAX,
+            keys_only: true,
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        loop {
+            let page = match self.call(&request) {
+                // The revision is compacted, or this member does not have it yet.
+                Err(error) if has_code(&error, Code::OutOfRange) => return Err(Setback::Overtaken),
+                page => page?,
+            };
+            let next = page.kvs.last().map(|last| [&last.key[..], &[0]].concat());
+            page.kvs.into_iter().for_each(|pair| each(pair.key));
+            match next.filter(|_| page.more) {
+                Some(next) => request.key = next.into(),
+                None => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Returns the deletion of a key that never was. It takes the place of a change that the source has compacted.
+pub(super) fn placeholder(main: i64, sub: u32) -> Version {
+    Version {
+        main,
+        sub,
+        key: Bytes::from_static(NO_KEY),
+        ..Version::default()
+    }
+}
+
+pub(super) fn size_bytes(versions: &[Version]) -> usize {
+    versions.iter().map(Version::size_bytes).sum()
+}
+
+/// Makes the revision at the floor whole, as a keyspace must have it.
+fn fill(versions: Vec<Version>, floor: i64) -> Vec<Version> {
+    let (mut filled, mut next_sub) = (Vec::with_capacity(versions.len()), 0);
+    for version in versions {
+        if version.main == floor && version.sub <= RESTORED_DELETIONS_MAX {
+            filled.extend((next_sub..version.sub).map(|sub| placeholder(floor, sub)));
+            next_sub = version.sub + 1;
+        }
+        filled.push(version);
+    }
+    filled
+}
+
+/// Returns whether a revision only deletes keys, in their order, as a range or the end of a lease does.
+fn is_deletion(versions: &[Version]) -> bool {
+    versions.iter().all(|version| version.create == 0)
+        && versions.is_sorted_by(|first, second| first.key < second.key)
+}
+
+fn has_code(error: &Failure, wanted: Code) -> bool {
+    matches!(error, Failure::Call(ClientError::Refused { code, .. }) if *code == wanted as u32)
+}

@@ -1,0 +1,197 @@
+//! `kontiki migrate` from one Kontiki to another. Real etcds and clients are in the second tier.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use kontiki_harness::client::block_on;
+use kontiki_harness::messages::request_op::Request;
+use kontiki_harness::messages::*;
+
+use crate::cluster::group::{Group, TIME_MAX, program, wait_for_text};
+
+/// Keys are long, so that a few thousand deletions exceed the largest message.
+const KEY_BYTES: usize = 1_000;
+const KEY_COUNT: usize = 4_000;
+
+struct Migration {
+    source: Group,
+    copy: Group,
+}
+
+/// A running `kontiki migrate start`, which is killed when this is dropped.
+struct Start(Child, PathBuf);
+
+impl Drop for Start {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+        if std::thread::panicking() {
+            eprintln!("{}", fs::read_to_string(&self.1).unwrap_or_default());
+        }
+    }
+}
+
+fn key(number: usize) -> Bytes {
+    format!("{number:0KEY_BYTES$}").into()
+}
+
+fn put(number: usize) -> Request {
+    Request::RequestPut(PutRequest {
+        key: key(number),
+        ..PutRequest::default()
+    })
+}
+
+fn delete(first: usize, end: usize) -> Request {
+    Request::RequestDeleteRange(DeleteRangeRequest {
+        key: key(first),
+        range_end: key(end),
+        ..DeleteRangeRequest::default()
+    })
+}
+
+impl Migration {
+    fn new() -> Migration {
+        let mut source = Group::prepare("source", 1, &[]);
+        let from = format!("--migrate-from=http://{}", source.addresses()[0]);
+        let mut copy = Group::prepare("copy", 1, &[&from]);
+        source.start_missing();
+        copy.start_missing();
+        Migration { source, copy }
+    }
+
+    fn command(&self, words: &str) -> Command {
+        let mut command = Command::new(program());
+        command
+            .args(["migrate", "--command-timeout=60s", "--dial-timeout=60s"])
+            .arg(format!("--from={}", self.source.addresses()[0]))
+            .arg(format!("--endpoints={}", self.copy.addresses()[0]))
+            .args(words.split(' '));
+        command
+    }
+
+    /// Returns all that a command has printed, and whether it has succeeded.
+    fn run(&self, words: &str) -> (String, bool) {
+        let output = self.command(words).output().expect("the program runs");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        (text, output.status.success())
+    }
+
+    fn start(&self) -> Start {
+        let log = self.copy.home().join("migrate.log");
+        let file = File::create(&log).expect("a log");
+        let mut command = self.command("start");
+        command.stdout(file.try_clone().expect("a second handle"));
+        let start = Start(command.stderr(file).spawn().expect("it runs"), log);
+        wait_for_text(&start.1, "Following from");
+        start
+    }
+
+    /// Writes transactions of 100 operations at the source. Returns the last revision.
+    fn write(&self, operations: impl IntoIterator<Item = Request>) -> i64 {
+        let operation = |request| RequestOp {
+            request: Some(request),
+        };
+        let operations: Vec<_> = operations.into_iter().map(operation).collect();
+        block_on(async {
+            let (client, mut revision) = (self.source.client(0).await, 0);
+            for part in operations.chunks(100) {
+                let txn = TxnRequest {
+                    success: part.to_vec(),
+                    ..TxnRequest::default()
+                };
+                let response: TxnResponse = client.call(TXN, &txn).await.expect("a response");
+                revision = response.header.expect("a header").revision;
+            }
+            revision
+        })
+    }
+
+    fn compact(&self, revision: i64) {
+        let compacted = self.source.ctl(0, &format!("compaction {revision}"));
+        compacted.expect("a revision");
+    }
+
+    /// Waits until the copy has the source's history and floor.
+    #[track_caller]
+    fn await_same(&self) {
+        let hash = |group: &Group| {
+            let line = group.ctl(0, "--local endpoint hashkv").expect("a hash");
+            line.split_once(", ").expect("fields").1.to_owned()
+        };
+        let (begun, expected) = (Instant::now(), hash(&self.source));
+        while hash(&self.copy) != expected {
+            assert!(begun.elapsed() < TIME_MAX, "{:?}", self.run("status"));
+            std::thread::park_timeout(Duration::from_millis(100));
+        }
+    }
+}
+
+/// Goal: the copy equals the source after deletions that exceed a message, and after each kind of compaction that has
+/// passed it: one that hides thousands of separate deletions, and one exactly at a large deletion.
+#[test]
+fn copy_follows_large_deletions_and_compactions() {
+    let mut migration = Migration::new();
+    migration.write((0..KEY_COUNT).map(put));
+    let floor = migration.write((0..KEY_COUNT).step_by(7).map(put));
+    migration.compact(floor - 2);
+    let start = migration.start();
+    migration.await_same();
+    migration.write([delete(10, KEY_COUNT - 10)]);
+    migration.compact(migration.write((0..KEY_COUNT).map(put)) - 5);
+    migration.await_same();
+
+    drop(start);
+    let every_other = (0..KEY_COUNT).step_by(2);
+    let floor = migration.write(every_other.map(|number| delete(number, number + 1)));
+    migration.write((0..KEY_COUNT).step_by(6).map(put));
+    migration.compact(floor + 2);
+    let start = migration.start();
+    migration.await_same();
+
+    drop(start);
+    migration.write((0..KEY_COUNT).step_by(2).map(put));
+    migration.compact(migration.write([delete(5, KEY_COUNT)]));
+    let _start = migration.start();
+    migration.await_same();
+    // The comparison has made a checkpoint, from which the member now starts.
+    migration.copy.kill(0);
+    migration.copy.start_missing();
+    migration.write([put(1)]);
+    migration.await_same();
+}
+
+/// Goal: clients reach the source through the new member until `finish`, and the new cluster afterwards. The revisions
+/// continue, and only one side accepts writes.
+#[test]
+fn cut_over() {
+    let migration = Migration::new();
+    let Migration { source, copy } = &migration;
+    source.ctl(0, "put a 1").expect("a put");
+    let mut start = migration.start();
+    copy.ctl(0, "put a 2").expect("it is passed through");
+    assert_eq!(source.ctl(0, "get a").as_deref(), Ok("a\n2\n"));
+    let rejected = copy.ctl(0, "--local put a 3").expect_err("it is a copy");
+    assert!(rejected.contains("is a copy of another"), "{rejected}");
+    let check = |words, expected: &str, succeeds| {
+        let (text, has_succeeded) = migration.run(words);
+        assert!(text.contains(expected), "{words}: {text}");
+        assert_eq!(has_succeeded, succeeds, "{words}: {text}");
+    };
+    check("status", ": passes clients through", true);
+    check("finish", "Add --yes", false);
+    check("finish --yes --force", "the source still serves", false);
+    check("finish --yes", "after revision 3 of the source", true);
+    assert!(start.0.wait().expect("it ends").success());
+    let put = copy
+        .ctl(0, "put a 3 -w json")
+        .expect("the new cluster serves");
+    assert!(put.contains(r#""revision":4"#), "{put}");
+    let rejected = source.ctl(0, "put a 4").expect_err("it has the alarm");
+    assert!(rejected.contains("corrupt cluster"), "{rejected}");
+    check("finish --yes", "The new cluster serves", true);
+    check("abort", "the migration is finished", false);
+}
