@@ -87,6 +87,19 @@ pub(super) enum Break {
     OtherChanges(i64),
 }
 
+impl Break {
+    /// Returns whether the source was restored or replaced, and not merely compacted.
+    pub(super) fn is_other_history(&self) -> bool {
+        matches!(
+            self,
+            Break::OtherCluster(_)
+                | Break::LowerRevision(_)
+                | Break::LowerIndex
+                | Break::OtherChanges(_)
+        )
+    }
+}
+
 /// Downloads a snapshot of each shard into a file of `create`. Fails soon after `is_cancelled` returns true.
 pub(super) fn take_snapshot(
     client: &Client,
@@ -150,8 +163,9 @@ pub(super) struct ChangeStream {
     floor: i64,
     /// Watches that have stalled since the last successful comparison.
     silent_count: usize,
+    stall_ticks_max: u32,
     probe_due: Instant,
-    /// Granted TTLs by lease id; zero for a lease that has ended.
+    /// Granted TTLs by lease id.
     leases: BTreeMap<i64, i64>,
     leases_due: Instant,
 }
@@ -183,6 +197,7 @@ impl ChangeStream {
             is_fresh,
             floor: FIRST_MAIN,
             silent_count: 0,
+            stall_ticks_max: STALL_TICKS_MAX,
             probe_due: now(),
             leases: BTreeMap::new(),
             leases_due: now(),
@@ -191,6 +206,11 @@ impl ChangeStream {
 
     pub(super) fn position(&self) -> &Position {
         &self.position
+    }
+
+    /// Makes the stream leave a silent member after this time.
+    pub(super) fn limit_stalls(&mut self, span: Duration) {
+        self.stall_ticks_max = span.div_duration_f32(TICK) as u32;
     }
 
     /// Returns the next revision, or `None` after about a tick.
@@ -345,7 +365,7 @@ impl ChangeStream {
         if !watch.is_verified || watch.probes.back().is_some_and(is_owed) {
             watch.stall_ticks += 1;
         }
-        if watch.stall_ticks < STALL_TICKS_MAX {
+        if watch.stall_ticks < self.stall_ticks_max {
             return Ok(());
         }
         if !watch.is_verified {
@@ -414,8 +434,11 @@ impl ChangeStream {
                 Some(known) => *known,
                 None => self.caller.call(&request)?.granted_ttl,
             };
-            self.leases.insert(id, ttl_seconds);
-            leases.extend((ttl_seconds > 0).then_some(Lease { id, ttl_seconds }));
+            // The id of an ended lease may be granted again.
+            if ttl_seconds > 0 {
+                self.leases.insert(id, ttl_seconds);
+                leases.push(Lease { id, ttl_seconds });
+            }
         }
         Ok(leases)
     }

@@ -144,7 +144,7 @@ fn kind(request: &Request) -> Option<Kind> {
         Request::Write(write) => match write {
             WriteRequest::Auth(Change::Login { .. }) => return None,
             // The source's own audit log has these writes.
-            WriteRequest::Migrate(step) if matches!(**step, MigrationStep::Copy(_)) => {
+            WriteRequest::Migrate(step) if matches!(**step, MigrationStep::Copy { .. }) => {
                 Kind::Renewal
             }
             WriteRequest::Put(_)

@@ -254,6 +254,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         match phase {
             Some(MigrationPhase::Following | MigrationPhase::Aborted) => {
                 self.calls.values_mut().for_each(Call::pass);
+                if self.calls.values().any(Call::has_met_alarm) {
+                    self.gate.pause(self.now);
+                }
             }
             Some(MigrationPhase::Unstarted) => {
                 for call in self.calls.values_mut().filter(|call| call.is_checked()) {
@@ -261,7 +264,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
                 }
             }
             Some(MigrationPhase::Promoted) => self.source.note_promotion(),
-            Some(MigrationPhase::Holding) | None => {}
+            Some(MigrationPhase::Holding) => {
+                let calls = self.calls.values_mut();
+                calls
+                    .filter(|call| call.keeps_leases())
+                    .for_each(Call::pass);
+            }
+            None => {}
         }
         true
     }

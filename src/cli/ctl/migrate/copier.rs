@@ -18,7 +18,7 @@ use kontiki_node::rpc::client::ClientError;
 use super::load::{Database, load};
 use super::patience::Patience;
 use super::target::{Setback, Target};
-use super::{check_history, note};
+use super::{START_AGAIN, check_history, note};
 use crate::archive::scratch_file;
 use crate::changes::Revision;
 use crate::ctl::calls::Request;
@@ -34,8 +34,10 @@ const BATCH_TIME: Duration = Duration::from_millis(20);
 /// Time between two looks at the phase and at the source's floor, and between two at its leases and users.
 const FLOOR_INTERVAL: Duration = Duration::from_secs(1);
 const LEASES_INTERVAL: Duration = Duration::from_secs(5);
-/// Least age of a snapshot before a change of users causes another one.
-const USERS_INTERVAL: Duration = Duration::from_mins(1);
+/// Age of a snapshot before a change of users causes another one, as a multiple of the time that it took.
+const SNAPSHOT_AGE_FACTOR: u32 = 10;
+/// Silence of the change stream during the cut-over, before it tries another member.
+const HELD_STALL_MAX: Duration = Duration::from_secs(3);
 /// Pause before a snapshot that follows another one. It doubles, so that the source is not flooded with snapshots.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(100);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_mins(1);
@@ -57,6 +59,7 @@ pub(super) struct Copier {
     stream: Option<ChangeStream>,
     /// Revision of the last snapshot's users, and whether authentication is enabled there.
     users: (u64, bool),
+    users_due: Instant,
     snapshot_at: Instant,
     snapshot_pause: Duration,
     /// Whether a snapshot has continued an earlier copy, and no hash has confirmed that they have the same history.
@@ -74,6 +77,7 @@ impl Copier {
             starts,
             stream: None,
             users: (0, false),
+            users_due: now(),
             snapshot_at: now(),
             snapshot_pause: Duration::ZERO,
             is_unverified: false,
@@ -99,7 +103,7 @@ impl Copier {
             }
             if now() >= leases_due {
                 self.copy_leases()?;
-                if now().since(self.snapshot_at) > USERS_INTERVAL {
+                if now() >= self.users_due {
                     self.copy_users()?;
                 }
                 leases_due = now() + LEASES_INTERVAL;
@@ -114,6 +118,13 @@ impl Copier {
             self.advance(goal)?;
         }
         Ok(goal)
+    }
+
+    /// Prepares for the time in which clients wait.
+    pub(super) fn hurry(&mut self) {
+        if let Some(stream) = &mut self.stream {
+            stream.limit_stalls(HELD_STALL_MAX);
+        }
     }
 
     /// Makes a call of the source, and retries after errors that may pass.
@@ -152,10 +163,16 @@ impl Copier {
         let outcome = match self.stream.as_mut().map(ChangeStream::poll) {
             None => self.load_snapshot(),
             Some(Ok(revision)) => {
-                self.patience.succeed();
+                // A new connection alone is no success: its watch may fail again.
+                if revision.is_some() {
+                    self.patience.succeed();
+                }
                 self.collect(revision, goal)
             }
             Some(Err(StreamError::Source(error))) => return self.endure(&error),
+            Some(Err(StreamError::Broken(reason))) if reason.is_other_history() => {
+                return Err(Failure::error(format!("{reason}; {START_AGAIN}")));
+            }
             Some(Err(StreamError::Broken(reason))) => {
                 Err(Setback::NeedsSnapshot(reason.to_string()))
             }
@@ -212,6 +229,7 @@ impl Copier {
         let header = self.retry(|source| read_header(source, ""))?;
         check_history(header.cluster_id, header.revision, &state)?;
         note("Taking a snapshot of the source");
+        let begun = now();
         let mut snapshot = self.retry(|source| {
             let create = || scratch_file(&std::env::temp_dir());
             let taken =
@@ -245,6 +263,7 @@ impl Copier {
         };
         progress::show_io("Copying", load)?;
         self.snapshot_at = now();
+        self.users_due = now() + SNAPSHOT_AGE_FACTOR * now().since(begun);
         self.stream = Some(ChangeStream::new(&self.source, position, true));
         Ok(())
     }
@@ -354,7 +373,7 @@ impl Copier {
             return (theirs.hash == ours.hash).then_some(()).ok_or_else(|| {
                 Failure::error(format!(
                     "hash mismatch at revision {revision}: the source has {} and the copy {}. Check the source with \
-                     `etcdctl endpoint hashkv --cluster`, and start the new members again with empty data directories",
+                     `etcdctl endpoint hashkv --cluster`, and {START_AGAIN}",
                     theirs.hash, ours.hash
                 ))
             });

@@ -3,7 +3,6 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use kontiki_engine::keyspace::copy::CopyError;
 use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep};
 use kontiki_etcd::api::pb::etcdserverpb::alarm_request::AlarmAction;
 use kontiki_etcd::api::pb::etcdserverpb::{AlarmRequest, AlarmType};
@@ -12,7 +11,7 @@ use kontiki_node::io::random::random_u64;
 
 use super::copier::Copier;
 use super::target::Target;
-use super::{check_source, note, refusal};
+use super::{check_source, note};
 use crate::ctl::change_stream::read_header;
 use crate::ctl::client::{Client, now};
 use crate::ctl::failure::{Failure, Outcome};
@@ -43,29 +42,37 @@ pub(super) fn finish(
     };
     check_source(&mut source, &state)?;
     confirm(FINISH_WARNING, is_confirmed)?;
+    if state.phase() == MigrationPhase::Holding {
+        target.alarm_id = state.alarm_id;
+    }
     let mut copier = Copier::new(source.fork(), target, false);
-    let outcome = prepare(&mut copier, &state, checks_hashes).and_then(|()| cut(&mut copier));
-    let state = copier.target.state()?;
-    match (outcome, state.phase()) {
-        (Ok(revision), _) => print_line(format!(
-            "The new cluster serves, after revision {revision} of the source.\n{STOP_SOURCE}"
-        )),
-        (Err(_), MigrationPhase::Promoted) => print_finished(),
-        (Err(error), MigrationPhase::Holding) => Err(Failure::error(format!(
-            "{error}\nThe members still hold all calls: run `kontiki migrate finish` again, or `kontiki migrate abort`"
+    let error = match prepare(&mut copier, checks_hashes).and_then(|()| cut(&mut copier)) {
+        Ok(revision) => {
+            return print_line(format!(
+                "The new cluster serves, after revision {revision} of the source.\n{STOP_SOURCE}"
+            ));
+        }
+        Err(error) => error,
+    };
+    let (state, own) = (copier.target.state(), copier.target.alarm_id);
+    match state.map(|state| (state.phase(), state.alarm_id == own)) {
+        Ok((MigrationPhase::Promoted, _)) => print_finished(),
+        _ if own == 0 => Err(error),
+        Ok((MigrationPhase::Holding, true)) | Err(_) => Err(Failure::error(format!(
+            "{error}\nThe members may still hold calls: run `kontiki migrate finish` again, or `kontiki migrate abort`"
         ))),
-        (Err(error), _) => {
+        Ok(_) => {
             // An abort may have cleared the alarm before this command raised it.
-            clear_alarm(&mut source, &state)?;
+            source.call(&alarm(AlarmAction::Deactivate, own))?;
             Err(error)
         }
     }
 }
 
 /// Does all that can be done while clients write.
-fn prepare(copier: &mut Copier, state: &MigrationResponse, checks_hashes: bool) -> Outcome {
+fn prepare(copier: &mut Copier, checks_hashes: bool) -> Outcome {
     // Calls are held only after a comparison, and would wait for a second one.
-    if checks_hashes && state.phase() != MigrationPhase::Holding {
+    if checks_hashes && copier.target.alarm_id == 0 {
         copier.compare_hashes()?;
     }
     copier.catch_up()?;
@@ -89,6 +96,7 @@ fn cut(copier: &mut Copier) -> Outcome<i64> {
     note("Holding calls");
     let begun = now();
     let alarm_id = hold(&mut copier.target)?.alarm_id;
+    copier.hurry();
     note("Stopping the source's writes");
     copier.call(&alarm(AlarmAction::Activate, alarm_id))?;
     let revision = copier.catch_up()?;
@@ -113,11 +121,15 @@ fn cut(copier: &mut Copier) -> Outcome<i64> {
 /// Returns the state with the alarm of this cut-over, or with that of an interrupted one.
 fn hold(target: &mut Target) -> Outcome<MigrationResponse> {
     let alarm_id = random_u64().map_err(Failure::error)?.max(1);
+    // Set first, because the step may take effect although it fails.
+    target.alarm_id = alarm_id;
     target.step(&MigrationStep::Hold { alarm_id })?;
     let state = target.state()?;
-    (state.phase() == MigrationPhase::Holding)
-        .then_some(state)
-        .ok_or_else(|| Failure::error(MigrationRefusal::OtherAlarm))
+    if state.phase() != MigrationPhase::Holding {
+        return Err(Failure::error(MigrationRefusal::OtherAlarm));
+    }
+    target.alarm_id = state.alarm_id;
+    Ok(state)
 }
 
 /// Promotes the copy as it is.
@@ -125,27 +137,26 @@ pub(super) fn force(mut target: Target, source: Option<Client>, is_confirmed: bo
     if unfinished_state(&mut target)?.is_none() {
         return Ok(());
     }
-    if source.is_some_and(|mut source| read_header(&mut source, "").is_ok()) {
-        return Err(Failure::error(
-            "the source still serves: finish without --force, so that no write is lost",
-        ));
-    }
-    confirm(FORCE_WARNING, is_confirmed)?;
-    loop {
-        let state = hold(&mut target)?;
-        let (alarm_id, revision) = (state.alarm_id, state.header.unwrap_or_default().revision);
-        match target.step(&MigrationStep::Promote { alarm_id, revision }) {
-            // `migrate start` has copied its last batch meanwhile.
-            Err(error) if error.is(refusal(CopyError::Moved)) => {}
-            outcome => {
-                outcome?;
-                return print_line(format!(
-                    "The new cluster serves, after revision {revision} of the source. Later revisions are lost.\n\
-                     Make sure that the source never serves again."
-                ));
-            }
+    // Any other error, such as a rejected login, comes from a source that runs.
+    match source.map(|mut source| read_header(&mut source, "")) {
+        Some(Ok(_)) => {
+            let text = "the source still serves: finish without --force, so that no write is lost";
+            return Err(Failure::error(text));
         }
+        Some(Err(error)) if !error.is_transient() => {
+            return Err(Failure::error(format!(
+                "the source still responds: {error}"
+            )));
+        }
+        _ => confirm(FORCE_WARNING, is_confirmed)?,
     }
+    let state = hold(&mut target)?;
+    let (alarm_id, revision) = (state.alarm_id, state.header.unwrap_or_default().revision);
+    target.step(&MigrationStep::Promote { alarm_id, revision })?;
+    print_line(format!(
+        "The new cluster serves, after revision {revision} of the source. Later revisions are lost.\n\
+         Make sure that the source never serves again."
+    ))
 }
 
 pub(super) fn abort(mut target: Target, mut source: Client) -> Outcome {

@@ -111,8 +111,8 @@ impl Load<'_> {
     fn add_with_deletions(&mut self, versions: Vec<Version>) -> Result<(), Setback> {
         let main = versions[0].main;
         self.target.add(versions)?;
-        // Another command may have finished the load meanwhile.
-        if self.stale.is_empty() || self.target.revision >= main {
+        // The copy has this revision if another command has finished the load meanwhile.
+        if self.stale.is_empty() || self.target.revision >= main || !self.target.may_end_batch() {
             return Ok(());
         }
         // An entry needs a revision of its own, and there are only those up to the floor.

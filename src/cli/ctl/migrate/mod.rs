@@ -32,6 +32,7 @@ use super::output::Format;
 use super::terminal::print_line;
 
 const HEADING: &str = "Source";
+const START_AGAIN: &str = "start the new members again with empty data directories";
 
 #[derive(Args)]
 pub(crate) struct Migrate {
@@ -166,7 +167,12 @@ fn start(mut target: Target, mut source: Client, without_v2: bool, checks_hashes
     }
     cut_over::clear_alarm(&mut source, &state)?;
     target.patience = Patience::endless();
-    let mut copier = Copier::new(source, target, true);
+    // An abort during the download of the snapshot must stay in force.
+    let starts = matches!(
+        state.phase(),
+        MigrationPhase::Unstarted | MigrationPhase::Aborted
+    );
+    let mut copier = Copier::new(source, target, starts);
     let Err(failure) = copier.follow(checks_hashes);
     match copier.target.state()?.phase() {
         MigrationPhase::Promoted => print_line(MigrationRefusal::Promoted.to_string()),
@@ -243,8 +249,8 @@ fn check_history(cluster: u64, revision: i64, state: &MigrationResponse) -> Outc
         MigrationPhase::Unstarted => Ok(()),
         _ if cluster != state.source => Err(Failure::error(MigrationRefusal::OtherSource)),
         _ if revision < copied => Err(Failure::error(format!(
-            "the source is at revision {revision} and the copy at {copied}, so the source has another history: start \
-             the new members again with empty data directories"
+            "the source is at revision {revision} and the copy at {copied}, so the source has another history: \
+             {START_AGAIN}"
         ))),
         _ => Ok(()),
     }

@@ -15,7 +15,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Default)]
 pub(super) struct Patience {
-    is_endless: bool,
+    pub(super) is_endless: bool,
     /// Time of the first error since the last success.
     failing_since: Option<Instant>,
     warning_due: Instant,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kontiki_engine::base::limits::RESTORED_DELETIONS_MAX;
 use kontiki_engine::keyspace::copy::{Batch, CopyError, Version};
-use kontiki_engine::shard::event::{MigrationStep, Refusal};
+use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
 use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrationRequest, MigrationResponse};
 use kontiki_etcd::api::status::Code;
@@ -15,7 +15,7 @@ use kontiki_node::rpc::client::ClientError;
 use super::patience::Patience;
 use super::refusal;
 use crate::ctl::calls::Request;
-use crate::ctl::client::Client;
+use crate::ctl::client::{Client, TICK, pause};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;
 
@@ -23,6 +23,8 @@ use crate::ctl::keys::ZERO;
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Leases in one batch.
 const BATCH_LEASES_MAX: usize = 4_096;
+/// Placeholders in a revision below the source's floor.
+const FILLED_SUBS_MAX: u32 = 1_024;
 /// Keys in one read of the new cluster.
 const PAGE_KEYS_MAX: i64 = 10_000;
 
@@ -46,6 +48,8 @@ pub(super) struct Target {
     pub(super) revision: i64,
     /// Compacted revision of the source, as far as it is known.
     pub(super) source_floor: i64,
+    /// Alarm of the cut-over that this command makes; zero for none.
+    pub(super) alarm_id: u64,
     /// Versions and leases that are not sent yet, and the size of the versions.
     versions: Vec<Version>,
     leases: BTreeMap<i64, i64>,
@@ -61,6 +65,7 @@ impl Target {
             patience: Patience::default(),
             revision: 0,
             source_floor: 0,
+            alarm_id: 0,
             versions: Vec::new(),
             leases: BTreeMap::new(),
             size_bytes: 0,
@@ -98,6 +103,30 @@ impl Target {
         self.call(&MigrateRequest { step }).map(drop)
     }
 
+    fn copy(&mut self, batch: Batch) -> Outcome {
+        let alarm_id = self.alarm_id;
+        let step = MigrationStep::Copy { batch, alarm_id };
+        loop {
+            match self.step(&step) {
+                // `start` waits for the end of another command's cut-over.
+                Err(error)
+                    if self.patience.is_endless
+                        && error.is(refusal(MigrationRefusal::OtherAlarm)) =>
+                {
+                    pause(TICK);
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Returns false if the last revision lacks so many compacted changes that [`fill`] would make it too large.
+    pub(super) fn may_end_batch(&self) -> bool {
+        let is_sparse =
+            |last: &Version| last.main < self.source_floor && last.sub > FILLED_SUBS_MAX;
+        !self.versions.last().is_some_and(is_sparse)
+    }
+
     /// Drops what is not sent, and continues at the cluster's revision.
     pub(super) fn rewind(&mut self) -> Outcome<MigrationResponse> {
         let state = self.state()?;
@@ -122,10 +151,10 @@ impl Target {
 
     pub(super) fn end_leases(&mut self, ids: &[i64]) -> Outcome {
         ids.chunks(BATCH_LEASES_MAX).try_for_each(|ids| {
-            self.step(&MigrationStep::Copy(Batch {
+            self.copy(Batch {
                 ended: ids.to_vec(),
                 ..Batch::default()
-            }))
+            })
         })
     }
 
@@ -135,7 +164,10 @@ impl Target {
             return Ok(());
         };
         let size_bytes = size_bytes(&versions);
-        if main > self.last() && self.size_bytes + size_bytes > BATCH_BYTES_MAX {
+        if main > self.last()
+            && self.size_bytes + size_bytes > BATCH_BYTES_MAX
+            && self.may_end_batch()
+        {
             self.flush()?;
         }
         if main <= self.last() {
@@ -167,7 +199,7 @@ impl Target {
             ended: Vec::new(),
         };
         self.size_bytes = 0;
-        while let Err(error) = self.step(&MigrationStep::Copy(batch.clone())) {
+        while let Err(error) = self.copy(batch.clone()) {
             if has_code(&error, Code::ResourceExhausted) && batch.size_bytes() > BATCH_BYTES_MAX
                 || error.is(Refusal::TooLarge)
             {

@@ -425,8 +425,10 @@ impl Shard {
         ) {
             return Ok(());
         }
-        if let WriteRequest::Auth(_) = request {
-            // Operators must log in to clear an alarm.
+        let is_abort =
+            matches!(request, WriteRequest::Migrate(step) if **step == MigrationStep::Abort);
+        if is_abort || matches!(request, WriteRequest::Auth(_)) {
+            // Operators must log in to clear an alarm, and must be able to return to the source of a migration.
             return self.storage.check_room(0);
         }
         let cost = match request {
@@ -436,7 +438,7 @@ impl Shard {
             WriteRequest::Txn(txn) => txn_cost_bytes(txn),
             WriteRequest::V2(write) => write.cost_bytes(),
             WriteRequest::Lease(LeaseRequest::Grant { .. }) => LEASE_COST_BYTES,
-            WriteRequest::Migrate(step) if let MigrationStep::Copy(batch) = &**step => {
+            WriteRequest::Migrate(step) if let MigrationStep::Copy { batch, .. } = &**step => {
                 batch.size_bytes() as u64
             }
             _ => 0,

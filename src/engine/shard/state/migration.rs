@@ -79,7 +79,11 @@ pub enum MigrationStep {
         /// Whether this may start a migration, or resume an aborted one.
         starts: bool,
     },
-    Copy(Batch),
+    Copy {
+        batch: Batch,
+        /// While calls are held, only the cut-over may copy. A slower command could bring back an ended lease.
+        alarm_id: u64,
+    },
     /// Without effect if another alarm is being raised.
     Hold {
         alarm_id: u64,
@@ -109,7 +113,7 @@ impl MigrationStep {
     pub fn name(&self) -> &'static str {
         match self {
             MigrationStep::Snapshot { .. } => "Snapshot",
-            MigrationStep::Copy(_) => "Copy",
+            MigrationStep::Copy { .. } => "Copy",
             MigrationStep::Hold { .. } => "Hold",
             MigrationStep::Promote { .. } => "Promote",
             MigrationStep::Abort => "Abort",
@@ -118,7 +122,7 @@ impl MigrationStep {
 
     pub(crate) fn size_bytes(&self) -> u64 {
         match self {
-            MigrationStep::Copy(batch) => batch.size_bytes() as u64,
+            MigrationStep::Copy { batch, .. } => batch.size_bytes() as u64,
             other => other.encode().len() as u64,
         }
     }
@@ -147,6 +151,11 @@ pub enum MigrationRefusal {
     OtherAlarm,
     #[error("a snapshot of the source is only partly loaded, so the copy lacks keys")]
     Partial,
+    #[error(
+        "the new cluster has authentication and the source has none, so its clients would be locked out: start the new \
+         members with empty data directories and without --root-password-file"
+    )]
+    Unprotected,
     #[error(transparent)]
     Copy(#[from] CopyError),
 }
@@ -172,10 +181,14 @@ impl Shard {
         });
         match (changes, step) {
             (Err(refusal), _) => self.wait_at_head(recipient, Err(refusal)),
-            (Ok(_), MigrationStep::Copy(batch)) => match self.state.keyspace.plan_copy(batch) {
-                Ok(plan) => self.carry_out(recipient, plan, steps),
-                Err(error) => self.wait_at_head(recipient, Err(Refusal::Migration(error.into()))),
-            },
+            (Ok(_), MigrationStep::Copy { batch, .. }) => {
+                match self.state.keyspace.plan_copy(batch) {
+                    Ok(plan) => self.carry_out(recipient, plan, steps),
+                    Err(error) => {
+                        self.wait_at_head(recipient, Err(Refusal::Migration(error.into())))
+                    }
+                }
+            }
             (Ok(changes), _) if changes.is_empty() => {
                 self.wait_at_head(recipient, Ok(Response::Permitted));
             }
@@ -248,6 +261,9 @@ impl Shard {
                     .then(|| in_phase(Promoted))
                     .ok_or(CopyError::Moved.into())
             }
+            (Holding, &MigrationStep::Copy { alarm_id, .. }) if alarm_id != present.alarm_id => {
+                Err(MigrationRefusal::OtherAlarm)
+            }
             (Following | Holding, _) => Ok(present),
         }
     }
@@ -267,18 +283,21 @@ impl Shard {
         &self,
         migration: Migration,
         users: &[Change],
-    ) -> Result<Vec<ClusterChange>, AuthError> {
+    ) -> Result<Vec<ClusterChange>, Refusal> {
         let mut copy = AuthTable::default();
         for change in users {
             // Older versions of etcd accepted changes that are rejected today, so most errors do not count.
             match (change, copy.check(change)) {
                 (Change::Enable, Err(error)) | (_, Err(error @ AuthError::TooMany)) => {
-                    return Err(error);
+                    return Err(error.into());
                 }
                 _ => copy.apply(change),
             }
         }
         let present = self.state.cluster.auth_at_head();
+        if !migration.is_copy() && present.is_enabled() && !copy.is_enabled() {
+            return Err(MigrationRefusal::Unprotected.into());
+        }
         // Every change raises the revision, except that which enables authentication.
         let age = |table: &AuthTable| (table.revision(), table.is_enabled());
         if migration.is_copy() && age(&copy) <= age(present) {

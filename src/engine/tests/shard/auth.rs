@@ -60,7 +60,7 @@ fn get(key: &'static str, serializable: bool) -> Request {
 }
 
 /// Root, and ann with two roles without permissions.
-fn users() -> Vec<Change> {
+pub(crate) fn users() -> Vec<Change> {
     let add = |user: &str| Change::AddUser {
         user: user.into(),
         password: Some("hash".into()),

@@ -9,8 +9,8 @@ use kontiki_engine::keyspace::auth::{AuthError, Change};
 use kontiki_engine::keyspace::copy::{Batch, CopyError, Version};
 use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::shard::event::{
-    Caller, LeaseRequest, LocalRequest, Migration, MigrationPhase, MigrationRefusal, MigrationStep,
-    ReadRequest, Refusal, Request, Response, WriteRequest,
+    AlarmKind, AlarmRequest, Caller, LeaseRequest, LocalRequest, Migration, MigrationPhase,
+    MigrationRefusal, MigrationStep, ReadRequest, Refusal, Request, Response, WriteRequest,
 };
 
 use crate::auth::signed;
@@ -40,13 +40,14 @@ fn copy(after: i64, main: i64, floor: i64) -> MigrationStep {
         lease: LEASE,
         ..Version::default()
     };
-    MigrationStep::Copy(Batch {
+    let batch = Batch {
         after,
         versions: vec![version],
         floor,
         leases: vec![(LEASE, 10)],
         ..Batch::default()
-    })
+    };
+    MigrationStep::Copy { batch, alarm_id: 0 }
 }
 
 fn promote(alarm_id: u64, revision: i64) -> MigrationStep {
@@ -100,7 +101,15 @@ fn phases() {
     group.check_step(copy(4, 9, 9), None);
     group.check_step(promote(0, 9), Some(OtherAlarm));
     group.check_step(MigrationStep::Hold { alarm_id: 1 }, None);
+    group.check_step(copy(9, 10, 9), Some(OtherAlarm));
+    let (leader, member, kind) = (group.leader(), MemberId(1), AlarmKind::Corrupt);
+    group
+        .call(leader, AlarmRequest::Activate(member, kind).into())
+        .unwrap();
     group.check_step(MigrationStep::Abort, None);
+    group
+        .call(leader, AlarmRequest::Deactivate(member, kind).into())
+        .unwrap();
     group.check_step(promote(1, 9), Some(Aborted));
     group.check_step(copy(9, 10, 9), Some(Aborted));
     group.check_step(snapshot(SOURCE, 9, Vec::new()), None);
@@ -141,12 +150,19 @@ fn phases() {
     group.assert_same();
 }
 
-/// Goal: a cluster with keys of its own never becomes a copy.
+/// Goal: a cluster with keys of its own never becomes a copy, and none loses its authentication to one.
 #[test]
 fn own_data_is_kept() {
     let mut group = Group::start(3, 1 << 20);
-    group.call(group.leader(), put("a", "b")).unwrap();
-    let start = snapshot(SOURCE, 0, Vec::new());
+    let (leader, start) = (group.leader(), snapshot(SOURCE, 0, Vec::new()));
+    for change in crate::auth::users() {
+        group.call(leader, change.into()).unwrap();
+    }
+    for member in group.members.values_mut() {
+        member.caller = signed("root", member.shard.cluster().auth().revision());
+    }
+    group.check_step(start.clone(), Some(MigrationRefusal::Unprotected));
+    group.call(leader, put("a", "b")).unwrap();
     group.check_step(start, Some(MigrationRefusal::NotEmpty));
 }
 
@@ -156,11 +172,11 @@ fn leases_wait_for_the_promotion() {
     let mut group = Group::start(3, 1 << 20);
     group.check_step(snapshot(SOURCE, 0, Vec::new()), None);
     group.check_step(copy(1, 2, 0), None);
-    let ended = Batch {
+    let batch = Batch {
         ended: vec![LEASE],
         ..Batch::default()
     };
-    group.check_step(MigrationStep::Copy(ended), None);
+    group.check_step(MigrationStep::Copy { batch, alarm_id: 0 }, None);
     group.run(15 * SECOND);
     group.restart_from_checkpoints();
     group.run(15 * SECOND);

@@ -21,6 +21,9 @@ use crate::rpc::grpc;
 
 /// Times that the source may refuse the stream of a call, as it does after its GOAWAY.
 const REFUSALS_MAX: u8 = 3;
+/// Times that a call is sent again after the source's alarm, with the gate's pause in between. An abort lets calls pass
+/// shortly before it clears the alarm.
+const ALARMS_MAX: u8 = 200;
 
 const PROMOTED: &str = "the migration has finished: open the stream again";
 const UNCONFIRMED: &str = "the migration has finished during this change of users or roles: check whether the new cluster has it";
@@ -41,8 +44,8 @@ pub(super) struct Call {
     request: Request,
     response: Response,
     refusals: u8,
-    /// Set once the source has rejected the call because of its alarm.
-    was_stopped: bool,
+    /// Times that the source has rejected the call because of its alarm.
+    alarm_count: u8,
     /// Set while the response to a change of users or roles waits at the gate. The alarm does not stop such changes, so
     /// the copy is known to get only those that are complete before calls are held.
     is_unconfirmed: bool,
@@ -110,7 +113,7 @@ impl Call {
                 ..Response::default()
             },
             refusals: 0,
-            was_stopped: false,
+            alarm_count: 0,
             is_unconfirmed: false,
             touched: now,
         }
@@ -134,6 +137,18 @@ impl Call {
             self.method(),
             Some(Method::Range | Method::Watch | Method::Status)
         )
+    }
+
+    /// Returns whether the call passes while others are held, because the source's leases still expire.
+    pub(super) fn keeps_leases(&self) -> bool {
+        matches!(
+            self.method(),
+            Some(Method::LeaseKeepAlive | Method::Authenticate)
+        )
+    }
+
+    pub(super) fn has_met_alarm(&self) -> bool {
+        self.alarm_count > 0
     }
 
     pub(super) fn is_at(&self, link: usize, stream: u32) -> bool {
@@ -309,9 +324,9 @@ impl Call {
         let status = fields.parse::<ResponseFields>().status();
         // The Lock and Election services keep only the text of an error.
         let is_stopped = self.is_gated && status.message == status::CORRUPT.message;
-        if is_stopped && !self.was_stopped && self.can_restart() {
+        if is_stopped && self.alarm_count < ALARMS_MAX && self.can_restart() {
             // The alarm of `migrate finish` follows the phase that holds calls, so the next check finds that.
-            self.was_stopped = true;
+            self.alarm_count += 1;
             self.restart();
         } else if self.is_masked && status.message == Status::from(AuthError::InvalidToken).message
         {
@@ -565,9 +580,9 @@ mod tests {
         assert!(!call.is_held());
     }
 
-    /// Goal: a write leaves only whole, and returns to the gate once after the source's alarm.
+    /// Goal: a write leaves only whole, and returns to the gate after the source's alarm, but not for ever.
     #[test]
-    fn stopped_write_returns_once() {
+    fn stopped_write_returns() {
         let corrupt = || {
             headers(&[
                 ("grpc-status", "15"),
@@ -587,7 +602,10 @@ mod tests {
         // A check that began before the error decides nothing.
         call.pass();
         assert!(call.is_held() && !call.may_open());
-        call.take_last_fields(corrupt());
+        for _ in 0..ALARMS_MAX {
+            assert!(call.response.end.is_none());
+            call.take_last_fields(corrupt());
+        }
         assert!(call.response.end.is_some());
     }
 

@@ -36,6 +36,10 @@ impl Gate {
         self.check.is_none() && self.paused_until <= now
     }
 
+    pub(super) fn pause(&mut self, now: Instant) {
+        self.paused_until = now + RETRY;
+    }
+
     pub(super) fn begin(&mut self) {
         let shard = Rc::clone(&self.shard);
         self.check = Some(Box::pin(async move {
@@ -61,7 +65,7 @@ impl Gate {
         let phase = ready!(check.as_mut().poll(cx));
         self.check = None;
         if matches!(phase, None | Some(MigrationPhase::Holding)) {
-            self.paused_until = now + RETRY;
+            self.pause(now);
         }
         Poll::Ready(phase)
     }

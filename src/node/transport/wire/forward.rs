@@ -55,7 +55,7 @@ enum Outcome {
 }
 
 /// Numbers of refusals. A number is never used again for another one.
-const REFUSALS: [(u8, Refusal); 62] = [
+const REFUSALS: [(u8, Refusal); 63] = [
     (1, Refusal::NoLeader),
     (2, Refusal::LeaderChanged),
     (3, Refusal::TimedOut),
@@ -133,6 +133,7 @@ const REFUSALS: [(u8, Refusal); 62] = [
         100,
         Refusal::Migration(MigrationRefusal::Copy(CopyError::Invalid)),
     ),
+    (101, Refusal::Migration(MigrationRefusal::Unprotected)),
 ];
 
 /// Number of [`Refusal::TimedOut`], also for a refusal without a number: the outcome is unknown.
