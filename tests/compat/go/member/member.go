@@ -331,9 +331,15 @@ func (m *Member) Kill(t testing.TB) {
 // Restart starts a killed member on its data, and waits until it serves.
 func (m *Member) Restart(t testing.TB) {
 	t.Helper()
+	m.Relaunch(t)
+	m.process.awaitReady(t)
+}
+
+// Relaunch starts a killed member on its data, and does not wait. A member with an alarm never reports good health.
+func (m *Member) Relaunch(t testing.TB) {
+	t.Helper()
 	m.process.log.close()
 	m.process.start(t)
-	m.process.awaitReady(t)
 }
 
 // Start starts one empty member of a kind and waits until it serves.
