@@ -126,7 +126,12 @@ impl Member {
             return Ok(());
         };
         let pid = rustix::process::Pid::from_raw(pid).ok_or(ErrorKind::InvalidInput)?;
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
+        // etcd's shutdown is not under test, and an idle connection can block it.
+        let signal = match self.kind {
+            Kind::Etcd => rustix::process::Signal::KILL,
+            _ => rustix::process::Signal::TERM,
+        };
+        rustix::process::kill_process(pid, signal)?;
         match timeout(STOP_TIMEOUT, self.child.wait()).await {
             Ok(exit) => exit.map(drop),
             Err(_) => Err(Error::new(
