@@ -210,6 +210,7 @@ impl ChangeStream {
 
     /// Makes the stream leave a silent member after this time.
     pub(super) fn limit_stalls(&mut self, span: Duration) {
+        self.caller.settings.access.call_time = span;
         self.stall_ticks_max = span.div_duration_f32(TICK) as u32;
     }
 

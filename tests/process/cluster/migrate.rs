@@ -6,6 +6,8 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kontiki_engine::shard::event::MigrationStep;
+use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrateResponse};
 use kontiki_harness::client::block_on;
 use kontiki_harness::messages::request_op::Request;
 use kontiki_harness::messages::*;
@@ -182,10 +184,46 @@ fn cut_over() {
         assert_eq!(has_succeeded, succeeds, "{words}: {text}");
     };
     check("status", ": passes clients through", true);
+    block_on(async {
+        let mut streams = Vec::new();
+        for group in [copy, copy, source] {
+            assert!(!migration.run("finish").0.contains("have not moved"));
+            let client = group.client(0).await;
+            let renewal = LeaseKeepAliveRequest { id: 1 };
+            let mut stream = client
+                .stream(LEASE_KEEP_ALIVE, &renewal)
+                .await
+                .expect("a stream");
+            assert!(stream.next::<LeaseKeepAliveResponse>().await.is_some());
+            streams.push((client, stream));
+        }
+        check("finish", "about 1 watch or keep-alive streams", false);
+    });
     check("finish", "Add --yes", false);
     check("finish --yes --force", "the source still serves", false);
+    // As a killed `finish` leaves it. The source's leases still expire, so renewals must pass.
+    source.ctl(0, "lease grant 1000").expect("a lease");
+    let step = MigrationStep::Hold { alarm_id: 1 }.encode().into();
+    let held: Result<MigrateResponse, _> = block_on(async {
+        let client = copy.client(0).await;
+        client
+            .call("/kontiki.Admin/Migrate", &MigrateRequest { step })
+            .await
+    });
+    held.expect("it follows");
+    let leases = source.ctl(0, "lease list").expect("a list");
+    let renewal = format!(
+        "lease keep-alive --once {}",
+        leases.lines().last().expect("a lease")
+    );
+    copy.ctl(0, &renewal).expect("it passes");
+    let held = copy
+        .ctl(0, "put a 3 --command-timeout=200ms")
+        .expect_err("it is held");
+    assert!(held.contains("deadline exceeded"), "{held}");
     check("finish --yes", "after revision 3 of the source", true);
     assert!(start.0.wait().expect("it ends").success());
+    copy.ctl(0, &renewal).expect("the lease is copied");
     let put = copy
         .ctl(0, "put a 3 -w json")
         .expect("the new cluster serves");

@@ -36,6 +36,8 @@ const FLOOR_INTERVAL: Duration = Duration::from_secs(1);
 const LEASES_INTERVAL: Duration = Duration::from_secs(5);
 /// Age of a snapshot before a change of users causes another one, as a multiple of the time that it took.
 const SNAPSHOT_AGE_FACTOR: u32 = 10;
+/// First timeout of a call during the cut-over. A call that a failed leader has taken gets no earlier error.
+const HELD_CALL_TIME: Duration = Duration::from_secs(1);
 /// Silence of the change stream during the cut-over, before it tries another member.
 const HELD_STALL_MAX: Duration = Duration::from_secs(3);
 /// Pause before a snapshot that follows another one. It doubles, so that the source is not flooded with snapshots.
@@ -122,6 +124,8 @@ impl Copier {
 
     /// Prepares for the time in which clients wait.
     pub(super) fn hurry(&mut self) {
+        self.source.settings.access.call_time = HELD_CALL_TIME;
+        self.target.client.settings.access.call_time = HELD_CALL_TIME;
         if let Some(stream) = &mut self.stream {
             stream.limit_stalls(HELD_STALL_MAX);
         }
@@ -151,7 +155,7 @@ impl Copier {
         if !self.starts {
             self.flush()?;
         }
-        self.patience.endure(SOURCE, error)
+        self.patience.endure(SOURCE, &mut self.source, error)
     }
 
     pub(super) fn source_revision(&mut self) -> Outcome<i64> {

@@ -11,7 +11,7 @@ use kontiki_node::io::random::random_u64;
 
 use super::copier::Copier;
 use super::target::Target;
-use super::{check_source, note};
+use super::{check_source, note, warn_of_clients};
 use crate::ctl::change_stream::read_header;
 use crate::ctl::client::{Client, now};
 use crate::ctl::failure::{Failure, Outcome};
@@ -41,6 +41,9 @@ pub(super) fn finish(
         return Ok(());
     };
     check_source(&mut source, &state)?;
+    if state.phase() == MigrationPhase::Following {
+        warn_of_clients(&mut source, &mut target.client);
+    }
     confirm(FINISH_WARNING, is_confirmed)?;
     if state.phase() == MigrationPhase::Holding {
         target.alarm_id = state.alarm_id;
@@ -94,9 +97,9 @@ fn prepare(copier: &mut Copier, checks_hashes: bool) -> Outcome {
 /// Returns the source's last revision.
 fn cut(copier: &mut Copier) -> Outcome<i64> {
     note("Holding calls");
+    copier.hurry();
     let begun = now();
     let alarm_id = hold(&mut copier.target)?.alarm_id;
-    copier.hurry();
     note("Stopping the source's writes");
     copier.call(&alarm(AlarmAction::Activate, alarm_id))?;
     let revision = copier.catch_up()?;

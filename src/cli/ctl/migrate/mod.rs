@@ -14,6 +14,7 @@ mod load;
 mod patience;
 mod target;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -25,11 +26,12 @@ use self::copier::Copier;
 use self::patience::Patience;
 use self::target::Target;
 use super::change_stream::read_header;
-use super::client::Client;
+use super::client::{Client, in_parallel};
 use super::failure::{Failure, Outcome};
 use super::flags::Flags;
 use super::output::Format;
 use super::terminal::print_line;
+use crate::metrics::Metrics;
 
 const HEADING: &str = "Source";
 const START_AGAIN: &str = "start the new members again with empty data directories";
@@ -188,9 +190,9 @@ fn status(target: &mut Target, source: Option<Client>, format: Format) -> Outcom
     let phase = state.phase().as_str_name().to_lowercase();
     let revision = state.header.unwrap_or_default().revision;
     let is_promoted = state.phase() == MigrationPhase::Promoted;
-    let source = source.filter(|_| !is_promoted);
-    let source_revision = source.and_then(|mut source| {
-        let checked = check_source(&mut source, &state);
+    let mut source = source.filter(|_| !is_promoted);
+    let source_revision = source.as_mut().and_then(|source| {
+        let checked = check_source(source, &state);
         checked.map_err(|error| eprintln!("Warning: {error}")).ok()
     });
     let mut report = serde_json::json!({
@@ -211,7 +213,13 @@ fn status(target: &mut Target, source: Option<Client>, format: Format) -> Outcom
     match format {
         Format::Json => print_line(report.to_string()),
         Format::Simple if state.source == 0 || is_promoted => print_line(text),
-        Format::Simple => print_line(text + &pass_through_report(target, state.source)?),
+        Format::Simple => {
+            print_line(text + &pass_through_report(target, state.source)?)?;
+            if let Some(source) = source.as_mut().filter(|_| source_revision.is_some()) {
+                warn_of_clients(source, &mut target.client);
+            }
+            Ok(())
+        }
         _ => Err(Failure::unsupported("the output is simple or json")),
     }
 }
@@ -230,6 +238,44 @@ fn pass_through_report(target: &mut Target, source: u64) -> Outcome<String> {
         report += &format!("\n{}: {verdict}", member.endpoint());
     }
     Ok(report)
+}
+
+/// Warns if the source has more watch and keep-alive streams than the new members pass through. Clients without such a
+/// stream go unnoticed, and so do all clients of a source without metrics.
+fn warn_of_clients(source: &mut Client, target: &mut Client) {
+    let sum = |client: &mut Client, count: fn(&Metrics) -> f64| -> f64 {
+        let mut members = client.split(true).unwrap_or_default();
+        // A member may have several client URLs.
+        let counts = in_parallel(&mut members, |member| {
+            let header = member.call(&StatusRequest {}).ok()?.header?;
+            Some((header.member_id, count(&member.metrics())))
+        });
+        BTreeMap::from_iter(counts.into_iter().flatten())
+            .values()
+            .sum()
+    };
+    let open = sum(source, |page| {
+        let count = |name| -> f64 {
+            let is_stream = |labels: &str| labels.contains(r#"grpc_type="bidi_stream""#);
+            page.series(name)
+                .filter(|series| is_stream(series.0))
+                .map(|series| series.1)
+                .sum()
+        };
+        count("grpc_server_started_total") - count("grpc_server_handled_total")
+    });
+    let passed = sum(target, |page| {
+        page.sum("kontiki_migration_passed_streams")
+            .unwrap_or_default()
+    });
+    // `migrate start` has one.
+    let direct = open - passed - 1.0;
+    if direct > 0.0 {
+        note(&format!(
+            "Warning: the source has about {direct} watch or keep-alive streams of clients that have not moved. A Go \
+             client keeps its streams when its endpoints change, so restart it"
+        ));
+    }
 }
 
 /// Checks that the source is that of the migration, and has all revisions of the copy. Returns its revision.

@@ -5,11 +5,13 @@ use std::time::Duration;
 use kontiki_engine::base::Instant;
 
 use super::note;
-use crate::ctl::client::{TICK, now, pause};
+use crate::ctl::client::{Client, TICK, now, pause};
 use crate::ctl::failure::{Failure, Outcome};
 
 /// Time of errors after which a command that an operator waits for fails.
 const ERRORS_TIME_MAX: Duration = Duration::from_secs(30);
+/// Timeout up to which that of a client grows after errors.
+const CALL_TIME_MAX: Duration = Duration::from_secs(8);
 /// Least time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -30,7 +32,10 @@ impl Patience {
     }
 
     /// Pauses before the next attempt at `side`. Returns the error if errors have lasted too long.
-    pub(super) fn endure(&mut self, side: &str, error: &Failure) -> Outcome {
+    pub(super) fn endure(&mut self, side: &str, client: &mut Client, error: &Failure) -> Outcome {
+        // The call may only be slow.
+        let call_time = &mut client.settings.access.call_time;
+        *call_time = (*call_time).max(CALL_TIME_MAX.min(2 * *call_time));
         let since = *self.failing_since.get_or_insert_with(now);
         if !self.is_endless && now().since(since) > ERRORS_TIME_MAX {
             return Err(Failure::error(format!("{side} keeps failing: {error}")));

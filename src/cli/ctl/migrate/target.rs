@@ -76,7 +76,8 @@ impl Target {
         loop {
             match self.client.call(request) {
                 Err(error) if error.is_transient() || error.is(Refusal::TooManyRequests) => {
-                    self.patience.endure("the new cluster", &error)?;
+                    self.patience
+                        .endure("the new cluster", &mut self.client, &error)?;
                 }
                 outcome => {
                     self.patience.succeed();

@@ -15,6 +15,7 @@ use slab::Slab;
 
 use super::link::Link;
 use super::route::{self, Headers};
+use super::source::PassedStream;
 use super::unavailable;
 use crate::rpc::client::ResponseFields;
 use crate::rpc::grpc;
@@ -41,6 +42,7 @@ pub(super) struct Call {
     upstream: Option<(usize, u32)>,
     /// Set if the relay has added a token that is never valid.
     is_masked: bool,
+    counted: Option<PassedStream>,
     request: Request,
     response: Response,
     refusals: u8,
@@ -107,6 +109,7 @@ impl Call {
             head,
             upstream: None,
             is_masked: false,
+            counted: None,
             request: Request::default(),
             response: Response {
                 end: is_loop.then(|| End::Status(unavailable(LOOP))),
@@ -247,6 +250,8 @@ impl Call {
     pub(super) fn open(&mut self, id: u32, key: usize, link: &mut Link) -> bool {
         if let Some((stream, is_masked)) = link.open(&self.headers, id) {
             (self.upstream, self.is_masked) = (Some((key, stream)), is_masked);
+            let is_counted = self.is_gated && self.shape() == Some(Shape::BothStreams);
+            self.counted = is_counted.then(PassedStream::new);
         }
         self.upstream.is_some()
     }
@@ -398,7 +403,12 @@ impl Call {
         if !self.is_gated || self.response.end.is_some() {
             return;
         }
-        if self.can_restart() && (self.upstream.is_none() || self.is_open_ended()) {
+        // A token of the source is invalid here, and clients log in again only for a unary call or a new stream.
+        let needs_login = self.shape() != Some(Shape::Unary)
+            && ["token", "authorization"]
+                .iter()
+                .any(|name| self.headers.value(name).is_some());
+        if !needs_login && self.can_restart() && (self.upstream.is_none() || self.is_open_ended()) {
             // A lock or a campaign finds the key of its lease again, and with it its place in the queue.
             self.cancel(links);
             self.restart();
@@ -628,6 +638,17 @@ mod tests {
             assert!(!call.is_held() && !call.is_unconfirmed);
             let has_failed = matches!(call.response.end, Some(End::Status(_)));
             assert_eq!(has_failed, is_promoted);
+        }
+    }
+
+    /// Goal: a held stream continues at this member after the promotion, unless its client has to log in again.
+    #[test]
+    fn held_stream_with_a_token_is_opened_again() {
+        for fields in [&[][..], &[("token", "of the source")]] {
+            let mut call = Call::new(request(Method::Watch.path(), fields), NOW);
+            call.promote(&mut Slab::new());
+            assert_eq!(call.may_open(), fields.is_empty());
+            assert_eq!(call.response.end.is_none(), fields.is_empty());
         }
     }
 

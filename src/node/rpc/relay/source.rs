@@ -1,18 +1,44 @@
 //! The source of a migration as all cores share it: its URLs, the certificates for it, and whether it is still needed.
 
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::Url;
+use prometheus::IntGauge;
 
+use crate::io::meters::register;
 use crate::tls::Connector;
 
 /// Time between two checks for the promotion while calls are open at the source.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for which a URL that has failed is tried last.
 const AVOID_TIME: Duration = Duration::from_secs(10);
+
+static PASSED_STREAMS: LazyLock<IntGauge> = LazyLock::new(|| {
+    register(IntGauge::new(
+        "kontiki_migration_passed_streams",
+        "Watch and keep-alive streams that this member passes through to the source of a migration.",
+    ))
+});
+
+/// Counts a stream while it lives. `kontiki migrate` takes the source's other streams for clients that have not moved.
+pub(super) struct PassedStream(());
+
+impl PassedStream {
+    pub(super) fn new() -> PassedStream {
+        PASSED_STREAMS.inc();
+        PassedStream(())
+    }
+}
+
+impl Drop for PassedStream {
+    fn drop(&mut self) {
+        PASSED_STREAMS.dec();
+    }
+}
 
 /// Cluster that `--migrate-from` names.
 #[derive(Debug)]
