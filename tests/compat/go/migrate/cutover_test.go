@@ -39,8 +39,8 @@ const (
 type fault struct{ moment, victim string }
 
 // TestCutOver: clients move from three etcds to three new members, see no error, and lose no write, event, lease or lock.
+// It runs alone, because an election on an overloaded machine would cause errors.
 func TestCutOver(t *testing.T) {
-	t.Parallel()
 	if errs := cutOver(t, nil).errs; len(errs) > 0 {
 		t.Error(errors.Join(errs...))
 	}

@@ -43,10 +43,14 @@ func newMigration(t *testing.T, kind member.Kind, count int, secure bool, source
 	t.Cleanup(cancel)
 	m := &migration{t: t, ctx: ctx, flags: []string{"--command-timeout=60s", "--dial-timeout=60s"}}
 	var both, own []string
+	if count > 1 {
+		// Long enough that a loaded machine causes no election.
+		both = []string{"--election-timeout", "2500"}
+	}
 	if secure {
 		m.ca = member.NewAuthority(t)
 		root, ann, nameless := m.ca.Issue("root", ""), m.ca.Issue("ann", ""), m.ca.Issue("", "127.0.0.1")
-		both = m.ca.Flags("", nameless)
+		both = append(both, m.ca.Flags("", nameless)...)
 		own = []string{"--migrate-trusted-ca-file", m.ca.CertFile,
 			"--migrate-cert-file", root.CertFile + "," + ann.CertFile, "--migrate-key-file", root.KeyFile + "," + ann.KeyFile}
 		m.flags = append(m.flags, "--cacert", m.ca.CertFile, "--cert", nameless.CertFile, "--key", nameless.KeyFile, "--user=root:root")
