@@ -78,8 +78,10 @@ pub const MEMORY_MEASURE_IDLE: Duration = Duration::from_secs(1);
 /// must follow each other within this time.
 pub const SEAL_IDLE: Duration = Duration::from_millis(50);
 
-/// Bytes of the newest entries that a shard keeps in memory for its followers.
+/// Bytes of the newest entries that a shard keeps in memory for followers that lag.
 pub const RECENT_ENTRIES_BYTES_MAX: usize = 16 * MIB as usize;
+/// Bytes of them that it keeps although no follower is known to lag. After an election, a follower may lack them.
+pub const RECENT_ENTRIES_BYTES_MIN: usize = 2 * MIB as usize;
 /// Memory that those entries are copied to at a time.
 pub const RECENT_CHUNK_BYTES: usize = 256 * KIB as usize;
 

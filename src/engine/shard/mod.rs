@@ -391,6 +391,7 @@ impl Shard {
             return None;
         }
         self.requests.announcement.end_turn();
+        self.group.release_recent(&self.raft);
         self.group
             .release_held(&self.raft, now, &mut effects.messages)
     }

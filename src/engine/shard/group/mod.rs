@@ -120,6 +120,13 @@ impl Group {
         }
     }
 
+    /// Drops the recent entries that are committed and, at a leader, durable on all followers.
+    pub(crate) fn release_recent(&mut self, raft: &Raft) {
+        let members = raft.membership().members();
+        let matched = members.filter_map(|member| Some(raft.progress(member)?.matched));
+        self.recent.release(matched.fold(raft.commit(), Index::min));
+    }
+
     /// Sends the held messages that are due. Returns the deadline of the others.
     pub(crate) fn release_held(
         &mut self,

@@ -1,14 +1,15 @@
 //! Entries that were appended lately, as they lie in the log: what followers are sent without a read.
 //!
-//! A bounded copy in memory. A follower keeps one too, so that a new leader need not read its disk while
-//! the others wait for it. What is not here any more is read from the log.
+//! A bounded copy in memory. It is short while all followers keep up, so that its memory is reused while it is cached.
+//! A follower keeps one too, so that a new leader need not read its disk while the others wait for it. Older entries are
+//! read from the log.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
 use crate::base::Index;
-use crate::base::limits::RECENT_CHUNK_BYTES;
+use crate::base::limits::{RECENT_CHUNK_BYTES, RECENT_ENTRIES_BYTES_MIN};
 
 /// The newest entries of a log, in a row.
 #[derive(Debug)]
@@ -48,10 +49,21 @@ impl Recent {
         self.records.push_back(self.chunk.split().freeze());
         self.size_bytes += record.len();
         while self.size_bytes > self.size_bytes_max {
-            let oldest = self.records.pop_front().expect("something has bytes");
-            self.size_bytes -= oldest.len();
-            self.first = self.first.next();
+            self.drop_oldest();
         }
+    }
+
+    /// Drops records up to the index that no follower needs, while more than [`RECENT_ENTRIES_BYTES_MIN`] are left.
+    pub(crate) fn release(&mut self, replicated: Index) {
+        while self.size_bytes > RECENT_ENTRIES_BYTES_MIN && self.first <= replicated {
+            self.drop_oldest();
+        }
+    }
+
+    fn drop_oldest(&mut self) {
+        let oldest = self.records.pop_front().expect("something has bytes");
+        self.size_bytes -= oldest.len();
+        self.first = self.first.next();
     }
 
     /// The log ends after `after` now.

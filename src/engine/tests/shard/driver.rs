@@ -110,6 +110,8 @@ pub(crate) struct Driver {
     pub(crate) checkpoint_space: bool,
     /// States that were handed out to be freed beside the shard.
     pub(crate) freed_states: u64,
+    /// Reads of the log for followers.
+    pub(crate) log_reads: u64,
     salt: u64,
     requests: u32,
 }
@@ -258,6 +260,7 @@ impl Driver {
             unfinished: Vec::new(),
             checkpoint_space: true,
             freed_states: 0,
+            log_reads: 0,
             disk,
             now: Instant::default(),
             settings,
@@ -396,6 +399,7 @@ impl Driver {
             return true;
         }
         if let Some(read) = self.effects.log_reads.pop() {
+            self.log_reads += 1;
             let file = self.disk.segments.get(&read.location.segment);
             let file = file.map_or(&[][..], Vec::as_slice);
             let from = usize::try_from(read.location.offset).expect("small");

@@ -428,6 +428,30 @@ fn late_follower_catches_up() {
     }
 }
 
+/// Goal: a leader keeps entries in memory for a follower that lags. Its successor has kept only the newest committed ones,
+/// and reads older ones from the log.
+#[test]
+fn entries_stay_in_memory_while_a_follower_lacks_them() {
+    const VALUE_BYTES: usize = 64 << 10;
+    let log_reads = |missed_bytes: usize, changes_leader: bool| {
+        let mut group = Group::start(3, limits::RECENT_ENTRIES_BYTES_MAX);
+        let (leader, late) = (group.leader(), group.followers()[0]);
+        group.cut_off.insert(late);
+        for number in 0..missed_bytes / VALUE_BYTES {
+            let put = put(&format!("k{number:03}"), vec![b'v'; VALUE_BYTES]);
+            group.call(leader, put).expect("a majority answers");
+        }
+        group.cut_off = changes_leader.then_some(leader).into_iter().collect();
+        group.run(Duration::from_secs(6));
+        assert_eq!(group.contents(late).len(), missed_bytes / VALUE_BYTES);
+        group.member(group.leader()).log_reads
+    };
+    let kept = limits::RECENT_ENTRIES_BYTES_MIN;
+    assert_eq!(log_reads(2 * kept, false), 0);
+    assert_eq!(log_reads(kept / 2, true), 0);
+    assert_ne!(log_reads(2 * kept, true), 0);
+}
+
 /// Goal: a member with a damaged log cuts it there and takes part in nothing until it has everything from the leader
 /// again. It remembers that over a crash in between, and then counts and serves like the others. The same holds when
 /// nothing is left of its log, not even the first members.
