@@ -213,10 +213,12 @@ fn pong_shares_a_response() {
         assert_eq!(exchange(&ping).await, pong, "the connection was quiet");
         exchange(&request(3)).await;
         assert!(exchange(&ping).await.is_empty());
+        core.clock.advance(Duration::from_millis(50));
+        assert!(exchange(&[]).await.is_empty(), "a commit may take so long");
         let both = exchange(&request(5)).await;
         assert!(both.starts_with(&pong) && both.len() > pong.len());
         assert!(exchange(&ping).await.is_empty());
-        core.clock.advance(Duration::from_millis(20));
+        core.clock.advance(Duration::from_millis(100));
         assert_eq!(exchange(&[]).await, pong);
     });
 }
