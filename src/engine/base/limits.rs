@@ -80,9 +80,9 @@ pub const SEAL_IDLE: Duration = Duration::from_millis(50);
 
 /// Bytes of the newest entries that a shard keeps in memory for followers that lag.
 pub const RECENT_ENTRIES_BYTES_MAX: usize = 16 * MIB as usize;
-/// Bytes of them that it keeps although no follower is known to lag. After an election, a follower may lack them.
+/// Bytes of the newest entries that a shard always keeps, because a follower may lack them after an election.
 pub const RECENT_ENTRIES_BYTES_MIN: usize = 2 * MIB as usize;
-/// Memory that those entries are copied to at a time.
+/// Memory that the newest entries are copied to at a time.
 pub const RECENT_CHUNK_BYTES: usize = 256 * KIB as usize;
 
 /// Bytes of the log that are read at a time for a follower that lags; more if one commit is larger.

@@ -32,7 +32,7 @@ const MOVE_WAIT_MAX: Duration = Duration::from_millis(50);
 const MOVE_RETRY: Duration = Duration::from_secs(5);
 
 /// Longest time for which the response to a ping waits for other output. The Go client pings after nearly each response.
-/// Above the latency of a loaded cluster, and far below the timeout of a keepalive ping.
+/// The limit is above the latency of a loaded cluster, and far below the timeout of a keepalive ping.
 const PONG_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Connection that speaks HTTP/2. Completes when it is over, or ready to move.

@@ -1,7 +1,7 @@
 //! Entries that were appended lately, as they lie in the log: what followers are sent without a read.
 //!
-//! A bounded copy in memory. It is short while all followers keep up, so that its memory is reused while it is cached.
-//! A follower keeps one too, so that a new leader need not read its disk while the others wait for it. Older entries are
+//! A bounded copy in memory. It is short while all followers keep up, so that its memory stays in the CPU's cache. A
+//! follower keeps a copy too, so that a new leader need not read its disk while its followers wait. Older entries are
 //! read from the log.
 
 use std::collections::VecDeque;
@@ -53,9 +53,12 @@ impl Recent {
         }
     }
 
-    /// Drops records up to the index that no follower needs, while more than [`RECENT_ENTRIES_BYTES_MIN`] are left.
+    /// Drops records up to `replicated`, but keeps at least [`RECENT_ENTRIES_BYTES_MIN`].
     pub(crate) fn release(&mut self, replicated: Index) {
-        while self.size_bytes > RECENT_ENTRIES_BYTES_MIN && self.first <= replicated {
+        while self.first <= replicated
+            && let Some(oldest) = self.records.front()
+            && self.size_bytes - oldest.len() >= RECENT_ENTRIES_BYTES_MIN
+        {
             self.drop_oldest();
         }
     }
@@ -119,6 +122,19 @@ mod tests {
         assert_eq!(held(&recent), []);
         recent.push(Index(20), &[20; 16]);
         assert_eq!(held(&recent), [(20, 20)]);
+    }
+
+    /// Goal: replicated records are dropped down to the minimum, which large records never undercut.
+    #[test]
+    fn release_keeps_the_minimum() {
+        let mut recent = Recent::new(usize::MAX);
+        for index in 1..=5 {
+            recent.push(Index(index), &vec![1; RECENT_ENTRIES_BYTES_MIN - 1]);
+        }
+        recent.release(Index(1));
+        assert_eq!(held(&recent).len(), 4);
+        recent.release(Index(5));
+        assert_eq!(held(&recent), [(4, 1), (5, 1)]);
     }
 
     /// Goal: the oldest go when there are too many bytes.

@@ -432,7 +432,7 @@ fn late_follower_catches_up() {
 /// and reads older ones from the log.
 #[test]
 fn entries_stay_in_memory_while_a_follower_lacks_them() {
-    const VALUE_BYTES: usize = 64 << 10;
+    const VALUE_BYTES: usize = 16 << 10;
     let log_reads = |missed_bytes: usize, changes_leader: bool| {
         let mut group = Group::start(3, limits::RECENT_ENTRIES_BYTES_MAX);
         let (leader, late) = (group.leader(), group.followers()[0]);
