@@ -474,7 +474,12 @@ impl Watch {
 fn identify(client: &mut Client) -> Outcome<(u64, i64, i64)> {
     let before = client.call(&pb::StatusRequest {})?.raft_index;
     let header = read_header(client, "")?;
-    let after = client.call(&pb::StatusRequest {})?.raft_index;
+    let after = client.call(&pb::StatusRequest {})?;
+    // After a fail-over, the index may be that of a member that lags. It would pass for another history.
+    if after.header.unwrap_or_default().member_id != header.member_id {
+        return Err(ClientError::Closed.into());
+    }
+    let after = after.raft_index;
     let surplus = |index: u64| index.cast_signed().saturating_sub(header.revision);
     Ok((header.cluster_id, surplus(before), surplus(after)))
 }

@@ -68,6 +68,8 @@ pub(super) struct Copier {
     is_unverified: bool,
     /// Time at which the collected revisions are sent.
     batch_due: Option<Instant>,
+    /// Set while clients wait for the cut-over.
+    is_hurried: bool,
 }
 
 impl Copier {
@@ -84,6 +86,7 @@ impl Copier {
             snapshot_pause: Duration::ZERO,
             is_unverified: false,
             batch_due: None,
+            is_hurried: false,
         }
     }
 
@@ -124,10 +127,17 @@ impl Copier {
 
     /// Prepares for the time in which clients wait.
     pub(super) fn hurry(&mut self) {
-        self.source.settings.access.call_time = HELD_CALL_TIME;
-        self.target.client.settings.access.call_time = HELD_CALL_TIME;
-        if let Some(stream) = &mut self.stream {
-            stream.limit_stalls(HELD_STALL_MAX);
+        self.patience.shorten(&mut self.source, HELD_CALL_TIME);
+        let target = &mut self.target;
+        target.patience.shorten(&mut target.client, HELD_CALL_TIME);
+        self.is_hurried = true;
+        self.limit_stalls();
+    }
+
+    /// Gives the stream a short limit while clients wait. It grows with the source's timeout.
+    fn limit_stalls(&mut self) {
+        if let Some(stream) = self.stream.as_mut().filter(|_| self.is_hurried) {
+            stream.limit_stalls(HELD_STALL_MAX.max(self.source.settings.access.call_time));
         }
     }
 
@@ -155,7 +165,9 @@ impl Copier {
         if !self.starts {
             self.flush()?;
         }
-        self.patience.endure(SOURCE, &mut self.source, error)
+        self.patience.endure(SOURCE, &mut self.source, error)?;
+        self.limit_stalls();
+        Ok(())
     }
 
     pub(super) fn source_revision(&mut self) -> Outcome<i64> {
@@ -269,6 +281,7 @@ impl Copier {
         self.snapshot_at = now();
         self.users_due = now() + SNAPSHOT_AGE_FACTOR * now().since(begun);
         self.stream = Some(ChangeStream::new(&self.source, position, true));
+        self.limit_stalls();
         Ok(())
     }
 

@@ -148,7 +148,7 @@ pub(super) fn force(mut target: Target, source: Option<Client>, is_confirmed: bo
         }
         Some(Err(error)) if !error.is_transient() => {
             return Err(Failure::error(format!(
-                "the source still responds: {error}"
+                "the source still responds: {error}. If only a proxy in front of it is left, omit --from"
             )));
         }
         _ => confirm(FORCE_WARNING, is_confirmed)?,

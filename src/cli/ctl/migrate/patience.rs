@@ -10,7 +10,7 @@ use crate::ctl::failure::{Failure, Outcome};
 
 /// Time of errors after which a command that an operator waits for fails.
 const ERRORS_TIME_MAX: Duration = Duration::from_secs(30);
-/// Timeout up to which that of a client grows after errors.
+/// Timeout up to which that of a client grows after errors, unless `--command-timeout` is longer.
 const CALL_TIME_MAX: Duration = Duration::from_secs(8);
 /// Least time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -21,6 +21,8 @@ pub(super) struct Patience {
     /// Time of the first error since the last success.
     failing_since: Option<Instant>,
     warning_due: Instant,
+    /// Timeout that the client had before [`Patience::shorten`].
+    call_time_before: Duration,
 }
 
 impl Patience {
@@ -31,13 +33,18 @@ impl Patience {
         }
     }
 
+    /// Lowers the client's timeout until errors raise it again.
+    pub(super) fn shorten(&mut self, client: &mut Client, span: Duration) {
+        self.call_time_before = std::mem::replace(&mut client.settings.access.call_time, span);
+    }
+
     /// Pauses before the next attempt at `side`. Returns the error if errors have lasted too long.
     pub(super) fn endure(&mut self, side: &str, client: &mut Client, error: &Failure) -> Outcome {
         // The call may only be slow.
         let call_time = &mut client.settings.access.call_time;
-        *call_time = (*call_time).max(CALL_TIME_MAX.min(2 * *call_time));
+        *call_time = self.grown(*call_time);
         let since = *self.failing_since.get_or_insert_with(now);
-        if !self.is_endless && now().since(since) > ERRORS_TIME_MAX {
+        if !self.is_endless && now().since(since) > self.errors_time_max() {
             return Err(Failure::error(format!("{side} keeps failing: {error}")));
         }
         if now() >= self.warning_due {
@@ -50,5 +57,36 @@ impl Patience {
 
     pub(super) fn succeed(&mut self) {
         self.failing_since = None;
+    }
+
+    fn grown(&self, call_time: Duration) -> Duration {
+        let limit = CALL_TIME_MAX.max(self.call_time_before);
+        call_time.max(limit.min(call_time.saturating_mul(2)))
+    }
+
+    /// Leaves time for the attempts in which a shortened timeout grows back.
+    fn errors_time_max(&self) -> Duration {
+        ERRORS_TIME_MAX.max(self.call_time_before.saturating_mul(2))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: after a shortened timeout, a slow call gets the whole `--command-timeout` before the command gives up.
+    #[test]
+    fn timeout_grows_back() {
+        let patience = Patience {
+            call_time_before: Duration::from_mins(1),
+            ..Patience::default()
+        };
+        let (mut call_time, mut failing) = (Duration::from_secs(1), Duration::ZERO);
+        while call_time < patience.call_time_before {
+            failing += call_time;
+            assert!(failing <= patience.errors_time_max(), "at {call_time:?}");
+            call_time = patience.grown(call_time);
+        }
+        assert_eq!(patience.grown(call_time), patience.call_time_before);
     }
 }
