@@ -281,6 +281,20 @@ fn parse_profile(text: &str, profile: &str) -> Option<Credentials> {
     })
 }
 
+/// Returns a file of credentials without its other profiles, or `None` if it has no valid profile `default`.
+pub(crate) fn default_profile(text: &str) -> Option<String> {
+    let found = parse_profile(text, "default")?;
+    let token = found
+        .token()
+        .map(|token| format!("aws_session_token = {token}\n"));
+    Some(format!(
+        "[default]\naws_access_key_id = {}\naws_secret_access_key = {}\n{}",
+        found.key(),
+        found.secret(),
+        token.unwrap_or_default()
+    ))
+}
+
 fn read_cas(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>> {
     let cas: Vec<_> = match file {
         None => rustls_native_certs::load_native_certs().certs,

@@ -29,7 +29,7 @@ use kontiki_etcd::backup::import::ImportError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::bucket::BucketFlags;
+pub(crate) use self::bucket::{BucketFlags, default_profile};
 pub(crate) use self::catalog::Catalog;
 pub(crate) use self::name::{Name, Span};
 pub(crate) use self::restore::PointFlags;

@@ -36,6 +36,7 @@ use self::commands::Etcdutl;
 pub(crate) use self::examples::with_examples;
 use self::failure::{Failure, Outcome};
 pub(crate) use self::flags::with_etcdctl_rules;
+pub(crate) use self::follow::READY_STATUS;
 pub(crate) use self::migrate::Migrate;
 
 #[derive(Args)]

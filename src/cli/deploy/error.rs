@@ -21,6 +21,14 @@ pub(crate) enum Error {
     Locked(PathBuf),
     #[error("{0} is not a Debian package; tools/deploy/make-deb makes one")]
     NoPackage(PathBuf),
+    #[error(
+        "{0} must be UTF-8 text with a profile [default] that has aws_access_key_id and aws_secret_access_key"
+    )]
+    Credentials(PathBuf),
+    #[error(
+        "the continuous backup on {0} is not ready:\n{1}\nFix the cause or raise --patience, and run the command again"
+    )]
+    Follower(String, String),
     #[error("--rejoin: the inventory has no member {0}")]
     UnknownName(String),
     #[error("cannot make a certificate: {0}")]

@@ -4,11 +4,14 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use ring::digest::SHA256;
 
 use super::certificates::Certificates;
 use super::error::Error;
+use super::follower::CREDENTIALS_PATH;
 use super::inventory::{Backup, Host, Inventory};
+use crate::archive::default_profile;
 
 const PACKAGE_SIZE_BYTES_MAX: u64 = 1 << 30;
 const PACKAGE_MAGIC: &[u8] = b"!<arch>\ndebian-binary";
@@ -17,6 +20,7 @@ const PACKAGE_MAGIC: &[u8] = b"!<arch>\ndebian-binary";
 pub(super) fn of_host(
     inventory: &Inventory,
     certificates: &Certificates,
+    credentials: Option<&str>,
     host: &Host,
 ) -> Result<Vec<(&'static str, String)>, Error> {
     let mut files = vec![
@@ -29,9 +33,19 @@ pub(super) fn of_host(
             drop_in(&inventory.flags(host)),
         ),
     ];
+    let follower = inventory.follower_on(host);
+    if inventory.backup.is_some() || follower.is_some() {
+        files.push(("/etc/kontiki/backup.pem", certificates.backup(host)?));
+    }
+    if let Some(follower) = follower {
+        files.push((
+            "/etc/systemd/system/kontiki-follower.service",
+            follower_service(&follower.arguments(inventory)),
+        ));
+        files.extend(credentials.map(|text| (CREDENTIALS_PATH, text.into())));
+    }
     if let Some(backup) = &inventory.backup {
         files.extend([
-            ("/etc/kontiki/backup.pem", certificates.backup(host)?),
             ("/etc/kontiki/backup.sh", include_str!("backup.sh").into()),
             (
                 "/etc/systemd/system/kontiki-backup.service",
@@ -64,17 +78,30 @@ pub(super) fn first_start<'a>(
 
 /// Reads the package once, so all hosts get the same bytes.
 pub(super) fn read_package(path: &Path) -> Result<Vec<u8>, Error> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| {
-            file.take(PACKAGE_SIZE_BYTES_MAX + 1)
-                .read_to_end(&mut bytes)
-        })
-        .map_err(Error::file(path))?;
+    let bytes = read(path, PACKAGE_SIZE_BYTES_MAX)?;
     if !bytes.starts_with(PACKAGE_MAGIC) {
         return Err(Error::NoPackage(path.into()));
     }
-    if bytes.len() as u64 > PACKAGE_SIZE_BYTES_MAX {
+    Ok(bytes)
+}
+
+/// Returns the S3 credentials of the continuous backup, if it has any. Other profiles of the file stay on this machine.
+pub(super) fn read_credentials(inventory: &Inventory) -> Result<Option<String>, Error> {
+    let follower = inventory.follower.as_ref();
+    let Some(path) = follower.and_then(|follower| follower.credentials.as_ref()) else {
+        return Ok(None);
+    };
+    let bytes = read(path, CONFIG_FILE_SIZE_BYTES_MAX)?;
+    let profile = str::from_utf8(&bytes).ok().and_then(default_profile);
+    profile.map(Some).ok_or(Error::Credentials(path.clone()))
+}
+
+fn read(path: &Path, size_bytes_max: u64) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(size_bytes_max + 1).read_to_end(&mut bytes))
+        .map_err(Error::file(path))?;
+    if bytes.len() as u64 > size_bytes_max {
         return Err(Error::File(path.into(), io::ErrorKind::FileTooLarge.into()));
     }
     Ok(bytes)
@@ -90,25 +117,57 @@ pub(super) fn digest(bytes: impl AsRef<[u8]>) -> String {
         .collect()
 }
 
-fn drop_in(flags: &[String]) -> String {
-    let escape = |flag: &str| {
-        flag.replace('\\', "\\\\")
+/// Returns the program with its arguments, in the syntax of a unit.
+fn command_line(arguments: &[String]) -> String {
+    let escape = |word: &str| {
+        word.replace('\\', "\\\\")
             .replace('"', "\\\"")
             .replace('%', "%%")
             .replace('$', "$$")
     };
-    let flags: String = flags
+    let arguments: String = arguments
         .iter()
-        .map(|flag| format!(" \\\n  \"{}\"", escape(flag)))
+        .map(|word| format!(" \\\n  \"{}\"", escape(word)))
         .collect();
+    format!("/usr/bin/kontiki{arguments}")
+}
+
+fn drop_in(flags: &[String]) -> String {
     format!(
         "# kontiki deploy overwrites this file. Change the inventory instead.
 [Service]
 EnvironmentFile=
 EnvironmentFile=/etc/kontiki/first-start.env
 ExecStart=
-ExecStart=/usr/bin/kontiki{flags}
-"
+ExecStart={}
+",
+        command_line(flags)
+    )
+}
+
+/// With `Type=notify`, a boot would wait for the cluster and the archive.
+fn follower_service(arguments: &[String]) -> String {
+    format!(
+        "[Unit]
+Description=Continuous backup of Kontiki
+After=kontiki.service
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+NotifyAccess=main
+User=kontiki
+Environment=TMPDIR=/var/tmp
+ExecStart={}
+Restart=always
+RestartSec=5
+NoNewPrivileges=yes
+ProtectSystem=full
+
+[Install]
+WantedBy=multi-user.target
+",
+        command_line(arguments)
     )
 }
 

@@ -10,7 +10,8 @@ umask 022
 etc=/etc/kontiki
 units=/etc/systemd/system
 state=/var/lib/kontiki
-backup_files="$etc/backup.pem $etc/backup.sh $units/kontiki-backup.service $units/kontiki-backup.timer"
+schedule_files="$etc/backup.sh $units/kontiki-backup.service $units/kontiki-backup.timer"
+follower_files="$etc/s3-credentials $units/kontiki-follower.service"
 member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf"
 
 fail() {
@@ -30,7 +31,7 @@ survey() {
     if [ -d $state/data ] && [ -n "$(ls $state/data)" ]; then echo data; fi
     if systemctl --quiet is-active kontiki; then echo running; fi
     grep -so 'listen-peer-urls=[^"]*' $units/kontiki.service.d/deploy.conf || true
-    for file in $etc/ca.crt $member_files $backup_files; do
+    for file in $etc/ca.crt $member_files $etc/backup.pem $schedule_files $follower_files; do
         if [ -e "$file" ]; then echo "file $(sha256sum "$file")"; fi
     done
 }
@@ -51,7 +52,7 @@ install_package() {
 
 # put PATH TEXT: replaces a file in one step. Only the member reads keys.
 put() {
-    case "$1" in *.pem) mode=640 ;; *) mode=644 ;; esac
+    case "$1" in *.pem | *-credentials) mode=640 ;; *) mode=644 ;; esac
     touch $etc/changed
     install -D --mode $mode --group kontiki /dev/null "$1.new"
     printf %s "$2" >"$1.new"
@@ -61,7 +62,19 @@ put() {
 
 remove_backup_schedule() {
     if [ -e $units/kontiki-backup.timer ]; then systemctl disable --now kontiki-backup.timer; fi
-    rm -f $backup_files
+    rm -f $schedule_files
+}
+
+remove_follower() {
+    if [ -e $units/kontiki-follower.service ]; then systemctl disable --now kontiki-follower; fi
+    rm -f $follower_files $etc/s3-credentials.new
+}
+
+# Prints the status that the follower has reported, and then the end of its log.
+follower_status() {
+    systemctl start kontiki-follower
+    if systemctl --quiet is-active kontiki-follower; then systemctl show --value --property StatusText kontiki-follower; fi
+    journalctl --unit kontiki-follower --lines 10 --output cat
 }
 
 preflight() {
@@ -83,6 +96,10 @@ start() {
         systemctl --quiet enable kontiki-backup.timer
         systemctl restart kontiki-backup.timer
     fi
+    if [ -e $units/kontiki-follower.service ]; then
+        systemctl --quiet enable kontiki-follower
+        systemctl restart kontiki-follower
+    fi
     touch $etc/started
     rm -f $etc/changed $etc/prepared
 }
@@ -95,8 +112,9 @@ set_aside() {
 # Keeps the files that tie the data to its cluster.
 uninstall() {
     remove_backup_schedule
+    remove_follower
     dpkg --purge kontiki
-    rm -f $member_files $etc/package
+    rm -f $member_files $etc/backup.pem $etc/package
     rmdir $units/kontiki.service.d 2>/dev/null || true
     systemctl daemon-reload
     [ -e $state/data ] || [ -e $etc/started ] || delete_marks

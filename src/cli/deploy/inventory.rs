@@ -10,6 +10,8 @@ use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use kontiki_node::config::{self, ConfigErrors, Value};
 use serde::Deserialize;
 
+use super::follower::Follower;
+
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 const NAME_CHARS_MAX: usize = 63;
@@ -39,6 +41,8 @@ pub(super) struct Inventory {
     #[serde(default)]
     settings: Settings,
     pub(super) backup: Option<Backup>,
+    #[serde(rename = "continuous-backup")]
+    pub(super) follower: Option<Follower>,
 }
 
 #[derive(Deserialize)]
@@ -86,10 +90,12 @@ pub(crate) enum Fault {
     Reserved(String),
     #[error("settings of {0}: {1}")]
     Settings(String, ConfigErrors),
+    #[error("continuous-backup: {0}")]
+    Follower(String),
 }
 
 impl Inventory {
-    /// Reads and checks the file. The path of the package is relative to `path`.
+    /// Reads and checks the file. The paths of the package and the credentials are relative to `path`.
     pub(super) fn read(file: impl Read, path: &Path) -> Result<Inventory, Fault> {
         let mut bytes = Vec::new();
         file.take(CONFIG_FILE_SIZE_BYTES_MAX + 1)
@@ -99,6 +105,11 @@ impl Inventory {
         }
         let mut inventory: Inventory = config::read_yaml(&bytes).map_err(Fault::Form)?;
         inventory.package = path.with_file_name(&inventory.package);
+        if let Some(follower) = &mut inventory.follower
+            && let Some(file) = &mut follower.credentials
+        {
+            *file = path.with_file_name(&file);
+        }
         inventory.check()?;
         Ok(inventory)
     }
@@ -106,6 +117,12 @@ impl Inventory {
     /// Returns the hosts that are not retired.
     pub(super) fn members(&self) -> impl Iterator<Item = &Host> {
         self.hosts.iter().filter(|host| !host.retired)
+    }
+
+    /// Returns the continuous backup if this host runs it.
+    pub(super) fn follower_on(&self, host: &Host) -> Option<&Follower> {
+        let follower = self.follower.as_ref();
+        follower.filter(|follower| follower.host == host.name)
     }
 
     /// Returns the command line of a member. It names no other host, so a change of the members restarts none.
@@ -138,7 +155,8 @@ impl Inventory {
             }
             self.check_settings(host)?;
         }
-        Ok(())
+        let follower = self.follower.as_ref();
+        follower.map_or(Ok(()), |follower| follower.check(self))
     }
 
     fn check_settings(&self, host: &Host) -> Result<(), Fault> {
@@ -209,7 +227,7 @@ fn flag_value(name: &str, text: &str) -> String {
     }
 }
 
-fn check_name(name: &str) -> Result<(), Fault> {
+pub(super) fn check_name(name: &str) -> Result<(), Fault> {
     let is_name = name.len() <= NAME_CHARS_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name
@@ -223,7 +241,7 @@ fn check_name(name: &str) -> Result<(), Fault> {
 }
 
 /// Checks a text that becomes a part of one line in a unit.
-fn check_line(text: &str) -> Result<(), Fault> {
+pub(super) fn check_line(text: &str) -> Result<(), Fault> {
     match text.contains(char::is_control) {
         true => Err(Fault::Control(text.into())),
         false => Ok(()),

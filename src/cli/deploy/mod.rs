@@ -4,6 +4,7 @@
 //! stops at the first failure. So a second run continues an interrupted one. Only `--delete-data` deletes data.
 
 mod error;
+mod follower;
 mod inventory;
 mod plan;
 
@@ -47,7 +48,7 @@ pub(crate) struct Arguments {
     /// Delete the data of retired hosts; with --remove, that of all hosts. Backups stay.
     #[arg(long)]
     delete_data: bool,
-    /// Time for a member to serve after its start, or to catch up.
+    /// Time for a member to serve after its start or to catch up, and for the first snapshot of a continuous backup.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     patience: u16,
 }
@@ -65,9 +66,12 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     {
         return Err(Error::UnknownName(name.clone()));
     }
-    let package = match arguments.remove {
-        true => Vec::new(),
-        false => files::read_package(&inventory.package)?,
+    let (package, credentials) = match arguments.remove {
+        true => (Vec::new(), None),
+        false => (
+            files::read_package(&inventory.package)?,
+            files::read_credentials(&inventory)?,
+        ),
     };
     let certificates =
         Certificates::open(&path.with_file_name(format!("{}.pki", inventory.cluster)))?;
@@ -79,6 +83,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         certificates: &certificates,
         package_digest: files::digest(&package),
         package,
+        credentials,
     };
     if converge(&deployment, &arguments)?.is_partial
         && arguments.apply
@@ -90,6 +95,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         && arguments.apply
         && !arguments.remove
     {
+        deployment.await_follower(patience)?;
         let urls: Vec<String> = inventory.members().map(|host| host.client_url()).collect();
         say!("The cluster serves. For etcdctl, kontiki ctl and kontiki tune:");
         say!("export ETCDCTL_ENDPOINTS={}", ssh::quote(&urls.join(",")));

@@ -1,15 +1,24 @@
 //! The survey of a host, and the steps of a plan as calls to hosts and to the cluster.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kontiki_node::io::clock::Clock;
 
 use super::certificates::Certificates;
 use super::cluster::{Cluster, member_at};
 use super::error::Error;
 use super::files;
+use super::follower::CREDENTIALS_PATH;
 use super::inventory::{Host, Inventory};
 use super::plan::{Facts, Step};
 use super::ssh::{Ssh, quote};
+use crate::ctl::READY_STATUS;
 use crate::output::say;
+use crate::progress;
+
+/// Pause between two looks at the continuous backup.
+const FOLLOWER_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Deployment<'a> {
     pub(super) inventory: &'a Inventory,
@@ -17,6 +26,7 @@ pub(super) struct Deployment<'a> {
     pub(super) cluster: Cluster<'a>,
     pub(super) package: Vec<u8>,
     pub(super) package_digest: String,
+    pub(super) credentials: Option<String>,
 }
 
 impl Deployment<'_> {
@@ -57,7 +67,7 @@ impl Deployment<'_> {
         {
             return Err(Error::OtherMember(host.name.clone(), url.into()));
         }
-        let wanted = files::of_host(self.inventory, self.certificates, host)?;
+        let wanted = self.files_of(host)?;
         let wanted: BTreeSet<String> = wanted
             .iter()
             .map(|(path, text)| file_fact(path, text))
@@ -109,14 +119,53 @@ impl Deployment<'_> {
                 &self.package,
             )?;
         }
+        let files = self.files_of(host)?;
         let mut calls = String::new();
-        for (path, text) in files::of_host(self.inventory, self.certificates, host)? {
-            calls += &format!("put {path} {}\n", quote(&text));
+        for (path, text) in &files {
+            calls += &format!("put {path} {}\n", quote(text));
         }
         if self.inventory.backup.is_none() {
-            calls += "remove_backup_schedule";
+            calls += "remove_backup_schedule\n";
+        }
+        if self.inventory.follower_on(host).is_none() {
+            calls += "remove_follower\n";
+        }
+        for secret in ["/etc/kontiki/backup.pem", CREDENTIALS_PATH] {
+            if files.iter().all(|(path, _)| *path != secret) {
+                calls += &format!("rm -f {secret}\n");
+            }
         }
         ssh.run(&calls).map(drop)
+    }
+
+    fn files_of(&self, host: &Host) -> Result<Vec<(&'static str, String)>, Error> {
+        let credentials = self.credentials.as_deref();
+        files::of_host(self.inventory, self.certificates, credentials, host)
+    }
+
+    /// Waits until the continuous backup, if there is one, follows the cluster and can be restored.
+    pub(super) fn await_follower(&self, patience: Duration) -> Result<(), Error> {
+        let mut members = self.inventory.members();
+        let Some(host) = members.find(|host| self.inventory.follower_on(host).is_some()) else {
+            return Ok(());
+        };
+        let clock = Clock::new();
+        let deadline = clock.now() + patience;
+        let status = || format!("waiting for the continuous backup on {}", host.name);
+        progress::show(status, || {
+            loop {
+                let report = self.ssh(host).run("follower_status")?;
+                if report.lines().next() == Some(READY_STATUS) {
+                    return Ok(());
+                }
+                if clock.now() >= deadline {
+                    return Err(Error::Follower(host.name.clone(), report.trim().into()));
+                }
+                std::thread::park_timeout(FOLLOWER_PAUSE);
+            }
+        })?;
+        say!("The continuous backup runs on {}.", host.name);
+        Ok(())
     }
 
     fn preflight(&self, host: &Host) -> Result<(), Error> {

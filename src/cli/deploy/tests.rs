@@ -159,6 +159,28 @@ fn inventory_is_read() {
     }
 }
 
+/// Goal: one host runs the continuous backup, which reads from all members. Its credentials lie beside the inventory.
+#[test]
+fn continuous_backup_is_read() {
+    let inventory = read(
+        "- {name: a, address: 127.0.0.1}\n- {name: b, address: 127.0.0.2}\n- {name: c, address: 127.0.0.3, retired: true}\n\
+         continuous-backup: {host: b, archive: 's3://x/y', credentials: keys, settings: {retention: 168h}}",
+    )
+    .unwrap();
+    assert!(inventory.follower_on(&inventory.hosts[0]).is_none());
+    let follower = inventory.follower_on(&inventory.hosts[1]).unwrap();
+    assert_eq!(follower.credentials, Some("site/keys".into()));
+    let command = follower.arguments(&inventory).join(" ") + " ";
+    for words in [
+        "backup --follow s3://x/y ",
+        "--endpoints=https://127.0.0.1:2379,https://127.0.0.2:2379 ",
+        "--retention=168h ",
+        "--s3-credentials=/etc/kontiki/s3-credentials ",
+    ] {
+        assert!(command.contains(words), "{command}");
+    }
+}
+
 /// Goal: an inventory may be saved as Windows does, and may have YAML's spellings of booleans and numbers.
 #[test]
 fn inventory_in_other_spellings_is_read() {
@@ -206,6 +228,36 @@ fn mistakes_are_named() {
         ("ssh-options: -v", "write a list"),
         ("settings: {pre-vote: perhaps}", "not true or false"),
         ("backup: {schedule: daily, keep: 0}", "nonzero"),
+        ("continuous-backup: {host: b, archive: /b}", "name a host"),
+        ("continuous-backup: {host: a, archive: b}", "absolute path"),
+        (
+            "continuous-backup: {host: a, archive: 's3://k:s@b', credentials: c}",
+            "contains an @",
+        ),
+        (
+            "continuous-backup: {host: a, archive: /b, settings: {password: c}}",
+            "reserved",
+        ),
+        (
+            "continuous-backup: {host: a, archive: 's3://b'}",
+            "needs `credentials`",
+        ),
+        (
+            "continuous-backup: {host: a, archive: \"/b\\nc\"}",
+            "control character",
+        ),
+        (
+            "continuous-backup: {host: a, archive: /b, settings: {endpoints: c}}",
+            "reserved",
+        ),
+        (
+            "continuous-backup: {host: a, archive: /b, settings: {retention: long}}",
+            "invalid value 'long' for '--retention",
+        ),
+        (
+            "continuous-backup: {host: a, archive: /b, settings: {retension: 1h}}",
+            "unexpected argument '--retension'",
+        ),
     ] {
         let fault = read(&format!("- {{name: a, address: 127.0.0.1}}\n{more}"))
             .err()

@@ -3,7 +3,7 @@
 //! While the archive is down, the queue fills and the reader stops. The source's history then holds the rest.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -90,7 +90,8 @@ impl Lane {
                 }
             }
             if stream.position().current_ms > start.current_ms {
-                follower.has_started.store(true, Relaxed);
+                follower.has_started.store(true, SeqCst);
+                follower.report_if_ready(timeline);
             }
         }
         lock(&self.queue).is_closed = true;

@@ -11,11 +11,12 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, OnceLock};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::{Mutex, Once, OnceLock};
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
+use sd_notify::NotifyState;
 
 use self::lane::{Lane, lock};
 use self::metrics::Metrics;
@@ -28,6 +29,8 @@ use crate::archive::{Archive, ArchiveError, BucketFlags, Catalog, Manifest, Name
 use crate::changes::{Position, time_text, wall_ms};
 use crate::output::say;
 
+/// Status for systemd, once the archive can be restored and a stream has caught up. `kontiki deploy` waits for it.
+pub(crate) const READY_STATUS: &str = "following";
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Least time between two warnings of one activity.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -67,6 +70,8 @@ struct Follower<'a> {
     interrupt: Interrupt,
     /// Whether a stream has caught up once. Until then, an error of the settings ends the command.
     has_started: AtomicBool,
+    /// Completed once [`READY_STATUS`] was sent.
+    ready: Once,
     /// Whether a write has failed since the last removal of expired objects, and the earliest time of the next one.
     needs_room: AtomicBool,
     prune_due: Mutex<Instant>,
@@ -97,6 +102,7 @@ impl FollowFlags {
             metrics: &metrics,
             interrupt: Interrupt::catch()?,
             has_started: AtomicBool::new(false),
+            ready: Once::new(),
             needs_room: AtomicBool::new(false),
             prune_due: Mutex::default(),
             fatal: OnceLock::new(),
@@ -211,7 +217,8 @@ impl Follower<'_> {
         if let Some(snapshot) = first {
             let manifest = self.write_parts(timeline.id, &snapshot, || self.is_stopping())?;
             self.write_manifest(timeline.id, snapshot.taken_ms, &manifest)?;
-            timeline.has_snapshot.store(true, Relaxed);
+            timeline.has_snapshot.store(true, SeqCst);
+            self.report_if_ready(timeline);
             self.prune(None);
         }
         loop {
@@ -381,6 +388,14 @@ impl Follower<'_> {
     fn publish(&self, timeline: &Timeline) {
         if timeline.has_snapshot.load(Relaxed) {
             self.metrics.note_restorable(&timeline.stored());
+        }
+    }
+
+    fn report_if_ready(&self, timeline: &Timeline) {
+        if timeline.has_snapshot.load(SeqCst) && self.has_started.load(SeqCst) {
+            let states = [NotifyState::Ready, NotifyState::Status(READY_STATUS)];
+            // Ignores errors: the backup works without its supervisor.
+            self.ready.call_once(|| drop(sd_notify::notify(&states)));
         }
     }
 

@@ -231,6 +231,33 @@ func TestScheduledBackup(t *testing.T) {
 	s.holds([]string{"kept"}, h)
 }
 
+// TestContinuousBackup: a follower that cannot store fails the deployment. It is replaced by a working one on another
+// host, whose archive restores the newest revision.
+func TestContinuousBackup(t *testing.T) {
+	s := newSite(t, bootHosts(t, 2))
+	first, second := s.hosts[0], s.hosts[1]
+	const keys = "\naws_access_key_id = key\naws_secret_access_key = secret\n"
+	write(s.directory+"/keys", "[other]"+keys)
+	s.more = "continuous-backup: {host: m0, archive: 's3://b', credentials: keys, settings: {s3-endpoint: 'http://10.0.0.1:9'}}"
+	s.fails("a profile [default]")
+	write(s.directory+"/keys", "[other]"+keys+"[default]"+keys)
+	s.fails("is not ready", "--patience", "20")
+	first.run("test $(grep -c secret /etc/kontiki/s3-credentials) = 1")
+	contains(t, first.run("stat --format '%a %G' /etc/kontiki/s3-credentials"), "640 kontiki")
+
+	s.more = "continuous-backup: {host: m1, archive: /var/lib/kontiki/archive, settings: {segment-interval: 100ms}}"
+	s.apply()
+	first.run("test ! -e /etc/kontiki/s3-credentials; test ! -e /etc/kontiki/backup.pem; ! systemctl is-active kontiki-follower")
+	second.run("systemctl is-enabled kontiki-follower")
+	revision := member.Must(s.connect(first).Put(t.Context(), "key", "value")).Header.Revision
+	second.await(fmt.Sprintf("kontiki restore /var/lib/kontiki/archive --to-revision %d --data-dir /tmp/restored", revision))
+
+	s.apply("--remove", "--delete-data")
+	if left := second.run("find /etc -name '*kontiki*'; ls /var/lib/kontiki"); left != "archive" {
+		t.Errorf("left behind:\n%s", left)
+	}
+}
+
 // TestShardsAreDeployed: three hosts with shards serve through a rolling restart. Their timers keep the newest backups of all shards.
 func TestShardsAreDeployed(t *testing.T) {
 	s := newSite(t, bootHosts(t, 3))
