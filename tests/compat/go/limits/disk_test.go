@@ -20,9 +20,9 @@ import (
 	"kontiki/tests/member"
 )
 
-// mount makes a file system in a file, until the end of the test.
-func mount(t *testing.T, kind string, sizeMiB int) string {
-	image, path := filepath.Join(t.TempDir(), "image"), t.TempDir()
+// mount makes a file system in a file of a directory, until the end of the test.
+func mount(t *testing.T, directory, kind string, sizeMiB int) string {
+	image, path := filepath.Join(directory, "image"), t.TempDir()
 	run(t, "truncate", "-s", fmt.Sprint(sizeMiB*mib), image)
 	run(t, "mkfs."+kind, "-q", image)
 	run(t, "mount", "-o", "loop", image, path)
@@ -32,8 +32,13 @@ func mount(t *testing.T, kind string, sizeMiB int) string {
 
 // onDisks gives each member a file system of its own.
 func onDisks(t *testing.T, kind string, sizeMiB int) member.Options {
+	return onMounts(func() string { return mount(t, t.TempDir(), kind, sizeMiB) })
+}
+
+// onMounts puts each member's data below the next mount point.
+func onMounts(next func() string) member.Options {
 	return member.Options{AdvertiseOwnURL: true, Prepare: func(directory string, _ []string) {
-		data := filepath.Join(mount(t, kind, sizeMiB), "data")
+		data := filepath.Join(next(), "data")
 		member.Must(0, errors.Join(os.Mkdir(data, 0o700), os.Symlink(data, directory)))
 	}}
 }
@@ -136,11 +141,43 @@ func TestFullLeader(t *testing.T) {
 
 // TestFrozenDisk: while the file system is frozen for 35 s under writes, reads and probes are answered, and the member lives.
 func TestFrozenDisk(t *testing.T) {
-	m := member.Start(t, member.Subject(t), onDisks(t, "ext4", 1024))
+	inEachMode(t, func(t *testing.T, kind string, start func(disk string) *member.Member) {
+		disk := mount(t, t.TempDir(), kind, 1024)
+		outlastFreeze(t, start(disk), disk)
+	})
+}
+
+// TestStalledDevice: the same while the device completes no write. It is a file in a frozen file system.
+func TestStalledDevice(t *testing.T) {
+	inEachMode(t, func(t *testing.T, kind string, start func(disk string) *member.Member) {
+		outer := mount(t, t.TempDir(), "ext4", 2048)
+		outlastFreeze(t, start(mount(t, outer, kind, 1024)), outer)
+	})
+}
+
+// inEachMode runs a test in parallel for each file system and each way to write the log.
+func inEachMode(t *testing.T, test func(t *testing.T, kind string, start func(disk string) *member.Member)) {
+	onEachFileSystem(t, func(t *testing.T, kind string) {
+		t.Parallel()
+		for _, mode := range []string{"mapped", "written"} {
+			t.Run(mode, func(t *testing.T) {
+				t.Parallel()
+				test(t, kind, func(disk string) *member.Member {
+					options := onMounts(func() string { return disk })
+					options.Flags = []string{"--wal-write", mode}
+					return member.Start(t, member.Subject(t), options)
+				})
+			})
+		}
+	})
+}
+
+// outlastFreeze freezes the file system at a path, which must stop the member's writes and nothing else.
+func outlastFreeze(t *testing.T, m *member.Member, path string) {
 	l := connect(t, m)
 	l.check(nil, l.batch(0, 1))
-	run(t, "fsfreeze", "--freeze", diskOf(m))
-	thaw := sync.OnceFunc(func() { run(t, "fsfreeze", "--unfreeze", diskOf(m)) })
+	run(t, "fsfreeze", "--freeze", path)
+	thaw := sync.OnceFunc(func() { run(t, "fsfreeze", "--unfreeze", path) })
 	defer thaw()
 	var writes sync.WaitGroup
 	var longest time.Duration
@@ -159,6 +196,9 @@ func TestFrozenDisk(t *testing.T) {
 			t.Fatal(response.Status)
 		}
 		longest = max(longest, time.Since(begun))
+	}
+	if member.Must(l.Get(l.soon(), "large", clientv3.WithCountOnly())).Count != 0 {
+		t.Error("a write was committed during the freeze")
 	}
 	thaw()
 	writes.Wait()
