@@ -44,8 +44,6 @@ const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval of lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// Connections of the load to each member.
-const CONNECTIONS_PER_MEMBER: usize = 4;
 /// Time limit of one put, and longest time without any connection.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Messages of kontiki and etcd about a slow sync.
@@ -57,6 +55,9 @@ pub struct Spec {
     /// Puts in flight, over all members.
     #[arg(long, default_value_t = 1_000)]
     in_flight: usize,
+    /// Connections of the load to each member.
+    #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..))]
+    connections_per_member: u8,
     /// Number of keys, which are overwritten again and again.
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
@@ -237,6 +238,7 @@ impl Experiment for Spec {
             self.timing.describe(),
         );
         parameters.add("load, to all members", load);
+        parameters.add("connections to each member", self.connections_per_member);
         parameters.add("threads that burn CPU", self.stress);
         parameters.add("compaction", compaction);
         parameters.add("asked for", format!("{:?}", self.duration));
@@ -320,7 +322,7 @@ impl Spec {
             setup.seed,
         );
         RunSpec {
-            connections: in_flight.min(CONNECTIONS_PER_MEMBER * cluster.size()),
+            connections: in_flight.min(usize::from(self.connections_per_member) * cluster.size()),
             duration: self.duration,
             timeout: PATIENCE,
             connect_timeout: PATIENCE,
