@@ -119,7 +119,7 @@ pub(super) fn take_snapshot(
     for (shard, prefix) in (0..).zip(prefixes) {
         client.settings.shard = None;
         let current_ms = wall_ms();
-        let (cluster, index_surplus, _) = identify(client)?;
+        let (cluster, index_surplus, _) = identify(client, i64::MIN)?;
         if positions.iter().any(|other| other.cluster != cluster) {
             return Err(Failure::error("the endpoints belong to different clusters"));
         }
@@ -248,7 +248,8 @@ impl ChangeStream {
     }
 
     fn open(&mut self) -> Result<Watch, StreamError> {
-        let (cluster, surplus_min, surplus_max) = identify(&mut self.caller)?;
+        let (cluster, surplus_min, surplus_max) =
+            identify(&mut self.caller, self.position.index_surplus)?;
         let position = &mut self.position;
         if cluster != position.cluster {
             return Err(Break::OtherCluster(cluster).into());
@@ -471,16 +472,17 @@ impl Watch {
 }
 
 /// Returns the cluster id, and a lower and an upper bound of [`Position::index_surplus`].
-fn identify(client: &mut Client) -> Outcome<(u64, i64, i64)> {
+fn identify(client: &mut Client, known_surplus: i64) -> Outcome<(u64, i64, i64)> {
     let before = client.call(&pb::StatusRequest {})?.raft_index;
     let header = read_header(client, "")?;
     let after = client.call(&pb::StatusRequest {})?;
-    // After a fail-over, the index may be that of a member that lags. It would pass for another history.
-    if after.header.unwrap_or_default().member_id != header.member_id {
-        return Err(ClientError::Closed.into());
-    }
+    let is_same_member = after.header.unwrap_or_default().member_id == header.member_id;
     let after = after.raft_index;
     let surplus = |index: u64| index.cast_signed().saturating_sub(header.revision);
+    // After a fail-over, the index may be that of a member that lags. It would be mistaken for a restored source.
+    if !is_same_member && surplus(after) < known_surplus {
+        return Err(ClientError::Closed.into());
+    }
     Ok((header.cluster_id, surplus(before), surplus(after)))
 }
 

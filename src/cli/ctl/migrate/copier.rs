@@ -40,6 +40,8 @@ const SNAPSHOT_AGE_FACTOR: u32 = 10;
 const HELD_CALL_TIME: Duration = Duration::from_secs(1);
 /// Silence of the change stream during the cut-over, before it tries another member.
 const HELD_STALL_MAX: Duration = Duration::from_secs(3);
+/// Breaks of the change stream that a cut-over tolerates. Each costs a snapshot while clients wait.
+const HELD_BREAKS_MAX: usize = 3;
 /// Pause before a snapshot that follows another one. It doubles, so that the source is not flooded with snapshots.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(100);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_mins(1);
@@ -70,6 +72,8 @@ pub(super) struct Copier {
     batch_due: Option<Instant>,
     /// Set while clients wait for the cut-over.
     is_hurried: bool,
+    /// Breaks of the stream in that time.
+    held_breaks: usize,
 }
 
 impl Copier {
@@ -87,6 +91,7 @@ impl Copier {
             is_unverified: false,
             batch_due: None,
             is_hurried: false,
+            held_breaks: 0,
         }
     }
 
@@ -190,6 +195,10 @@ impl Copier {
                 return Err(Failure::error(format!("{reason}; {START_AGAIN}")));
             }
             Some(Err(StreamError::Broken(reason))) => {
+                self.held_breaks += usize::from(self.is_hurried);
+                if self.held_breaks > HELD_BREAKS_MAX {
+                    return Err(Failure::error(format!("{SOURCE} keeps failing: {reason}")));
+                }
                 Err(Setback::NeedsSnapshot(reason.to_string()))
             }
         };
