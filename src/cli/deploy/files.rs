@@ -145,12 +145,12 @@ ExecStart={}
     )
 }
 
-/// With `Type=notify`, a boot would wait for the cluster and the archive.
+/// Returns the follower's unit. With `Type=notify`, a boot would wait for the cluster and the archive.
 fn follower_service(arguments: &[String]) -> String {
     format!(
         "[Unit]
 Description=Continuous backup of Kontiki
-After=kontiki.service
+After=kontiki.service local-fs.target remote-fs.target
 StartLimitIntervalSec=0
 
 [Service]

@@ -10,6 +10,8 @@ use super::inventory::{Fault, Inventory, check_line, check_name};
 
 /// Path of the S3 credentials on the host.
 pub(super) const CREDENTIALS_PATH: &str = "/etc/kontiki/s3-credentials";
+/// Start of the paths of a member's data, and of data that it has set aside.
+const DATA_PATH: &str = "/var/lib/kontiki/data";
 /// Flags whose secrets would be readable in the unit. The follower logs in with its certificate.
 const LOGIN_FLAGS: [&str; 3] = ["user", "password", "auth-jwt-token"];
 
@@ -49,6 +51,11 @@ impl Follower {
         if !is_bucket && !self.archive.starts_with('/') {
             return invalid("`archive` must be s3://BUCKET/PREFIX or an absolute path");
         }
+        if self.archive.starts_with(DATA_PATH) {
+            return invalid(
+                "`archive` would be deleted with the member's data: choose a path such as /var/lib/kontiki/archive",
+            );
+        }
         if is_bucket != self.credentials.is_some() {
             return invalid(
                 "an archive in S3 needs `credentials`, and a directory must not have them",
@@ -71,7 +78,9 @@ impl Follower {
             }
         }
         let command = crate::ctl::Backup::augment_args(clap::Command::new("backup"));
-        let command = command.disable_help_flag(true);
+        let command = command
+            .disable_help_flag(true)
+            .mut_args(crate::syntax::with_go_values);
         match command.try_get_matches_from(self.arguments(inventory)) {
             Ok(_) => Ok(()),
             Err(error) => {

@@ -17,7 +17,7 @@ use crate::ctl::READY_STATUS;
 use crate::output::say;
 use crate::progress;
 
-/// Pause between two looks at the continuous backup.
+/// Interval between status checks of the continuous backup.
 const FOLLOWER_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Deployment<'a> {

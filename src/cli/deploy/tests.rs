@@ -164,7 +164,7 @@ fn inventory_is_read() {
 fn continuous_backup_is_read() {
     let inventory = read(
         "- {name: a, address: 127.0.0.1}\n- {name: b, address: 127.0.0.2}\n- {name: c, address: 127.0.0.3, retired: true}\n\
-         continuous-backup: {host: b, archive: 's3://x/y', credentials: keys, settings: {retention: 168h}}",
+         continuous-backup: {host: b, archive: 's3://x/y', credentials: keys, settings: {retention: 168h, debug: true}}",
     )
     .unwrap();
     assert!(inventory.follower_on(&inventory.hosts[0]).is_none());
@@ -229,6 +229,10 @@ fn mistakes_are_named() {
         ("settings: {pre-vote: perhaps}", "not true or false"),
         ("backup: {schedule: daily, keep: 0}", "nonzero"),
         ("continuous-backup: {host: b, archive: /b}", "name a host"),
+        (
+            "continuous-backup: {host: a, archive: /var/lib/kontiki/data/b}",
+            "would be deleted",
+        ),
         ("continuous-backup: {host: a, archive: b}", "absolute path"),
         (
             "continuous-backup: {host: a, archive: 's3://k:s@b', credentials: c}",

@@ -214,7 +214,7 @@ fn pong_shares_a_response() {
         exchange(&request(3)).await;
         assert!(exchange(&ping).await.is_empty());
         core.clock.advance(Duration::from_millis(50));
-        assert!(exchange(&[]).await.is_empty(), "a commit may take so long");
+        assert!(exchange(&[]).await.is_empty(), "a commit may take 50 ms");
         let both = exchange(&request(5)).await;
         assert!(both.starts_with(&pong) && both.len() > pong.len());
         assert!(exchange(&ping).await.is_empty());

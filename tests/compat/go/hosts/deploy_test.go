@@ -240,9 +240,10 @@ func TestContinuousBackup(t *testing.T) {
 	write(s.directory+"/keys", "[other]"+keys)
 	s.more = "continuous-backup: {host: m0, archive: 's3://b', credentials: keys, settings: {s3-endpoint: 'http://10.0.0.1:9'}}"
 	s.fails("a profile [default]")
-	write(s.directory+"/keys", "[other]"+keys+"[default]"+keys)
+	write(s.directory+"/keys", "[other]\naws_access_key_id = other\naws_secret_access_key = other\n[default]"+keys)
 	s.fails("is not ready", "--patience", "20")
-	first.run("test $(grep -c secret /etc/kontiki/s3-credentials) = 1")
+	first.run("grep -q '= secret' /etc/kontiki/s3-credentials; ! grep other /etc/kontiki/s3-credentials")
+	contains(t, first.run("journalctl --unit kontiki-follower"), "the request to http://10.0.0.1:9")
 	contains(t, first.run("stat --format '%a %G' /etc/kontiki/s3-credentials"), "640 kontiki")
 
 	s.more = "continuous-backup: {host: m1, archive: /var/lib/kontiki/archive, settings: {segment-interval: 100ms}}"

@@ -147,7 +147,8 @@ func TestFrozenDisk(t *testing.T) {
 	})
 }
 
-// TestStalledDevice: the same while the device completes no write. It is a file in a frozen file system.
+// TestStalledDevice: reads and probes succeed while the block device completes no write. The device is a file in a frozen
+// file system.
 func TestStalledDevice(t *testing.T) {
 	inEachMode(t, func(t *testing.T, kind string, start func(disk string) *member.Member) {
 		outer := mount(t, t.TempDir(), "ext4", 2048)
