@@ -481,7 +481,8 @@ fn identify(client: &mut Client, known_surplus: i64) -> Outcome<(u64, i64, i64)>
     let surplus = |index: u64| index.cast_signed().saturating_sub(header.revision);
     // After a fail-over, the index may be that of a member that lags. It would be mistaken for a restored source.
     if !is_same_member && surplus(after) < known_surplus {
-        return Err(ClientError::Closed.into());
+        let reason = "the connection failed over to a member that may lag";
+        return Err(ClientError::Io(io::Error::other(reason)).into());
     }
     Ok((header.cluster_id, surplus(before), surplus(after)))
 }
