@@ -92,34 +92,16 @@ pub(crate) struct Bucket {
 
 impl Bucket {
     pub(super) fn new(target: &str, flags: &BucketFlags) -> Result<Bucket> {
-        // Other errors print the target and the endpoint.
-        if target.contains('@') {
-            return Err(BucketError::UserInfo("target"));
-        }
-        let (name, prefix) = split(target).ok_or_else(|| BucketError::Target(target.to_owned()))?;
         let or_variables = |flag: &Option<String>, names: [&str; 2]| {
             flag.clone()
                 .or_else(|| names.into_iter().find_map(variable))
         };
         let region = or_variables(&flags.s3_region, ["AWS_REGION", "AWS_DEFAULT_REGION"]);
-        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
-        let given = or_variables(
+        let endpoint = or_variables(
             &flags.s3_endpoint,
             ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"],
         );
-        // A name with a dot does not match the wildcard certificate of AWS.
-        let style = if given.is_none() && !name.contains('.') {
-            UrlStyle::VirtualHost
-        } else {
-            UrlStyle::Path
-        };
-        let endpoint = given.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
-        if endpoint.contains('@') {
-            return Err(BucketError::UserInfo("S3 endpoint"));
-        }
-        let url = endpoint.parse().ok();
-        let signer = url.and_then(|url| rusty_s3::Bucket::new(url, style, name, region).ok());
-        let signer = signer.ok_or(BucketError::Endpoint(endpoint))?;
+        let (signer, prefix) = locate(target, endpoint, region)?;
         let ca_file = flags.s3_cacert.clone();
         let ca_file = ca_file.or_else(|| variable("AWS_CA_BUNDLE").map(PathBuf::from));
         let cas = match signer.base_url().scheme() {
@@ -241,6 +223,33 @@ impl Bucket {
             Err(source) => Err(BucketError::File { path, source }),
         }
     }
+}
+
+/// Returns the signer of a target's requests, and its prefix. Reads no variable and no file.
+pub(crate) fn locate(
+    target: &str,
+    endpoint: Option<String>,
+    region: Option<String>,
+) -> Result<(rusty_s3::Bucket, String)> {
+    // Other errors print the target and the endpoint.
+    if target.contains('@') {
+        return Err(BucketError::UserInfo("target"));
+    }
+    let (name, prefix) = split(target).ok_or_else(|| BucketError::Target(target.to_owned()))?;
+    let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+    // A name with a dot does not match the wildcard certificate of AWS.
+    let style = if endpoint.is_none() && !name.contains('.') {
+        UrlStyle::VirtualHost
+    } else {
+        UrlStyle::Path
+    };
+    let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
+    if endpoint.contains('@') {
+        return Err(BucketError::UserInfo("S3 endpoint"));
+    }
+    let url = endpoint.parse().ok();
+    let signer = url.and_then(|url| rusty_s3::Bucket::new(url, style, name, region).ok());
+    Ok((signer.ok_or(BucketError::Endpoint(endpoint))?, prefix))
 }
 
 /// Returns the bucket and the prefix of a target.

@@ -29,7 +29,7 @@ use kontiki_etcd::backup::import::ImportError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::bucket::{BucketFlags, default_profile};
+pub(crate) use self::bucket::{BucketError, BucketFlags, default_profile, locate};
 pub(crate) use self::catalog::Catalog;
 pub(crate) use self::name::{Name, Span};
 pub(crate) use self::restore::PointFlags;
@@ -48,7 +48,7 @@ pub(crate) enum ArchiveError {
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error(transparent)]
-    Bucket(#[from] bucket::BucketError),
+    Bucket(#[from] BucketError),
     #[error("another follower writes to this archive: stop it, or choose another target")]
     Taken,
     #[error("{0} is missing")]

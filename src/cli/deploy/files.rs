@@ -40,7 +40,7 @@ pub(super) fn of_host(
     if let Some(follower) = follower {
         files.push((
             "/etc/systemd/system/kontiki-follower.service",
-            follower_service(&follower.arguments(inventory)),
+            follower_service(&follower.arguments(inventory), follower.directory()),
         ));
         files.extend(credentials.map(|text| (CREDENTIALS_PATH, text.into())));
     }
@@ -119,17 +119,17 @@ pub(super) fn digest(bytes: impl AsRef<[u8]>) -> String {
 
 /// Returns the program with its arguments, in the syntax of a unit.
 fn command_line(arguments: &[String]) -> String {
-    let escape = |word: &str| {
-        word.replace('\\', "\\\\")
-            .replace('"', "\\\"")
-            .replace('%', "%%")
-            .replace('$', "$$")
-    };
     let arguments: String = arguments
         .iter()
-        .map(|word| format!(" \\\n  \"{}\"", escape(word)))
+        .map(|word| format!(" \\\n  {}", unit_word(word).replace('$', "$$")))
         .collect();
     format!("/usr/bin/kontiki{arguments}")
+}
+
+/// Quotes a word for a unit file.
+fn unit_word(word: &str) -> String {
+    let escaped = word.replace('\\', "\\\\").replace('"', "\\\"");
+    format!("\"{}\"", escaped.replace('%', "%%"))
 }
 
 fn drop_in(flags: &[String]) -> String {
@@ -146,11 +146,14 @@ ExecStart={}
 }
 
 /// Returns the follower's unit. With `Type=notify`, a boot would wait for the cluster and the archive.
-fn follower_service(arguments: &[String]) -> String {
+fn follower_service(arguments: &[String], directory: Option<&str>) -> String {
+    // If its mount is missing, the follower must not begin a new archive beneath it.
+    let mounts = directory.map(unit_word).unwrap_or_default();
     format!(
         "[Unit]
 Description=Continuous backup of Kontiki
 After=kontiki.service local-fs.target remote-fs.target
+RequiresMountsFor={mounts}
 StartLimitIntervalSec=0
 
 [Service]

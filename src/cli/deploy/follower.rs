@@ -1,17 +1,20 @@
 //! The inventory's `continuous-backup`: one host runs `kontiki backup --follow` as a service.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Component, Path, PathBuf};
 
 use clap::Args as _;
 use serde::Deserialize;
 
 use super::inventory::{Fault, Inventory, check_line, check_name};
+use crate::archive::{BucketError, locate};
 
 /// Path of the S3 credentials on the host.
 pub(super) const CREDENTIALS_PATH: &str = "/etc/kontiki/s3-credentials";
 /// Start of the paths of a member's data, and of data that it has set aside.
 const DATA_PATH: &str = "/var/lib/kontiki/data";
+/// Directories that the unit's `ProtectSystem=full` makes read-only.
+const READ_ONLY_PATHS: [&str; 4] = ["/usr", "/etc", "/boot", "/efi"];
 /// Flags whose secrets would be readable in the unit. The follower logs in with its certificate.
 const LOGIN_FLAGS: [&str; 3] = ["user", "password", "auth-jwt-token"];
 
@@ -41,33 +44,19 @@ impl Follower {
         command.into_iter().chain(flags).collect()
     }
 
+    /// Returns the archive's path, unless it is in a bucket.
+    pub(super) fn directory(&self) -> Option<&str> {
+        Some(self.archive.as_str()).filter(|archive| !archive.starts_with("s3://"))
+    }
+
     pub(super) fn check(&self, inventory: &Inventory) -> Result<(), Fault> {
         let invalid = |reason: &str| Err(Fault::Follower(reason.into()));
         if !inventory.members().any(|host| host.name == self.host) {
             return invalid("`host` must name a host that is not retired");
         }
         check_line(&self.archive)?;
-        let is_bucket = self.archive.starts_with("s3://");
-        if !is_bucket && !self.archive.starts_with('/') {
-            return invalid("`archive` must be s3://BUCKET/PREFIX or an absolute path");
-        }
-        if self.archive.starts_with(DATA_PATH) {
-            return invalid(
-                "`archive` would be deleted with the member's data: choose a path such as /var/lib/kontiki/archive",
-            );
-        }
-        if is_bucket != self.credentials.is_some() {
-            return invalid(
-                "an archive in S3 needs `credentials`, and a directory must not have them",
-            );
-        }
-        let mut urls = self
-            .settings
-            .get("s3-endpoint")
-            .into_iter()
-            .chain([&self.archive]);
-        if is_bucket && urls.any(|url| url.contains('@')) {
-            return invalid("a URL contains an @: move its keys into the file `credentials`");
+        if let Err(reason) = self.check_archive() {
+            return invalid(&reason);
         }
         let fixed = self.fixed_settings(inventory);
         for (name, value) in &self.settings {
@@ -91,6 +80,30 @@ impl Follower {
         }
     }
 
+    fn check_archive(&self) -> Result<(), String> {
+        match self.directory() {
+            Some(directory) => check_directory(directory)?,
+            None => self.check_bucket()?,
+        }
+        if self.directory().is_some() == self.credentials.is_some() {
+            return Err(
+                "an archive in S3 needs `credentials`, and a directory must not have them".into(),
+            );
+        }
+        Ok(())
+    }
+
+    fn check_bucket(&self) -> Result<(), String> {
+        let setting = |name: &str| self.settings.get(name).cloned();
+        match locate(&self.archive, setting("s3-endpoint"), setting("s3-region")) {
+            Ok(_) => Ok(()),
+            Err(BucketError::UserInfo(_)) => {
+                Err("a URL contains an @: move its keys into the file `credentials`".into())
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
     fn fixed_settings(&self, inventory: &Inventory) -> BTreeMap<String, String> {
         let urls: Vec<String> = inventory.members().map(|host| host.client_url()).collect();
         let credentials = self.credentials.as_ref();
@@ -105,4 +118,23 @@ impl Follower {
         .map(|(name, value)| (name.into(), value.into()))
         .collect()
     }
+}
+
+fn check_directory(directory: &str) -> Result<(), &'static str> {
+    let path = Path::new(directory);
+    if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
+        return Err("`archive` must be s3://BUCKET/PREFIX, or an absolute path without ..");
+    }
+    let path: PathBuf = path.components().collect();
+    if path.to_string_lossy().starts_with(DATA_PATH) {
+        return Err(
+            "`archive` would be deleted with the member's data: choose a path such as /var/lib/kontiki/archive",
+        );
+    }
+    if READ_ONLY_PATHS.iter().any(|root| path.starts_with(root)) {
+        return Err(
+            "`archive` is read-only for the service: choose a path such as /var/lib/kontiki/archive",
+        );
+    }
+    Ok(())
 }

@@ -235,6 +235,23 @@ fn mistakes_are_named() {
         ),
         ("continuous-backup: {host: a, archive: b}", "absolute path"),
         (
+            "continuous-backup: {host: a, archive: /var//lib/./kontiki/data}",
+            "would be deleted",
+        ),
+        (
+            "continuous-backup: {host: a, archive: /b/../etc}",
+            "without ..",
+        ),
+        ("continuous-backup: {host: a, archive: /usr/b}", "read-only"),
+        (
+            "continuous-backup: {host: a, archive: 's3://b//c', credentials: c}",
+            "invalid target",
+        ),
+        (
+            "continuous-backup: {host: a, archive: 's3://b', credentials: c, settings: {s3-endpoint: 'd:9000'}}",
+            "invalid S3 endpoint",
+        ),
+        (
             "continuous-backup: {host: a, archive: 's3://k:s@b', credentials: c}",
             "contains an @",
         ),

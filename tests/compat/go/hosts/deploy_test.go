@@ -246,6 +246,12 @@ func TestContinuousBackup(t *testing.T) {
 	contains(t, first.run("journalctl --unit kontiki-follower"), "the request to http://10.0.0.1:9")
 	contains(t, first.run("stat --format '%a %G' /etc/kontiki/s3-credentials"), "640 kontiki")
 
+	// Only the follower's unit asks for this mount.
+	second.run(`printf '%s\n' [Mount] What=none 'Where=/mnt/old 100%%' Type=tmpfs >'/run/systemd/system/mnt-old\x20100\x25.mount'`)
+	s.more = "continuous-backup: {host: m1, archive: '/mnt/old 100%/archive'}"
+	s.apply("--patience", "60")
+	contains(t, second.run("findmnt --output TARGET --target '/mnt/old 100%/archive'"), "/mnt/old 100%")
+
 	s.more = "continuous-backup: {host: m1, archive: /var/lib/kontiki/archive, settings: {segment-interval: 100ms}}"
 	s.apply()
 	first.run("test ! -e /etc/kontiki/s3-credentials; test ! -e /etc/kontiki/backup.pem; ! systemctl is-active kontiki-follower")
