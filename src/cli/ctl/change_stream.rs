@@ -39,6 +39,8 @@ const STALL_TICKS_MAX: u32 = 600;
 const SILENT_WATCHES_MIN: usize = 3;
 /// Silence of a snapshot. A member may wait ten minutes for its checkpoint.
 const SNAPSHOT_SILENCE_MAX: Duration = Duration::from_mins(11);
+/// Calls in which a balancer must reach a given member.
+const BALANCED_CALLS_MAX: usize = 16;
 /// Memory of one revision.
 const REVISION_BYTES_MAX: usize = 512 << 20;
 /// Remembered TTLs, and their age. A lease id may be granted again, with another TTL.
@@ -472,19 +474,43 @@ impl Watch {
 }
 
 /// Returns the cluster id, and a lower and an upper bound of [`Position::index_surplus`].
+///
+/// An upper bound below `known_surplus` means a restored source, so it must not come from a member that lags.
 fn identify(client: &mut Client, known_surplus: i64) -> Outcome<(u64, i64, i64)> {
     let before = client.call(&pb::StatusRequest {})?.raft_index;
     let header = read_header(client, "")?;
-    let after = client.call(&pb::StatusRequest {})?;
-    let is_same_member = after.header.unwrap_or_default().member_id == header.member_id;
-    let after = after.raft_index;
     let surplus = |index: u64| index.cast_signed().saturating_sub(header.revision);
-    // After a fail-over, the index may be that of a member that lags. It would be mistaken for a restored source.
-    if !is_same_member && surplus(after) < known_surplus {
-        let reason = "the connection failed over to a member that may lag";
-        return Err(ClientError::Io(io::Error::other(reason)).into());
+    let after = repeat_until_current(
+        || client.call(&pb::StatusRequest {}),
+        |status| {
+            is_from(status.header.as_ref(), header.member_id)
+                || surplus(status.raft_index) >= known_surplus
+        },
+    )?;
+    Ok((
+        header.cluster_id,
+        surplus(before),
+        surplus(after.raft_index),
+    ))
+}
+
+/// Repeats a call until a member responds that cannot lag. A balancer may send each call to another member.
+pub(super) fn repeat_until_current<T>(
+    mut call: impl FnMut() -> Outcome<T>,
+    is_current: impl Fn(&T) -> bool,
+) -> Outcome<T> {
+    for _ in 0..BALANCED_CALLS_MAX {
+        let response = call()?;
+        if is_current(&response) {
+            return Ok(response);
+        }
     }
-    Ok((header.cluster_id, surplus(before), surplus(after)))
+    let reason = "the connection failed over to a member that may lag";
+    Err(ClientError::Io(io::Error::other(reason)).into())
+}
+
+pub(super) fn is_from(header: Option<&pb::ResponseHeader>, member: u64) -> bool {
+    header.is_some_and(|header| header.member_id == member)
 }
 
 /// Makes a linearizable read of the shard with this prefix.
@@ -530,4 +556,19 @@ fn scratch_error(error: impl Display) -> Failure {
     Failure::error(format!(
         "cannot write the temporary file of a snapshot: {error}"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a response of a member that may lag is never returned, and a round-robin balancer is no obstacle.
+    #[test]
+    fn only_a_current_member_counts() {
+        let mut members = (1..=7).cycle();
+        let mut ask =
+            |wanted| repeat_until_current(|| Ok(members.next()), |&member| member == Some(wanted));
+        assert_eq!(ask(7).unwrap(), Some(7));
+        assert!(ask(8).unwrap_err().is_transient());
+    }
 }

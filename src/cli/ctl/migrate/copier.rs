@@ -13,7 +13,6 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 use kontiki_etcd::backup::{auth, import};
 use kontiki_node::datadir::checkpoint::PacedFile;
-use kontiki_node::rpc::client::ClientError;
 
 use super::load::{Database, load};
 use super::patience::Patience;
@@ -22,7 +21,9 @@ use super::{START_AGAIN, check_history, note};
 use crate::archive::scratch_file;
 use crate::changes::Revision;
 use crate::ctl::calls::Request;
-use crate::ctl::change_stream::{ChangeStream, StreamError, read_header, take_snapshot};
+use crate::ctl::change_stream::{
+    ChangeStream, StreamError, is_from, read_header, repeat_until_current, take_snapshot,
+};
 use crate::ctl::client::{Client, now, pause};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;
@@ -72,7 +73,7 @@ pub(super) struct Copier {
     batch_due: Option<Instant>,
     /// Set while clients wait for the cut-over.
     is_hurried: bool,
-    /// Breaks of the stream in that time.
+    /// Breaks of the stream during the cut-over.
     held_breaks: usize,
 }
 
@@ -335,13 +336,12 @@ impl Copier {
         // In this order, a lease that only the copy has is known to have ended.
         let copied = ids(self.target.call(&pb::LeaseLeasesRequest {})?);
         let present = ids(self.retry(|source| {
-            // etcd lists what the member has applied. A fail-over between the calls would return an older list.
+            // etcd lists what the member has applied. Another member could return an older list.
             let member = read_header(source, "")?.member_id;
-            let list = source.call(&pb::LeaseLeasesRequest {})?;
-            let is_same = list.header.unwrap_or_default().member_id == member;
-            is_same
-                .then_some(list)
-                .ok_or(Failure::Call(ClientError::Closed))
+            repeat_until_current(
+                || source.call(&pb::LeaseLeasesRequest {}),
+                |list| is_from(list.header.as_ref(), member),
+            )
         })?);
         for &id in present.difference(&copied) {
             let lease = self.call(&pb::LeaseTimeToLiveRequest { id, keys: false })?;
