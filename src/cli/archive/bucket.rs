@@ -225,7 +225,7 @@ impl Bucket {
     }
 }
 
-/// Returns the signer of a target's requests, and its prefix. Reads no variable and no file.
+/// Returns the signer of a target's requests, and its prefix. Reads neither the environment nor a file.
 pub(crate) fn locate(
     target: &str,
     endpoint: Option<String>,

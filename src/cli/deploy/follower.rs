@@ -11,8 +11,9 @@ use crate::archive::{BucketError, locate};
 
 /// Path of the S3 credentials on the host.
 pub(super) const CREDENTIALS_PATH: &str = "/etc/kontiki/s3-credentials";
-/// Start of the paths of a member's data, and of data that it has set aside.
 const DATA_PATH: &str = "/var/lib/kontiki/data";
+/// Start of the paths of data that a member has set aside.
+const OLD_DATA_PREFIX: &str = "/var/lib/kontiki/data-until-";
 /// Directories that the unit's `ProtectSystem=full` makes read-only.
 const READ_ONLY_PATHS: [&str; 4] = ["/usr", "/etc", "/boot", "/efi"];
 /// Flags whose secrets would be readable in the unit. The follower logs in with its certificate.
@@ -54,10 +55,11 @@ impl Follower {
         if !inventory.members().any(|host| host.name == self.host) {
             return invalid("`host` must name a host that is not retired");
         }
-        check_line(&self.archive)?;
+        // First, because later errors print values, and a URL may contain keys.
         if let Err(reason) = self.check_archive() {
             return invalid(&reason);
         }
+        check_line(&self.archive)?;
         let fixed = self.fixed_settings(inventory);
         for (name, value) in &self.settings {
             check_name(name)?;
@@ -123,10 +125,10 @@ impl Follower {
 fn check_directory(directory: &str) -> Result<(), &'static str> {
     let path = Path::new(directory);
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
-        return Err("`archive` must be s3://BUCKET/PREFIX, or an absolute path without ..");
+        return Err("`archive` must be s3://BUCKET/PREFIX, or an absolute path without `..`");
     }
     let path: PathBuf = path.components().collect();
-    if path.to_string_lossy().starts_with(DATA_PATH) {
+    if path.starts_with(DATA_PATH) || path.to_string_lossy().starts_with(OLD_DATA_PREFIX) {
         return Err(
             "`archive` would be deleted with the member's data: choose a path such as /var/lib/kontiki/archive",
         );

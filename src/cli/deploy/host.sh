@@ -72,7 +72,7 @@ remove_follower() {
 
 # Prints the status that the follower has reported, and then the end of its log.
 follower_status() {
-    systemctl start kontiki-follower
+    systemctl start kontiki-follower || true
     if systemctl --quiet is-active kontiki-follower; then systemctl show --value --property StatusText kontiki-follower; fi
     journalctl --unit kontiki-follower --lines 10 --output cat
 }
@@ -98,7 +98,8 @@ start() {
     fi
     if [ -e $units/kontiki-follower.service ]; then
         systemctl --quiet enable kontiki-follower
-        systemctl restart kontiki-follower
+        # Fails without the archive's mount. The member has started all the same, and follower_status has the cause.
+        systemctl restart kontiki-follower || true
     fi
     touch $etc/started
     rm -f $etc/changed $etc/prepared

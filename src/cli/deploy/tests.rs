@@ -240,7 +240,7 @@ fn mistakes_are_named() {
         ),
         (
             "continuous-backup: {host: a, archive: /b/../etc}",
-            "without ..",
+            "without `..`",
         ),
         ("continuous-backup: {host: a, archive: /usr/b}", "read-only"),
         (
@@ -252,7 +252,7 @@ fn mistakes_are_named() {
             "invalid S3 endpoint",
         ),
         (
-            "continuous-backup: {host: a, archive: 's3://k:s@b', credentials: c}",
+            "continuous-backup: {host: a, archive: \"s3://k:s@b\\n\", credentials: c}",
             "contains an @",
         ),
         (

@@ -246,9 +246,12 @@ func TestContinuousBackup(t *testing.T) {
 	contains(t, first.run("journalctl --unit kontiki-follower"), "the request to http://10.0.0.1:9")
 	contains(t, first.run("stat --format '%a %G' /etc/kontiki/s3-credentials"), "640 kontiki")
 
-	// Only the follower's unit asks for this mount.
-	second.run(`printf '%s\n' [Mount] What=none 'Where=/mnt/old 100%%' Type=tmpfs >'/run/systemd/system/mnt-old\x20100\x25.mount'`)
+	// Only the follower's unit asks for this mount. It fails at first.
+	const mount = `'/run/systemd/system/mnt-old\x20100\x25.mount'`
+	second.run(`printf '%s\n' [Mount] What=none 'Where=/mnt/old 100%%' Type=tmpfs Options=size=invalid >` + mount)
 	s.more = "continuous-backup: {host: m1, archive: '/mnt/old 100%/archive'}"
+	s.fails("Dependency failed", "--patience", "20")
+	second.run("test ! -e /etc/kontiki/changed; sed -i /Options/d " + mount + "; systemctl daemon-reload")
 	s.apply("--patience", "60")
 	contains(t, second.run("findmnt --output TARGET --target '/mnt/old 100%/archive'"), "/mnt/old 100%")
 
