@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select};
@@ -17,6 +18,7 @@ use kontiki_harness::messages::{
 };
 use kontiki_harness::server::ServerOptions;
 use rustix::fs::{CWD, Mode, OFlags};
+use rustix::io::Errno;
 use serde_json::{Value, json};
 
 use super::scenario::{
@@ -227,6 +229,7 @@ fn gaps_are_marked() {
     let member = Member::start(home, &[AUDIT_LOG]);
     drop(first_reader);
     let reader = block_on(async {
+        await_no_reader(&path).await;
         let client = member.connect().await;
         repeat(FAILED as usize, 1, async |_| {
             put(&client, "key", b"").await;
@@ -283,15 +286,26 @@ async fn delete_long_keys(client: &Client) {
     let _: TxnResponse = response.expect("a transaction");
 }
 
+/// Waits until a pipe has no reader. A process that another test starts holds copies of all descriptors until its `exec`.
+async fn await_no_reader(pipe: &Path) {
+    let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let is_closed = || rustix::fs::open(pipe, flags, Mode::empty()).err() == Some(Errno::NXIO);
+    await_condition("the pipe has no reader", is_closed).await;
+}
+
 async fn await_dropped(member: &Member, lines: u64) {
     let series = format!("\nkontiki_audit_log_dropped_lines_total {lines}\n");
-    let counted = async {
-        while !page(member, "/metrics").contains(&series) {
+    let is_counted = || page(member, "/metrics").contains(&series);
+    await_condition("the metric counts all lost lines", is_counted).await;
+}
+
+async fn await_condition(expected: &str, condition: impl Fn() -> bool) {
+    let met = async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let counted = tokio::time::timeout(LONG_TIME, counted).await;
-    counted.expect("the metric counts all lost lines");
+    tokio::time::timeout(LONG_TIME, met).await.expect(expected);
 }
 
 fn page(member: &Member, path: &str) -> String {
