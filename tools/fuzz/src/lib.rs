@@ -1,19 +1,47 @@
-//! Code shared by the fuzz targets: effects of an entry, identity of a log, and writing of seeds.
+//! Fuzz targets for all parsers of outside bytes. `tests/corpora.rs` runs them in an ordinary build, and `run` with
+//! libFuzzer.
 //!
-//! Each target makes its seeds with the product's encoders, so that they follow the format. Started with
-//! `KONTIKI_FUZZ_SEEDS` naming a directory, it writes them there and exits.
+//! Each target makes its seeds with the product's encoders, so that they follow the format.
 
-use std::fs;
-use std::path::PathBuf;
+mod archive;
+mod configuration;
+mod entry;
+mod etcd_wal;
+mod frame;
+mod http2;
+mod http2_peer;
+mod peer;
+mod request;
+mod segment;
 
 use bytes::Bytes;
 use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
-pub use kontiki_engine::keyspace::effects::{ArchivedEffect, Effect};
+use kontiki_engine::keyspace::effects::{ArchivedEffect, Effect};
 use kontiki_engine::wal::LogIdentity;
 
+// The included files of the archive name this module by its path in the command line's crate.
+use crate::archive::changes;
+
+/// A parser under test.
+pub struct Target {
+    /// Name of the target, and of its directory in `corpus`.
+    pub name: &'static str,
+    /// Panics if the parser mishandles the input.
+    pub check: fn(&[u8]),
+    pub seeds: fn() -> Vec<Vec<u8>>,
+}
+
+macro_rules! targets {
+    ($($name:ident)*) => {
+        &[$(Target { name: stringify!($name), check: $name::check, seeds: $name::seeds }),*]
+    };
+}
+
+pub const TARGETS: &[Target] =
+    targets!(frame segment entry request configuration peer http2 http2_peer etcd_wal archive);
+
 /// Some effects that differ from each other and with `number`.
-#[must_use]
-pub fn effects(number: u64) -> Vec<Effect> {
+fn effects(number: u64) -> Vec<Effect> {
     let key = Bytes::copy_from_slice(&number.to_be_bytes());
     let put = Effect::Put {
         key: key.clone(),
@@ -36,8 +64,7 @@ pub fn effects(number: u64) -> Vec<Effect> {
 }
 
 /// Touches every byte that a checked archive claims to hold.
-#[must_use]
-pub fn weigh(effects: &[ArchivedEffect]) -> u64 {
+fn weigh(effects: &[ArchivedEffect]) -> u64 {
     let sum = |bytes: &[u8]| bytes.iter().map(|byte| u64::from(*byte)).sum::<u64>();
     effects
         .iter()
@@ -53,33 +80,19 @@ pub fn weigh(effects: &[ArchivedEffect]) -> u64 {
             | ArchivedEffect::AdoptLease {
                 id, ttl_seconds, ..
             } => id.to_native().unsigned_abs() % 7 + ttl_seconds.to_native().unsigned_abs() % 7,
-            ArchivedEffect::EndLease { id } | ArchivedEffect::CheckpointLease { id, .. } => id.to_native().unsigned_abs() % 7,
+            ArchivedEffect::EndLease { id } | ArchivedEffect::CheckpointLease { id, .. } => {
+                id.to_native().unsigned_abs() % 7
+            }
         })
         .sum()
 }
 
 /// Returns the identity of the fuzzed segments' log.
-#[must_use]
-pub fn identity() -> LogIdentity {
+fn identity() -> LogIdentity {
     LogIdentity {
         cluster: ClusterId(0xcdf8_1819_4e3a_8c32),
         member: MemberId(0x8e9e_05c5_2164_694d),
         incarnation: Incarnation(1),
         shard: ShardId(0),
     }
-}
-
-/// Writes the seeds and exits, when the environment asks for it.
-///
-/// # Panics
-/// When a seed cannot be written.
-pub fn write_seeds_if_asked(seeds: impl FnOnce() -> Vec<Vec<u8>>) {
-    let Some(directory) = std::env::var_os("KONTIKI_FUZZ_SEEDS").map(PathBuf::from) else {
-        return;
-    };
-    fs::create_dir_all(&directory).expect("the directory of the seeds");
-    for (number, seed) in seeds().into_iter().enumerate() {
-        fs::write(directory.join(format!("{number:02}")), seed).expect("room for a seed");
-    }
-    std::process::exit(0);
 }

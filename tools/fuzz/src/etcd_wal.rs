@@ -3,24 +3,17 @@
 //! The input is read twice: as the bytes of a file, and as requests, each behind one byte of length. The requests get
 //! valid frames and checksums, so that they reach the keyspace.
 
-#![no_main]
-
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::backup::bbolt::Writer;
 use kontiki_etcd::migration::Database;
 use kontiki_etcd::migration::wal::{Entry, FileName, Reader, continue_crc};
-use kontiki_fuzz::write_seeds_if_asked;
-use libfuzzer_sys::fuzz_target;
 use prost::Message;
 use prost::encoding::{bytes, uint64};
 
-fuzz_target!(
-    init: write_seeds_if_asked(seeds),
-    |data: &[u8]| {
-        import(data);
-        import(&file_of(data));
-    }
-);
+pub(crate) fn check(data: &[u8]) {
+    import(data);
+    import(&file_of(data));
+}
 
 /// Returns the revision after the import.
 fn import(file: &[u8]) -> Option<i64> {
@@ -76,7 +69,7 @@ fn file_of(mut requests: &[u8]) -> Vec<u8> {
     file
 }
 
-fn seeds() -> Vec<Vec<u8>> {
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let put = pb::PutRequest {
         key: "k".into(),
         lease: 5,

@@ -1,8 +1,6 @@
 //! Messages of all methods: decoding, checks of form and conversion return a request or a status and never panic. The
 //! first byte chooses the method. The rest is read as protobuf, as JSON, and as the parts of a request of the v2 API.
 
-#![no_main]
-
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,11 +8,9 @@ use kontiki_engine::base::MemberId;
 use kontiki_engine::base::limits::TXN_NESTING_MAX;
 use kontiki_engine::keyspace::v2::{Store, Verb};
 use kontiki_etcd::api::form::FormLimits;
-use kontiki_etcd::api::{json, v2};
 use kontiki_etcd::api::method::{Context, Method};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_fuzz::write_seeds_if_asked;
-use libfuzzer_sys::fuzz_target;
+use kontiki_etcd::api::{json, v2};
 use prost::Message;
 
 const LIMITS: FormLimits = FormLimits {
@@ -23,40 +19,38 @@ const LIMITS: FormLimits = FormLimits {
     member: MemberId(1),
 };
 
-fuzz_target!(
-    init: write_seeds_if_asked(seeds),
-    |data: &[u8]| {
-        let Some((&method, message)) = data.split_first() else {
-            return;
-        };
-        if let Ok(path) = std::str::from_utf8(message) {
-            std::hint::black_box(Method::find(path).is_ok());
-            std::hint::black_box(v2::decode_path(path).is_ok());
-        }
-        let (path, form) = message.split_at(message.len().min(usize::from(method / 4)));
-        let request = v2::KeysRequest {
-            verb: [None, Some(Verb::Put), Some(Verb::Post), Some(Verb::Delete)][usize::from(method % 4)],
-            is_head: false,
-            path,
-            query: b"",
-            form,
-        };
-        std::hint::black_box(v2::keys_request(&request, Duration::from_secs(1), 4096).is_ok());
-        std::hint::black_box(Store::default().restore(message));
-        let message = Bytes::copy_from_slice(message);
-        let context = Context {
-            limits: &LIMITS,
-            wall: &|| Duration::from_secs(1),
-            random: &|| 7,
-            stopping: false,
-        };
-        let method = Method::ALL[usize::from(method) % Method::ALL.len()];
-        std::hint::black_box(json::requests(method, &message).is_ok());
-        std::hint::black_box(method.read(message, &context).is_ok());
+pub(crate) fn check(data: &[u8]) {
+    let Some((&method, message)) = data.split_first() else {
+        return;
+    };
+    if let Ok(path) = std::str::from_utf8(message) {
+        std::hint::black_box(Method::find(path).is_ok());
+        std::hint::black_box(v2::decode_path(path).is_ok());
     }
-);
+    let (path, form) = message.split_at(message.len().min(usize::from(method / 4)));
+    let request = v2::KeysRequest {
+        verb: [None, Some(Verb::Put), Some(Verb::Post), Some(Verb::Delete)]
+            [usize::from(method % 4)],
+        is_head: false,
+        path,
+        query: b"",
+        form,
+    };
+    std::hint::black_box(v2::keys_request(&request, Duration::from_secs(1), 4096).is_ok());
+    std::hint::black_box(Store::default().restore(message));
+    let message = Bytes::copy_from_slice(message);
+    let context = Context {
+        limits: &LIMITS,
+        wall: &|| Duration::from_secs(1),
+        random: &|| 7,
+        stopping: false,
+    };
+    let method = Method::ALL[usize::from(method) % Method::ALL.len()];
+    std::hint::black_box(json::requests(method, &message).is_ok());
+    std::hint::black_box(method.read(message, &context).is_ok());
+}
 
-fn seeds() -> Vec<Vec<u8>> {
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let key = Bytes::from_static(b"key");
     let put = pb::PutRequest {
         key: key.clone(),

@@ -4,44 +4,37 @@
 //! The input is text of three parts separated by a zero byte: words of the command line, one a line;
 //! variables, one a line; the file.
 
-#![no_main]
-
-use kontiki_fuzz::write_seeds_if_asked;
 use kontiki_node::config::{ConfigFile, Invocation, config_file, parse};
-use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(
-    init: write_seeds_if_asked(seeds),
-    |data: &[u8]| {
-        let mut parts = data.splitn(3, |byte| *byte == 0);
-        let mut text = || String::from_utf8_lossy(parts.next().unwrap_or_default()).into_owned();
-        let words: Vec<String> = text().lines().map(str::to_owned).collect();
-        let environment: Vec<(String, String)> = text()
-            .lines()
-            .map(|line| line.split_once('=').unwrap_or((line, "")))
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect();
-        let bytes = parts.next();
-        std::hint::black_box(config_file(&words, &environment));
-        let file = bytes.map(|bytes| ConfigFile {
-            path: "etcd.yml",
-            bytes,
-        });
-        match parse(&words, &environment, file.as_ref()) {
-            Ok(Invocation::Run(config, notices)) => {
-                std::hint::black_box((config, notices));
-            }
-            Ok(Invocation::Help) => {}
-            Ok(Invocation::Print(text)) => assert!(!text.is_empty()),
-            Err(error) => {
-                assert!(error.exit_code() > 0, "an error is no success");
-                assert!(!error.to_string().is_empty(), "an error says what is wrong");
-            }
+pub(crate) fn check(data: &[u8]) {
+    let mut parts = data.splitn(3, |byte| *byte == 0);
+    let mut text = || String::from_utf8_lossy(parts.next().unwrap_or_default()).into_owned();
+    let words: Vec<String> = text().lines().map(str::to_owned).collect();
+    let environment: Vec<(String, String)> = text()
+        .lines()
+        .map(|line| line.split_once('=').unwrap_or((line, "")))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    let bytes = parts.next();
+    std::hint::black_box(config_file(&words, &environment));
+    let file = bytes.map(|bytes| ConfigFile {
+        path: "etcd.yml",
+        bytes,
+    });
+    match parse(&words, &environment, file.as_ref()) {
+        Ok(Invocation::Run(config, notices)) => {
+            std::hint::black_box((config, notices));
+        }
+        Ok(Invocation::Help) => {}
+        Ok(Invocation::Print(text)) => assert!(!text.is_empty()),
+        Err(error) => {
+            assert!(error.exit_code() > 0, "an error is no success");
+            assert!(!error.to_string().is_empty(), "an error says what is wrong");
         }
     }
-);
+}
 
-fn seeds() -> Vec<Vec<u8>> {
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let line = "--name\nn1\n--data-dir=/d\n--listen-client-urls\nhttp://127.0.0.1:2379\n\
                 --advertise-client-urls=http://127.0.0.1:2379\n--initial-cluster=n1=http://localhost:2380";
     let variables =

@@ -4,8 +4,6 @@
 //! The input is a row of frames. A frame with wrong checksums is tried again as if they were right: its first byte is
 //! the kind, the rest the archive.
 
-#![no_main]
-
 use bytes::Bytes;
 use kontiki_engine::base::{Incarnation, Index, Instant, MemberId, ShardId, Term};
 use kontiki_engine::frame::{
@@ -14,34 +12,31 @@ use kontiki_engine::frame::{
 use kontiki_engine::keyspace::request::{PutRequest, RequestOp, TxnRequest};
 use kontiki_engine::raft::{Append, Body, Entries, Heartbeat, Message, Position};
 use kontiki_engine::shard::event::{Header, Member, PeerMessage, Refusal, WriteRequest};
-use kontiki_fuzz::{effects, write_seeds_if_asked};
 use kontiki_node::transport::wire::{attachment, decode, encode};
-use libfuzzer_sys::fuzz_target;
+
+use crate::effects;
 
 const VERSION: u8 = 2;
 const SHARD: ShardId = ShardId(0);
 
-fuzz_target!(
-    init: write_seeds_if_asked(seeds),
-    |data: &[u8]| {
-        let mut rest = data;
-        while let Some(first) = rest.first_chunk::<FRAME_HEADER_BYTES>() {
-            let Ok(header) = FrameHeader::parse(first) else {
-                break;
-            };
-            let Some(body) = rest.get(FRAME_HEADER_BYTES..header.length) else {
-                break;
-            };
-            if let Ok(frame) = header.open(&Bytes::copy_from_slice(body)) {
-                check(&frame);
-            }
-            rest = &rest[header.length..];
+pub(crate) fn check(data: &[u8]) {
+    let mut rest = data;
+    while let Some(first) = rest.first_chunk::<FRAME_HEADER_BYTES>() {
+        let Ok(header) = FrameHeader::parse(first) else {
+            break;
+        };
+        let Some(body) = rest.get(FRAME_HEADER_BYTES..header.length) else {
+            break;
+        };
+        if let Ok(frame) = header.open(&Bytes::copy_from_slice(body)) {
+            check_frame(&frame);
         }
-        if let Some((&kind, archive)) = data.split_first() {
-            check(&forged(kind, archive));
-        }
+        rest = &rest[header.length..];
     }
-);
+    if let Some((&kind, archive)) = data.split_first() {
+        check_frame(&forged(kind, archive));
+    }
+}
 
 /// A frame of this archive, whatever it is.
 fn forged(kind: u8, archive: &[u8]) -> Frame {
@@ -62,7 +57,7 @@ fn forged(kind: u8, archive: &[u8]) -> Frame {
     frame
 }
 
-fn check(frame: &Frame) {
+fn check_frame(frame: &Frame) {
     let Ok(message) = decode(frame, VERSION, SHARD) else {
         return;
     };
@@ -99,7 +94,7 @@ fn raft(body: Body, records: Vec<Bytes>) -> PeerMessage {
     }
 }
 
-fn seeds() -> Vec<Vec<u8>> {
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut entries = Entries::default();
     let mut records = Vec::new();
     for number in 1..4 {

@@ -4,14 +4,12 @@
 //! is the leader's promise, and the apply asserts it. The input is a list of bodies, each behind two bytes
 //! of length.
 
-#![no_main]
-
 use kontiki_engine::base::{Index, Term};
 use kontiki_engine::frame::{Encoder, PageBuffer, Record, RecordKind, access};
 use kontiki_engine::shard::replay::Piece;
 use kontiki_engine::wal::Replayed;
-use kontiki_fuzz::{Effect, effects, write_seeds_if_asked};
-use libfuzzer_sys::fuzz_target;
+
+use crate::{Effect, effects};
 
 /// Mirror of the shard's entry type, as far as the seeds need it. Each variant is empty or one list, so the archive has
 /// the shard's own layout.
@@ -22,33 +20,30 @@ enum Body {
     Cluster(Vec<u8>),
 }
 
-fuzz_target!(
-    init: write_seeds_if_asked(seeds),
-    |data: &[u8]| {
-        let mut rest = data;
-        while let Some((&length, after)) = rest.split_first_chunk() {
-            let length = usize::from(u16::from_be_bytes(length)).min(after.len());
-            let (body, after) = after.split_at(length);
-            rest = after;
-            // A body lies in a log at a multiple of the record's alignment, and so it does here.
-            let mut aligned = PageBuffer::new();
-            aligned.extend_from_slice(body);
-            let mut buffer = PageBuffer::new();
-            Encoder::mark(RecordKind::Seal, Term(1), Index(1), &mut buffer);
-            let seal = Record::parse(&buffer).expect("what was encoded").0;
-            let mut header = seal.header;
-            header.kind = RecordKind::Entry;
-            let entry = Record {
-                header,
-                body: &aligned,
-                bytes: seal.bytes,
-            };
-            std::hint::black_box(Piece::new(Replayed::Entry(entry)).is_ok());
-        }
+pub(crate) fn check(data: &[u8]) {
+    let mut rest = data;
+    while let Some((&length, after)) = rest.split_first_chunk() {
+        let length = usize::from(u16::from_be_bytes(length)).min(after.len());
+        let (body, after) = after.split_at(length);
+        rest = after;
+        // A body lies in a log at a multiple of the record's alignment, and so it does here.
+        let mut aligned = PageBuffer::new();
+        aligned.extend_from_slice(body);
+        let mut buffer = PageBuffer::new();
+        Encoder::mark(RecordKind::Seal, Term(1), Index(1), &mut buffer);
+        let seal = Record::parse(&buffer).expect("what was encoded").0;
+        let mut header = seal.header;
+        header.kind = RecordKind::Entry;
+        let entry = Record {
+            header,
+            body: &aligned,
+            bytes: seal.bytes,
+        };
+        std::hint::black_box(Piece::new(Replayed::Entry(entry)).is_ok());
     }
-);
+}
 
-fn seeds() -> Vec<Vec<u8>> {
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut encoder = Encoder::new(u64::MAX);
     let mut bodies = vec![Body::Noop, Body::Cluster(Vec::new())];
     bodies.extend((0..4).map(|number| Body::Effects(effects(number))));

@@ -1,34 +1,33 @@
 //! Records and the archives in them, from any bytes: a typed error or a value, never a panic.
 
-#![no_main]
-
 use kontiki_engine::base::{Index, Term};
 use kontiki_engine::frame::{Encoder, PageBuffer, Record, RecordKind, access};
-use kontiki_fuzz::{Effect, effects, weigh, write_seeds_if_asked};
-use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(
-    init: write_seeds_if_asked(seeds),
-    |data: &[u8]| {
-        // As a checksum that holds would let it through.
-        if let Ok(effects) = access::<Vec<Effect>>(data) {
+use crate::{Effect, effects, weigh};
+
+pub(crate) fn check(data: &[u8]) {
+    // As a checksum that holds would let it through.
+    if let Ok(effects) = access::<Vec<Effect>>(data) {
+        std::hint::black_box(weigh(effects));
+    }
+    let mut rest = data;
+    while let Ok((record, after)) = Record::parse(rest) {
+        assert!(after.len() < rest.len(), "parsing moves on");
+        assert_eq!(
+            record.bytes,
+            &rest[..record.bytes.len()],
+            "a record is its bytes"
+        );
+        if record.header.kind == RecordKind::Entry
+            && let Ok(effects) = access::<Vec<Effect>>(record.body)
+        {
             std::hint::black_box(weigh(effects));
         }
-        let mut rest = data;
-        while let Ok((record, after)) = Record::parse(rest) {
-            assert!(after.len() < rest.len(), "parsing moves on");
-            assert_eq!(record.bytes, &rest[..record.bytes.len()], "a record is its bytes");
-            if record.header.kind == RecordKind::Entry
-                && let Ok(effects) = access::<Vec<Effect>>(record.body)
-            {
-                std::hint::black_box(weigh(effects));
-            }
-            rest = after;
-        }
+        rest = after;
     }
-);
+}
 
-fn seeds() -> Vec<Vec<u8>> {
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut encoder = Encoder::new(u64::MAX);
     let mut seeds = Vec::new();
     let mut all = PageBuffer::new();

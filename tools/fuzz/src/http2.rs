@@ -3,18 +3,14 @@
 //!
 //! The input is the role, the size of the pieces, and steps: frames of the peer, and calls of the program between them.
 
-#![no_main]
-
 use std::alloc::System;
 use std::fmt::Write;
 use std::time::Duration;
 
 use cap::Cap;
-use kontiki_fuzz::write_seeds_if_asked;
 use kontiki_http2::{
     Connection, Event, FRAME_BYTES_MAX, Field, Fields, Head, PREFACE, Rate, Reason, Settings,
 };
-use libfuzzer_sys::fuzz_target;
 
 /// Counts what a connection keeps.
 #[global_allocator]
@@ -48,19 +44,20 @@ const REPETITIONS: usize = 100;
 /// First number of a call of the program.
 const CALLS: u8 = 0x40;
 
-fuzz_target!(
-    init: write_seeds_if_asked(seeds),
-    |data: &[u8]| {
-        let Some((&[role, piece], steps)) = data.split_first_chunk() else {
-            return;
-        };
-        let is_server = role & 1 == 0;
-        let whole = Run::new(is_server, usize::MAX).follow(steps);
-        let cut = Run::new(is_server, 1 + usize::from(piece)).follow(steps);
-        assert_eq!(whole.events, cut.events);
-        assert!(whole.sent == cut.sent, "the same frames after {}", whole.events);
-    }
-);
+pub(crate) fn check(data: &[u8]) {
+    let Some((&[role, piece], steps)) = data.split_first_chunk() else {
+        return;
+    };
+    let is_server = role & 1 == 0;
+    let whole = Run::new(is_server, usize::MAX).follow(steps);
+    let cut = Run::new(is_server, 1 + usize::from(piece)).follow(steps);
+    assert_eq!(whole.events, cut.events);
+    assert!(
+        whole.sent == cut.sent,
+        "the same frames after {}",
+        whole.events
+    );
+}
 
 /// Size and checksum of a list of fields.
 #[derive(Clone, Debug, Default)]
@@ -280,7 +277,7 @@ impl Run {
     }
 }
 
-fn seeds() -> Vec<Vec<u8>> {
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let step = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
         [&[kind, flags, 0, stream, payload.len() as u8], payload].concat()
     };

@@ -5,8 +5,6 @@
 //! bytes and more: file, page, position, length, and the bytes to put there. Without a valid log (first
 //! byte zero) the rest of the input is the file.
 
-#![no_main]
-
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -15,8 +13,8 @@ use kontiki_engine::wal::{
     Appender, CommitStep, Geometry, Outcome, PreparedSegment, Recovered, Recovery, Refusal,
     Replayed, SegmentFile, SegmentSequence,
 };
-use kontiki_fuzz::{Effect, effects, identity, weigh, write_seeds_if_asked};
-use libfuzzer_sys::fuzz_target;
+
+use crate::{Effect, effects, identity, weigh};
 
 /// The files of a log by number.
 type Files = BTreeMap<SegmentSequence, Vec<u8>>;
@@ -29,27 +27,24 @@ thread_local! {
     static LOGS: RefCell<BTreeMap<u64, Files>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-fuzz_target!(
-    init: write_seeds_if_asked(seeds),
-    |data: &[u8]| {
-        let Some((&entries, rest)) = data.split_first() else {
-            return;
-        };
-        let files = if entries == 0 {
-            Files::from([(SegmentSequence(1), file_of(rest))])
-        } else {
-            let mut files = valid_log(u64::from(entries) % ENTRIES_MAX + 1);
-            edit(&mut files, rest);
-            files
-        };
-        let Ok((recovered, seen)) = recover(&files) else {
-            return;
-        };
-        if recovered.outcome.may_continue() {
-            go_on(files, recovered, seen);
-        }
+pub(crate) fn check(data: &[u8]) {
+    let Some((&entries, rest)) = data.split_first() else {
+        return;
+    };
+    let files = if entries == 0 {
+        Files::from([(SegmentSequence(1), file_of(rest))])
+    } else {
+        let mut files = valid_log(u64::from(entries) % ENTRIES_MAX + 1);
+        edit(&mut files, rest);
+        files
+    };
+    let Ok((recovered, seen)) = recover(&files) else {
+        return;
+    };
+    if recovered.outcome.may_continue() {
+        go_on(files, recovered, seen);
     }
-);
+}
 
 fn geometry() -> Geometry {
     Geometry::new(Geometry::SEGMENT_SIZE_BYTES_MIN)
@@ -190,7 +185,7 @@ fn edit(files: &mut Files, mut edits: &[u8]) {
     }
 }
 
-fn seeds() -> Vec<Vec<u8>> {
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = vec![vec![3], vec![8], vec![20]];
     // An edit in the last commits, in a header page, in its copy.
     seeds.push([&[4, 0, 2, 0, 130, 4][..], &[0; 4]].concat());

@@ -1,0 +1,49 @@
+//! Names and segments of a continuous backup. The files are included, because the command line does not export them.
+
+#[path = "../../../src/cli/changes/revision.rs"]
+#[expect(dead_code, reason = "only the messages are used here")]
+pub(crate) mod changes;
+#[path = "../../../src/cli/archive/name.rs"]
+#[expect(dead_code, reason = "only the parser is used here")]
+mod name;
+#[path = "../../../src/cli/archive/segment.rs"]
+mod segment;
+
+use kontiki_etcd::api::pb::mvccpb::KeyValue;
+
+use self::changes::Revision;
+use self::name::Name;
+use self::segment::{Segment, seal, unseal};
+
+pub(crate) fn check(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    assert!(Name::parse(&text).is_none_or(|name| name.to_string() == text));
+    drop(unseal("name", data.to_vec()));
+    let body = unseal("name", seal("name", data.to_vec())).expect("a valid trailer");
+    if let Some(segment) = Segment::decode(body, 2..=2) {
+        let again = unseal("name", segment.seal("name")).expect("a valid trailer");
+        assert_eq!(Segment::decode(again, 2..=2), Some(segment));
+    }
+}
+
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    let change = KeyValue {
+        key: "k".into(),
+        mod_revision: 2,
+        ..KeyValue::default()
+    };
+    let revision = Revision {
+        number: 2,
+        changes: vec![change],
+        ..Revision::default()
+    };
+    let segment = Segment {
+        previous: None,
+        revisions: vec![revision],
+    };
+    vec![
+        prost::Message::encode_to_vec(&segment),
+        b"1-shard-0-000000000002-000000000009-77.changes".to_vec(),
+        b"1-snapshot-2-shard-0-00003.part".to_vec(),
+    ]
+}
