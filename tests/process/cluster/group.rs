@@ -143,9 +143,13 @@ impl Group {
 
     /// Returns the response to a GET, with its status line.
     pub(crate) fn page(&self, member: usize, path: &str) -> String {
+        self.exchange(member, &format!("GET {path} HTTP/1.0\r\n\r\n"))
+    }
+
+    /// Returns the response to a request of HTTP/1.0.
+    pub(crate) fn exchange(&self, member: usize, request: &str) -> String {
         let address = self.options[member].client_address();
         let mut stream = std::net::TcpStream::connect(address).expect("a connection");
-        let request = format!("GET {path} HTTP/1.0\r\n\r\n");
         std::io::Write::write_all(&mut stream, request.as_bytes()).expect("sent");
         std::io::read_to_string(stream).expect("a page")
     }

@@ -3,11 +3,12 @@
 //! An archive is named for the commit that wrote it. A new one comes with each release whose format differs.
 
 use std::path::Path;
+use std::process::Command;
 
 use kontiki_harness::client::{CallError, block_on};
 use kontiki_harness::messages::{RANGE, RangeRequest, RangeResponse};
 
-use crate::cluster::group::{Group, put};
+use crate::cluster::group::{Group, program, put};
 
 /// Members of an archive: name, directory and peer port. The port is part of the data, as other members know it. No
 /// other test takes it.
@@ -54,7 +55,19 @@ fn listed(group: &Group, member: usize, words: &str) -> usize {
     keys.lines().filter(|line| !line.is_empty()).count()
 }
 
-/// Asserts that the users and leases of the archives of 9f0c918 are in force, and that puts succeed.
+/// Returns the number of nodes in the v2 trees of the archives of b7585e21.
+fn v2_nodes(group: &Group, member: usize) -> usize {
+    let count = |tree: &str| {
+        // The header has root:rootpw.
+        let request = format!(
+            "GET /v2/keys/{tree}?recursive=true&quorum=true HTTP/1.0\r\nAuthorization: Basic cm9vdDpyb290cHc=\r\n\r\n"
+        );
+        group.exchange(member, &request).matches("\"key\":").count()
+    };
+    count("service") + count("_hidden")
+}
+
+/// Asserts that the users and leases of the archives since 9f0c918 are in force, and that puts succeed.
 fn check_users_and_leases(group: &Group) {
     let anonymous = group.ctl(0, "get /app/").expect_err("authentication is on");
     assert!(anonymous.contains("user name is empty"), "{anonymous}");
@@ -158,4 +171,90 @@ fn two_shards_of_9f0c918() {
     let flags = ["--shard-prefixes=/events/"];
     check(start("9f0c918-shards.tar.xz", &members, &flags));
     check(restore("9f0c918-shards.tar.xz", "backup", &flags));
+}
+
+/// Goal: a lone member of the third release, and its earlier snapshot, have all keys, history, v2 nodes, users and leases.
+#[test]
+fn one_member_of_b7585e21() {
+    let check = |group: Group, keys: usize, nodes: usize| {
+        assert_eq!(
+            (listed(&group, 0, "/app/"), v2_nodes(&group, 0)),
+            (keys, nodes)
+        );
+        assert!(listed(&group, 0, "--rev=40 /app/") > 0);
+        let compacted = group.ctl(0, "--user=root:rootpw get /app/ --rev=29");
+        assert!(compacted.is_err_and(|text| text.contains("has been compacted")));
+        check_users_and_leases(&group);
+    };
+    let (archive, flags) = ("b7585e21-one.tar.xz", ["--enable-v2"]);
+    check(start(archive, &[("r1", "one", 30_501)], &flags), 516, 54);
+    check(restore(archive, "snapshot.db", &flags), 357, 37);
+}
+
+/// Goal: a restored member of the third release, and a member that joined it with a checkpoint, have the same state.
+#[test]
+fn restored_and_joined_members_of_b7585e21() {
+    let members = [("r", "grown/r", 30_531), ("j", "grown/j", 30_541)];
+    let group = start("b7585e21-grown.tar.xz", &members, &["--enable-v2"]);
+    for member in 0..2 {
+        assert_eq!(listed(&group, member, "/app/"), 516, "{member}");
+        assert_eq!(v2_nodes(&group, member), 54, "{member}");
+    }
+    check_users_and_leases(&group);
+}
+
+/// Goal: a directory that the third release imported keeps its later writes, although etcd's files are still there.
+#[test]
+fn imported_member_of_b7585e21() {
+    let flags = ["--enable-v2", "--import-etcd-data"];
+    let group = start(
+        "b7585e21-imported.tar.xz",
+        &[("e1", "imported", 30_511)],
+        &flags,
+    );
+    assert_eq!((listed(&group, 0, "/app/"), v2_nodes(&group, 0)), (357, 20));
+    check_users_and_leases(&group);
+}
+
+/// Goal: three members of the third release with two shards, their backup and their continuous backup have all keys.
+#[test]
+fn two_shards_of_b7585e21() {
+    let check = |group: &Group, expected: usize| {
+        for (member, _) in group.running() {
+            let keys = listed(group, member, "/app/") + listed(group, member, "/events/");
+            assert_eq!(keys, expected, "{member}");
+        }
+        check_users_and_leases(group);
+    };
+    let members = [
+        ("a", "shards/a", 30_601),
+        ("b", "shards/b", 30_611),
+        ("c", "shards/c", 30_621),
+    ];
+    let archive = "b7585e21-shards.tar.xz";
+    let flags = ["--shard-prefixes=/events/", "--enable-v2"];
+    let group = start(archive, &members, &flags);
+    check(&group, 1_350);
+    assert_eq!([0, 1, 2].map(|member| v2_nodes(&group, member)), [37; 3]);
+    check(&restore(archive, "backup", &flags), 714);
+
+    let read_archive = |words: &str| {
+        let mut command = Command::new(program());
+        command
+            .current_dir(group.home())
+            .args(["restore", "archive"]);
+        let output = command.args(words.split(' ')).output().expect("it runs");
+        assert!(output.status.success(), "{words}: {output:?}");
+    };
+    read_archive("--verify");
+    for (name, point, keys) in [
+        ("newest", "", 1_350),
+        ("earlier", " --to-time=2026-12-28T20:34:24Z", 1_032),
+    ] {
+        read_archive(&format!("--save={name}{point}"));
+        let mut copy = Group::prepare("released", 1, &flags);
+        copy.restore(0, &group.home().join(name), &copy.options[0].data_dir);
+        copy.start_missing();
+        check(&copy, keys);
+    }
 }

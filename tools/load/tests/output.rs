@@ -76,6 +76,29 @@ fn results_of_released_versions() {
     }
 }
 
+/// Goal: the result and the history of a mixed load, as b7585e21 wrote them, give the same figures.
+#[test]
+fn mixed_load_of_b7585e21() {
+    let printed = |arguments: [&str; 2]| {
+        let output = Command::new(env!("CARGO_BIN_EXE_kontiki-load"))
+            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/results"))
+            .args(arguments)
+            .output()
+            .expect("the program runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).expect("text")
+    };
+    let has_line = |text: &str, words: &[&str]| {
+        let has = |line: &str, word: &&str| line.split_whitespace().any(|own| own == *word);
+        text.lines()
+            .any(|line| words.iter().all(|word| has(line, word)))
+    };
+    let report = printed(["report", "mixed.json"]);
+    assert!(has_line(&report, &["put", "200", "1.91"]), "{report}");
+    let check = printed(["check", "mixed.record"]);
+    assert!(has_line(&check, &["operations", "850"]), "{check}");
+}
+
 /// Goal: every kind of result is printed as one screen. `--verbose` prints what summary.txt has.
 #[test]
 fn one_screen_unless_verbose() {
