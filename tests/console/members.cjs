@@ -13,7 +13,8 @@ const PROGRAM = process.env.KONTIKI_BIN ?? join(TARGET, "debug/kontiki");
 /** Limit of every wait. */
 const PATIENCE_MS = 90_000;
 /** Below the range of outgoing connections, so that no client takes a port before its member does. */
-let nextPort = 20_000 + Math.floor(Math.random() * 10_000);
+const [FIRST_PORT = 20_000, LAST_PORT = 29_999] = process.env.KONTIKI_TEST_PORTS?.split("-").map(Number) ?? [];
+let nextPort = FIRST_PORT + Math.floor((Math.random() * (LAST_PORT - FIRST_PORT)) / 2);
 
 /** @typedef {{name: string, url: string, process: import("node:child_process").ChildProcess}} Member */
 
