@@ -5,15 +5,16 @@
 //! because formatting allocates.
 
 pub(crate) mod audit;
+mod file;
 mod rotation;
 
 use std::fmt::{self, Write as _};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use file::LogFile;
 use kontiki_engine::base::limits::{LOG_LINES_QUEUED_MAX, LOG_VALUE_BYTES_MAX};
-use rotation::{RotatingFile, append_to};
-use signal_hook::consts::{SIGUSR1, SIGUSR2};
+use signal_hook::consts::{SIGHUP, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id};
@@ -25,6 +26,9 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::registry::LookupSpan;
 
 use crate::config::{LogFormat, LogLevel, LogOutput, LogSettings, Notice};
+
+/// Permissions of a new file, before the umask.
+const FILE_MODE: u32 = 0o666;
 
 /// Set between SIGUSR1 and SIGUSR2.
 static IS_DEBUG: AtomicBool = AtomicBool::new(false);
@@ -41,7 +45,7 @@ pub enum LoggingError {
         source: io::Error,
     },
     /// The kernel refuses the handlers or their thread.
-    #[error("cannot install the SIGUSR1 and SIGUSR2 handlers that change the log level: {0}")]
+    #[error("cannot install the handlers of SIGHUP, SIGUSR1 and SIGUSR2: {0}")]
     Signals(io::Error),
     /// The process has a subscriber already.
     #[error("logging was started twice")]
@@ -81,15 +85,24 @@ pub fn start(settings: &LogSettings) -> Result<Logging, LoggingError> {
     let (layer, logging) = layer(settings, Outputs::open(settings)?);
     let subscriber = tracing_subscriber::registry().with(layer);
     tracing::subscriber::set_global_default(subscriber).map_err(|_| LoggingError::Twice)?;
-    follow_signals().map_err(LoggingError::Signals)?;
+    follow_signals(settings).map_err(LoggingError::Signals)?;
     Ok(logging)
 }
 
-/// Lets SIGUSR1 switch to the level debug, and SIGUSR2 back to `--log-level`.
-fn follow_signals() -> io::Result<()> {
-    let mut signals = Signals::new([SIGUSR1, SIGUSR2])?;
+/// Lets SIGUSR1 switch to the level debug, and SIGUSR2 back to `--log-level`. SIGHUP reopens the files.
+fn follow_signals(settings: &LogSettings) -> io::Result<()> {
+    let mut outputs = settings.outputs.iter().chain(&settings.audit);
+    let has_file = outputs.any(|output| matches!(output, LogOutput::File(_)));
+    // A member that logs only to its terminal exits when that is closed.
+    let hangup = (has_file || !io::stderr().is_terminal()).then_some(SIGHUP);
+    let mut signals = Signals::new([SIGUSR1, SIGUSR2].into_iter().chain(hangup))?;
     let follow = move || {
         for signal in signals.forever() {
+            if signal == SIGHUP {
+                LogFile::reopen_all();
+                tracing::info!("reopened the log files after SIGHUP");
+                continue;
+            }
             let is_debug = signal == SIGUSR1;
             IS_DEBUG.store(is_debug, Ordering::Relaxed);
             tracing::callsite::rebuild_interest_cache();
@@ -175,10 +188,7 @@ impl Outputs {
                         path: path.display().to_string(),
                         source,
                     };
-                    match settings.rotation {
-                        Some(rules) => Box::new(RotatingFile::open(path, rules).map_err(failed)?),
-                        None => Box::new(append_to(path).map_err(failed)?),
-                    }
+                    Box::new(LogFile::open(FILE_MODE, path, settings.rotation).map_err(failed)?)
                 }
             })
         };

@@ -10,8 +10,8 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, bounded};
 use jiff::Timestamp;
 
-use super::rotation::RotatingFile;
-use crate::config::{LogOutput, LogRotation, LogSettings};
+use super::file::LogFile;
+use crate::config::{LogOutput, LogSettings};
 use crate::datadir::directory::permission;
 use crate::io::background::spawn_background;
 use crate::io::clock;
@@ -27,13 +27,6 @@ const RETRY_TIME: Duration = Duration::from_secs(1);
 const STOP_TIME_MAX: Duration = Duration::from_secs(10);
 /// Permissions of a new file. Its keys are not for all users of the machine.
 const FILE_MODE: u32 = 0o600;
-
-const NO_ROTATION: LogRotation = LogRotation {
-    size_bytes_max: u64::MAX,
-    age_max: None,
-    files_max: None,
-    compresses: false,
-};
 
 /// Reason why the audit log does not start.
 #[derive(Debug, thiserror::Error)]
@@ -62,8 +55,7 @@ impl AuditThread {
             Some(LogOutput::Stdout) => Box::new(io::stdout()),
             Some(LogOutput::Stderr) => Box::new(io::stderr()),
             Some(LogOutput::File(path)) => {
-                let rules = settings.rotation.unwrap_or(NO_ROTATION);
-                let file = RotatingFile::open_with(FILE_MODE, path, rules);
+                let file = LogFile::open(FILE_MODE, path, settings.rotation);
                 Box::new(file.map_err(|source| AuditError::Open {
                     path: path.display().to_string(),
                     source: permission::explain(path, source),
@@ -194,7 +186,7 @@ impl Writer {
                 if !self.is_failing {
                     tracing::error!(
                         %error,
-                        "cannot write the audit log; requests continue without their lines. Free space on its disk"
+                        "cannot write the audit log; requests continue without their lines. Check its directory, and the free space of its disk"
                     );
                 }
                 AuditLog::count_dropped(self.batch_lines);

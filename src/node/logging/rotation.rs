@@ -1,4 +1,6 @@
 //! A log file that is set aside at a size. Old files have etcd's names, `STEM-TIME.EXTENSION`, so that its collectors find them.
+//!
+//! Another program may also rename or remove the file. So each write first checks that the path still leads to it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -15,11 +17,6 @@ use jiff::{SignedDuration, Timestamp};
 use crate::config::LogRotation;
 
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
-const MODE_DEFAULT: u32 = 0o666;
-
-pub(super) fn append_to(path: &Path) -> io::Result<File> {
-    append_with(MODE_DEFAULT, path)
-}
 
 /// Opens a file of a log, with no more permissions than the first one has.
 fn append_with(mode: u32, path: &Path) -> io::Result<File> {
@@ -35,78 +32,33 @@ pub(super) struct RotatingFile {
     path: PathBuf,
     rules: LogRotation,
     mode: u32,
-    /// None from a rotation until the next file could be made.
-    file: Option<File>,
+    file: File,
     /// Thread that compresses and removes old files, while lines go on.
     tidying: Option<JoinHandle<()>>,
 }
 
 impl RotatingFile {
-    pub(super) fn open(path: &Path, rules: LogRotation) -> io::Result<RotatingFile> {
-        RotatingFile::open_with(MODE_DEFAULT, path, rules)
-    }
-
     /// Opens a file. A new one gets the permissions `mode`.
-    pub(super) fn open_with(
-        mode: u32,
-        path: &Path,
-        rules: LogRotation,
-    ) -> io::Result<RotatingFile> {
+    pub(super) fn open(mode: u32, path: &Path, rules: LogRotation) -> io::Result<RotatingFile> {
         let file = append_with(mode, path)?;
-        let found = file.metadata()?;
         Ok(RotatingFile {
-            // A link stays in place. Pipes and devices have no size, and are never rotated.
-            path: if found.is_file() {
-                path.canonicalize()?
-            } else {
-                path.to_owned()
-            },
+            path: path.to_owned(),
             rules,
-            mode: found.mode(),
-            file: Some(file),
+            mode: file.metadata()?.mode(),
+            file,
             tidying: None,
         })
     }
 
-    fn rotate(&mut self) -> io::Result<()> {
-        self.await_tidying();
-        self.file = None;
-        let (before, after) = around_time(&self.path);
-        let now = Offset::UTC.to_datetime(Timestamp::now());
-        // Names must rise even if the clock does not, because the lowest ones are removed.
-        let time = old_files(&self.path)?.last().map_or(now, |(newest, _)| {
-            now.max(newest.saturating_add(SignedDuration::from_millis(1)))
-        });
-        let name = format!("{before}{}{after}", time.strftime(TIME_FORMAT));
-        fs::rename(&self.path, self.path.with_file_name(name))?;
-        let (path, rules) = (self.path.clone(), self.rules);
-        self.tidying = Some(std::thread::Builder::new().name("old logs".into()).spawn(
-            move || {
-                if let Err(error) = tidy(&path, rules, now) {
-                    tracing::warn!(%error, "cannot compress or remove old log files");
-                }
-            },
-        )?);
-        Ok(())
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
-    fn await_tidying(&mut self) {
-        if let Some(thread) = self.tidying.take() {
-            // A panic has ended the process already.
-            let _ = thread.join();
-        }
-    }
-}
-
-impl Write for RotatingFile {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let size = self
-            .file
-            .as_ref()
-            .and_then(|file| file.metadata().ok())
-            .map_or(0, |found| found.len());
-        if size > 0
-            && size + line.len() as u64 > self.rules.size_bytes_max
+    pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
+        // Pipes and devices have no size, and are never rotated.
+        if self.follow_path().is_ok()
+            && let size @ 1.. = self.file.metadata()?.len()
+            && size + lines.len() as u64 > self.rules.size_bytes_max
             && let Err(error) = self.rotate()
         {
             // The file grows and no line is lost. A line of the log would come back here.
@@ -116,16 +68,54 @@ impl Write for RotatingFile {
                 self.path.display()
             );
         }
-        let file = self
-            .file
-            .take()
-            .map_or_else(|| append_with(self.mode, &self.path), Ok)?;
-        append_whole(self.file.insert(file), line)?;
-        Ok(line.len())
+        // Until a new file can be opened, a renamed file keeps the lines. A removed file would lose them.
+        append_whole(&mut self.file, lines)?;
+        if self.file.metadata()?.nlink() == 0 && self.follow_path()? {
+            append_whole(&mut self.file, lines)?;
+        }
+        Ok(())
     }
 
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+    /// Opens the path again if it no longer leads to the open file. Returns whether it did.
+    pub(super) fn follow_path(&mut self) -> io::Result<bool> {
+        let open = self.file.metadata()?;
+        let is_same = |found: fs::Metadata| (found.dev(), found.ino()) == (open.dev(), open.ino());
+        // Opening a pipe again would block without a reader.
+        if !open.is_file() || self.path.metadata().is_ok_and(is_same) {
+            return Ok(false);
+        }
+        self.file = append_with(self.mode, &self.path)?;
+        Ok(true)
+    }
+
+    fn rotate(&mut self) -> io::Result<()> {
+        self.await_tidying();
+        // A link stays in place.
+        let path = self.path.canonicalize()?;
+        let (before, after) = around_time(&path);
+        let now = Offset::UTC.to_datetime(Timestamp::now());
+        // Names must rise even if the clock does not, because the lowest ones are removed.
+        let time = old_files(&path)?.last().map_or(now, |(newest, _)| {
+            now.max(newest.saturating_add(SignedDuration::from_millis(1)))
+        });
+        let name = format!("{before}{}{after}", time.strftime(TIME_FORMAT));
+        fs::rename(&path, path.with_file_name(name))?;
+        let (reopened, rules) = (self.follow_path(), self.rules);
+        self.tidying = Some(std::thread::Builder::new().name("old logs".into()).spawn(
+            move || {
+                if let Err(error) = tidy(&path, rules, now) {
+                    tracing::warn!(%error, "cannot compress or remove old log files");
+                }
+            },
+        )?);
+        reopened.map(drop)
+    }
+
+    fn await_tidying(&mut self) {
+        if let Some(thread) = self.tidying.take() {
+            // A panic has ended the process already.
+            let _ = thread.join();
+        }
     }
 }
 
@@ -260,9 +250,9 @@ mod tests {
         let link = path.with_file_name("link");
         std::os::unix::fs::symlink(&path, &link).expect("linked");
         for numbers in [1..4, 4..8] {
-            let mut file = RotatingFile::open(&link, rules).expect("opened");
+            let mut file = RotatingFile::open(0o666, &link, rules).expect("opened");
             for number in numbers {
-                file.write_all(format!("{number};").as_bytes())
+                file.append(format!("{number};").as_bytes())
                     .expect("written");
             }
         }

@@ -19,6 +19,7 @@ use kontiki_harness::messages::{
 use kontiki_harness::server::ServerOptions;
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::scenario::{
@@ -195,6 +196,54 @@ fn one_line_for_each_write() {
     // Abandoned writes may also follow the last put.
     lines.retain(|line| line["revision"].as_i64().is_some_and(|found| found <= last));
     check_one_line_each(&lines, last);
+}
+
+/// Goal: after another program has renamed or removed a log, later lines reach a new file. SIGHUP creates the files at
+/// once. Lines that no file can take are counted.
+#[test]
+fn logs_are_reopened() {
+    let home = new_home();
+    let directory = home.path().join("logs");
+    fs::create_dir(&directory).expect("made");
+    let flags = [
+        "--audit-log={home}/logs/audit.log",
+        "--log-outputs=stderr,{home}/logs/member.log",
+    ];
+    let member = Member::start(home, &flags);
+    let [audit, ordinary] = ["audit.log", "member.log"].map(|name| directory.join(name));
+    let expect = async |path: &Path, text: &str| {
+        let has_text = || fs::read_to_string(path).is_ok_and(|found| found.contains(text));
+        await_condition(text, has_text).await;
+    };
+    block_on(async {
+        let client = member.connect().await;
+        for key in ["renamed", "removed"] {
+            for path in [&audit, &ordinary] {
+                match key {
+                    "renamed" => fs::rename(path, path.with_extension("1")).expect(key),
+                    _ => fs::remove_file(path).expect(key),
+                }
+            }
+            put(&client, key, b"").await;
+            member.server.signal(Signal::USR2);
+            expect(&audit, key).await;
+            expect(&ordinary, "log level changed").await;
+        }
+        fs::remove_dir_all(&directory).expect("removed");
+        put(&client, "lost", b"").await;
+        await_dropped(&member, 1).await;
+        fs::create_dir(&directory).expect("made");
+        expect(&audit, r#""kind":"dropped","lines":1"#).await;
+
+        fs::remove_file(&audit).expect("removed");
+        member.server.signal(Signal::HUP);
+        expect(&ordinary, "reopened the log files").await;
+        put(&client, "last", b"").await;
+        expect(&audit, "last").await;
+    });
+    let mode = audit.metadata().expect("a file").permissions().mode();
+    assert_eq!(mode & 0o077, 0);
+    member.stop();
 }
 
 /// Goal: a full disk under the audit log fails no request. The log and a metric report the lost lines.
