@@ -12,6 +12,7 @@
 
 pub mod auth;
 pub mod bbolt;
+pub mod check;
 pub mod export;
 pub mod hash;
 pub mod import;

@@ -16,6 +16,7 @@ use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::event::Member;
 use kontiki_etcd::backup::ReadAt;
 use kontiki_etcd::backup::bbolt::{self, FileError};
+use kontiki_etcd::backup::check::check;
 use kontiki_etcd::backup::import::{ImportError, import};
 use sha2::{Digest, Sha256};
 
@@ -28,6 +29,8 @@ use crate::datadir::checkpoint::store_received;
 use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable, permission};
 use crate::datadir::identity::Identity;
 
+/// Directory inside a new data directory, from which the point of an archive is restored.
+pub const POINT_DIRECTORY: &str = "restoring.point";
 pub(super) const FIRST: CheckpointId = FirstState::POSITION;
 /// Bytes of the digest behind the pages.
 const DIGEST_BYTES: u64 = 32;
@@ -84,32 +87,20 @@ pub enum RestoreError {
 pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
     let directories = [Some(&command.data_dir), command.wal_dir.as_ref()];
     for path in directories.into_iter().flatten() {
-        refuse_content(path)?;
+        let has_only_the_point = command.file == path.join(POINT_DIRECTORY)
+            && path.read_dir().is_ok_and(|entries| entries.count() == 1);
+        if !has_only_the_point {
+            refuse_content(path)?;
+        }
     }
-    let (files, prefixes) = if command.file.is_dir() {
-        let path = command.file.join(manifest::FILE);
-        let (manifest, prefixes) =
-            Manifest::load(&command.file).map_err(|source| RestoreError::Read {
-                source: permission::explain(&path, source),
-                path,
-            })?;
-        let files = prefixes
-            .shards()
-            .zip(manifest.shards)
-            .map(|(shard, saved)| {
-                (
-                    Manifest::snapshot_path(&command.file, shard),
-                    Some(saved.sha256),
-                )
-            });
-        (files.collect(), prefixes)
-    } else {
-        (vec![(command.file.clone(), None)], Prefixes::default())
-    };
-    let states = files
-        .iter()
-        .map(|(path, listed)| read_snapshot(path, listed.as_deref(), command))
-        .collect::<Result<Vec<_>, _>>()?;
+    let (states, prefixes) = read_snapshots(&command.file, command.checks_digest, |database| {
+        let imported = import(database, FIRST.index, command.bump_revision)?;
+        Ok(FirstState {
+            keyspace: imported.keyspace,
+            auth: imported.auth,
+            position: FIRST,
+        })
+    })?;
     let revision = states[0].keyspace.committed_revision();
     let identity = NewMember {
         data_dir: &command.data_dir,
@@ -127,12 +118,46 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
     ))
 }
 
+/// Reads a new backup as [`restore`] does, but builds no keyspace.
+///
+/// # Errors
+/// [`RestoreError`].
+pub fn read_back(backup: &Path) -> Result<(), RestoreError> {
+    read_snapshots(backup, true, |database| check(database).map(drop)).map(drop)
+}
+
+/// Calls `read` for a snapshot file, or for each snapshot in the directory of a backup.
+fn read_snapshots<T>(
+    source: &Path,
+    checks_digest: bool,
+    read: impl Fn(&bbolt::File<'_, PacedFile>) -> Result<T, ImportError>,
+) -> Result<(Vec<T>, Prefixes), RestoreError> {
+    if !source.is_dir() {
+        let state = read_snapshot(&source.to_owned(), None, checks_digest, read)?;
+        return Ok((vec![state], Prefixes::default()));
+    }
+    let path = source.join(manifest::FILE);
+    let (manifest, prefixes) = Manifest::load(source).map_err(|source| RestoreError::Read {
+        source: permission::explain(&path, source),
+        path,
+    })?;
+    let states = prefixes
+        .shards()
+        .zip(manifest.shards)
+        .map(|(shard, saved)| {
+            let path = Manifest::snapshot_path(source, shard);
+            read_snapshot(&path, Some(&saved.sha256), checks_digest, &read)
+        });
+    Ok((states.collect::<Result<_, _>>()?, prefixes))
+}
+
 /// `listed` is the digest that a manifest has for the file.
-fn read_snapshot(
+fn read_snapshot<T>(
     path: &PathBuf,
     listed: Option<&str>,
-    command: &RestoreCommand,
-) -> Result<FirstState, RestoreError> {
+    checks_digest: bool,
+    read: impl Fn(&bbolt::File<'_, PacedFile>) -> Result<T, ImportError>,
+) -> Result<T, RestoreError> {
     let unreadable = |source| RestoreError::Read {
         path: path.clone(),
         source: permission::explain(path, source),
@@ -140,19 +165,14 @@ fn read_snapshot(
     let file = File::open(path).map_err(unreadable)?;
     let size_bytes = file.metadata().map_err(unreadable)?.len();
     let file = PacedFile(file);
-    let size_bytes = check_digest(&file, size_bytes, path.clone(), listed, command)?;
+    let size_bytes = check_digest(&file, size_bytes, path.clone(), listed, checks_digest)?;
     let content = |source| RestoreError::Content {
         path: path.clone(),
         source,
     };
     let database = bbolt::File::open(&file, size_bytes);
     let database = database.map_err(|error: FileError| content(error.into()))?;
-    let imported = import(&database, FIRST.index, command.bump_revision).map_err(content)?;
-    Ok(FirstState {
-        keyspace: imported.keyspace,
-        auth: imported.auth,
-        position: FIRST,
-    })
+    read(&database).map_err(content)
 }
 
 /// First member of a new cluster that begins with a state.
@@ -244,11 +264,11 @@ fn check_digest(
     size_bytes: u64,
     path: PathBuf,
     listed: Option<&str>,
-    command: &RestoreCommand,
+    checks_digest: bool,
 ) -> Result<u64, RestoreError> {
     let has_digest = size_bytes % SECTOR_BYTES == DIGEST_BYTES;
     let content_bytes = size_bytes - if has_digest { DIGEST_BYTES } else { 0 };
-    if !command.checks_digest {
+    if !checks_digest {
         return Ok(content_bytes);
     }
     if !has_digest {

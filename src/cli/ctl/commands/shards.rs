@@ -1,4 +1,4 @@
-//! `shards` and `backup`. A backup gets its name only when all its files are complete, checked and durable.
+//! `shards` and `backup`. A backup gets its name only when all its files are complete, durable and read back.
 
 use std::fs;
 use std::num::NonZeroUsize;
@@ -11,7 +11,7 @@ use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_node::config::{self, Invocation};
 use kontiki_node::datadir::directory::DataDirectory;
 use kontiki_node::datadir::identity;
-use kontiki_node::server::{Manifest, SavedShard};
+use kontiki_node::server::{Manifest, SavedShard, read_back};
 
 use super::snapshot::{download, file_error, publish, require_single_endpoint};
 use crate::ctl::client::{Client, NEVER, now};
@@ -119,7 +119,14 @@ fn back_up(directory: &Path, save: impl FnOnce(&Path) -> Outcome<Manifest>) -> O
         )));
     }
     fs::create_dir(&part).map_err(file_error(&part))?;
-    let saved = save(&part).and_then(|manifest| manifest.store(&part).map_err(Failure::error));
+    let saved = save(&part).and_then(|manifest| {
+        manifest.store(&part).map_err(Failure::error)?;
+        progress::show_io("reading back", || read_back(&part)).map_err(|error| {
+            Failure::error(format!(
+                "no backup was saved, because it cannot be restored: {error}"
+            ))
+        })
+    });
     // Ignore errors of the removal: the first error matters.
     saved.inspect_err(|_| drop(fs::remove_dir_all(&part)))?;
     publish(&part, directory).map_err(file_error(directory))?;
