@@ -16,7 +16,7 @@ use ureq::http::{Response, StatusCode};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Body};
 
-use super::store::OBJECT_BYTES_MAX;
+use super::store::{OBJECT_BYTES_MAX, Visitor, stamp};
 
 /// Validity of a signature.
 const SIGNATURE_TIME: Duration = Duration::from_mins(15);
@@ -25,6 +25,14 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 const REQUEST_TIME_MAX: Duration = Duration::from_mins(10);
 /// Largest page of a listing, or text of an error.
 const PAGE_BYTES_MAX: u64 = 16 << 20;
+/// Errors with which S3 rejects credentials.
+const REJECTION_CODES: [&str; 5] = [
+    "AccessDenied",
+    "ExpiredToken",
+    "InvalidAccessKeyId",
+    "InvalidToken",
+    "SignatureDoesNotMatch",
+];
 
 #[derive(clap::Args)]
 #[expect(clippy::struct_field_names, reason = "they name the flags")]
@@ -88,6 +96,9 @@ pub(crate) struct Bucket {
     agent: Agent,
     /// Read for each request, so that the keys can be rotated.
     credentials_file: Option<PathBuf>,
+    ca_file: Option<PathBuf>,
+    /// CAs that the agent trusts. Empty without TLS.
+    cas: Vec<CertificateDer<'static>>,
 }
 
 impl Bucket {
@@ -115,6 +126,8 @@ impl Bucket {
             prefix,
             agent: agent(&cas),
             credentials_file: flags.s3_credentials.clone().or(shared_file),
+            ca_file,
+            cas,
         };
         bucket.credentials()?;
         Ok(bucket)
@@ -148,7 +161,7 @@ impl Bucket {
         }
     }
 
-    pub(super) fn list(&self, each: &mut dyn FnMut(&str)) -> Result<()> {
+    pub(super) fn list(&self, each: &mut Visitor<'_>) -> Result<()> {
         let mut token: Option<String> = None;
         loop {
             let credentials = self.credentials()?;
@@ -164,13 +177,30 @@ impl Bucket {
             let page = page
                 .filter(|page| token.is_none() || page.next_continuation_token != token)
                 .ok_or_else(|| BucketError::Listing(self.url("")))?;
-            let keys = page.contents.iter();
-            keys.filter_map(|object| object.key.strip_prefix(&self.prefix))
-                .for_each(&mut *each);
+            for object in &page.contents {
+                if let Some(name) = object.key.strip_prefix(&self.prefix) {
+                    each(name, &|| {
+                        stamp((&object.etag, object.size, &object.last_modified))
+                    });
+                }
+            }
             token = page.next_continuation_token;
             if token.is_none() {
                 return Ok(());
             }
+        }
+    }
+
+    /// Returns whether only a new process can get past an error, because variables and CAs are read once.
+    pub(super) fn has_stale_secret(&self, error: &BucketError) -> bool {
+        match error {
+            BucketError::Response { code, .. } => {
+                self.credentials_file.is_none() && REJECTION_CODES.contains(&code.as_str())
+            }
+            BucketError::Request { .. } if !self.cas.is_empty() => {
+                read_cas(self.ca_file.as_deref()).is_ok_and(|cas| cas != self.cas)
+            }
+            _ => false,
         }
     }
 

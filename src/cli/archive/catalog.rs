@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Archive, ArchiveError, Name, Result, Span};
+use super::{Archive, ArchiveError, Index, Manifest, Name, Result, Span, UserChange};
 use crate::changes::Position;
 
 /// Segments that a resuming follower reads for the fingerprints of their revisions.
@@ -10,16 +10,24 @@ const TAIL_COUNT: usize = 4;
 
 #[derive(Default)]
 pub(crate) struct Catalog {
+    /// All objects but the index.
     pub(super) names: BTreeSet<Name>,
-    /// Heads by timeline and shard. `None` if it is damaged, or if the shard has segments and no head.
-    pub(super) heads: BTreeMap<(i64, u32), Option<Position>>,
+    /// Readable heads by timeline and shard.
+    pub(super) heads: BTreeMap<(i64, u32), Position>,
+    /// Inferred from the names if the stored one cannot be read.
+    pub(super) index: Index,
+    /// Makes the error of an index that is damaged, or that once existed and is missing.
+    pub(super) index_fault: Option<fn(Name) -> ArchiveError>,
 }
 
 /// End of the newest timeline.
 pub(crate) struct Tail {
     pub(crate) timeline: i64,
-    /// Time of its newest snapshot.
+    /// Its newest snapshot, and the time of that.
+    pub(crate) manifest: Manifest,
     pub(crate) taken_ms: i64,
+    /// Change of the users that this snapshot lacks.
+    pub(crate) user_change: Option<UserChange>,
     pub(crate) positions: Vec<Position>,
 }
 
@@ -27,52 +35,122 @@ impl Catalog {
     /// Lists the archive, without reading any object.
     pub(super) fn list(archive: &Archive) -> Result<Catalog> {
         let mut catalog = Catalog::default();
-        let each = &mut |name: &str| catalog.names.extend(Name::parse(name));
-        archive.store.list(each)?;
+        let store = &archive.store;
+        store.list(&mut |name, _| catalog.names.extend(Name::parse(name)))?;
+        catalog.names.remove(&Name::Index);
         Ok(catalog)
     }
 
-    /// Lists the archive, and reads the heads.
+    /// Lists the archive, and reads the heads and the index.
     pub(crate) fn load(archive: &Archive) -> Result<Catalog> {
         let mut catalog = Catalog::list(archive)?;
         let mut is_stale = false;
-        // A follower stores a head before the first segment.
+        // A listing may miss a head that is being replaced.
         let lanes = catalog.names.iter().filter_map(|name| match *name {
             Name::Head { timeline, shard }
             | Name::Segment {
                 timeline, shard, ..
+            }
+            | Name::Part {
+                timeline, shard, ..
             } => Some((timeline, shard)),
-            Name::Manifest { .. } | Name::Part { .. } => None,
+            Name::Manifest { .. } | Name::Index => None,
         });
         for (timeline, shard) in lanes.collect::<BTreeSet<_>>() {
-            let head = match archive.read_json::<Position>(Name::Head { timeline, shard }) {
+            match archive.read_json::<Position>(Name::Head { timeline, shard }) {
+                Ok(head) => {
+                    let listed = catalog.spans(timeline, shard).last().map(|span| span.last);
+                    is_stale |= Some(head.revision) > listed;
+                    catalog.heads.insert((timeline, shard), head);
+                }
                 Err(error) if error.is_transient() => return Err(error),
-                head => head.ok(),
-            };
-            let listed = catalog.spans(timeline, shard).last().map(|span| span.last);
-            is_stale |= head.as_ref().map(|head| head.revision) > listed;
-            catalog.heads.insert((timeline, shard), head);
+                Err(_) => {}
+            }
         }
-        // A running follower may have written segments and a head since the listing.
-        if is_stale {
+        catalog.load_index(archive)?;
+        let listed = BTreeSet::from_iter(catalog.manifests());
+        // A running follower may have written segments, a head and a snapshot since the listing.
+        if is_stale || !catalog.index.snapshots.is_subset(&listed) {
             catalog.names = Catalog::list(archive)?.names;
         }
         Ok(catalog)
     }
 
-    /// Returns the highest id of any timeline, also of one without a snapshot.
-    pub(crate) fn timeline_max(&self) -> i64 {
-        let timelines = self.names.iter().map(|name| name.timeline());
-        timelines.max().unwrap_or_default()
+    fn load_index(&mut self, archive: &Archive) -> Result<()> {
+        self.index_fault = match archive.read_json(Name::Index) {
+            Ok(index) => {
+                self.index = index;
+                return Ok(());
+            }
+            Err(error) if error.is_transient() => return Err(error),
+            Err(ArchiveError::Missing(_)) => match self.newest_manifest(archive)? {
+                Some(Manifest { users: Some(_), .. }) => Some(ArchiveError::Missing),
+                _ => None,
+            },
+            Err(_) => Some(ArchiveError::Damaged),
+        };
+        self.index = Index::infer(self);
+        Ok(())
     }
 
-    /// Returns the timeline and the time of each snapshot, oldest first.
-    pub(super) fn snapshots(&self) -> Vec<(i64, i64)> {
+    /// Returns the newest manifest that can be read.
+    fn newest_manifest(&self, archive: &Archive) -> Result<Option<Manifest>> {
+        for (timeline, taken_ms) in self.manifests().into_iter().rev() {
+            match archive.read_manifest(timeline, taken_ms) {
+                Ok(manifest) => return Ok(Some(manifest)),
+                Err(error) if error.is_transient() => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the id of the cluster that the archive belongs to, unless it has no readable manifest or head.
+    pub(crate) fn cluster(&self, archive: &Archive) -> Result<Option<u64>> {
+        let manifest = self.newest_manifest(archive)?;
+        let root = manifest.iter().flat_map(Manifest::positions).next();
+        let position = root.or(self.heads.values().next_back());
+        Ok(position.map(|position| position.cluster))
+    }
+
+    /// Returns the highest id of any timeline, also of one without a snapshot.
+    pub(crate) fn timeline_max(&self) -> i64 {
+        let listed = self.names.iter().map(|name| name.timeline());
+        let indexed = self.index.snapshots.last().map(|snapshot| snapshot.0);
+        listed.chain(indexed).max().unwrap_or_default()
+    }
+
+    /// Returns the timeline and the time of each listed manifest, oldest first.
+    pub(super) fn manifests(&self) -> Vec<(i64, i64)> {
         let snapshot = |name: &Name| match *name {
             Name::Manifest { timeline, taken_ms } => Some((timeline, taken_ms)),
             _ => None,
         };
         self.names.iter().map_while(snapshot).collect()
+    }
+
+    /// Returns the timeline and the time of each snapshot that the archive must have, oldest first.
+    pub(super) fn snapshots(&self) -> Vec<(i64, i64)> {
+        let mut snapshots = self.index.snapshots.clone();
+        snapshots.extend(self.manifests());
+        // The newest timeline always needs a snapshot. Otherwise an older one would pass for the newest state.
+        let newest = self.timeline_max();
+        if newest > snapshots.last().map_or(0, |snapshot| snapshot.0) {
+            snapshots.insert((newest, newest));
+        }
+        Vec::from_iter(snapshots)
+    }
+
+    pub(crate) fn index_fault(&self) -> Option<ArchiveError> {
+        self.index_fault.map(|fault| fault(Name::Index))
+    }
+
+    /// Returns the error of a head that cannot be read. A follower stores it before any other object of its timeline.
+    pub(super) fn head_fault(&self, timeline: i64, shard: u32) -> Option<ArchiveError> {
+        let name = Name::Head { timeline, shard };
+        let fault = self.require(&[name]).err();
+        let fault = fault.unwrap_or(ArchiveError::Damaged(name));
+        self.head(timeline, shard).is_none().then_some(fault)
     }
 
     /// Returns the segments of a shard, in the order of their first revisions.
@@ -94,7 +172,7 @@ impl Catalog {
     }
 
     pub(super) fn head(&self, timeline: i64, shard: u32) -> Option<&Position> {
-        self.heads.get(&(timeline, shard))?.as_ref()
+        self.heads.get(&(timeline, shard))
     }
 
     /// Returns the segments that continue `revision` without a gap, and the gap if later revisions were stored.
@@ -138,7 +216,7 @@ impl Catalog {
         let manifest = archive.read_manifest(timeline, taken_ms)?;
         self.require(&manifest.all_parts(timeline, taken_ms))?;
         let mut positions = Vec::new();
-        for (mut position, _) in manifest.shards {
+        for mut position in manifest.positions().cloned() {
             let (chain, gap) = self.chain(timeline, position.shard, position.revision);
             gap.map_or(Ok(()), Err)?;
             for span in &chain[chain.len().saturating_sub(TAIL_COUNT)..] {
@@ -160,6 +238,8 @@ impl Catalog {
         }
         Ok(Some(Tail {
             timeline,
+            user_change: self.index.user_change_after(timeline, &manifest),
+            manifest,
             taken_ms,
             positions,
         }))

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::replay::{READ_AHEAD_COUNT, Replay};
-use super::{Archive, ArchiveError, Catalog, Manifest, Name, Result, with_retries};
+use super::verify::verify;
+use super::{Archive, ArchiveError, Catalog, Manifest, Result, with_retries};
 use crate::changes::{numbers_text, time_text};
 use crate::output::say;
 
@@ -17,14 +17,20 @@ pub(super) struct Range {
 pub(super) fn print(archive: &Archive, mut catalog: Catalog, verifies: bool) -> Result<usize> {
     let timelines = BTreeSet::from_iter(catalog.snapshots().iter().map(|snapshot| snapshot.0));
     let mut fault_count = 0;
-    for timeline in timelines {
+    if let Some(fault) = catalog.index_fault() {
+        say!("fault: {fault}");
+        fault_count += 1;
+    }
+    for &timeline in &timelines {
         let mut faults = Vec::new();
         if verifies {
-            verify(archive, &mut catalog, timeline, &mut faults)?;
+            faults = verify(archive, &mut catalog, timeline)?;
         }
         let snapshots = intact_snapshots(archive, &catalog, timeline, &mut faults)?;
         let shards = snapshots.first().map_or(&[][..], |first| &first.1.shards);
-        let cluster = shards.first().map_or(0, |(root, _)| root.cluster);
+        let root = shards.first().map(|(root, _)| root);
+        let root = root.or(catalog.head(timeline, 0));
+        let cluster = root.map_or(0, |root| root.cluster);
         say!("timeline {timeline}, cluster {cluster:x}");
         for (taken_ms, manifest) in &snapshots {
             let revisions = numbers_text(manifest.positions().map(|shard| shard.revision));
@@ -34,16 +40,18 @@ pub(super) fn print(archive: &Archive, mut catalog: Catalog, verifies: bool) -> 
             );
         }
         for shard in shards.iter().map(|(position, _)| position.shard) {
-            if catalog.heads.get(&(timeline, shard)) == Some(&None) {
-                let name = Name::Head { timeline, shard };
-                let missing = catalog.require(&[name]).err();
-                faults.push(missing.unwrap_or(ArchiveError::Damaged(name)));
-            }
+            faults.extend(catalog.head_fault(timeline, shard));
             for range in ranges(&catalog, timeline, shard, &snapshots, &mut faults) {
                 let (first, last) = range.revisions;
                 let (begin, end) = (time_text(range.times_ms.0), time_text(range.times_ms.1));
                 say!("  shard {shard}: revisions {first} to {last}, times {begin} to {end}");
             }
+        }
+        if let Some((_, newest)) = snapshots.last()
+            && timelines.last() == Some(&timeline)
+        {
+            let change = catalog.index.user_change_after(timeline, newest);
+            faults.extend(change.map(ArchiveError::OlderUsers));
         }
         for fault in &faults {
             say!("  fault: {fault}");
@@ -114,49 +122,4 @@ pub(super) fn ranges(
         faults.extend(gap);
     }
     ranges
-}
-
-/// Reads the parts and segments of a timeline. Takes the damaged ones out of the catalog.
-fn verify(
-    archive: &Archive,
-    catalog: &mut Catalog,
-    timeline: i64,
-    faults: &mut Vec<ArchiveError>,
-) -> Result<()> {
-    let mut note = |read: Result<()>| match read {
-        Err(error) if error.is_transient() => Err(error),
-        read => {
-            faults.extend(read.err());
-            Ok(())
-        }
-    };
-    let mut shards = BTreeSet::new();
-    for name in catalog
-        .names
-        .iter()
-        .filter(|name| name.timeline() == timeline)
-    {
-        match name {
-            Name::Part { .. } => note(with_retries(|| archive.read(*name)).map(drop))?,
-            Name::Segment { shard, .. } => shards.extend([*shard]),
-            Name::Manifest { .. } | Name::Head { .. } => {}
-        }
-    }
-    let replay = Replay {
-        archive,
-        catalog,
-        timeline,
-    };
-    for shard in shards {
-        for spans in Vec::from_iter(catalog.spans(timeline, shard)).chunks(READ_AHEAD_COUNT) {
-            let mut reads = replay.read_all(shard, spans).into_iter();
-            reads.try_for_each(|read| note(read.map(drop)))?;
-        }
-    }
-    for fault in faults {
-        if let ArchiveError::Damaged(name) | ArchiveError::Missing(name) = fault {
-            catalog.names.remove(name);
-        }
-    }
-    Ok(())
 }

@@ -1,42 +1,52 @@
 //! The archive of `kontiki backup --follow`: snapshots and segments of changes, in a directory or an S3 bucket.
 //!
-//! A *timeline* is one unbroken history of all shards. An object is written whole, and only a head is ever changed. A
-//! snapshot counts once its manifest exists. So a writer may be killed at any time.
+//! A *timeline* is one unbroken history of all shards. An object is written whole and read back. Only the heads and the
+//! index are ever changed. A snapshot counts once its manifest exists. So a writer may be killed at any time.
 //!
 //! ```text
-//! restore, listing, retention -> replay, state -> catalog -> name, segment    what the objects are
-//!                                                         -> store -> bucket  where they are
+//! restore, listing, verify -> replay, state -> catalog -> index, name, segment    what the objects are
+//! retention, check                                     -> store -> bucket         where they are
 //! ```
 
 mod bucket;
 mod catalog;
+mod check;
+mod index;
 mod listing;
 mod name;
 mod replay;
 mod restore;
 mod retention;
 mod segment;
+mod staging;
 mod state;
 mod store;
 #[cfg(test)]
 mod tests;
+mod verify;
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
+use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::import::ImportError;
+use kontiki_node::datadir::checkpoint::PacedFile;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::bucket::{BucketError, BucketFlags, default_profile, locate};
-pub(crate) use self::catalog::Catalog;
+pub(crate) use self::catalog::{Catalog, Tail};
+pub(crate) use self::check::Check;
+use self::index::Index;
+pub(crate) use self::index::{UserChange, Users};
 pub(crate) use self::name::{Name, Span};
 pub(crate) use self::restore::PointFlags;
 use self::segment::Segment;
 use self::store::Store;
-pub(crate) use self::store::scratch_file;
-use crate::changes::{Position, Revision};
+pub(crate) use self::store::{RENEWAL_INTERVAL, scratch_file};
+use crate::changes::{Position, Revision, numbers_text, time_text};
 
 /// Bytes of a snapshot in one object.
 const PART_BYTES: u64 = 16 << 20;
@@ -51,6 +61,10 @@ pub(crate) enum ArchiveError {
     Bucket(#[from] BucketError),
     #[error("another follower writes to this archive: stop it, or choose another target")]
     Taken,
+    #[error("{} is on another file system than at the start: mount the archive, and start the follower again", .0.display())]
+    Unmounted(PathBuf),
+    #[error("{0}. Start the follower again, so that it reads the current S3 credentials and CAs")]
+    StaleSecret(BucketError),
     #[error("{0} is missing")]
     Missing(Name),
     #[error("{0} is damaged, or was written by a newer Kontiki")]
@@ -61,6 +75,16 @@ pub(crate) enum ArchiveError {
     Foreign(Name),
     #[error("the snapshot is invalid: {0}")]
     Snapshot(#[from] ImportError),
+    #[error("{0} begins an invalid snapshot: {1}")]
+    Invalid(Name, ImportError),
+    #[error("the snapshot of {} cannot be used, and may have had other users", time_text(*.0))]
+    Unusable(i64),
+    #[error(
+        "users or roles have changed between {} and {}, and no usable snapshot has that change",
+        time_text(.0.after_ms),
+        time_text(.0.seen_ms)
+    )]
+    OlderUsers(UserChange),
 }
 
 impl ArchiveError {
@@ -75,17 +99,23 @@ impl ArchiveError {
 pub(crate) struct Manifest {
     /// End of each shard's file, and the number of its parts.
     pub(crate) shards: Vec<(Position, u32)>,
+    /// `None` if the follower was too old to watch the users. Such a follower has written no index either.
+    pub(crate) users: Option<Users>,
 }
 
 pub(crate) struct Archive {
     store: Store,
+    /// Held while the index is read and written again.
+    updating: Mutex<()>,
 }
 
 impl Archive {
     /// Reads the settings of a directory, or of `s3://BUCKET/PREFIX`. Makes no request yet.
     pub(crate) fn new(target: &Path, flags: &BucketFlags) -> Result<Archive> {
-        let store = Store::new(target, flags)?;
-        Ok(Archive { store })
+        Ok(Archive {
+            store: Store::new(target, flags)?,
+            updating: Mutex::default(),
+        })
     }
 
     /// Returns the object with the revisions that follow `position`, or `None` if there are none.
@@ -112,9 +142,15 @@ impl Archive {
         Some((name, segment.seal(&name.to_string())))
     }
 
-    /// Stores the result of [`Archive::encode_segment`].
-    pub(crate) fn write_segment(&self, name: Name, sealed: &[u8]) -> Result<()> {
-        self.store.put(&name.to_string(), sealed)
+    /// Stores an object, such as the result of [`Archive::encode_segment`], and reads it back.
+    pub(crate) fn write_sealed(&self, name: Name, sealed: &[u8]) -> Result<()> {
+        self.store.put(&name.to_string(), sealed)?;
+        self.read_object(name)
+    }
+
+    /// Returns whether a head is worth its write after each segment. In a bucket it would double the stored versions.
+    pub(crate) fn has_cheap_heads(&self) -> bool {
+        matches!(self.store, Store::Directory(_))
     }
 
     /// Stores the position that the segments of a shard have reached.
@@ -141,8 +177,24 @@ impl Archive {
     }
 
     fn write(&self, name: Name, body: Vec<u8>) -> Result<()> {
-        let name = name.to_string();
-        self.store.put(&name, &segment::seal(&name, body))
+        self.write_sealed(name, &segment::seal(&name.to_string(), body))
+    }
+
+    /// Reads and decodes an object as a restore does.
+    fn read_object(&self, name: Name) -> Result<()> {
+        match name {
+            Name::Manifest { timeline, taken_ms } => {
+                self.read_manifest(timeline, taken_ms).map(drop)
+            }
+            Name::Head { .. } => self.read_json::<Position>(name).map(drop),
+            Name::Part { .. } => self.read(name).map(drop),
+            Name::Segment {
+                timeline,
+                shard,
+                span,
+            } => self.read_segment(timeline, shard, span).map(drop),
+            Name::Index => self.read_json::<Index>(name).map(drop),
+        }
     }
 
     /// Returns the checked content of an object.
@@ -175,13 +227,14 @@ impl Archive {
         Segment::decode(self.read(name)?, span.first..=span.last).ok_or(ArchiveError::Damaged(name))
     }
 
-    /// Appends the parts of a shard's snapshot to `file`, which is in `directory`.
-    fn read_parts(&self, parts: &[Name], mut file: &File, directory: &Path) -> Result<()> {
+    /// Joins the parts of a shard's snapshot in a file without a name, in `directory`.
+    fn download(&self, parts: &[Name], directory: &Path) -> Result<PacedFile> {
+        let mut file = scratch_file(directory).map_err(file_error(directory))?;
         for part in parts {
             let bytes = with_retries(|| self.read(*part))?;
             file.write_all(&bytes).map_err(file_error(directory))?;
         }
-        Ok(())
+        Ok(PacedFile(file))
     }
 
     /// Returns a new file without a name, for a snapshot on its way into the archive.
@@ -201,6 +254,11 @@ impl Archive {
 }
 
 impl Manifest {
+    /// Returns the time at which the snapshot was requested. It has every earlier change of the users.
+    pub(crate) fn begun_ms(&self) -> i64 {
+        self.positions().next().map_or(0, |root| root.current_ms)
+    }
+
     /// Returns the objects with the file of a shard.
     fn parts(&self, timeline: i64, taken_ms: i64, shard: u32) -> Vec<Name> {
         let count = self.shards.get(shard as usize).map_or(0, |entry| entry.1);
@@ -221,6 +279,19 @@ impl Manifest {
     fn positions(&self) -> impl Iterator<Item = &Position> {
         self.shards.iter().map(|(position, _)| position)
     }
+}
+
+pub(crate) fn open_snapshot(file: &PacedFile) -> Result<bbolt::File<'_, PacedFile>> {
+    let found = file.0.metadata();
+    let size_bytes = found
+        .map_err(file_error(Path::new("a temporary file")))?
+        .len();
+    Ok(bbolt::File::open(file, size_bytes).map_err(ImportError::from)?)
+}
+
+/// Joins the revisions of all shards, as `--to-revision` takes them.
+pub(crate) fn revisions_text(positions: &[Position]) -> String {
+    numbers_text(positions.iter().map(|position| position.revision))
 }
 
 /// Repeats a request after a transient error, so that one lost connection does not end a command.

@@ -5,6 +5,8 @@ use std::fmt;
 /// Parts of one shard's snapshot.
 pub(super) const PART_COUNT_MAX: u32 = 100_000;
 
+const INDEX: &str = "snapshots.index";
+
 /// A timeline is named by the wall time of its first snapshot. All times are milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Name {
@@ -27,6 +29,7 @@ pub(crate) enum Name {
         shard: u32,
         span: Span,
     },
+    Index,
 }
 
 /// Revisions of a segment, and the time at which the last one was received.
@@ -39,6 +42,9 @@ pub(crate) struct Span {
 
 impl Name {
     pub(super) fn parse(text: &str) -> Option<Name> {
+        if text == INDEX {
+            return Some(Name::Index);
+        }
         let (stem, extension) = text.split_once('.')?;
         let words: Vec<&str> = stem.split('-').collect();
         // Far below the end of their range, so that sums cannot overflow.
@@ -73,19 +79,25 @@ impl Name {
         (name.to_string() == text).then_some(name)
     }
 
+    /// Returns zero for the index, which belongs to no timeline.
     pub(super) fn timeline(self) -> i64 {
-        let (Name::Manifest { timeline, .. }
-        | Name::Head { timeline, .. }
-        | Name::Part { timeline, .. }
-        | Name::Segment { timeline, .. }) = self;
-        timeline
+        match self {
+            Name::Manifest { timeline, .. }
+            | Name::Head { timeline, .. }
+            | Name::Part { timeline, .. }
+            | Name::Segment { timeline, .. } => timeline,
+            Name::Index => 0,
+        }
     }
 }
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-", self.timeline())?;
+        if *self != Name::Index {
+            write!(f, "{}-", self.timeline())?;
+        }
         match self {
+            Name::Index => f.write_str(INDEX),
             Name::Manifest { taken_ms, .. } => write!(f, "snapshot-{taken_ms}.manifest"),
             Name::Head { shard, .. } => write!(f, "shard-{shard}.head"),
             Name::Part {

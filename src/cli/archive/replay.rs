@@ -62,7 +62,7 @@ impl Replay<'_> {
         }
     }
 
-    pub(super) fn read_all(&self, shard: u32, spans: &[Span]) -> Vec<Result<Segment>> {
+    fn read_all(&self, shard: u32, spans: &[Span]) -> Vec<Result<Segment>> {
         let read = |span| with_retries(|| self.archive.read_segment(self.timeline, shard, span));
         std::thread::scope(|scope| {
             let threads = spans.iter().map(|span| scope.spawn(move || read(*span)));

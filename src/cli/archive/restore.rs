@@ -1,23 +1,23 @@
 //! `kontiki restore` of an archive: chooses a point, and saves it as a directory like that of `kontiki backup`.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder};
 use std::io::{self, BufWriter, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::ShardId;
-use kontiki_etcd::backup::bbolt;
-use kontiki_etcd::backup::import::ImportError;
 use kontiki_node::datadir::checkpoint::PacedFile;
-use kontiki_node::datadir::directory::{DirectoryError, sync_directory};
+use kontiki_node::datadir::directory::DirectoryError;
 use kontiki_node::server::{self, RestoreCommand, RestoreError, SavedShard};
 
 use super::listing::{self, intact_snapshots, ranges};
 use super::replay::{Goal, Replay};
+use super::staging::Staging;
 use super::state::State;
-use super::store::{private_file, scratch_file};
-use super::{Archive, ArchiveError, BucketFlags, Catalog, Manifest, file_error, with_retries};
+use super::store::private_file;
+use super::{
+    Archive, ArchiveError, BucketFlags, Catalog, Manifest, file_error, open_snapshot,
+    revisions_text, with_retries,
+};
 use crate::changes::{Position, numbers_text, time_text};
 use crate::output::say;
 use crate::progress;
@@ -43,7 +43,7 @@ pub(crate) struct PointFlags {
     /// Only list the revisions and times that can be restored; exit 1 if objects are missing
     #[arg(long, conflicts_with_all = ["to_revision", "to_time", "timeline", "save"], help_heading = HEADING)]
     list: bool,
-    /// Like --list, and also check every object; exit 1 if one is damaged
+    /// Like --list, and also read and replay every object; exit 1 on any fault
     #[arg(long, conflicts_with_all = ["to_revision", "to_time", "timeline", "save"], help_heading = HEADING)]
     verify: bool,
     #[command(flatten)]
@@ -86,6 +86,19 @@ pub(crate) enum PointError {
     ShardCount(usize),
     #[error("{} exists: choose a new directory, or remove it unless another restore is running", .0.display())]
     Exists(PathBuf),
+    #[error(
+        "timeline {0} has no usable snapshot for this point. `kontiki restore --verify` lists the points that can still \
+         be restored; choose another timeline with --timeline"
+    )]
+    NoSnapshot(i64),
+    #[error(
+        "the newest point may lack changes: {doubt}. To restore it all the same, pass --timeline {timeline} --to-revision {revisions}"
+    )]
+    Unproved {
+        doubt: Box<ArchiveError>,
+        timeline: i64,
+        revisions: String,
+    },
     #[error("the archive has {0} faults")]
     Faults(usize),
 }
@@ -126,43 +139,18 @@ impl PointFlags {
             catalog: &catalog,
             timeline,
         };
-        let part = self.create_part(command)?;
-        let saved = progress::show_io("replaying", || self.save_point(&replay, &snapshots, &part));
-        let result = saved.and_then(|()| self.finish(command, &part));
-        // Ignore errors: the directory may have been renamed.
-        drop(fs::remove_dir_all(&part));
-        result
-    }
-
-    /// Creates the directory for the snapshots, beside the one that the user has named.
-    fn create_part(&self, command: &RestoreCommand) -> Result<PathBuf, PointError> {
-        let goal = self.save.as_ref().unwrap_or(&command.data_dir);
-        if goal
-            .read_dir()
-            .is_ok_and(|mut entries| entries.next().is_some())
-        {
-            return Err(RestoreError::NotEmpty { path: goal.clone() }.into());
-        }
-        let goal = std::path::absolute(goal).map_err(file_error(goal))?;
-        let part = goal.with_added_extension("point");
-        if part.exists() {
-            return Err(PointError::Exists(part));
-        }
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&part);
-        made.map_err(file_error(&part))?;
-        Ok(part)
-    }
-
-    fn finish(&self, command: &RestoreCommand, part: &Path) -> Result<String, PointError> {
+        let staging = Staging::create(self.save.as_ref().unwrap_or(&command.data_dir))?;
+        let file = staging.path.clone();
+        progress::show_io("replaying", || self.save_point(&replay, &snapshots, &file))?;
         let Some(directory) = &self.save else {
-            let command = RestoreCommand {
-                file: part.to_owned(),
-                ..command.clone()
-            };
-            return Ok(crate::restore::restore(&command)?);
+            let command = command.clone();
+            return Ok(crate::restore::restore(&RestoreCommand {
+                file,
+                ..command
+            })?);
         };
-        fs::rename(part, directory).map_err(file_error(directory))?;
-        sync_directory(&part.with_file_name("."))?;
+        progress::show_io("reading back", || server::read_back(&file))?;
+        staging.publish()?;
         Ok(format!("saved the point at {}\n", directory.display()))
     }
 
@@ -181,6 +169,10 @@ impl PointFlags {
         timelines.retain(|timeline| self.timeline.is_none_or(|chosen| chosen == *timeline));
         if self.to_revision.is_empty() {
             if self.to_time.is_none() && timelines.len() > 1 {
+                let heads = timelines.iter().filter_map(|id| catalog.head(*id, 0));
+                if BTreeSet::from_iter(heads.map(|head| head.cluster)).len() > 1 {
+                    return Err(PointError::Ambiguous(numbers_text(timelines.into_iter())));
+                }
                 warn(&format!(
                     "the archive has the timelines {}: using the newest. Choose another with --timeline",
                     numbers_text(timelines.iter().copied())
@@ -235,32 +227,78 @@ impl PointFlags {
         directory: &Path,
     ) -> Result<(), PointError> {
         for (taken_ms, manifest) in snapshots.iter().rev() {
-            let files = match download(replay, *taken_ms, manifest, directory) {
+            let download = |position: &Position| {
+                let parts = manifest.parts(replay.timeline, *taken_ms, position.shard);
+                replay.archive.download(&parts, directory)
+            };
+            let files = manifest.positions().map(download);
+            let files = match files.collect::<Result<Vec<_>, _>>() {
                 Err(fault) if !fault.is_transient() => {
                     warn_of_snapshot(&fault);
                     continue;
                 }
                 files => files?,
             };
-            let (mut shards, mut revisions) = (Vec::new(), Vec::new());
+            let (mut shards, mut ends) = (Vec::new(), Vec::new());
             for (position, file) in manifest.positions().zip(&files) {
                 let mut position = Position {
                     seen_ms: *taken_ms,
                     ..position.clone()
                 };
                 shards.push(self.save_shard(replay, &mut position, file, directory)?);
-                revisions.push(position.revision);
+                ends.push(position);
             }
+            self.check_point(replay, *taken_ms, manifest, &ends)?;
             server::Manifest { shards }.store(directory)?;
             say!(
                 "the point is revision {} of timeline {}; users and roles are those of {}",
-                numbers_text(revisions.into_iter()),
+                revisions_text(&ends),
                 replay.timeline,
                 time_text(*taken_ms)
             );
             return Ok(());
         }
-        Err(PointError::NoPoint)
+        Err(PointError::NoSnapshot(replay.timeline))
+    }
+
+    /// Fails if the newest point is wanted and cannot be proved. Warns if a chosen point may have older users.
+    fn check_point(
+        &self,
+        replay: &Replay<'_>,
+        taken_ms: i64,
+        manifest: &Manifest,
+        ends: &[Position],
+    ) -> Result<(), PointError> {
+        let timeline = replay.timeline;
+        if self.to_revision.is_empty() && self.to_time.is_none() {
+            return doubt_of_newest(replay, taken_ms, manifest).map_or(Ok(()), |doubt| {
+                Err(PointError::Unproved {
+                    doubt: Box::new(doubt),
+                    timeline,
+                    revisions: revisions_text(ends),
+                })
+            });
+        }
+        let time_ms = self.to_time.or(ends.iter().map(|end| end.seen_ms).max());
+        let change = replay.catalog.index.user_change_after(timeline, manifest);
+        if let Some(change) = change.filter(|change| Some(change.after_ms) < time_ms) {
+            let is_open = manifest.users.is_some_and(|users| !users.is_enabled);
+            warn(&format!(
+                "users or roles have changed between {} and {}, and this point has the earlier ones{}. Check them \
+                 before clients connect",
+                time_text(change.after_ms),
+                time_text(change.seen_ms),
+                if is_open {
+                    ": authentication is off"
+                } else {
+                    ""
+                }
+            ));
+        }
+        if let Some(fault) = replay.catalog.index_fault() {
+            warn(&format!("{fault}, so lost snapshots cannot be detected"));
+        }
+        Ok(())
     }
 
     fn save_shard(
@@ -272,9 +310,7 @@ impl PointFlags {
     ) -> Result<SavedShard, PointError> {
         let shard = position.shard;
         let path = server::Manifest::snapshot_path(directory, ShardId(shard));
-        let size_bytes = file.0.metadata().map_err(file_error(directory))?.len();
-        let base = bbolt::File::open(file, size_bytes).map_err(ImportError::from);
-        let base = base.map_err(ArchiveError::from)?;
+        let base = open_snapshot(file)?;
         let mut state = State::load(&base).map_err(ArchiveError::from)?;
         let goal = match (self.to_revision.get(shard as usize), self.to_time) {
             (Some(revision), _) => Goal::Revision(*revision),
@@ -291,13 +327,6 @@ impl PointFlags {
                 revision: position.revision,
                 time_ms: position.current_ms.max(position.seen_ms),
             });
-        }
-        if goal == Goal::Newest && replay.catalog.head(replay.timeline, shard).is_none() {
-            warn(&format!(
-                "the head of shard {shard} is missing or damaged, so segments after revision {} may be lost. Check \
-                 that this is the revision that you expect",
-                position.revision
-            ));
         }
         if let Goal::Time(time_ms) = goal
             && time_ms.saturating_sub(position.current_ms) > UNCERTAINTY_MS_MAX
@@ -321,20 +350,23 @@ impl PointFlags {
     }
 }
 
-/// Copies the snapshots of all shards into files without names.
-fn download(
+/// Returns the reason why the end of a timeline, reached from a snapshot, may not be the newest state that was stored.
+fn doubt_of_newest(
     replay: &Replay<'_>,
     taken_ms: i64,
     manifest: &Manifest,
-    directory: &Path,
-) -> Result<Vec<PacedFile>, ArchiveError> {
-    let download = |position: &Position| {
-        let file = scratch_file(directory).map_err(file_error(directory))?;
-        let parts = manifest.parts(replay.timeline, taken_ms, position.shard);
-        replay.archive.read_parts(&parts, &file, directory)?;
-        Ok(PacedFile(file))
-    };
-    manifest.positions().map(download).collect()
+) -> Option<ArchiveError> {
+    let (catalog, timeline) = (replay.catalog, replay.timeline);
+    let mut shards = manifest.positions();
+    let head = shards.find_map(|position| catalog.head_fault(timeline, position.shard));
+    let users = catalog.index.user_change_after(timeline, manifest);
+    // Without a record of the changes, a later snapshot may have had other users.
+    let mut snapshots = catalog.snapshots().into_iter();
+    let skipped = snapshots.rfind(|later| later.0 == timeline && later.1 > taken_ms);
+    let skipped = skipped.filter(|_| manifest.users.is_none());
+    head.or(catalog.index_fault())
+        .or(users.map(ArchiveError::OlderUsers))
+        .or(skipped.map(|(_, taken_ms)| ArchiveError::Unusable(taken_ms)))
 }
 
 fn warn_of_snapshot(fault: &ArchiveError) {

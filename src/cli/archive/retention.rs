@@ -17,7 +17,7 @@ impl Archive {
     ) -> Result<usize> {
         let catalog = Catalog::list(self)?;
         let mut snapshots = Vec::new();
-        for (timeline, taken_ms) in catalog.snapshots() {
+        for (timeline, taken_ms) in catalog.manifests() {
             match self.read_manifest(timeline, taken_ms) {
                 Ok(manifest) => snapshots.push((timeline, taken_ms, manifest)),
                 Err(error @ ArchiveError::Bucket(_)) => return Err(error),
@@ -30,6 +30,19 @@ impl Archive {
         names.retain(
             |name| !matches!(name, Name::Part { taken_ms, .. } if Some(*taken_ms) == unfinished_ms),
         );
+        let Some(begin) = oldest_needed(&catalog, &snapshots, cutoff_ms) else {
+            return self.remove(&names, is_cancelled);
+        };
+        let is_kept = |name| catalog.names.contains(&name) && names.binary_search(&name).is_err();
+        let expire = || self.update_index(|index| index.expire(begin, is_kept));
+        // A full archive has room for the index only after the removal.
+        let expired = expire();
+        let count = self.remove(&names, is_cancelled)?;
+        expired.or_else(|_| expire())?;
+        Ok(count)
+    }
+
+    fn remove(&self, names: &[Name], is_cancelled: impl Fn() -> bool) -> Result<usize> {
         for name in names.iter().take_while(|_| !is_cancelled()) {
             self.store.remove(&name.to_string())?;
         }
@@ -46,14 +59,9 @@ pub(super) fn expired(
     let Some((_, newest_ms, newest)) = snapshots.last() else {
         return Vec::new();
     };
-    let cluster_of = |manifest: &Manifest| manifest.positions().next().map(|root| root.cluster);
     let is_own = |manifest| cluster_of(manifest) == cluster_of(newest);
-    // The point at the cutoff needs the last snapshot before it. So an ended timeline stays until its successor is that old.
-    let oldest_needed = snapshots.iter().rfind(|(timeline, taken_ms, manifest)| {
-        let parts = manifest.all_parts(*timeline, *taken_ms);
-        *taken_ms <= cutoff_ms && is_own(manifest) && catalog.require(&parts).is_ok()
-    });
-    let begin = oldest_needed.map_or((0, 0), |(timeline, taken_ms, _)| (*timeline, *taken_ms));
+    let oldest_needed = oldest_needed(catalog, snapshots, cutoff_ms);
+    let begin = oldest_needed.unwrap_or_default();
     let kept: Vec<_> = snapshots
         .iter()
         .filter(|(timeline, taken_ms, manifest)| {
@@ -63,7 +71,7 @@ pub(super) fn expired(
     // An unreadable manifest has the cluster of its timeline. If that is unknown, the whole timeline stays.
     let own = snapshots.iter().filter(|snapshot| is_own(&snapshot.2));
     let own: BTreeSet<_> = own.map(|snapshot| snapshot.0).collect();
-    let mut times = BTreeSet::from_iter(catalog.snapshots());
+    let mut times = BTreeSet::from_iter(catalog.manifests());
     times.retain(|time| *time >= begin || !own.contains(&time.0));
     times.extend(kept.iter().map(|snapshot| (snapshot.0, snapshot.1)));
     let timelines: BTreeSet<_> = times.iter().map(|time| time.0).collect();
@@ -89,7 +97,25 @@ pub(super) fn expired(
                 && timeline == begin.0
                 && is_before_all_snapshots(shard, span.last)
         }
-        Name::Head { .. } => false,
+        Name::Head { .. } | Name::Index => false,
     };
     catalog.names.iter().copied().filter(is_expired).collect()
+}
+
+/// Returns the last snapshot before the cutoff, which that point needs. So an ended timeline stays until its successor is that old.
+fn oldest_needed(
+    catalog: &Catalog,
+    snapshots: &[(i64, i64, Manifest)],
+    cutoff_ms: i64,
+) -> Option<(i64, i64)> {
+    let cluster = cluster_of(&snapshots.last()?.2);
+    let found = snapshots.iter().rfind(|(timeline, taken_ms, manifest)| {
+        let parts = manifest.all_parts(*timeline, *taken_ms);
+        *taken_ms <= cutoff_ms && cluster_of(manifest) == cluster && catalog.require(&parts).is_ok()
+    });
+    found.map(|(timeline, taken_ms, _)| (*timeline, *taken_ms))
+}
+
+fn cluster_of(manifest: &Manifest) -> Option<u64> {
+    manifest.positions().next().map(|root| root.cluster)
 }

@@ -2,10 +2,11 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kontiki_engine::base::checksum::Crc32c;
 use kontiki_node::datadir::directory::{DirectoryError, lock_file};
 use kontiki_node::io::clock::Clock;
 use kontiki_node::io::random::random_u64;
@@ -19,7 +20,8 @@ use crate::output::say;
 pub(super) const OBJECT_BYTES_MAX: u64 = 1 << 30;
 /// File that a follower locks, or object that it keeps changing.
 const CLAIM: &str = "follower.lock";
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
+/// Time between two calls of [`Claim::renew`].
+pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 /// Time without a renewal after which the claim of a bucket is free.
 const CLAIM_TIME: Duration = Duration::from_secs(12);
 const CLAIM_LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -30,11 +32,19 @@ pub(crate) enum Store {
     Bucket(Box<Bucket>),
 }
 
+/// Checksum of what a listing says about an object. It changes when the object is written.
+pub(crate) type Stamp = u32;
+/// Receiver of the names of a listing. A stamp is computed on request, because a file needs a system call for it.
+pub(super) type Visitor<'a> = dyn FnMut(&str, &dyn Fn() -> Stamp) + 'a;
+
 /// Right to write to an archive. In a bucket, two followers may both hold it until their next renewals. That does no
 /// harm: the name of a segment says what it has, and a restore accepts segments that overlap.
 pub(crate) enum Claim<'a> {
     Directory {
-        _lock: File,
+        directory: &'a Path,
+        /// File system of the directory at the start.
+        device: u64,
+        lock: Option<File>,
     },
     Bucket {
         store: &'a Store,
@@ -100,14 +110,17 @@ impl Store {
     }
 
     /// Calls `each` with the name of every object.
-    pub(super) fn list(&self, each: &mut dyn FnMut(&str)) -> Result<()> {
+    pub(super) fn list(&self, each: &mut Visitor<'_>) -> Result<()> {
         let directory = match self {
             Store::Bucket(bucket) => return Ok(bucket.list(each)?),
             Store::Directory(directory) => directory,
         };
         for entry in directory.read_dir().map_err(file_error(directory))? {
-            let name = entry.map_err(file_error(directory))?.file_name();
-            each(&name.to_string_lossy());
+            let entry = entry.map_err(file_error(directory))?;
+            each(&entry.file_name().to_string_lossy(), &|| {
+                let found = entry.path().metadata().ok();
+                stamp(found.map(|found| (found.len(), found.ctime(), found.ctime_nsec())))
+            });
         }
         Ok(())
     }
@@ -150,59 +163,50 @@ impl Store {
     }
 
     /// Also removes the temporary files of a killed follower.
-    fn claim_directory(&self, directory: &Path) -> Result<Claim<'_>> {
-        let path = directory.join(CLAIM);
-        let mut builder = DirBuilder::new();
-        let made = builder.recursive(true).mode(0o700).create(directory);
-        let lock = made
-            .and_then(|()| private_file().create(true).open(&path))
-            .map_err(file_error(directory))?;
-        match lock_file(
-            &lock,
-            FlockOperation::NonBlockingLockExclusive,
-            directory,
-            &path,
-        ) {
-            Err(DirectoryError::Locked { .. }) => return Err(ArchiveError::Taken),
-            locked => locked
-                .map_err(io::Error::other)
-                .map_err(file_error(&path))?,
-        }
+    fn claim_directory<'a>(&self, directory: &'a Path) -> Result<Claim<'a>> {
+        let lock = Some(lock_directory(directory)?);
         let mut abandoned = Vec::new();
-        self.list(&mut |name| {
+        self.list(&mut |name, _| {
             let object = name.strip_suffix(TEMPORARY).and_then(Name::parse);
             abandoned.extend(object.map(|_| name.to_owned()));
         })?;
         abandoned.iter().try_for_each(|name| self.remove(name))?;
-        Ok(Claim::Directory { _lock: lock })
+        Ok(Claim::Directory {
+            directory,
+            device: directory.metadata().map_err(file_error(directory))?.dev(),
+            lock,
+        })
     }
 }
 
 impl Claim<'_> {
-    /// Time between two calls of [`Claim::renew`].
-    pub(crate) fn renewal_interval(&self) -> Duration {
-        match self {
-            Claim::Directory { .. } => Duration::MAX,
-            Claim::Bucket { .. } => RENEWAL_INTERVAL,
-        }
-    }
-
-    /// Fails with [`ArchiveError::Taken`] if another follower has taken the claim.
+    /// An error that is not transient must end the follower.
     pub(crate) fn renew(&mut self) -> Result<()> {
-        let Claim::Bucket {
-            store,
-            id,
-            renewal_count,
-        } = self
-        else {
-            return Ok(());
+        let (store, id, renewal_count) = match self {
+            Claim::Directory {
+                directory,
+                device,
+                lock,
+            } => return renew_lock(directory, *device, lock),
+            Claim::Bucket {
+                store,
+                id,
+                renewal_count,
+            } => (*store, id, renewal_count),
         };
-        let found = store.get(CLAIM)?;
-        if found.is_some_and(|found| !found.starts_with(id.as_bytes())) {
-            return Err(ArchiveError::Taken);
-        }
         *renewal_count += 1;
-        store.put(CLAIM, format!("{id}{renewal_count}\n").as_bytes())
+        let renewed = store.get(CLAIM).and_then(|found| match found {
+            Some(found) if !found.starts_with(id.as_bytes()) => Err(ArchiveError::Taken),
+            _ => store.put(CLAIM, format!("{id}{renewal_count}\n").as_bytes()),
+        });
+        match (renewed, store) {
+            (Err(ArchiveError::Bucket(error)), Store::Bucket(bucket))
+                if bucket.has_stale_secret(&error) =>
+            {
+                Err(ArchiveError::StaleSecret(error))
+            }
+            (renewed, _) => renewed,
+        }
     }
 
     /// Lets the next follower start at once.
@@ -218,6 +222,48 @@ impl Claim<'_> {
             _ => Ok(()),
         }
     }
+}
+
+pub(super) fn stamp(facts: impl std::fmt::Debug) -> Stamp {
+    let mut sum = Crc32c::new();
+    sum.update(format!("{facts:?}").as_bytes());
+    sum.finish()
+}
+
+/// Creates the directory if it is missing, and locks the file of its claim.
+fn lock_directory(directory: &Path) -> Result<File> {
+    let path = directory.join(CLAIM);
+    let mut builder = DirBuilder::new();
+    let made = builder.recursive(true).mode(0o700).create(directory);
+    let lock = made
+        .and_then(|()| private_file().create(true).open(&path))
+        .map_err(file_error(directory))?;
+    let operation = FlockOperation::NonBlockingLockExclusive;
+    match lock_file(&lock, operation, directory, &path) {
+        Ok(()) => Ok(lock),
+        Err(DirectoryError::Locked { .. }) => Err(ArchiveError::Taken),
+        Err(error) => Err(file_error(&path)(io::Error::other(error))),
+    }
+}
+
+/// Locks the directory again if its file was removed. Must not create an archive beneath a missing mount.
+fn renew_lock(directory: &Path, device: u64, lock: &mut Option<File>) -> Result<()> {
+    let id = |found: fs::Metadata| (found.dev(), found.ino());
+    let held = lock.as_ref().and_then(|lock| lock.metadata().map(id).ok());
+    match directory.join(CLAIM).metadata().map(id) {
+        Ok(found) if Some(found) == held => return Ok(()),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(file_error(directory)(error));
+        }
+        _ => *lock = None,
+    }
+    let absolute = std::path::absolute(directory).map_err(file_error(directory))?;
+    let nearest = absolute.ancestors().find_map(|path| path.metadata().ok());
+    if nearest.is_none_or(|found| found.dev() != device) {
+        return Err(ArchiveError::Unmounted(directory.to_owned()));
+    }
+    *lock = Some(lock_directory(directory)?);
+    Ok(())
 }
 
 /// Returns a new file in `directory` that has no name, so that a kill leaves nothing behind.

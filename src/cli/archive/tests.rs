@@ -54,6 +54,7 @@ fn names() {
         "1-snapshot-2.manifest",
         "1-snapshot-2-shard-0-00003.part",
         "1-shard-4.head",
+        "snapshots.index",
         "1-shard-0-000000000002-000000000009-77.changes",
     ] {
         assert_eq!(Name::parse(name).expect(name).to_string(), name);
@@ -101,7 +102,14 @@ fn retention() {
             ..Position::default()
         };
         let shards = vec![(position, 1)];
-        snapshots.push((timeline, time, Manifest { shards }));
+        snapshots.push((
+            timeline,
+            time,
+            Manifest {
+                shards,
+                users: None,
+            },
+        ));
     }
     let check = |lost: &str, cutoff_ms, expected: &[String]| {
         let names = names.iter().filter(|name| *name != lost);
@@ -137,6 +145,7 @@ fn replay(segments: &[(&[Revision], &[Revision])], goal: Goal) -> Result<Option<
     let directory = tempfile::tempdir().expect("a directory");
     let archive = Archive {
         store: Store::Directory(directory.path().to_owned()),
+        updating: Mutex::default(),
     };
     let empty = Position {
         revision: 1,
@@ -149,7 +158,7 @@ fn replay(segments: &[(&[Revision], &[Revision])], goal: Goal) -> Result<Option<
             .for_each(|revision| position.advance(revision));
         let encoded = Archive::encode_segment(1, &position, revisions.to_vec());
         let (name, sealed) = encoded.expect("revisions");
-        archive.write_segment(name, &sealed)?;
+        archive.write_sealed(name, &sealed)?;
     }
     let replay = Replay {
         archive: &archive,

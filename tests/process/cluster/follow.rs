@@ -1,5 +1,7 @@
 //! `kontiki backup --follow` into a directory, and restores of its points.
 
+mod proofs;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -19,15 +21,17 @@ struct Follower {
 impl Follower {
     /// Starts a follower of the first member. Its archive is [`archive`].
     fn start(source: &Group, flags: &[&str]) -> Follower {
+        let endpoints = format!("--endpoints={}", source.options[0].client_address());
+        Follower::of(source, &[flags, &[&endpoints]].concat())
+    }
+
+    /// Starts a follower with the archive of `source`. The flags name the endpoints.
+    fn of(source: &Group, flags: &[&str]) -> Follower {
         let log = source.home().join(format!("{}.log", fastrand::u64(..)));
         let file = File::create(&log).expect("a log");
         let child = Command::new(program())
             .args(["backup", "--follow", "--segment-interval=20ms"])
             .args(["--command-timeout=60s", "--dial-timeout=60s"])
-            .arg(format!(
-                "--endpoints={}",
-                source.options[0].client_address()
-            ))
             .arg(archive(source))
             .args(flags)
             .stdout(file.try_clone().expect("a second handle"))
@@ -100,8 +104,7 @@ fn restore(source: &Group, flags: &str) -> Result<String, String> {
 fn check_refused(source: &Group, flags: &str, expected: &str) {
     let text = restore(source, flags).expect_err(flags);
     assert!(text.contains(expected), "{flags}: {text}");
-    let left = files(source.home(), ".point");
-    assert!(left.is_empty() && !source.home().join("default.kontiki").exists());
+    assert!(!source.home().join("default.kontiki").exists());
 }
 
 /// Waits until the listing has a text, and returns the listing.
@@ -255,8 +258,8 @@ fn faults_are_named() {
     );
     fs::rename(head, &aside).expect("moved");
     check_refused(&source, "--list", "shard-0.head is missing");
-    let text = restore(&source, "--save=headless").expect("a restore");
-    assert!(text.contains("after revision 3 may be lost"), "{text}");
+    check_refused(&source, "--name=default", "--to-revision 3");
+    restore(&source, "--to-revision=3 --save=headless").expect("the remedy");
     fs::rename(aside, head).expect("moved back");
     check_refused(
         &source,

@@ -7,11 +7,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::{Follower, RETRY_INTERVAL, Timeline, Warnings, wait};
+use super::source::Source;
+use super::{Follower, RETRY_INTERVAL, Timeline, UNSTORED, Warnings, wait};
 use crate::archive::Archive;
 use crate::changes::{Position, Revision, wall_ms};
-use crate::ctl::change_stream::{ChangeStream, StreamError};
-use crate::ctl::client::{Client, now};
+use crate::ctl::change_stream::{Break, ChangeStream, StreamError};
+use crate::ctl::client::now;
 
 /// Memory of the queues of all shards. Each queue may exceed its share by one revision.
 const QUEUES_BYTES_MAX: usize = 64 << 20;
@@ -56,11 +57,12 @@ impl Lane {
         &self,
         follower: &Follower<'_>,
         timeline: &Timeline,
-        client: &Client,
+        mut source: Source,
         is_fresh: bool,
     ) {
         let start = self.stored();
-        let mut stream = ChangeStream::new(client, start.clone(), is_fresh);
+        source.reload();
+        let mut stream = ChangeStream::new(&source.client, start.clone(), is_fresh);
         let (mut warnings, mut stop) = (Warnings::default(), None);
         let is_over = || timeline.end.get().is_some() || follower.fatal.get().is_some();
         while !is_over() {
@@ -77,19 +79,28 @@ impl Lane {
             }
             match stream.poll() {
                 Ok(revision) => self.push(revision, stream.position().current_ms),
+                Err(StreamError::Broken(Break::OtherCluster(id))) if !follower.accepts(id) => {}
                 Err(StreamError::Broken(reason)) => {
                     timeline
                         .end
                         .get_or_init(|| format!("in shard {}, {reason}", start.shard));
                 }
                 Err(StreamError::Source(failure)) => {
-                    follower.note_failure(&mut warnings, "cannot read changes", &failure);
+                    follower.note_failure(&mut warnings, "cannot read changes", &source, &failure);
+                    if source.reload() {
+                        stream =
+                            ChangeStream::new(&source.client, stream.position().clone(), false);
+                    }
                     if !wait(RETRY_INTERVAL, || follower.is_stopping()) {
                         break;
                     }
                 }
             }
-            if stream.position().current_ms > start.current_ms {
+            let has_caught_up = stream.position().current_ms > start.current_ms;
+            if has_caught_up || stream.position().revision > start.revision {
+                timeline.is_verified.store(true, SeqCst);
+            }
+            if has_caught_up {
                 follower.has_started.store(true, SeqCst);
                 follower.report_if_ready(timeline);
             }
@@ -99,14 +110,7 @@ impl Lane {
 
     /// Stores the queue until the reader has ended and the queue is empty.
     pub(super) fn write(&self, follower: &Follower<'_>, timeline: &Timeline) {
-        let write_head = |stored: &Position| {
-            let write = || follower.archive.write_head(timeline.id, stored);
-            follower.retry("cannot store the head", || follower.is_stopping(), write);
-        };
-        // The head comes first, so that segments without a head prove a loss.
-        let start = self.stored();
-        write_head(&start);
-        let (mut head_due, mut head_ms) = (now(), start.current_ms);
+        let mut head_due = now() + HEAD_INTERVAL;
         let mut begun = now();
         loop {
             let left = follower
@@ -114,40 +118,58 @@ impl Lane {
                 .segment_interval
                 .saturating_sub(now().since(begun));
             wait(left, || {
+                // A snapshot of changed users waits for the streams.
+                let is_awaited =
+                    timeline.users.saved_ms().is_none() && now().since(begun) >= RETRY_INTERVAL;
                 let queue = lock(&self.queue);
-                queue.is_closed || queue.size_bytes >= self.segment_bytes_max()
+                is_awaited || queue.is_closed || queue.size_bytes >= self.segment_bytes_max()
             });
             begun = now();
-            let Some(is_last) = self.write_segment(follower, timeline.id) else {
-                return follower.fail(
-                    "stopped before the last changes were stored; the next start reads them again",
-                );
+            let (revisions, current_ms, is_last) = self.take();
+            let has_changes = !revisions.is_empty();
+            let Some(end) = self.write_segment(follower, timeline, revisions, current_ms) else {
+                return follower.fail(UNSTORED);
             };
-            let stored = self.stored();
-            follower.publish(timeline);
-            if is_last || now() >= head_due && stored.current_ms > head_ms {
-                write_head(&stored);
-                (head_due, head_ms) = (now() + HEAD_INTERVAL, stored.current_ms);
+            // The head is also stored without progress, in case it was lost.
+            if is_last || now() >= head_due || has_changes && follower.archive.has_cheap_heads() {
+                let write = || follower.archive.write_head(timeline.id, &end);
+                let is_over = || follower.is_stopping();
+                if follower
+                    .retry("cannot store the head", is_over, write)
+                    .is_none()
+                {
+                    return follower.fail(UNSTORED);
+                }
+                head_due = now() + HEAD_INTERVAL;
             }
+            *lock(&self.stored) = end;
+            follower.publish(timeline);
             if is_last {
                 return;
             }
         }
     }
 
-    /// Returns whether the queue has ended, or `None` if the command ends while the archive fails.
-    fn write_segment(&self, follower: &Follower<'_>, timeline: i64) -> Option<bool> {
-        let (revisions, current_ms, is_last) = self.take();
+    /// Returns the end of the segment, or `None` if the command ends while the archive fails.
+    fn write_segment(
+        &self,
+        follower: &Follower<'_>,
+        timeline: &Timeline,
+        revisions: Vec<Revision>,
+        current_ms: i64,
+    ) -> Option<Position> {
         let start = self.stored();
         let mut end = start.clone();
         revisions.iter().for_each(|revision| end.advance(revision));
         end.current_ms = end.current_ms.max(current_ms);
-        if let Some((name, sealed)) = Archive::encode_segment(timeline, &start, revisions) {
-            let write = || follower.archive.write_segment(name, &sealed);
+        if end != start {
+            timeline.users.await_check(end.current_ms.max(end.seen_ms));
+        }
+        if let Some((name, sealed)) = Archive::encode_segment(timeline.id, &start, revisions) {
+            let write = || follower.archive.write_sealed(name, &sealed);
             follower.retry("cannot store changes", || follower.is_stopping(), write)?;
         }
-        *lock(&self.stored) = end;
-        Some(is_last)
+        Some(end)
     }
 
     fn push(&self, revision: Option<Revision>, current_ms: i64) {

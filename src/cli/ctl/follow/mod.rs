@@ -1,31 +1,43 @@
 //! `kontiki backup --follow`: copies the change stream of a cluster into an archive, until a signal ends it.
 //!
-//! Each shard has a [`Lane`] with two threads. The main thread saves the snapshots. When the stream of any shard breaks,
-//! the timeline ends for all of them, and a new snapshot starts the next one. Once it has started, the follower retries
-//! after every error.
+//! Each shard has a [`Lane`] with two threads. The main thread saves the snapshots, one thread watches the users, and one
+//! checks the archive. When the stream of any shard breaks, or the archive loses an object, the timeline ends for all
+//! shards. A new snapshot starts the next one. Once it has started, the follower retries after every error, except
+//! rejected credentials and another cluster.
 
+mod health;
 mod lane;
 mod metrics;
+mod snapshots;
+mod source;
+mod users;
 
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::sync::{Mutex, Once, OnceLock};
+use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 use sd_notify::NotifyState;
 
-use self::lane::{Lane, lock};
+use self::health::Proof;
+use self::lane::Lane;
 use self::metrics::Metrics;
-use super::change_stream::{Snapshot, take_snapshot};
-use super::client::{Client, TICK, now, pause};
+use self::snapshots::Checked;
+use self::source::Source;
+use self::users::UserWatch;
+use super::client::{TICK, now, pause};
 use super::failure::{Failure, Outcome};
 use super::flags::{Flags, duration};
 use super::terminal::Interrupt;
-use crate::archive::{Archive, ArchiveError, BucketFlags, Catalog, Manifest, Name, with_retries};
+use crate::archive::{
+    Archive, ArchiveError, BucketFlags, Catalog, RENEWAL_INTERVAL, Tail, revisions_text,
+    with_retries,
+};
 use crate::changes::{Position, time_text, wall_ms};
 use crate::output::say;
 
@@ -37,8 +49,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause after a failed snapshot or a short timeline. It doubles, so that the source is not flooded with snapshots.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_mins(1);
-/// Least time between a removal of expired objects and one that follows a failed write.
-const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
+/// Time for which a snapshot of changed users may delay the stop after a signal.
+const STOP_DELAY_MAX: Duration = Duration::from_secs(10);
+const UNSTORED: &str =
+    "stopped before the last changes were stored; the next start reads them again";
 const HEADING: &str = "Continuous backup";
 
 #[derive(clap::Args)]
@@ -55,7 +69,7 @@ pub(crate) struct FollowFlags {
     /// Time for which every point stays restorable
     #[arg(long, value_name = "DURATION", value_parser = positive, default_value = "72h", requires = "follow", help_heading = HEADING)]
     retention: Duration,
-    /// IP address and port that serve /metrics
+    /// IP address and port that serve /metrics and /health
     #[arg(long, value_name = "ADDRESS", requires = "follow", help_heading = HEADING)]
     listen_metrics: Option<SocketAddr>,
     #[command(flatten)]
@@ -67,7 +81,14 @@ struct Follower<'a> {
     flags: &'a FollowFlags,
     archive: &'a Archive,
     metrics: &'a Metrics,
+    /// Id of the cluster that the archive belongs to.
+    cluster: OnceLock<u64>,
     interrupt: Interrupt,
+    /// Whether the main thread may still have to save changed users, and the end of its time after a signal.
+    delays_stop: AtomicBool,
+    stop_due: OnceLock<Instant>,
+    /// Whether the source has rejected the credentials.
+    is_rejected: AtomicBool,
     /// Whether a stream has caught up once. Until then, an error of the settings ends the command.
     has_started: AtomicBool,
     /// Completed once [`READY_STATUS`] was sent.
@@ -82,8 +103,12 @@ struct Follower<'a> {
 struct Timeline {
     id: i64,
     lanes: Vec<Lane>,
-    /// Whether the first snapshot is stored. Until then, no point of the timeline can be restored.
-    has_snapshot: AtomicBool,
+    users: UserWatch,
+    /// Time of the newest stored snapshot. While it is zero, no point of the timeline can be restored.
+    snapshot_ms: AtomicI64,
+    proof: Mutex<Proof>,
+    /// Whether a stream has found that the source continues this timeline.
+    is_verified: AtomicBool,
     /// Reason why the timeline has ended.
     end: OnceLock<String>,
 }
@@ -94,13 +119,18 @@ impl FollowFlags {
         let _ = tikv_jemalloc_ctl::background_thread::write(true);
         let mut client = flags.client()?;
         client.settings.shard = None;
+        let source = Source::new(client);
         let archive = Archive::new(target, &self.bucket).map_err(Failure::arguments)?;
-        let metrics = Metrics::start(self.listen_metrics)?;
+        let metrics = Metrics::start(self.listen_metrics, self.segment_interval)?;
         let follower = Follower {
             flags: self,
             archive: &archive,
             metrics: &metrics,
+            cluster: OnceLock::new(),
             interrupt: Interrupt::catch()?,
+            delays_stop: AtomicBool::new(false),
+            stop_due: OnceLock::new(),
+            is_rejected: AtomicBool::new(false),
             has_started: AtomicBool::new(false),
             ready: Once::new(),
             needs_room: AtomicBool::new(false),
@@ -115,17 +145,20 @@ impl FollowFlags {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 let mut warnings = Warnings::default();
-                while wait(claim.renewal_interval(), || is_done.load(Relaxed)) {
+                while wait(RENEWAL_INTERVAL, || is_done.load(Relaxed)) {
                     match claim.renew() {
-                        Err(error @ ArchiveError::Taken) => return follower.fail(error),
+                        Err(error) if !error.is_transient() => return follower.fail(error),
                         Err(error) => warnings.note(&metrics, "cannot renew the claim", error),
                         Ok(()) => {}
                     }
                 }
             });
-            follower.follow(&client);
+            follower.follow(&source);
             is_done.store(true, Relaxed);
         });
+        if !metrics.has_snapshot() {
+            follower.fail("stopped before the archive had a usable snapshot");
+        }
         // Ignore errors: the claim then expires.
         drop(claim.release());
         let fatal = follower.fatal.into_inner();
@@ -135,21 +168,27 @@ impl FollowFlags {
 
 impl Follower<'_> {
     /// Runs one timeline after the other. Returns when the command has to end.
-    fn follow(&self, client: &Client) -> Option<()> {
-        self.prune(None);
+    fn follow(&self, source: &Source) -> Option<()> {
         let catalog = with_retries(|| Catalog::load(self.archive));
         let catalog = catalog.map_err(|error| self.fail(error)).ok()?;
+        let cluster = with_retries(|| catalog.cluster(self.archive));
+        if let Some(cluster) = cluster.map_err(|error| self.fail(error)).ok()? {
+            self.cluster.get_or_init(|| cluster);
+        }
+        if let Some(fault) = catalog.index_fault() {
+            warn(&format!("{fault}; writing it again"));
+        }
         let mut id_max = catalog.timeline_max();
         let tail = with_retries(|| catalog.tail(self.archive));
         drop(catalog);
+        self.prune(None);
         match tail {
             Ok(Some(tail)) => {
                 let (id, revisions) = (tail.timeline, revisions_text(&tail.positions));
                 log(&format!(
                     "resuming timeline {id} after revision {revisions}"
                 ));
-                self.metrics.snapshot_ms.store(tail.taken_ms, Relaxed);
-                self.run_timeline(client, id, &tail.positions, None);
+                self.run_timeline(source, &Timeline::resume(&tail), None);
             }
             Ok(None) => {}
             Err(error) if error.is_transient() => self.fail(error),
@@ -157,12 +196,12 @@ impl Follower<'_> {
         }
         let mut delay = SNAPSHOT_PAUSE_MIN;
         loop {
-            let snapshot = self.take_snapshot(client, || self.is_stopping())?;
+            let first = self.take_snapshot(source, || self.is_stopping())?;
             let begun = now();
-            id_max = snapshot.taken_ms.max(id_max + 1);
+            id_max = first.snapshot.taken_ms.max(id_max + 1);
             log(&format!("starting timeline {id_max}"));
             self.metrics.timeline_count.fetch_add(1, Relaxed);
-            self.run_timeline(client, id_max, &snapshot.positions.clone(), Some(snapshot));
+            self.run_timeline(source, &Timeline::start(id_max, &first), Some(first));
             if now().since(begun) > SNAPSHOT_PAUSE_MAX {
                 delay = SNAPSHOT_PAUSE_MIN;
             }
@@ -172,199 +211,78 @@ impl Follower<'_> {
     }
 
     /// `first` is the snapshot of a new timeline. The streams run while it is stored, ahead of the source's compactions.
-    fn run_timeline(&self, client: &Client, id: i64, starts: &[Position], first: Option<Snapshot>) {
-        let is_fresh = first.is_some();
-        let lane = |start: &Position| Lane::new(start.clone(), starts.len());
-        let timeline = &Timeline {
-            id,
-            lanes: starts.iter().map(lane).collect(),
-            has_snapshot: AtomicBool::new(!is_fresh),
-            end: OnceLock::new(),
-        };
-        self.publish(timeline);
+    fn run_timeline(&self, source: &Source, timeline: &Timeline, first: Option<Checked>) {
+        let (is_fresh, is_done) = (first.is_some(), AtomicBool::new(false));
+        self.delays_stop.store(true, SeqCst);
         std::thread::scope(|scope| {
-            let mut writers = Vec::new();
             for lane in &timeline.lanes {
-                let client = client.fork();
-                scope.spawn(move || lane.read(self, timeline, &client, is_fresh));
-                writers.push(scope.spawn(move || lane.write(self, timeline)));
+                let source = source.fork();
+                scope.spawn(move || lane.read(self, timeline, source, is_fresh));
             }
-            self.save_snapshots(client, timeline, first);
-            let is_stored = || {
-                writers
-                    .iter()
-                    .all(std::thread::ScopedJoinHandle::is_finished)
-            };
+            if self.open_timeline(timeline).is_none() {
+                self.delays_stop.store(false, SeqCst);
+                return self.fail(UNSTORED);
+            }
+            let spawn = |lane| scope.spawn(move || Lane::write(lane, self, timeline));
+            let writers = Vec::from_iter(timeline.lanes.iter().map(spawn));
+            let (own, is_done) = (source.fork(), &is_done);
+            scope.spawn(move || {
+                timeline
+                    .users
+                    .run(self, timeline, own, || is_done.load(SeqCst))
+            });
+            scope.spawn(move || self.check_archive(timeline, || is_done.load(SeqCst)));
+            self.save_snapshots(source, timeline, first);
+            self.delays_stop.store(false, SeqCst);
+            let is_stored = || writers.iter().all(ScopedJoinHandle::is_finished);
             wait(Duration::MAX, self.making_room(None, is_stored));
+            is_done.store(true, SeqCst);
         });
+        self.set_proof(timeline, Proof::None);
+        if self.is_rejected.load(SeqCst) && timeline.is_verified.load(SeqCst) {
+            // The source has accepted these credentials before.
+            timeline.users.store_change(self, timeline.id);
+        }
         if let Some(reason) = timeline.end.get() {
-            let revisions = revisions_text(&timeline.stored());
+            let (id, revisions) = (timeline.id, revisions_text(&timeline.stored()));
             warn(&format!(
                 "timeline {id} ends with revision {revisions}: {reason}. The points from there to the next snapshot \
                  cannot be restored"
             ));
+        } else if timeline.users.saved_ms().is_none() {
+            self.fail("stopped before a snapshot had the changed users; the next start takes it");
         }
     }
 
-    /// Returns when the timeline or the command ends.
-    fn save_snapshots(
-        &self,
-        client: &Client,
-        timeline: &Timeline,
-        first: Option<Snapshot>,
-    ) -> Option<()> {
-        let is_over = || self.is_stopping() || timeline.end.get().is_some();
-        if let Some(snapshot) = first {
-            let manifest = self.write_parts(timeline.id, &snapshot, || self.is_stopping())?;
-            self.write_manifest(timeline.id, snapshot.taken_ms, &manifest)?;
-            timeline.has_snapshot.store(true, SeqCst);
-            self.report_if_ready(timeline);
-            self.prune(None);
-        }
-        loop {
-            let due_ms = self.metrics.snapshot_ms.load(Relaxed);
-            let due_ms = due_ms.saturating_add(milliseconds(self.flags.snapshot_interval));
-            let is_due = || is_over() || wall_ms() >= due_ms;
-            wait(Duration::MAX, self.making_room(None, is_due));
-            let snapshot = self.take_snapshot(client, is_over)?;
-            let mut pairs = snapshot.positions.iter().zip(&timeline.lanes);
-            if pairs.any(|(end, lane)| end.cluster != lane.stored().cluster) {
-                timeline
-                    .end
-                    .get_or_init(|| "the source has another cluster id".to_owned());
-                return None;
-            }
-            let manifest = self.write_parts(timeline.id, &snapshot, is_over)?;
-            // The source may have been replaced before the snapshot. Only streams that continue after it rule that out.
-            let is_confirmed = || {
-                snapshot
-                    .positions
-                    .iter()
-                    .zip(&timeline.lanes)
-                    .all(|(end, lane)| {
-                        let stored = lane.stored();
-                        stored.current_ms > snapshot.taken_ms && stored.revision >= end.revision
-                    })
-            };
-            let is_decided = || is_over() || is_confirmed();
-            wait(
-                Duration::MAX,
-                self.making_room(Some(snapshot.taken_ms), is_decided),
-            );
-            is_confirmed().then_some(())?;
-            self.write_manifest(timeline.id, snapshot.taken_ms, &manifest)?;
-            self.prune(None);
-        }
-    }
-
-    fn take_snapshot(&self, client: &Client, is_over: impl Fn() -> bool) -> Option<Snapshot> {
-        let (mut warnings, mut delay) = (Warnings::default(), SNAPSHOT_PAUSE_MIN);
-        let mut client = client.fork();
-        while !is_over() {
-            match take_snapshot(&client, || self.archive.scratch_file(), &is_over) {
-                Ok(snapshot) => return Some(snapshot),
-                Err(_) if is_over() => break,
-                Err(failure) => {
-                    self.note_failure(&mut warnings, "cannot take a snapshot", &failure);
-                    // A source that is down suffers no load, and needs a snapshot soon after its return.
-                    if !failure.is_transient() {
-                        self.needs_room.store(true, Relaxed);
-                        delay = SNAPSHOT_PAUSE_MAX.min(delay * 2);
-                    }
-                }
-            }
-            client.fail_over();
-            wait(delay, self.making_room(None, &is_over));
-        }
-        None
-    }
-
-    fn write_parts(
-        &self,
-        timeline: i64,
-        snapshot: &Snapshot,
-        is_over: impl Fn() -> bool,
-    ) -> Option<Manifest> {
-        let is_over = self.making_room(Some(snapshot.taken_ms), is_over);
-        let mut shards = Vec::new();
-        for (position, file) in snapshot.positions.iter().zip(&snapshot.files) {
-            let write = |part| {
-                let name = Name::Part {
-                    timeline,
-                    taken_ms: snapshot.taken_ms,
-                    shard: position.shard,
-                    part,
-                };
-                self.archive.write_part(name, file, part)
-            };
-            let mut count = 0;
-            while self.retry("cannot store a snapshot", &is_over, || write(count))? {
-                count += 1;
-                // A small snapshot is completed, so that a short run leaves a backup.
-                if count > 1 && is_over() {
-                    return None;
-                }
-            }
-            shards.push((position.clone(), count));
-        }
-        Some(Manifest { shards })
-    }
-
-    fn write_manifest(&self, timeline: i64, taken_ms: i64, manifest: &Manifest) -> Option<()> {
+    /// Stores the index and the heads. They come first, so that other objects without them prove a loss.
+    fn open_timeline(&self, timeline: &Timeline) -> Option<()> {
+        let taken_ms = timeline.snapshot_ms.load(SeqCst);
+        let resumed = timeline.has_snapshot().then_some((timeline.id, taken_ms));
         let write = || {
             self.archive
-                .write_json(Name::Manifest { timeline, taken_ms }, manifest)
+                .update_index(|index| index.snapshots.extend(resumed))?;
+            let starts = timeline.stored();
+            let mut starts = starts.iter();
+            starts.try_for_each(|start| self.archive.write_head(timeline.id, start))
         };
-        let is_over = self.making_room(Some(taken_ms), || self.is_stopping());
-        self.retry("cannot store a snapshot", is_over, write)?;
-        self.metrics.snapshot_ms.store(taken_ms, Relaxed);
-        let positions = Vec::from_iter(manifest.shards.iter().map(|shard| shard.0.clone()));
-        log(&format!(
-            "saved a snapshot at revision {}",
-            revisions_text(&positions)
-        ));
+        let is_over = self.making_room(None, || self.is_stopping());
+        self.retry("cannot store the head", is_over, write)?;
+        if resumed.is_some() {
+            self.set_proof(timeline, Proof::Intact);
+        }
         Some(())
     }
 
-    /// Extends the condition of a wait, so that it removes expired objects after failed writes: the archive may be full.
-    ///
-    /// Only for the main thread, so that no snapshot is completed during a removal.
-    fn making_room(
-        &self,
-        unfinished_ms: Option<i64>,
-        is_over: impl Fn() -> bool,
-    ) -> impl Fn() -> bool {
-        move || {
-            if self.needs_room.load(Relaxed)
-                && !self.is_stopping()
-                && now() >= *lock(&self.prune_due)
-            {
-                self.prune(unfinished_ms);
-            }
-            is_over()
+    /// Returns whether the archive belongs to this cluster. Otherwise ends the command.
+    fn accepts(&self, cluster: u64) -> bool {
+        let own = *self.cluster.get_or_init(|| cluster);
+        if own != cluster {
+            self.fail(format!(
+                "cluster id mismatch: the archive belongs to the cluster {own:x}, but an endpoint belongs to \
+                 {cluster:x}. Correct --endpoints, or choose a new archive for that cluster"
+            ));
         }
-    }
-
-    /// `unfinished_ms` is the time of a snapshot that is being stored.
-    fn prune(&self, unfinished_ms: Option<i64>) {
-        self.needs_room.store(false, Relaxed);
-        let is_over = || self.is_stopping();
-        let note = |fault| {
-            warn(&format!(
-                "{fault}; retention does not count on its snapshot"
-            ))
-        };
-        let cutoff_ms = wall_ms().saturating_sub(milliseconds(self.flags.retention));
-        match self.archive.prune(cutoff_ms, unfinished_ms, is_over, note) {
-            Ok(count) if count > 0 && !is_over() => {
-                log(&format!("removed {count} expired objects"));
-            }
-            Ok(_) => {}
-            Err(error) => {
-                Warnings::default().note(self.metrics, "cannot remove expired objects", error);
-            }
-        }
-        *lock(&self.prune_due) = now() + PRUNE_INTERVAL;
+        own == cluster
     }
 
     /// Repeats a write until it succeeds. Returns `None` after a failure if `is_over` returns true.
@@ -385,22 +303,27 @@ impl Follower<'_> {
         }
     }
 
-    fn publish(&self, timeline: &Timeline) {
-        if timeline.has_snapshot.load(Relaxed) {
-            self.metrics.note_restorable(&timeline.stored());
-        }
-    }
-
     fn report_if_ready(&self, timeline: &Timeline) {
-        if timeline.has_snapshot.load(SeqCst) && self.has_started.load(SeqCst) {
+        if timeline.has_snapshot() && self.has_started.load(SeqCst) {
             let states = [NotifyState::Ready, NotifyState::Status(READY_STATUS)];
             // Ignores errors: the backup works without its supervisor.
             self.ready.call_once(|| drop(sd_notify::notify(&states)));
         }
     }
 
-    fn note_failure(&self, warnings: &mut Warnings, action: &str, failure: &Failure) {
-        if failure.is_transient() || self.has_started.load(Relaxed) {
+    fn note_failure(
+        &self,
+        warnings: &mut Warnings,
+        action: &str,
+        source: &Source,
+        failure: &Failure,
+    ) {
+        if source.rejects(failure) {
+            self.is_rejected.store(true, SeqCst);
+            self.fail(format!(
+                "{action}: {failure}. Start the follower with the current credentials of a user with the role root"
+            ));
+        } else if failure.is_transient() || self.has_started.load(Relaxed) {
             warnings.note(self.metrics, action, failure);
         } else {
             self.fail(format!("{action}: {failure}"));
@@ -412,11 +335,47 @@ impl Follower<'_> {
     }
 
     fn is_stopping(&self) -> bool {
-        self.interrupt.is_raised() || self.fatal.get().is_some()
+        let is_late = || now() >= *self.stop_due.get_or_init(|| now() + STOP_DELAY_MAX);
+        self.fatal.get().is_some()
+            || self.interrupt.is_raised() && (!self.delays_stop.load(SeqCst) || is_late())
     }
 }
 
 impl Timeline {
+    fn start(id: i64, first: &Checked) -> Timeline {
+        let starts = &first.snapshot.positions;
+        let users = UserWatch::new(Some(first.users), starts[0].current_ms, None);
+        Timeline::new(id, starts, users, 0)
+    }
+
+    fn resume(tail: &Tail) -> Timeline {
+        let manifest = &tail.manifest;
+        // A follower that names the users of its snapshots has also checked them before each head.
+        let ends = tail.positions.iter().map(|end| end.current_ms);
+        let checked_ms = manifest.users.and(ends.min());
+        let checked_ms = checked_ms.unwrap_or(manifest.begun_ms());
+        let unsaved_ms = tail.user_change.map(|change| change.seen_ms);
+        let users = UserWatch::new(manifest.users, checked_ms, unsaved_ms);
+        Timeline::new(tail.timeline, &tail.positions, users, tail.taken_ms)
+    }
+
+    fn new(id: i64, starts: &[Position], users: UserWatch, snapshot_ms: i64) -> Timeline {
+        let lane = |start: &Position| Lane::new(start.clone(), starts.len());
+        Timeline {
+            id,
+            lanes: starts.iter().map(lane).collect(),
+            users,
+            snapshot_ms: AtomicI64::new(snapshot_ms),
+            proof: Mutex::new(Proof::None),
+            is_verified: AtomicBool::new(false),
+            end: OnceLock::new(),
+        }
+    }
+
+    fn has_snapshot(&self) -> bool {
+        self.snapshot_ms.load(SeqCst) > 0
+    }
+
     fn stored(&self) -> Vec<Position> {
         self.lanes.iter().map(Lane::stored).collect()
     }
@@ -463,10 +422,6 @@ fn warn(text: &str) {
         "{} Warning: {text}",
         time_text(wall_ms())
     );
-}
-
-fn revisions_text(positions: &[Position]) -> String {
-    crate::changes::numbers_text(positions.iter().map(|position| position.revision))
 }
 
 fn milliseconds(span: Duration) -> i64 {

@@ -29,6 +29,8 @@ type bucket struct {
 	// address is that of SeaweedFS itself.
 	address string
 	isDown  atomic.Bool
+	// rejectsKeys makes the proxy respond as S3 does after the keys were deleted.
+	rejectsKeys atomic.Bool
 }
 
 func writeFile(t *testing.T, text string) string {
@@ -69,6 +71,10 @@ func startBucket(t *testing.T) *bucket {
 	proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
 		if b.isDown.Load() {
 			panic(http.ErrAbortHandler)
+		}
+		if b.rejectsKeys.Load() {
+			http.Error(w, "<Error><Code>InvalidAccessKeyId</Code></Error>", http.StatusForbidden)
+			return
 		}
 		forward.ServeHTTP(w, request)
 	}))
@@ -186,4 +192,16 @@ func TestBucket(t *testing.T) {
 	}
 	follower.stop()
 	printsAlone(t, fmt.Sprintf("revisions %[1]d to %[1]d,", want.Header.Revision), kind.Binary, command("restore", "--verify")...)
+
+	// An emptied object is noticed. Keys in variables cannot be read again, so their rejection ends the follower.
+	arguments := []string{"AWS_ACCESS_KEY_ID=key", "AWS_SECRET_ACCESS_KEY=secret", kind.Binary, "backup", "--follow", "s3://backups/two",
+		"--endpoints", source.Address, "--segment-interval=100ms", "--command-timeout=60s"}
+	follower = inBackground(t, "env", append(arguments, s3.flags[:4]...)...)
+	follower.await(t, "saved a snapshot")
+	_, timeline, _ := strings.Cut(follower.text(), "starting timeline ")
+	part := fmt.Sprintf("%[1]s-snapshot-%[1]s-shard-0-00000.part", strings.Fields(timeline)[0])
+	s3.create(t, "/backups/two/"+part)
+	follower.await(t, part+" is damaged")
+	s3.rejectsKeys.Store(true)
+	follower.await(t, "Start the follower again")
 }

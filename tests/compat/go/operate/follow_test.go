@@ -148,9 +148,13 @@ func TestFollowEtcd(t *testing.T) {
 			member.Must(client.Txn(ctx).Then(clientv3.OpPut("a", "2"), clientv3.OpPut("old", "again")).Commit())
 			want := allKeys(t, client)
 			awaitRestorable(t, metrics, member.Must(client.Delete(ctx, "", clientv3.WithPrefix())).Header.Revision)
-			if log := follower.text(); strings.Count(log, "starting timeline") != 1 {
-				t.Fatal("the restart has ended the timeline")
+			if log := follower.text(); strings.Count(log, "starting timeline") != 1 || strings.Count(log, "saved a snapshot") != 1 {
+				t.Fatal("the restart has ended the timeline, or has caused a snapshot")
 			}
+			member.Must(client.RoleAdd(ctx, "reader"))
+			follower.await(t, fmt.Sprint("saved a snapshot at revision ", want.Header.Revision+1))
+			member.Must(client.UserChangePassword(ctx, "root", "other"))
+			follower.await(t, "Start the follower with the current credentials")
 
 			saved := filepath.Join(t.TempDir(), "saved")
 			prints(t, "saved the point", kontiki, "restore", archive, "--save", saved, "--to-revision", fmt.Sprint(want.Header.Revision))
@@ -165,5 +169,26 @@ func TestFollowEtcd(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestFollowReplacedCertificates: the source and the follower get certificates of a new CA. The timeline continues.
+func TestFollowReplacedCertificates(t *testing.T) {
+	t.Parallel()
+	kind, ca, next := member.Subject(t), member.NewAuthority(t), member.NewAuthority(t)
+	own, renewed := ca.Issue("", "127.0.0.1"), next.Issue("", "127.0.0.1")
+	source, metrics := member.Start(t, kind, member.Options{Secure: true, Flags: ca.Flags("", own)}), member.FreeAddress(t)
+	follower := inBackground(t, kind.Binary, "backup", "--follow", t.TempDir(), "--segment-interval=50ms", "--listen-metrics", metrics,
+		"--command-timeout=2s", "--endpoints", source.SecureAddress, "--cacert", ca.CertFile, "--cert", own.CertFile, "--key", own.KeyFile)
+	follower.await(t, "saved a snapshot")
+	source.Kill(t)
+	for from, to := range map[string]string{next.CertFile: ca.CertFile, renewed.CertFile: own.CertFile, renewed.KeyFile: own.KeyFile} {
+		member.Must(0, os.Rename(from, to))
+	}
+	source.Restart(t)
+	client, ctx := connect(t, source)
+	awaitRestorable(t, metrics, member.Must(client.Put(ctx, "k", "v")).Header.Revision)
+	if strings.Count(follower.text(), "starting timeline") != 1 {
+		t.Error("the new certificates have ended the timeline")
 	}
 }

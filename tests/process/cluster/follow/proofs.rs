@@ -1,0 +1,236 @@
+//! Faults of an archive and of its source: a command either has the right state, or fails with the cause.
+
+use std::io::Write as _;
+use std::net::TcpStream;
+
+use kontiki_harness::server::free_port;
+
+use super::*;
+
+const ENABLE_AUTH: [&str; 3] = [
+    "user add root:secret",
+    "user grant-role root root",
+    "auth enable",
+];
+
+impl Follower {
+    /// Waits until the follower exits with 1, and returns its log.
+    fn failure(mut self) -> String {
+        wait_for_text(&self.log, "Error: ");
+        assert_eq!(self.child.wait().expect("it ends").code(), Some(1));
+        fs::read_to_string(&self.log).expect("a log")
+    }
+}
+
+/// Waits until a page of a follower has a text.
+#[track_caller]
+fn await_page(port: u16, path: &str, text: &str) {
+    let start = Instant::now();
+    loop {
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
+        let request = format!("GET {path} HTTP/1.0\r\n\r\n");
+        stream.write_all(request.as_bytes()).expect("sent");
+        let page = std::io::read_to_string(stream).expect("a page");
+        if page.contains(text) {
+            return;
+        }
+        assert!(start.elapsed() < TIME_MAX, "{text}: {page}");
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
+}
+
+/// Returns the first line of the status of authentication at a point.
+fn auth_at(source: &Group, point: &str) -> String {
+    let status = ctl(&restored(source, point), &["auth status"]);
+    status.lines().next().expect("a line").to_owned()
+}
+
+/// Goal: each object of an archive with two timelines is removed, and shortened or swapped. `--verify` always fails. A restore of
+/// the newest point has the same bytes as before, or fails.
+#[test]
+fn every_object_is_missed() {
+    let source = single("objects", &[]);
+    let follower = Follower::start(&source, &[]).expect("saved a snapshot");
+    ctl(&source, &["put a 1"]);
+    follower.stop();
+    ctl(&source, &["put a 2", "put a 3", "put a 4", "compaction 5"]);
+    let follower = Follower::start(&source, &[]).expect("saved a snapshot at revision 5");
+    ctl(&source, &["put a 5", "role add reader"]);
+    let follower = follower.expect("saved a snapshot at revision 6");
+    ctl(&source, &["put a 6"]);
+    follower.stop();
+    let newest = || {
+        restore(&source, "--save=saved")?;
+        let saved = source.home().join("saved");
+        let bytes = fs::read(saved.join("shard-0.db")).expect("a snapshot");
+        fs::remove_dir_all(saved).expect("removed");
+        Ok::<_, String>(bytes)
+    };
+    let expected = newest().expect("no fault");
+    let mut objects = files(&archive(&source), "");
+    objects.retain(|path| !path.ends_with("follower.lock"));
+    for (at, path) in objects.iter().enumerate() {
+        let bytes = fs::read(path).expect("an object");
+        let other = fs::read(&objects[(at + 1) % objects.len()]).expect("an object");
+        let damaged = [&bytes[..bytes.len() / 2], &other[..]][at % 2];
+        for content in [None, Some(damaged)] {
+            let changed = content.map_or_else(|| fs::remove_file(path), |new| fs::write(path, new));
+            changed.expect("changed");
+            let case = format!("{}, {:?} bytes", path.display(), content.map(<[u8]>::len));
+            let listing = restore(&source, "--verify").expect_err(&case);
+            assert!(listing.contains("fault: "), "{case}: {listing}");
+            assert!(
+                newest().ok().is_none_or(|found| found == expected),
+                "{case}"
+            );
+        }
+        fs::write(path, bytes).expect("put back");
+    }
+    restore(&source, "--verify").expect("no fault");
+
+    let manifests = files(&archive(&source), ".manifest");
+    let name = |path: &Path| path.file_name().expect("a name").display().to_string();
+    let first = name(&manifests[1]);
+    let (timeline, _) = first.split_once('-').expect("an id");
+    for path in objects
+        .iter()
+        .filter(|path| name(path).starts_with(timeline))
+    {
+        fs::remove_file(path).expect("removed");
+    }
+    let missing = format!("{first} is missing");
+    check_refused(&source, "--verify", &missing);
+    check_refused(&source, "--name=default", "has no usable snapshot");
+    fs::remove_dir_all(archive(&source)).expect("removed");
+    check_refused(&source, "--verify", "No such file");
+    fs::create_dir(archive(&source)).expect("made");
+    check_refused(&source, "--verify", "has no snapshot");
+}
+
+/// Goal: a running follower notices that its archive was emptied, removed or damaged, and makes it restorable again. Its
+/// metrics show nothing as restorable meanwhile.
+#[test]
+fn a_follower_notices_losses() {
+    let mut source = single("losses", &[]);
+    let (directory, port) = (archive(&source), free_port().expect("a port"));
+    let metrics = format!("--listen-metrics=127.0.0.1:{port}");
+    let mut follower = Follower::start(&source, &[&metrics]).expect("saved a snapshot");
+    await_page(port, "/health", "200 OK");
+    source.kill(0);
+    // The follower may store a head meanwhile.
+    files(&directory, "")
+        .iter()
+        .for_each(|path| drop(fs::remove_file(path)));
+    await_page(port, "/metrics", "revision{shard=\"0\"} 0\n");
+    await_page(port, "/metrics", "kontiki_backup_restorable 0\n");
+    await_page(port, "/health", "503 Service Unavailable");
+    source.start_missing();
+    await_page(port, "/health", "200 OK");
+    restore(&source, "--verify").expect("no fault");
+
+    let newest = |end| files(&directory, end).pop().expect("an object");
+    let losses: [&dyn Fn() -> std::io::Result<()>; 2] =
+        [&|| fs::write(newest(".changes"), "short"), &|| {
+            fs::rename(&directory, directory.with_extension("old"))
+        }];
+    for (revision, lose) in (2..).zip(losses) {
+        ctl(&source, &["put k v"]);
+        await_page(port, "/metrics", &format!("\"0\"}} {revision}\n"));
+        lose().expect("lost");
+        follower = follower.expect(&format!("saved a snapshot at revision {revision}"));
+    }
+    let second = Follower::start(&source, &[]).failure();
+    assert!(second.contains("another follower"), "{second}");
+    follower.stop();
+    assert_eq!(everything(&restored(&source, "")), everything(&source));
+}
+
+/// Goal: the newest point has the source's users, also after a change just before a stop, or while no follower ran. A
+/// follower exits when its password is rejected, and the newest point is then not restored with the old one.
+#[test]
+fn changed_users_are_saved() {
+    let source = single("users", &["--bcrypt-cost=4"]);
+    let flags = ["--user=root:secret", "--segment-interval=1h"];
+    let follower = Follower::start(&source, &flags).expect("saved a snapshot");
+    ctl(&source, &ENABLE_AUTH);
+    follower.stop();
+    assert_eq!(auth_at(&source, ""), "Authentication Status: true");
+
+    ctl(&source, &["auth disable --user=root:secret"]);
+    let follower = Follower::start(&source, &flags[..1]).expect("saved a snapshot");
+    assert_eq!(auth_at(&source, ""), "Authentication Status: false");
+    ctl(&source, &["put a 1", "auth enable"]);
+    let follower = follower.expect("saved a snapshot at revision 2");
+
+    ctl(&source, &["user add other:x --user=root:secret"]);
+    ctl(&source, &["user grant-role other root --user=root:secret"]);
+    follower.stop();
+    let follower = Follower::start(&source, &["--user=other:x"]);
+    ctl(&source, &["put a 2 --user=root:secret"]);
+    listed(&source, " to 3,");
+    ctl(&source, &["user delete other --user=root:secret"]);
+    let log = follower.failure();
+    assert!(log.contains("authentication failed"), "{log}");
+    for flags in ["--verify", "--name=default"] {
+        check_refused(&source, flags, "users or roles have changed");
+    }
+    restore(&source, "--to-revision=3 --save=three").expect("the remedy");
+}
+
+/// Goal: a follower without credentials exits when authentication is enabled. No restore then opens the keys silently.
+#[test]
+fn a_locked_out_follower_exits() {
+    let source = single("locked", &["--bcrypt-cost=4"]);
+    ctl(&source, &ENABLE_AUTH[..2]);
+    let follower = Follower::start(&source, &[]).expect("saved a snapshot");
+    ctl(&source, &["put a 1"]);
+    listed(&source, " to 2,");
+    ctl(&source, &["auth enable"]);
+    let log = follower.failure();
+    assert!(log.contains("current credentials"), "{log}");
+    check_refused(&source, "--name=default", "users or roles have changed");
+    let follower = Follower::start(&source, &["--user=root:secret"]);
+    follower.expect("saved a snapshot").stop();
+    assert_eq!(auth_at(&source, ""), "Authentication Status: true");
+}
+
+/// Goal: a follower stores nothing of another cluster, whether or not it can resume its timeline.
+#[test]
+fn another_cluster_is_rejected() {
+    let (source, other) = (single("own", &[]), single("other", &[]));
+    ctl(&other, &["put foreign 1"]);
+    Follower::start(&source, &[])
+        .expect("saved a snapshot")
+        .stop();
+    let endpoints = format!("--endpoints={}", other.options[0].client_address());
+    for _ in 0..2 {
+        let before = files(&archive(&source), "");
+        let log = Follower::of(&source, &[&endpoints]).failure();
+        assert!(log.contains("cluster id mismatch"), "{log}");
+        assert_eq!(files(&archive(&source), ""), before);
+        let manifests = files(&archive(&source), ".manifest");
+        manifests
+            .iter()
+            .try_for_each(fs::remove_file)
+            .expect("removed");
+    }
+}
+
+/// Goal: a restore into an existing directory writes nothing beside it, and leaves no temporary files in it.
+#[test]
+fn the_parent_is_not_written() {
+    let source = single("parent", &[]);
+    Follower::start(&source, &[])
+        .expect("saved a snapshot")
+        .stop();
+    let parent = source.home().join("parent");
+    for (flag, name) in [("--data-dir", "data"), ("--save", "saved")] {
+        fs::create_dir_all(parent.join(name)).expect("made");
+        let set = File::open(&parent).and_then(|parent| parent.set_modified(std::time::UNIX_EPOCH));
+        set.expect("a time");
+        restore(&source, &format!("{flag}=parent/{name}")).expect(flag);
+        let modified = parent.metadata().and_then(|found| found.modified());
+        assert_eq!(modified.expect("a time"), std::time::UNIX_EPOCH, "{flag}");
+        assert!(files(&parent.join(name), ".point").is_empty());
+    }
+}
