@@ -50,3 +50,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses calls. Its log names the reason."
+      - alert: KontikiBackupFailing
+        expr: kontiki_backup_lag_seconds > 300 or kontiki_backup_restorable == 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "The continuous backup at {{ $labels.instance }} is behind or not restorable. Its log has the cause."
+      - alert: KontikiBackupDown
+        expr: up == 0 and max_over_time(kontiki_backup_lag_seconds[1d])
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "The continuous backup at {{ $labels.instance }} does not respond. Its log has the cause."

@@ -69,7 +69,7 @@ podAnnotations: {}
 podDisruptionBudget:
   enabled: true
 
-# Needs the Prometheus Operator.
+# Needs the Prometheus Operator. With continuousBackup, it also adds a scrape and an alert for the follower.
 serviceMonitor:
   enabled: false
   interval: 30s

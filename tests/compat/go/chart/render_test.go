@@ -20,8 +20,8 @@ var typeOfObject = regexp.MustCompile(`(?m)^apiVersion: (\S+)\nkind: (\S+)$`)
 // Its pods are "restricted".
 func acceptedByTheAPIServer(t *testing.T, k *kubernetes) {
 	namespace := k.namespace(t)
-	// Their operators are not here, so the fields of these two kinds are not checked.
-	for kind, group := range map[string]string{"Certificate": "cert-manager.io", "ServiceMonitor": "monitoring.coreos.com"} {
+	// Their operators are not here, so the fields of these kinds are not checked.
+	for kind, group := range map[string]string{"Certificate": "cert-manager.io", "ServiceMonitor": "monitoring.coreos.com", "PrometheusRule": "monitoring.coreos.com"} {
 		plural := strings.ToLower(kind) + "s"
 		check(t, k.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", fmt.Sprintf(`{metadata: {name: %s.%s},
   spec: {group: %[2]s, scope: Namespaced, names: {plural: %[1]s, kind: %[3]s}, versions: [{name: v1, served: true, storage: true,
@@ -40,7 +40,7 @@ func acceptedByTheAPIServer(t *testing.T, k *kubernetes) {
 
 	for expected, values := range map[string][]string{
 		"ConfigMap PodDisruptionBudget Secret Service Service StatefulSet": nil,
-		"Certificate Certificate ConfigMap CronJob Deployment PersistentVolumeClaim PodDisruptionBudget Service Service ServiceMonitor StatefulSet": {
+		"Certificate Certificate ConfigMap CronJob Deployment PersistentVolumeClaim PodDisruptionBudget PrometheusRule Service Service Service ServiceMonitor ServiceMonitor StatefulSet": {
 			"replicas=5", "tls.issuerRef.name=ca", "tls.issuerRef.kind=ClusterIssuer", "tls.client.enabled=true", "tls.client.requireCertificates=true",
 			"rootPassword.secretName=root", "backup.enabled=true", "serviceMonitor.enabled=true", "serviceMonitor.labels.release=prometheus",
 			"ioUringSeccompProfile=kontiki.json", "antiAffinity.mode=required", "shardPrefixes={/a:#b/,/c/}", "storage.className=fast",
@@ -58,6 +58,13 @@ func acceptedByTheAPIServer(t *testing.T, k *kubernetes) {
 		check(t, err)
 		rendered, err := k.helm(append([]string{"template", "db"}, flags...)...)
 		check(t, err)
+		if strings.Contains(expected, "Deployment") {
+			for _, text := range []string{"httpGet: {path: /health, port: metrics}", `kontiki_backup_restorable{namespace="` + namespace + `", service="db-kontiki-follower"}`} {
+				if !strings.Contains(rendered, text) {
+					t.Errorf("the follower lacks %s", text)
+				}
+			}
+		}
 		var kinds []string
 		for _, object := range strings.Split(rendered, "---\n")[1:] {
 			found := typeOfObject.FindStringSubmatch(object)

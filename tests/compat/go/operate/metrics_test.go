@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"os"
 	"regexp"
@@ -171,7 +172,9 @@ func TestPeers(t *testing.T) {
 	awaitSeries(t, leader, "etcd_network_peer_sent_failures_total"+to, 1, many)
 	awaitSeries(t, leader, "kontiki_follower_lag_entries"+to, 1, many)
 
-	types := scrape(leader.URL()).types
+	types, backup := scrape(leader.URL()).types, member.FreeAddress(t)
+	inBackground(t, leader.Kind.Binary, "backup", "--follow", t.TempDir(), "--endpoints", leader.Address, "--listen-metrics", backup).await(t, "starting timeline")
+	maps.Copy(types, scrape("http://"+backup).types)
 	names := regexp.MustCompile(`\b(etcd|kontiki|grpc_server|process)_\w+`)
 	for _, file := range []string{"grafana.json", "alerts.yml"} {
 		for _, name := range names.FindAllString(string(member.Must(os.ReadFile("../../../../tools/deploy/"+file))), -1) {

@@ -52,6 +52,10 @@ spec:
                 name: {{ quote $secret }}
           ports:
             - {name: metrics, containerPort: 2390}
+          # No liveness probe: the follower exits when a restart helps, and a first snapshot may take long.
+          readinessProbe:
+            httpGet: {path: /health, port: metrics}
+            timeoutSeconds: 5
           resources: {{ toJson $backup.resources }}
           volumeMounts:
             - {name: snapshots, mountPath: /tmp}
