@@ -149,7 +149,7 @@ impl PointFlags {
                 ..command
             })?);
         };
-        progress::show_io("reading back", || server::read_back(&file))?;
+        progress::show_io("reading back", || server::check_backup(&file))?;
         staging.publish()?;
         Ok(format!("saved the point at {}\n", directory.display()))
     }

@@ -144,7 +144,7 @@ pub use inspect::{Report, inspect};
 pub use join::JoinFailure;
 pub use manifest::{Manifest, SavedShard};
 pub use offline::OfflineError;
-pub use restore::{POINT_DIRECTORY, RestoreCommand, RestoreError, read_back, restore};
+pub use restore::{POINT_DIRECTORY, RestoreCommand, RestoreError, check_backup, restore};
 pub use salvage::{SalvageError, salvage};
 pub use setting_file::SettingFileError;
 

@@ -122,7 +122,7 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
 ///
 /// # Errors
 /// [`RestoreError`].
-pub fn read_back(backup: &Path) -> Result<(), RestoreError> {
+pub fn check_backup(backup: &Path) -> Result<(), RestoreError> {
     read_snapshots(backup, true, |database| check(database).map(drop)).map(drop)
 }
 

@@ -11,7 +11,7 @@ use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_node::config::{self, Invocation};
 use kontiki_node::datadir::directory::DataDirectory;
 use kontiki_node::datadir::identity;
-use kontiki_node::server::{Manifest, SavedShard, read_back};
+use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
 use super::snapshot::{download, file_error, publish, require_single_endpoint};
 use crate::ctl::client::{Client, NEVER, now};
@@ -121,7 +121,7 @@ fn back_up(directory: &Path, save: impl FnOnce(&Path) -> Outcome<Manifest>) -> O
     fs::create_dir(&part).map_err(file_error(&part))?;
     let saved = save(&part).and_then(|manifest| {
         manifest.store(&part).map_err(Failure::error)?;
-        progress::show_io("reading back", || read_back(&part)).map_err(|error| {
+        progress::show_io("reading back", || check_backup(&part)).map_err(|error| {
             Failure::error(format!(
                 "no backup was saved, because it cannot be restored: {error}"
             ))
