@@ -64,7 +64,7 @@ pub(crate) enum ArchiveError {
     #[error("{} is on another file system than at the start: mount the archive, and start the follower again", .0.display())]
     Unmounted(PathBuf),
     #[error("{0}. Start the follower again, so that it reads the current S3 credentials and CAs")]
-    StaleSecret(BucketError),
+    StaleSecret(Box<BucketError>),
     #[error("{0} is missing")]
     Missing(Name),
     #[error("{0} is damaged, or was written by a newer Kontiki")]
@@ -76,7 +76,7 @@ pub(crate) enum ArchiveError {
     #[error("the snapshot is invalid: {0}")]
     Snapshot(#[from] ImportError),
     #[error("{0} begins an invalid snapshot: {1}")]
-    Invalid(Name, ImportError),
+    Invalid(Name, Box<ImportError>),
     #[error("the snapshot of {} cannot be used, and may have had other users", time_text(*.0))]
     Unusable(i64),
     #[error(

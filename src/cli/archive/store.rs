@@ -203,7 +203,7 @@ impl Claim<'_> {
             (Err(ArchiveError::Bucket(error)), Store::Bucket(bucket))
                 if bucket.has_stale_secret(&error) =>
             {
-                Err(ArchiveError::StaleSecret(error))
+                Err(ArchiveError::StaleSecret(Box::new(error)))
             }
             (renewed, _) => renewed,
         }

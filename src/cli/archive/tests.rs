@@ -140,6 +140,37 @@ fn retention() {
     check("", 39, &[&manifests[..], &rest].concat());
 }
 
+/// Goal: the index has at most one change of users between two snapshots. A snapshot lacks each change that was seen after it
+/// was requested, also when retention has dropped the earlier snapshots.
+#[test]
+fn user_changes() {
+    let change = |after_ms, seen_ms| UserChange {
+        timeline: 10,
+        after_ms,
+        seen_ms,
+    };
+    let lacks = |index: &Index, current_ms| {
+        let root = Position {
+            current_ms,
+            ..Position::default()
+        };
+        let (shards, users) = (vec![(root, 1)], None);
+        index.user_change_after(10, &Manifest { shards, users })
+    };
+    let mut index = Index::default();
+    index.snapshots.insert((10, 10));
+    index.add_user_change(change(11, 12));
+    index.add_user_change(change(17, 18));
+    index.snapshots.insert((10, 20));
+    assert_eq!(lacks(&index, 18), None);
+    index.expire((10, 20), |_| false);
+    assert_eq!(Vec::from_iter(index.snapshots.clone()), [(10, 20)]);
+    assert_eq!(lacks(&index, 15), Some(change(11, 18)));
+    index.add_user_change(change(21, 22));
+    assert_eq!(lacks(&index, 18), Some(change(21, 22)));
+    assert_eq!(lacks(&index, 15), Some(change(11, 22)));
+}
+
 /// Replays segments from an empty state. Each is written by a follower that has seen the revisions in its first list.
 fn replay(segments: &[(&[Revision], &[Revision])], goal: Goal) -> Result<Option<i64>> {
     let directory = tempfile::tempdir().expect("a directory");

@@ -34,7 +34,7 @@ pub(super) fn verify(
                     let (timeline, taken_ms) = (timeline, *taken_ms);
                     let manifest = Name::Manifest { timeline, taken_ms };
                     let name = parts.first().copied().unwrap_or(manifest);
-                    faults.push(ArchiveError::Invalid(name, source));
+                    faults.push(ArchiveError::Invalid(name, Box::new(source)));
                 }
                 // The reads below and the listing find the other faults.
                 _ => {}

@@ -53,6 +53,7 @@ const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_mins(1);
 const STOP_DELAY_MAX: Duration = Duration::from_secs(10);
 const UNSTORED: &str =
     "stopped before the last changes were stored; the next start reads them again";
+const NO_SNAPSHOT: &str = "stopped before the newest timeline had a usable snapshot";
 const HEADING: &str = "Continuous backup";
 
 #[derive(clap::Args)]
@@ -157,7 +158,7 @@ impl FollowFlags {
             is_done.store(true, Relaxed);
         });
         if !metrics.has_snapshot() {
-            follower.fail("stopped before the archive had a usable snapshot");
+            follower.fail(NO_SNAPSHOT);
         }
         // Ignore errors: the claim then expires.
         drop(claim.release());
@@ -242,6 +243,9 @@ impl Follower<'_> {
         if self.is_rejected.load(SeqCst) && timeline.is_verified.load(SeqCst) {
             // The source has accepted these credentials before.
             timeline.users.store_change(self, timeline.id);
+        }
+        if !timeline.has_snapshot() {
+            self.fail(NO_SNAPSHOT);
         }
         if let Some(reason) = timeline.end.get() {
             let (id, revisions) = (timeline.id, revisions_text(&timeline.stored()));
