@@ -23,7 +23,7 @@ pub(crate) struct Catalog {
 /// End of the newest timeline.
 pub(crate) struct Tail {
     pub(crate) timeline: i64,
-    /// Its newest snapshot, and the time of that.
+    /// Newest snapshot of the timeline, and its time.
     pub(crate) manifest: Manifest,
     pub(crate) taken_ms: i64,
     /// Change of the users that this snapshot lacks.

@@ -17,7 +17,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Time between two listings, as a multiple of the time that the last one took. A large bucket needs many requests.
 const LISTING_PAUSE_FACTOR: u32 = 20;
 
-/// What is known about the newest point of a timeline.
+/// Result of the last check of a timeline's newest point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Proof {
     /// The first snapshot is not stored yet, or the timeline has ended.

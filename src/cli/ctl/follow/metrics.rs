@@ -28,7 +28,7 @@ pub(super) struct Metrics {
     held: Mutex<Held>,
 }
 
-/// What the archive is known to hold.
+/// Contents of the archive, as far as they are proved.
 #[derive(Clone)]
 struct Held {
     /// Whether a restore of the newest point is known to succeed.
