@@ -9,6 +9,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::Keyspace;
 use super::effects::Effect;
+use super::markers::PLACEHOLDER_KEY;
 use super::revision::Revision;
 use super::state::{StateVersion, check_version};
 use super::txn::{Plan, Script, Step};
@@ -31,6 +32,17 @@ pub struct Version {
 }
 
 impl Version {
+    /// Returns the version that takes the place of lost changes, at or below the floor.
+    #[must_use]
+    pub fn placeholder(main: i64, sub: u32) -> Version {
+        Version {
+            main,
+            sub,
+            key: Bytes::from_static(PLACEHOLDER_KEY),
+            ..Version::default()
+        }
+    }
+
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         ITEM_BYTES + self.key.len() + self.value.len()

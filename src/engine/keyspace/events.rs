@@ -113,7 +113,7 @@ impl EventReader {
 
     /// Reads for what is left of the slice. Returns the page once it is full, or has all committed events.
     pub fn run(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> Option<EventPage> {
-        if self.next.main < keyspace.compacted_revision() {
+        if keyspace.lacks_events(self.next.main) {
             // The rest of this revision is gone.
             self.end_before(self.next.main);
             return Some(self.page());

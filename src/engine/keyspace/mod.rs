@@ -44,6 +44,7 @@ pub mod copy;
 pub mod digest;
 pub mod events;
 pub mod live;
+pub mod markers;
 pub mod state;
 pub mod v2;
 

@@ -109,7 +109,7 @@ impl Feed {
         let bytes: usize = events.iter().map(Event::size_bytes).sum();
         let is_charged = bytes > FEED_BYTES_MAX / FEED_BATCHES_MAX;
         let is_gap = next.sub != 0
-            || next.main < keyspace.compacted_revision()
+            || keyspace.lacks_events(next.main)
             || is_charged && self.charged_bytes.load(Ordering::Relaxed) >= FEED_BYTES_MAX;
         let mut next = next.main;
         if is_gap {

@@ -2,7 +2,7 @@
 //!
 //! The file is read twice: first everything in it is checked, then the state is built. What a compaction would remove is
 //! left out. etcd may have removed the deletions at the compacted revision itself, which the keyspace must have. So each
-//! of them is replaced by the deletion of a key that never was.
+//! of them is replaced by a placeholder.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use kontiki_engine::keyspace::auth::AuthTable;
 use kontiki_engine::keyspace::digest::Digest;
 use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::live::LiveVersion;
+use kontiki_engine::keyspace::markers::PLACEHOLDER_KEY;
 use kontiki_engine::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use kontiki_engine::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -20,9 +21,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::ReadAt;
 use super::bbolt::{File, FileError};
 use super::records::{Record, RecordKey, parse_lease};
-
-/// Key of the deletions that replace lost ones.
-pub const NO_KEY: &[u8] = b"\0deleted before the snapshot was restored";
 
 /// A state cannot be made of a file.
 #[derive(Debug, thiserror::Error)]
@@ -254,7 +252,7 @@ impl Builder {
                 sub: self.at_floor,
             };
             self.state
-                .push(&StateVersion::tombstone(NO_KEY, revision))?;
+                .push(&StateVersion::tombstone(PLACEHOLDER_KEY, revision))?;
             self.at_floor += 1;
         }
         Ok(())

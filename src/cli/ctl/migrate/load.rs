@@ -13,7 +13,7 @@ use kontiki_etcd::backup::import::{self, ImportError};
 use kontiki_etcd::backup::records::{Record, RecordKey};
 use kontiki_node::datadir::checkpoint::PacedFile;
 
-use super::target::{BATCH_BYTES_MAX, Setback, Target, placeholder, size_bytes};
+use super::target::{BATCH_BYTES_MAX, Setback, Target, mark_incomplete, size_bytes};
 use crate::ctl::failure::Failure;
 
 /// Ranges of stale keys in one batch, unless the revisions are too few for that.
@@ -82,8 +82,12 @@ impl Load<'_> {
             return Ok(());
         };
         // A watch from the floor sees its deletions, so they are kept unless they are too many.
-        if main < self.floor || main == self.floor && size_bytes(&versions) > BATCH_BYTES_MAX {
+        let deletions = versions.iter().filter(|version| version.create == 0);
+        if main < self.floor || main == self.floor && size_bytes(deletions) > BATCH_BYTES_MAX {
             versions.retain(|version| version.create != 0 && self.live.contains(&version.key));
+            if main == self.floor {
+                mark_incomplete(&mut versions);
+            }
         }
         if versions.is_empty() {
             return Ok(());
@@ -104,12 +108,16 @@ impl Load<'_> {
             if last >= self.floor || main >= next {
                 return Ok(());
             }
-            self.add_with_deletions(vec![placeholder(main, 0)])?;
+            self.add_with_deletions(vec![Version::placeholder(main, 0)])?;
         }
     }
 
-    fn add_with_deletions(&mut self, versions: Vec<Version>) -> Result<(), Setback> {
+    fn add_with_deletions(&mut self, mut versions: Vec<Version>) -> Result<(), Setback> {
         let main = versions[0].main;
+        // The source may have deleted the stale keys in an earlier revision.
+        if main == self.floor && !self.stale.is_empty() {
+            mark_incomplete(&mut versions);
+        }
         self.target.add(versions)?;
         // The copy has this revision if another command has finished the load meanwhile.
         if self.stale.is_empty() || self.target.revision >= main || !self.target.may_end_batch() {

@@ -9,7 +9,6 @@ use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
 use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrationRequest, MigrationResponse};
 use kontiki_etcd::api::status::Code;
-use kontiki_etcd::backup::import::NO_KEY;
 use kontiki_node::rpc::client::ClientError;
 
 use super::patience::Patience;
@@ -191,6 +190,9 @@ impl Target {
     /// Sends what is collected, and deletes key ranges in the revision `last`.
     pub(super) fn send(&mut self, deleted: Vec<(Bytes, Bytes)>, last: i64) -> Result<(), Setback> {
         let floor = self.source_floor.min(self.last());
+        if floor < self.source_floor {
+            mark_incomplete(&mut self.versions);
+        }
         let mut batch = Batch {
             after: self.revision,
             versions: fill(std::mem::take(&mut self.versions), floor),
@@ -288,18 +290,14 @@ impl Target {
     }
 }
 
-/// Returns the deletion of a key that never was. It takes the place of a change that the source has compacted.
-pub(super) fn placeholder(main: i64, sub: u32) -> Version {
-    Version {
-        main,
-        sub,
-        key: Bytes::from_static(NO_KEY),
-        ..Version::default()
-    }
+/// Appends a placeholder to the last revision, so that a watch from there is told that it is compacted.
+pub(super) fn mark_incomplete(versions: &mut Vec<Version>) {
+    let after = |last: &Version| Version::placeholder(last.main, last.sub.saturating_add(1));
+    versions.extend(versions.last().map(after));
 }
 
-pub(super) fn size_bytes(versions: &[Version]) -> usize {
-    versions.iter().map(Version::size_bytes).sum()
+pub(super) fn size_bytes<'a>(versions: impl IntoIterator<Item = &'a Version>) -> usize {
+    versions.into_iter().map(Version::size_bytes).sum()
 }
 
 /// Makes the revision at the floor whole, as a keyspace must have it.
@@ -307,7 +305,7 @@ fn fill(versions: Vec<Version>, floor: i64) -> Vec<Version> {
     let (mut filled, mut next_sub) = (Vec::with_capacity(versions.len()), 0);
     for version in versions {
         if version.main == floor && version.sub <= RESTORED_DELETIONS_MAX {
-            filled.extend((next_sub..version.sub).map(|sub| placeholder(floor, sub)));
+            filled.extend((next_sub..version.sub).map(|sub| Version::placeholder(floor, sub)));
             next_sub = version.sub + 1;
         }
         filled.push(version);

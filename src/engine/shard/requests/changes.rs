@@ -27,7 +27,7 @@ impl ChangesJob {
             events,
             next: next.main,
             next_sub: next.sub,
-            floor: keyspace.compacted_revision(),
+            floor: keyspace.events_floor(),
         })
     }
 }

@@ -22,14 +22,12 @@ use crate::keyspace::digest::Digest;
 use crate::keyspace::effects::ArchivedEffect;
 use crate::keyspace::leases::Grant;
 use crate::keyspace::live::LiveVersion;
+use crate::keyspace::markers::PLACEHOLDER_KEY;
 use crate::keyspace::revision::{FIRST_MAIN, Revision};
 use crate::keyspace::span::Span;
 use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
 use crate::keyspace::steps::Steps;
 use crate::keyspace::v2;
-
-/// Key of the deletion that makes the new revision.
-const NO_KEY: &[u8] = b"\0deleted when the state was salvaged";
 
 /// A state being salvaged: first the items of a checkpoint, then the commits of the log, then [`Self::end_log`].
 pub struct Salvage {
@@ -218,7 +216,10 @@ impl Salvage {
             builder.push_lease(id, Grant::without_generation(ttl_seconds).into())?;
         }
         builder.push_live_versions(self.keys)?;
-        builder.push(&StateVersion::tombstone(NO_KEY, Revision { main, sub: 0 }))?;
+        builder.push(&StateVersion::tombstone(
+            PLACEHOLDER_KEY,
+            Revision { main, sub: 0 },
+        ))?;
         let mut keyspace = builder.finish()?;
         self.v2.bump(SALVAGE_REVISION_BUMP.cast_unsigned());
         *keyspace.v2_mut() = self.v2;
