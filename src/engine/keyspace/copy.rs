@@ -3,20 +3,30 @@
 //! A copy continues the head. From the floor on, every revision is whole and follows the one before, as in any keyspace.
 //! Below the floor there may be gaps, where the other store has compacted. So a snapshot is loaded in parts that each
 //! end at their own floor, and every entry leaves a keyspace that a checkpoint can hold.
+//!
+//! A revision may delete more keys than an entry can list. Such deletions come from ranges or from the end of a lease, and
+//! a batch may name them in the same way: see [`Batch::deleted`] and [`Version::revocation`].
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Keyspace;
 use super::effects::Effect;
+use super::leases::lease_of;
 use super::markers::PLACEHOLDER_KEY;
 use super::revision::Revision;
+use super::span::Span;
 use super::state::{StateVersion, check_version};
 use super::txn::{Plan, Script, Step};
 use crate::base::LeaseId;
 
 /// Counted size of an item of a batch, beside its key and value.
 const ITEM_BYTES: usize = 64;
+/// Lost changes before the last version at the floor. Their placeholders must fit into an entry.
+pub const PLACEHOLDERS_MAX: u32 = 100_000;
 
 /// One version of a key. Its fields are those of [`StateVersion`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +51,18 @@ impl Version {
             key: Bytes::from_static(PLACEHOLDER_KEY),
             ..Version::default()
         }
+    }
+
+    /// Returns one version that stands for a whole revision, if that revision deletes exactly the keys of one lease. It is
+    /// the first deletion, with a checksum of all keys as its value. It must be the only version of its batch.
+    #[must_use]
+    pub fn revocation(revision: &[Version]) -> Option<Version> {
+        let first = revision.first()?;
+        let only_deletes = revision.iter().all(|version| version.create == 0);
+        only_deletes.then(|| Version {
+            value: checksum(revision.iter().map(|version| &version.key[..])),
+            ..first.clone()
+        })
     }
 
     #[must_use]
@@ -68,9 +90,10 @@ impl Version {
 pub struct Batch {
     /// Revision that the head must have, if the batch changes keys.
     pub after: i64,
-    /// Whole revisions, in their order.
+    /// Whole revisions, in their order. Placeholders fill the gaps of the revision at the floor.
     pub versions: Vec<Version>,
-    /// Key ranges to delete: in the revision of the last version, or in the next one if there is no version.
+    /// Key ranges to delete: in the revision of the last version, or in the next one if there is no version. If the batch
+    /// has a single revision, the first ranges fill the gaps between its versions.
     pub deleted: Vec<(Bytes, Bytes)>,
     /// New floor, at most the revision of the last version. Without effect if it is not above the present one.
     pub floor: i64,
@@ -106,8 +129,7 @@ impl Keyspace {
         if changes_keys && batch.after != self.head_revision() {
             return Err(CopyError::Moved);
         }
-        let is_valid = self.is_continued_by(&batch.versions, batch.floor)
-            && batch.deleted.iter().all(|(key, _)| !key.is_empty())
+        let is_valid = batch.deleted.iter().all(|(key, _)| !key.is_empty())
             && batch.leases.iter().all(|&(id, ttl)| id != 0 && ttl > 0)
             && (batch.ended.is_empty() || !changes_keys);
         if !is_valid {
@@ -124,10 +146,18 @@ impl Keyspace {
             effects
                 .extend((has_no_keys && ttl_of(id).is_some()).then_some(Effect::EndLease { id }));
         }
-        effects.extend(batch.versions.into_iter().map(Box::new).map(Effect::Copy));
-        for (key, range_end) in batch.deleted {
-            effects.push(Effect::DeleteRange { key, range_end });
-        }
+        let changes = match &batch.versions[..] {
+            [only] if only.create == 0 && !only.value.is_empty() => {
+                let is_alone =
+                    effects.is_empty() && batch.deleted.is_empty() && batch.floor < only.main;
+                self.plan_revocation(only).filter(|_| is_alone)
+            }
+            _ => {
+                let versions = fill_floor(batch.versions, batch.floor, PLACEHOLDERS_MAX);
+                self.plan_changes(versions, batch.deleted, batch.floor)
+            }
+        };
+        effects.extend(changes.ok_or(CopyError::Invalid)?);
         if batch.floor > self.head().floor.max(0) {
             let revision = batch.floor;
             effects.push(Effect::Compact { revision });
@@ -141,24 +171,84 @@ impl Keyspace {
         Ok(Plan { effects, script })
     }
 
-    /// Returns whether `versions` ascend from the head, reach `floor`, and have no gap from there on.
-    fn is_continued_by(&self, versions: &[Version], floor: i64) -> bool {
-        let mut last = (self.head_revision(), u32::MAX);
+    /// Returns `None` unless the changes ascend from the head, reach `floor`, and have no gap from there on.
+    fn plan_changes(
+        &self,
+        versions: Vec<Version>,
+        deleted: Vec<(Bytes, Bytes)>,
+        floor: i64,
+    ) -> Option<Vec<Effect>> {
+        let head = self.head_revision();
+        let has_exact_counts = !deleted.is_empty()
+            && versions.iter().all(|version| version.main == head + 1)
+            && are_disjoint(&versions, &deleted);
+        let (mut effects, mut deleted) = (Vec::new(), deleted.into_iter());
+        let mut last = (head, u32::MAX);
         for version in versions {
-            let at = (version.main, version.sub);
-            let is_next = match version.sub.checked_sub(1) {
-                Some(before) => last == (version.main, before),
-                None => version.main == last.0 + 1 || version.main == floor,
-            };
-            let is_valid = at > last
-                && (is_next || version.main < floor)
-                && version.sub < u32::MAX / 2
+            let (main, sub) = (version.main, version.sub);
+            let is_valid = (main, sub) > last
+                && main <= floor.max(last.0 + 1)
+                && sub < u32::MAX / 2
                 && check_version(&version.view()).is_ok();
             if !is_valid {
-                return false;
+                return None;
             }
-            last = at;
+            let mut missing = (sub - if main == last.0 { last.1 + 1 } else { 0 }) as usize;
+            while missing > 0 && main >= floor {
+                let (key, range_end) = deleted.next().filter(|_| has_exact_counts)?;
+                let span = Span::new(key.clone(), range_end.clone());
+                missing = missing.checked_sub(self.keys.count(&span).live)?;
+                effects.push(Effect::DeleteRange { key, range_end });
+            }
+            effects.push(Effect::Copy(Box::new(version)));
+            last = (main, sub);
         }
-        floor <= last.0
+        effects.extend(deleted.map(|(key, range_end)| Effect::DeleteRange { key, range_end }));
+        (floor <= last.0).then_some(effects)
     }
+
+    /// Returns `None` unless a lease has exactly the keys of a [`Version::revocation`].
+    fn plan_revocation(&self, revocation: &Version) -> Option<Vec<Effect>> {
+        let lease = lease_of(Some(self.keys.find(&revocation.key)?.newest()));
+        let keys = self.leases.keys(lease).map(|key| key.bytes());
+        let is_same = lease != LeaseId(0)
+            && revocation.main == self.head_revision() + 1
+            && revocation.value == checksum(keys);
+        let id = lease.0;
+        // The other store may have deleted the keys alone, or may have granted the id again. Only `Batch::ended` knows.
+        let grant = self.lease(lease).map(|lease| Effect::GrantLease {
+            id,
+            ttl_seconds: lease.ttl_seconds,
+        });
+        is_same.then(|| [Effect::EndLease { id }].into_iter().chain(grant).collect())
+    }
+}
+
+/// Fills the gaps of the revision at the floor with placeholders, as far as they end at or before change `sub_max`.
+#[must_use]
+pub fn fill_floor(versions: Vec<Version>, floor: i64, sub_max: u32) -> Vec<Version> {
+    let (mut filled, mut next_sub) = (Vec::with_capacity(versions.len()), 0);
+    for version in versions {
+        if version.main == floor && version.sub <= sub_max {
+            filled.extend((next_sub..version.sub).map(|sub| Version::placeholder(floor, sub)));
+            next_sub = next_sub.max(version.sub + 1);
+        }
+        filled.push(version);
+    }
+    filled
+}
+
+/// Returns whether no range has a key of another range or of a version. It then deletes the keys that it has at the head.
+fn are_disjoint(versions: &[Version], deleted: &[(Bytes, Bytes)]) -> bool {
+    let keys: BTreeSet<_> = versions.iter().map(|version| &version.key).collect();
+    let points = keys.into_iter().map(|key| (key.clone(), Bytes::new()));
+    let ranges = points.chain(deleted.iter().cloned());
+    let mut spans: Vec<_> = ranges.map(|(key, end)| Span::new(key, end)).collect();
+    spans.sort_unstable_by(|one, other| one.floor().cmp(other.floor()));
+    spans.is_sorted_by(|one, next| one.ends_before(next.floor()))
+}
+
+fn checksum<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Bytes {
+    let sum = keys.fold(0, |sum, key| xxh3_64_with_seed(key, sum));
+    Bytes::copy_from_slice(&sum.to_le_bytes())
 }

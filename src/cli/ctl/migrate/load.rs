@@ -13,7 +13,7 @@ use kontiki_etcd::backup::import::{self, ImportError};
 use kontiki_etcd::backup::records::{Record, RecordKey};
 use kontiki_node::datadir::checkpoint::PacedFile;
 
-use super::target::{BATCH_BYTES_MAX, Setback, Target, mark_incomplete, size_bytes};
+use super::target::{Setback, Target, has_many_deletions, mark_incomplete};
 use crate::ctl::failure::Failure;
 
 /// Ranges of stale keys in one batch, unless the revisions are too few for that.
@@ -82,8 +82,7 @@ impl Load<'_> {
             return Ok(());
         };
         // A watch from the floor sees its deletions, so they are kept unless they are too many.
-        let deletions = versions.iter().filter(|version| version.create == 0);
-        if main < self.floor || main == self.floor && size_bytes(deletions) > BATCH_BYTES_MAX {
+        if main < self.floor || main == self.floor && has_many_deletions(&versions) {
             versions.retain(|version| version.create != 0 && self.live.contains(&version.key));
             if main == self.floor {
                 mark_incomplete(&mut versions);

@@ -1,10 +1,11 @@
 //! The new cluster: collects revisions of the source into batches, and sends these and the other steps.
 
+mod deletions;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::RESTORED_DELETIONS_MAX;
-use kontiki_engine::keyspace::copy::{Batch, CopyError, Version};
+use kontiki_engine::keyspace::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version, fill_floor};
 use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
 use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrationRequest, MigrationResponse};
@@ -19,10 +20,10 @@ use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;
 
 /// Size of a batch of several revisions. It fits into a message whatever `--max-request-bytes` is.
-pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
+const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Leases in one batch.
 const BATCH_LEASES_MAX: usize = 4_096;
-/// Placeholders in a revision below the source's floor.
+/// Placeholders of one revision that a batch lists. The leader adds more by itself, unless it has an older version.
 const FILLED_SUBS_MAX: u32 = 1_024;
 /// Keys in one read of the new cluster.
 const PAGE_KEYS_MAX: i64 = 10_000;
@@ -120,7 +121,7 @@ impl Target {
         }
     }
 
-    /// Returns false if the last revision lacks so many compacted changes that [`fill`] would make it too large.
+    /// Returns false if the last revision lacks so many compacted changes that their placeholders would make it large.
     pub(super) fn may_end_batch(&self) -> bool {
         let is_sparse =
             |last: &Version| last.main < self.source_floor && last.sub > FILLED_SUBS_MAX;
@@ -173,9 +174,11 @@ impl Target {
         if main <= self.last() {
             return Ok(());
         }
-        if size_bytes > BATCH_BYTES_MAX && main == self.revision + 1 && is_deletion(&versions) {
-            let deleted = self.ranges_of(&versions)?;
-            return self.send(deleted, main);
+        if has_many_deletions(&versions)
+            && main == self.revision + 1
+            && self.send_short(&versions)?
+        {
+            return Ok(());
         }
         self.size_bytes += size_bytes;
         self.versions.extend(versions);
@@ -193,15 +196,28 @@ impl Target {
         if floor < self.source_floor {
             mark_incomplete(&mut self.versions);
         }
-        let mut batch = Batch {
+        let is_too_sparse = |one: &Version| one.main == floor && one.sub > PLACEHOLDERS_MAX;
+        if self.versions.iter().any(is_too_sparse) {
+            return Err(Failure::error(format!(
+                "cannot copy revision {floor}, which is compacted and has more than {PLACEHOLDERS_MAX} changes before \
+                 a put: compact the source past that revision"
+            ))
+            .into());
+        }
+        let batch = Batch {
             after: self.revision,
-            versions: fill(std::mem::take(&mut self.versions), floor),
+            versions: fill_floor(std::mem::take(&mut self.versions), floor, FILLED_SUBS_MAX),
             deleted,
             floor,
             leases: std::mem::take(&mut self.leases).into_iter().collect(),
             ended: Vec::new(),
         };
         self.size_bytes = 0;
+        self.send_batch(batch, last)
+    }
+
+    /// Sends a batch that ends with the revision `last`, as far as the cluster lacks it.
+    fn send_batch(&mut self, mut batch: Batch, last: i64) -> Result<(), Setback> {
         while let Err(error) = self.copy(batch.clone()) {
             if has_code(&error, Code::ResourceExhausted) && batch.size_bytes() > BATCH_BYTES_MAX
                 || error.is(Refusal::TooLarge)
@@ -228,23 +244,6 @@ impl Target {
         }
         self.revision = last.max(batch.after);
         Ok(())
-    }
-
-    /// Returns few ranges that delete exactly the keys of `deletions`.
-    fn ranges_of(&mut self, deletions: &[Version]) -> Result<Vec<(Bytes, Bytes)>, Setback> {
-        let keys: BTreeSet<_> = deletions.iter().map(|version| &version.key).collect();
-        let after = |key: &Bytes| Bytes::from([&key[..], &[0]].concat());
-        let (first, last) = (&deletions[0].key, &deletions[deletions.len() - 1].key);
-        let (mut ranges, mut is_open) = (Vec::<(Bytes, Bytes)>::new(), false);
-        self.scan(first.clone(), after(last), &mut |key| {
-            let is_deleted = keys.contains(&key);
-            match ranges.last_mut() {
-                Some((_, end)) if is_open && is_deleted => *end = after(&key),
-                _ => ranges.extend(is_deleted.then(|| (key.clone(), after(&key)))),
-            }
-            is_open = is_deleted;
-        })?;
-        Ok(ranges)
     }
 
     /// Returns ranges that delete all keys of the cluster that are not in `kept`, and contain no key of `kept`.
@@ -296,27 +295,13 @@ pub(super) fn mark_incomplete(versions: &mut Vec<Version>) {
     versions.extend(versions.last().map(after));
 }
 
-pub(super) fn size_bytes<'a>(versions: impl IntoIterator<Item = &'a Version>) -> usize {
+fn size_bytes<'a>(versions: impl IntoIterator<Item = &'a Version>) -> usize {
     versions.into_iter().map(Version::size_bytes).sum()
 }
 
-/// Makes the revision at the floor whole, as a keyspace must have it.
-fn fill(versions: Vec<Version>, floor: i64) -> Vec<Version> {
-    let (mut filled, mut next_sub) = (Vec::with_capacity(versions.len()), 0);
-    for version in versions {
-        if version.main == floor && version.sub <= RESTORED_DELETIONS_MAX {
-            filled.extend((next_sub..version.sub).map(|sub| Version::placeholder(floor, sub)));
-            next_sub = version.sub + 1;
-        }
-        filled.push(version);
-    }
-    filled
-}
-
-/// Returns whether a revision only deletes keys, in their order, as a range or the end of a lease does.
-fn is_deletion(versions: &[Version]) -> bool {
-    versions.iter().all(|version| version.create == 0)
-        && versions.is_sorted_by(|first, second| first.key < second.key)
+/// Returns whether the deletions of a revision alone exceed a batch.
+pub(super) fn has_many_deletions(versions: &[Version]) -> bool {
+    size_bytes(versions.iter().filter(|version| version.create == 0)) > BATCH_BYTES_MAX
 }
 
 fn has_code(error: &Failure, wanted: Code) -> bool {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::keyspace::copy::{Batch, CopyError, Version};
+use kontiki_engine::keyspace::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version};
 use kontiki_engine::keyspace::request::{
     DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest,
 };
@@ -99,13 +99,7 @@ fn copy_in_parts() {
             let after = copy.keyspace.head_revision();
             let rest = &all[all.partition_point(|version| version.main <= after)..];
             let last = rest[(random.below(900) as usize).min(rest.len() - 1)].main;
-            let mut part = rest[..rest.partition_point(|version| version.main <= last)].to_vec();
-            // A part ends at its floor, and that revision must be whole.
-            let subs = part.iter().filter(|version| version.main == last);
-            let subs: Vec<u32> = subs.map(|version| version.sub).collect();
-            let missing = (0..subs[subs.len() - 1]).filter(|sub| !subs.contains(sub));
-            part.extend(missing.map(|sub| deletion(last, sub)));
-            part.sort_by_key(|version| (version.main, version.sub));
+            let part = rest[..rest.partition_point(|version| version.main <= last)].to_vec();
             let batch = Batch {
                 after,
                 versions: part,
@@ -168,8 +162,71 @@ fn invalid_batches() {
     check(1, &[(1, 0)], 1, invalid);
     check(1, &[(2, 0), (2, 2)], 0, invalid);
     check(1, &[(4, 0), (3, 0), (9, 0)], 9, invalid);
-    check(1, &[(4, 0), (9, 1)], 9, invalid);
+    check(1, &[(4, 0), (9, PLACEHOLDERS_MAX + 1)], 9, invalid);
+    check(1, &[(4, 0), (9, 0), (10, 1)], 9, invalid);
     check(1, &[(4, 0), (10, 0)], 9, invalid);
     check(1, &[(4, 0)], 9, invalid);
     check(1, &[(i64::MAX, 0)], i64::MAX, invalid);
+}
+
+/// Goal: ranges and revocations stand for deletions only if they delete exactly those, so that no revision gets a gap.
+#[test]
+fn short_deletions() {
+    let version = |main, sub, key: &'static str| Version {
+        key: key.into(),
+        ..deletion(main, sub)
+    };
+    let put = |main, sub, key, lease| Version {
+        create: main,
+        version: 1,
+        lease,
+        ..version(main, sub, key)
+    };
+    // Returns the keys of the events, each with the number of its change.
+    let apply = |versions: Vec<Version>, deleted: &[(&'static str, &'static str)]| {
+        let mut rig = Rig::new(1);
+        let first = Batch {
+            after: 1,
+            versions: vec![put(2, 0, "a", 7), put(2, 1, "b", 0), put(2, 2, "c", 7)],
+            leases: vec![(7, 9)],
+            ..Batch::default()
+        };
+        let deleted = deleted.iter().map(|&(key, end)| (key.into(), end.into()));
+        let second = Batch {
+            after: 2,
+            versions,
+            deleted: deleted.collect(),
+            ..Batch::default()
+        };
+        for batch in [first, second] {
+            let entry = archive(&rig.keyspace.plan_copy(batch).ok()?.effects);
+            rig.replay(&entry);
+            commit(&mut rig);
+        }
+        assert_eq!(rig.keyspace.committed_leases(), [LeaseId(7)]);
+        let everything = KeyRange {
+            key: Bytes::from_static(b"\0"),
+            range_end: Bytes::from_static(b"\0"),
+        };
+        let events = rig.events(3, &everything).unwrap().into_iter();
+        let names =
+            events.map(|event| format!("{}{}", event.kv.key.escape_ascii(), event.revision.sub));
+        Some(names.collect::<String>())
+    };
+    let mixed = |sub, key, deleted| apply(vec![put(3, sub, key, 0)], deleted);
+    assert_eq!(mixed(2, "x", &[("b", "d"), ("a", "")]).unwrap(), "b0c1x2a3");
+    assert_eq!(mixed(1, "x", &[("b", "d")]), None);
+    assert_eq!(mixed(3, "x", &[("b", "d")]), None);
+    assert_eq!(mixed(4, "x", &[("a", "c"), ("b", "d")]), None);
+    assert_eq!(mixed(2, "bb", &[("b", "d")]), None);
+    let revoke = |main, keys: &[&'static str]| {
+        let deletions = (0..).zip(keys).map(|(sub, key)| version(main, sub, key));
+        let revocation = Version::revocation(&Vec::from_iter(deletions));
+        apply(vec![revocation.unwrap()], &[])
+    };
+    assert_eq!(revoke(3, &["a", "c"]).unwrap(), "a0c1");
+    assert_eq!(revoke(4, &["a", "c"]), None);
+    for keys in [&["a"][..], &["b"], &["a", "b"], &["c", "a"], &["x"]] {
+        assert_eq!(revoke(3, keys), None, "{keys:?}");
+    }
 }
