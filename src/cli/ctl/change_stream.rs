@@ -3,7 +3,9 @@
 //! Uses only the client API. Must never skip or repeat a revision, and never continue with another history. So after
 //! each new connection it compares the cluster with its [`Position`], and reads the last revisions again.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod leases;
+
+use std::collections::VecDeque;
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -13,6 +15,7 @@ use bytes::Bytes;
 use kontiki_engine::base::Instant;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_etcd::api::maintenance::SnapshotRequest;
+use kontiki_etcd::api::pb::Message as _;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, WatchRequest, WatchResponse};
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
@@ -24,6 +27,8 @@ use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::rpc::client::{ClientError, shown};
 use sha2::{Digest as _, Sha256};
 
+use self::leases::KnownLeases;
+pub(super) use self::leases::look_up_leases;
 use super::calls::Request as _;
 use super::client::{Client, TICK, now};
 use super::failure::{Failure, Outcome};
@@ -43,9 +48,9 @@ const SNAPSHOT_SILENCE_MAX: Duration = Duration::from_mins(11);
 const BALANCED_CALLS_MAX: usize = 16;
 /// Memory of one revision.
 const REVISION_BYTES_MAX: usize = 512 << 20;
-/// Remembered TTLs, and their age. A lease id may be granted again, with another TTL.
-const LEASES_MAX: usize = 100_000;
-const LEASE_AGE_MAX: Duration = Duration::from_mins(1);
+/// Responses that are read ahead for their leases, and their encoded size. The last one may exceed that size.
+const AHEAD_RESPONSES_MAX: usize = 2_048;
+const AHEAD_BYTES_MAX: usize = 16 << 20;
 
 /// Snapshots of all shards, taken one after the other.
 pub(super) struct Snapshot {
@@ -167,9 +172,7 @@ pub(super) struct ChangeStream {
     silent_count: usize,
     stall_ticks_max: u32,
     probe_due: Instant,
-    /// Granted TTLs by lease id.
-    leases: BTreeMap<i64, i64>,
-    leases_due: Instant,
+    leases: KnownLeases,
 }
 
 /// State of one connection.
@@ -183,6 +186,8 @@ struct Watch {
     /// Whether the last of these revisions may continue in the next response.
     is_fragment: bool,
     received_ms: i64,
+    /// Responses that follow `changes`, each with the wall time at which it was read.
+    ahead: VecDeque<(WatchResponse, i64)>,
     /// Wall times, each with the revision that the source had then.
     probes: VecDeque<(i64, i64)>,
     stall_ticks: u32,
@@ -201,8 +206,7 @@ impl ChangeStream {
             silent_count: 0,
             stall_ticks_max: STALL_TICKS_MAX,
             probe_due: now(),
-            leases: BTreeMap::new(),
-            leases_due: now(),
+            leases: KnownLeases::default(),
         }
     }
 
@@ -322,10 +326,10 @@ impl ChangeStream {
 
     /// Waits a tick for a response. Returns false if the watch has to start again at a later revision.
     fn receive(&mut self, watch: &mut Watch) -> Result<bool, StreamError> {
-        let response: WatchResponse = match self.watcher.receive(now() + TICK) {
-            Ok(Some(response)) => response,
+        let (response, received_ms) = match watch.ahead.pop_front().map_or_else(|| self.read(), Ok)
+        {
+            Ok(read) => read,
             Err(ClientError::Late) => return self.note_silence(watch).map(|()| true),
-            Ok(None) => return Err(Failure::Call(ClientError::Closed).into()),
             Err(error) => return Err(Failure::Call(error).into()),
         };
         if response.compact_revision > self.position.revision.saturating_add(1) {
@@ -347,7 +351,7 @@ impl ChangeStream {
             return Err(Break::OtherCluster(cluster).into());
         }
         if !response.events.is_empty() {
-            (watch.stall_ticks, watch.received_ms) = (0, wall_ms());
+            (watch.stall_ticks, watch.received_ms) = (0, received_ms);
             watch.is_fragment = response.fragment;
         }
         for event in response.events {
@@ -362,6 +366,11 @@ impl ChangeStream {
             return Err(Break::TooLarge(watch.changes[0].mod_revision).into());
         }
         Ok(true)
+    }
+
+    fn read(&mut self) -> Result<(WatchResponse, i64), ClientError> {
+        let response = self.watcher.receive(now() + TICK)?;
+        Ok((response.ok_or(ClientError::Closed)?, wall_ms()))
     }
 
     fn note_silence(&mut self, watch: &mut Watch) -> Result<(), StreamError> {
@@ -419,32 +428,44 @@ impl ChangeStream {
             let (first, last) = (known + 1, number - 1);
             return Err(Break::Skipped { first, last }.into());
         }
-        revision.leases = self.look_up_leases(&revision.changes)?;
+        revision.leases = self.leases_of(&revision, watch)?;
         revision.after_ms = self.position.current_ms;
         revision.seen_ms = watch.received_ms.max(self.position.seen_ms);
         self.position.advance(&revision);
         Ok(Some(revision))
     }
 
-    fn look_up_leases(&mut self, changes: &[KeyValue]) -> Outcome<Vec<Lease>> {
-        if self.leases.len() >= LEASES_MAX || now() >= self.leases_due {
-            (self.leases, self.leases_due) = (BTreeMap::new(), now() + LEASE_AGE_MAX);
+    /// If a lease of the revision is unknown, also looks up those of all later revisions that have arrived. So a stream that
+    /// lags makes larger lookups, until it keeps up.
+    fn leases_of(&mut self, revision: &Revision, watch: &mut Watch) -> Outcome<Vec<Lease>> {
+        self.leases.expire(revision.number);
+        if let Some(leases) = self.leases.find(revision) {
+            return Ok(leases);
         }
-        let ids = changes.iter().map(|change| change.lease);
-        let mut leases = Vec::new();
-        for id in ids.filter(|id| *id != 0).collect::<BTreeSet<_>>() {
-            let request = pb::LeaseTimeToLiveRequest { id, keys: false };
-            let ttl_seconds = match self.leases.get(&id) {
-                Some(known) => *known,
-                None => self.caller.call(&request)?.granted_ttl,
-            };
-            // The id of an ended lease may be granted again.
-            if ttl_seconds > 0 {
-                self.leases.insert(id, ttl_seconds);
-                leases.push(Lease { id, ttl_seconds });
-            }
+        let sizes = watch
+            .ahead
+            .iter()
+            .map(|(response, _)| response.encoded_len());
+        let mut size_bytes: usize = sizes.sum();
+        while watch.ahead.len() < AHEAD_RESPONSES_MAX
+            && size_bytes < AHEAD_BYTES_MAX
+            && self.watcher.has_response()
+        {
+            let read = self.read()?;
+            size_bytes += read.0.encoded_len();
+            watch.ahead.push_back(read);
         }
-        Ok(leases)
+        let events = watch
+            .ahead
+            .iter()
+            .flat_map(|(response, _)| &response.events);
+        let ahead = events.filter_map(|event| event.kv.as_ref());
+        let changes = revision.changes.iter().chain(&watch.changes).chain(ahead);
+        self.leases.learn(&mut self.caller, changes)?;
+        Ok(self
+            .leases
+            .find(revision)
+            .expect("its leases were just looked up"))
     }
 }
 

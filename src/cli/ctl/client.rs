@@ -24,6 +24,8 @@ use crate::progress;
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Deadline that is never reached.
 pub(super) const NEVER: Instant = Instant(u64::MAX);
+/// Calls of [`Client::call_each`] in flight. With a round trip of 20 ms, that allows 6,400 calls a second.
+const CALLS_IN_FLIGHT_MAX: usize = 128;
 
 #[derive(Clone)]
 pub(super) struct Settings {
@@ -143,6 +145,22 @@ impl Client {
         }
     }
 
+    /// Makes small unary calls, many in one round trip. Returns their responses in the order of the requests.
+    pub(super) fn call_each<R: Request>(&mut self, requests: &[R]) -> Outcome<Vec<R::Response>> {
+        const { assert!(R::IS_REPEATABLE) };
+        let mut responses = Vec::with_capacity(requests.len());
+        while responses.len() < requests.len() {
+            if let Err(ClientError::Late) = self.pipeline(requests, &mut responses) {
+                self.fail_over();
+            }
+            // A single call connects, logs in, and reports an error that lasts.
+            if let Some(request) = requests.get(responses.len()) {
+                responses.push(self.call(request)?);
+            }
+        }
+        Ok(responses)
+    }
+
     /// Begins a streaming call, with a fresh token.
     pub(super) fn stream(&mut self, path: &str, metadata: &[(&'static str, &str)]) -> Outcome {
         self.log_in()?;
@@ -163,6 +181,15 @@ impl Client {
         due: Instant,
     ) -> Result<Option<M>, ClientError> {
         self.channel()?.receive(due)?.map(decode).transpose()
+    }
+
+    /// Returns whether [`Client::receive`] has a message without waiting.
+    pub(super) fn has_response(&mut self) -> bool {
+        // After an error, `receive` finds the connection closed.
+        let has_response = self.channel().and_then(Channel::has_response);
+        has_response
+            .inspect_err(|_| self.disconnect())
+            .unwrap_or(false)
     }
 
     /// Fetches a page of the endpoint in use. Returns whether its status is a success, and its body.
@@ -262,6 +289,26 @@ impl Client {
         }
     }
 
+    /// Appends the missing responses, up to the first error. Uses only the present connection and token.
+    fn pipeline<R: Request>(
+        &mut self,
+        requests: &[R],
+        responses: &mut Vec<R::Response>,
+    ) -> Result<(), ClientError> {
+        let mut sent = responses.len();
+        while responses.len() < requests.len() {
+            let end = requests.len().min(responses.len() + CALLS_IN_FLIGHT_MAX);
+            while sent < end && (sent == responses.len() || self.channel()?.has_room()) {
+                self.begin_here(R::PATH, &[], sent == responses.len())?;
+                self.send(&requests[sent], true)?;
+                sent += 1;
+            }
+            let due = self.deadline();
+            responses.push(decode(self.channel()?.finish(due)?)?);
+        }
+        Ok(())
+    }
+
     /// Leaves a member that has failed. Returns the error if the call must not be made again.
     fn prepare_retry(
         &mut self,
@@ -287,6 +334,34 @@ impl Client {
         metadata: &[(&'static str, &str)],
         due: Instant,
     ) -> Result<(), ClientError> {
+        let begin = |client: &mut Client| client.begin_here(path, metadata, true);
+        if begin(self).is_ok() {
+            return Ok(());
+        }
+        let mut failures = 0;
+        while let Err(error) = self.connect(due).and_then(|()| begin(self)) {
+            failures += 1;
+            if failures <= self.endpoints.len() {
+                self.log("warn", &format!("cannot connect: {error}"));
+            }
+            self.fail_over();
+            if failures % self.endpoints.len() == 0 {
+                pause(TICK);
+            }
+            if now() >= due {
+                return Err(ClientError::Late);
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins a call on the present connection. If `is_alone`, cancels all others.
+    fn begin_here(
+        &mut self,
+        path: &str,
+        metadata: &[(&'static str, &str)],
+        is_alone: bool,
+    ) -> Result<(), ClientError> {
         let token = self
             .settings
             .token
@@ -306,29 +381,12 @@ impl Client {
             token.as_deref().map(|token| ("token", token)).as_slice(),
         ]
         .concat();
-        let begin = |client: &mut Client| {
-            client.channel()?.begin(path, &metadata)?;
-            if client.settings.logs_calls {
-                client.log("debug", path);
-            }
-            Ok(())
-        };
-        if begin(self).is_ok() {
-            return Ok(());
+        match is_alone {
+            true => self.channel()?.begin(path, &metadata)?,
+            false => self.channel()?.begin_another(path, &metadata)?,
         }
-        let mut failures = 0;
-        while let Err(error) = self.connect(due).and_then(|()| begin(self)) {
-            failures += 1;
-            if failures <= self.endpoints.len() {
-                self.log("warn", &format!("cannot connect: {error}"));
-            }
-            self.fail_over();
-            if failures % self.endpoints.len() == 0 {
-                pause(TICK);
-            }
-            if now() >= due {
-                return Err(ClientError::Late);
-            }
+        if self.settings.logs_calls {
+            self.log("debug", path);
         }
         Ok(())
     }

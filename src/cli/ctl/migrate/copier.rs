@@ -1,6 +1,7 @@
 //! Keeps the copy up to date: revisions come from the change stream; compactions, leases and users are polled.
 
-use std::collections::BTreeSet;
+mod leases;
+
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -21,9 +22,7 @@ use super::{START_AGAIN, check_history, note};
 use crate::archive::scratch_file;
 use crate::changes::Revision;
 use crate::ctl::calls::Request;
-use crate::ctl::change_stream::{
-    ChangeStream, StreamError, is_from, read_header, repeat_until_current, take_snapshot,
-};
+use crate::ctl::change_stream::{ChangeStream, StreamError, read_header, take_snapshot};
 use crate::ctl::client::{Client, now, pause};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;
@@ -326,33 +325,6 @@ impl Copier {
             Err(error) if !error.is(Refusal::Keyspace(KeyspaceError::FutureRevision)) => Err(error),
             _ => Ok(false),
         }
-    }
-
-    /// Copies the grants and ends of leases, which the change stream does not carry.
-    pub(super) fn copy_leases(&mut self) -> Outcome {
-        let ids = |list: pb::LeaseLeasesResponse| -> BTreeSet<i64> {
-            list.leases.iter().map(|lease| lease.id).collect()
-        };
-        // In this order, a lease that only the copy has is known to have ended.
-        let copied = ids(self.target.call(&pb::LeaseLeasesRequest {})?);
-        let present = ids(self.retry(|source| {
-            // etcd lists what the member has applied. Another member could return an older list.
-            let member = read_header(source, "")?.member_id;
-            repeat_until_current(
-                || source.call(&pb::LeaseLeasesRequest {}),
-                |list| is_from(list.header.as_ref(), member),
-            )
-        })?);
-        for &id in present.difference(&copied) {
-            let lease = self.call(&pb::LeaseTimeToLiveRequest { id, keys: false })?;
-            let added = self
-                .target
-                .add_lease(id, lease.granted_ttl.max(ENDED_LEASE_SECONDS));
-            self.settle(added)?;
-        }
-        self.flush()?;
-        let ended = Vec::from_iter(copied.difference(&present).copied());
-        self.target.end_leases(&ended)
     }
 
     /// Takes snapshots until the copy has the source's users. No other call returns the hashes of passwords.

@@ -1,4 +1,4 @@
-//! Kept gRPC connection of a client that blocks its thread. Carries one call at a time, unary or streaming.
+//! Kept gRPC connection of a client that blocks its thread. Carries one stream, or a pipeline of unary calls.
 //!
 //! Reads from the socket only while no message waits, so a slow caller is back-pressure for the member.
 
@@ -53,7 +53,8 @@ pub struct Channel {
     /// Time of the last input, ping or begin of a call.
     silent_since: Instant,
     awaits_ping: bool,
-    call: Call,
+    /// Calls in the order of their begin. Requests go to the newest, and responses come from the oldest.
+    calls: VecDeque<Call>,
 }
 
 #[derive(Default)]
@@ -95,7 +96,7 @@ impl Channel {
             received: Vec::new(),
             silent_since: now,
             awaits_ping: false,
-            call: Call::default(),
+            calls: VecDeque::new(),
         };
         while !channel.connection.is_ready() {
             channel.turn(time_left(due)?)?;
@@ -103,14 +104,31 @@ impl Channel {
         Ok(channel)
     }
 
-    /// Begins a call, and cancels the one before. Fails if the member has closed the connection meanwhile.
+    /// Begins a call, and cancels those before. Fails if the member has closed the connection meanwhile.
     pub fn begin(
         &mut self,
         path: &str,
         metadata: &[(&'static str, &str)],
     ) -> Result<(), ClientError> {
-        self.connection.reset(self.call.stream, Reason::CANCEL);
+        for call in self.calls.drain(..) {
+            self.connection.reset(call.stream, Reason::CANCEL);
+        }
         self.turn(Duration::ZERO)?;
+        self.begin_another(path, metadata)
+    }
+
+    /// Returns whether the member takes a further call beside those in flight.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.connection.may_open()
+    }
+
+    /// Begins a call beside those in flight. The caller limits their number.
+    pub fn begin_another(
+        &mut self,
+        path: &str,
+        metadata: &[(&'static str, &str)],
+    ) -> Result<(), ClientError> {
         let authority = authority(&self.url);
         let fixed = [
             (":method", "POST"),
@@ -140,29 +158,45 @@ impl Channel {
             .connection
             .open(&head, false, 0)
             .ok_or(ClientError::Closed)?;
-        self.call = Call {
+        self.calls.push_back(Call {
             stream,
             ..Call::default()
-        };
+        });
         self.silent_since = Clock::new().now();
         Ok(())
     }
 
-    /// Queues a request of the call. It leaves while the caller waits for responses.
+    /// Queues a request of the newest call. It leaves while the caller waits for responses.
     pub fn send(&mut self, request: &impl Message, is_last: bool) -> Result<(), ClientError> {
         let message = frame(request).map_err(|_| ClientError::Nonsense)?;
-        self.call.unsent.extend_from_slice(&message);
-        self.call.has_last_request = is_last;
+        let call = self.calls.back_mut().ok_or(ClientError::Closed)?;
+        call.unsent.extend_from_slice(&message);
+        call.has_last_request = is_last;
         Ok(())
+    }
+
+    /// Returns whether a response has arrived, so that [`Channel::receive`] returns it without waiting.
+    pub fn has_response(&mut self) -> Result<bool, ClientError> {
+        while let Some(call) = self.calls.front() {
+            if !call.messages.is_empty() {
+                return Ok(true);
+            }
+            if call.end.is_some() || !self.line.is_readable() {
+                break;
+            }
+            self.turn(Duration::ZERO)?;
+        }
+        Ok(false)
     }
 
     /// Returns the next response, or `None` at the successful end of the call. The call outlives [`ClientError::Late`].
     pub fn receive(&mut self, due: Instant) -> Result<Option<Bytes>, ClientError> {
         loop {
-            if let Some(message) = self.call.messages.pop_front() {
+            let call = self.calls.front_mut().ok_or(ClientError::Closed)?;
+            if let Some(message) = call.messages.pop_front() {
                 return Ok(Some(message));
             }
-            if let Some(end) = &mut self.call.end {
+            if let Some(end) = &mut call.end {
                 return std::mem::replace(end, Err(ClientError::Closed)).map(|()| None);
             }
             let wait_max = time_left(due)?.min(self.silence_left());
@@ -177,11 +211,14 @@ impl Channel {
         }
     }
 
-    /// Returns the only response of a unary call.
+    /// Returns the only response of the oldest call, which is unary.
     pub fn finish(&mut self, due: Instant) -> Result<Bytes, ClientError> {
         let response = self.receive(due)?.ok_or(ClientError::Nonsense)?;
         match self.receive(due)? {
-            None => Ok(response),
+            None => {
+                self.calls.pop_front();
+                Ok(response)
+            }
             Some(_) => Err(ClientError::Nonsense),
         }
     }
@@ -201,11 +238,11 @@ impl Channel {
     fn turn(&mut self, wait_max: Duration) -> Result<(), ClientError> {
         let Channel {
             connection,
-            call,
+            calls,
             received,
             ..
         } = self;
-        if !call.unsent.is_empty() {
+        for call in calls.iter_mut().filter(|call| !call.unsent.is_empty()) {
             while connection.next_writable().is_some() {}
             let sent = connection.send_data(call.stream, &call.unsent, call.has_last_request);
             call.unsent.advance(sent);
@@ -226,7 +263,13 @@ impl Channel {
             if let Event::Data { stream, data, .. } = event {
                 connection.release(stream, data.len());
             }
-            if call.end.is_none() {
+            let (Event::Head { stream, .. }
+            | Event::Data { stream, .. }
+            | Event::Trailers { stream, .. }
+            | Event::Reset { stream, .. }) = event;
+            if let Ok(at) = calls.binary_search_by_key(&stream, |call| call.stream)
+                && let call @ Call { end: None, .. } = &mut calls[at]
+            {
                 let has_ended = call.handle(event, self.settings.response_bytes_max);
                 call.end = has_ended
                     .map(|has_ended| has_ended.then_some(()))

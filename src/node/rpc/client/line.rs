@@ -74,6 +74,13 @@ impl Line {
         }
     }
 
+    /// Returns whether the socket has input, or has ended.
+    pub(super) fn is_readable(&self) -> bool {
+        let now = Timespec::default();
+        poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], Some(&now))
+            .is_ok_and(|count| count > 0)
+    }
+
     /// Sends as much as the socket takes. Returns whether more can be sent as soon as it has room.
     fn send(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
         let Some(tls) = &mut self.tls else {
