@@ -13,7 +13,7 @@ impl FeatureLevel {
     /// Level of the first release, which announces none.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// Highest level that this build knows.
-    pub const NEWEST: FeatureLevel = FeatureLevel(7);
+    pub const NEWEST: FeatureLevel = FeatureLevel(8);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -57,6 +57,8 @@ pub enum Feature {
     V2,
     /// The migration from another cluster, and its copied revisions.
     Migration,
+    /// The version without a key that marks a bumped revision.
+    BumpMarker,
 }
 
 impl Feature {
@@ -78,6 +80,7 @@ impl Feature {
             | Feature::LateFollowers
             | Feature::V2
             | Feature::Migration => FeatureLevel(7),
+            Feature::BumpMarker => FeatureLevel(8),
         }
     }
 }

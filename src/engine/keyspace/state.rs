@@ -475,7 +475,8 @@ fn first_change(floor: i64) -> i64 {
 /// Checks the numbers of a version on their own.
 pub(crate) fn check_version(version: &StateVersion<'_>) -> Result<(), StateError> {
     let found = version.revision;
-    let position = found.main > FIRST_MAIN && found.main <= NUMBER_MAX && !version.key.is_empty();
+    let has_key = !version.key.is_empty() || *version == StateVersion::bump_marker(found);
+    let position = found.main > FIRST_MAIN && found.main <= NUMBER_MAX && has_key;
     let live =
         (1..=found.main).contains(&version.create) && (1..=NUMBER_MAX).contains(&version.version);
     let tombstone = (version.create, version.version, version.lease) == (0, 0, LeaseId(0))

@@ -97,7 +97,11 @@ impl UsageScan {
     #[must_use]
     pub fn new(grouping: Grouping) -> Box<UsageScan> {
         Box::new(UsageScan {
-            next: (grouping.prefix.clone(), Revision::default()),
+            // The empty key is no client's.
+            next: (
+                grouping.prefix.clone().max(Bytes::from_static(&[0])),
+                Revision::default(),
+            ),
             grouping,
             pin: None,
         })

@@ -31,8 +31,8 @@ use std::time::Duration;
 use self::activity::{Activity, Kind};
 use self::event::{
     AuthResponse, Caller, ClientRequest, Effects, EndReason, Event, Header, Identity, KnownMembers,
-    LeaseRequest, LocalRequest, LogEffect, Member, Notice, PeerMessage, Refusal, Request, Response,
-    WriteRequest,
+    LeaseRequest, LocalRequest, LogEffect, Member, MigrationStep, Notice, PeerMessage, Refusal,
+    Request, Response, WriteRequest,
 };
 use self::group::Group;
 use self::group::consensus::has_others;
@@ -464,7 +464,10 @@ impl Shard {
             WriteRequest::Lease(_) => Feature::Leases,
             WriteRequest::Downgrade(_) => Feature::Downgrade,
             WriteRequest::V2(_) => Feature::V2,
-            WriteRequest::Migrate(_) => Feature::Migration,
+            WriteRequest::Migrate(step) => match &**step {
+                MigrationStep::Copy { batch, .. } if batch.has_bump_marker() => Feature::BumpMarker,
+                _ => Feature::Migration,
+            },
             _ => return Ok(()),
         };
         if !self.may_write(feature) {

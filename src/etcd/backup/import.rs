@@ -104,6 +104,9 @@ pub fn import<R: ReadAt + ?Sized>(
     versions(file, compacted, &mut |key, record| {
         builder.push(key, record)
     })?;
+    if bump > 0 {
+        builder.push_bump_marker()?;
+    }
     let mut keyspace = builder.finish()?;
     *keyspace.v2_mut() = v2;
     Ok(Imported {
@@ -153,7 +156,7 @@ pub fn versions<R: ReadAt + ?Sized>(
         let (key, record) = parsed.ok_or_else(|| damaged("key", bytes))?;
         // etcdutl marks a revision that it has raised by a record without a key.
         if record.key.is_empty() && key.revision.main <= compacted {
-            return Ok(());
+            return each(key, &Record::bump_marker(key.revision));
         }
         if !key.is_tombstone && record.modified != key.revision.main {
             return Err(damaged("key", bytes));
@@ -231,6 +234,18 @@ impl Builder {
             }
         };
         Ok(self.state.push(&version)?)
+    }
+
+    fn push_bump_marker(&mut self) -> Result<(), ImportError> {
+        let (main, is_tombstone) = (self.mark.revision, false);
+        let revision = Revision { main, sub: 0 };
+        self.push(
+            RecordKey {
+                revision,
+                is_tombstone,
+            },
+            &Record::bump_marker(revision),
+        )
     }
 
     fn begin_history(&mut self) -> Result<(), StateError> {

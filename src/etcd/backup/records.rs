@@ -84,9 +84,12 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Returns the record of a version.
+    /// Returns the record of a version. That of a bump marker is empty.
     #[must_use]
     pub fn of(version: &StateVersion<'a>) -> Record<'a> {
+        if version.key.is_empty() {
+            return Record::default();
+        }
         let is_tombstone = version.create == 0;
         Record {
             key: version.key,
@@ -99,6 +102,17 @@ impl<'a> Record<'a> {
             version: version.version,
             value: version.value,
             lease: version.lease,
+        }
+    }
+
+    /// Returns the fields that a keyspace has for the bump marker at a revision.
+    pub(super) fn bump_marker(revision: Revision) -> Record<'static> {
+        let marker = StateVersion::bump_marker(revision);
+        Record {
+            create: marker.create,
+            modified: revision.main,
+            version: marker.version,
+            ..Record::default()
         }
     }
 

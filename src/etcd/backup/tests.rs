@@ -167,7 +167,8 @@ fn raised_revision() {
     };
     let (before, revision, _, snapshot) = live(&mut keyspace);
     let mut raised = restore(&snapshot, Index(2), 1_000).expect("restored");
-    let (after, raised_revision, floor, _) = live(&mut raised);
+    let (mut after, raised_revision, floor, _) = live(&mut raised);
+    assert_eq!(after.remove(&Vec::new()), Some(0), "etcd's empty record");
     assert_eq!(after, before);
     assert_eq!(
         (raised_revision, floor),

@@ -67,7 +67,9 @@ impl FirstState {
         };
         let auth = self.auth.changes();
         // A checkpoint with leases or users is readable for members of their level only.
-        let feature = if keyspace.v2().rows().is_some() {
+        let feature = if keyspace.has_bump_marker() {
+            Feature::BumpMarker
+        } else if keyspace.v2().rows().is_some() {
             Feature::V2
         } else if keyspace.has_lease_checkpoints() {
             Feature::LeaseCheckpoints
