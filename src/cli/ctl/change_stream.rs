@@ -214,6 +214,12 @@ impl ChangeStream {
         &self.position
     }
 
+    /// Returns whether the stream has read more than it has returned, beside an incomplete revision.
+    pub(super) fn has_backlog(&self) -> bool {
+        let has_more = |watch: &Watch| watch.has_whole_revision() || !watch.ahead.is_empty();
+        self.watch.as_ref().is_some_and(has_more)
+    }
+
     /// Makes the stream leave a silent member after this time.
     pub(super) fn limit_stalls(&mut self, span: Duration) {
         self.caller.settings.access.call_time = span;

@@ -1,17 +1,16 @@
 //! Keeps the copy up to date: revisions come from the change stream; compactions, leases and users are polled.
 
 mod leases;
+mod revisions;
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_engine::keyspace::copy::Version;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_engine::shard::event::{MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_etcd::api::pb::mvccpb::KeyValue;
 use kontiki_etcd::backup::{auth, import};
 use kontiki_node::datadir::checkpoint::PacedFile;
 
@@ -20,7 +19,6 @@ use super::patience::Patience;
 use super::target::{Setback, Target};
 use super::{START_AGAIN, check_history, note};
 use crate::archive::scratch_file;
-use crate::changes::Revision;
 use crate::ctl::calls::Request;
 use crate::ctl::change_stream::{ChangeStream, StreamError, read_header, take_snapshot};
 use crate::ctl::client::{Client, now, pause};
@@ -29,8 +27,6 @@ use crate::ctl::keys::ZERO;
 use crate::progress;
 
 const SOURCE: &str = "the source";
-/// Time for which revisions are collected before they are sent.
-const BATCH_TIME: Duration = Duration::from_millis(20);
 /// Time between two looks at the phase and at the source's floor, and between two at its leases and users.
 const FLOOR_INTERVAL: Duration = Duration::from_secs(1);
 const LEASES_INTERVAL: Duration = Duration::from_secs(5);
@@ -224,25 +220,6 @@ impl Copier {
         self.settle(flushed)
     }
 
-    fn collect(&mut self, revision: Option<Revision>, goal: i64) -> Result<(), Setback> {
-        if let Some(revision) = revision.filter(|revision| revision.number > self.target.last()) {
-            for change in revision.changes.iter().filter(|change| change.lease != 0) {
-                let found = revision
-                    .leases
-                    .binary_search_by_key(&change.lease, |lease| lease.id);
-                let ttl = found.map_or(ENDED_LEASE_SECONDS, |at| revision.leases[at].ttl_seconds);
-                self.target.add_lease(change.lease, ttl)?;
-            }
-            self.target.add(versions(revision))?;
-            self.batch_due.get_or_insert(now() + BATCH_TIME);
-        }
-        let is_due = |due: &mut Instant| now() >= *due || self.target.last() >= goal;
-        match self.batch_due.take_if(is_due) {
-            Some(_) => self.target.flush(),
-            None => Ok(()),
-        }
-    }
-
     fn load_snapshot(&mut self) -> Result<(), Setback> {
         if now().since(self.snapshot_at) > 2 * SNAPSHOT_PAUSE_MAX {
             self.snapshot_pause = Duration::ZERO;
@@ -397,17 +374,4 @@ fn hash(client: &Client, request: &pb::HashKvRequest) -> Outcome<Option<pb::Hash
         Err(error) if is_missing(&error) => Ok(None),
         response => response.map(Some),
     }
-}
-
-fn versions(revision: Revision) -> Vec<Version> {
-    let version = |(sub, change): (u32, KeyValue)| Version {
-        main: revision.number,
-        sub,
-        key: change.key,
-        value: change.value,
-        create: change.create_revision,
-        version: change.version,
-        lease: change.lease,
-    };
-    (0..).zip(revision.changes).map(version).collect()
 }
