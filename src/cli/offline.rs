@@ -14,7 +14,7 @@ pub(crate) struct Recover {
     /// Copy the intact data into this new directory
     #[arg(long, value_name = "DIRECTORY")]
     salvage: Option<String>,
-    /// Permanently delete the damaged end of the log, with all writes in it
+    /// Permanently discard the damaged end of the log, with all writes in it
     #[arg(long)]
     accept_cut: bool,
 }
@@ -44,7 +44,7 @@ impl Recover {
         {
             return fail(
                 "recover needs one of two flags. --salvage DIRECTORY copies the intact data into a new directory. \
-                 --accept-cut permanently deletes the damaged end of the log, with all writes in it",
+                 --accept-cut permanently discards the damaged end of the log, with all writes in it",
             );
         }
         member::with_configuration(Some("recover"), flags, |config, _| match target {

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use kontiki_engine::base::{Index, Instant};
+use kontiki_engine::shard::held::Held;
 use kontiki_engine::wal::{Cut, Geometry, SegmentFile, SegmentSequence};
 
 pub use self::checkpoints::CheckpointName;
@@ -40,6 +41,8 @@ pub struct Disk {
     recycled: Vec<Vec<u8>>,
     /// Whether the log ever had a segment; stored beside the log.
     has_begun: bool,
+    /// Record of the state that the files have held.
+    pub held: Held,
     /// Checkpoints by name. Of two at one index, the one that promises less is newer.
     checkpoints: BTreeMap<CheckpointName, Vec<u8>>,
     /// Damaged checkpoint and its original content.
@@ -97,6 +100,7 @@ impl Disk {
             lost: None,
             recycled: Vec::new(),
             has_begun: false,
+            held: Held::default(),
             checkpoints: BTreeMap::new(),
             spoiled: None,
             writing: Vec::new(),

@@ -270,7 +270,11 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_engine::base::Index;
+    use kontiki_engine::base::planted::Planted;
+
     use super::super::Options;
+    use super::super::runbooks::Runbook;
     use super::*;
 
     /// Goal: a member that starts on a slow disk counts as disturbed until that ends, because its last writes have no seal yet.
@@ -283,5 +287,29 @@ mod tests {
         let member = &cluster.members[0];
         assert!(member.process.is_some());
         assert_eq!(member.undisturbed_since, member.clock.read(slow_until));
+    }
+
+    /// Goal: a restored member without its checkpoint never begins as an empty one, with or without a record. It stops if
+    /// it is alone, and waits to be rebuilt otherwise.
+    #[test]
+    fn restored_without_its_checkpoint() {
+        for (founders, was_started) in [(1, false), (1, true), (3, false), (3, true)] {
+            let mut cluster =
+                Cluster::new(Options::of_seed(1), kontiki_engine::base::ShardId::ROOT);
+            cluster.conditions.runbook = Some(Runbook::Restore);
+            let (now, dice) = (cluster.now, &mut cluster.dice);
+            let mut member = Member::new(0, founders, &cluster.conditions, dice, now);
+            let start = |member: &mut Member| member.start(now, 1, Planted::NOTHING, false);
+            if was_started {
+                start(&mut member).expect("a whole directory");
+                member.die(None, dice, now);
+                // The record alone has to tell.
+                member.known.just_cut = false;
+            }
+            member.disk.remove_checkpoints_before(Index(u64::MAX));
+            assert_eq!(start(&mut member).is_ok(), founders > 1);
+            let through = member.known.rebuild.map(|rebuild| rebuild.through);
+            assert_eq!(through, (founders > 1).then_some(Index(2)));
+        }
     }
 }

@@ -115,6 +115,8 @@ pub(super) struct Trap {
 /// Running process of a member.
 pub(super) struct Process {
     pub(super) shard: Shard,
+    /// Whether it keeps the record of the held state. That second defence would hide planted defects of the first.
+    records: bool,
     /// Write in progress.
     pub(super) job: Option<Job>,
     /// Segment that was asked for while the disk was full.
@@ -480,8 +482,13 @@ impl Member {
         let lost = self.disk.has_lost();
         let mut cuts = 0;
         let mut unusable = 0;
-        let mut restart = Restart::new(self.id(), self.known.clone(), self.founders != 1);
-        let (recovered, replayer, file, unneeded) = loop {
+        let mut restart = Restart::new(
+            self.id(),
+            self.known.clone(),
+            self.disk.held,
+            self.founders != 1,
+        );
+        let (recovered, replayer, (file, of_file), unneeded) = loop {
             let found = if planted.has(Defect::RecoveredBeforeSync) {
                 let mut cached = self.disk.clone();
                 cached.sync(now);
@@ -493,13 +500,21 @@ impl Member {
             };
             unusable = found.corrupt.len().max(unusable);
             let loss = match found.log {
-                Ok(recovered) => break (recovered, found.replayer, found.file, found.corrupt),
+                Ok(recovered) => {
+                    break (
+                        recovered,
+                        found.replayer,
+                        (found.file, found.held),
+                        found.corrupt,
+                    );
+                }
                 Err(loss) => loss,
             };
             cuts += 1;
             self.known = restart.known.clone();
-            // In the product's order: a crash may come before, between and within the two steps.
+            // In the product's order: a crash may come before, between and within the steps.
             if !interrupted || seed.is_multiple_of(2) {
+                self.disk.held = restart.held;
                 for &name in found.corrupt.iter().filter(|_| loss.removes_checkpoints()) {
                     self.disk.remove_checkpoint(name);
                 }
@@ -522,10 +537,15 @@ impl Member {
         // Damage that an own checkpoint covers is still there, and a start from a received checkpoint will find it.
         // Other damage that recovery accepted is part of the log now.
         self.disk.accept_loss();
+        self.disk.accept_missing_checkpoint();
         if recovered.covered.is_none() {
             self.disk.accept_damage();
         }
         let replayed = replayer.finish(recovered.hard_state);
+        let records = planted == Planted::NOTHING;
+        if records {
+            self.disk.held.resume(&replayed, of_file);
+        }
         let appender = Appender::resume(self.disk.geometry(), self.log_identity(), recovered);
         let shard = Shard::new(self.settings(seed, planted), appender, replayed);
         let keyspace = shard.keyspace();
@@ -540,6 +560,7 @@ impl Member {
         };
         self.process = Some(Process {
             shard,
+            records,
             job: None,
             waiting_for_room: None,
             checkpoints_until: Moment(0),
@@ -578,6 +599,10 @@ impl Member {
         self.faults.hangs_until = Moment(0);
         self.last_voters = self.voters().clone();
         let process = self.process.take();
+        // The newest record that a driver could have written. A power cut may keep it too.
+        if let Some(process) = process.as_ref().filter(|process| process.records) {
+            self.disk.held.advance(&process.shard);
+        }
         for (segment, offset, bytes) in process
             .iter()
             .flat_map(|process| process.job.iter().flat_map(Job::writes))

@@ -4,6 +4,7 @@ use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
 use kontiki_engine::base::planted::Planted;
 use kontiki_engine::checkpoint::{CheckpointError, Reader, Restored};
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::{Piece, Replayed, Replayer};
 use kontiki_engine::shard::restart::{Checkpoints, Failure, LogFiles, Loss, Restart, Step};
 use kontiki_engine::wal::{self, LogIdentity, Recovered, Recovery, Refusal};
@@ -21,6 +22,8 @@ pub(super) struct Found {
     pub(super) replayer: Replayer,
     /// Newest intact checkpoint.
     pub(super) file: Option<CheckpointName>,
+    /// Record of that checkpoint alone.
+    pub(super) held: Option<Held>,
     /// Newer checkpoints that are corrupt, newest first.
     pub(super) corrupt: Vec<CheckpointName>,
 }
@@ -37,12 +40,17 @@ pub(super) fn recover(
 ) -> Result<Found, (StartFailure, String)> {
     let mut replayer = Replayer::default();
     let mut checkpoints = Checkpoints::default();
-    let mut file = None;
+    let (mut file, mut held) = (None, None);
     for (name, bytes) in disk.checkpoints() {
         let Ok(restored) = restore(bytes, identity) else {
             checkpoints.corrupt.push(name);
             continue;
         };
+        held = Held::of_checkpoint(&restored);
+        if held.is_some_and(|held| held.contradicts(&restart.held)) {
+            let words = format!("checkpoint {name:?} contradicts {:?}", restart.held);
+            return Err((StartFailure::Refused, words));
+        }
         (checkpoints.intact, checkpoints.led_to) =
             (Some(restored.origin.id()), disk.led_to(name.0));
         file = Some(name);
@@ -83,6 +91,7 @@ pub(super) fn recover(
         log,
         replayer,
         file,
+        held,
         corrupt,
     })
 }

@@ -233,6 +233,10 @@ pub const CHECKPOINT_BLOCKS_WAITING_MAX: usize = 16;
 /// Messages from the thread that writes checkpoints: one for each block, one for the whole, one for a read, one for the
 /// reserve.
 pub const CHECKPOINT_RESPONSES_MAX: usize = CHECKPOINT_BLOCKS_WAITING_MAX + 4;
+/// Largest value in a checkpoint. Only etcd's data brings values that exceed an entry: no write here can make them.
+pub const IMPORTED_VALUE_BYTES_MAX: u64 = 64 * MIB;
+/// Largest key with its value, in a checkpoint or a snapshot, and room for the fields around them.
+pub const VERSION_BYTES_MAX: u64 = ENTRY_SIZE_BYTES_MAX + IMPORTED_VALUE_BYTES_MAX + KIB;
 /// One row of a table without versions, in a checkpoint: what fits into an entry fits into a row.
 pub const CHECKPOINT_ROW_BYTES_MAX: usize = (ENTRY_SIZE_BYTES_MAX + KIB / 2) as usize;
 /// All such rows of one checkpoint.
@@ -270,8 +274,8 @@ pub const BACKUP_CHECKPOINT_TIME_MAX: Duration = Duration::from_mins(10);
 pub const SHARD_BACKUPS_WAITING_MAX: usize = 64;
 /// Deletions of one revision that a snapshot may lack.
 pub const RESTORED_DELETIONS_MAX: u32 = 1 << 20;
-/// Longest leaf of an etcd database: etcd puts two values into a leaf, however large they are.
-pub const BBOLT_LEAF_BYTES_MAX: u64 = 4 * ENTRY_SIZE_BYTES_MAX;
+/// Longest leaf of an etcd database: etcd puts up to four values into a leaf, however large they are.
+pub const BBOLT_LEAF_BYTES_MAX: u64 = 4 * VERSION_BYTES_MAX;
 /// Longest branch of an etcd database.
 pub const BBOLT_BRANCH_BYTES_MAX: u64 = MIB;
 /// Pages between the root of an etcd database and a leaf.
@@ -312,6 +316,8 @@ pub const STOP_SECONDS_MAX: u64 = 2;
 
 /// Lines about cuts that are kept beside a log.
 pub const CUT_RECORDS_MAX: usize = 100;
+/// Records of a shard's held state that wait for their thread.
+pub const RECORDER_REQUESTS_MAX: usize = 4;
 /// Cuts of one start: the damage, and what it leaves to be cut.
 pub const RECOVERY_CUTS_MAX: usize = 4;
 

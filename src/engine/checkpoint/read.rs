@@ -3,6 +3,7 @@
 //! Nothing is believed before it was checked: first what [`Scanner`] checks, then whether the items make a state.
 //! Whatever the bytes are, memory stays below what the blocks themselves hold, plus one item.
 
+use crate::base::limits::ENTRY_SIZE_BYTES_MAX;
 use crate::base::{ClusterId, ShardId};
 use crate::checkpoint::format::{
     FORMAT_VERSION, HeaderError, Origin, Row, STREAM_HEADER_BYTES, TABLE_LEASES, TABLE_V2,
@@ -87,6 +88,8 @@ pub struct Restored {
     pub keyspace: Keyspace,
     /// Bytes of the blocks.
     pub size_bytes: u64,
+    /// Whether a version exceeds an entry of the log. Earlier releases take such a checkpoint for a damaged one.
+    pub has_large_values: bool,
 }
 
 /// A checkpoint being read: [`Self::push`] for every block in order, then [`Self::finish`].
@@ -99,6 +102,7 @@ pub struct Reader {
     /// `None` before the origin, and after [`Reader::abandon`].
     state: Option<StateBuilder>,
     state_bytes: u64,
+    has_large_values: bool,
 }
 
 impl Reader {
@@ -113,6 +117,7 @@ impl Reader {
             origin: None,
             state: None,
             state_bytes: 0,
+            has_large_values: false,
         }
     }
 
@@ -154,6 +159,7 @@ impl Reader {
             origin,
             state,
             state_bytes,
+            has_large_values,
         } = self;
         scanner.push(block, |found, _| {
             if origin.is_none() {
@@ -193,6 +199,7 @@ impl Reader {
                 Found::Version(version) => {
                     let size = (version.key.len() + version.value.len()) as u64;
                     *state_bytes += size + KEY_OVERHEAD_BYTES + VERSION_OVERHEAD_BYTES;
+                    *has_large_values |= size > ENTRY_SIZE_BYTES_MAX;
                     if let Some(state) = state {
                         state.push(&version)?;
                     }
@@ -214,6 +221,7 @@ impl Reader {
             rows: self.rows,
             keyspace: keyspace.unwrap_or_default(),
             size_bytes: self.scanner.size_bytes(),
+            has_large_values: self.has_large_values,
         })
     }
 

@@ -7,8 +7,7 @@ use std::ops::Range;
 
 use crate::base::checksum::Crc32c;
 use crate::base::limits::{
-    CHECKPOINT_BLOCK_BYTES, CHECKPOINT_ROW_BYTES_MAX, CHECKPOINT_ROWS_BYTES_MAX,
-    ENTRY_SIZE_BYTES_MAX, KIB,
+    CHECKPOINT_BLOCK_BYTES, CHECKPOINT_ROW_BYTES_MAX, CHECKPOINT_ROWS_BYTES_MAX, VERSION_BYTES_MAX,
 };
 use crate::checkpoint::format::{
     BLOCK_BODY_BYTES, BLOCK_HEADER_BYTES, End, Item, ItemError, Origin, Row, STREAM_HEADER_BYTES,
@@ -17,8 +16,8 @@ use crate::checkpoint::format::{
 use crate::checkpoint::read::{CheckpointError, parse_origin};
 use crate::keyspace::state::StateVersion;
 
-/// The largest item: a key and a value that came in one entry, and the item's head.
-pub(super) const ITEM_BYTES_MAX: usize = (ENTRY_SIZE_BYTES_MAX + KIB) as usize;
+/// The largest item: a key and its value, and the item's head.
+pub(super) const ITEM_BYTES_MAX: usize = VERSION_BYTES_MAX as usize;
 const _: () = assert!(CHECKPOINT_ROW_BYTES_MAX < ITEM_BYTES_MAX);
 
 /// Part of a checkpoint.

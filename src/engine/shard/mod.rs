@@ -20,6 +20,7 @@ pub mod activity;
 pub mod event;
 pub mod feed;
 pub mod figures;
+pub mod held;
 mod request;
 pub mod restart;
 mod view;

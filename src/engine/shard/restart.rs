@@ -11,10 +11,12 @@
 //! ```
 
 use crate::base::limits::{PAGE_SIZE_BYTES, RECOVERY_CUTS_MAX};
-use crate::base::{Index, MemberId};
+use crate::base::{Index, MemberId, Term};
 use crate::checkpoint::{CheckpointId, Source};
 use crate::raft::{Membership, Position};
+use crate::shard::FirstState;
 use crate::shard::event::KnownMembers;
+use crate::shard::held::Held;
 use crate::wal::damage::RefusalReason;
 use crate::wal::{
     Checkpoint, Cut, Damage, Geometry, LogIdentity, Outcome, Recovered, Recovery, Refusal,
@@ -81,10 +83,10 @@ pub enum Step {
     Replay(Box<Recovery>),
     /// Read the segments without applying anything, and call [`Restart::read`].
     Survey(Box<Recovery>),
-    /// Store [`Restart::known`], remove what the loss names, and begin again, in this order. Otherwise a crash could
-    /// make the cut look like a torn tail, and the member would vote.
+    /// Store [`Restart::known`], store [`Restart::held`], set aside what the loss names, and begin again, in this order.
+    /// Otherwise a crash could make the cut look like a torn tail, and the member would vote.
     Cut(Box<Loss>),
-    /// Remove the corrupt checkpoints from other members, write the [`repairs`], sync all files, and continue the log.
+    /// Set aside the corrupt checkpoints from other members, write the [`repairs`], sync all files, and continue the log.
     Resume(Box<Recovered>),
     /// Do not start. Nothing was changed in this pass.
     Stop(Failure),
@@ -107,18 +109,26 @@ pub struct Loss {
     pub cause: Cause,
     /// Readable part of the log.
     pub found: Recovered,
+    /// Index that the state is known to have reached.
+    pub held: Index,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Cause {
     /// No intact checkpoint covers the entries before the oldest segment.
-    #[error(transparent)]
+    #[error("{0}: a checkpoint or a segment is missing")]
     BeginsLate(Refusal),
     #[error("{0}")]
     Corrupt(Damage),
     /// The log once reached a checkpoint that is corrupt now.
     #[error("the log ends at index {last}, before the checkpoint at index {checkpoint}")]
     EndsEarly { last: Index, checkpoint: Index },
+    /// The files are consistent, and hold less than they once did.
+    #[error(
+        "the data ends at index {last}, but this directory has held index {held}: a checkpoint or a segment is missing, \
+         damaged, or replaced by an older copy"
+    )]
+    BelowHeld { last: Index, held: Index },
 }
 
 impl Loss {
@@ -128,11 +138,20 @@ impl Loss {
         match &self.cause {
             Cause::BeginsLate(_) => Some(Cut::Everything),
             Cause::Corrupt(damage) => Some(damage.cut()),
-            Cause::EndsEarly { .. } => None,
+            Cause::EndsEarly { .. } | Cause::BelowHeld { .. } => None,
         }
     }
 
-    /// Returns whether the corrupt checkpoints are removed with it. After a corrupt log, the next pass judges them.
+    /// Changes the records of a member before the cut: it does not count until it has everything again.
+    pub fn note(&self, checkpoint: Position, known: &mut KnownMembers, held: &mut Held) {
+        known.note_loss(&self.found, checkpoint);
+        if let Some(rebuild) = &mut known.rebuild {
+            rebuild.through = rebuild.through.max(self.held);
+        }
+        held.index = Index(0);
+    }
+
+    /// Returns whether the corrupt checkpoints are set aside with it. After a corrupt log, the next pass judges them.
     #[must_use]
     pub fn removes_checkpoints(&self) -> bool {
         !matches!(self.cause, Cause::Corrupt(_))
@@ -143,6 +162,8 @@ impl Loss {
 pub struct Restart {
     /// Content that the file of known members must have.
     pub known: KnownMembers,
+    /// Content that the record of the held state must have.
+    pub held: Held,
     own: MemberId,
     began_in_group: bool,
     cuts_left: usize,
@@ -160,9 +181,10 @@ struct Pass {
 impl Restart {
     /// Returns the start of a member. `began_in_group` is false only for the founder of a cluster of one.
     #[must_use]
-    pub fn new(own: MemberId, known: KnownMembers, began_in_group: bool) -> Restart {
+    pub fn new(own: MemberId, known: KnownMembers, held: Held, began_in_group: bool) -> Restart {
         Restart {
             known,
+            held,
             own,
             began_in_group,
             cuts_left: RECOVERY_CUTS_MAX,
@@ -172,10 +194,10 @@ impl Restart {
 
     /// Returns a start that stops at every loss, for commands that only look.
     #[must_use]
-    pub fn without_cuts(own: MemberId, known: KnownMembers) -> Restart {
+    pub fn without_cuts(own: MemberId, known: KnownMembers, held: Held) -> Restart {
         Restart {
             cuts_left: 0,
-            ..Restart::new(own, known, false)
+            ..Restart::new(own, known, held, false)
         }
     }
 
@@ -204,26 +226,29 @@ impl Restart {
             Ok(found) => found,
             Err(refusal) => return pass.survey(refusal, self.known.just_cut),
         };
-        let cause = match pass.cause_of_loss(&found) {
+        let held = self.held.index.max(pass.implied_index(&found, &self.known));
+        let cause = match pass.cause_of_loss(&found, held) {
             Ok(Some(cause)) => cause,
             Ok(None) => return Step::Resume(Box::new(found)),
             Err(damage) => return Step::Stop(Failure::Unreadable(damage)),
         };
-        found.term_lost |= matches!(cause, Cause::EndsEarly { .. });
+        found.term_lost |= matches!(cause, Cause::EndsEarly { .. } | Cause::BelowHeld { .. });
         let base = pass.checkpoints.base();
-        let loss = Box::new(Loss { cause, found });
+        let loss = Box::new(Loss { cause, found, held });
         if self.cuts_left == 0 || !self.has_others(membership) {
             return Step::Stop(Failure::Lost(loss));
         }
         self.cuts_left -= 1;
-        self.known.note_loss(&loss.found, base);
+        loss.note(base, &mut self.known, &mut self.held);
         Step::Cut(loss)
     }
 
     /// Returns whether there is a sign of other members, which could restore lost entries.
     fn has_others(&self, membership: &Membership) -> bool {
         let others = membership.members().any(|id| id != self.own);
-        others || self.began_in_group || !self.known.incarnations.is_empty()
+        // A confirmed member has heard from others. If it knows none of them now, they were all removed.
+        let awaits_others = self.began_in_group && !self.known.confirmed;
+        others || awaits_others || !self.known.incarnations.is_empty()
     }
 
     /// Lets the only voter count again after its file of known members was lost: it has no other member to ask. Returns
@@ -258,28 +283,43 @@ impl Pass {
         }
     }
 
+    /// Returns the index of the checkpoint that a directory began with, while no log refers to it. Directories of
+    /// earlier versions have no record of it.
+    fn implied_index(&self, found: &Recovered, known: &KnownMembers) -> Index {
+        // Every cut sets a vote floor. Only a directory that begins with a checkpoint has the mark without one.
+        let is_marked = known.just_cut && known.vote_floor == Term(0);
+        // A member has a log before it receives a checkpoint.
+        let is_first = !known.just_cut
+            && found.active_segment().is_none()
+            && !self.checkpoints.corrupt.is_empty();
+        if is_marked || is_first {
+            FirstState::POSITION.index
+        } else {
+            Index(0)
+        }
+    }
+
     /// Returns an error for a log that is intact but unreadable.
-    fn cause_of_loss(&mut self, found: &Recovered) -> Result<Option<Cause>, Damage> {
+    fn cause_of_loss(&mut self, found: &Recovered, held: Index) -> Result<Option<Cause>, Damage> {
         if let Some(refusal) = self.begins_late.take() {
             return Ok(Some(Cause::BeginsLate(refusal)));
         }
-        let mut corrupt = self.checkpoints.corrupt.iter();
         if let Outcome::Corrupt(damage) = found.outcome {
-            // A corrupt checkpoint beyond a gap explains it: the segments were recycled after that checkpoint.
-            let is_explained = damage
-                .missing_base()
-                .is_some_and(|base| corrupt.any(|(index, _)| *index >= base));
-            if !damage.is_loss() && !is_explained {
+            if !damage.is_loss() {
                 return Err(damage);
             }
             return Ok(Some(Cause::Corrupt(damage)));
         }
         // An own checkpoint gets its name only when the log is durable up to its index. A received one promises nothing.
+        let mut corrupt = self.checkpoints.corrupt.iter();
         let own = corrupt.find(|(_, source)| *source == Source::Log);
         let last = found.last_index;
-        Ok(own
-            .filter(|(index, _)| last < *index)
-            .map(|&(checkpoint, _)| Cause::EndsEarly { last, checkpoint }))
+        Ok(match own {
+            Some(&(checkpoint, _)) if last < checkpoint => {
+                Some(Cause::EndsEarly { last, checkpoint })
+            }
+            _ => (last < held).then_some(Cause::BelowHeld { last, held }),
+        })
     }
 }
 

@@ -71,14 +71,13 @@ pub enum Cut {
 impl Damage {
     /// Whether the disk has lost what was written. Otherwise the checksums are valid: what is read is what was
     /// written, by another version of the program or into a file of the same name, and nothing is repaired
-    /// by losing it.
+    /// by losing it. An intact log that lacks its checkpoint is a loss too.
     #[must_use]
     pub fn is_loss(&self) -> bool {
-        self.evidence != Evidence::Checksums
+        self.evidence != Evidence::Checksums || self.missing_base().is_some()
     }
 
-    /// The index of the checkpoint behind which the log goes on, and which is not there. If its file is known to be
-    /// damaged, this is a loss, whatever [`Self::is_loss`] says of the log's own bytes.
+    /// The index of the checkpoint behind which the log goes on, and which is not there.
     #[must_use]
     pub fn missing_base(&self) -> Option<Index> {
         match self.cause {
@@ -111,6 +110,12 @@ impl fmt::Display for Damage {
             evidence,
         } = self;
         let file = segment.file_name();
+        if let Some(base) = self.missing_base() {
+            return write!(
+                f,
+                "the checkpoint at index {base} is missing or damaged, and log file {file} continues after it"
+            );
+        }
         write!(
             f,
             "log file {file} is damaged at offset {offset}, from index {index} on: {cause}; {evidence}"

@@ -6,7 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_engine::base::limits::RESTORED_DELETIONS_MAX;
+use kontiki_engine::base::limits::{
+    ENTRY_SIZE_BYTES_MAX, IMPORTED_VALUE_BYTES_MAX, RESTORED_DELETIONS_MAX,
+};
 use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
@@ -21,6 +23,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::ReadAt;
 use super::bbolt::{File, FileError};
 use super::records::{Record, RecordKey, parse_lease};
+
+/// Part of a key that an error shows.
+const KEY_SHOWN_BYTES_MAX: usize = 256;
 
 /// A state cannot be made of a file.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +52,19 @@ pub enum ImportError {
         "the snapshot has more users, roles or permissions than kontiki supports: see docs/operating/security.md"
     )]
     TooManyUsers,
+    /// A version that no compaction has removed exceeds its limits.
+    #[error(
+        "the key \"{}\" has {size_bytes} bytes with its value at revision {revision}, and the limits are \
+         {ENTRY_SIZE_BYTES_MAX} for a key and {IMPORTED_VALUE_BYTES_MAX} for a value. In etcd, delete or overwrite the \
+         key and compact the history, then try again",
+        key.escape_ascii()
+    )]
+    TooLarge {
+        /// Beginning of the key.
+        key: Vec<u8>,
+        revision: i64,
+        size_bytes: usize,
+    },
 }
 
 /// State of a snapshot.
@@ -171,6 +189,18 @@ pub(crate) fn damaged(bucket: &'static str, key: &[u8]) -> ImportError {
     ImportError::Record { bucket, key }
 }
 
+/// Rejects a version that a checkpoint cannot hold, or whose key no request could name.
+fn check_size(key: &[u8], value: &[u8], revision: Revision) -> Result<(), ImportError> {
+    if key.len() as u64 <= ENTRY_SIZE_BYTES_MAX && value.len() as u64 <= IMPORTED_VALUE_BYTES_MAX {
+        return Ok(());
+    }
+    Err(ImportError::TooLarge {
+        key: key[..key.len().min(KEY_SHOWN_BYTES_MAX)].to_vec(),
+        revision: revision.main,
+        size_bytes: key.len() + value.len(),
+    })
+}
+
 /// State being built: first what was live before the floor, in the order of the keys, then the history.
 struct Builder {
     mark: StateMark,
@@ -215,6 +245,7 @@ impl Builder {
             return Ok(());
         }
         self.begin_history()?;
+        check_size(record.key, record.value, revision)?;
         if revision.main == self.mark.floor {
             self.fill_floor(revision.sub)?;
             self.at_floor = revision.sub.saturating_add(1);
@@ -248,11 +279,14 @@ impl Builder {
         )
     }
 
-    fn begin_history(&mut self) -> Result<(), StateError> {
-        match self.base.take() {
-            Some(base) => self.state.push_live_versions(base),
-            None => Ok(()),
+    fn begin_history(&mut self) -> Result<(), ImportError> {
+        let Some(base) = self.base.take() else {
+            return Ok(());
+        };
+        for (key, version) in &base {
+            check_size(key, &version.value, version.revision)?;
         }
+        Ok(self.state.push_live_versions(base)?)
     }
 
     /// Replaces lost deletions at the floor, so that it has at least `count` changes.
@@ -273,9 +307,9 @@ impl Builder {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Keyspace, StateError> {
+    fn finish(mut self) -> Result<Keyspace, ImportError> {
         self.begin_history()?;
         self.fill_floor(1)?;
-        self.state.finish()
+        Ok(self.state.finish()?)
     }
 }

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use super::directory::{DirectoryError, explain, replace_file};
+use super::directory::{DirectoryError, exists, replace_file};
 
 const FILE: &str = "begun";
 
@@ -26,7 +26,5 @@ pub fn mark(log_directory: &Path) -> Result<(), DirectoryError> {
 /// # Errors
 /// [`DirectoryError`].
 pub fn is_marked(log_directory: &Path) -> Result<bool, DirectoryError> {
-    let path = log_directory.join(FILE);
-    path.try_exists()
-        .map_err(|source| explain(&path, "look for the file", source))
+    exists(&log_directory.join(FILE))
 }

@@ -30,7 +30,7 @@ pub use self::load::{FileError, Loaded, Unusable, checkpoints_in, load_newest};
 use self::reserve::UNFINISHED;
 use self::shared::lock_to_reuse;
 pub use self::shared::{PacedFile, open_shared};
-use super::directory::{DirectoryError, is_out_of_space, sync_directory};
+use super::directory::{DirectoryError, is_out_of_space, may_exist, sync_directory};
 use super::{bulk, pace};
 use crate::io::background::{NotTaken, RequestThread};
 use crate::io::{heap, mailbox};
@@ -343,7 +343,7 @@ impl Worker {
                 if found >= index {
                     continue;
                 }
-                let needs_reserve = self.writing.is_none() && !unfinished.exists();
+                let needs_reserve = self.writing.is_none() && !may_exist(&unfinished);
                 let locked = lock_to_reuse(&path);
                 let removed = match &locked {
                     Some(file) if needs_reserve && reserve::is_usable(file) => {
@@ -425,6 +425,7 @@ mod tests {
     use kontiki_engine::keyspace::apply::ApplyJob;
     use kontiki_engine::keyspace::state::StateWalk;
     use kontiki_engine::keyspace::steps::Steps;
+    use kontiki_engine::shard::held::Held;
 
     use super::*;
     use crate::datadir::directory::files_in;
@@ -494,7 +495,7 @@ mod tests {
     }
 
     fn load_index(directory: &Path) -> (Option<Index>, usize) {
-        let loaded = load_newest(directory, CLUSTER, SHARD).expect("listed");
+        let loaded = load_newest(directory, CLUSTER, SHARD, &Held::default()).expect("listed");
         let index = loaded.restored.map(|restored| restored.origin.mark.index);
         (index, loaded.unusable.len())
     }
@@ -543,7 +544,7 @@ mod tests {
                 assert_eq!(answers.receive().await, Some(durable));
                 let settled = [name(3, Source::Log), name(9, Source::Member)];
                 assert_eq!(names(&path), settled);
-                let loaded = load_newest(&path, CLUSTER, SHARD).expect("listed");
+                let loaded = load_newest(&path, CLUSTER, SHARD, &Held::default()).expect("listed");
                 assert_eq!((loaded.source, loaded.led_to), (Source::Member, Index(3)));
                 thread
                     .perform(CheckpointEffect::RemoveBefore(Index(9)))
@@ -608,11 +609,11 @@ mod tests {
         bad[40] ^= 1;
         write(Index(9), &bad);
         assert_eq!(damaged_checkpoint(path), Some(Index(9)));
-        let loaded = load_newest(path, CLUSTER, SHARD).expect("listed");
+        let loaded = load_newest(path, CLUSTER, SHARD, &Held::default()).expect("listed");
         let indexes: Vec<Index> = loaded.unusable.iter().map(|file| file.index).collect();
         assert_eq!(indexes, [9, 8, 7, 6].map(Index));
         assert_eq!(load_index(path), (Some(Index(5)), 4));
-        let foreign = load_newest(path, ClusterId(4), SHARD).expect("listed");
+        let foreign = load_newest(path, ClusterId(4), SHARD, &Held::default()).expect("listed");
         assert!(foreign.restored.is_none());
         assert_eq!(foreign.unusable.len(), 5);
     }

@@ -1,4 +1,4 @@
-//! Cuts a damaged log: removes everything behind the damage, so that the log can go on from there.
+//! Cuts a damaged log: sets everything behind the damage aside ([`super::damaged`]), so that the log can go on.
 //!
 //! A cut is final, so the caller first stores what the other members must know of it ([`super::known`]). Every cut adds
 //! a line to the file `cuts` beside the log. Blocks: call it on background threads only.
@@ -14,7 +14,9 @@ use std::path::{Path, PathBuf};
 use kontiki_engine::base::limits::{CUT_RECORDS_MAX, PAGE_SIZE_BYTES};
 use kontiki_engine::wal::{Cut, Geometry, SegmentSequence};
 
-use super::directory::{DirectoryError, explain, files_in, replace_file, sync_directory};
+use super::damaged::set_aside;
+use super::directory::{DirectoryError, explain, may_exist, replace_file};
+use super::survey::segment_files;
 use crate::io::clock::wall;
 
 /// File with a line for each cut, the oldest first.
@@ -35,33 +37,22 @@ pub fn cut_log(directory: &Path, geometry: Geometry, cut: Cut) -> Result<u64, Cu
         Cut::From(segment) => (None, segment),
         Cut::Everything => (None, SegmentSequence(0)),
     };
-    let mut gone = remove_from(directory, first_gone)?;
-    if let Some((segment, offset)) = zeros {
-        let path = directory.join(segment.file_name());
+    let zeros = zeros.map(|(segment, offset)| (directory.join(segment.file_name()), offset));
+    // The newest first, so that no gap appears.
+    let files = segment_files(directory)?.into_iter().rev();
+    let files: Vec<_> = files.filter(|file| file.sequence >= first_gone).collect();
+    let paths = files
+        .iter()
+        .map(|file| directory.join(file.sequence.file_name()));
+    let copied = zeros.as_ref().map(|(path, _)| path.as_path());
+    set_aside(directory, copied, &Vec::from_iter(paths))?;
+    let mut gone = files.iter().map(|file| file.size_bytes).sum();
+    if let Some((path, offset)) = zeros {
         let end = geometry.commits_end();
         write_zeros(&path, offset, end)
             .map_err(|source| explain(&path, "overwrite the file", source))?;
         gone += end - offset;
     }
-    Ok(gone)
-}
-
-/// Removes the segments from `first` on, the newest first, so that no gap appears. Returns their size.
-fn remove_from(directory: &Path, first: SegmentSequence) -> Result<u64, CutError> {
-    let mut gone = 0;
-    for path in files_in(directory)?.into_iter().rev() {
-        let name = path.file_name().and_then(|name| name.to_str());
-        let sequence = name.and_then(SegmentSequence::from_file_name);
-        if sequence.is_none_or(|sequence| sequence < first) {
-            continue;
-        }
-        let size = path.metadata().and_then(|file| {
-            std::fs::remove_file(&path)?;
-            Ok(file.len())
-        });
-        gone += size.map_err(|source| explain(&path, "remove the file", source))?;
-    }
-    sync_directory(directory)?;
     Ok(gone)
 }
 
@@ -79,21 +70,18 @@ fn write_zeros(path: &Path, from: u64, end: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Removes damaged checkpoints, durably.
+/// Sets damaged checkpoints aside, durably.
 ///
 /// # Errors
 /// [`CutError`].
-pub fn remove_checkpoints(directory: &Path, paths: &[PathBuf]) -> Result<(), CutError> {
-    for path in paths {
-        std::fs::remove_file(path).map_err(|source| explain(path, "remove the file", source))?;
-    }
-    sync_directory(directory)
+pub fn set_checkpoints_aside(directory: &Path, paths: &[PathBuf]) -> Result<(), CutError> {
+    set_aside(directory, None, paths)
 }
 
 /// Returns whether a log has a record of a cut.
 #[must_use]
 pub fn was_ever_cut(log_directory: &Path) -> bool {
-    log_directory.join(RECORDS).exists()
+    may_exist(&log_directory.join(RECORDS))
 }
 
 /// Adds a line to the file `cuts`, durably. Removes the oldest lines above [`CUT_RECORDS_MAX`].
@@ -135,7 +123,7 @@ mod tests {
         root
     }
 
-    /// Goal: a cut removes everything behind it and nothing else, and may be repeated.
+    /// Goal: a cut sets everything behind it aside and nothing else, and may be repeated.
     #[test]
     fn what_goes() {
         let check = |cut: Cut, kept: &[u64], bytes: u64, zeros: Option<(u64, usize)>| {
@@ -158,6 +146,14 @@ mod tests {
                 assert!(file[end..].iter().all(|&byte| byte == 7), "{cut:?}");
             }
             assert!(root.path().join("owner").exists());
+            let changed = |segment: &u64| {
+                !kept.contains(segment) || zeros.is_some_and(|(of, _)| of == *segment)
+            };
+            for segment in (4..=6).filter(changed) {
+                let name = SegmentSequence(segment).file_name();
+                let aside = std::fs::read(root.path().join("damaged/1").join(name));
+                assert_eq!(aside.expect("set aside"), [7; SIZE], "{cut:?}");
+            }
         };
         let size = SIZE as u64;
         let at = Cut::At {

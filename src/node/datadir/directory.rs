@@ -127,7 +127,12 @@ impl DataDirectory {
 
     /// Returns the directory of a shard's checkpoints, and creates it durably if it is missing.
     pub fn checkpoint_directory(&self, shard: ShardId) -> Result<PathBuf, DirectoryError> {
-        self.make_part(self.log_path(shard).with_file_name("checkpoints"))
+        self.make_part(self.checkpoint_path(shard))
+    }
+
+    /// Returns the directory of a shard's checkpoints, which need not exist.
+    pub fn checkpoint_path(&self, shard: ShardId) -> PathBuf {
+        self.log_path(shard).with_file_name("checkpoints")
     }
 
     fn make_part(&self, part_path: PathBuf) -> Result<PathBuf, DirectoryError> {
@@ -166,6 +171,22 @@ pub fn check_readable(path: &Path) -> Result<(), DirectoryError> {
         }
         _ => Ok(()),
     }
+}
+
+/// Returns whether a file or a directory exists. Unlike [`Path::exists`], it does not take an error for an absence.
+pub fn exists(path: &Path) -> Result<bool, DirectoryError> {
+    match path.try_exists() {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(false),
+        found => found.map_err(|source| {
+            let directory = path.parent().unwrap_or(path);
+            explain_in(directory, path, "look for the file", source)
+        }),
+    }
+}
+
+/// Returns false only if a file is known to be absent. For callers whose careful choice is that it exists.
+pub fn may_exist(path: &Path) -> bool {
+    exists(path).unwrap_or(true)
 }
 
 fn refuse_etcd(path: &Path) -> Result<(), DirectoryError> {
@@ -310,6 +331,16 @@ mod tests {
         // Even root cannot create files there.
         let error = DataDirectory::open(Path::new("/proc/kontiki")).expect_err("refused");
         assert!(error.to_string().contains("/proc/kontiki"), "{error}");
+    }
+
+    /// Goal: an error of the file system is not an absence.
+    #[test]
+    fn unreadable_is_not_absent() {
+        let root = tempfile::tempdir().expect("a directory");
+        let mark = root.path().join("mark");
+        assert!(!may_exist(&mark));
+        std::os::unix::fs::symlink(&mark, &mark).expect("a loop");
+        assert!(exists(&mark).is_err() && may_exist(&mark));
     }
 
     /// Goal: a replaced file has the new bytes and leaves nothing beside it.

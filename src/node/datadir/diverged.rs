@@ -10,7 +10,9 @@ use kontiki_engine::shard::event::{DivergenceOutcome, EndReason, KnownMembers};
 use kontiki_engine::wal::SegmentSequence;
 
 use super::begun;
-use super::directory::{explain, files_in, make_directory, replace_file, sync_directory};
+use super::directory::{
+    exists, explain, files_in, make_directory, may_exist, replace_file, sync_directory,
+};
 use super::known::{self, KnownError};
 use crate::io::fatal::fatal;
 
@@ -27,7 +29,7 @@ pub(crate) fn end(log_directory: &Path, reason: EndReason, outcome: DivergenceOu
              members, and then restart that leader"
         }
         // The earlier files are never replaced: a member that diverges twice has a fault that no rebuild fixes.
-        DivergenceOutcome::Outvoted if log_directory.join(ASIDE).exists() => {
+        DivergenceOutcome::Outvoted if may_exist(&log_directory.join(ASIDE)) => {
             "This member has diverged before. Check its memory and its disk, and remove the directories named \
              set-aside to allow another rebuild"
         }
@@ -45,7 +47,7 @@ pub(crate) fn end(log_directory: &Path, reason: EndReason, outcome: DivergenceOu
 /// Sets the state aside if it is marked.
 pub fn set_aside(log_directory: &Path, checkpoints: &Path) -> Result<(), KnownError> {
     let mark = log_directory.join(FILE);
-    if !mark.exists() {
+    if !exists(&mark)? {
         return Ok(());
     }
     begun::mark(log_directory)?;

@@ -17,11 +17,15 @@ use kontiki_engine::wal::{SegmentHeader, SegmentSequence};
 use serde::{Deserialize, Serialize};
 
 use super::checked::{self, CheckedError};
-use super::directory::{DataDirectory, DirectoryError, files_in, permission, replace_file};
+use super::directory::{
+    DataDirectory, DirectoryError, files_in, may_exist, permission, replace_file,
+};
 pub use crate::io::random::{random_u64, random_u128};
 
 /// Newest format that this version reads. Format 1 had no first members.
-const FORMAT_VERSION: u32 = 5;
+const FORMAT_VERSION: u32 = 6;
+/// Format of a directory that began with values above the size of an entry. Older versions would delete its checkpoint.
+const FORMAT_WITH_LARGE_VALUES: u32 = 6;
 /// Format of a member of a restored cluster. Older versions would connect to members from before the restore.
 const FORMAT_OF_RESTORED_CLUSTERS: u32 = 5;
 /// Format of a member with prefix shards, which older versions would overlook.
@@ -52,6 +56,8 @@ pub struct Identity {
     pub prefixes: Prefixes,
     /// See [`HistoryId::restored_from`](kontiki_engine::base::HistoryId::restored_from).
     pub restored_from: u64,
+    /// Whether the first checkpoint has values above the size of an entry.
+    pub has_large_values: bool,
 }
 
 impl Identity {
@@ -192,11 +198,11 @@ pub fn store(directory: &DataDirectory, identity: &Identity) -> Result<(), Ident
 /// Second file with the identity, beside the first.
 const COPY: &str = "identity.copy";
 
-/// Returns whether a data directory has an identity file, or its copy.
+/// Returns whether a data directory has an identity file or its copy, or cannot be read.
 pub fn exists(directory: &Path) -> bool {
     ["identity", COPY]
         .iter()
-        .any(|name| directory.join(name).exists())
+        .any(|name| may_exist(&directory.join(name)))
 }
 
 /// Restores the identity file from its copy if it is damaged, missing or another member's. The log tells which of the two is right.
@@ -213,11 +219,14 @@ pub fn restore_from_copy(
         Ok(None) | Err(IdentityError::Damaged { .. }) => true,
         Err(error) => return Err(error),
     };
-    if is_lost && is_own(&copy)? {
+    let is_named = |incarnation| {
+        std::fs::read(log_directory.join(OWNER)).is_ok_and(|text| names(&text, incarnation))
+    };
+    // A restored directory has no segment before its first start.
+    if is_lost && (is_own(&copy)? || is_named(copy.incarnation)) {
         // No single fault replaces both the identity and the owner of the log.
         if let Ok(Some(identity)) = load(directory)
-            && std::fs::read(log_directory.join(OWNER))
-                .is_ok_and(|text| names(&text, identity.incarnation))
+            && is_named(identity.incarnation)
         {
             let path = log_directory.to_owned();
             return Err(IdentityError::Mixed { path });
@@ -303,7 +312,7 @@ pub(super) fn has_segment_of(
         let header = SegmentHeader::parse(&page);
         read && header.is_ok_and(|header| header.identity.incarnation == incarnation)
     };
-    Ok(log_directory.exists() && files_in(log_directory)?.iter().any(is_owned))
+    Ok(super::directory::exists(log_directory)? && files_in(log_directory)?.iter().any(is_owned))
 }
 
 fn file_path(directory: &DataDirectory) -> PathBuf {
@@ -315,7 +324,9 @@ fn render(identity: &Identity) -> Vec<u8> {
     let line = Line {
         prefixes: identity.prefixes.texts().to_vec(),
         restored_from: is_restored.then(|| format!("{:x}", identity.restored_from)),
-        format: if is_restored {
+        format: if identity.has_large_values {
+            FORMAT_WITH_LARGE_VALUES
+        } else if is_restored {
             FORMAT_OF_RESTORED_CLUSTERS
         } else if !identity.prefixes.is_empty() {
             FORMAT_WITH_PREFIXES
@@ -370,6 +381,7 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, IdentityError> {
                 .map_err(|_| damaged("the incarnation is not a number"))?,
         ),
         name: line.name,
+        has_large_values: line.format == FORMAT_WITH_LARGE_VALUES,
         restored_from: line.restored_from.as_deref().map_or(Ok(0), id)?,
         prefixes: Prefixes::new(line.prefixes)
             .map_err(|_| damaged("the prefixes are not valid"))?,
@@ -395,6 +407,7 @@ mod tests {
         Identity {
             prefixes: Prefixes::default(),
             restored_from: 0,
+            has_large_values: false,
             cluster: ClusterId(0xcdf8_1819_4e3a_8c32),
             member: MemberId(0x8e9e_05c5_2164_694d),
             incarnation: Incarnation(random_u128().expect("random")),
@@ -494,11 +507,11 @@ mod tests {
             );
             assert!(parse(path, &bytes[..at]).is_err(), "cut at {at}");
         }
-        let line = r#"{"format":6,"something":"else"}"#;
+        let line = r#"{"format":7,"something":"else"}"#;
         let newer = format!("{line}\n{:08x}\n", crc32c(line.as_bytes()));
         let outcome = parse(path, newer.as_bytes());
         assert!(
-            matches!(outcome, Err(IdentityError::Newer { version: 6, .. })),
+            matches!(outcome, Err(IdentityError::Newer { version: 7, .. })),
             "{outcome:?}"
         );
     }

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 
-use super::directory::{DirectoryError, check_readable, explain, replace_file};
+use super::directory::{DirectoryError, check_readable, exists, explain, replace_file};
 use super::identity;
 
 /// Directory of etcd's files.
@@ -40,22 +40,22 @@ pub enum EtcdData {
 /// Examines a data directory, which need not exist.
 pub fn examine(directory: &Path) -> Result<EtcdData, DirectoryError> {
     let path = directory.join(FILE);
-    let mark = path.exists().then(|| std::fs::read(&path)).transpose();
+    let mark = exists(&path)?.then(|| std::fs::read(&path)).transpose();
     let mark = mark.map_err(|source| explain(&path, "read the file", source))?;
     if mark.as_deref() == Some(UNFINISHED) {
         return Ok(EtcdData::Unfinished);
     }
-    let has = |name| directory.join(name).exists();
-    if has(ETCD_FILES) {
+    let has = |name| exists(&directory.join(name));
+    if has(ETCD_FILES)? {
         // Unreadable files must not look like missing ones.
         check_readable(&directory.join(ETCD_FILES))?;
     }
-    if !has("member/snap") && !has(ETCD_WAL) {
+    if !has("member/snap")? && !has(ETCD_WAL)? {
         return Ok(EtcdData::Settled);
     }
     Ok(match (mark, identity::exists(directory)) {
-        (Some(mark), true) if has(ETCD_DATABASE) && mark == hash(directory)? => EtcdData::Settled,
-        (None, false) if !has("shard-0") => EtcdData::Unconverted,
+        (Some(mark), true) if has(ETCD_DATABASE)? && mark == hash(directory)? => EtcdData::Settled,
+        (None, false) if !has("shard-0")? => EtcdData::Unconverted,
         _ => EtcdData::Conflicting,
     })
 }

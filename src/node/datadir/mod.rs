@@ -9,6 +9,7 @@
 //!   lock                 held with flock while the member runs
 //!   identity             cluster, member and incarnation; written once, never changed
 //!   imported-from-etcd   only after an import; etcd's own files stay in member/
+//!   shard-0/held         the state that the shard's files must hold at least
 //!   shard-0/wal/         segments of the shard's log, and small files: the incarnation of its member (owner), known
 //!                        members (members), a list of cuts (cuts), marks that the log has begun (begun) and that the
 //!                        member was removed (removed)
@@ -20,9 +21,11 @@ mod bulk;
 mod checked;
 pub mod checkpoint;
 pub mod cut;
+pub mod damaged;
 pub mod device;
 pub mod directory;
 pub mod diverged;
+pub mod held;
 pub mod identity;
 pub mod imported;
 pub mod known;

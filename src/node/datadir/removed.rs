@@ -7,7 +7,7 @@ use std::path::Path;
 
 use kontiki_engine::shard::event::EndReason;
 
-use super::directory::{DirectoryError, explain, replace_file};
+use super::directory::{DirectoryError, exists, replace_file};
 use crate::io::fatal::{EXIT_CODE_REMOVED, fatal_with};
 
 const FILE: &str = "removed";
@@ -17,9 +17,7 @@ const FILE: &str = "removed";
 /// # Errors
 /// [`DirectoryError`].
 pub fn is_marked(log_directory: &Path) -> Result<bool, DirectoryError> {
-    let path = log_directory.join(FILE);
-    path.try_exists()
-        .map_err(|source| explain(&path, "look for the file", source))
+    exists(&log_directory.join(FILE))
 }
 
 /// Marks the member as removed, and ends the process with the exit code that tells supervisors not to restart it.

@@ -12,7 +12,8 @@ use kontiki_engine::shard::FirstState;
 
 use super::begun;
 use super::directory::{
-    DataDirectory, DirectoryError, explain, files_in, make_directory, replace_file, sync_directory,
+    DataDirectory, DirectoryError, exists, explain, files_in, make_directory, replace_file,
+    sync_directory,
 };
 use super::identity::{self, Identity, IdentityError};
 use super::known;
@@ -34,7 +35,7 @@ pub fn has_leftovers(
     directory: &DataDirectory,
     log_directory: &Path,
 ) -> Result<bool, DirectoryError> {
-    Ok(directory.path().join(FILE).exists() && begun::is_marked(log_directory)?)
+    Ok(exists(&directory.path().join(FILE))? && begun::is_marked(log_directory)?)
 }
 
 /// Sets the files of an older member aside, if the directory is marked.

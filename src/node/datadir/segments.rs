@@ -20,7 +20,7 @@ use rustix::process::geteuid;
 
 use super::begun;
 use super::bulk;
-use super::directory::{DirectoryError, explain, sync_directory};
+use super::directory::{DirectoryError, exists, explain, sync_directory};
 use super::log::WriteMode;
 use super::pace;
 use super::recycled::Recycled;
@@ -220,7 +220,7 @@ impl Worker {
         if let Ok(file) = File::open(path) {
             drop_cached_pages(&file);
         }
-        let recycled = path.exists() || self.reuse(path)?;
+        let recycled = exists(path)? || self.reuse(path)?;
         if !recycled {
             self.create(path)?;
         }

@@ -85,8 +85,8 @@ pub fn read_segments(
 /// Returns the files with names of segments, in ascending order.
 ///
 /// # Errors
-/// [`SurveyError`].
-pub fn segment_files(directory: &Path) -> Result<Vec<SegmentFile>, SurveyError> {
+/// [`DirectoryError`].
+pub fn segment_files(directory: &Path) -> Result<Vec<SegmentFile>, DirectoryError> {
     let mut files = Vec::new();
     for path in files_in(directory)? {
         let name = path.file_name().and_then(|name| name.to_str());

@@ -28,6 +28,7 @@ use super::checkpoint_reserve::CheckpointReserve;
 use super::demand::Demand;
 use super::group::{Group, Peers};
 use super::leaders::Leaders;
+use super::recorder::Recorder;
 use super::router::{Doorbell, Outbound, Router, Session};
 use super::scrub::Scrubbed;
 use super::tick::Tick;
@@ -80,6 +81,8 @@ pub struct ShardCore {
     pub checkpoint_responses: Receiver<CheckpointResponse>,
     /// Thread that writes checkpoints.
     pub checkpoints: CheckpointThread,
+    /// Keeps the record of the held state.
+    pub recorder: Recorder,
     /// Directory of the segments.
     pub log_directory: PathBuf,
     /// Doorbell that wakes the shard's task.
@@ -234,6 +237,7 @@ impl Turns {
         if self.has_left_cluster() {
             removed::end(&self.core.log_directory);
         }
+        self.core.recorder.finish(&self.core.shard);
     }
 
     /// A member leaves the root shard last.
@@ -401,6 +405,7 @@ impl Turns {
         }
         if tick {
             self.reserve_checkpoint(now, steps);
+            self.core.recorder.observe(&self.core.shard);
         }
         if self.core.scrubbed.take_damage() {
             self.hand_in(Event::LogDamaged, now, steps);

@@ -12,6 +12,7 @@ pub mod elections;
 pub mod group;
 pub mod leaders;
 mod log_reads;
+pub mod recorder;
 pub mod recovery;
 pub mod router;
 pub mod scrub;

@@ -15,6 +15,7 @@ use kontiki_engine::base::limits::{
 use kontiki_engine::checkpoint::Source;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::event::{KnownMembers, UnknownRow};
+use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::{Piece, Replayed, Replayer};
 use kontiki_engine::shard::restart::{Cause, Failure, Loss, Restart, Step, repairs};
 use kontiki_engine::wal::{
@@ -23,8 +24,9 @@ use kontiki_engine::wal::{
 };
 
 use crate::datadir::checkpoint::{Loaded, Unusable, load_newest};
-use crate::datadir::cut::{cut_log, record_cut, remove_checkpoints, was_ever_cut};
+use crate::datadir::cut::{cut_log, record_cut, set_checkpoints_aside, was_ever_cut};
 use crate::datadir::directory::DirectoryError;
+use crate::datadir::held::HeldFile;
 use crate::datadir::known::{self, KnownError};
 use crate::datadir::read::{failed, read_from_disk, sync_files};
 use crate::datadir::survey::{SurveyError, log_files, read_segments};
@@ -38,6 +40,8 @@ use crate::io::stats::CoreStats;
 pub struct RecoveredLog {
     /// Known members, as stored after the recovery.
     pub known: KnownMembers,
+    /// Record of the held state, after the recovery.
+    pub held: Held,
     /// State of the shard.
     pub replayed: Replayed,
     /// Appender that continues the log.
@@ -80,6 +84,19 @@ pub enum RecoveryError {
         directory: PathBuf,
         /// The damage.
         damage: Box<Damage>,
+    },
+    /// A checkpoint or a segment is missing or outdated, and this member is the only voter.
+    #[error(
+        "{}: {cause}. This member is the only voter, so no other member can restore it: exiting. Put the file back, \
+         restore a snapshot into a new directory (later writes are lost), or copy the intact data with: kontiki recover \
+         --salvage NEW_DIRECTORY. To continue without the lost data: kontiki recover --accept-cut",
+        directory.display()
+    )]
+    Incomplete {
+        /// Directory of the shard.
+        directory: PathBuf,
+        /// The loss.
+        cause: Box<Cause>,
     },
     /// The log is intact, and this version of the program cannot read an entry.
     #[error(
@@ -187,14 +204,18 @@ pub async fn recover(
     turns: &Turns<'_>,
 ) -> Result<RecoveredLog, RecoveryError> {
     let directory = places.log.as_path();
-    let mut restart = Restart::new(identity.member, group.known, group.began_in_group);
+    let record = HeldFile::beside(&places.checkpoints, identity.incarnation);
+    let file = record.clone();
+    let held = on_thread(move || Ok(file.load()?)).await?;
+    let mut restart = Restart::new(identity.member, group.known, held, group.began_in_group);
     'pass: loop {
         let files = log_files(directory, geometry, identity)?;
-        let loaded = load_checkpoint(&places.checkpoints, identity).await?;
+        let loaded = load_checkpoint(&places.checkpoints, identity, restart.held).await?;
         let segments = files.segments.clone();
         let mut step = restart.begin(files, loaded.checkpoints());
         let Loaded {
             restored,
+            held: of_checkpoint,
             source,
             unusable,
             ..
@@ -219,11 +240,18 @@ pub async fn recover(
                     on_thread(move || Ok(read_segments(&directory, *recovery, &mut drop)?)).await?
                 }
                 Step::Cut(loss) => {
-                    cut(places, geometry, restart.known.clone(), *loss, unusable).await?;
+                    cut(
+                        places,
+                        geometry,
+                        (&restart, record.clone()),
+                        *loss,
+                        unusable,
+                    )
+                    .await?;
                     continue 'pass;
                 }
                 Step::Resume(recovered) => break *recovered,
-                Step::Stop(failure) => return Err(error_of(failure, directory, unusable)),
+                Step::Stop(failure) => return Err(error_of(failure, places, unusable)),
             };
             step = restart.read(result, &replayer.membership());
         };
@@ -236,9 +264,19 @@ pub async fn recover(
         give_up_received(places, unusable).await?;
         repair(directory, geometry, &recovered, &segments).await?;
         settle_forgotten(directory, &mut restart, &replayer).await?;
+        let replayed = replayer.finish(recovered.hard_state);
+        let mut held = restart.held;
+        held.resume(&replayed, of_checkpoint);
+        // A full disk must not stop a start.
+        if held != restart.held
+            && let Err(error) = on_thread(move || Ok(record.store(&held)?)).await
+        {
+            tracing::warn!("{error}");
+        }
         return Ok(RecoveredLog {
             known: restart.known,
-            replayed: replayer.finish(recovered.hard_state),
+            held,
+            replayed,
             active: recovered.active_segment(),
             entry_count: recovered.entry_count,
             checkpoint_bytes,
@@ -252,10 +290,9 @@ pub async fn recover(
     }
 }
 
-/// Returns the cause of a loss, after the corrupt checkpoints that it rests on.
+/// Returns the cause of a loss, after the corrupt checkpoints.
 pub(crate) fn describe_loss(loss: &Loss, corrupt: &[Unusable]) -> String {
-    let files = corrupt.iter().filter(|_| loss.removes_checkpoints());
-    let files: String = files.map(|file| format!("{file}; ")).collect();
+    let files: String = corrupt.iter().map(|file| format!("{file}; ")).collect();
     format!("{files}{}", loss.cause)
 }
 
@@ -263,7 +300,7 @@ pub(crate) fn describe_loss(loss: &Loss, corrupt: &[Unusable]) -> String {
 async fn cut(
     places: &ShardPaths,
     geometry: Geometry,
-    known: KnownMembers,
+    (restart, record): (&Restart, HeldFile),
     loss: Loss,
     corrupt: Vec<Unusable>,
 ) -> Result<(), RecoveryError> {
@@ -275,14 +312,15 @@ async fn cut(
     tracing::error!("{what}. Truncating the log there, and rebuilding it from the other members");
     let removed = corrupt.into_iter().filter(|_| loss.removes_checkpoints());
     let removed: Vec<PathBuf> = removed.map(|file| file.path).collect();
-    let places = places.clone();
+    let (places, known, held) = (places.clone(), restart.known.clone(), restart.held);
     on_thread(move || {
         known::store(&places.log, &known)?;
+        record.store(&held)?;
         record_cut(
             &places.log,
             &format!("cut to be rebuilt from the other members: {what}"),
         )?;
-        remove_checkpoints(&places.checkpoints, &removed)?;
+        set_checkpoints_aside(&places.checkpoints, &removed)?;
         if let Some(cut) = loss.cut() {
             cut_log(&places.log, geometry, cut)?;
         }
@@ -291,8 +329,8 @@ async fn cut(
     .await
 }
 
-fn error_of(failure: Failure, directory: &Path, corrupt: Vec<Unusable>) -> RecoveryError {
-    let directory = directory.to_owned();
+fn error_of(failure: Failure, places: &ShardPaths, corrupt: Vec<Unusable>) -> RecoveryError {
+    let directory = places.log.clone();
     let cause = match failure {
         Failure::Lost(loss) => loss.cause,
         Failure::Unreadable(damage) => {
@@ -305,16 +343,19 @@ fn error_of(failure: Failure, directory: &Path, corrupt: Vec<Unusable>) -> Recov
         }
     };
     match (cause, corrupt.into_iter().next()) {
-        (Cause::Corrupt(damage), _) => {
+        (Cause::Corrupt(damage), _) if damage.missing_base().is_none() => {
             let damage = Box::new(damage);
             RecoveryError::Corrupt { directory, damage }
         }
-        (Cause::BeginsLate(refusal), None) => {
-            let source = Box::new(refusal);
-            RecoveryError::Refused { directory, source }
-        }
-        (cause, checkpoint) => RecoveryError::CheckpointLost {
-            checkpoint: Box::new(checkpoint.expect("a log ends early only before a checkpoint")),
+        (cause, None) => RecoveryError::Incomplete {
+            directory: places
+                .checkpoints
+                .parent()
+                .map_or(directory, Path::to_owned),
+            cause: Box::new(cause),
+        },
+        (cause, Some(checkpoint)) => RecoveryError::CheckpointLost {
+            checkpoint: Box::new(checkpoint),
             reason: cause.to_string(),
         },
     }
@@ -359,7 +400,7 @@ async fn replay(
     Ok(Ok(recovery.finish()))
 }
 
-/// Removes damaged checkpoints from other members that the log does not need. The leader sends another one.
+/// Sets aside damaged checkpoints from other members that the log does not need. The leader sends another one.
 async fn give_up_received(places: &ShardPaths, files: Vec<Unusable>) -> Result<(), RecoveryError> {
     let received = files
         .into_iter()
@@ -369,19 +410,25 @@ async fn give_up_received(places: &ShardPaths, files: Vec<Unusable>) -> Result<(
         return Ok(());
     }
     let directory = places.checkpoints.clone();
-    for path in &paths {
-        tracing::warn!(
-            "{}: removing this damaged checkpoint; the log does not need it",
-            path.display()
-        );
-    }
-    on_thread(move || Ok(remove_checkpoints(&directory, &paths)?)).await
+    on_thread(move || Ok(set_checkpoints_aside(&directory, &paths)?)).await
 }
 
 /// Loads the newest checkpoint on a background thread, so that the core does not wait.
-async fn load_checkpoint(directory: &Path, identity: LogIdentity) -> Result<Loaded, RecoveryError> {
+async fn load_checkpoint(
+    directory: &Path,
+    identity: LogIdentity,
+    held: Held,
+) -> Result<Loaded, RecoveryError> {
     let directory = directory.to_path_buf();
-    on_thread(move || Ok(load_newest(&directory, identity.cluster, identity.shard)?)).await
+    on_thread(move || {
+        Ok(load_newest(
+            &directory,
+            identity.cluster,
+            identity.shard,
+            &held,
+        )?)
+    })
+    .await
 }
 
 /// Runs blocking work on a background thread.

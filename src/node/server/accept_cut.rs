@@ -12,7 +12,8 @@ use kontiki_engine::raft::Position;
 
 use super::offline::{Loss, Member, OfflineError};
 use crate::config::Config;
-use crate::datadir::cut::{CutError, cut_log, record_cut, remove_checkpoints};
+use crate::datadir::cut::{CutError, cut_log, record_cut, set_checkpoints_aside};
+use crate::datadir::held::HeldFile;
 use crate::datadir::known::{self, KnownError};
 
 /// Error of the command.
@@ -57,10 +58,11 @@ impl Member {
 
     /// A crash in between leaves a member that waits to be rebuilt. The command can then run again.
     fn give_up(&mut self, base: Position, loss: Loss) -> Result<String, AcceptCutError> {
-        self.known.note_loss(&loss.found, base);
+        loss.found.note(base, &mut self.known, &mut self.held);
         known::store(&self.log, &self.known)?;
-        remove_checkpoints(&self.checkpoints, &loss.unusable)?;
-        let bytes = match loss.cut {
+        HeldFile::beside(&self.checkpoints, self.identity.incarnation).store(&self.held)?;
+        set_checkpoints_aside(&self.checkpoints, &loss.unusable)?;
+        let bytes = match loss.found.cut() {
             Some(cut) => cut_log(&self.log, self.geometry, cut)?,
             None => 0,
         };

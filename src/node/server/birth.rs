@@ -8,6 +8,7 @@ use std::path::Path;
 use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::event::{KnownMembers, Member};
+use kontiki_engine::shard::held::Held;
 use kontiki_engine::wal::SegmentSequence;
 
 use super::discovery::discover;
@@ -15,7 +16,8 @@ use super::join::{Place, cluster_of_others, find_place};
 use super::{JoinFailure, ServerError};
 use crate::config::{self, ClusterState, Config, Founding, Url};
 use crate::datadir::begun;
-use crate::datadir::directory::{DataDirectory, files_in};
+use crate::datadir::directory::{DataDirectory, exists, files_in};
+use crate::datadir::held::HeldFile;
 use crate::datadir::identity::{self, FirstMember, Identity};
 use crate::datadir::known::{self, KnownError};
 use crate::datadir::restored;
@@ -49,6 +51,10 @@ pub(super) fn load_or_create_identity(
         let directory = directory.path().to_path_buf();
         return Err(ServerError::IdentityLost { directory });
     }
+    if has_checkpoint(directory)? {
+        let directory = directory.path().to_path_buf();
+        return Err(ServerError::CheckpointWithoutIdentity { directory });
+    }
     let founding = match &config.initial.discovery {
         Some(discovery) => discover(discovery, config).map_err(Box::new)?,
         None => config.initial.founding.clone()?,
@@ -65,11 +71,20 @@ pub(super) fn load_or_create_identity(
 
 /// Returns whether a member has begun a log in this directory.
 pub(super) fn has_log(log_directory: &Path) -> Result<bool, ServerError> {
+    if !exists(log_directory)? {
+        return Ok(false);
+    }
     let has_segments = files_in(log_directory)?.iter().any(|file| {
         let name = file.file_name().and_then(|name| name.to_str());
         name.and_then(SegmentSequence::from_file_name).is_some()
     });
     Ok(has_segments || begun::is_marked(log_directory)?)
+}
+
+/// Returns whether a directory has a checkpoint, or a part of one.
+pub(super) fn has_checkpoint(directory: &DataDirectory) -> Result<bool, ServerError> {
+    let checkpoints = directory.checkpoint_path(ShardId::ROOT);
+    Ok(exists(&checkpoints)? && !files_in(&checkpoints)?.is_empty())
 }
 
 /// Creates the identity of a member with an empty directory.
@@ -80,7 +95,7 @@ pub(super) fn create_identity(
     logs: &DataDirectory,
 ) -> Result<Identity, ServerError> {
     check_prefixes(config, &place.prefixes)?;
-    let identity = create(place, &config.name, directory, logs, false)?;
+    let identity = create(place, &config.name, directory, logs, &[])?;
     tracing::info!(
         cluster_id = %identity.cluster,
         member_id = %identity.member,
@@ -95,11 +110,17 @@ pub(super) fn create_identity(
     Ok(identity)
 }
 
+/// First checkpoint of a shard, as it was read back.
+pub(super) struct Stored {
+    pub(super) held: Held,
+    pub(super) has_large_values: bool,
+}
+
 /// Creates the identity of a first member whose directory has a checkpoint and no log.
 pub(super) fn restored(
     founding: Founding,
     prefixes: Prefixes,
-    restored_from: u64,
+    (restored_from, checkpoints): (u64, &[Stored]),
     name: &str,
     directory: &DataDirectory,
     logs: &DataDirectory,
@@ -108,7 +129,7 @@ pub(super) fn restored(
         restored_from,
         ..found(founding, prefixes)
     };
-    create(place, name, directory, logs, true)
+    create(place, name, directory, logs, checkpoints)
 }
 
 fn create(
@@ -116,8 +137,9 @@ fn create(
     name: &str,
     directory: &DataDirectory,
     logs: &DataDirectory,
-    has_checkpoint: bool,
+    checkpoints: &[Stored],
 ) -> Result<Identity, ServerError> {
+    let has_checkpoint = !checkpoints.is_empty();
     let incarnation = identity::random_u128().map_err(super::system("read random bytes"))?;
     let identity = Identity {
         cluster: place.cluster,
@@ -128,6 +150,7 @@ fn create(
         first_members: place.first_members,
         prefixes: place.prefixes,
         restored_from: place.restored_from,
+        has_large_values: checkpoints.iter().any(|stored| stored.has_large_values),
     };
 
     let known = KnownMembers {
@@ -139,6 +162,10 @@ fn create(
         let log_directory = logs.log_directory(shard)?;
         identity::store_owner(&log_directory, identity.incarnation)?;
         known::store(&log_directory, &known)?;
+    }
+    for (shard, stored) in identity.prefixes.shards().zip(checkpoints) {
+        HeldFile::beside(&directory.checkpoint_path(shard), identity.incarnation)
+            .store(&stored.held)?;
     }
     if has_checkpoint {
         restored::mark(directory, identity.incarnation)?;

@@ -19,7 +19,9 @@ use kontiki_engine::checkpoint::CheckpointId;
 use super::offline::{Member, OfflineError};
 use super::restore::{FirstState, NewMember, RestoreError};
 use crate::config::{Config, Founding};
-use crate::datadir::directory::{DataDirectory, DirectoryError, replace_file, sync_directory};
+use crate::datadir::directory::{
+    DataDirectory, DirectoryError, exists, replace_file, sync_directory,
+};
 use crate::datadir::identity::{self, IdentityError};
 
 /// Directory of a new cluster that is decided and not in place yet.
@@ -53,20 +55,20 @@ pub enum ForceError {
 }
 
 /// Returns whether the previous start had the flag too.
-pub(super) fn is_marked(config: &Config) -> bool {
-    config.data_dir.join(MARK).exists()
+pub(super) fn is_marked(config: &Config) -> Result<bool, DirectoryError> {
+    exists(&config.data_dir.join(MARK))
 }
 
 /// Decides that the member of `config` becomes the only one of a new cluster, unless it is alone already or has no data.
 pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
-    if is_marked(config) {
+    if is_marked(config)? {
         // The cluster may have grown since, and its other members would go on without this one.
         tracing::warn!(
             "--force-new-cluster is ignored, because the previous start had it too: remove it. To force again, start once without it"
         );
         return Ok(());
     }
-    if config.data_dir.join(DECIDED).exists() || !identity::exists(&config.data_dir) {
+    if exists(&config.data_dir.join(DECIDED))? || !identity::exists(&config.data_dir) {
         return Ok(());
     }
     if config.wal_dir.is_some() {
@@ -114,13 +116,13 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
 /// Puts a decided cluster in place, and notes whether this start has the flag. Every start calls it.
 pub(super) fn complete(directory: &DataDirectory, has_flag: bool) -> Result<(), ForceError> {
     let (home, mark) = (directory.path(), directory.path().join(MARK));
-    match (has_flag, mark.exists()) {
+    match (has_flag, exists(&mark)?) {
         (true, false) => replace_file(&mark, b"")?,
         (false, true) => fs::remove_file(&mark).map_err(failed(&mark))?,
         _ => {}
     }
     let decided = home.join(DECIDED);
-    if !decided.exists() {
+    if !exists(&decided)? {
         // An attempt may have ended before its decision.
         return remove_directory(&decided.with_extension("tmp"));
     }
@@ -129,10 +131,10 @@ pub(super) fn complete(directory: &DataDirectory, has_flag: bool) -> Result<(), 
         .chain(["identity".to_owned()])
     {
         let (new, old) = (decided.join(NEW).join(&part), decided.join(&part));
-        if !new.exists() {
+        if !exists(&new)? {
             continue;
         }
-        if !old.exists() {
+        if !exists(&old)? {
             rename(&home.join(&part), &old)?;
         }
         rename(&new, &home.join(&part))?;
@@ -161,7 +163,7 @@ fn rename(from: &Path, to: &Path) -> Result<(), ForceError> {
 }
 
 fn remove_directory(path: &Path) -> Result<(), ForceError> {
-    if path.exists() {
+    if exists(path)? {
         fs::remove_dir_all(path).map_err(failed(path))?;
     }
     Ok(())

@@ -11,8 +11,9 @@ use kontiki_engine::base::ShardId;
 use super::ServerError;
 use super::birth::is_alone;
 use crate::datadir::begun;
-use crate::datadir::directory::{DataDirectory, replace_file};
+use crate::datadir::directory::{DataDirectory, DirectoryError, exists, replace_file};
 use crate::datadir::identity::{self, Identity};
+use crate::datadir::read::failed;
 
 /// File in the data directory that says where the log was at the last start.
 const LOG_PLACE: &str = "log-place";
@@ -28,14 +29,14 @@ pub(super) fn log_directory(
 ) -> Result<PathBuf, ServerError> {
     let inside = directory.log_path(shard);
     if let Some(apart) = apart
-        && inside.join(REPLACEMENT).exists()
+        && exists(&inside.join(REPLACEMENT))?
     {
         return Err(ServerError::TwoLogs {
             inside,
             apart: apart.path().to_owned(),
         });
     }
-    let is_lost = apart.is_none() && !inside.exists() && was_inside(directory);
+    let is_lost = apart.is_none() && !exists(&inside)? && was_inside(directory)?;
     let log = apart.unwrap_or(directory).log_directory(shard)?;
     identity::restore_from_copy(directory, &log)?;
     if is_lost
@@ -71,7 +72,7 @@ pub(super) fn prepare(
     });
     let path = directory.path().join(LOG_PLACE);
     let mut stored = identity::keep_copy(directory, identity);
-    match (was_inside(directory), is_inside) {
+    match (was_inside(directory)?, is_inside) {
         (true, false) => replace_file(&path, b"apart\n")?,
         (false, true) => stored = stored.and(replace_file(&path, INSIDE)),
         _ => {}
@@ -82,8 +83,10 @@ pub(super) fn prepare(
     Ok(())
 }
 
-fn was_inside(directory: &DataDirectory) -> bool {
-    std::fs::read(directory.path().join(LOG_PLACE)).is_ok_and(|found| found == INSIDE)
+fn was_inside(directory: &DataDirectory) -> Result<bool, DirectoryError> {
+    let path = directory.path().join(LOG_PLACE);
+    let read = || std::fs::read(&path).map_err(|source| failed(&path, "read the file", source));
+    Ok(exists(&path)? && read()? == INSIDE)
 }
 
 fn device(path: &Path) -> Option<u64> {

@@ -109,6 +109,12 @@ pub enum ServerError {
         directory.display()
     )]
     IdentityLost { directory: PathBuf },
+    #[error(
+        "{}: the directory has a checkpoint but no identity file: a restore or a salvage did not finish, or the file is \
+         lost. Move the directory away and repeat that command, or put the identity file back",
+        directory.display()
+    )]
+    CheckpointWithoutIdentity { directory: PathBuf },
     /// `--wal-dir` may name a log that was given up for lost.
     #[error("{}: this log has replaced a lost one, so the log in {} may be out of date. Start without --wal-dir, or move this log there", inside.display(), apart.display())]
     TwoLogs { inside: PathBuf, apart: PathBuf },
@@ -190,7 +196,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         import::import_etcd_data(&config).map_err(Box::new)?;
     }
     let has_force = config.force_new_cluster
-        && (force::is_marked(&config) || stateful_set::may_force(&config)?);
+        && (force::is_marked(&config)? || stateful_set::may_force(&config)?);
     if has_force {
         force::force_new_cluster(&config).map_err(Box::new)?;
     }

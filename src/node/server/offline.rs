@@ -12,14 +12,16 @@ use kontiki_engine::checkpoint::Restored;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::raft::{Membership, Position};
 use kontiki_engine::shard::event::{KnownMembers, UnknownRow};
+use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::{Replayed, Replayer};
 use kontiki_engine::shard::restart::{self, Cause, Failure, Restart, Step};
-use kontiki_engine::wal::{Cut, Damage, Geometry, LogIdentity, Outcome, Recovered};
+use kontiki_engine::wal::{Damage, Geometry, LogIdentity, Outcome, Recovered};
 
 use super::birth;
 use crate::config::Config;
 use crate::datadir::checkpoint::{Unusable, load_newest};
-use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable};
+use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable, exists};
+use crate::datadir::held::HeldFile;
 use crate::datadir::identity::{self, Identity, IdentityError};
 use crate::datadir::restored;
 use crate::datadir::survey::{SurveyError, log_files, read_log, read_segments};
@@ -63,11 +65,10 @@ pub enum OfflineError {
 /// Damaged part, and the files that must go for the rest to be used.
 pub(super) struct Loss {
     pub(super) what: String,
-    pub(super) found: Recovered,
+    pub(super) found: restart::Loss,
     pub(super) first_lost: Index,
     pub(super) last_known: Index,
     pub(super) unusable: Vec<PathBuf>,
-    pub(super) cut: Option<Cut>,
 }
 
 /// What the data of a member holds.
@@ -92,6 +93,7 @@ pub(super) struct Member {
     pub(super) geometry: Geometry,
     pub(super) identity: Identity,
     pub(super) known: KnownMembers,
+    pub(super) held: Held,
     _locked: Rc<(DataDirectory, Option<DataDirectory>)>,
 }
 
@@ -113,11 +115,11 @@ impl Member {
         let nobody = || OfflineError::NoMember {
             directory: config.data_dir.clone(),
         };
-        if config.data_dir.join(super::force::DECIDED).exists() {
+        check_readable(&config.data_dir)?;
+        if exists(&config.data_dir.join(super::force::DECIDED))? {
             return Err(OfflineError::Unfinished);
         }
         if !identity::exists(&config.data_dir) {
-            check_readable(&config.data_dir)?;
             return Err(nobody());
         }
         let directory = DataDirectory::open(&config.data_dir)?;
@@ -141,10 +143,12 @@ impl Member {
             };
             let known =
                 birth::load_known(&log).map_err(|error| OfflineError::Known(error.to_string()))?;
+            let checkpoints = directory.checkpoint_directory(shard)?;
             Ok(Member {
+                held: HeldFile::beside(&checkpoints, identity.incarnation).load()?,
                 log,
                 has_log,
-                checkpoints: directory.checkpoint_directory(shard)?,
+                checkpoints,
                 geometry: Geometry::new(SEGMENT_SIZE_BYTES),
                 shard,
                 identity: identity.clone(),
@@ -170,7 +174,12 @@ impl Member {
         if self.known.rebuild.is_some() || self.look()?.loss.is_some() {
             return Err(OfflineError::Damaged);
         }
-        let loaded = load_newest(&self.checkpoints, self.identity.cluster, self.shard)?;
+        let loaded = load_newest(
+            &self.checkpoints,
+            self.identity.cluster,
+            self.shard,
+            &self.held,
+        )?;
         let mut replayer = Replayer::default();
         let mut begin = (Index(0), None);
         if let Some(restored) = loaded.restored {
@@ -211,11 +220,17 @@ impl Member {
 
     /// Reads everything, and returns what holds and the first loss.
     pub(super) fn look(&self) -> Result<Found, OfflineError> {
-        let loaded = load_newest(&self.checkpoints, self.identity.cluster, self.shard)?;
+        let loaded = load_newest(
+            &self.checkpoints,
+            self.identity.cluster,
+            self.shard,
+            &self.held,
+        )?;
         let checkpoints = loaded.checkpoints();
         let base = checkpoints.base();
         let files = log_files(&self.log, self.geometry, self.log_identity())?;
-        let mut restart = Restart::without_cuts(self.identity.member, self.known.clone());
+        let mut restart =
+            Restart::without_cuts(self.identity.member, self.known.clone(), self.held);
         let mut step = restart.begin(files, checkpoints);
         let found = |log: &Recovered| (log.hard_state, log.last_index, log.covered);
         let ((hard_state, last_index, covered), loss) = loop {
@@ -260,14 +275,14 @@ impl Loss {
             Cause::BeginsLate(_) => (base.index.next(), last_known),
             Cause::Corrupt(damage) => (damage.index.max(base.index.next()), last_known),
             Cause::EndsEarly { last, checkpoint } => (last.next(), checkpoint),
+            Cause::BelowHeld { last, held } => (last.next(), held),
         };
         Loss {
             what: describe_loss(&loss, corrupt),
             first_lost,
-            last_known,
+            last_known: last_known.max(loss.held),
             unusable: removed.iter().map(|file| file.path.clone()).collect(),
-            cut: loss.cut(),
-            found: loss.found,
+            found: loss,
         }
     }
 }

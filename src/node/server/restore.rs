@@ -1,19 +1,24 @@
 //! `kontiki restore`: the data directory of a new member, from a snapshot.
 //!
 //! The directory begins with a checkpoint that no log leads to, as if another member had sent it. All members of a new
-//! cluster make the same checkpoint of the same file. The identity is stored last, so a directory that is not complete
-//! is never started.
+//! cluster make the same checkpoint of the same file. Import, salvage and `--force-new-cluster` write theirs here
+//! too. Each checkpoint is read back as a start reads it. The identity is stored last, so a directory that is not
+//! complete is never started.
 
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::MIB;
+use kontiki_engine::base::{ClusterId, ShardId};
 use kontiki_engine::checkpoint::CheckpointId;
+use kontiki_engine::keyspace::Keyspace;
+use kontiki_engine::keyspace::auth::AuthTable;
 pub(super) use kontiki_engine::shard::FirstState;
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::event::Member;
+use kontiki_engine::shard::held::Held;
+use kontiki_engine::shard::replay::Replayed;
 use kontiki_etcd::backup::ReadAt;
 use kontiki_etcd::backup::bbolt::{self, FileError};
 use kontiki_etcd::backup::check::check;
@@ -21,11 +26,10 @@ use kontiki_etcd::backup::import::{ImportError, import};
 use sha2::{Digest, Sha256};
 
 use super::ServerError;
-use super::birth::{self, texts};
+use super::birth::{self, Stored, texts};
 use super::manifest::{self, Manifest};
 use crate::config::Founding;
-use crate::datadir::checkpoint::PacedFile;
-use crate::datadir::checkpoint::store_received;
+use crate::datadir::checkpoint::{PacedFile, load_newest, store_received};
 use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable, permission};
 use crate::datadir::identity::Identity;
 
@@ -74,6 +78,12 @@ pub enum RestoreError {
     NotEmpty { path: PathBuf },
     #[error("{}: cannot write the state: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
+    #[error(
+        "{}: a member could not start on the state that was written: {reason}. The source is unchanged. Check the disk, \
+         and the limits in docs/reference/limits.md",
+        path.display()
+    )]
+    ReadBack { path: PathBuf, reason: String },
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error(transparent)]
@@ -207,13 +217,13 @@ impl NewMember<'_> {
             root.keyspace.restore_leases_of(&mut other.keyspace);
         }
         let restored_from = FirstState::restored_from(&states);
-        for (shard, state) in self.prefixes.shards().zip(states) {
-            self.store(directory, shard, state)?;
-        }
+        let shards = self.prefixes.shards().zip(states);
+        let stored = shards.map(|(shard, state)| self.store(directory, shard, state));
+        let stored = stored.collect::<Result<Vec<_>, _>>()?;
         Ok(birth::restored(
             self.founding,
             self.prefixes,
-            restored_from,
+            (restored_from, &stored),
             self.name,
             directory,
             logs,
@@ -225,7 +235,7 @@ impl NewMember<'_> {
         directory: &DataDirectory,
         shard: ShardId,
         mut state: FirstState,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<Stored, RestoreError> {
         if !self.prefixes.is_empty() {
             state.keyspace.share_leases();
         }
@@ -237,12 +247,65 @@ impl NewMember<'_> {
         });
         let cluster = self.prefixes.cluster_id(self.founding.cluster_id);
         let index = state.position.index;
+        let written = Summary::of(&state.keyspace, &state.auth);
         let blocks = state.checkpoint((cluster, shard), members);
         store_received(&checkpoints, index, blocks).map_err(|source| RestoreError::Write {
             path: checkpoints.clone(),
             source,
+        })?;
+        read_back(&checkpoints, (cluster, shard), &written).map_err(|reason| {
+            RestoreError::ReadBack {
+                path: checkpoints,
+                reason,
+            }
         })
     }
+}
+
+/// Figures of a state that must be the same after it is read back.
+#[derive(Debug, PartialEq, Eq)]
+struct Summary {
+    revisions: [i64; 2],
+    lease_count: usize,
+    has_auth: bool,
+    users_and_roles: [usize; 2],
+}
+
+impl Summary {
+    fn of(keyspace: &Keyspace, auth: &AuthTable) -> Summary {
+        Summary {
+            revisions: [keyspace.compacted_revision(), keyspace.committed_revision()],
+            lease_count: keyspace.lease_count(),
+            has_auth: auth.is_enabled(),
+            users_and_roles: [auth.users().len(), auth.roles().len()],
+        }
+    }
+}
+
+/// Loads the checkpoint from the disk, as a start does. The error is the reason why a start would not serve `written`.
+fn read_back(
+    checkpoints: &Path,
+    (cluster, shard): (ClusterId, ShardId),
+    written: &Summary,
+) -> Result<Stored, String> {
+    let loaded = load_newest(checkpoints, cluster, shard, &Held::default());
+    let loaded = loaded.map_err(|error| error.to_string())?;
+    if let Some(file) = loaded.unusable.first() {
+        return Err(file.source.to_string());
+    }
+    let restored = loaded.restored.ok_or("the checkpoint is missing")?;
+    let has_large_values = restored.has_large_values;
+    let replayed = Replayed::from_checkpoint(restored, loaded.source);
+    let mut replayed = replayed.map_err(|error| error.to_string())?;
+    let keyspace = std::mem::take(replayed.keyspace_mut());
+    let found = Summary::of(&keyspace, replayed.auth());
+    if found != *written {
+        return Err(format!("it has {found:?} instead of {written:?}"));
+    }
+    Ok(Stored {
+        held: loaded.held.expect("the rows of the checkpoint are known"),
+        has_large_values,
+    })
 }
 
 pub(super) fn refuse_content(path: &Path) -> Result<(), RestoreError> {

@@ -187,7 +187,8 @@ impl Member {
         }
         // An earlier start may have cut the log.
         let committed = self.known.rebuild.as_ref().map(|rebuild| rebuild.through);
-        salvaged.gaps = salvaged.state.end_log(committed.unwrap_or_default());
+        let committed = committed.unwrap_or_default().max(self.held.index);
+        salvaged.gaps = salvaged.state.end_log(committed);
         Ok(salvaged)
     }
 

@@ -21,11 +21,13 @@ use crate::config::Config;
 use crate::datadir::checkpoint::CheckpointThread;
 use crate::datadir::directory::DataDirectory;
 use crate::datadir::diverged;
+use crate::datadir::held::HeldFile;
 use crate::datadir::identity::{self, Identity};
 use crate::datadir::log::LogWriter;
 use crate::datadir::segments::{DiskSettings, DiskThread};
 use crate::driver::active::open_active;
 use crate::driver::core::{Ending, ShardCore, Turns};
+use crate::driver::recorder::Recorder;
 use crate::driver::recovery::{self, GroupRecord, RecoveryError, ShardPaths, recover};
 use crate::driver::router::{Doorbell, Outbound, Router};
 use crate::driver::scrub::{self, Scrubbed};
@@ -219,6 +221,8 @@ async fn recover_shard(
     )?;
     let (answers, checkpoint_responses) = mailbox(CHECKPOINT_RESPONSES_MAX);
     let checkpoint_thread = CheckpointThread::start(checkpoints.clone(), answers)?;
+    let record = HeldFile::beside(checkpoints, settings.incarnation);
+    let recorder = Recorder::start(paths.clone(), record, &log)?;
     let writer = LogWriter::start(shared.mode);
     if let Some(sequence) = log.active {
         let path = directory.join(sequence.file_name());
@@ -271,6 +275,7 @@ async fn recover_shard(
         disk_responses,
         checkpoints: checkpoint_thread,
         checkpoint_responses,
+        recorder,
         log_directory: directory.clone(),
         doorbell: line.doorbell,
         local: line.outbound,

@@ -174,6 +174,10 @@ impl Disk {
         if *bytes == whole {
             return false;
         }
+        // Some of the files that lose their end vanish as a whole.
+        if damage == Damage::Lost && bytes.len() < whole.len() / 4 {
+            newest.remove();
+        }
         self.spoiled = Some((name, whole));
         true
     }

@@ -27,7 +27,7 @@ pub enum Loss {
     Everything,
     /// All files with a header; the next one, still without, stays.
     Begun,
-    /// Files from one on, so that the log ends before an own checkpoint.
+    /// Files from one on, so that the log ends before an own checkpoint, or before the recorded index.
     Tail,
     /// The same, except the next file, which has no header yet.
     TailBegun,
@@ -113,8 +113,12 @@ impl Disk {
         }
         self.sync(now);
         let begun = self.begun();
-        // Only an own checkpoint within the tail proves that the tail existed, also below a received one.
-        let own = self.led_to(Index(u64::MAX));
+        // An own checkpoint within the tail proves that the tail existed, also below a received one. So does the record,
+        // unless a checkpoint satisfies it.
+        let mut own = self.led_to(Index(u64::MAX));
+        if self.checkpoints.keys().all(|name| name.0 < self.held.index) {
+            own = self.held.index;
+        }
         let led_to = |(_, first): &&(SegmentSequence, Index)| *first <= own;
         let tails = begun.iter().skip(1).take_while(led_to).count();
         let (first, keeps_next) = match loss {
@@ -202,6 +206,12 @@ impl Disk {
     /// Accepts that files of the log are gone.
     pub fn accept_loss(&mut self) {
         self.lost = None;
+    }
+
+    /// Accepts that a checkpoint is gone, if it is.
+    pub fn accept_missing_checkpoint(&mut self) {
+        self.spoiled
+            .take_if(|(name, _)| !self.checkpoints.contains_key(name));
     }
 }
 

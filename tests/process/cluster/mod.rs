@@ -12,6 +12,7 @@ mod group;
 mod leaders;
 mod local;
 mod locks;
+mod lost_state;
 mod members;
 mod migrate;
 mod peak_memory;

@@ -210,6 +210,7 @@ fn a_first_start_that_was_killed() {
         let options = without_segments(&scratch);
         let log = log_directory(&options);
         std::fs::remove_file(log.join("begun")).expect("it had begun");
+        std::fs::remove_file(log.with_file_name("held")).expect("it had held entries");
         if has_segment {
             let segment = File::create(log.join(SegmentSequence(1).file_name()));
             let segment = segment.expect("made");

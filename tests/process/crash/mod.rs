@@ -3,7 +3,7 @@
 //! `KONTIKI_BIN` names another binary, `KONTIKI_CRASH_CYCLES` and `KONTIKI_CRASH_SEED` the length and the
 //! seed of the kill -9 test; see `docs/internals/testing.md`.
 
-mod checkpoints;
+pub(crate) mod checkpoints;
 mod cycles;
 mod damage;
 mod disk_full;

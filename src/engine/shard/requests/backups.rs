@@ -23,6 +23,7 @@ impl Shard {
         let key = self.requests.add(origin, deadline, Awaits::Read);
         // Nothing is committed before the first entry.
         let index = self.state.keyspace.committed_index().max(Index(1));
+        let index = index.max(self.lost_through());
         self.requests.backups.push((index, key, caller));
     }
 

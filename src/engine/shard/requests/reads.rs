@@ -202,7 +202,10 @@ impl Shard {
         let is_early_watch = matches!(request, ReadRequest::Changes(_))
             && caller != Caller::Member
             && self.requests.reads.confirmed == Round::default();
-        let is_linearizable = is_linearizable(&request) || is_early_watch;
+        // A member that is being rebuilt may lack keys that it has served, and even its users. Probes show no data.
+        let is_probe = matches!(request, ReadRequest::Range(_)) && caller == Caller::Member;
+        let lacks_state = self.state.keyspace.committed_index() < self.lost_through() && !is_probe;
+        let is_linearizable = is_linearizable(&request) || is_early_watch || lacks_state;
         let key = self.requests.add(origin, deadline, Awaits::Read);
         let read = QueuedRead {
             key,

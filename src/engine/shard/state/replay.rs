@@ -76,6 +76,7 @@ impl Replayed {
             rows,
             keyspace,
             size_bytes,
+            ..
         } = restored;
         let id = origin.id();
         Ok(Replayed {

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
 use kontiki_engine::base::{ClusterId, Index, ShardId};
 use kontiki_engine::checkpoint::{CheckpointError, CheckpointId, Reader, Restored, Source};
+use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::restart::Checkpoints;
 
 use crate::datadir::directory::{DirectoryError, files_in};
-use crate::datadir::read::read_ahead;
+use crate::datadir::read::{failed, read_ahead};
 
 /// Returns the checkpoints of a directory, the newest first. Of two at one index, the received one comes first, because
 /// it promises less about the log.
@@ -42,6 +43,9 @@ pub enum FileError {
         /// Index of the content.
         found: Index,
     },
+    /// The content contradicts the record of the directory.
+    #[error("the checkpoint comes from another restore, or from another cluster with the same id")]
+    OtherHistory,
 }
 
 /// Checkpoint that cannot be used.
@@ -63,6 +67,8 @@ pub struct Unusable {
 pub struct Loaded {
     /// State of the newest intact checkpoint.
     pub restored: Option<Restored>,
+    /// Record of that checkpoint alone.
+    pub held: Option<Held>,
     /// Origin of that checkpoint.
     pub source: Source,
     /// Highest index, up to that checkpoint's, to which the log once led ([`kontiki_engine::wal::Checkpoint::led_to`]). Taken
@@ -85,27 +91,31 @@ impl Loaded {
     }
 }
 
-/// Loads the newest intact checkpoint. Blocks while it reads the files.
+/// Loads the newest intact checkpoint that agrees with the record `held`. Blocks while it reads the files.
 ///
 /// # Errors
-/// The directory cannot be listed.
+/// The directory cannot be listed, or this process may not read a file.
 pub fn load_newest(
     directory: &Path,
     cluster: ClusterId,
     shard: ShardId,
+    held: &Held,
 ) -> Result<Loaded, DirectoryError> {
     let mut loaded = Loaded::default();
     let found = checkpoints_in(directory)?;
     let own = |&(index, source, _): &(Index, Source, _)| (source == Source::Log).then_some(index);
     let own: Vec<Index> = found.iter().filter_map(own).collect();
     for (index, origin, path) in found {
-        match load(&path, index, cluster, shard) {
-            Ok(restored) => {
-                loaded.restored = Some(restored);
+        match load(&path, index, (cluster, shard), held) {
+            Ok((restored, held)) => {
+                (loaded.restored, loaded.held) = (Some(restored), held);
                 loaded.source = origin;
                 let led_to = own.into_iter().find(|&own| own <= index);
                 loaded.led_to = led_to.unwrap_or_default();
                 break;
+            }
+            Err(FileError::Io(source)) if source.kind() == io::ErrorKind::PermissionDenied => {
+                return Err(failed(&path, "read the file", source));
             }
             Err(source) => loaded.unusable.push(Unusable {
                 path,
@@ -121,9 +131,9 @@ pub fn load_newest(
 fn load(
     path: &Path,
     index: Index,
-    cluster: ClusterId,
-    shard: ShardId,
-) -> Result<Restored, FileError> {
+    (cluster, shard): (ClusterId, ShardId),
+    held: &Held,
+) -> Result<(Restored, Option<Held>), FileError> {
     let mut reader = Reader::new(cluster, shard);
     read_ahead(path, |piece| {
         piece
@@ -135,5 +145,9 @@ fn load(
     if found != index {
         return Err(FileError::Renamed { found });
     }
-    Ok(restored)
+    let own = Held::of_checkpoint(&restored);
+    if own.is_some_and(|own| own.contradicts(held)) {
+        return Err(FileError::OtherHistory);
+    }
+    Ok((restored, own))
 }

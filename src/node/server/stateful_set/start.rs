@@ -105,8 +105,9 @@ impl Pod<'_> {
     fn vacancy(&self) -> Result<Option<ClusterId>, ServerError> {
         let log = self.directory.log_path(ShardId::ROOT);
         let Ok(Some(identity)) = identity::load(self.directory) else {
-            let has_data =
-                identity::exists(self.directory.path()) || log.exists() && birth::has_log(&log)?;
+            let has_data = identity::exists(self.directory.path())
+                || birth::has_log(&log)?
+                || birth::has_checkpoint(self.directory)?;
             return Ok((!has_data).then_some(ClusterId(0)));
         };
         if !removed::is_marked(&log)? {

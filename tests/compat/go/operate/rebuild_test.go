@@ -81,6 +81,8 @@ func TestDivergence(t *testing.T) {
 						other := t.TempDir() + "/other"
 						wrong(other, cluster)
 						member.Must(exec.Command("cp", "-a", other+"/shard-0/checkpoints", directory+"/shard-0").Output())
+						// The record would reveal the other checkpoint at the start.
+						member.Must(0, os.Remove(directory+"/shard-0/held"))
 					}
 					isFirst = false
 				},

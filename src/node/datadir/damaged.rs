@@ -1,0 +1,70 @@
+//! The directory `damaged`, within those of the log and of the checkpoints: files that a cut has taken out of use.
+//!
+//! A member cannot know at a cut whether its peers are intact, so these files may be the last copy of some data. They
+//! are removed only when a rebuild is complete. Each cut has a numbered directory, because a new log repeats the names
+//! of the old one. Blocks: call it on background threads only.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::directory::{DirectoryError, exists, explain, make_directory, sync_directory};
+
+const DIRECTORY: &str = "damaged";
+
+/// Moves files of `directory` aside in their order, after a copy of `copied`. Durable.
+pub(super) fn set_aside(
+    directory: &Path,
+    copied: Option<&Path>,
+    moved: &[PathBuf],
+) -> Result<(), DirectoryError> {
+    if copied.is_none() && moved.is_empty() {
+        return Ok(());
+    }
+    let aside = make_next(directory)?;
+    let target = |path: &Path| aside.join(path.file_name().unwrap_or_default());
+    if let Some(path) = copied {
+        let copy = fs::copy(path, target(path)).and_then(|_| File::open(target(path))?.sync_all());
+        copy.map_err(|source| {
+            // Each further attempt would leave another part. The original is unchanged.
+            let _ = fs::remove_dir_all(&aside);
+            explain(path, "keep a copy of the damaged file", source)
+        })?;
+    }
+    for path in moved {
+        fs::rename(path, target(path)).map_err(|source| explain(path, "move the file", source))?;
+    }
+    sync_directory(&aside)?;
+    sync_directory(directory)?;
+    tracing::warn!(
+        "{}: the damaged files are kept here until this member is rebuilt; remove them sooner only if the data is safe \
+         elsewhere",
+        aside.display()
+    );
+    Ok(())
+}
+
+/// Removes the files that were set aside in `directory`.
+///
+/// # Errors
+/// [`DirectoryError`].
+pub fn discard(directory: &Path) -> Result<(), DirectoryError> {
+    let path = directory.join(DIRECTORY);
+    match fs::remove_dir_all(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(|source| explain(&path, "remove the directory", source)),
+    }
+}
+
+fn make_next(directory: &Path) -> Result<PathBuf, DirectoryError> {
+    let all = directory.join(DIRECTORY);
+    let mut number = 1;
+    while exists(&all.join(number.to_string()))? {
+        number += 1;
+    }
+    let next = all.join(number.to_string());
+    make_directory(&next)?;
+    sync_directory(&all)?;
+    sync_directory(directory)?;
+    Ok(next)
+}

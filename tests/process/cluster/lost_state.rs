@@ -1,0 +1,269 @@
+//! A member never serves less than its directory once held, and never deletes its only copy of the state.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kontiki_harness::client::block_on;
+use kontiki_harness::server::Server;
+
+use crate::cluster::group::{Group, TIME_MAX, program};
+
+const FIRST: &str = "checkpoints/received-0000000000000002";
+const SEGMENT: &str = "shard-0/wal/0000000000000001.wal";
+
+/// Runs a command on the directory of a stopped member. Returns its exit code and its output.
+fn offline(group: &Group, member: usize, words: &[&str]) -> (Option<i32>, String) {
+    let mut command = Command::new(program());
+    command.args(words).arg("--data-dir");
+    let output = command.arg(&group.options[member].data_dir).output();
+    let output = output.expect("the program runs");
+    let said = String::from_utf8([output.stdout, output.stderr].concat());
+    (output.status.code(), said.expect("text"))
+}
+
+/// Checks that `verify` and a start both fail with this text.
+#[track_caller]
+fn assert_refused(group: &Group, text: &str) {
+    let (code, said) = offline(group, 0, &["verify"]);
+    assert!(code == Some(1) && said.contains(text), "{said}");
+    assert!(said.contains("DAMAGE"), "{said}");
+    let (status, said) = group.options[0].run_to_end(TIME_MAX).expect("an end");
+    assert!(status.code() == Some(1) && said.contains(text), "{said}");
+}
+
+#[track_caller]
+fn assert_serves(group: &Group, member: usize, key: &str, value: &str) {
+    let found = group.ctl(member, &format!("get {key} --print-value-only"));
+    assert_eq!(found.as_deref().map(str::trim), Ok(value));
+}
+
+fn stop(group: &mut Group, member: usize) {
+    let server = group.servers[member].take().expect("it runs");
+    assert!(server.terminate(TIME_MAX).expect("an end").success());
+}
+
+/// Puts `value` at `k` and `p/k`, and returns a backup.
+fn backup(group: &Group, value: &str) -> PathBuf {
+    let path = group.home().join(value);
+    for words in ["put k", "put p/k"] {
+        group.ctl(0, &format!("{words} {value}")).expect("a put");
+    }
+    let saved = group.ctl(0, &format!("backup {}", path.display()));
+    saved.expect("a backup");
+    path
+}
+
+fn restore_anew(group: &Group, member: usize, backup: &Path) {
+    let data = &group.options[member].data_dir;
+    let _ = fs::remove_dir_all(data);
+    group.restore(member, backup, data);
+}
+
+/// Returns the newest checkpoint of the root shard.
+fn checkpoint_in(data: &Path) -> PathBuf {
+    let found = crate::crash::checkpoints::checkpoints(data);
+    found.into_iter().max().expect("a checkpoint")
+}
+
+fn shorten(path: &Path) -> Vec<u8> {
+    let mut bytes = fs::read(path).expect("a file");
+    bytes.truncate(bytes.len() / 2);
+    fs::write(path, &bytes).expect("written");
+    bytes
+}
+
+/// Goal: a restored single member stops if the checkpoint of any shard is gone, short, or from another restore, before and
+/// after its first start. It leaves the file alone, and serves once the right one is back.
+#[test]
+fn restored_member_without_its_checkpoint() {
+    let mut group = Group::prepare("restored", 1, &["--shard-prefixes=p/"]);
+    group.start_missing();
+    let [older, newer] = ["older", "newer"].map(|value| backup(&group, value));
+    group.kill(0);
+    let (data, other) = (group.options[0].data_dir.clone(), group.home().join("o"));
+    group.restore(0, &older, &other);
+    restore_anew(&group, 0, &newer);
+    let check = |group: &Group, path: &Path, foreign: Option<PathBuf>, missing: &str| {
+        let whole = fs::read(path).expect("a checkpoint");
+        let name = path.to_str().expect("text");
+        let short = shorten(path);
+        assert_refused(group, name);
+        assert_eq!(fs::read(path).expect("still there"), short);
+        fs::remove_file(path).expect("removed");
+        assert_refused(group, missing);
+        if let Some(foreign) = foreign {
+            fs::copy(foreign, path).expect("copied");
+            assert_refused(group, "comes from another restore");
+        }
+        fs::write(path, whole).expect("written");
+    };
+    let (root, held) = (Path::new("shard-0").join(FIRST), "has held index 2");
+    check(&group, &data.join(&root), Some(other.join(&root)), held);
+    // Released versions wrote no record.
+    fs::remove_file(data.join("shard-0/held")).expect("a record");
+    check(&group, &data.join(&root), None, held);
+    let prefix = Path::new("shard-1").join(FIRST);
+    check(&group, &data.join(&prefix), Some(other.join(&prefix)), held);
+
+    group.start_missing();
+    assert_serves(&group, 0, "p/k", "newer");
+    stop(&mut group, 0);
+    let missing = "the checkpoint at index 2 is missing";
+    check(
+        &group,
+        &checkpoint_in(&data),
+        Some(other.join(&root)),
+        missing,
+    );
+    group.start_missing();
+    assert_serves(&group, 0, "k", "newer");
+}
+
+/// Goal: the directories of a salvage and of a forced new cluster are guarded like restored ones. Without an identity,
+/// their checkpoint is not taken for an empty directory.
+#[test]
+fn salvaged_and_forced_members() {
+    let mut group = Group::prepare("forced", 1, &[]);
+    group.start_missing();
+    group.ctl(0, "put k kept").expect("a put");
+    let added = group.ctl(0, "member add l --learner --peer-urls=http://127.0.0.1:1");
+    added.expect("a learner");
+    stop(&mut group, 0);
+    let mut forced = group.options[0].clone();
+    forced.extra.push("--force-new-cluster".to_owned());
+    let server = Server::start(&forced).expect("a start");
+    server.terminate(TIME_MAX).expect("an end");
+    let salvaged = group.home().join("salvaged");
+    let words = ["recover", "--salvage", salvaged.to_str().expect("text")];
+    assert_eq!(offline(&group, 0, &words).0, Some(0));
+    fs::remove_file(checkpoint_in(&forced.data_dir)).expect("removed");
+    assert_refused(&group, "is missing");
+
+    group.options[0].data_dir = salvaged.clone();
+    let (path, away) = (checkpoint_in(&salvaged), group.home().join("away"));
+    fs::rename(&path, &away).expect("moved");
+    assert_refused(&group, "has held index 2");
+    fs::rename(&away, &path).expect("moved");
+    fs::remove_file(salvaged.join("identity")).expect("removed");
+    fs::rename(salvaged.join("identity.copy"), &away).expect("moved");
+    let (_, said) = group.options[0].run_to_end(TIME_MAX).expect("an end");
+    assert!(said.contains("a checkpoint but no identity"), "{said}");
+    fs::rename(&away, salvaged.join("identity.copy")).expect("moved");
+    group.start_missing();
+    assert_serves(&group, 0, "k", "kept");
+}
+
+/// Goal: an older copy of the newest segment is noticed, after a kill and after a stop, until the operator accepts the loss.
+#[test]
+fn older_copy_of_the_log() {
+    let mut group = Group::prepare("older", 1, &[]);
+    group.start_missing();
+    group.ctl(0, "put k older").expect("a put");
+    stop(&mut group, 0);
+    let data = group.options[0].data_dir.clone();
+    let older = fs::read(data.join(SEGMENT)).expect("a segment");
+    let record = || fs::read(data.join("shard-0/held")).unwrap_or_default();
+    for is_killed in [false, true] {
+        group.start_missing();
+        assert_serves(&group, 0, "k", "older");
+        let before = record();
+        group.ctl(0, "put k newer").expect("a put");
+        if is_killed {
+            block_on(group.wait(|_| (record() != before).then_some(())));
+            group.kill(0);
+        } else {
+            stop(&mut group, 0);
+        }
+        fs::write(data.join(SEGMENT), &older).expect("written");
+        assert_refused(&group, "replaced by an older copy");
+        let (code, said) = offline(&group, 0, &["recover", "--accept-cut"]);
+        assert!(
+            code == Some(0) && said.contains("Lost: everything from"),
+            "{said}"
+        );
+    }
+}
+
+/// Goal: a checkpoint of another cluster is not used, although equal flags have given it the same cluster id.
+#[test]
+fn checkpoint_of_a_cluster_with_the_same_id() {
+    let mut group = Group::prepare("same-id", 1, &[]);
+    let (data, foreign) = (group.options[0].data_dir.clone(), group.home().join("f"));
+    group.start_missing();
+    backup(&group, "foreign");
+    stop(&mut group, 0);
+    fs::rename(&data, &foreign).expect("moved");
+    group.start_missing();
+    for words in ["put k own", "put other 1", "put other 2"] {
+        group.ctl(0, words).expect("a put");
+    }
+    stop(&mut group, 0);
+    let foreign = checkpoint_in(&foreign);
+    let name = foreign.file_name().expect("a name");
+    fs::copy(&foreign, data.join("shard-0/checkpoints").join(name)).expect("copied");
+    group.start_missing();
+    assert_serves(&group, 0, "k", "own");
+}
+
+/// Goal: restored members that all have a damaged checkpoint serve no read and keep the files. One such member is rebuilt
+/// from its peers, and only then removes its file. The last member of that cluster stops instead of cutting its data.
+#[test]
+fn restored_cluster() {
+    let mut source = Group::prepare("source", 1, &[]);
+    source.start_missing();
+    let saved = backup(&source, "saved");
+    source.kill(0);
+    let mut group = Group::prepare("all-lost", 3, &[]);
+    let data = Vec::from_iter(group.options.iter().map(|member| member.data_dir.clone()));
+    let first = |member: usize| data[member].join("shard-0").join(FIRST);
+    let aside = |member: usize| {
+        data[member].join("shard-0/checkpoints/damaged/1/received-0000000000000002")
+    };
+    let mut short = Vec::new();
+    for member in 0..3 {
+        restore_anew(&group, member, &saved);
+        short = shorten(&first(member));
+    }
+    group.start_missing();
+    let read = group.ctl(0, "get k --consistency=s --command-timeout=1s");
+    assert!(
+        read.as_ref().is_err_and(|said| said.contains("deadline")),
+        "{read:?}"
+    );
+    for member in 0..3 {
+        group.kill(member);
+        assert_eq!(fs::read(aside(member)).expect("set aside"), short);
+        assert_eq!(offline(&group, member, &["verify"]).0, Some(1));
+        restore_anew(&group, member, &saved);
+    }
+
+    shorten(&first(0));
+    group.start_missing();
+    block_on(group.wait(|_| (!aside(0).exists()).then_some(())));
+    assert_serves(&group, 0, "k --consistency=s", "saved");
+
+    let members = group.ctl(0, "member list").expect("a list");
+    for member in [2, 1] {
+        let url = group.options[member].peer_url();
+        let line = members.lines().find(|line| line.contains(&url));
+        let id = line.and_then(|line| line.split(',').next()).expect("an id");
+        // The cluster refuses a removal while it counts a member as unhealthy.
+        let is_gone = || {
+            group
+                .ctl(0, "member list")
+                .is_ok_and(|list| !list.contains(&url))
+        };
+        block_on(group.wait(|_| {
+            let _ = group.ctl(0, &format!("member remove {id}"));
+            is_gone().then_some(())
+        }));
+        group.kill(member);
+    }
+    group.ctl(0, "put k alone").expect("a put");
+    stop(&mut group, 0);
+    let path = checkpoint_in(&data[0]);
+    let short = shorten(&path);
+    assert_refused(&group, path.to_str().expect("text"));
+    assert_eq!(fs::read(&path).expect("still there"), short);
+}
