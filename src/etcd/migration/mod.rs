@@ -9,6 +9,7 @@
 //! ```
 
 mod replay;
+pub mod snap;
 pub mod wal;
 
 use kontiki_engine::base::{Index, MemberId, Term};
@@ -16,6 +17,7 @@ use kontiki_engine::checkpoint::CheckpointId;
 use kontiki_engine::shard::FirstState;
 use prost::Message as _;
 
+use self::snap::Configuration;
 use self::wal::Log;
 use crate::api::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::backup::ReadAt;
@@ -26,7 +28,10 @@ use crate::backup::import::{ImportError, damaged, import};
 #[derive(Debug, thiserror::Error)]
 pub enum MigrationError {
     #[error("{0}. Restore a snapshot into a new directory with `kontiki restore`")]
-    Database(#[from] ImportError),
+    Database(#[source] ImportError),
+    /// A snapshot would exceed the same limit.
+    #[error(transparent)]
+    Limit(ImportError),
     #[error(
         "this etcd has {0} members, and only a single member can be imported. Save a snapshot of the running cluster, \
          and run `kontiki restore` for each member"
@@ -49,16 +54,28 @@ pub enum MigrationError {
     Unapplied { index: u64, kind: &'static str },
 }
 
+impl From<ImportError> for MigrationError {
+    fn from(error: ImportError) -> MigrationError {
+        match error {
+            ImportError::TooLarge { .. } | ImportError::TooManyUsers => {
+                MigrationError::Limit(error)
+            }
+            _ => MigrationError::Database(error),
+        }
+    }
+}
+
 impl From<FileError> for MigrationError {
     fn from(error: FileError) -> MigrationError {
         MigrationError::Database(error.into())
     }
 }
 
-/// Database of the only member of a cluster.
+/// Database of a member.
 pub struct Database<'a, R: ?Sized> {
     file: File<'a, R>,
-    member: MemberId,
+    /// Members that have a record. After a restore, those of the old cluster may be among them.
+    members: Vec<MemberId>,
     /// Index of the last entry whose effects the database has: etcd's consistent index.
     pub applied: u64,
     has_alarm: bool,
@@ -71,16 +88,13 @@ impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
     /// [`MigrationError`].
     pub fn open(source: &'a R, size_bytes: u64) -> Result<Database<'a, R>, MigrationError> {
         let file = File::open(source, size_bytes)?;
-        let (mut member, mut member_count) = (None, 0);
+        let mut members = Vec::new();
         file.bucket("members", &mut |key, _| {
             let id = str::from_utf8(key).ok();
             let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-            member = Some(MemberId(id.ok_or_else(|| damaged("members", key))?));
-            member_count += 1;
+            members.push(MemberId(id.ok_or_else(|| damaged("members", key))?));
             Ok::<_, ImportError>(())
         })?;
-        let member = member.filter(|_| member_count == 1);
-        let member = member.ok_or(MigrationError::Members(member_count))?;
         let mut applied = 0;
         file.bucket("meta", &mut |key, value| {
             if key == b"consistent_index" {
@@ -99,20 +113,32 @@ impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
         })?;
         Ok(Database {
             file,
-            member,
+            members,
             applied,
             has_alarm,
         })
     }
 
-    /// Returns the state that etcd would have after a start. A single member commits all entries of its log then.
+    /// Returns whether only a [`Configuration`] can show that this is a single member.
+    #[must_use]
+    pub fn lists_several_members(&self) -> bool {
+        self.members.len() > 1
+    }
+
+    /// Returns the state that etcd would have after a start. A single member commits all entries of its log then. With a
+    /// `configuration`, the log was read since its index.
     ///
     /// # Errors
     /// [`MigrationError`].
-    pub fn convert(&self, log: &Log) -> Result<FirstState, MigrationError> {
-        if log.member != self.member {
+    pub fn convert(
+        &self,
+        log: &Log,
+        configuration: Option<&Configuration>,
+    ) -> Result<FirstState, MigrationError> {
+        let member = only_member(&self.members, log, configuration)?;
+        if log.member != member {
             return Err(MigrationError::OtherMember {
-                database: self.member,
+                database: member,
                 log: log.member,
             });
         }
@@ -133,6 +159,25 @@ impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
             keyspace: state.keyspace,
             auth: state.auth,
         })
+    }
+}
+
+/// Returns the single member among those that have a record. A record is stale if the configuration lacks its member, and
+/// no later entry names it.
+fn only_member(
+    records: &[MemberId],
+    log: &Log,
+    configuration: Option<&Configuration>,
+) -> Result<MemberId, MigrationError> {
+    let is_current = |MemberId(id): &MemberId| {
+        configuration
+            .is_none_or(|known| known.members.contains(id) || log.changed_members.contains(id))
+    };
+    let members: Vec<MemberId> = records.iter().copied().filter(is_current).collect();
+    match members[..] {
+        [member] => Ok(member),
+        [] => Err(MigrationError::Members(records.len())),
+        _ => Err(MigrationError::Members(members.len())),
     }
 }
 

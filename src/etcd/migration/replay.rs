@@ -3,12 +3,17 @@
 //! etcd logs requests, not effects, so the log also has requests that failed. Keys, leases and compactions are evaluated
 //! here. An entry is rejected if its outcome depends on rules that differ between etcd's versions: permissions, changes
 //! of users, members and alarms.
+//!
+//! etcd 3.4 advances the index in its database only with a write, and not when it enables authentication. So even after
+//! a clean stop, its log ends with such entries. They are skipped if they change nothing under any of these rules.
 
 use bytes::Bytes;
 use kontiki_engine::base::{LeaseId, MemberId};
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::apply::ApplyJob;
-use kontiki_engine::keyspace::auth::{AuthTable, ROOT};
+use kontiki_engine::keyspace::auth::{
+    Access, AuthTable, Change, Checker, MergedPermissions, Need, Principal, Proof, ROOT,
+};
 use kontiki_engine::keyspace::effects::Effect;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::revision::View;
@@ -39,6 +44,12 @@ const LEASE_REVOKE: u64 = 9;
 const ALARM: u64 = 10;
 const LEASE_CHECKPOINT: u64 = 11;
 pub(super) const HEADER: u64 = 100;
+pub(super) const AUTH_ENABLE: u64 = 1000;
+const AUTH_DISABLE: u64 = 1011;
+pub(super) const USER_ADD: u64 = 1100;
+const USER_DELETE: u64 = 1101;
+const ROLE_ADD: u64 = 1200;
+const ROLE_DELETE: u64 = 1201;
 /// Requests that change nothing that is imported: a range, a login, the status of authentication, reads of users and
 /// roles, the cluster's version, a member's attributes, and a downgrade.
 const HARMLESS: [u64; 12] = [
@@ -82,17 +93,20 @@ pub(super) fn apply(
             return Ok(());
         }
         ALARM => return Err("a change of an alarm"),
-        1000..1300 => return Err("a change of users, roles or authentication"),
+        AUTH_ENABLE..1300 if leaves_auth_unchanged(&state.auth, kind, message) => return Ok(()),
+        AUTH_ENABLE..1300 => return Err("a change of users, roles or authentication"),
         PUT..=LEASE_CHECKPOINT if has_alarm => return Err("a write during an alarm"),
-        PUT | DELETE_RANGE | TXN | LEASE_REVOKE if !is_root(&state.auth, &header) => {
-            return Err("a write whose permissions must be checked");
-        }
+        PUT if is_denied(state, &header, message) => return Ok(()),
         PUT..=LEASE_CHECKPOINT => {}
         _ => return Err(UNKNOWN),
     }
+    let is_checked = matches!(kind, PUT | DELETE_RANGE | TXN | LEASE_REVOKE);
+    let is_permitted = !is_checked || is_root(&state.auth, &header);
     let keyspace = &mut state.keyspace;
     let planned = plan(keyspace, kind, entry.data.slice_ref(message)).or(Err(UNKNOWN))?;
     match planned {
+        Ok(plan) if plan.effects.is_empty() => {}
+        Ok(_) if !is_permitted => return Err("a write whose permissions must be checked"),
         Ok(plan) => commit(keyspace, plan.effects),
         Err(KeyspaceError::Limit(_)) => return Err("a write above a limit"),
         // The request has failed in etcd too.
@@ -122,6 +136,38 @@ fn is_root(auth: &AuthTable, header: &Header) -> bool {
     !auth.is_enabled()
         || header.auth_revision >= auth.revision()
             && user.is_ok_and(|user| user.roles.contains(ROOT))
+}
+
+/// Returns whether every version of etcd rejects this put, because no role of its caller may write the key.
+fn is_denied(state: &Imported, header: &Header, put: &[u8]) -> bool {
+    let Ok(put) = pb::PutRequest::decode(put) else {
+        return false;
+    };
+    let caller = Principal {
+        name: header.user.as_str().into(),
+        proof: Proof::Certificate,
+    };
+    let mut merged = MergedPermissions::default();
+    let mut checker = Checker::new(&state.auth, Some(&caller), &state.keyspace, &mut merged);
+    state.auth.is_enabled()
+        && checker
+            .check(Need::Keys(Access::Write, &put.key, &[]))
+            .is_err()
+}
+
+/// Returns whether a request about users, roles or authentication changes nothing, whether or not etcd permits it.
+fn leaves_auth_unchanged(auth: &AuthTable, kind: u64, message: &[u8]) -> bool {
+    // Each of these requests has its name in the same field.
+    let name = pb::AuthRoleAddRequest::decode(message).map(|request| request.name);
+    match (kind, name) {
+        (AUTH_ENABLE, _) => auth.check(&Change::Enable) != Ok(true),
+        (AUTH_DISABLE, _) => !auth.is_enabled(),
+        (USER_ADD, Ok(name)) => auth.user(&name).is_ok(),
+        (USER_DELETE, Ok(name)) => auth.user(&name).is_err(),
+        (ROLE_ADD, Ok(name)) => auth.role(&name).is_ok(),
+        (ROLE_DELETE, Ok(name)) => auth.role(&name).is_err(),
+        _ => false,
+    }
 }
 
 /// Evaluates a request. The outer error is a request that etcd would not have logged.
@@ -179,9 +225,6 @@ fn plan(
 }
 
 fn commit(keyspace: &mut Keyspace, effects: Vec<Effect>) {
-    if effects.is_empty() {
-        return;
-    }
     let bytes = rkyv::to_bytes::<rancor::Error>(&effects).expect("effects are below 4 GiB");
     let archived = rkyv::access::<rkyv::Archived<Vec<Effect>>, rancor::Error>(&bytes);
     let archived = archived.expect("the effects were archived just now");

@@ -1,10 +1,12 @@
 //! Logs with faults, and entries that must not be applied. `tests/compat/go/ctl` imports the directories of real etcds.
 
+use kontiki_engine::base::{ClusterId, MemberId};
 use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::keyspace::auth::{AuthTable, Change};
+use kontiki_engine::keyspace::auth::{Access, AuthTable, Change, Permission};
 use prost::Message;
 
-use super::replay::{self, HEADER, Header, PUT};
+use super::replay::{self, AUTH_ENABLE, HEADER, Header, PUT, USER_ADD};
+use super::snap::Configuration;
 use super::wal::*;
 use crate::api::pb::etcdserverpb::PutRequest;
 use crate::backup::import::Imported;
@@ -54,7 +56,7 @@ fn names(names: &[&str]) -> Vec<(FileName, ())> {
 
 /// Returns the indexes and terms of the entries after `applied`.
 fn read(file: &[u8], applied: u64) -> Result<Vec<(u64, u64)>, WalError> {
-    let (mut reader, _) = Reader::new(applied, &names(&["0-0.wal"]))?;
+    let (mut reader, _) = Reader::new(applied, None, &names(&["0-0.wal"]))?;
     reader.read(file, true)?;
     let entries = reader.finish()?.unapplied.into_iter();
     Ok(entries.map(|entry| (entry.index, entry.term)).collect())
@@ -77,7 +79,7 @@ fn entries_follow_the_database() {
 #[test]
 fn files_to_read() {
     let files = names(&["1-5.wal", "0.tmp", "3-a.wal", "4-14.wal"]);
-    let count = |applied| Reader::new(applied, &files).map(|(_, files)| files.len());
+    let count = |applied| Reader::new(applied, None, &files).map(|(_, files)| files.len());
     assert_eq!(count(19), Ok(1));
     assert_eq!(count(18), Ok(2));
     assert_eq!(count(8), Err(WalError::MissingFile(2)));
@@ -93,7 +95,7 @@ fn torn_end() {
     torn[sector..].fill(0);
     assert_eq!(read(&torn, 1), Ok(vec![(2, 1)]));
     assert_eq!(read(&good[..sector], 1), Ok(vec![(2, 1)]));
-    let (mut reader, _) = Reader::new(1, &names(&["0-0.wal"])).expect("a first file");
+    let (mut reader, _) = Reader::new(1, None, &names(&["0-0.wal"])).expect("a first file");
     assert!(reader.read(&torn, false).is_err());
     let mut hole = good;
     hole[offsets[1]..offsets[2]].fill(0);
@@ -114,6 +116,32 @@ fn flipped_bits() {
     }
 }
 
+/// Goal: only a record that neither the configuration nor a later entry names is stale.
+#[test]
+fn stale_member_records() {
+    let check = |configured: Option<&[u64]>, changed: &[u64], expected| {
+        let log = Log {
+            cluster: ClusterId(9),
+            member: MemberId(1),
+            term: 1,
+            unapplied: Vec::new(),
+            changed_members: changed.iter().copied().collect(),
+        };
+        let configuration = configured.map(|members| Configuration {
+            index: 1,
+            members: members.to_vec(),
+        });
+        let found = super::only_member(&[1, 2].map(MemberId), &log, configuration.as_ref());
+        assert_eq!(found.is_ok(), expected, "{configured:?} {changed:?}");
+    };
+    check(None, &[], false);
+    check(Some(&[1]), &[], true);
+    check(Some(&[1, 2]), &[], false);
+    check(Some(&[1]), &[2], false);
+    // Member 3 was removed.
+    check(Some(&[1, 3]), &[3], true);
+}
+
 /// Goal: a write is applied only if etcd certainly permits it, and only harmless entries are skipped.
 #[test]
 fn entries_with_an_uncertain_outcome() {
@@ -123,6 +151,18 @@ fn entries_with_an_uncertain_outcome() {
         auth.apply(&Change::AddUser { user, password });
     }
     let (user, role) = ("root".to_owned(), "root".to_owned());
+    auth.apply(&Change::GrantRole { user, role });
+    let (user, role) = ("guest".to_owned(), "app".to_owned());
+    auth.apply(&Change::AddRole { role: role.clone() });
+    let permission = Permission {
+        access: Access::Write,
+        key: b"k".to_vec(),
+        range_end: Vec::new(),
+    };
+    auth.apply(&Change::Grant {
+        role: role.clone(),
+        permission,
+    });
     auth.apply(&Change::GrantRole { user, role });
     auth.apply(&Change::Enable);
     let current = auth.revision();
@@ -155,12 +195,26 @@ fn entries_with_an_uncertain_outcome() {
     assert_eq!(revision_after(PUT, &put, "root", current, true), None);
     assert_eq!(revision_after(PUT, &put, "root", current - 1, false), None);
     assert_eq!(revision_after(PUT, &put, "guest", current, false), None);
+    let (denied, deletion) = (b"\x0a\x01x", 5);
+    assert_eq!(
+        revision_after(PUT, denied, "guest", current, false),
+        Some(1)
+    );
+    assert_eq!(
+        revision_after(deletion, &put, "guest", current, false),
+        Some(1)
+    );
+    assert_eq!(
+        revision_after(AUTH_ENABLE, b"\x78\x01", "", 0, false),
+        Some(1)
+    );
     let of_root = |field, message| revision_after(field, message, "root", current, false);
     let (list_alarms, raise_alarm) = (b"\x10\x01", b"\x08\x01");
     assert_eq!(of_root(10, list_alarms), Some(1));
     assert_eq!(of_root(10, raise_alarm), None);
-    let (login, add_user, unknown) = (1012, 1100, 77);
+    let (login, unknown) = (1012, 77);
     assert_eq!(of_root(login, &put), Some(1));
-    assert_eq!(of_root(add_user, &put), None);
+    assert_eq!(of_root(USER_ADD, &put), None);
+    assert_eq!(of_root(USER_ADD, b"\x0a\x05guest"), Some(1));
     assert_eq!(of_root(unknown, &put), None);
 }

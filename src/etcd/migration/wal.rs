@@ -8,6 +8,8 @@
 //!
 //! Only the end of the last file may be torn. etcd has acknowledged nothing of a torn record.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use kontiki_engine::base::limits::MIB;
@@ -25,6 +27,9 @@ const NUMBER_MAX: u64 = 1 << 60;
 /// Unit in which a disk loses the end of an interrupted write.
 const SECTOR_BYTES: usize = 512;
 const FRAME_HEADER_BYTES: usize = 8;
+
+/// Kind of an entry that adds, removes, promotes or updates one member. etcd uses no other kind for that.
+pub(super) const ENTRY_MEMBER_CHANGE: i32 = 1;
 
 pub(super) const RECORD_METADATA: i64 = 1;
 pub(super) const RECORD_ENTRY: i64 = 2;
@@ -92,12 +97,16 @@ pub struct Log {
     pub term: u64,
     /// Entries after those of the database, without a gap.
     pub unapplied: Vec<Entry>,
+    /// Members that the entries after the reader's `since` have changed, or tried to.
+    pub changed_members: BTreeSet<u64>,
 }
 
 /// Reader of the files of one log, in their order.
 #[derive(Default)]
 pub struct Reader {
     applied: u64,
+    since: u64,
+    changed_members: BTreeSet<u64>,
     /// None before the first record.
     crc: Option<u32>,
     metadata: Option<Metadata>,
@@ -124,6 +133,12 @@ pub(super) struct HardState {
 }
 
 #[derive(Message)]
+struct MemberChange {
+    #[prost(uint64, tag = "3")]
+    member: u64,
+}
+
+#[derive(Message)]
 struct Snapshot {
     #[prost(uint64, tag = "1")]
     index: u64,
@@ -138,12 +153,18 @@ struct Record<'a> {
 }
 
 impl Reader {
-    /// Returns a reader for a database that has the entries up to `applied`, and the files to read.
+    /// Returns a reader for a database that has the entries up to `applied`, and the files to read. It notes the changes
+    /// of members after the index `since`.
     ///
     /// # Errors
     /// A file is missing.
-    pub fn new<T>(applied: u64, files: &Files<T>) -> Result<(Reader, &Files<T>), WalError> {
-        let next = applied.saturating_add(1);
+    pub fn new<T>(
+        applied: u64,
+        since: Option<u64>,
+        files: &Files<T>,
+    ) -> Result<(Reader, &Files<T>), WalError> {
+        let since = since.unwrap_or(u64::MAX);
+        let next = applied.min(since).saturating_add(1);
         let first = files.iter().rposition(|(name, _)| name.index <= next);
         let files = &files[first.ok_or(WalError::Missing(next))?..];
         for pair in files.windows(2) {
@@ -154,6 +175,7 @@ impl Reader {
         }
         let reader = Reader {
             applied,
+            since,
             last_index: files[0].0.index.saturating_sub(1),
             ..Reader::default()
         };
@@ -214,6 +236,7 @@ impl Reader {
             member: MemberId(metadata.member),
             term: self.state.term.max(last_term).min(NUMBER_MAX),
             unapplied: self.unapplied,
+            changed_members: self.changed_members,
         })
     }
 
@@ -250,7 +273,11 @@ impl Reader {
                 _ => return Err(invalid),
             },
             RECORD_STATE => self.state = HardState::decode(record.data).or(Err(invalid))?,
-            RECORD_ENTRY => self.append(Entry::decode(record.data).or(Err(invalid))?)?,
+            RECORD_ENTRY => {
+                let entry = Entry::decode(record.data).ok();
+                let entry = entry.filter(|entry| self.note_member_change(entry));
+                self.append(entry.ok_or(invalid)?)?;
+            }
             RECORD_SNAPSHOT => {
                 // A snapshot from a leader replaces entries that never were in this log.
                 let index = Snapshot::decode(record.data).or(Err(invalid))?.index;
@@ -262,6 +289,20 @@ impl Reader {
             _ => return Err(invalid),
         }
         Ok(())
+    }
+
+    /// Notes the member that an entry changes. Returns false for a change that cannot be read.
+    fn note_member_change(&mut self, entry: &Entry) -> bool {
+        if entry.kind == 0 || entry.index <= self.since {
+            return true;
+        }
+        match MemberChange::decode(&entry.data[..]) {
+            Ok(change) if entry.kind == ENTRY_MEMBER_CHANGE => {
+                self.changed_members.insert(change.member);
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Appends an entry, which replaces all entries from its index on.

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::ShardId;
 use kontiki_engine::shard::Prefixes;
+use kontiki_etcd::migration::snap::Configuration;
 use kontiki_etcd::migration::wal::{self, FileName, Log, Reader, WalError};
 use kontiki_etcd::migration::{Database, MigrationError};
 use rustix::fs::FlockOperation;
@@ -19,7 +20,9 @@ use rustix::fs::FlockOperation;
 use super::restore::{NewMember, RestoreError};
 use crate::config::{Config, Founding};
 use crate::datadir::checkpoint::PacedFile;
-use crate::datadir::directory::{DataDirectory, DirectoryError, files_in, lock_file, permission};
+use crate::datadir::directory::{
+    DataDirectory, DirectoryError, exists, files_in, lock_file, permission,
+};
 use crate::datadir::imported::{self, ETCD_DATABASE, ETCD_FILES, ETCD_WAL, EtcdData};
 use crate::datadir::{begun, identity, restored};
 
@@ -83,8 +86,18 @@ pub(super) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
         source,
     };
     let database = Database::open(&file, size_bytes).map_err(invalid)?;
-    let log = read_wal(config, database.applied)?;
-    let state = database.convert(&log).map_err(invalid)?;
+    let configuration = if database.lists_several_members() {
+        read_configuration(&path.with_file_name("."))?
+    } else {
+        None
+    };
+    let since = configuration
+        .as_ref()
+        .map(|configuration| configuration.index);
+    let log = read_wal(config, database.applied, since)?;
+    let state = database
+        .convert(&log, configuration.as_ref())
+        .map_err(invalid)?;
     let revision = state.keyspace.committed_revision();
 
     let apart = config.wal_dir.as_deref().map(DataDirectory::open);
@@ -132,16 +145,38 @@ fn check_flags(config: &Config) -> Result<(), ImportError> {
     Ok(())
 }
 
+/// Reads the members from etcd's newest Raft snapshot. None if there is no intact one.
+fn read_configuration(directory: &Path) -> Result<Option<Configuration>, ImportError> {
+    let mut files = files_in(directory)?.into_iter();
+    let newest = files.rfind(|path| path.extension().is_some_and(|end| end == "snap"));
+    let bytes = newest.as_deref().map(read_file).transpose()?;
+    Ok(bytes.and_then(|bytes| Configuration::parse(bytes.into())))
+}
+
+fn read_file(path: &Path) -> Result<Vec<u8>, ImportError> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(wal::FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(failed(path))?;
+    if bytes.len() as u64 > wal::FILE_BYTES_MAX {
+        return Err(failed(path)(io::ErrorKind::FileTooLarge.into()));
+    }
+    Ok(bytes)
+}
+
 /// Reads etcd's log from `--wal-dir`, or else from its default place.
-fn read_wal(config: &Config, applied: u64) -> Result<Log, ImportError> {
+fn read_wal(config: &Config, applied: u64, since: Option<u64>) -> Result<Log, ImportError> {
     let default = config.data_dir.join(ETCD_WAL);
     let places = config.wal_dir.iter().chain([&default]);
-    for directory in places.filter(|directory| directory.exists()) {
+    for directory in places {
+        if !exists(directory)? {
+            continue;
+        }
         let named = |path: PathBuf| Some((FileName::parse(path.file_name()?.to_str()?)?, path));
         let mut files = Vec::from_iter(files_in(directory)?.into_iter().filter_map(named));
         if !files.is_empty() {
             files.sort();
-            return read_files(directory, &files, applied);
+            return read_files(directory, &files, applied, since);
         }
     }
     Err(ImportError::NoWal(default))
@@ -151,20 +186,15 @@ fn read_files(
     directory: &Path,
     files: &wal::Files<PathBuf>,
     applied: u64,
+    since: Option<u64>,
 ) -> Result<Log, ImportError> {
     let corrupt = |path: &Path| {
         let path = path.to_owned();
         |source| ImportError::Wal { path, source }
     };
-    let (mut reader, files) = Reader::new(applied, files).map_err(corrupt(directory))?;
+    let (mut reader, files) = Reader::new(applied, since, files).map_err(corrupt(directory))?;
     for (at, (_, path)) in files.iter().enumerate() {
-        let mut bytes = Vec::new();
-        File::open(path)
-            .and_then(|file| file.take(wal::FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-            .map_err(failed(path))?;
-        if bytes.len() as u64 > wal::FILE_BYTES_MAX {
-            return Err(failed(path)(io::ErrorKind::FileTooLarge.into()));
-        }
+        let bytes = read_file(path)?;
         let is_last = at + 1 == files.len();
         reader.read(&bytes, is_last).map_err(corrupt(path))?;
     }
@@ -178,7 +208,7 @@ fn remove_unfinished(
     found: EtcdData,
 ) -> Result<(), ImportError> {
     let log = logs.log_path(ShardId::ROOT);
-    if begun::is_marked(&log)? || found != EtcdData::Unfinished && log.exists() {
+    if begun::is_marked(&log)? || found != EtcdData::Unfinished && exists(&log)? {
         return Err(ImportError::OtherLog(log));
     }
     if found == EtcdData::Unfinished {

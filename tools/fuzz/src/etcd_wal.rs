@@ -18,12 +18,13 @@ pub(crate) fn check(data: &[u8]) {
 /// Returns the revision after the import.
 fn import(file: &[u8]) -> Option<i64> {
     let names = [(FileName::parse("0-0.wal")?, ())];
-    let (mut reader, _) = Reader::new(0, &names).ok()?;
+    let (mut reader, _) = Reader::new(0, Some(0), &names).ok()?;
     reader.read(file, true).ok()?;
     let log = reader.finish().ok()?;
     let bytes = empty_database();
     let database = Database::open(&bytes[..], bytes.len() as u64).expect("a valid database");
-    Some(database.convert(&log).ok()?.keyspace.committed_revision())
+    let state = database.convert(&log, None).ok()?;
+    Some(state.keyspace.committed_revision())
 }
 
 fn empty_database() -> Vec<u8> {
