@@ -119,10 +119,10 @@ impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
         })
     }
 
-    /// Returns whether only a [`Configuration`] can show that this is a single member.
+    /// Returns whether the database lists only this member. Otherwise a [`Configuration`] has to decide.
     #[must_use]
-    pub fn lists_several_members(&self) -> bool {
-        self.members.len() > 1
+    pub fn lists_only(&self, member: MemberId) -> bool {
+        self.members == [member]
     }
 
     /// Returns the state that etcd would have after a start. A single member commits all entries of its log then. With a
@@ -162,21 +162,22 @@ impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
     }
 }
 
-/// Returns the single member among those that have a record. A record is stale if the configuration lacks its member, and
-/// no later entry names it.
+/// Returns the single member. The configuration decides, except about the members that later entries name: the records
+/// show whether such a change has succeeded.
 fn only_member(
     records: &[MemberId],
     log: &Log,
     configuration: Option<&Configuration>,
 ) -> Result<MemberId, MigrationError> {
-    let is_current = |MemberId(id): &MemberId| {
-        configuration
-            .is_none_or(|known| known.members.contains(id) || log.changed_members.contains(id))
-    };
-    let members: Vec<MemberId> = records.iter().copied().filter(is_current).collect();
+    let mut members = records.to_vec();
+    if let Some(configuration) = configuration {
+        let is_changed = |id: &MemberId| log.changed_members.contains(&id.0);
+        members.retain(is_changed);
+        let configured = configuration.members.iter().copied().map(MemberId);
+        members.extend(configured.filter(|id| !is_changed(id)));
+    }
     match members[..] {
         [member] => Ok(member),
-        [] => Err(MigrationError::Members(records.len())),
         _ => Err(MigrationError::Members(members.len())),
     }
 }

@@ -138,6 +138,8 @@ fn stale_member_records() {
     check(Some(&[1]), &[], true);
     check(Some(&[1, 2]), &[], false);
     check(Some(&[1]), &[2], false);
+    // Member 3 was restored, and has not started yet.
+    check(Some(&[3]), &[], true);
     // Member 3 was removed.
     check(Some(&[1, 3]), &[3], true);
 }

@@ -86,15 +86,13 @@ pub(super) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
         source,
     };
     let database = Database::open(&file, size_bytes).map_err(invalid)?;
-    let configuration = if database.lists_several_members() {
-        read_configuration(&path.with_file_name("."))?
-    } else {
-        None
-    };
-    let since = configuration
-        .as_ref()
-        .map(|configuration| configuration.index);
-    let log = read_wal(config, database.applied, since)?;
+    let (mut log, mut configuration) = (read_wal(config, database.applied, None)?, None);
+    if !database.lists_only(log.member) {
+        configuration = read_configuration(&path.with_file_name("."))?;
+    }
+    if let Some(configuration) = &configuration {
+        log = read_wal(config, database.applied, Some(configuration.index))?;
+    }
     let state = database
         .convert(&log, configuration.as_ref())
         .map_err(invalid)?;
