@@ -17,6 +17,7 @@
 //! edge                state that the connections of a core share                    -> memory
 //! observer            requests with their responses, for the audit log and samples  -> audit, busy
 //! client              calls to another member, for commands of operators
+//! identity            the cluster behind a new connection of the relay or a command -> client
 //! ```
 
 mod ask;
@@ -50,6 +51,7 @@ mod wire;
 
 pub mod advice;
 pub mod client;
+pub mod identity;
 
 pub(crate) use audit::AuditEntry;
 pub use audit::AuditLog;

@@ -1,7 +1,8 @@
 //! A client connection during a migration: passes its calls through to the source cluster until the promotion.
 //!
 //! A proxy of streams in one task, which stays on its core. Must never send a client's bytes to the source before a
-//! later check of the phase allows it, never send a write twice, and never lend a certificate's rights to a client.
+//! later check of the phase allows it, nor to another cluster than the one that is copied. Must never send a write
+//! twice, and never lend a certificate's rights to a client.
 //!
 //! ```text
 //! client -> route -+-> gate -> link -> source     calls about data, until the promotion
@@ -11,6 +12,7 @@
 mod call;
 mod gate;
 mod link;
+mod probe;
 mod route;
 mod source;
 
@@ -41,6 +43,7 @@ pub use self::source::MigrationSource;
 use super::Client;
 use super::edge::{Admission, Edge, Held, Share};
 use super::http2::server_settings;
+use super::identity::OtherCluster;
 use super::wire::Wire;
 
 /// Bytes of responses that wait for one client. Above them, the relay reads no further responses.
@@ -350,15 +353,25 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             .get_or_insert_with(|| self.source.dial_order(self.now));
         if let Some(url) = untried.pop() {
             let (edge, source) = (Rc::clone(&self.edge), Arc::clone(&self.source));
-            let dial = Link::dial(edge, source, url, self.client.common_name.clone());
+            let name = self.client.common_name.clone();
+            let dial = Link::dial(edge, source, url, self.gate.source, name);
             self.dial = Some((url, Box::pin(dial)));
             return;
         }
         self.untried = None;
-        let text = format!("cannot reach any URL of --migrate-from: {}", self.failure);
+        let failure = &self.failure;
+        let status = match self.source.is_all_foreign() {
+            true => Status::new(
+                Code::FailedPrecondition,
+                format!("kontiki: {FOREIGN}: {failure}"),
+            ),
+            false => unavailable(&format!(
+                "cannot reach any URL of --migrate-from: {failure}"
+            )),
+        };
         for call in self.calls.values_mut() {
             if call.is_gated && call.may_open() {
-                call.fail(unavailable(&text), &mut self.links);
+                call.fail(status.clone(), &mut self.links);
             }
         }
     }
@@ -371,6 +384,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             return false;
         };
         self.dial = None;
+        let cause = dialed.as_ref().err().and_then(io::Error::get_ref);
+        let is_foreign = cause.is_some_and(|cause| cause.is::<OtherCluster>());
+        self.source.note_dial(url, is_foreign);
         match dialed {
             Ok(link) => _ = self.links.insert(link),
             Err(error) => self.note_failure(url, &error),
@@ -544,6 +560,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Relay<IO> {
 
 const UNSTARTED: &str =
     "this member has --migrate-from, but no migration has begun: run `kontiki migrate start`";
+const FOREIGN: &str =
+    "--migrate-from names another cluster than the one that `kontiki migrate start` copies";
 
 fn unavailable(text: &str) -> Status {
     Status::new(Code::Unavailable, format!("kontiki: {text}"))

@@ -8,7 +8,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use kontiki_engine::base::{Instant, ShardId};
-use kontiki_engine::shard::event::{Caller, MigrationPhase, ReadRequest, Request, Response};
+use kontiki_engine::shard::event::{
+    Caller, Migration, MigrationPhase, ReadRequest, Request, Response,
+};
 
 use super::Task;
 use crate::rpc::ask::ShardClient;
@@ -19,8 +21,10 @@ pub(super) const RETRY: Duration = Duration::from_millis(10);
 
 pub(super) struct Gate {
     shard: Rc<ShardClient>,
-    check: Option<Task<Option<MigrationPhase>>>,
+    check: Option<Task<Option<Migration>>>,
     paused_until: Instant,
+    /// Cluster id of the source. Known once a check has passed a call.
+    pub(super) source: u64,
 }
 
 impl Gate {
@@ -29,6 +33,7 @@ impl Gate {
             shard: Rc::new(ShardClient::new(Rc::clone(edge), Caller::Member)),
             check: None,
             paused_until: Instant::default(),
+            source: 0,
         }
     }
 
@@ -47,7 +52,7 @@ impl Gate {
                 .ask_shard(ShardId::ROOT, Request::Read(ReadRequest::Migration))
                 .await
             {
-                Ok((_, Response::Migration { migration, .. })) => Some(migration.phase),
+                Ok((_, Response::Migration { migration, .. })) => Some(migration),
                 _ => None,
             }
         }));
@@ -62,8 +67,10 @@ impl Gate {
         let Some(check) = &mut self.check else {
             return Poll::Pending;
         };
-        let phase = ready!(check.as_mut().poll(cx));
+        let migration = ready!(check.as_mut().poll(cx));
         self.check = None;
+        self.source = migration.map_or(self.source, |migration| migration.source);
+        let phase = migration.map(|migration| migration.phase);
         if matches!(phase, None | Some(MigrationPhase::Holding)) {
             self.pause(now);
         }

@@ -10,16 +10,18 @@ use futures_lite::{AsyncRead, AsyncWrite, FutureExt};
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
 use kontiki_engine::base::url::Url;
+use kontiki_etcd::api::method::Method;
 use kontiki_http2::{Connection, Event, Head, Settings};
 
 use super::route::{self, Certificate, Headers};
-use super::{MigrationSource, time};
+use super::{MigrationSource, probe, time};
 use crate::io::dns::resolve;
 use crate::io::executor::timeout;
 use crate::io::net::TcpStream;
 use crate::rpc::Client;
 use crate::rpc::edge::{Admission, Edge};
 use crate::rpc::http2::Http2;
+use crate::rpc::identity;
 use crate::rpc::pipe::Pipe;
 use crate::rpc::wire::Wire;
 use crate::tls::Connector;
@@ -29,7 +31,7 @@ const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 /// Time for TCP to connect to one address.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
-/// Time for the name, TCP and TLS of one URL, and again for its first frame.
+/// Time for the name, TCP and TLS of one URL, and again for its cluster id.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(3);
 /// Silence of the source before a ping, and time for the response. By default, etcd allows one ping in 5 seconds.
 const PINGS: (Duration, Duration) = (Duration::from_secs(6), Duration::from_secs(4));
@@ -51,7 +53,6 @@ struct Remote {
     wire: Wire<Box<dyn Socket>>,
     url: Url,
     certificate: Certificate,
-    began: Instant,
     liveness: Liveness,
     /// Counts the file descriptor among those of clients, so that the log never lacks one.
     _admission: Admission,
@@ -74,11 +75,12 @@ impl Link {
         Link::new(edge, None, Server::Local(Box::new(server), pipe))
     }
 
-    /// Connects to a URL of the source, for a client with this verified name.
+    /// Connects to a URL of the source, for a client with this verified name. Fails unless it reaches `cluster`.
     pub(super) async fn dial(
         edge: Rc<Edge>,
         source: Arc<MigrationSource>,
         place: usize,
+        cluster: u64,
         name: Option<Arc<str>>,
     ) -> io::Result<Link> {
         let admission = edge.reserve(None);
@@ -99,15 +101,13 @@ impl Link {
             wire: Wire::new(socket, Rc::clone(&edge), url.is_secure()),
             url,
             certificate,
-            began: now,
             liveness: Liveness::new(now),
             _admission: admission,
         };
-        Ok(Link::new(
-            &edge,
-            Some(place),
-            Server::Source(Box::new(remote)),
-        ))
+        let mut link = Link::new(&edge, Some(place), Server::Source(Box::new(remote)));
+        let found = timeout(DIAL_TIME_MAX, probe::cluster_id(&mut link, &edge)).await;
+        identity::check(found.map_err(io::Error::other)??, cluster)?;
+        Ok(link)
     }
 
     fn new(edge: &Edge, url: Option<usize>, server: Server) -> Link {
@@ -141,8 +141,6 @@ impl Link {
     pub(super) fn open(&mut self, headers: &Headers, token: u32) -> Option<(u32, bool)> {
         let (fields, is_masked) = match &self.server {
             Server::Local(..) => (headers.fields(), false),
-            // The source may still reject the certificate. The call can then try the next URL.
-            Server::Source(_) if !self.connection.is_ready() => return None,
             Server::Source(remote) => route::for_source(headers, &remote.url, remote.certificate),
         };
         let head = Head {
@@ -150,6 +148,20 @@ impl Link {
             number: None,
         };
         Some((self.connection.open(&head, false, token.into())?, is_masked))
+    }
+
+    /// Opens a stream to the source for a call of this member. Returns `None` until the source speaks HTTP/2.
+    pub(super) fn open_own(&mut self, method: Method) -> Option<u32> {
+        let Server::Source(remote) = &self.server else {
+            return None;
+        };
+        let headers = Headers::of_call(method);
+        let head = Head {
+            fields: &route::for_source(&headers, &remote.url, Certificate::default()).0,
+            number: None,
+        };
+        let is_ready = self.connection.is_ready();
+        is_ready.then(|| self.connection.open(&head, false, 0))?
     }
 
     /// Returns the bytes of a request that a stream may send now.
@@ -229,16 +241,13 @@ impl Remote {
         may_read: bool,
     ) -> io::Result<()> {
         if !may_read {
-            (self.began, self.liveness) = (now, Liveness::new(now));
+            self.liveness = Liveness::new(now);
         }
-        let is_alive = match connection.is_ready() {
-            false => now.since(self.began) < DIAL_TIME_MAX,
-            // etcd allows no pings without a stream.
-            true if connection.stream_count() == 0 => true,
-            true => self
+        // etcd allows no pings without a stream.
+        let is_alive = connection.stream_count() == 0
+            || self
                 .liveness
-                .check(connection, self.wire.read_total, now, PINGS),
-        };
+                .check(connection, self.wire.read_total, now, PINGS);
         match is_alive {
             true => Ok(()),
             false => Err(io::Error::other("timed out waiting for the server")),

@@ -24,6 +24,19 @@ impl Fields for Headers {
 }
 
 impl Headers {
+    /// Returns the fields that each call has.
+    pub(super) fn of_call(method: Method) -> Headers {
+        let fields = [
+            (":method", "POST"),
+            (":path", method.path()),
+            ("content-type", "application/grpc"),
+            ("te", "trailers"),
+        ];
+        Headers(Vec::from(
+            fields.map(|(name, value)| (name.into(), value.as_bytes().into())),
+        ))
+    }
+
     pub(super) fn value(&self, name: &str) -> Option<&[u8]> {
         self.0
             .iter()

@@ -24,6 +24,13 @@ static PASSED_STREAMS: LazyLock<IntGauge> = LazyLock::new(|| {
     ))
 });
 
+static FOREIGN_URLS: LazyLock<IntGauge> = LazyLock::new(|| {
+    register(IntGauge::new(
+        "kontiki_migration_foreign_urls",
+        "URLs of --migrate-from whose last connection has reached another cluster than the source.",
+    ))
+});
+
 /// Counts a stream while it lives. `kontiki migrate` takes the source's other streams for clients that have not moved.
 pub(super) struct PassedStream(());
 
@@ -45,6 +52,8 @@ impl Drop for PassedStream {
 pub struct MigrationSource {
     /// Each with the time until which it is tried last.
     urls: Vec<(Url, AtomicU64)>,
+    /// Whether the last connection to each URL has reached another cluster.
+    is_foreign: Vec<AtomicBool>,
     /// One for each certificate, or one without a certificate. Empty if no URL uses https.
     pub(super) connectors: Vec<Connector>,
     /// Spreads the connections over the URLs.
@@ -63,6 +72,7 @@ impl MigrationSource {
                 .iter()
                 .map(|url| (url.clone(), AtomicU64::new(0)))
                 .collect(),
+            is_foreign: urls.iter().map(|_| AtomicBool::new(false)).collect(),
             connectors,
             dial_count: AtomicUsize::new(0),
             checked: AtomicU64::new(0),
@@ -102,6 +112,16 @@ impl MigrationSource {
 
     pub(super) fn avoid(&self, place: usize, now: Instant) {
         self.urls[place].1.store((now + AVOID_TIME).0, Relaxed);
+    }
+
+    /// Notes the outcome of a new connection. `kontiki migrate` reads the gauge.
+    pub(super) fn note_dial(&self, place: usize, is_foreign: bool) {
+        let was_foreign = self.is_foreign[place].swap(is_foreign, Relaxed);
+        FOREIGN_URLS.add(i64::from(is_foreign) - i64::from(was_foreign));
+    }
+
+    pub(super) fn is_all_foreign(&self) -> bool {
+        self.is_foreign.iter().all(|flag| flag.load(Relaxed))
     }
 
     /// Returns the places of all URLs, the first one to try last.
