@@ -266,7 +266,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
                     call.fail(unavailable(UNSTARTED), &mut self.links);
                 }
             }
-            Some(MigrationPhase::Promoted) => self.source.note_promotion(),
+            Some(MigrationPhase::Promoted) => self.source.note_promotion(self.now),
             Some(MigrationPhase::Holding) => {
                 let calls = self.calls.values_mut();
                 calls

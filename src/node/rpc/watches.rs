@@ -445,6 +445,12 @@ impl Watches {
             Ok(Response::Changes(changes)) => changes,
             Err(Refusal::Auth(error)) => {
                 hub.deny(question, error);
+                if let Some(status) = edge.retry_after_promotion(error)
+                    && let Some(watch) = hub.watches.get(&question)
+                    && let Some(stream) = hub.streams.get_mut(&watch.stream)
+                {
+                    stream.abort(status);
+                }
                 Changes::default()
             }
             _ => return hub.refused.push(question),

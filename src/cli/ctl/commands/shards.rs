@@ -7,10 +7,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use kontiki_engine::base::{ClusterId, Instant, ShardId};
 use kontiki_etcd::api::maintenance::SnapshotRequest;
+use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
+use kontiki_etcd::api::status::Code;
 use kontiki_node::config::{self, Invocation};
 use kontiki_node::datadir::directory::DataDirectory;
 use kontiki_node::datadir::identity;
+use kontiki_node::rpc::client::ClientError;
 use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
 use super::snapshot::{download, file_error, publish, require_single_endpoint};
@@ -86,7 +89,7 @@ impl Backup {
         let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
         back_up(directory, |part| {
             self.label(part, || {
-                let header = client.call(&ShardsRequest {})?.header;
+                let header = client.call(&StatusRequest {})?.header;
                 Ok(header.map(|header| ClusterId(header.cluster_id)))
             })?;
             save_running(client, part, due)
@@ -135,8 +138,17 @@ fn back_up(directory: &Path, save: impl FnOnce(&Path) -> Outcome<Manifest>) -> O
 
 fn save_running(mut client: Client, directory: &Path, due: Instant) -> Outcome<Manifest> {
     let mut shards = Vec::new();
-    for Shard { id, prefix, .. } in client.call(&ShardsRequest {})?.shards {
-        client.settings.shard = Some(id);
+    let listed = match client.call(&ShardsRequest {}) {
+        // An etcd, as behind a member that passes its clients through.
+        Err(Failure::Call(ClientError::Refused { code, .. }))
+            if code == Code::Unimplemented as u32 =>
+        {
+            vec![Shard::default()]
+        }
+        response => response?.shards,
+    };
+    for Shard { id, prefix, .. } in listed {
+        client.settings.shard = (ShardId(id) != ShardId::ROOT).then_some(id);
         let path = Manifest::snapshot_path(directory, ShardId(id));
         let request = SnapshotRequest {
             is_of_all_shards: true,

@@ -26,7 +26,7 @@ const REFUSALS_MAX: u8 = 3;
 /// shortly before it clears the alarm.
 const ALARMS_MAX: u8 = 200;
 
-const PROMOTED: &str = "the migration has finished: open the stream again";
+pub(super) const PROMOTED: &str = "the migration has finished: open the stream again";
 const UNCONFIRMED: &str = "the migration has finished during this change of users or roles: check whether the new cluster has it";
 const LOOP: &str =
     "--migrate-from names a member that passes calls through itself: use the URLs of the source";

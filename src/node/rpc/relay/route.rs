@@ -75,7 +75,10 @@ pub(super) fn gated(headers: &Headers) -> Option<grpc::Head> {
     if fields.page().is_some() || headers.value("kontiki-local") == Some(b"true") {
         return None;
     }
-    fields.check().ok().filter(|head| !is_local(head.method))
+    // A backup lists the shards before its snapshot, and only the source knows its token.
+    let needs_source = |method| method == Method::Shards && fields.token.is_some();
+    let head = fields.check().ok()?;
+    (!is_local(head.method) || needs_source(head.method)).then_some(head)
 }
 
 fn is_local(method: Method) -> bool {
@@ -183,6 +186,8 @@ pub(super) mod tests {
         ] {
             check(request(method.path(), &[]), false);
         }
+        check(request(Method::Shards.path(), &[]), false);
+        check(request(Method::Shards.path(), &[("token", "a.1")]), true);
         check(request("/no.Such/Call", &[]), false);
         check(
             request(Method::Put.path(), &[("grpc-timeout", "soon")]),

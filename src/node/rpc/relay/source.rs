@@ -7,15 +7,20 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::Url;
+use kontiki_engine::keyspace::auth::AuthError;
+use kontiki_etcd::api::status::Status;
 use prometheus::IntGauge;
 
 use crate::io::meters::register;
+use crate::rpc::edge::Edge;
 use crate::tls::Connector;
 
 /// Time between two checks for the promotion while calls are open at the source.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for which a URL that has failed is tried last.
 const AVOID_TIME: Duration = Duration::from_secs(10);
+/// Time after the promotion in which a stream may still arrive with a token of the source.
+const OLD_TOKEN_TIME: Duration = Duration::from_secs(10);
 
 static PASSED_STREAMS: LazyLock<IntGauge> = LazyLock::new(|| {
     register(IntGauge::new(
@@ -60,7 +65,8 @@ pub struct MigrationSource {
     dial_count: AtomicUsize,
     /// Start of the last check of any connection.
     checked: AtomicU64,
-    is_promoted: AtomicBool,
+    /// Time at which this process has seen the promotion; zero before.
+    promoted: AtomicU64,
 }
 
 impl MigrationSource {
@@ -76,17 +82,17 @@ impl MigrationSource {
             connectors,
             dial_count: AtomicUsize::new(0),
             checked: AtomicU64::new(0),
-            is_promoted: AtomicBool::new(false),
+            promoted: AtomicU64::new(0),
         }
     }
 
     /// Returns whether this process has seen the promotion, which is final.
     pub(in crate::rpc) fn is_promoted(&self) -> bool {
-        self.is_promoted.load(Relaxed)
+        self.promoted.load(Relaxed) != 0
     }
 
-    pub(super) fn note_promotion(&self) {
-        if !self.is_promoted.swap(true, Relaxed) {
+    pub(super) fn note_promotion(&self, now: Instant) {
+        if self.promoted.swap(now.0.max(1), Relaxed) == 0 {
             tracing::info!(
                 "the migration is finished: this member serves its clients itself; remove --migrate-from"
             );
@@ -130,6 +136,24 @@ impl MigrationSource {
         places.rotate_right(self.dial_count.fetch_add(1, Relaxed) % self.urls.len());
         places.sort_by_cached_key(|place| self.urls[*place].1.load(Relaxed) <= now.0);
         places
+    }
+}
+
+impl Edge {
+    /// Returns the status that makes a client open its stream again, if the promotion may have caused `error`.
+    ///
+    /// etcd's Go client logs in before each stream, but gives up if that token is rejected. A login at the source can
+    /// end just before the promotion, or after it.
+    pub(in crate::rpc) fn retry_after_promotion(&self, error: AuthError) -> Option<Status> {
+        let promoted = self
+            .config
+            .migration_source
+            .as_ref()?
+            .promoted
+            .load(Relaxed);
+        let is_recent = promoted != 0 && self.clock.now().since(Instant(promoted)) < OLD_TOKEN_TIME;
+        let is_token = matches!(error, AuthError::InvalidToken | AuthError::OldRevision);
+        (is_recent && is_token).then(|| super::unavailable(super::call::PROMOTED))
     }
 }
 

@@ -101,6 +101,10 @@ impl Calls {
             }
             Ok(_) => Err(status::WRONG_ANSWER),
             Err(Refusal::NoLeaderInTime) => Err(status::NO_LEADER),
+            Err(Refusal::Auth(error)) => Err(self
+                .edge
+                .retry_after_promotion(error)
+                .unwrap_or(error.into())),
             Err(refusal) => Err(refusal.into()),
         };
         match frames {
