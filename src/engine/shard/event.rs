@@ -16,7 +16,9 @@ pub use super::request::{
     LocalRequest, Member, MembershipRefusal, MembershipRequest, ReadRequest, Refusal, Request,
     Response, ShardStatus, Status, Ticket, WriteRequest,
 };
-pub use super::state::migration::{Migration, MigrationPhase, MigrationRefusal, MigrationStep};
+pub use super::state::migration::{
+    Migration, MigrationPhase, MigrationRefusal, MigrationStep, NEVER_WHOLE,
+};
 use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
 use crate::base::{FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId, Term};
 use crate::checkpoint::{Block, CheckpointError, CheckpointId, Source};

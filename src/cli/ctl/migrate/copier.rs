@@ -249,7 +249,7 @@ impl Copier {
         let (floor, users) = (import::compacted(&database)?, auth::import(&database)?);
         self.target.step(&MigrationStep::Snapshot {
             source: position.cluster,
-            floor,
+            whole_from: floor,
             users: users.changes(),
             starts: self.starts,
         })?;

@@ -10,6 +10,8 @@
 //! `kontiki migrate` sends the steps. It stops the source's writes by an alarm, whose id is in the log
 //! before the alarm is raised. One entry then decides between promotion and abort, and only an abort clears the alarm. So
 //! at most one side is writable, however many commands run or are killed.
+//!
+//! A copy that has another history than its source has *diverged*. That is final: it stays aborted.
 
 use rkyv::rancor::Failure;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -23,6 +25,10 @@ use crate::keyspace::revision::FIRST_MAIN;
 use crate::keyspace::steps::Steps;
 use crate::shard::Shard;
 use crate::shard::event::{Refusal, Response};
+
+/// Value of [`Migration::whole_from`] for a copy that has diverged. No head reaches it, so builds that do not know this
+/// value reject the promotion too, and it needs no feature level.
+pub const NEVER_WHOLE: i64 = i64::MAX;
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MigrationPhase {
@@ -47,6 +53,7 @@ pub struct Migration {
     /// Member id of the last alarm that may have been raised at the source; zero for none.
     pub alarm_id: u64,
     /// Revision from which on the copy is a state that the source had. Below it, a snapshot is being loaded.
+    /// [`NEVER_WHOLE`] if the copy has diverged.
     pub whole_from: i64,
 }
 
@@ -58,6 +65,14 @@ impl Migration {
             self.phase,
             MigrationPhase::Unstarted | MigrationPhase::Promoted
         )
+    }
+
+    fn diverged(self) -> Migration {
+        Migration {
+            phase: MigrationPhase::Aborted,
+            whole_from: NEVER_WHOLE,
+            ..self
+        }
     }
 
     fn is_copying(&self) -> bool {
@@ -74,7 +89,8 @@ pub enum MigrationStep {
     /// Announces a snapshot of the source, and copies its users and roles.
     Snapshot {
         source: u64,
-        floor: i64,
+        /// Revision that the copy must reach before it can be promoted.
+        whole_from: i64,
         users: Vec<Change>,
         /// Whether this may start a migration, or resume an aborted one.
         starts: bool,
@@ -97,6 +113,17 @@ pub enum MigrationStep {
 }
 
 impl MigrationStep {
+    /// Returns the step which stores that the source has another history than the copy.
+    #[must_use]
+    pub fn divergence(source: u64) -> MigrationStep {
+        MigrationStep::Snapshot {
+            source,
+            whole_from: NEVER_WHOLE,
+            users: Vec::new(),
+            starts: true,
+        }
+    }
+
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let archive = rkyv::to_bytes::<Failure>(self);
@@ -139,7 +166,9 @@ pub enum MigrationRefusal {
     NotEmpty,
     #[error("a cluster with shards cannot follow another one: remove --shard-prefixes")]
     Shards,
-    #[error("the new cluster is a copy of a source with another cluster id: check --from")]
+    #[error(
+        "the new cluster is a copy of a source with another cluster id or history: run `kontiki migrate status`"
+    )]
     OtherSource,
     #[error("no migration has started: run `kontiki migrate start`")]
     Unstarted,
@@ -172,10 +201,14 @@ impl Shard {
         let before = self.state.cluster.migration_at_head();
         let decided = self.next_migration(before, &step).map_err(Refusal::from);
         let changes = decided.and_then(|next| {
-            let mut changes = match &step {
-                MigrationStep::Snapshot { users, .. } => self.copy_users(before, users)?,
-                _ => Vec::new(),
+            let users = match &step {
+                MigrationStep::Snapshot { users, .. } if next.is_copying() => {
+                    self.copy_users(before, users)?
+                }
+                _ => Some(Vec::new()),
             };
+            let next = users.as_ref().map_or(next.diverged(), |_| next);
+            let mut changes = users.unwrap_or_default();
             changes.extend((next != before).then_some(ClusterChange::Migration(next)));
             Ok(changes)
         });
@@ -220,11 +253,13 @@ impl Shard {
                 Ok(present)
             }
             (Promoted, _) => Err(MigrationRefusal::Promoted),
+            (Following | Holding, MigrationStep::Abort) => Ok(in_phase(Aborted)),
+            _ if present.whole_from == NEVER_WHOLE => Err(MigrationRefusal::OtherSource),
             (
                 phase,
                 &MigrationStep::Snapshot {
                     source,
-                    floor,
+                    whole_from,
                     starts,
                     ..
                 },
@@ -234,16 +269,20 @@ impl Shard {
                 } else if source != present.source {
                     return Err(MigrationRefusal::OtherSource);
                 }
-                Ok(Migration {
+                // A revision that the copy has passed starts no load.
+                let goal = if whole_from > head { whole_from } else { 0 };
+                let next = Migration {
                     source,
-                    // A floor that the copy has passed starts no load.
-                    whole_from: present.whole_from.max(if floor > head { floor } else { 0 }),
+                    whole_from: present.whole_from.max(goal),
                     ..in_phase(if phase == Holding { Holding } else { Following })
+                };
+                Ok(match whole_from {
+                    NEVER_WHOLE => next.diverged(),
+                    _ => next,
                 })
             }
             (Unstarted, _) => Err(MigrationRefusal::Unstarted),
             (Aborted, _) => Err(MigrationRefusal::Aborted),
-            (_, MigrationStep::Abort) => Ok(in_phase(Aborted)),
             (_, MigrationStep::Hold { .. } | MigrationStep::Promote { .. })
                 if head < present.whole_from =>
             {
@@ -279,11 +318,13 @@ impl Shard {
     }
 
     /// Returns the changes that replace all users and roles. There are none if the head has these or newer ones.
+    ///
+    /// Returns `None` if the head has other users or roles under the same revision, which proves another history.
     fn copy_users(
         &self,
         migration: Migration,
         users: &[Change],
-    ) -> Result<Vec<ClusterChange>, Refusal> {
+    ) -> Result<Option<Vec<ClusterChange>>, Refusal> {
         let mut copy = AuthTable::default();
         for change in users {
             // Older versions of etcd accepted changes that are rejected today, so most errors do not count.
@@ -301,7 +342,13 @@ impl Shard {
         // Every change raises the revision, except that which enables authentication.
         let age = |table: &AuthTable| (table.revision(), table.is_enabled());
         if migration.is_copy() && age(&copy) <= age(present) {
-            return Ok(Vec::new());
+            if age(&copy) < age(present) || copy.digest() == present.digest() {
+                return Ok(Some(Vec::new()));
+            }
+            // etcd 3.4 salted a password at each member, so another hash alone proves nothing, and is copied.
+            if rights_digest(&copy) != rights_digest(present) {
+                return Ok(None);
+            }
         }
         let users = present.users().keys().cloned();
         let roles = present.roles().keys().cloned();
@@ -310,6 +357,18 @@ impl Shard {
             .chain(roles.map(|role| Change::DeleteRole { role }))
             .chain(copy.changes())
             .chain([Change::Revision(copy.revision())]);
-        Ok(changes.map(ClusterChange::Auth).collect())
+        Ok(Some(changes.map(ClusterChange::Auth).collect()))
     }
+}
+
+/// Returns the digest that a table would have without its passwords.
+fn rights_digest(table: &AuthTable) -> u64 {
+    let mut bare = AuthTable::default();
+    for mut change in table.changes() {
+        if let Change::AddUser { password, .. } = &mut change {
+            *password = None;
+        }
+        bare.apply(&change);
+    }
+    bare.digest()
 }

@@ -10,7 +10,8 @@ use kontiki_engine::keyspace::copy::{Batch, CopyError, Version};
 use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::shard::event::{
     AlarmKind, AlarmRequest, Caller, LeaseRequest, LocalRequest, Migration, MigrationPhase,
-    MigrationRefusal, MigrationStep, ReadRequest, Refusal, Request, Response, WriteRequest,
+    MigrationRefusal, MigrationStep, NEVER_WHOLE, ReadRequest, Refusal, Request, Response,
+    WriteRequest,
 };
 
 use crate::auth::signed;
@@ -21,10 +22,10 @@ const SECOND: Duration = Duration::from_secs(1);
 const SOURCE: u64 = 77;
 const LEASE: i64 = 5;
 
-fn snapshot(source: u64, floor: i64, users: Vec<Change>) -> MigrationStep {
+fn snapshot(source: u64, whole_from: i64, users: Vec<Change>) -> MigrationStep {
     MigrationStep::Snapshot {
         source,
-        floor,
+        whole_from,
         users,
         starts: true,
     }
@@ -226,6 +227,35 @@ fn users_are_replaced() {
     check(signed("root", 9), locked, Err(AuthError::NoRootUser));
     group.run(SECOND);
     group.assert_same();
+}
+
+/// Goal: a divergence is final, whether a command reports it or the users show it. Another hash of a password is copied.
+#[test]
+fn divergence_is_final() {
+    let users = |user: &str, hash: u8| {
+        let (user, password) = (user.into(), Some(vec![hash]));
+        let changes = vec![Change::AddUser { user, password }, Change::Revision(2)];
+        snapshot(SOURCE, 0, changes)
+    };
+    for verdict in [MigrationStep::divergence(SOURCE), users("bob", 2)] {
+        let mut group = Group::start(3, 1 << 20);
+        group.check_step(users("ann", 1), None);
+        group.check_step(users("ann", 2), None);
+        group.check_step(MigrationStep::Hold { alarm_id: 1 }, None);
+        group.check_step(verdict, None);
+        group.restart_from_checkpoints();
+        let hold = MigrationStep::Hold { alarm_id: 1 };
+        for step in [users("ann", 2), copy(1, 2, 0), hold, promote(1, 1)] {
+            group.check_step(step, Some(MigrationRefusal::OtherSource));
+        }
+        group.check_step(MigrationStep::Abort, None);
+        let leader = group.leader();
+        let state = group.migration(leader);
+        assert_eq!(state.phase, MigrationPhase::Aborted);
+        assert_eq!(state.whole_from, NEVER_WHOLE);
+        let table = group.members[&leader].shard.cluster().auth();
+        assert_eq!(table.users()["ann"].password, Some(vec![2]));
+    }
 }
 
 /// Goal: of a promotion and an abort that race at different members, while members are cut off, never both succeed. The

@@ -142,7 +142,7 @@ pub struct MigrationResponse {
     /// Member id of the alarm that stops the source's writes.
     #[prost(uint64, tag = "4")]
     pub alarm_id: u64,
-    /// Below this revision, a snapshot is only partly loaded.
+    /// Below this revision, a snapshot is only partly loaded. The highest int64 if the source has another history.
     #[prost(int64, tag = "5")]
     pub whole_from: i64,
     #[prost(int64, tag = "6")]
