@@ -14,6 +14,7 @@ use kontiki_etcd::api::status::{self, Code};
 use kontiki_node::config::{ClientAccess, Url};
 use kontiki_node::io::clock::Clock;
 use kontiki_node::rpc::client::{self, Channel, ChannelSettings, ClientError, KeepAlive};
+use kontiki_node::rpc::identity;
 
 use super::calls::Request;
 use super::failure::{Failure, Outcome, has_status, is_transient};
@@ -49,6 +50,8 @@ pub(super) struct Client {
     /// Endpoints as typed, with their URLs. The first is in use.
     endpoints: Vec<(String, Url)>,
     channel: Option<Channel>,
+    /// Cluster that each new connection must reach.
+    cluster: Option<u64>,
 }
 
 impl Client {
@@ -73,6 +76,7 @@ impl Client {
             channel_settings,
             endpoints,
             channel: None,
+            cluster: None,
         })
     }
 
@@ -83,7 +87,13 @@ impl Client {
             channel_settings: self.channel_settings.clone(),
             endpoints: self.endpoints.clone(),
             channel: None,
+            cluster: self.cluster,
         }
+    }
+
+    /// Makes this client and its forks skip each endpoint of another cluster, before they send anything else to it.
+    pub(super) fn require_cluster(&mut self, cluster: u64) {
+        self.cluster = Some(cluster);
     }
 
     /// Returns a client for each endpoint, or for each client URL of the whole cluster.
@@ -220,11 +230,12 @@ impl Client {
     /// Makes a single attempt at a new connection to the endpoint in use.
     pub(super) fn connect(&mut self, due: Instant) -> Result<(), ClientError> {
         let due = due.min(now() + self.channel_settings.connect_time);
-        self.channel = Some(Channel::connect(
-            &self.endpoints[0].1,
-            &self.channel_settings,
-            due,
-        )?);
+        let mut channel = Channel::connect(&self.endpoints[0].1, &self.channel_settings, due)?;
+        if let Some(expected) = self.cluster {
+            let found = identity::read(&mut channel, self.settings.is_local, due)?;
+            identity::check(found, expected).map_err(std::io::Error::from)?;
+        }
+        self.channel = Some(channel);
         Ok(())
     }
 

@@ -86,7 +86,7 @@ func TestMigrate(t *testing.T) {
 	}
 	awaitRounds()
 	before := cacheInitializations(ctx, server)
-	fresh.run(migrate("finish", "--yes")...)
+	fresh.run(migrate("finish", "--yes", "--max-hold=5m")...)
 	old.hold("etcd", syscall.SIGKILL)
 	awaitRounds()
 	member.Must(0, deploy(ctx, server))

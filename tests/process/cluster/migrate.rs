@@ -14,6 +14,8 @@ use kontiki_harness::messages::*;
 
 use crate::cluster::group::{Group, TIME_MAX, program, wait_for_text};
 
+mod mismatch;
+
 /// Keys are long, so that a few thousand deletions exceed the largest message.
 const KEY_BYTES: usize = 1_000;
 const KEY_COUNT: usize = 4_000;
@@ -57,21 +59,28 @@ fn delete(first: usize, end: usize) -> Request {
 
 impl Migration {
     fn new() -> Migration {
+        Migration::with_flags(&[])
+    }
+
+    /// The flags are for the new member.
+    fn with_flags(flags: &[&str]) -> Migration {
         let mut source = Group::prepare("source", 1, &[]);
         let from = format!("--migrate-from=http://{}", source.addresses()[0]);
-        let mut copy = Group::prepare("copy", 1, &[&from]);
+        let mut copy = Group::prepare("copy", 1, &[&[&*from], flags].concat());
         source.start_missing();
         copy.start_missing();
         Migration { source, copy }
     }
 
+    /// A word `--from=...` replaces the source's address, and `--from=` omits the flag.
     fn command(&self, words: &str) -> Command {
+        let from = format!("--from={}", self.source.addresses()[0]);
         let mut command = Command::new(program());
         command
             .args(["migrate", "--command-timeout=60s", "--dial-timeout=60s"])
-            .arg(format!("--from={}", self.source.addresses()[0]))
+            .args((!words.contains("--from=")).then_some(from))
             .arg(format!("--endpoints={}", self.copy.addresses()[0]))
-            .args(words.split(' '));
+            .args(words.split(' ').filter(|word| *word != "--from="));
         command
     }
 
@@ -82,12 +91,17 @@ impl Migration {
         (text, output.status.success())
     }
 
-    fn start(&self) -> Start {
-        let log = self.copy.home().join("migrate.log");
+    fn spawn(&self, words: &str) -> Start {
+        let name = words.split(' ').next().expect("a subcommand");
+        let log = self.copy.home().join(format!("{name}.log"));
         let file = File::create(&log).expect("a log");
-        let mut command = self.command("start");
+        let mut command = self.command(words);
         command.stdout(file.try_clone().expect("a second handle"));
-        let start = Start(command.stderr(file).spawn().expect("it runs"), log);
+        Start(command.stderr(file).spawn().expect("it runs"), log)
+    }
+
+    fn start(&self) -> Start {
+        let start = self.spawn("start");
         wait_for_text(&start.1, "Following from");
         start
     }
@@ -221,6 +235,12 @@ fn cut_over() {
         .ctl(0, "put a 3 --command-timeout=200ms")
         .expect_err("it is held");
     assert!(held.contains("deadline exceeded"), "{held}");
+    check("status", "the members hold calls", false);
+    check(
+        "finish --yes --force --from=",
+        "the source still serves",
+        false,
+    );
     check("finish --yes", "after revision 3 of the source", true);
     assert!(start.0.wait().expect("it ends").success());
     copy.ctl(0, &renewal).expect("the lease is copied");

@@ -14,13 +14,14 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::backup::{auth, import};
 use kontiki_node::datadir::checkpoint::PacedFile;
 
+use super::history::{self, Sample};
 use super::load::{Database, load};
+use super::note;
 use super::patience::Patience;
 use super::target::{Setback, Target};
-use super::{START_AGAIN, check_history, note};
 use crate::archive::scratch_file;
 use crate::ctl::calls::Request;
-use crate::ctl::change_stream::{ChangeStream, StreamError, read_header, take_snapshot};
+use crate::ctl::change_stream::{Break, ChangeStream, StreamError, read_header, take_snapshot};
 use crate::ctl::client::{Client, now, pause};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;
@@ -187,8 +188,12 @@ impl Copier {
                 self.collect(revision, goal)
             }
             Some(Err(StreamError::Source(error))) => return self.endure(&error),
+            // Each connection has reached the source at first, so a balancer has sent this call elsewhere.
+            Some(Err(StreamError::Broken(reason @ Break::OtherCluster(_)))) => {
+                return Err(Failure::error(format!("{reason}; check --from")));
+            }
             Some(Err(StreamError::Broken(reason))) if reason.is_other_history() => {
-                return Err(Failure::error(format!("{reason}; {START_AGAIN}")));
+                return Err(history::store(&mut self.target, &reason.to_string()));
             }
             Some(Err(StreamError::Broken(reason))) => {
                 self.held_breaks += usize::from(self.is_hurried);
@@ -205,6 +210,12 @@ impl Copier {
     fn settle(&mut self, outcome: Result<(), Setback>) -> Outcome {
         match outcome {
             Ok(()) => Ok(()),
+            Err(Setback::Fatal(failure)) if failure.is(Refusal::NoSpace) => {
+                Err(Failure::error(format!(
+                    "the new cluster has no room for the copy: {failure}. Check the disks, --quota-backend-bytes and \
+                     --memory-budget-bytes of its members, and run `kontiki ctl --local alarm disarm`"
+                )))
+            }
             Err(Setback::Fatal(failure)) => Err(failure),
             Err(reason) => {
                 note(&format!("Starting over: {reason}"));
@@ -228,8 +239,11 @@ impl Copier {
         self.snapshot_pause =
             (2 * self.snapshot_pause).clamp(SNAPSHOT_PAUSE_MIN, SNAPSHOT_PAUSE_MAX);
         let state = self.target.rewind()?;
-        let header = self.retry(|source| read_header(source, ""))?;
-        check_history(header.cluster_id, header.revision, &state)?;
+        if let Some(sample) = Sample::read(&mut self.target, &state)?
+            && let Some(reason) = self.retry(|source| sample.compare(source))?
+        {
+            return Err(history::store(&mut self.target, &reason).into());
+        }
         note("Taking a snapshot of the source");
         let begun = now();
         let mut snapshot = self.retry(|source| {
@@ -247,28 +261,46 @@ impl Copier {
         let file = PacedFile(file);
         let database = Database::open(&file, size_bytes).map_err(Failure::error)?;
         let (floor, users) = (import::compacted(&database)?, auth::import(&database)?);
+        let last = position.revision;
+        let compare =
+            |target: &mut Target| history::compare_snapshot(target, &database, floor, last);
+        if let Some(reason) = progress::show_io("Comparing", || self.until_undisturbed(compare))? {
+            return Err(history::store(&mut self.target, &reason).into());
+        }
+        // A copy that the snapshot only continues stays a state of the source, which a standby may need at any time.
+        let continues = self.target.revision > FIRST_MAIN && self.target.revision >= floor;
         self.target.step(&MigrationStep::Snapshot {
             source: position.cluster,
-            whole_from: floor,
+            whole_from: if continues { 0 } else { last },
             users: users.changes(),
             starts: self.starts,
         })?;
+        // The new cluster has compared the users.
+        history::check_stored(&self.target.state()?)?;
         self.starts = false;
         self.users = (users.revision(), users.is_enabled());
         self.is_unverified |= self.target.revision > FIRST_MAIN;
-        note(&format!("Copying up to revision {}", position.revision));
-        let load = || loop {
-            match load(&mut self.target, &database, floor) {
-                Err(Setback::Overtaken) => pause(SNAPSHOT_PAUSE_MIN),
-                outcome => return outcome,
-            }
-        };
-        progress::show_io("Copying", load)?;
+        note(&format!("Copying up to revision {last}"));
+        let load = |target: &mut Target| load(target, &database, floor, last);
+        progress::show_io("Copying", || self.until_undisturbed(load))?;
         self.snapshot_at = now();
         self.users_due = now() + SNAPSHOT_AGE_FACTOR * now().since(begun);
         self.stream = Some(ChangeStream::new(&self.source, position, true));
         self.limit_stalls();
         Ok(())
+    }
+
+    /// Repeats `work` until no other command has changed the copy meanwhile.
+    fn until_undisturbed<T>(
+        &mut self,
+        work: impl Fn(&mut Target) -> Result<T, Setback>,
+    ) -> Result<T, Setback> {
+        loop {
+            match work(&mut self.target) {
+                Err(Setback::Overtaken) => pause(SNAPSHOT_PAUSE_MIN),
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Finds the source's compacted revision by bisection, because no cheap call reports it.
@@ -307,6 +339,9 @@ impl Copier {
     /// Takes snapshots until the copy has the source's users. No other call returns the hashes of passwords.
     pub(super) fn copy_users(&mut self) -> Outcome {
         let status = self.call(&pb::AuthStatusRequest {})?;
+        if (status.auth_revision.max(1), status.enabled) < self.users {
+            return Err(history::store(&mut self.target, history::OLDER_USERS));
+        }
         while self.users < (status.auth_revision, status.enabled) {
             note("Users or roles have changed");
             self.stream = None;
@@ -346,11 +381,12 @@ impl Copier {
             }
             self.is_unverified = false;
             return (theirs.hash == ours.hash).then_some(()).ok_or_else(|| {
-                Failure::error(format!(
+                let reason = format!(
                     "hash mismatch at revision {revision}: the source has {} and the copy {}. Check the source with \
-                     `etcdctl endpoint hashkv --cluster`, and {START_AGAIN}",
+                     `etcdctl endpoint hashkv --cluster`",
                     theirs.hash, ours.hash
-                ))
+                );
+                history::store(&mut self.target, &reason)
             });
         }
         Err(Failure::error(
@@ -364,14 +400,5 @@ impl Copier {
 fn hash(client: &Client, request: &pb::HashKvRequest) -> Outcome<Option<pb::HashKvResponse>> {
     let mut client = client.fork();
     client.settings.access.call_time = client.settings.access.call_time.max(HASH_TIME_MAX);
-    let is_missing = |error: &Failure| {
-        let errors = [KeyspaceError::Compacted, KeyspaceError::FutureRevision];
-        errors
-            .into_iter()
-            .any(|kind| error.is(Refusal::Keyspace(kind)))
-    };
-    match client.call(request) {
-        Err(error) if is_missing(&error) => Ok(None),
-        response => response.map(Some),
-    }
+    history::retained(client.call(request))
 }

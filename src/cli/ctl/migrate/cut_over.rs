@@ -10,15 +10,20 @@ use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
 use kontiki_node::io::random::random_u64;
 
 use super::copier::Copier;
+use super::members::{self, Passage};
 use super::target::Target;
-use super::{check_source, note, warn_of_clients};
+use super::{history, note};
 use crate::ctl::change_stream::read_header;
 use crate::ctl::client::{Client, now};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::terminal::{print, print_line, read_line};
 
-/// Time of a round of catching up that is short enough to hold calls after it.
-const ROUND_TIME_MAX: Duration = Duration::from_millis(250);
+/// Time of a round of catching up that no further round needs to shorten.
+const ROUND_TIME_SHORT: Duration = Duration::from_millis(250);
+/// Time for which calls are held, in rounds. The cut-over repeats a round, and makes fewer calls than that beside it.
+const HELD_ROUNDS: u32 = 2;
+/// Rounds that are too slow and no faster than an earlier one, before `finish` gives up.
+const SLOW_ROUNDS_MAX: usize = 3;
 
 const FINISH_WARNING: &str = "\
 This raises a CORRUPT alarm at the source, which stops its writes and fails its health probes. It cannot be undone once
@@ -27,6 +32,8 @@ reads, so move them all first.";
 const FORCE_WARNING: &str = "\
 This lets the new cluster serve without stopping the source. Revisions that were not copied are lost. If the source
 comes back, both clusters accept writes.";
+const STILL_SERVES: &str =
+    "the source still serves: finish without --force, so that no write is lost";
 const STOP_SOURCE: &str = "\
 Stop the source now: it still serves stale reads, and `alarm disarm` would let it accept writes again.
 Remove --migrate-from from the members at their next restart.";
@@ -36,20 +43,27 @@ pub(super) fn finish(
     mut source: Client,
     is_confirmed: bool,
     checks_hashes: bool,
+    hold_max: Duration,
 ) -> Outcome {
     let Some(state) = unfinished_state(&mut target)? else {
         return Ok(());
     };
-    check_source(&mut source, &state)?;
+    history::bind_source(&mut source, &state)?;
+    let members = members::survey(&mut target.client, Some(&mut source), &state)?;
+    if let Err(error) = members::check_none_elsewhere(&members) {
+        // After another command's promotion, the members respond themselves.
+        return unfinished_state(&mut target)?.map_or(Ok(()), |_| Err(error));
+    }
     if state.phase() == MigrationPhase::Following {
-        warn_of_clients(&mut source, &mut target.client);
+        members::warn_of_clients(&mut source, &mut target.client);
     }
     confirm(FINISH_WARNING, is_confirmed)?;
     if state.phase() == MigrationPhase::Holding {
         target.alarm_id = state.alarm_id;
     }
     let mut copier = Copier::new(source.fork(), target, false);
-    let error = match prepare(&mut copier, checks_hashes).and_then(|()| cut(&mut copier)) {
+    let prepared = prepare(&mut copier, checks_hashes, hold_max);
+    let error = match prepared.and_then(|()| cut(&mut copier)) {
         Ok(revision) => {
             return print_line(format!(
                 "The new cluster serves, after revision {revision} of the source.\n{STOP_SOURCE}"
@@ -72,26 +86,34 @@ pub(super) fn finish(
     }
 }
 
-/// Does all that can be done while clients write.
-fn prepare(copier: &mut Copier, checks_hashes: bool) -> Outcome {
+/// Does all that can be done while clients write. Fails if the rest would take longer than `hold_max`.
+fn prepare(copier: &mut Copier, checks_hashes: bool, hold_max: Duration) -> Outcome {
+    let is_held = copier.target.alarm_id != 0;
     // Calls are held only after a comparison, and would wait for a second one.
-    if checks_hashes && copier.target.alarm_id == 0 {
+    if checks_hashes && !is_held {
         copier.compare_hashes()?;
     }
     copier.catch_up()?;
     // Clients wait for what the source has written during the last round, so that round must be short.
-    let mut shortest = Duration::MAX;
-    loop {
+    let (mut shortest, mut slow_count) = (Duration::MAX, 0);
+    while slow_count < SLOW_ROUNDS_MAX {
         let begun = now();
         copier.copy_users()?;
         copier.copy_leases()?;
+        copier.copy_floor()?;
         copier.catch_up()?;
         let took = now().since(begun);
-        if took <= ROUND_TIME_MAX || took >= shortest {
+        let fits = is_held || HELD_ROUNDS * took <= hold_max;
+        if fits && (took <= ROUND_TIME_SHORT || took >= shortest) {
             return Ok(());
         }
-        shortest = took;
+        slow_count += usize::from(took >= shortest);
+        shortest = shortest.min(took);
     }
+    Err(Failure::error(format!(
+        "the cut-over would hold calls for more than {hold_max:?}, because a round of catching up takes {shortest:.2?} \
+         or more. No call was held. Run this command nearer to the source or under less load, or raise --max-hold"
+    )))
 }
 
 /// Returns the source's last revision.
@@ -135,24 +157,37 @@ fn hold(target: &mut Target) -> Outcome<MigrationResponse> {
     Ok(state)
 }
 
-/// Promotes the copy as it is.
+/// Promotes the copy as it is, if it is whole and the source is gone.
 pub(super) fn force(mut target: Target, source: Option<Client>, is_confirmed: bool) -> Outcome {
-    if unfinished_state(&mut target)?.is_none() {
+    let Some(state) = unfinished_state(&mut target)? else {
         return Ok(());
+    };
+    if state.header.unwrap_or_default().revision < state.whole_from {
+        return Err(Failure::error(MigrationRefusal::Partial));
     }
-    // Any other error, such as a rejected login, comes from a source that runs.
-    match source.map(|mut source| read_header(&mut source, "")) {
-        Some(Ok(_)) => {
-            let text = "the source still serves: finish without --force, so that no write is lost";
-            return Err(Failure::error(text));
+    check_alarms(&mut target)?;
+    if let Some(mut source) = source {
+        history::bind_source(&mut source, &state)?;
+        match read_header(&mut source, "") {
+            Ok(_) => return Err(Failure::error(STILL_SERVES)),
+            Err(error) if error.is_transient() => {}
+            // Any other error, such as a rejected login, comes from a source that runs.
+            Err(error) => {
+                return Err(Failure::error(format!(
+                    "the source still responds: {error}. If only a proxy in front of it is left, omit --from"
+                )));
+            }
         }
-        Some(Err(error)) if !error.is_transient() => {
-            return Err(Failure::error(format!(
-                "the source still responds: {error}. If only a proxy in front of it is left, omit --from"
-            )));
-        }
-        _ => confirm(FORCE_WARNING, is_confirmed)?,
     }
+    let members = members::survey(&mut target.client, None, &state)?;
+    members::check_none_elsewhere(&members)?;
+    let passes = |(_, passage): &&(String, Passage)| matches!(passage, Passage::Source(_));
+    if let Some((endpoint, passage)) = members.iter().find(passes) {
+        return Err(Failure::error(format!(
+            "{endpoint} {passage}, so {STILL_SERVES}"
+        )));
+    }
+    confirm(FORCE_WARNING, is_confirmed)?;
     let state = hold(&mut target)?;
     let (alarm_id, revision) = (state.alarm_id, state.header.unwrap_or_default().revision);
     target.step(&MigrationStep::Promote { alarm_id, revision })?;
@@ -181,15 +216,32 @@ pub(super) fn clear_alarm(source: &mut Client, state: &MigrationResponse) -> Out
         MigrationPhase::Following | MigrationPhase::Aborted
     );
     if is_void && state.alarm_id != 0 {
-        check_source(source, state)?;
+        history::bind_source(source, state)?;
         source.call(&alarm(AlarmAction::Deactivate, state.alarm_id))?;
     }
     Ok(())
 }
 
+/// Fails if an alarm of the new cluster stops the copy.
+pub(super) fn check_alarms(target: &mut Target) -> Outcome {
+    let request = AlarmRequest {
+        action: AlarmAction::Get.into(),
+        ..AlarmRequest::default()
+    };
+    match target.call(&request)?.alarms.first() {
+        None => Ok(()),
+        Some(raised) => Err(Failure::error(format!(
+            "the new cluster has the alarm {}, which stops the copy: fix its cause, and run `kontiki ctl --local alarm \
+             disarm`",
+            raised.alarm().as_str_name()
+        ))),
+    }
+}
+
 /// Returns `None` if the new cluster serves already.
 fn unfinished_state(target: &mut Target) -> Outcome<Option<MigrationResponse>> {
     let state = target.state()?;
+    history::check_stored(&state)?;
     match state.phase() {
         MigrationPhase::Unstarted => Err(Failure::error(MigrationRefusal::Unstarted)),
         MigrationPhase::Aborted => Err(Failure::error(MigrationRefusal::Aborted)),

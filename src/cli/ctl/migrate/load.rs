@@ -36,10 +36,15 @@ struct Load<'a> {
     stale: Vec<(Bytes, Bytes)>,
 }
 
-/// `floor` is the snapshot's compacted revision.
-pub(super) fn load(target: &mut Target, file: &Database<'_>, floor: i64) -> Result<(), Setback> {
+/// `floor` is the snapshot's compacted revision, and `last` its newest one.
+pub(super) fn load(
+    target: &mut Target,
+    file: &Database<'_>,
+    floor: i64,
+    last: i64,
+) -> Result<(), Setback> {
     let state = target.rewind()?;
-    if target.revision < state.whole_from && floor < state.whole_from {
+    if target.revision < state.whole_from && last < state.whole_from {
         let reason = "the copy has a part of a newer snapshot";
         return Err(Setback::NeedsSnapshot(reason.to_owned()));
     }

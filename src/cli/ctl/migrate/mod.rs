@@ -6,35 +6,36 @@
 //! ```text
 //! cut_over -> copier -> load     a snapshot, as far as the new cluster lacks it
 //!                    -> target   batches of revisions, and the other steps
+//! status, and both   -> history  whether the source is the right cluster, with the copy's history
+//! status, cut_over   -> members  where the calls of clients go
 //! ```
 
 mod copier;
 mod cut_over;
+mod history;
 mod load;
+mod members;
 mod patience;
+mod status;
 mod target;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use kontiki_engine::shard::event::MigrationRefusal;
-use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
-use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
+use kontiki_etcd::api::pb::kontiki::MigrationPhase;
 
 use self::copier::Copier;
 use self::patience::Patience;
 use self::target::Target;
 use super::change_stream::read_header;
-use super::client::{Client, in_parallel};
+use super::client::Client;
 use super::failure::{Failure, Outcome};
-use super::flags::Flags;
-use super::output::Format;
+use super::flags::{Flags, duration};
 use super::terminal::print_line;
-use crate::metrics::Metrics;
 
 const HEADING: &str = "Source";
-const START_AGAIN: &str = "start the new members again with empty data directories";
 
 #[derive(Args)]
 pub(crate) struct Migrate {
@@ -56,7 +57,7 @@ enum Command {
         #[arg(long)]
         without_v2: bool,
     },
-    /// Show the phase of the migration and its lag
+    /// Show the phase of the migration and its lag; exit 1 on any fault
     #[command(after_help = "Example:
   kontiki migrate status --from 10.0.0.1:2379 --endpoints 10.0.1.1:2379")]
     Status,
@@ -70,6 +71,9 @@ enum Command {
         /// Finish without the source, which must be gone for good; revisions that were not copied are lost
         #[arg(long)]
         force: bool,
+        /// Do not begin a cut-over that is expected to hold calls for longer
+        #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "2s")]
+        max_hold: Duration,
     },
     /// Stop following, and undo an unfinished cut-over
     #[command(after_help = "Example:
@@ -138,18 +142,29 @@ impl Migrate {
         let required = |source: Option<Client>| {
             source.ok_or_else(|| Failure::arguments("--from is missing: name the source's members"))
         };
-        let mut target = Target::new(client);
+        let target = || -> Outcome<Target> {
+            let mut target = Target::new(client);
+            let cluster = target.state()?.header.unwrap_or_default().cluster_id;
+            history::bind(&mut target.client, "--endpoints", cluster)?;
+            Ok(target)
+        };
         let checks_hashes = !self.source.skip_hash_check;
         let format = self.flags.printer().format;
         match self.command {
-            Command::Status => status(&mut target, source, format),
-            Command::Abort => cut_over::abort(target, required(source)?),
-            Command::Finish { yes, force: true } => cut_over::force(target, source, yes),
-            Command::Finish { yes, .. } => {
-                cut_over::finish(target, required(source)?, yes, checks_hashes)
+            Command::Status => status::run(target()?, source, format),
+            Command::Abort => {
+                required(source).and_then(|source| cut_over::abort(target()?, source))
+            }
+            Command::Finish {
+                yes, force: true, ..
+            } => cut_over::force(target()?, source, yes),
+            Command::Finish { yes, max_hold, .. } => {
+                let source = required(source)?;
+                cut_over::finish(target()?, source, yes, checks_hashes, max_hold)
             }
             Command::Start { without_v2 } => {
-                start(target, required(source)?, without_v2, checks_hashes)
+                let source = required(source)?;
+                start(target()?, source, without_v2, checks_hashes)
             }
         }
     }
@@ -160,7 +175,9 @@ fn start(mut target: Target, mut source: Client, without_v2: bool, checks_hashes
     if state.phase() == MigrationPhase::Promoted {
         return print_line(MigrationRefusal::Promoted.to_string());
     }
-    check_source(&mut source, &state)?;
+    history::check_stored(&state)?;
+    history::bind_source(&mut source, &state)?;
+    read_header(&mut source, "").map_err(history::unreadable)?;
     if !without_v2 && has_v2_keys(&source) {
         return Err(Failure::error(
             "the source has keys of the v2 API, which a migration does not copy: add --without-v2, and copy them with \
@@ -182,123 +199,6 @@ fn start(mut target: Target, mut source: Client, without_v2: bool, checks_hashes
             print_line(MigrationRefusal::Aborted.to_string())
         }
         _ => Err(failure),
-    }
-}
-
-fn status(target: &mut Target, source: Option<Client>, format: Format) -> Outcome {
-    let state = target.state()?;
-    let phase = state.phase().as_str_name().to_lowercase();
-    let revision = state.header.unwrap_or_default().revision;
-    let is_promoted = state.phase() == MigrationPhase::Promoted;
-    let mut source = source.filter(|_| !is_promoted);
-    let source_revision = source.as_mut().and_then(|source| {
-        let checked = check_source(source, &state);
-        checked.map_err(|error| eprintln!("Warning: {error}")).ok()
-    });
-    let mut report = serde_json::json!({
-        "phase": phase,
-        "revision": revision,
-        "compact_revision": state.compact_revision,
-        "loading": revision < state.whole_from,
-    });
-    let mut text = format!("phase: {phase}\nrevision: {revision}");
-    if let Some(source_revision) = source_revision {
-        let lag = (source_revision - revision).max(0);
-        (report["source_revision"], report["lag"]) = (source_revision.into(), lag.into());
-        text += &format!("\nsource revision: {source_revision}\nlag: {lag} revisions");
-    }
-    if revision < state.whole_from {
-        text += &format!("\nloading a snapshot, up to revision {}", state.whole_from);
-    }
-    match format {
-        Format::Json => print_line(report.to_string()),
-        Format::Simple if state.source == 0 || is_promoted => print_line(text),
-        Format::Simple => {
-            print_line(text + &pass_through_report(target, state.source)?)?;
-            if let Some(source) = source.as_mut().filter(|_| source_revision.is_some()) {
-                warn_of_clients(source, &mut target.client);
-            }
-            Ok(())
-        }
-        _ => Err(Failure::unsupported("the output is simple or json")),
-    }
-}
-
-/// Returns a line for each member, which says whether its clients reach the source.
-fn pass_through_report(target: &mut Target, source: u64) -> Outcome<String> {
-    let mut report = String::new();
-    for mut member in target.client.split(true)? {
-        (member.settings.is_local, member.settings.token) = (false, None);
-        let header = member.call(&StatusRequest {}).map(|status| status.header);
-        let verdict = match header.map(Option::unwrap_or_default) {
-            Ok(header) if header.cluster_id == source => "passes clients through".to_owned(),
-            Ok(_) => "does not pass clients to the source: check its --migrate-from".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        report += &format!("\n{}: {verdict}", member.endpoint());
-    }
-    Ok(report)
-}
-
-/// Warns if the source has more watch and keep-alive streams than the new members pass through. Clients without such a
-/// stream go unnoticed, and so do all clients of a source without metrics.
-fn warn_of_clients(source: &mut Client, target: &mut Client) {
-    let sum = |client: &mut Client, count: fn(&Metrics) -> f64| -> f64 {
-        let mut members = client.split(true).unwrap_or_default();
-        // A member may have several client URLs.
-        let counts = in_parallel(&mut members, |member| {
-            let header = member.call(&StatusRequest {}).ok()?.header?;
-            Some((header.member_id, count(&member.metrics())))
-        });
-        BTreeMap::from_iter(counts.into_iter().flatten())
-            .values()
-            .sum()
-    };
-    let open = sum(source, |page| {
-        let count = |name| -> f64 {
-            let is_stream = |labels: &str| labels.contains(r#"grpc_type="bidi_stream""#);
-            page.series(name)
-                .filter(|series| is_stream(series.0))
-                .map(|series| series.1)
-                .sum()
-        };
-        count("grpc_server_started_total") - count("grpc_server_handled_total")
-    });
-    let passed = sum(target, |page| {
-        page.sum("kontiki_migration_passed_streams")
-            .unwrap_or_default()
-    });
-    // `migrate start` has one.
-    let direct = open - passed - 1.0;
-    if direct > 0.0 {
-        note(&format!(
-            "Warning: the source has about {direct} watch or keep-alive streams of clients that have not moved. A Go \
-             client keeps its streams when its endpoints change, so restart it"
-        ));
-    }
-}
-
-/// Checks that the source is that of the migration, and has all revisions of the copy. Returns its revision.
-fn check_source(source: &mut Client, state: &MigrationResponse) -> Outcome<i64> {
-    let header = read_header(source, "").map_err(|error| {
-        let text = format!("cannot read from the source: {error}");
-        Failure::new(error.exit_code(), text)
-    })?;
-    check_history(header.cluster_id, header.revision, state)?;
-    Ok(header.revision)
-}
-
-/// `revision` is one that the source had after `state` was read.
-fn check_history(cluster: u64, revision: i64, state: &MigrationResponse) -> Outcome {
-    let copied = state.header.unwrap_or_default().revision;
-    match state.phase() {
-        MigrationPhase::Unstarted => Ok(()),
-        _ if cluster != state.source => Err(Failure::error(MigrationRefusal::OtherSource)),
-        _ if revision < copied => Err(Failure::error(format!(
-            "the source is at revision {revision} and the copy at {copied}, so the source has another history: \
-             {START_AGAIN}"
-        ))),
-        _ => Ok(()),
     }
 }
 

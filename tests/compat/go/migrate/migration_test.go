@@ -35,13 +35,15 @@ type migration struct {
 	ca *member.Authority
 	// flags connect the command to both clusters.
 	flags []string
+	// finishFlags let a cut-over begin however slow the machine is.
+	finishFlags []string
 }
 
 // newMigration starts both clusters. If secure, members require certificates, and pass those of root and ann through.
 func newMigration(t *testing.T, kind member.Kind, count int, secure bool, sourceFlags ...string) *migration {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
-	m := &migration{t: t, ctx: ctx, flags: []string{"--command-timeout=60s", "--dial-timeout=60s"}}
+	m := &migration{t: t, ctx: ctx, flags: []string{"--command-timeout=60s", "--dial-timeout=60s"}, finishFlags: []string{"--max-hold=5m"}}
 	var both, own []string
 	if count > 1 {
 		// Long enough that a loaded machine causes no election.
@@ -137,6 +139,9 @@ func (m *migration) spawn(words ...string) *command {
 	if !slices.Contains(words, "--from") {
 		words = append(words, "--from", list(m.source))
 	}
+	if words[0] == "finish" {
+		words = append(words, m.finishFlags...)
+	}
 	c := &command{lines: make(chan string, 1000), exited: make(chan struct{})}
 	c.cmd = exec.CommandContext(m.ctx, member.Subject(m.t).Binary, slices.Concat([]string{"migrate"}, words, []string{"--endpoints", list(m.target)}, m.flags)...)
 	c.cmd.Env, c.cmd.Stdout = []string{"TMPDIR=" + m.t.TempDir()}, &c.stdout
@@ -201,6 +206,7 @@ type status struct {
 	Revision, Lag   int64
 	CompactRevision int64  `json:"compact_revision"`
 	SourceRevision  *int64 `json:"source_revision"`
+	Faults          []string
 }
 
 // awaitStatus polls until the status has a phase and satisfies a condition, which may be nil.
@@ -210,8 +216,11 @@ func (m *migration) awaitStatus(phase string, condition func(status) bool) (foun
 		c := m.spawn("status", "-w", "json")
 		output, err := c.wait()
 		found = status{}
-		if err = errors.Join(err, json.Unmarshal([]byte(c.stdout.String()), &found)); err != nil {
-			return err
+		if invalid := json.Unmarshal([]byte(c.stdout.String()), &found); invalid != nil {
+			return errors.Join(err, invalid)
+		}
+		if code := c.cmd.ProcessState.ExitCode(); code != min(len(found.Faults), 1) {
+			m.t.Fatalf("status has the exit code %d with the faults %q", code, found.Faults)
 		}
 		if found.Phase != phase || condition != nil && !condition(found) {
 			return fmt.Errorf("unexpected status while waiting in phase %s: %s", phase, output)

@@ -3,6 +3,8 @@ package migrate
 import (
 	"context"
 	"fmt"
+	"io"
+	"log"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -45,16 +47,26 @@ func (m *migration) checkSourceServes(key string) int64 {
 	return written.Header.Revision
 }
 
-// relayUntilAlarm relays calls to the source. Once the source has an alarm, it withholds responses and closes the channel.
-func (m *migration) relayUntilAlarm() (string, <-chan struct{}) {
+// relay returns the URL of a proxy of the source, which calls a function before each response.
+func (m *migration) relay(before func(*http.Response) error) string {
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true)
-	source, raised := m.connect(m.source, ""), make(chan struct{})
-	signal := sync.OnceFunc(func() { close(raised) })
 	relay := httputil.NewSingleHostReverseProxy(member.Must(url.Parse(m.source[0].URL())))
 	relay.Transport = &http.Transport{Protocols: protocols}
 	relay.ErrorHandler = func(http.ResponseWriter, *http.Request, error) {}
-	relay.ModifyResponse = func(response *http.Response) error {
+	relay.ErrorLog, relay.ModifyResponse = log.New(io.Discard, "", 0), before
+	server := httptest.NewUnstartedServer(relay)
+	server.Config.Protocols = protocols
+	server.Start()
+	m.t.Cleanup(server.Close)
+	return server.URL
+}
+
+// relayUntilAlarm relays calls to the source. Once the source has an alarm, it withholds responses and closes the channel.
+func (m *migration) relayUntilAlarm() (string, <-chan struct{}) {
+	source, raised := m.connect(m.source, ""), make(chan struct{})
+	signal := sync.OnceFunc(func() { close(raised) })
+	return m.relay(func(response *http.Response) error {
 		alarms, err := source.AlarmList(m.ctx)
 		if err == nil && len(alarms.Alarms) > 0 {
 			signal()
@@ -62,12 +74,26 @@ func (m *migration) relayUntilAlarm() (string, <-chan struct{}) {
 			return context.Canceled
 		}
 		return err
-	}
-	server := httptest.NewUnstartedServer(relay)
-	server.Config.Protocols = protocols
-	server.Start()
-	m.t.Cleanup(server.Close)
-	return server.URL, raised
+	}), raised
+}
+
+// TestSlowSource: `finish` holds no call if the source is too slow for a short cut-over.
+func TestSlowSource(t *testing.T) {
+	t.Parallel()
+	m := newMigration(t, member.Newest(t), 1, false)
+	m.start().kill()
+	// Each round of catching up makes one such call.
+	slow := m.relay(func(response *http.Response) error {
+		if strings.HasSuffix(response.Request.URL.Path, "/LeaseLeases") {
+			time.Sleep(1100 * time.Millisecond)
+		}
+		return nil
+	})
+	m.finishFlags = nil
+	m.fails("would hold calls for more than 2s", "finish", "--yes", "--from", slow)
+	m.awaitStatus("following", nil)
+	m.checkSourceServes("key")
+	m.succeeds(m.spawn("finish", "--yes", "--from", slow, "--max-hold=5m"))
 }
 
 // TestAbort: `abort` leaves only the source writable, also after an interrupted `finish`. It fails after the promotion.

@@ -29,7 +29,8 @@ func TestSameState(t *testing.T) {
 			checkCopy := func(compacted, revision int64) {
 				t.Helper()
 				m.awaitStatus("following", func(s status) bool {
-					return s.Revision == revision && s.CompactRevision == compacted && s.SourceRevision != nil && *s.SourceRevision == revision && s.Lag == 0
+					return s.Revision == revision && s.CompactRevision == compacted && s.SourceRevision != nil && *s.SourceRevision == revision && s.Lag == 0 &&
+						len(s.Faults) == 0
 				})
 				m.same(m.history(m.connect(m.target, "root", local), compacted, revision), m.history(source, compacted, revision))
 			}
