@@ -203,10 +203,6 @@ func (l *load) lease(client *clientv3.Client, name string) error {
 		err = l.put(client, name, name, clientv3.WithLease(granted.ID))
 	}
 	_, renewal := client.KeepAliveOnce(l.ctx, granted.ID)
-	// The client logs in, and then opens the stream. If the promotion falls between the two, it does not log in again.
-	if errors.Is(renewal, rpctypes.ErrInvalidAuthToken) {
-		_, renewal = client.KeepAliveOnce(l.ctx, granted.ID)
-	}
 	return errors.Join(err, renewal)
 }
 

@@ -1,0 +1,94 @@
+package migrate
+
+import (
+	"context"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"kontiki/tests/member"
+)
+
+// TestLoginBeforePromotion: a stream survives a promotion between its login and its start.
+func TestLoginBeforePromotion(t *testing.T) {
+	t.Parallel()
+	m := newMigration(t, member.Newest(t), 1, true)
+	m.start()
+	lease := member.Must(m.connect(m.source, "root").Grant(m.ctx, leaseTTL)).ID
+	var loggedIn, done sync.WaitGroup
+	promoted := make(chan struct{})
+	for name, open := range map[string]func(*clientv3.Client) error{
+		"watch": func(client *clientv3.Client) error {
+			response := <-client.Watch(m.ctx, "ann", clientv3.WithCreatedNotify())
+			return response.Err()
+		},
+		"renewal": func(client *clientv3.Client) error { return errorOf(client.KeepAliveOnce(m.ctx, lease)) },
+	} {
+		var client *clientv3.Client
+		await := sync.OnceFunc(func() {
+			loggedIn.Done()
+			<-promoted
+			// The member closes the connection at the next call. This call leaves the client's token as it is.
+			_, _ = client.Authenticate(m.ctx, "ann", "ann")
+		})
+		client = m.connect(m.target, "ann", grpc.WithChainStreamInterceptor(func(ctx context.Context, kind *grpc.StreamDesc,
+			connection *grpc.ClientConn, method string, begin grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+			await()
+			return begin(ctx, kind, connection, method, options...)
+		}))
+		loggedIn.Add(1)
+		done.Go(func() {
+			if err := open(client); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+		})
+	}
+	loggedIn.Wait()
+	_, err := m.spawn("finish", "--yes").wait()
+	close(promoted)
+	done.Wait()
+	m.expect("finish", err, nil)
+}
+
+// TestBackupWhileFollowing: `kontiki backup` with a password works at a member that passes its clients through.
+func TestBackupWhileFollowing(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []member.Kind{member.Newest(t), member.Subject(t)} {
+		m := newMigration(t, kind, 1, true)
+		m.start()
+		words := slices.Concat([]string{"backup", t.TempDir(), "--keep=1", "--endpoints", list(m.target)}, m.flags)
+		if output, err := exec.CommandContext(m.ctx, member.Subject(t).Binary, words...).CombinedOutput(); err != nil {
+			t.Errorf("backup of %s: %v\n%s", kind.Name, err, output)
+		}
+	}
+}
+
+// TestShortStreams: streams that come and go through a new member are not taken for clients of the source.
+func TestShortStreams(t *testing.T) {
+	t.Parallel()
+	m := newMigration(t, member.Newest(t), 1, false)
+	m.start()
+	client := m.connect(m.target, "")
+	ctx, cancel := context.WithCancel(m.ctx)
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	defer cancel()
+	lease := member.Must(client.Grant(ctx, leaseTTL)).ID
+	for range 4 {
+		workers.Go(func() {
+			for ctx.Err() == nil {
+				_, _ = client.KeepAliveOnce(ctx, lease)
+			}
+		})
+	}
+	for range 5 {
+		if output, _ := m.spawn("finish").wait(); strings.Contains(output, "have not moved") || !strings.Contains(output, "Add --yes") {
+			t.Fatal(output)
+		}
+	}
+}
