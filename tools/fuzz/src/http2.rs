@@ -36,7 +36,7 @@ const RATE: Rate = Rate {
 /// the allowed list. Vectors are up to twice as large as their content.
 const HELD_BYTES_MAX: usize = 40 * 1024 + FRAME_BYTES_MAX + 2 * 2_000;
 /// Parts of a response.
-const BODY: [u8; 30_000] = [7; 30_000];
+static BODY: [u8; 30_000] = [7; 30_000];
 
 /// Set in the kind of a frame whose payload is repeated, so that short inputs have large frames.
 const REPEATED: u8 = 0x20;

@@ -159,7 +159,7 @@ fn valid_log(entries: u64) -> Files {
                 }
             }
             write_out(&mut appender, &mut files);
-            if entries % 2 == 0 {
+            if entries.is_multiple_of(2) {
                 appender.stage_seal();
                 write_out(&mut appender, &mut files);
             }
