@@ -292,7 +292,8 @@ impl Pass {
         let is_first = !known.just_cut
             && found.active_segment().is_none()
             && !self.checkpoints.corrupt.is_empty();
-        if is_marked || is_first {
+        // A forced new cluster may begin below the index of a restore.
+        if (is_marked || is_first) && found.last_index == Index(0) {
             FirstState::POSITION.index
         } else {
             Index(0)
