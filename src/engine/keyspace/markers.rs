@@ -13,6 +13,8 @@ use crate::base::LeaseId;
 
 /// Key of the placeholders, which are deletions.
 pub const PLACEHOLDER_KEY: &[u8] = b"\0deleted before the snapshot was restored";
+/// Key of the placeholder that a salvage of an earlier release has written.
+const SALVAGED_PLACEHOLDER_KEY: &[u8] = b"\0deleted when the state was salvaged";
 
 impl StateVersion<'_> {
     /// Returns the marker of a restore that has bumped the revision to `revision`.
@@ -38,9 +40,12 @@ impl Keyspace {
     #[must_use]
     pub fn events_floor(&self) -> i64 {
         let main = self.compacted_revision();
-        let placeholders = self.keys.find(PLACEHOLDER_KEY);
-        let first = placeholders.and_then(|all| all.first_from(Revision { main, sub: 0 }));
-        main + i64::from(first.is_some_and(|first| first.main == main))
+        let is_at_floor = |key: &[u8]| {
+            let placeholders = self.keys.find(key);
+            let first = placeholders.and_then(|all| all.first_from(Revision { main, sub: 0 }));
+            first.is_some_and(|first| first.main == main)
+        };
+        main + i64::from(is_at_floor(PLACEHOLDER_KEY) || is_at_floor(SALVAGED_PLACEHOLDER_KEY))
     }
 
     /// Returns whether a revision is below [`Keyspace::events_floor`]. Costs no lookup for a revision above the floor.
