@@ -37,8 +37,8 @@ pub(super) fn set_aside(
     sync_directory(&aside)?;
     sync_directory(directory)?;
     tracing::warn!(
-        "{}: the damaged files are kept here until this member is rebuilt; remove them sooner only if the data is safe \
-         elsewhere",
+        "{}: the damaged files are kept here, and only a completed rebuild removes them. Remove them yourself once the \
+         data is safe elsewhere",
         aside.display()
     );
     Ok(())

@@ -237,7 +237,7 @@ impl Turns {
         if self.has_left_cluster() {
             removed::end(&self.core.log_directory);
         }
-        self.core.recorder.finish(&self.core.shard);
+        self.core.recorder.finish(&self.core.shard).await;
     }
 
     /// A member leaves the root shard last.

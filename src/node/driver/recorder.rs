@@ -11,7 +11,7 @@ use kontiki_engine::shard::held::Held;
 use super::recovery::{RecoveredLog, ShardPaths};
 use crate::datadir::damaged;
 use crate::datadir::held::HeldFile;
-use crate::io::background::RequestThread;
+use crate::io::background::{RequestThread, run_background};
 
 enum Request {
     Write(Held),
@@ -70,12 +70,15 @@ impl Recorder {
         }
     }
 
-    /// Stores the last record of a shard that has stopped. Blocks; the core has no clients by then.
-    pub(super) fn finish(mut self, shard: &Shard) {
+    /// Stores the last record of a shard that has stopped.
+    pub(super) async fn finish(mut self, shard: &Shard) {
         self.observe(shard);
-        drop(self.thread);
         self.held.advance(shard);
-        if let Err(error) = self.file.store(&self.held) {
+        let store = move || {
+            drop(self.thread);
+            self.file.store(&self.held).map_err(io::Error::other)
+        };
+        if let Err(error) = run_background("recorder", store).await.flatten() {
             tracing::warn!("{error}");
         }
     }
