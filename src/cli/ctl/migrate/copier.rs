@@ -380,13 +380,22 @@ impl Copier {
                 continue;
             }
             self.is_unverified = false;
-            return (theirs.hash == ours.hash).then_some(()).ok_or_else(|| {
-                let reason = format!(
-                    "hash mismatch at revision {revision}: the source has {} and the copy {}. Check the source with \
-                     `etcdctl endpoint hashkv --cluster`",
-                    theirs.hash, ours.hash
-                );
-                history::store(&mut self.target, &reason)
+            if theirs.hash == ours.hash {
+                return Ok(());
+            }
+            let reason = format!(
+                "hash mismatch at revision {revision}: the source has {} and the copy {}. Check the source with \
+                 `etcdctl endpoint hashkv --cluster`",
+                theirs.hash, ours.hash
+            );
+            // One corrupt member of the source must not end the migration for good.
+            let agrees = |member: &&Client| matches!(hash(member, &request), Ok(Some(other)) if other.hash == ours.hash);
+            return Err(match self.source.split(false)?.iter().find(agrees) {
+                Some(member) => Failure::error(format!(
+                    "{reason}. {} has the hash of the copy, so remove the other member from --from",
+                    member.endpoint()
+                )),
+                None => history::store(&mut self.target, &reason),
             });
         }
         Err(Failure::error(

@@ -25,7 +25,8 @@ use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;
 
 const DIVERGED: &str = "\
-The copy has diverged from the source, and cannot be promoted: start the new members again with empty data directories";
+The copy has diverged from the source, and cannot be promoted. If the source has lost data, save the copy with \
+`kontiki ctl --local snapshot save FILE`. Then start the new members again with empty data directories";
 /// Last revisions of the copy from which a sample takes keys, and the number of those keys.
 const SAMPLE_REVISIONS: i64 = 8;
 const SAMPLE_KEYS_MAX: i64 = 8;
@@ -182,7 +183,8 @@ pub(super) fn compare_snapshot(
     // Checksum and size of each version that the copy must have.
     let mut expected = BTreeMap::new();
     import::versions(file, floor, &mut |key, record| {
-        if key.revision.main <= revision && !key.is_tombstone {
+        // The marker of a bumped revision has no key, and no read returns it.
+        if key.revision.main <= revision && !key.is_tombstone && !record.key.is_empty() {
             let numbers = [
                 record.create,
                 record.modified,
