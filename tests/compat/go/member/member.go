@@ -30,8 +30,8 @@ const (
 	stopTimeout = 15 * time.Second
 	// etcdStopTimeout bounds the wait for a real etcd after SIGTERM. Its shutdown is not under test.
 	etcdStopTimeout = 45 * time.Second
-	// readyLine is the log message of etcd that other tools wait for, too.
-	readyLine = "ready to serve client requests"
+	// ReadyLine is the log message of etcd that other tools wait for, too.
+	ReadyLine = "ready to serve client requests"
 	// FixedClientURL is advertised by all kinds where a test compares responses that hold the URL.
 	FixedClientURL = "http://127.0.0.1:2379"
 	// OwnURL stands in a flag for the URL of the member.
@@ -497,7 +497,7 @@ func (p *process) awaitReady(t testing.TB) {
 	case <-p.exited:
 		t.Fatalf("%s exited before it was ready: %v", p.member.Kind.Name, p.exit)
 	case <-ctx.Done():
-		t.Fatalf("%s did not log %q within %v", p.member.Kind.Name, readyLine, readyTimeout)
+		t.Fatalf("%s did not log %q within %v", p.member.Kind.Name, ReadyLine, readyTimeout)
 	}
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
@@ -613,7 +613,7 @@ func (l *logFile) Write(chunk []byte) (int, error) {
 	if !l.seen {
 		// The ready line may arrive in pieces.
 		l.line = append(l.line, chunk...)
-		if bytes.Contains(l.line, []byte(readyLine)) {
+		if bytes.Contains(l.line, []byte(ReadyLine)) {
 			l.seen, l.line = true, nil
 			close(l.ready)
 		} else if last := bytes.LastIndexByte(l.line, '\n'); last >= 0 {

@@ -1,0 +1,147 @@
+package life
+
+import (
+	"fmt"
+	"os"
+	"slices"
+
+	"kontiki/tests/member"
+)
+
+// snapshot is a file or a directory that `kontiki restore` accepts.
+type snapshot struct {
+	path  string
+	state *state
+}
+
+// takeSnapshot saves a file at a member.
+func (l *life) takeSnapshot(n *node) snapshot {
+	s := snapshot{l.newPath("snapshot"), l.state}
+	l.mustSucceed(l.command(asRoot(cluster{n}, "ctl", "snapshot", "save", s.path)...))
+	l.snapshots = append(l.snapshots, s)
+	return s
+}
+
+// saveSnapshot saves a file or a directory, from a running member or a stopped one.
+func (l *life) saveSnapshot() {
+	n, s := oneOf(l, l.cluster...), snapshot{l.newPath("snapshot"), l.state}
+	var saving *process
+	repair := func() {}
+	if l.fault.isDamage() || l.oneIn(4) {
+		l.check(cluster{n}, l.state)
+		l.stop(n)
+		if l.fault.isDamage() {
+			repair = l.damage(n.directory, l.otherDirectories(n)...)
+		}
+		saving = l.command("backup", s.path, "--data-dir", n.directory)
+	} else {
+		saving = l.command(asRoot(cluster{n}, oneOf(l, []string{"ctl", "snapshot", "save", s.path}, []string{"backup", s.path})...)...)
+	}
+	if l.fault == kill {
+		l.awaitMoment(saving, s.path)
+		oneOf(l, saving.kill, func() { l.kill(n) })()
+	}
+	if n.hasExited() && slices.Contains(saving.cmd.Args, "--endpoints") {
+		// The command waits for the member.
+		l.start(n)
+	}
+	isSaved := l.succeeded(saving)
+	repair()
+	if n.hasExited() {
+		l.start(n)
+	}
+	switch {
+	case !isSaved && l.fault == noFault:
+		l.fail("error without a fault: %v", saving)
+	case isSaved:
+		l.snapshots = append(l.snapshots, s)
+	}
+	// What a failed command has left must be rejected, or complete.
+	if !l.restoresTo([]string{s.path}, s.state) && isSaved {
+		l.fail("a snapshot cannot be restored, although it was saved without an error: %v", saving)
+	}
+}
+
+// restoresTo returns false if `kontiki restore` fails. Otherwise a member beside the cluster must serve one of the states.
+func (l *life) restoresTo(arguments []string, states ...*state) bool {
+	n := l.newNode(l.kontiki)
+	defer l.discard(n)
+	if !l.succeeded(l.restoreInto(n, arguments)) {
+		return false
+	}
+	l.launch(n)
+	l.check(cluster{n}, states...)
+	return true
+}
+
+func (l *life) restoreInto(n *node, arguments []string) *process {
+	l.note("kontiki restore %v into %s", arguments, n.directory)
+	return l.spawn(l.kontiki.Binary, slices.Concat([]string{"restore"}, arguments, n.identity())...)
+}
+
+func (l *life) drawBump() int64 { return oneOf[int64](l, 1, 1000, 1_000_000_000, 1<<40) }
+
+func bumpFlags(bump int64) []string {
+	if bump == 0 {
+		return nil
+	}
+	return []string{fmt.Sprint("--bump-revision=", bump), "--mark-compacted"}
+}
+
+// restoreSnapshot replaces the cluster by one from any snapshot so far. Damage hits the snapshot or the new directory.
+func (l *life) restoreSnapshot(bump int64) {
+	if len(l.snapshots) == 0 || l.oneIn(2) {
+		l.takeSnapshot(oneOf(l, l.cluster...))
+	}
+	s := oneOf(l, l.snapshots...)
+	arguments, want := append([]string{s.path}, bumpFlags(bump)...), s.state.bumped(bump)
+	if l.fault.isDamage() && l.oneIn(2) {
+		repair := l.damage(s.path, l.snapshotDonors(s)...)
+		l.restoresTo(arguments, want)
+		repair()
+	}
+	l.replaceByRestore(arguments, want)
+}
+
+// snapshotDonors returns the other snapshots for a directory. A single file has none, because any snapshot is valid there.
+func (l *life) snapshotDonors(s snapshot) (paths []string) {
+	for _, other := range l.snapshots {
+		if other.path != s.path && member.Must(os.Stat(s.path)).IsDir() {
+			paths = append(paths, other.path)
+		}
+	}
+	return paths
+}
+
+// replaceByRestore runs `kontiki restore` for a new cluster, which must then serve one of the states.
+func (l *life) replaceByRestore(arguments []string, states ...*state) {
+	if l.fault == kill {
+		l.interruptRestore(arguments, states)
+	}
+	c := cluster{oneOf(l, l.newNode(l.kontiki), l.successor(l.cluster[0], l.kontiki))}
+	if l.fault == noFault && l.oneIn(6) {
+		c = append(c, l.newNode(l.kontiki), l.newNode(l.kontiki))
+	}
+	for _, n := range c {
+		n.founders = c.founders()
+		l.mustSucceed(l.restoreInto(n, arguments))
+	}
+	l.replaceCluster(c, states[0])
+	if len(c) == 1 && len(states) == 1 {
+		l.startWithFault(c[0])
+	} else {
+		l.launch(c...)
+	}
+	l.state = l.check(c, states...)
+}
+
+// interruptRestore kills a restore. If that has left any data, a member must reject it or serve the whole state.
+func (l *life) interruptRestore(arguments []string, states []*state) {
+	n := l.newNode(l.kontiki)
+	defer l.discard(n)
+	l.interrupt(l.restoreInto(n, arguments), n.directory)
+	if hasData(n.directory) {
+		l.launch(n)
+		l.servedState(n, states...)
+	}
+}
