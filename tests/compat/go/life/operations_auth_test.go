@@ -8,15 +8,17 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// drawAuthChange returns a change of authentication that is valid now. If the user root is missing, it first adds that.
+// drawAuthChange returns a change of authentication that is valid now. The first two make the user root.
 func (l *life) drawAuthChange() operation {
-	if _, exists := l.state.access.users["root"]; !exists {
-		l.perform(addUser("root", rootPassword), grantRole("root", "root"))
-	}
+	root, hasRoot := l.state.access.users["root"]
 	name, role := oneOf(l, "ann", "bob"), oneOf(l, "reader", "writer")
 	found, hasUser := l.state.access.users[name]
 	_, hasRole := l.state.access.roles[role]
 	switch isEnabled := l.state.access.isEnabled; {
+	case !hasRoot:
+		return addUser("root", rootPassword)
+	case len(root.roles) == 0:
+		return grantRole("root", "root")
 	case !isEnabled && l.oneIn(2), l.oneIn(8):
 		return switchAuth(!isEnabled)
 	case !hasUser:

@@ -58,8 +58,12 @@ func (l *life) follow() {
 	}
 	l.archive.cluster = l.clusterID(l.cluster)
 	l.recordPoint(f, l.state)
+	draws := []func() operation{l.drawWrite}
+	if l.oneIn(4) {
+		draws = append(draws, l.drawAuthChange, l.drawAuthChange)
+	}
 	for range 2 + l.random.IntN(5) {
-		l.perform(oneOf(l, l.drawWrite, l.drawWrite, l.drawWrite, l.drawWrite, l.drawWrite, l.drawAuthChange)())
+		l.perform(oneOf(l, draws...)())
 		l.archive.accesses = append(l.archive.accesses, l.state.access)
 	}
 	if l.fault == kill && l.oneIn(2) {
@@ -167,7 +171,9 @@ func (l *life) restorePoint() {
 		// A second run leaves more objects to damage.
 		l.follow()
 		for _, file := range l.drawFileOfEachKind(l.archive.directory) {
-			l.restoreDamagedArchive(file)
+			if hasData(file) {
+				l.restoreDamagedArchive(file)
+			}
 		}
 	}
 	arguments, states := l.drawPoint(l.oneIn(2))

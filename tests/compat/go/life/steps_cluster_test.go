@@ -28,7 +28,7 @@ func (l *life) write() {
 }
 
 func (l *life) changeAuth() {
-	for range 2 + l.random.IntN(6) {
+	for range 4 + l.random.IntN(6) {
 		l.perform(l.drawAuthChange())
 	}
 	l.performWithFault(l.drawAuthChange())
