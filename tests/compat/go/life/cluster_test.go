@@ -146,9 +146,8 @@ func (l *life) stop(nodes ...*node) {
 			continue
 		}
 		// etcd ends itself with the signal.
-		n.wasKilled = true
 		_ = n.cmd.Process.Signal(syscall.SIGTERM)
-		l.succeeded(n.process)
+		l.awaitExit(n.process)
 	}
 }
 

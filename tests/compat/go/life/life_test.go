@@ -23,6 +23,7 @@ import (
 // seedsVariable selects other seeds than defaultSeeds, as FROM..TO or as one number.
 const seedsVariable = "KONTIKI_LIFE_SEEDS"
 
+// defaultSeeds must be chosen again if drawPlan changes.
 var defaultSeeds = []uint64{1, 2, 4}
 
 // TestLife: no sequence of steps and faults loses or changes data without an error.

@@ -79,13 +79,17 @@ func (p *process) String() string {
 	return fmt.Sprintf("%s %s\n%s", filepath.Base(p.cmd.Path), strings.Join(p.cmd.Args[1:], " "), output[max(0, len(output)-sizeMax):])
 }
 
-// succeeded waits for the exit. A process that fails by itself must name a cause, and must not crash.
-func (l *life) succeeded(p *process) bool {
+func (l *life) awaitExit(p *process) {
 	select {
 	case <-p.running.Done():
 	case <-time.After(waitTimeout):
 		l.fail("no exit within %v: %v", waitTimeout, p)
 	}
+}
+
+// succeeded waits for the exit. A process that fails by itself must name a cause, and must not crash.
+func (l *life) succeeded(p *process) bool {
+	l.awaitExit(p)
 	code := p.cmd.ProcessState.ExitCode()
 	if code == 0 || p.wasKilled {
 		return code == 0

@@ -216,6 +216,7 @@ func (m *migration) compareCopy() error {
 // killAnySide kills a command, the new member or the source, and starts the killed members again.
 func (m *migration) killAnySide(p *process) {
 	nodes := oneOf(m.life, nil, nil, cluster{m.target}, m.cluster)
+	// Before a forced finish, the source is down and stays down.
 	if nodes == nil || m.cluster[0].hasExited() {
 		m.interrupt(p, "")
 		return
@@ -240,14 +241,19 @@ func (m *migration) conclude(arguments ...string) bool {
 }
 
 func (m *migration) finish() (isPromoted bool) {
-	if !m.isForced {
-		return m.conclude("finish", "--yes")
+	arguments := []string{"finish", "--yes"}
+	if m.isForced {
+		m.kill(m.cluster...)
+		arguments = append(arguments, "--force")
 	}
-	m.kill(m.cluster...)
-	if m.conclude("finish", "--yes", "--force") {
+	if m.conclude(arguments...) {
 		return true
 	}
-	m.start(m.cluster...)
+	if m.isForced {
+		m.start(m.cluster...)
+	}
+	// A failed finish may have stopped the source's writes. The abort may fail too, if there is nothing to undo.
+	m.succeeded(m.run(m.cluster.urls(), "abort"))
 	return false
 }
 

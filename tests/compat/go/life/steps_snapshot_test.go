@@ -22,44 +22,55 @@ func (l *life) takeSnapshot(n *node) snapshot {
 	return s
 }
 
-// saveSnapshot saves a file or a directory, from a running member or a stopped one.
+// saveSnapshot saves a file or a directory, and restores it. What a failed command has left must be rejected, or complete.
 func (l *life) saveSnapshot() {
-	n, s := oneOf(l, l.cluster...), snapshot{l.newPath("snapshot"), l.state}
-	var saving *process
-	repair := func() {}
+	save := l.saveRunning
 	if l.fault.isDamage() || l.oneIn(4) {
-		l.check(cluster{n}, l.state)
-		l.stop(n)
-		if l.fault.isDamage() {
-			repair = l.damage(n.directory, l.otherDirectories(n)...)
-		}
-		saving = l.command("backup", s.path, "--data-dir", n.directory)
-	} else {
-		saving = l.command(asRoot(cluster{n}, oneOf(l, []string{"ctl", "snapshot", "save", s.path}, []string{"backup", s.path})...)...)
+		save = l.saveStopped
 	}
-	if l.fault == kill {
-		l.awaitMoment(saving, s.path)
-		oneOf(l, saving.kill, func() { l.kill(n) })()
-	}
-	if n.hasExited() && slices.Contains(saving.cmd.Args, "--endpoints") {
-		// The command waits for the member.
-		l.start(n)
-	}
+	s := snapshot{l.newPath("snapshot"), l.state}
+	saving := save(oneOf(l, l.cluster...), s.path)
 	isSaved := l.succeeded(saving)
-	repair()
-	if n.hasExited() {
-		l.start(n)
-	}
-	switch {
-	case !isSaved && l.fault == noFault:
+	if !isSaved && l.fault == noFault {
 		l.fail("error without a fault: %v", saving)
-	case isSaved:
-		l.snapshots = append(l.snapshots, s)
 	}
-	// What a failed command has left must be rejected, or complete.
 	if !l.restoresTo([]string{s.path}, s.state) && isSaved {
 		l.fail("a snapshot cannot be restored, although it was saved without an error: %v", saving)
 	}
+	if isSaved {
+		l.snapshots = append(l.snapshots, s)
+	}
+}
+
+// saveRunning returns the command that saves from a running member. A kill hits either of them.
+func (l *life) saveRunning(n *node, path string) *process {
+	saving := l.command(asRoot(cluster{n}, oneOf(l, []string{"ctl", "snapshot", "save", path}, []string{"backup", path})...)...)
+	if l.fault == kill && l.oneIn(2) {
+		l.interrupt(saving, path)
+	} else if l.fault == kill {
+		l.awaitMoment(saving, path)
+		l.kill(n)
+		l.start(n)
+	}
+	return saving
+}
+
+// saveStopped returns the command that has saved from the directory of a member, which runs again afterwards.
+func (l *life) saveStopped(n *node, path string) *process {
+	l.check(cluster{n}, l.state)
+	l.stop(n)
+	repair := func() {}
+	if l.fault.isDamage() {
+		repair = l.damage(n.directory, l.otherDirectories(n)...)
+	}
+	saving := l.command("backup", path, "--data-dir", n.directory)
+	if l.fault == kill {
+		l.interrupt(saving, path)
+	}
+	l.awaitExit(saving)
+	repair()
+	l.start(n)
+	return saving
 }
 
 // restoresTo returns false if `kontiki restore` fails. Otherwise a member beside the cluster must serve one of the states.
