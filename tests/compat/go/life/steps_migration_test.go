@@ -62,8 +62,8 @@ func (l *life) migrate(end func(*migration) (isPromoted bool)) {
 }
 
 func (l *life) newMigration() *migration {
-	if l.fault == wrongHistory && len(l.cluster) > 1 {
-		// Only a lone member is restored with its ids.
+	if l.fault == wrongHistory && l.cluster[0].kind == l.kontiki {
+		// A restore keeps the ids only if the member has founded its cluster alone, as each etcd has.
 		l.restoreSource(l.takeSnapshot(l.cluster[0]))
 	}
 	source := l.cluster.urls()
