@@ -7,6 +7,9 @@ use super::{Archive, ArchiveError, Catalog, Manifest, Result, with_retries};
 use crate::changes::{numbers_text, time_text};
 use crate::output::say;
 
+/// Passes over an archive whose snapshots expire meanwhile.
+const PASS_COUNT_MAX: usize = 5;
+
 /// Points of one shard without a gap between them. Each pair is the first and the last one.
 pub(super) struct Range {
     pub(super) revisions: (i64, i64),
@@ -15,10 +18,37 @@ pub(super) struct Range {
 
 /// Prints the listing, and returns the number of faults. With `verifies`, reads every object.
 pub(super) fn print(archive: &Archive, mut catalog: Catalog, verifies: bool) -> Result<usize> {
+    let mut pass_count = 1;
+    loop {
+        let (snapshots, mut lines) = (catalog.snapshots(), Vec::new());
+        let fault_count = describe(archive, catalog, verifies, &mut lines)?;
+        if fault_count > 0 && pass_count < PASS_COUNT_MAX {
+            // The index keeps a lost snapshot, and drops an expired one.
+            catalog = with_retries(|| Catalog::load(archive))?;
+            let left = catalog.snapshots();
+            if !left.is_empty() && snapshots.iter().any(|one| left.binary_search(one).is_err()) {
+                pass_count += 1;
+                continue;
+            }
+        }
+        for line in lines {
+            say!("{line}");
+        }
+        return Ok(fault_count);
+    }
+}
+
+/// Adds the listing to `lines`, and returns the number of faults.
+fn describe(
+    archive: &Archive,
+    mut catalog: Catalog,
+    verifies: bool,
+    lines: &mut Vec<String>,
+) -> Result<usize> {
     let timelines = BTreeSet::from_iter(catalog.snapshots().iter().map(|snapshot| snapshot.0));
     let mut fault_count = 0;
     if let Some(fault) = catalog.index_fault() {
-        say!("fault: {fault}");
+        lines.push(format!("fault: {fault}"));
         fault_count += 1;
     }
     for &timeline in &timelines {
@@ -31,20 +61,22 @@ pub(super) fn print(archive: &Archive, mut catalog: Catalog, verifies: bool) -> 
         let root = shards.first().map(|(root, _)| root);
         let root = root.or(catalog.head(timeline, 0));
         let cluster = root.map_or(0, |root| root.cluster);
-        say!("timeline {timeline}, cluster {cluster:x}");
+        lines.push(format!("timeline {timeline}, cluster {cluster:x}"));
         for (taken_ms, manifest) in &snapshots {
             let revisions = numbers_text(manifest.positions().map(|shard| shard.revision));
-            say!(
+            lines.push(format!(
                 "  snapshot of {} at revision {revisions}",
                 time_text(*taken_ms)
-            );
+            ));
         }
         for shard in shards.iter().map(|(position, _)| position.shard) {
             faults.extend(catalog.head_fault(timeline, shard));
             for range in ranges(&catalog, timeline, shard, &snapshots, &mut faults) {
                 let (first, last) = range.revisions;
                 let (begin, end) = (time_text(range.times_ms.0), time_text(range.times_ms.1));
-                say!("  shard {shard}: revisions {first} to {last}, times {begin} to {end}");
+                lines.push(format!(
+                    "  shard {shard}: revisions {first} to {last}, times {begin} to {end}"
+                ));
             }
         }
         if let Some((_, newest)) = snapshots.last()
@@ -54,7 +86,7 @@ pub(super) fn print(archive: &Archive, mut catalog: Catalog, verifies: bool) -> 
             faults.extend(change.map(ArchiveError::OlderUsers));
         }
         for fault in &faults {
-            say!("  fault: {fault}");
+            lines.push(format!("  fault: {fault}"));
         }
         fault_count += faults.len();
     }

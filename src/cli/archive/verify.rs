@@ -69,6 +69,8 @@ pub(super) fn verify(
             catalog.names.remove(name);
         }
     }
+    // Retention may be removing objects. The listing reports those that a point needs.
+    faults.retain(|fault| !matches!(fault, ArchiveError::Missing(_)));
     Ok(faults)
 }
 
