@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Archive, ArchiveError, Index, Manifest, Name, Result, Span, UserChange};
+use super::{Archive, ArchiveError, Head, Index, Manifest, Name, Result, Span, UserChange};
 use crate::changes::Position;
 
 /// Segments that a resuming follower reads for the fingerprints of their revisions.
@@ -14,6 +14,8 @@ pub(crate) struct Catalog {
     pub(super) names: BTreeSet<Name>,
     /// Readable heads by timeline and shard.
     pub(super) heads: BTreeMap<(i64, u32), Position>,
+    /// Time of the last successful check of the users that a head has, by timeline.
+    pub(super) checks_ms: BTreeMap<i64, i64>,
     /// Inferred from the names if the stored one cannot be read.
     pub(super) index: Index,
     /// Makes the error of an index that is damaged, or that once existed and is missing.
@@ -28,6 +30,7 @@ pub(crate) struct Tail {
     pub(crate) taken_ms: i64,
     /// Change of the users that this snapshot lacks.
     pub(crate) user_change: Option<UserChange>,
+    pub(crate) users_checked_ms: i64,
     pub(crate) positions: Vec<Position>,
 }
 
@@ -57,11 +60,13 @@ impl Catalog {
             Name::Manifest { .. } | Name::Index => None,
         });
         for (timeline, shard) in lanes.collect::<BTreeSet<_>>() {
-            match archive.read_json::<Position>(Name::Head { timeline, shard }) {
+            match archive.read_json::<Head>(Name::Head { timeline, shard }) {
                 Ok(head) => {
                     let listed = catalog.spans(timeline, shard).last().map(|span| span.last);
-                    is_stale |= Some(head.revision) > listed;
-                    catalog.heads.insert((timeline, shard), head);
+                    is_stale |= Some(head.position.revision) > listed;
+                    catalog.heads.insert((timeline, shard), head.position);
+                    let checked_ms = catalog.checks_ms.entry(timeline).or_default();
+                    *checked_ms = head.users_checked_ms.max(*checked_ms);
                 }
                 Err(error) if error.is_transient() => return Err(error),
                 Err(_) => {}
@@ -105,7 +110,7 @@ impl Catalog {
         Ok(None)
     }
 
-    /// Returns the id of the cluster that the archive belongs to, unless it has no readable manifest or head.
+    /// Returns the cluster id of the newest timeline, unless the archive has no readable manifest or head.
     pub(crate) fn cluster(&self, archive: &Archive) -> Result<Option<u64>> {
         let manifest = self.newest_manifest(archive)?;
         let root = manifest.iter().flat_map(Manifest::positions).next();
@@ -151,6 +156,13 @@ impl Catalog {
         let fault = self.require(&[name]).err();
         let fault = fault.unwrap_or(ArchiveError::Damaged(name));
         self.head(timeline, shard).is_none().then_some(fault)
+    }
+
+    /// Returns the time up to which a snapshot or the index has every change of the users.
+    pub(super) fn users_checked_ms(&self, timeline: i64, manifest: &Manifest) -> i64 {
+        let checked_ms = self.checks_ms.get(&timeline).copied();
+        let checked_ms = checked_ms.filter(|_| self.index_fault.is_none());
+        checked_ms.unwrap_or_default().max(manifest.begun_ms())
     }
 
     /// Returns the segments of a shard, in the order of their first revisions.
@@ -217,6 +229,9 @@ impl Catalog {
         self.require(&manifest.all_parts(timeline, taken_ms))?;
         let mut positions = Vec::new();
         for mut position in manifest.positions().cloned() {
+            // A new head would hide the loss of the last segments.
+            self.head_fault(timeline, position.shard)
+                .map_or(Ok(()), Err)?;
             let (chain, gap) = self.chain(timeline, position.shard, position.revision);
             gap.map_or(Ok(()), Err)?;
             for span in &chain[chain.len().saturating_sub(TAIL_COUNT)..] {
@@ -239,6 +254,7 @@ impl Catalog {
         Ok(Some(Tail {
             timeline,
             user_change: self.index.user_change_after(timeline, &manifest),
+            users_checked_ms: self.users_checked_ms(timeline, &manifest),
             manifest,
             taken_ms,
             positions,

@@ -85,12 +85,14 @@ impl Index {
         self.snapshots.retain(|&(timeline, taken_ms)| {
             (timeline, taken_ms) >= begin || is_kept(Name::Manifest { timeline, taken_ms })
         });
-        let oldest = self.snapshots.first().map_or(0, |snapshot| snapshot.0);
+        let kept = BTreeSet::from_iter(self.snapshots.iter().map(|snapshot| snapshot.0));
         // A change may have been seen while `begin` was taken, so the last earlier one stays.
-        let is_early = |change: &&UserChange| (change.timeline, change.seen_ms) < begin;
-        let early_count = self.user_changes.iter().take_while(is_early).count();
-        self.user_changes.drain(..early_count.saturating_sub(1));
-        self.user_changes.retain(|change| change.timeline >= oldest);
+        let is_early = |change: &UserChange| change.timeline == begin.0 && change.seen_ms < begin.1;
+        let last_early = self.user_changes.iter().copied().rfind(is_early);
+        self.user_changes.retain(|change| {
+            (change.timeline >= begin.0 || kept.contains(&change.timeline))
+                && (!is_early(change) || Some(*change) == last_early)
+        });
     }
 }
 

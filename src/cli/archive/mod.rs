@@ -103,6 +103,16 @@ pub(crate) struct Manifest {
     pub(crate) users: Option<Users>,
 }
 
+/// End of the stored segments of a shard. An older Kontiki reads and writes only the position.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Head {
+    #[serde(flatten)]
+    pub(crate) position: Position,
+    /// Time of the last successful check of the users.
+    #[serde(default)]
+    pub(crate) users_checked_ms: i64,
+}
+
 pub(crate) struct Archive {
     store: Store,
     /// Held while the index is read and written again.
@@ -154,9 +164,9 @@ impl Archive {
     }
 
     /// Stores the position that the segments of a shard have reached.
-    pub(crate) fn write_head(&self, timeline: i64, position: &Position) -> Result<()> {
-        let shard = position.shard;
-        self.write_json(Name::Head { timeline, shard }, position)
+    pub(crate) fn write_head(&self, timeline: i64, head: &Head) -> Result<()> {
+        let shard = head.position.shard;
+        self.write_json(Name::Head { timeline, shard }, head)
     }
 
     /// Stores a part of a shard's snapshot. Returns false if the file ends before that part.
@@ -186,7 +196,7 @@ impl Archive {
             Name::Manifest { timeline, taken_ms } => {
                 self.read_manifest(timeline, taken_ms).map(drop)
             }
-            Name::Head { .. } => self.read_json::<Position>(name).map(drop),
+            Name::Head { .. } => self.read_json::<Head>(name).map(drop),
             Name::Part { .. } => self.read(name).map(drop),
             Name::Segment {
                 timeline,

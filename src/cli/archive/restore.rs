@@ -169,14 +169,7 @@ impl PointFlags {
         timelines.retain(|timeline| self.timeline.is_none_or(|chosen| chosen == *timeline));
         if self.to_revision.is_empty() {
             if self.to_time.is_none() && timelines.len() > 1 {
-                let heads = timelines.iter().filter_map(|id| catalog.head(*id, 0));
-                if BTreeSet::from_iter(heads.map(|head| head.cluster)).len() > 1 {
-                    return Err(PointError::Ambiguous(numbers_text(timelines.into_iter())));
-                }
-                warn(&format!(
-                    "the archive has the timelines {}: using the newest. Choose another with --timeline",
-                    numbers_text(timelines.iter().copied())
-                ));
+                warn_of_timelines(catalog, &timelines);
             }
             timelines = timelines.pop_last().into_iter().collect();
         }
@@ -261,7 +254,7 @@ impl PointFlags {
         Err(PointError::NoSnapshot(replay.timeline))
     }
 
-    /// Fails if the newest point is wanted and cannot be proved. Warns if a chosen point may have older users.
+    /// Fails if the newest point is wanted and cannot be proved. Warns if a point may have older users.
     fn check_point(
         &self,
         replay: &Replay<'_>,
@@ -270,29 +263,42 @@ impl PointFlags {
         ends: &[Position],
     ) -> Result<(), PointError> {
         let timeline = replay.timeline;
-        if self.to_revision.is_empty() && self.to_time.is_none() {
-            return doubt_of_newest(replay, taken_ms, manifest).map_or(Ok(()), |doubt| {
-                Err(PointError::Unproved {
-                    doubt: Box::new(doubt),
-                    timeline,
-                    revisions: revisions_text(ends),
-                })
+        let is_newest = self.to_revision.is_empty() && self.to_time.is_none();
+        if is_newest && let Some(doubt) = doubt_of_newest(replay, taken_ms, manifest) {
+            return Err(PointError::Unproved {
+                doubt: Box::new(doubt),
+                timeline,
+                revisions: revisions_text(ends),
             });
         }
-        let time_ms = self.to_time.or(ends.iter().map(|end| end.seen_ms).max());
+        let end_ms = |end: &Position| {
+            if is_newest {
+                end.current_ms.max(end.seen_ms)
+            } else {
+                end.seen_ms
+            }
+        };
+        let time_ms = self.to_time.or(ends.iter().map(end_ms).max());
         let change = replay.catalog.index.user_change_after(timeline, manifest);
+        let checked_ms = replay.catalog.users_checked_ms(timeline, manifest);
+        let is_open = manifest.users.is_some_and(|users| !users.is_enabled);
+        let open = if is_open {
+            ": authentication is off"
+        } else {
+            ""
+        };
         if let Some(change) = change.filter(|change| Some(change.after_ms) < time_ms) {
-            let is_open = manifest.users.is_some_and(|users| !users.is_enabled);
             warn(&format!(
-                "users or roles have changed between {} and {}, and this point has the earlier ones{}. Check them \
+                "users or roles have changed between {} and {}, and this point has the earlier ones{open}. Check them \
                  before clients connect",
                 time_text(change.after_ms),
                 time_text(change.seen_ms),
-                if is_open {
-                    ": authentication is off"
-                } else {
-                    ""
-                }
+            ));
+        } else if Some(checked_ms.max(taken_ms)) < time_ms {
+            warn(&format!(
+                "the archive has no check of users and roles after {}, so this point may have outdated ones{open}. \
+                 Check them before clients connect",
+                time_text(checked_ms),
             ));
         }
         if let Some(fault) = replay.catalog.index_fault() {
@@ -367,6 +373,22 @@ fn doubt_of_newest(
     head.or(catalog.index_fault())
         .or(users.map(ArchiveError::OlderUsers))
         .or(skipped.map(|(_, taken_ms)| ArchiveError::Unusable(taken_ms)))
+}
+
+/// Names the cluster of the newest timeline, and the timelines of other clusters.
+fn warn_of_timelines(catalog: &Catalog, timelines: &BTreeSet<i64>) {
+    let cluster = |timeline: &i64| match catalog.head(*timeline, 0) {
+        Some(head) => format!("the cluster {:x}", head.cluster),
+        None => "an unknown cluster".to_owned(),
+    };
+    let taken = timelines.last().map(cluster).unwrap_or_default();
+    let others = timelines.iter().filter(|id| cluster(id) != taken);
+    let others = others.map(|id| format!("Timeline {id} belongs to {}. ", cluster(id)));
+    warn(&format!(
+        "the archive has the timelines {}: using the newest, of {taken}. {}Choose another with --timeline",
+        numbers_text(timelines.iter().copied()),
+        String::from_iter(others)
+    ));
 }
 
 fn warn_of_snapshot(fault: &ArchiveError) {

@@ -11,7 +11,7 @@ use super::source::Source;
 use super::{Follower, RETRY_INTERVAL, Timeline, UNSTORED, Warnings, wait};
 use crate::archive::Archive;
 use crate::changes::{Position, Revision, wall_ms};
-use crate::ctl::change_stream::{Break, ChangeStream, StreamError};
+use crate::ctl::change_stream::{ChangeStream, StreamError};
 use crate::ctl::client::now;
 
 /// Memory of the queues of all shards. Each queue may exceed its share by one revision.
@@ -79,7 +79,6 @@ impl Lane {
             }
             match stream.poll() {
                 Ok(revision) => self.push(revision, stream.position().current_ms),
-                Err(StreamError::Broken(Break::OtherCluster(id))) if !follower.accepts(id) => {}
                 Err(StreamError::Broken(reason)) => {
                     timeline
                         .end
@@ -119,8 +118,9 @@ impl Lane {
                 .saturating_sub(now().since(begun));
             wait(left, || {
                 // A snapshot of changed users waits for the streams.
-                let is_awaited =
-                    timeline.users.saved_ms().is_none() && now().since(begun) >= RETRY_INTERVAL;
+                let is_awaited = timeline.awaits_streams.load(SeqCst)
+                    && timeline.users.saved_ms().is_none()
+                    && now().since(begun) >= RETRY_INTERVAL;
                 let queue = lock(&self.queue);
                 is_awaited || queue.is_closed || queue.size_bytes >= self.segment_bytes_max()
             });
@@ -132,7 +132,7 @@ impl Lane {
             };
             // The head is also stored without progress, in case it was lost.
             if is_last || now() >= head_due || has_changes && follower.archive.has_cheap_heads() {
-                let write = || follower.archive.write_head(timeline.id, &end);
+                let write = || follower.write_head(timeline, &end);
                 let is_over = || follower.is_stopping();
                 if follower
                     .retry("cannot store the head", is_over, write)
@@ -162,8 +162,9 @@ impl Lane {
         let mut end = start.clone();
         revisions.iter().for_each(|revision| end.advance(revision));
         end.current_ms = end.current_ms.max(current_ms);
-        if end != start {
-            timeline.users.await_check(end.current_ms.max(end.seen_ms));
+        // After the clock was set back, the position of a quiet shard stands still.
+        if end != start || wall_ms() < end.current_ms {
+            timeline.users.await_check();
         }
         if let Some((name, sealed)) = Archive::encode_segment(timeline.id, &start, revisions) {
             let write = || follower.archive.write_sealed(name, &sealed);

@@ -3,7 +3,7 @@
 //! Each shard has a [`Lane`] with two threads. The main thread saves the snapshots, one thread watches the users, and one
 //! checks the archive. When the stream of any shard breaks, or the archive loses an object, the timeline ends for all
 //! shards. A new snapshot starts the next one. Once it has started, the follower retries after every error, except
-//! rejected credentials and another cluster.
+//! rejected credentials.
 
 mod health;
 mod lane;
@@ -30,12 +30,13 @@ use self::metrics::Metrics;
 use self::snapshots::Checked;
 use self::source::Source;
 use self::users::UserWatch;
+use super::change_stream::Break;
 use super::client::{TICK, now, pause};
 use super::failure::{Failure, Outcome};
 use super::flags::{Flags, duration};
 use super::terminal::Interrupt;
 use crate::archive::{
-    Archive, ArchiveError, BucketFlags, Catalog, RENEWAL_INTERVAL, Tail, revisions_text,
+    Archive, ArchiveError, BucketFlags, Catalog, Head, RENEWAL_INTERVAL, Tail, revisions_text,
     with_retries,
 };
 use crate::changes::{Position, time_text, wall_ms};
@@ -49,7 +50,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause after a failed snapshot or a short timeline. It doubles, so that the source is not flooded with snapshots.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_mins(1);
-/// Time for which a snapshot of changed users may delay the stop after a signal.
+/// Time for which changed users may delay the stop: for their snapshot, or for their record in the index.
 const STOP_DELAY_MAX: Duration = Duration::from_secs(10);
 const UNSTORED: &str =
     "stopped before the last changes were stored; the next start reads them again";
@@ -82,8 +83,6 @@ struct Follower<'a> {
     flags: &'a FollowFlags,
     archive: &'a Archive,
     metrics: &'a Metrics,
-    /// Id of the cluster that the archive belongs to.
-    cluster: OnceLock<u64>,
     interrupt: Interrupt,
     /// Whether the main thread may still have to save changed users, and the end of its time after a signal.
     delays_stop: AtomicBool,
@@ -103,6 +102,7 @@ struct Follower<'a> {
 
 struct Timeline {
     id: i64,
+    cluster: u64,
     lanes: Vec<Lane>,
     users: UserWatch,
     /// Time of the newest stored snapshot. While it is zero, no point of the timeline can be restored.
@@ -110,6 +110,8 @@ struct Timeline {
     proof: Mutex<Proof>,
     /// Whether a stream has found that the source continues this timeline.
     is_verified: AtomicBool,
+    /// Whether a snapshot waits for the streams to pass it.
+    awaits_streams: AtomicBool,
     /// Reason why the timeline has ended.
     end: OnceLock<String>,
 }
@@ -127,7 +129,6 @@ impl FollowFlags {
             flags: self,
             archive: &archive,
             metrics: &metrics,
-            cluster: OnceLock::new(),
             interrupt: Interrupt::catch()?,
             delays_stop: AtomicBool::new(false),
             stop_due: OnceLock::new(),
@@ -173,9 +174,7 @@ impl Follower<'_> {
         let catalog = with_retries(|| Catalog::load(self.archive));
         let catalog = catalog.map_err(|error| self.fail(error)).ok()?;
         let cluster = with_retries(|| catalog.cluster(self.archive));
-        if let Some(cluster) = cluster.map_err(|error| self.fail(error)).ok()? {
-            self.cluster.get_or_init(|| cluster);
-        }
+        let mut cluster = cluster.map_err(|error| self.fail(error)).ok()?;
         if let Some(fault) = catalog.index_fault() {
             warn(&format!("{fault}; writing it again"));
         }
@@ -200,6 +199,13 @@ impl Follower<'_> {
             let first = self.take_snapshot(source, || self.is_stopping())?;
             let begun = now();
             id_max = first.snapshot.taken_ms.max(id_max + 1);
+            let new = first.snapshot.positions[0].cluster;
+            if let Some(old) = cluster.replace(new).filter(|old| *old != new) {
+                warn(&format!(
+                    "the source is now the cluster {new:x}, and the last timeline belongs to the cluster {old:x}. If \
+                     the source was not replaced, correct --endpoints. The timelines of {old:x} stay until you remove them"
+                ));
+            }
             log(&format!("starting timeline {id_max}"));
             self.metrics.timeline_count.fetch_add(1, Relaxed);
             self.run_timeline(source, &Timeline::start(id_max, &first), Some(first));
@@ -267,7 +273,7 @@ impl Follower<'_> {
                 .update_index(|index| index.snapshots.extend(resumed))?;
             let starts = timeline.stored();
             let mut starts = starts.iter();
-            starts.try_for_each(|start| self.archive.write_head(timeline.id, start))
+            starts.try_for_each(|start| self.write_head(timeline, start))
         };
         let is_over = self.making_room(None, || self.is_stopping());
         self.retry("cannot store the head", is_over, write)?;
@@ -277,16 +283,12 @@ impl Follower<'_> {
         Some(())
     }
 
-    /// Returns whether the archive belongs to this cluster. Otherwise ends the command.
-    fn accepts(&self, cluster: u64) -> bool {
-        let own = *self.cluster.get_or_init(|| cluster);
-        if own != cluster {
-            self.fail(format!(
-                "cluster id mismatch: the archive belongs to the cluster {own:x}, but an endpoint belongs to \
-                 {cluster:x}. Correct --endpoints, or choose a new archive for that cluster"
-            ));
-        }
-        own == cluster
+    fn write_head(&self, timeline: &Timeline, position: &Position) -> Result<(), ArchiveError> {
+        let head = Head {
+            position: position.clone(),
+            users_checked_ms: timeline.users.checked_ms(),
+        };
+        self.archive.write_head(timeline.id, &head)
     }
 
     /// Repeats a write until it succeeds. Returns `None` after a failure if `is_over` returns true.
@@ -339,9 +341,13 @@ impl Follower<'_> {
     }
 
     fn is_stopping(&self) -> bool {
-        let is_late = || now() >= *self.stop_due.get_or_init(|| now() + STOP_DELAY_MAX);
         self.fatal.get().is_some()
-            || self.interrupt.is_raised() && (!self.delays_stop.load(SeqCst) || is_late())
+            || self.interrupt.is_raised() && (!self.delays_stop.load(SeqCst) || self.is_late())
+    }
+
+    /// Returns whether [`STOP_DELAY_MAX`] has passed since the first call.
+    fn is_late(&self) -> bool {
+        now() >= *self.stop_due.get_or_init(|| now() + STOP_DELAY_MAX)
     }
 }
 
@@ -353,13 +359,8 @@ impl Timeline {
     }
 
     fn resume(tail: &Tail) -> Timeline {
-        let manifest = &tail.manifest;
-        // A follower that names the users of its snapshots has also checked them before each head.
-        let ends = tail.positions.iter().map(|end| end.current_ms);
-        let checked_ms = manifest.users.and(ends.min());
-        let checked_ms = checked_ms.unwrap_or(manifest.begun_ms());
         let unsaved_ms = tail.user_change.map(|change| change.seen_ms);
-        let users = UserWatch::new(manifest.users, checked_ms, unsaved_ms);
+        let users = UserWatch::new(tail.manifest.users, tail.users_checked_ms, unsaved_ms);
         Timeline::new(tail.timeline, &tail.positions, users, tail.taken_ms)
     }
 
@@ -367,13 +368,24 @@ impl Timeline {
         let lane = |start: &Position| Lane::new(start.clone(), starts.len());
         Timeline {
             id,
+            cluster: starts[0].cluster,
             lanes: starts.iter().map(lane).collect(),
             users,
             snapshot_ms: AtomicI64::new(snapshot_ms),
             proof: Mutex::new(Proof::None),
             is_verified: AtomicBool::new(false),
+            awaits_streams: AtomicBool::new(false),
             end: OnceLock::new(),
         }
+    }
+
+    /// Returns whether the timeline belongs to this cluster. Otherwise ends it.
+    fn accepts(&self, cluster: u64) -> bool {
+        if cluster != self.cluster {
+            self.end
+                .get_or_init(|| Break::OtherCluster(cluster).to_string());
+        }
+        cluster == self.cluster
     }
 
     fn has_snapshot(&self) -> bool {

@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
-use kontiki_engine::base::Instant;
 use kontiki_etcd::backup::check::check;
 use kontiki_node::datadir::checkpoint::PacedFile;
 
@@ -22,6 +21,11 @@ use crate::ctl::failure::{Failure, Outcome};
 
 /// Pause before a snapshot for changed users, as a multiple of the time that the last snapshot took.
 const USERS_PAUSE_FACTOR: u32 = 4;
+/// Limits of the least pause between two snapshots for changed users. It doubles with each of them.
+const USERS_PAUSE_MIN: Duration = Duration::from_millis(100);
+const USERS_PAUSE_MAX: Duration = Duration::from_mins(5);
+/// Time without a change of users, after a pause, that halves the next pause.
+const USERS_PAUSE_HALF_LIFE: Duration = Duration::from_mins(1);
 /// Least time between a removal of expired objects and one that follows a failed write.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -46,7 +50,7 @@ impl Follower<'_> {
         }
         let is_over = || self.is_stopping() || timeline.end.get().is_some();
         let lacks_users = || timeline.users.saved_ms().is_none();
-        let mut users_due = Instant::default();
+        let (mut users_due, mut users_pause) = (now(), Duration::ZERO);
         loop {
             let due_ms = timeline.snapshot_ms.load(SeqCst);
             let due_ms = due_ms.saturating_add(milliseconds(self.flags.snapshot_interval));
@@ -54,14 +58,20 @@ impl Follower<'_> {
             let has_work = || is_over() || self.interrupt.is_raised() || is_due();
             wait(Duration::MAX, self.making_room(None, has_work));
             if self.interrupt.is_raised() && !is_over() {
-                timeline.users.await_check(wall_ms());
+                timeline.users.await_check();
             }
             let is_cancelled = || is_over() || self.interrupt.is_raised() && !lacks_users();
             if is_cancelled() {
                 return None;
             }
-            let took = self.save_snapshot(source, timeline, is_cancelled);
-            users_due = now() + took.unwrap_or_default() * USERS_PAUSE_FACTOR;
+            let quiet = lacks_users().then(|| now().since(users_due));
+            if let Some(took) = self.save_snapshot(source, timeline, is_cancelled) {
+                users_due = users_due.max(now() + took * USERS_PAUSE_FACTOR);
+                if let Some(quiet) = quiet {
+                    users_pause = next_users_pause(users_pause, quiet);
+                    users_due = users_due.max(now() + users_pause);
+                }
+            }
         }
     }
 
@@ -74,6 +84,8 @@ impl Follower<'_> {
     ) -> Option<Duration> {
         let (begun, known) = (now(), timeline.users.current());
         let checked = self.take_snapshot(source, &is_over)?;
+        let cluster = checked.snapshot.positions[0].cluster;
+        timeline.accepts(cluster).then_some(())?;
         if Some(checked.users) < known {
             warn("a snapshot has older users than the source, so its member lags; will retry");
             wait(SNAPSHOT_PAUSE_MIN + now().since(begun), &is_over);
@@ -89,16 +101,18 @@ impl Follower<'_> {
             })
         };
         let is_decided = || is_over() || is_confirmed();
+        timeline.awaits_streams.store(true, SeqCst);
         wait(
             Duration::MAX,
             self.making_room(Some(snapshot.taken_ms), is_decided),
         );
+        timeline.awaits_streams.store(false, SeqCst);
         is_confirmed().then_some(())?;
         self.write_manifest(timeline, snapshot.taken_ms, &manifest)?;
         Some(took)
     }
 
-    /// Retries until it has a snapshot of the archive's cluster, or `is_over` returns true.
+    /// Retries until it has a snapshot, or `is_over` returns true.
     pub(super) fn take_snapshot(
         &self,
         source: &Source,
@@ -110,10 +124,7 @@ impl Follower<'_> {
             source.reload();
             let taken = take_snapshot(&source.client, || self.archive.scratch_file(), &is_over);
             match taken.and_then(Checked::new) {
-                Ok(checked) => {
-                    let cluster = checked.snapshot.positions[0].cluster;
-                    return self.accepts(cluster).then_some(checked);
-                }
+                Ok(checked) => return Some(checked),
                 Err(_) if is_over() => break,
                 Err(failure) => {
                     self.note_failure(&mut warnings, "cannot take a snapshot", &source, &failure);
@@ -244,4 +255,11 @@ impl Checked {
         let users = users.collect::<Outcome<Vec<_>>>()?[0];
         Ok(Checked { snapshot, users })
     }
+}
+
+/// `quiet` is the time from the end of the `last` pause to the snapshot.
+fn next_users_pause(last: Duration, quiet: Duration) -> Duration {
+    let decay = 0.5_f64.powf(quiet.div_duration_f64(USERS_PAUSE_HALF_LIFE));
+    last.mul_f64(2.0 * decay)
+        .clamp(USERS_PAUSE_MIN, USERS_PAUSE_MAX)
 }

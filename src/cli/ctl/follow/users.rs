@@ -1,7 +1,8 @@
 //! The watch of the source's users and roles. Only a snapshot has them, so each change calls for a new one.
 //!
 //! A writer has the users checked before it stores a segment. A change reaches the index before that segment does. So a
-//! restore knows of the change even if the follower is killed before its next snapshot.
+//! restore knows of the change even if the follower is killed before its next snapshot. A failed check does not
+//! hold a segment back. So the heads have the time of the last successful check, and a restore warns of a later point.
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
@@ -11,12 +12,14 @@ use kontiki_etcd::api::pb::etcdserverpb::AuthStatusRequest;
 
 use super::lane::lock;
 use super::source::Source;
-use super::{Follower, Timeline, Warnings, log, wait};
+use super::{Follower, Timeline, Warnings, log, wait, warn};
 use crate::archive::{UserChange, Users};
 use crate::changes::wall_ms;
 
 /// Longest wait for a check. The last changes of a failed source matter more than its users.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
+const UNRECORDED: &str = "cannot record in the archive that users or roles have changed, so a restore has the earlier \
+                          ones. Repair the archive, and start the follower again";
 
 pub(super) struct UserWatch(Mutex<State>);
 
@@ -68,13 +71,17 @@ impl UserWatch {
                         revision: status.auth_revision.max(1),
                         is_enabled: status.enabled,
                     };
-                    if follower.accepts(status.header.unwrap_or_default().cluster_id) {
+                    if timeline.accepts(status.header.unwrap_or_default().cluster_id) {
                         self.note(follower, timeline, users, begun_ms);
                     }
                 }
                 Err(failure) => {
                     let action = "cannot check the users";
-                    follower.note_failure(&mut warnings, action, &source, &failure);
+                    if source.rejects(&failure) {
+                        follower.note_failure(&mut warnings, action, &source, &failure);
+                    } else {
+                        warnings.note(follower.metrics, action, &failure);
+                    }
                     source.client.fail_over();
                     source.reload();
                 }
@@ -83,18 +90,20 @@ impl UserWatch {
         }
     }
 
-    /// Waits for a check that begins after `time_ms`.
-    pub(super) fn await_check(&self, time_ms: i64) {
+    /// Waits for a check that begins after this call. The check may fail.
+    pub(super) fn await_check(&self) {
         let mut state = lock(&self.0);
-        if state.checked_ms > time_ms {
-            return;
-        }
         state.request_count += 1;
         let request_count = state.request_count;
         drop(state);
         wait(CHECK_TIME_MAX, || {
             lock(&self.0).served_count >= request_count
         });
+    }
+
+    /// Returns the time of the last successful check. The index has every earlier change.
+    pub(super) fn checked_ms(&self) -> i64 {
+        lock(&self.0).checked_ms
     }
 
     /// Returns the users of the last check.
@@ -113,8 +122,8 @@ impl UserWatch {
         *unsaved_ms = unsaved_ms.filter(|seen_ms| *seen_ms > begun_ms);
     }
 
-    /// Stores that the users have changed since the last check. Returns `None` if the command ends before.
-    pub(super) fn store_change(&self, follower: &Follower<'_>, timeline: i64) -> Option<()> {
+    /// Stores that the users have changed since the last check. Returns whether it did before the command had to end.
+    pub(super) fn store_change(&self, follower: &Follower<'_>, timeline: i64) -> bool {
         let change = UserChange {
             timeline,
             after_ms: lock(&self.0).checked_ms,
@@ -123,13 +132,24 @@ impl UserWatch {
         lock(&self.0).unsaved_ms = Some(change.seen_ms);
         let archive = follower.archive;
         let write = || archive.update_index(|index| index.add_user_change(change));
-        follower.retry("cannot store the index", || follower.is_stopping(), write)
+        let is_over = || follower.is_stopping() && follower.is_late();
+        let is_stored = follower
+            .retry("cannot store the index", is_over, write)
+            .is_some();
+        if !is_stored {
+            // The command may already have another error.
+            warn(UNRECORDED);
+            follower.fail(UNRECORDED);
+        }
+        is_stored
     }
 
     fn note(&self, follower: &Follower<'_>, timeline: &Timeline, users: Users, begun_ms: i64) {
         if self.current() != Some(users) {
             log("users or roles have changed: a new snapshot is due");
-            self.store_change(follower, timeline.id);
+            if !self.store_change(follower, timeline.id) {
+                return;
+            }
         }
         let mut state = lock(&self.0);
         (state.users, state.checked_ms) = (Some(users), begun_ms);

@@ -1,7 +1,8 @@
 //! Faults of an archive and of its source: a command either has the right state, or fails with the cause.
 
-use std::io::Write as _;
-use std::net::TcpStream;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
 
 use kontiki_harness::server::free_port;
 
@@ -194,26 +195,121 @@ fn a_locked_out_follower_exits() {
     assert_eq!(auth_at(&source, ""), "Authentication Status: true");
 }
 
-/// Goal: a follower stores nothing of another cluster, whether or not it can resume its timeline.
+/// Goal: another cluster gets a new timeline, although it could continue the old one. The follower and the restore name both
+/// clusters, and retention keeps the timeline of the first.
 #[test]
-fn another_cluster_is_rejected() {
+fn another_cluster_starts_a_timeline() {
     let (source, other) = (single("own", &[]), single("other", &[]));
     ctl(&other, &["put foreign 1"]);
     Follower::start(&source, &[])
         .expect("saved a snapshot")
         .stop();
     let endpoints = format!("--endpoints={}", other.options[0].client_address());
-    for _ in 0..2 {
-        let before = files(&archive(&source), "");
-        let log = Follower::of(&source, &[&endpoints]).failure();
-        assert!(log.contains("cluster id mismatch"), "{log}");
-        assert_eq!(files(&archive(&source), ""), before);
-        let manifests = files(&archive(&source), ".manifest");
-        manifests
-            .iter()
-            .try_for_each(fs::remove_file)
-            .expect("removed");
+    let follower = Follower::of(&source, &[&endpoints, "--retention=1ms"]);
+    let log = follower.expect("saved a snapshot at revision 2").stop();
+    let listing = restore(&source, "--verify").expect("no fault");
+    let timelines = listing
+        .lines()
+        .filter_map(|line| line.strip_prefix("timeline ")?.split_once(", "));
+    let [(first, old), (_, new)] = Vec::from_iter(timelines)[..] else {
+        panic!("{listing}");
+    };
+    let both = format!("now the {new}, and the last timeline belongs to the {old}.");
+    assert!(old != new && log.contains(&both), "{log}");
+    let text = restore(&source, "--save=newest").expect("a restore");
+    let both = format!("of the {new}. Timeline {first} belongs to the {old}.");
+    assert!(
+        text.contains(&both) && text.contains("is revision 2 "),
+        "{text}"
+    );
+    let text = restore(&source, &format!("--save=first --timeline={first}")).expect("a restore");
+    assert!(text.contains("is revision 1 "), "{text}");
+}
+
+/// Goal: a follower that starts after the loss of a head and of the last segment does not make the rest pass for complete.
+#[test]
+fn a_restart_hides_no_loss() {
+    let mut source = single("hidden", &[]);
+    let follower = Follower::start(&source, &[]).expect("saved a snapshot");
+    ctl(&source, &["put a 1"]);
+    follower.stop();
+    source.kill(0);
+    for end in [".head", ".changes"] {
+        fs::remove_file(&files(&archive(&source), end)[0]).expect("removed");
     }
+    let follower = Follower::start(&source, &[]).expect("head is missing; starting a new timeline");
+    for flags in ["--verify", "--name=default"] {
+        check_refused(&source, flags, "shard-0.head is missing");
+    }
+    source.start_missing();
+    follower.expect("saved a snapshot at revision 2").stop();
+    restore(&source, "--save=newest").expect("a new timeline");
+}
+
+/// Starts a relay to the first member that makes `AuthStatus` an unknown method. Returns the flag for its endpoint.
+fn without_auth_status(source: &Group) -> String {
+    const METHOD: &[u8] = b"AuthStatus";
+    let relay = |mut from: &TcpStream, mut to: &TcpStream| {
+        let mut buffer = [0; 16_384];
+        while let Ok(size @ 1..) = from.read(&mut buffer) {
+            let mut windows = buffer[..size].windows(METHOD.len());
+            if let Some(at) = windows.position(|bytes| bytes == METHOD) {
+                buffer[at] = b'X';
+            }
+            if to.write_all(&buffer[..size]).is_err() {
+                break;
+            }
+        }
+        let _ = to.shutdown(Shutdown::Both);
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let flag = format!("--endpoints={}", listener.local_addr().expect("an address"));
+    let member = source.options[0].client_address().to_string();
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let ends = Arc::new([client, TcpStream::connect(&member).expect("a connection")]);
+            for side in 0..2 {
+                let ends = Arc::clone(&ends);
+                std::thread::spawn(move || relay(&ends[side], &ends[1 - side]));
+            }
+        }
+    });
+    flag
+}
+
+/// Goal: while the checks of the users fail, changes are stored, and a restore warns. A restart keeps the time of the last
+/// successful check. The first successful one saves the users.
+#[test]
+fn failed_checks_of_users_prove_nothing() {
+    let source = single("unchecked", &["--bcrypt-cost=4"]);
+    let warning = |name: &str| {
+        let text = restore(&source, &format!("--save={name}")).expect(name);
+        text.lines()
+            .find(|line| line.contains("Warning"))
+            .map(str::to_owned)
+    };
+    let follower = Follower::start(&source, &[]).expect("saved a snapshot");
+    ctl(&source, &["put a 1"]);
+    follower.stop();
+    assert_eq!(warning("checked"), None);
+    ctl(&source, &ENABLE_AUTH);
+    let flags = [&without_auth_status(&source), "--user=root:secret"];
+    let [first, second] = ["first", "second"].map(|name| {
+        let follower = Follower::of(&source, &flags).expect("cannot check the users");
+        ctl(&source, &["put a 2 --user=root:secret"]);
+        follower.stop();
+        warning(name).expect("a warning")
+    });
+    assert!(
+        first.contains("outdated ones: authentication is off"),
+        "{first}"
+    );
+    assert_eq!(first, second);
+    listed(&source, " to 4,");
+    Follower::start(&source, &flags[1..])
+        .expect("saved a snapshot")
+        .stop();
+    assert_eq!(warning("saved"), None);
 }
 
 /// Goal: a restore into an existing directory writes nothing beside it, and leaves no temporary files in it.
