@@ -13,7 +13,7 @@ use kontiki_engine::wal::SegmentSequence;
 
 use super::discovery::discover;
 use super::join::{Place, cluster_of_others, find_place};
-use super::{JoinFailure, ServerError};
+use super::{JoinFailure, POINT_DIRECTORY, ServerError};
 use crate::config::{self, ClusterState, Config, Founding, Url};
 use crate::datadir::begun;
 use crate::datadir::directory::{DataDirectory, exists, files_in};
@@ -81,10 +81,11 @@ pub(super) fn has_log(log_directory: &Path) -> Result<bool, ServerError> {
     Ok(has_segments || begun::is_marked(log_directory)?)
 }
 
-/// Returns whether a directory has a checkpoint, or a part of one.
+/// Returns whether a directory has a checkpoint, a part of one, or the point of an archive that was to become one.
 pub(super) fn has_checkpoint(directory: &DataDirectory) -> Result<bool, ServerError> {
     let checkpoints = directory.checkpoint_path(ShardId::ROOT);
-    Ok(exists(&checkpoints)? && !files_in(&checkpoints)?.is_empty())
+    let has_point = exists(&directory.path().join(POINT_DIRECTORY))?;
+    Ok(has_point || exists(&checkpoints)? && !files_in(&checkpoints)?.is_empty())
 }
 
 /// Creates the identity of a member with an empty directory.

@@ -120,6 +120,15 @@ fn restored_member_without_its_checkpoint() {
     assert_serves(&group, 0, "k", "newer");
 }
 
+/// Goal: no member starts empty in the directory of a restore that was killed while it read an archive.
+#[test]
+fn killed_restore_of_an_archive() {
+    let group = Group::prepare("killed", 1, &[]);
+    fs::create_dir_all(group.options[0].data_dir.join("restoring.point")).expect("a directory");
+    let (_, said) = group.options[0].run_to_end(TIME_MAX).expect("an end");
+    assert!(said.contains("did not finish"), "{said}");
+}
+
 /// Goal: the directories of a salvage and of a forced new cluster are guarded like restored ones. Without an identity,
 /// their checkpoint is not taken for an empty directory.
 #[test]
