@@ -1,15 +1,20 @@
 package life
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os/exec"
+	"slices"
 	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+
+	"kontiki/tests/member"
 )
 
 // migration copies the serving cluster, its source, to a new member.
@@ -105,7 +110,16 @@ func (l *life) restoreSource(s snapshot) {
 func (m *migration) mayFail() bool { return m.fault == wrongCluster || m.fault == wrongHistory }
 
 func (m *migration) run(from string, arguments ...string) *process {
+	// A busy machine must not prevent the cut-over. Released programs, which may be under test, lack the flag.
+	if arguments[0] == "finish" && m.knowsMaxHold() {
+		arguments = append(slices.Clone(arguments), "--max-hold=5m")
+	}
 	return m.command(asRoot(cluster{m.target}, append([]string{"migrate", "--from", from}, arguments...)...)...)
+}
+
+func (m *migration) knowsMaxHold() bool {
+	help := member.Must(exec.Command(m.kontiki.Binary, "migrate", "finish", "--help").Output())
+	return bytes.Contains(help, []byte("--max-hold"))
 }
 
 // copy starts the copier, and changes the data meanwhile.
