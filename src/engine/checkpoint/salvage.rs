@@ -12,11 +12,14 @@ use super::read::{CheckpointError, parse_origin};
 use super::scan::{Found, ITEM_BYTES_MAX};
 use crate::base::Index;
 use crate::base::checksum::{Crc32c, flip_back};
+use crate::base::limits::{ENTRY_SIZE_BYTES_MAX, KIB};
 use crate::keyspace::state::check_version;
 use crate::keyspace::v2;
 
 /// Valid versions in a row that show the place of an item. Parts of a value may look like a few.
 const CONFIRMING_VERSIONS: usize = 8;
+/// Largest cut item that confirms the versions before it. A head that is read at a wrong offset often states more.
+const CUT_ITEM_BYTES_MAX: usize = (ENTRY_SIZE_BYTES_MAX + KIB) as usize;
 
 /// Damage that was found in a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -166,7 +169,10 @@ impl Salvager {
                     stream = &stream[size..];
                 }
                 Ok(Some((Item::End(_), size))) => return Some(count > 0 && size == stream.len()),
-                Ok(None) => return is_last.then_some(count > 0),
+                Ok(None) => {
+                    let is_likely = parse_item(stream, CUT_ITEM_BYTES_MAX).is_ok();
+                    return is_last.then_some(count > 0 && is_likely);
+                }
                 _ => return Some(false),
             }
         }

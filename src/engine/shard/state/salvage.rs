@@ -187,7 +187,8 @@ impl Salvage {
     /// Returns the number of live keys.
     #[must_use]
     pub fn key_count(&self) -> usize {
-        self.keys.len()
+        // The marker of a bumped revision has the empty key.
+        self.keys.len() - usize::from(self.keys.contains_key(&Bytes::new()))
     }
 
     /// Returns the number of files and directories of the v2 API. `None` if there never were any.
