@@ -190,7 +190,7 @@ pub(crate) fn damaged(bucket: &'static str, key: &[u8]) -> ImportError {
 }
 
 /// Rejects a version that a checkpoint cannot hold, or whose key no request could name.
-fn check_size(key: &[u8], value: &[u8], revision: Revision) -> Result<(), ImportError> {
+pub(super) fn check_size(key: &[u8], value: &[u8], revision: Revision) -> Result<(), ImportError> {
     if key.len() as u64 <= ENTRY_SIZE_BYTES_MAX && value.len() as u64 <= IMPORTED_VALUE_BYTES_MAX {
         return Ok(());
     }

@@ -81,8 +81,9 @@ func TestValueAboveTheLimit(t *testing.T) {
 	own := subject(t)
 	etcd := member.Start(t, member.Newest(t), member.Options{Flags: []string{largeRequests}})
 	member.Must(largeWriter(t, etcd).Put(t.Context(), "huge", strings.Repeat("v", 64<<20+1)))
-	etcd.Stop(t)
 	const text = `the key "huge" has`
+	execute(t, text, own.Binary, "backup", "--endpoints", etcd.Address, filepath.Join(t.TempDir(), "backup"))
+	etcd.Stop(t)
 	refused(t, text, etcd.DataDir, importFlag)
 	target := filepath.Join(t.TempDir(), "new")
 	execute(t, text, own.Binary, "restore", etcd.DataDir+database, "--skip-hash-check", "--data-dir", target)
