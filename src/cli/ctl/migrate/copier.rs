@@ -389,13 +389,18 @@ impl Copier {
                 theirs.hash, ours.hash
             );
             // One corrupt member of the source must not end the migration for good.
-            let agrees = |member: &&Client| matches!(hash(member, &request), Ok(Some(other)) if other.hash == ours.hash);
-            return Err(match self.source.split(false)?.iter().find(agrees) {
-                Some(member) => Failure::error(format!(
-                    "{reason}. {} has the hash of the copy, so remove the other member from --from",
-                    member.endpoint()
+            let mut members = self.source.split(false)?;
+            let differs = |member: &mut Client| {
+                member.require_cluster(theirs.header.unwrap_or_default().cluster_id);
+                let other = hash(member, &request).ok().flatten();
+                other.is_some_and(|other| scope(&other) == scope(&ours) && other.hash != ours.hash)
+            };
+            let is_proved = members.len() == 1 || members.iter_mut().all(differs);
+            return Err(match is_proved {
+                true => history::store(&mut self.target, &reason),
+                false => Failure::error(format!(
+                    "{reason}. Not every endpoint confirms the mismatch: remove the faulty members from --from"
                 )),
-                None => history::store(&mut self.target, &reason),
             });
         }
         Err(Failure::error(

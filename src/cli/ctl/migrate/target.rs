@@ -224,7 +224,7 @@ impl Target {
             {
                 return Err(Failure::error(format!(
                     "cannot copy revision {last}, which has {} bytes: {error}. Raise --max-request-bytes of the new \
-                     members, or compact the source past that revision",
+                     members, or compact the source past that revision. A live value above 15 MiB needs a restore",
                     batch.size_bytes()
                 ))
                 .into());
