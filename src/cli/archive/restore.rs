@@ -168,7 +168,9 @@ impl PointFlags {
         let mut timelines: BTreeSet<i64> = early.map(|(timeline, _)| timeline).collect();
         timelines.retain(|timeline| self.timeline.is_none_or(|chosen| chosen == *timeline));
         if self.to_revision.is_empty() {
-            if self.to_time.is_none() && timelines.len() > 1 {
+            let cluster = |timeline: &i64| catalog.head(*timeline, 0).map(|head| head.cluster);
+            let is_mixed = BTreeSet::from_iter(timelines.iter().map(cluster)).len() > 1;
+            if is_mixed || self.to_time.is_none() && timelines.len() > 1 {
                 warn_of_timelines(catalog, &timelines);
             }
             timelines = timelines.pop_last().into_iter().collect();

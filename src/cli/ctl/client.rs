@@ -2,6 +2,7 @@
 //!
 //! Must never send a write again that a member may have received.
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::Duration;
 
@@ -94,6 +95,31 @@ impl Client {
     /// Makes this client and its forks skip each endpoint of another cluster, before they send anything else to it.
     pub(super) fn require_cluster(&mut self, cluster: u64) {
         self.cluster = Some(cluster);
+    }
+
+    /// Fails if two endpoints that respond in time belong to different clusters.
+    pub(super) fn check_one_cluster(&mut self) -> Outcome {
+        if self.endpoint_count() == 1 {
+            return Ok(());
+        }
+        let due = now() + self.channel_settings.connect_time;
+        let found = in_parallel(&mut self.split(false)?, |one| {
+            let mut channel =
+                Channel::connect(&one.endpoints[0].1, &one.channel_settings, due).ok()?;
+            let cluster = identity::read(&mut channel, one.settings.is_local, due).ok()?;
+            Some((cluster, one.endpoint().to_owned()))
+        });
+        let clusters = BTreeMap::from_iter(found.into_iter().flatten());
+        if clusters.len() <= 1 {
+            return Ok(());
+        }
+        let texts = clusters
+            .iter()
+            .map(|(cluster, name)| format!("{name} to {cluster:x}"));
+        Err(Failure::error(format!(
+            "the endpoints belong to different clusters ({}): correct --endpoints",
+            Vec::from_iter(texts).join(", ")
+        )))
     }
 
     /// Returns a client for each endpoint, or for each client URL of the whole cluster.

@@ -171,6 +171,8 @@ impl FollowFlags {
 impl Follower<'_> {
     /// Runs one timeline after the other. Returns when the command has to end.
     fn follow(&self, source: &Source) -> Option<()> {
+        let checked = source.client.fork().check_one_cluster();
+        checked.map_err(|error| self.fail(error)).ok()?;
         let catalog = with_retries(|| Catalog::load(self.archive));
         let catalog = catalog.map_err(|error| self.fail(error)).ok()?;
         let cluster = with_retries(|| catalog.cluster(self.archive));

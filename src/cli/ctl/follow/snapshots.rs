@@ -122,7 +122,10 @@ impl Follower<'_> {
         let mut source = source.fork();
         while !is_over() {
             source.reload();
-            let taken = take_snapshot(&source.client, || self.archive.scratch_file(), &is_over);
+            // A fail-over to a foreign endpoint must not pass for a replaced source.
+            let taken = source.client.check_one_cluster().and_then(|()| {
+                take_snapshot(&source.client, || self.archive.scratch_file(), &is_over)
+            });
             match taken.and_then(Checked::new) {
                 Ok(checked) => return Some(checked),
                 Err(_) if is_over() => break,

@@ -226,6 +226,15 @@ fn another_cluster_starts_a_timeline() {
     assert!(text.contains("is revision 1 "), "{text}");
 }
 
+/// Goal: one foreign address among the endpoints stops the follower, before a fail-over could reach it.
+#[test]
+fn endpoints_of_two_clusters() {
+    let (source, other) = (single("own", &[]), single("other", &[]));
+    let [own, foreign] = [&source, &other].map(|group| group.options[0].client_address());
+    let log = Follower::of(&source, &[&format!("--endpoints={own},{foreign}")]).failure();
+    assert!(log.contains("belong to different clusters"), "{log}");
+}
+
 /// Goal: a follower that starts after the loss of a head and of the last segment does not make the rest pass for complete.
 #[test]
 fn a_restart_hides_no_loss() {
