@@ -114,7 +114,12 @@ func (m *migration) run(from string, arguments ...string) *process {
 	if arguments[0] == "finish" && m.knowsMaxHold() {
 		arguments = append(slices.Clone(arguments), "--max-hold=5m")
 	}
-	return m.command(asRoot(cluster{m.target}, append([]string{"migrate", "--from", from}, arguments...)...)...)
+	words := asRoot(cluster{m.target}, append([]string{"migrate", "--from", from}, arguments...)...)
+	if slices.Contains(words, "--force") {
+		// It waits for the dead source, first itself and then through the member, so it keeps the default timeouts.
+		words = slices.DeleteFunc(words, func(word string) bool { return strings.Contains(word, "-timeout=") })
+	}
+	return m.command(words...)
 }
 
 func (m *migration) knowsMaxHold() bool {
