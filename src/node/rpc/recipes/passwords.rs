@@ -17,6 +17,9 @@ use super::Run;
 use crate::datadir::identity::random_u128;
 use crate::io::pool::Pool;
 
+/// Comparisons of one login while its user's password keeps being set.
+const LOGIN_ATTEMPTS_MAX: usize = 4;
+
 pub(in crate::rpc) static HASHING: Pool = Pool::new("passwords");
 
 /// Returns whether a password has this hash. Takes long.
@@ -34,10 +37,23 @@ impl Run {
     }
 
     async fn log_in(&self, user: String, password: String) -> Result<Bytes, Status> {
-        let Some((header, revision)) = self.compare_password(&user, password).await? else {
-            self.edge.note_failed_login(&user);
-            return Err(AuthError::LoginFailed.into());
-        };
+        for _ in 0..LOGIN_ATTEMPTS_MAX {
+            let compared = self.compare_password(&user, password.clone()).await?;
+            let Some((header, revision)) = compared else {
+                self.edge.note_failed_login(&user);
+                return Err(AuthError::LoginFailed.into());
+            };
+            if let Some(token) = self.issue_token(user.clone(), revision).await? {
+                let header = self.header(&header);
+                return convert::frame(&pb::AuthenticateResponse { header, token });
+            }
+        }
+        Err(AuthError::OldRevision.into())
+    }
+
+    /// Returns `None` if the password was set after `revision`. It may be the same: a migration sets all passwords whenever
+    /// it copies the users.
+    async fn issue_token(&self, user: String, revision: u64) -> Result<Option<String>, Status> {
         let token = match self.edge.config.signed_tokens.as_ref().map(Arc::clone) {
             Some(signed) => {
                 let end = self.edge.clock.wall() + signed.ttl;
@@ -54,23 +70,19 @@ impl Run {
             None => {
                 let text = BASE64_URL_SAFE_NO_PAD.encode(random_bytes()?);
                 let token = TokenDigest::of(text.as_bytes());
-                self.shard
-                    .ask(
-                        Change::Login {
-                            user,
-                            token,
-                            revision,
-                        }
-                        .into(),
-                    )
-                    .await?;
-                text
+                let login = Change::Login {
+                    user,
+                    token,
+                    revision,
+                };
+                match self.shard.ask(login.into()).await {
+                    Ok(_) => text,
+                    Err(Refusal::Auth(AuthError::LoginFailed)) => return Ok(None),
+                    Err(error) => return Err(error.into()),
+                }
             }
         };
-        convert::frame(&pb::AuthenticateResponse {
-            header: self.header(&header),
-            token,
-        })
+        Ok(Some(token))
     }
 
     /// Returns the revision of users and roles at which the password was right. `None` for a wrong user or password.

@@ -1,16 +1,17 @@
-//! Signed tokens of calls that last.
+//! Tokens of logins and calls that overlap with a change.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_engine::shard::event::{Caller, Changes, Response};
+use kontiki_engine::keyspace::auth::AuthError;
+use kontiki_engine::shard::event::{AuthResponse, Caller, Changes, Response};
 use kontiki_etcd::api::jwt::{Claims, Jwt};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_node::rpc::{Clock, EdgeConfig, SignedTokens, serve_watches};
 use ring::rand::SystemRandom;
 
-use crate::support::{Core, SharedClock, frame, head, run, settle};
+use crate::support::{Core, SharedClock, call, frame, head, run, settle};
 
 /// Goal: a stream that was opened with a valid token creates no watch after the token has expired.
 #[test]
@@ -60,4 +61,39 @@ fn watch_stream_outlives_its_token() {
         core.clock.advance(ttl);
         assert_eq!(next_caller().await, Caller::BadToken);
     });
+}
+
+/// Goal: if a password is set while a login compares it, the new password decides.
+#[test]
+fn password_is_set_during_login() {
+    let password = |text, revision| {
+        let hash = bcrypt::hash(text, 4).unwrap().into_bytes();
+        Ok(Response::Auth(AuthResponse::Password { hash, revision }))
+    };
+    for (new, error) in [
+        ("secret", ""),
+        (
+            "other",
+            "etcdserver: authentication failed, invalid user ID or password",
+        ),
+    ] {
+        let mut responses = [
+            password("secret", 1),
+            Err(AuthError::LoginFailed.into()),
+            password(new, 2),
+            Ok(Response::Permitted),
+        ]
+        .into_iter();
+        let reply = run(async {
+            let core = Core::start(EdgeConfig::default(), move |_| responses.next());
+            tokio::task::spawn_local(kontiki_node::rpc::serve_recipes(core.edge.clone()));
+            let (client, _server) = core.client().await;
+            let login = pb::AuthenticateRequest {
+                name: "ann".into(),
+                password: "secret".into(),
+            };
+            call(&client, "/etcdserverpb.Auth/Authenticate", &login).await
+        });
+        assert_eq!(reply.message, error);
+    }
 }
