@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,11 +15,24 @@ import (
 
 const largeRequests = "--max-request-bytes=100000000"
 
-// largeWriter returns a client that may send values of any size.
-func largeWriter(t *testing.T, m *member.Member) *clientv3.Client {
-	client := member.Must(clientv3.New(clientv3.Config{Endpoints: []string{m.URL()}, MaxCallSendMsgSize: 1 << 30, Logger: zap.NewNop()}))
-	t.Cleanup(func() { _ = client.Close() })
-	return client
+// putLarge writes a version of a key of any size to an etcd, and returns its revision. On a busy machine, etcd's request
+// timeout may end before the write does.
+func putLarge(t *testing.T, etcd *member.Member, key, value string, version int64) (revision int64) {
+	t.Helper()
+	client := member.Must(clientv3.New(clientv3.Config{Endpoints: []string{etcd.URL()}, MaxCallSendMsgSize: 1 << 30, Logger: zap.NewNop()}))
+	defer client.Close()
+	if _, err := client.Put(t.Context(), key, value); err != nil && !strings.Contains(err.Error(), "request timed out") {
+		t.Fatal(err)
+	}
+	member.Await(t, func() error {
+		found, err := client.Get(t.Context(), key, clientv3.WithKeysOnly())
+		if err != nil || len(found.Kvs) != 1 || found.Kvs[0].Version != version {
+			return fmt.Errorf("etcd lacks version %d of %q: %v, %v", version, key, found, err)
+		}
+		revision = found.Kvs[0].ModRevision
+		return nil
+	})
+	return revision
 }
 
 // TestValuesAboveAnEntry: a value that no request to Kontiki could write survives an import, a snapshot, a restore, a
@@ -28,9 +42,8 @@ func TestValuesAboveAnEntry(t *testing.T) {
 	etcd := member.Start(t, member.Newest(t), member.Options{Flags: []string{largeRequests}})
 	// With its previous version, an event exceeds a frame between members.
 	value := strings.Repeat("v", 17_000_000)
-	writer := largeWriter(t, etcd)
-	revision := member.Must(writer.Put(ctx, "large", value)).Header.Revision
-	member.Must(writer.Put(ctx, "large", value))
+	revision := putLarge(t, etcd, "large", value, 1)
+	putLarge(t, etcd, "large", value, 2)
 	enableAuth(t, etcd)
 	etcd.Stop(t)
 	check := func(m *member.Member) {
@@ -80,9 +93,9 @@ func TestValuesAboveAnEntry(t *testing.T) {
 func TestValueAboveTheLimit(t *testing.T) {
 	own := subject(t)
 	etcd := member.Start(t, member.Newest(t), member.Options{Flags: []string{largeRequests}})
-	member.Must(largeWriter(t, etcd).Put(t.Context(), "huge", strings.Repeat("v", 64<<20+1)))
+	putLarge(t, etcd, "huge", strings.Repeat("v", 64<<20+1), 1)
 	const text = `the key "huge" has`
-	execute(t, text, own.Binary, "backup", "--endpoints", etcd.Address, filepath.Join(t.TempDir(), "backup"))
+	execute(t, text, own.Binary, "backup", "--endpoints", etcd.Address, "--command-timeout=60s", filepath.Join(t.TempDir(), "backup"))
 	etcd.Stop(t)
 	refused(t, text, etcd.DataDir, importFlag)
 	target := filepath.Join(t.TempDir(), "new")
