@@ -338,6 +338,19 @@ impl Raft {
         for (member, _) in storing.chain(known) {
             outputs.push(Output::ForgetIncarnation { member });
         }
+        self.keep_one_peer_stored(outputs);
+    }
+
+    /// Stores the incarnation of a peer if only the log names any. After a loss of the log, it proves that a peer exists.
+    fn keep_one_peer_stored(&mut self, outputs: &mut Vec<Output>) {
+        if !(self.identity.known.is_empty() && self.identity.storing.is_empty()) {
+            return;
+        }
+        let mut others = self.others().into_iter();
+        let peer = others.find_map(|id| Some((id, self.committed_incarnation(id)?)));
+        if let Some((member, incarnation)) = peer {
+            self.store_incarnation(member, incarnation, outputs);
+        }
     }
 
     /// Asks all voters, and every other peer that sends messages, to confirm this new incarnation, until enough have.
@@ -346,6 +359,7 @@ impl Raft {
     /// others. So the member has a vote before it has the entry that adds it, and a group that lost its leader
     /// meanwhile is not stuck.
     pub(super) fn tick_identity(&mut self, outputs: &mut Vec<Output>) {
+        self.keep_one_peer_stored(outputs);
         if self.identity.confirmed {
             return self.query_silent_voters(outputs);
         }

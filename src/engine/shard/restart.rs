@@ -245,10 +245,10 @@ impl Restart {
 
     /// Returns whether there is a sign of other members, which could restore lost entries.
     fn has_others(&self, membership: &Membership) -> bool {
-        let others = membership.members().any(|id| id != self.own);
-        // A confirmed member has heard from others. If it knows none of them now, they were all removed.
-        let awaits_others = self.began_in_group && !self.known.confirmed;
-        others || awaits_others || !self.known.incarnations.is_empty()
+        // A confirmed member stores an incarnation as long as it has peers. Its damaged log may lack their removal.
+        let awaits_others = !self.known.confirmed
+            && (self.began_in_group || membership.members().any(|id| id != self.own));
+        awaits_others || !self.known.incarnations.is_empty()
     }
 
     /// Lets the only voter count again after its file of known members was lost: it has no other member to ask. Returns

@@ -11,6 +11,7 @@ use kontiki_harness::messages::{
     RangeResponse,
 };
 use kontiki_harness::server::{Server, ServerOptions, Starting, free_port};
+use kontiki_node::datadir::known;
 
 use crate::cluster::group::{Group, TIME_MAX, ask, get, program, put, wait_for_text};
 use crate::cluster::writers::Writers;
@@ -357,6 +358,35 @@ fn leader_is_removed() {
     assert_eq!(status.code(), Some(REMOVED), "{said}");
     writers.stop_and_check(&group);
     assert_eq!(group.listed().len(), 2);
+}
+
+/// Goal: the last member exits if its log is lost. It waited for a rebuild from the removed peer that its checkpoint lists.
+#[test]
+fn last_member_loses_its_log() {
+    let mut group = Group::prepare("last", 2, &["--strict-reconfig-check=false"]);
+    group.start_missing();
+    let (leader, _) = block_on(group.leader());
+    let saved = format!("snapshot save {}", group.home().join("saved").display());
+    group.ctl(leader, &saved).expect("a checkpoint");
+    let data = group.options[leader].data_dir.clone();
+    let removal = format!("member remove {:x}", group.id_of(1 - leader));
+    group.ctl(leader, &removal).expect("removed");
+    group.wait_for_removal(1 - leader);
+    let log = data.join("shard-0/wal");
+    block_on(group.wait(|_| {
+        known::load(&log)
+            .ok()??
+            .incarnations
+            .is_empty()
+            .then_some(())
+    }));
+    group.kill(leader);
+    std::fs::remove_file(log.join("0000000000000001.wal")).expect("removed");
+    let (status, said) = group.options[leader].run_to_end(TIME_MAX).expect("an end");
+    assert!(
+        status.code() == Some(1) && said.contains("recover --salvage"),
+        "{said}"
+    );
 }
 
 /// Goal: a removed member is told, and does not have to miss its leader first. It says so at once when it is started again,

@@ -425,3 +425,17 @@ fn append_of(prev: (u64, u64), terms: &[u64], commit: u64) -> Body {
         probe: true,
     })
 }
+
+/// Goal: a member that knows its peers only from the log stores one of them, and only once.
+#[test]
+fn one_peer_is_stored() {
+    let mut config = config(&[ME, LEADER]);
+    config.memberships[0].1.incarnations = std::mem::take(&mut config.incarnations);
+    let mut raft = Raft::new(config, HardState::default(), LogTerms::default(), Index(0));
+    let stored = Output::LearnIncarnation {
+        member: LEADER,
+        incarnation: Incarnation(LEADER.0.into()),
+    };
+    assert!(outputs(|outputs| raft.tick(Instant(1), outputs)).contains(&stored));
+    assert!(!outputs(|outputs| raft.tick(Instant(2), outputs)).contains(&stored));
+}
