@@ -51,8 +51,8 @@ type cluster struct {
 // start starts a cluster on empty data and waits until every member serves.
 func start(side side, report func(string, cost)) *cluster {
 	var filesystem unix.Statfs_t
-	if unix.Statfs(*dataDir, &filesystem) == nil && filesystem.Type == unix.TMPFS_MAGIC && *members > 1 {
-		fatalf("%s is on tmpfs, where a sync costs nothing; set -data-dir to a directory on a disk", *dataDir)
+	if unix.Statfs(*dataDir, &filesystem) == nil && filesystem.Type == unix.TMPFS_MAGIC && *members > 1 && !*allowTmpfs {
+		fatalf("%s is on tmpfs, where a sync costs nothing; set -data-dir to a directory on a disk, or add -allow-tmpfs", *dataDir)
 	}
 	directory, err := os.MkdirTemp(*dataDir, "go-client-")
 	check(err)
@@ -64,10 +64,15 @@ func start(side side, report func(string, cost)) *cluster {
 	if *secure {
 		scheme = "https://"
 	}
-	var endpoints, peers []string
+	var endpoints, listened, peers []string
 	for member := range *members {
 		endpoints = append(endpoints, scheme+freeAddress(firstPort+2*member))
-		peers = append(peers, fmt.Sprintf("m%d=http://%s", member, freeAddress(firstPort+2*member+1)))
+		address := freeAddress(firstPort + 2*member + 1)
+		listened = append(listened, "http://"+address)
+		if *roundTrip > 0 {
+			address = delayed(c.removed, address, *roundTrip/2)
+		}
+		peers = append(peers, fmt.Sprintf("m%d=http://%s", member, address))
 	}
 	for member, endpoint := range endpoints {
 		name, peerURL, _ := strings.Cut(peers[member], "=")
@@ -76,7 +81,7 @@ func start(side side, report func(string, cost)) *cluster {
 			command = []string{"taskset", "-c", "0", side.program, "--log-level", "error", "--quota-backend-bytes", "8000000000"}
 		}
 		command = append(command, "--name", name, "--data-dir", filepath.Join(directory, name),
-			"--listen-client-urls", endpoint, "--advertise-client-urls", endpoint, "--listen-peer-urls", peerURL,
+			"--listen-client-urls", endpoint, "--advertise-client-urls", endpoint, "--listen-peer-urls", listened[member],
 			"--initial-advertise-peer-urls", peerURL, "--initial-cluster", strings.Join(peers, ","), fmt.Sprint("--auto-tls=", *secure))
 		c.launch(name, append(command, side.flags...))
 	}
@@ -87,6 +92,19 @@ func start(side side, report func(string, cost)) *cluster {
 		c.clients = append(c.clients, connect(endpoints...))
 	}
 	return c
+}
+
+// withRole returns the number of the leader, or of a follower.
+func (c *cluster) withRole(role string) int {
+	for member, endpoint := range c.clients[0].Endpoints() {
+		status, err := c.clients[0].Status(context.Background(), endpoint)
+		check(err)
+		if (status.Leader == status.Header.MemberId) == (role == leader) {
+			return member
+		}
+	}
+	fatalf("%s has no %s", c.side.name, role)
+	return 0
 }
 
 // freeAddress returns the loopback address of a port. If the port is in use, the run fails before it loads another server.

@@ -12,6 +12,11 @@
 //	put8         8 callers with a client each; puts of 1 KiB
 //	put200       200 callers over 20 clients; puts of 256 B
 //
+// Further shapes of a cluster:
+//
+//	leader-put, follower-put, leader-get, follower-get   200 calls a second at one member
+//	get-beside-puts                                      about 200 linearizable gets a second, beside the puts of paced
+//
 // A single member runs on the first CPU; use taskset to run this program on the others. Its default shapes:
 //
 //	put, get     200 callers over 20 connections, -keys keys that all exist
@@ -53,6 +58,9 @@ var (
 	callers     = flag.Int("callers", 200, "calls in flight, unless the shape sets their number")
 	keys        = flag.Int("keys", 100_000, "keys for puts, gets and ranges; at least 1,000")
 	secure      = flag.Bool("tls", false, "connect with TLS")
+	allowTmpfs  = flag.Bool("allow-tmpfs", false, "accept a -data-dir in memory, as a stand-in for a disk with power-loss protection")
+	roundTrip   = flag.Duration("round-trip", 0, "round trip to add between members")
+	callsPath   = flag.String("calls", "", "file to which each measurement appends the times of its calls, for benches/timeline.py")
 	listed      = flag.Int("listed", 1_000_000, "keys for the lists; 0: no lists")
 )
 

@@ -3,7 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
+	"encoding/json"
 	"os"
 	"slices"
 	"sync"
@@ -28,7 +28,11 @@ type load struct {
 	callers, perSecond int
 	// events is the number of operations that a call counts for; the default is 1.
 	events int
+	// role restricts the calls to one client of the leader, or of a follower.
+	role string
 }
+
+const leader, follower = "leader", "follower"
 
 // cost is the result of one measurement. CPU times are per operation.
 type cost struct {
@@ -40,6 +44,10 @@ func (c *cluster) measure(load load) {
 	late := time.AfterFunc(*warmUp+*duration+stallTimeout, func() { fatalf("%s, %s: no response within %v", c.side.name, load.name, stallTimeout) })
 	defer late.Stop()
 	clients := c.clients[:cmp.Or(load.clients, *connections)]
+	if load.role != "" {
+		clients = []*clientv3.Client{connect(clients[0].Endpoints()[c.withRole(load.role)])}
+		defer clients[0].Close()
+	}
 	call := func(caller int) {
 		if err := load.call(context.Background(), clients[caller%len(clients)]); err != nil {
 			fatalf("%s, %s: %v", c.side.name, load.name, err)
@@ -50,6 +58,11 @@ func (c *cluster) measure(load load) {
 		run = load.openLoop
 	}
 	run(max(*warmUp, 0), call)
+	if *callsPath != "" {
+		var save func()
+		call, save = c.record(load.name, call)
+		defer save()
+	}
 
 	servers, generator, begun := c.cpuTime(), readClock(unix.CLOCK_PROCESS_CPUTIME_ID), time.Now()
 	latencies := run(*duration, call)
@@ -74,6 +87,31 @@ func (c *cluster) measure(load load) {
 	})
 }
 
+// record returns a call that notes its start and end, and a function that appends them to the file of -calls.
+func (c *cluster) record(shape string, call func(int)) (recorded func(int), save func()) {
+	var pids []int
+	for _, process := range c.processes {
+		pids = append(pids, process.Pid)
+	}
+	leaderPid := pids[c.withRole(leader)]
+	var mutex sync.Mutex
+	var calls [][2]time.Duration
+	clock, zero := readClock(unix.CLOCK_MONOTONIC), time.Now()
+	recorded = func(caller int) {
+		start := clock + time.Since(zero)
+		call(caller)
+		mutex.Lock()
+		defer mutex.Unlock()
+		calls = append(calls, [2]time.Duration{start, clock + time.Since(zero)})
+	}
+	return recorded, func() {
+		file, err := os.OpenFile(*callsPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+		check(err)
+		check(json.NewEncoder(file).Encode(map[string]any{"side": c.side.name, "shape": shape, "pids": pids, "leader": leaderPid, "calls": calls}))
+		check(file.Close())
+	}
+}
+
 // closedLoop starts each caller's next call when its previous call returns. It returns the latencies.
 func (l load) closedLoop(length time.Duration, call func(caller int)) []time.Duration {
 	latencies := make([][]time.Duration, l.callers)
@@ -93,21 +131,17 @@ func (l load) closedLoop(length time.Duration, call func(caller int)) []time.Dur
 
 // openLoop starts calls at even intervals, regardless of responses. It returns the latencies from the intended send times.
 func (l load) openLoop(length time.Duration, call func(caller int)) []time.Duration {
-	// Go's timers fire up to a millisecond late, which would count as latency. A timerfd is precise.
-	descriptor, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC)
-	check(err)
-	timer := os.NewFile(uintptr(descriptor), "timerfd")
+	timer := newTimer()
 	defer timer.Close()
 	interval := time.Second / time.Duration(l.perSecond)
-	period := unix.NsecToTimespec(interval.Nanoseconds())
 	latencies := make([]time.Duration, length/interval)
 	begun := time.Now()
-	check(unix.TimerfdSettime(descriptor, 0, &unix.ItimerSpec{Interval: period, Value: period}, nil))
+	timer.start(interval, interval)
 	var wait sync.WaitGroup
 	var due uint64
 	for number := range latencies {
 		if due == 0 {
-			check(binary.Read(timer, binary.NativeEndian, &due))
+			due = timer.wait()
 		}
 		due--
 		wait.Go(func() {

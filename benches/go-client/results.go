@@ -85,6 +85,9 @@ func (r *results) print(sides []side) {
 			r.printRatios("kontiki", "etcd")
 		} else {
 			r.printRatios(side.name, "kontiki")
+			if *etcd != "" {
+				r.printRatios(side.name, "etcd")
+			}
 		}
 	}
 }

@@ -50,6 +50,13 @@ func selectShapes() []shape {
 		"watch":      watches,
 		"keep-alive": keepAlives,
 		"lists":      lists,
+
+		"get-beside-puts": getsBesidePuts,
+	}
+	for _, role := range []string{leader, follower} {
+		for name, call := range map[string]operation{role + "-put": put(largeValueBytes), role + "-get": get(1)} {
+			known[name] = func(c *cluster) { c.measure(load{name: name, role: role, perSecond: 200, call: call}) }
+		}
 	}
 	var names []string
 	for _, load := range everyday {
@@ -89,6 +96,17 @@ func get(count int) operation {
 		}
 		return err
 	}
+}
+
+// getsBesidePuts measures the gets. The two rates differ, so that gets meet every phase of a put.
+func getsBesidePuts(c *cluster) {
+	var wait sync.WaitGroup
+	wait.Go(func() {
+		paced := everyday[0]
+		paced.openLoop(max(*warmUp, 0)+*duration, func(int) { check(paced.call(context.Background(), c.clients[1])) })
+	})
+	c.measure(load{name: "get-beside-puts", clients: 1, perSecond: 193, call: get(1)})
+	wait.Wait()
 }
 
 func mixedTransactions(c *cluster) {
