@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 pub use figure::{Better, Figure};
-pub use latency::{LATENCY_NS_MAX, Latency, Packed, PackedError, Summary};
+pub use latency::{LATENCY_NS_MAX, Latency, LatencyParts, Packed, PackedError, Summary};
 pub use machine::Machine;
 pub use optimum::Optimum;
 pub use watch_memory::WatchMemory;
@@ -78,6 +78,9 @@ pub struct RunResult {
     pub workload: Workload,
     /// Kinds of operations, in the order of the workload.
     pub operations: Vec<OpResult>,
+    /// Parts of the latency of all successful requests of an open loop.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parts: Option<LatencyParts>,
     /// Servers whose processes were watched; may be empty.
     pub servers: Vec<ServerCost>,
     /// CPU time of the generator over the measured part.
@@ -341,6 +344,7 @@ impl RunResult {
             machine: Machine::read(),
             workload: Workload::default(),
             operations: Vec::new(),
+            parts: None,
             servers: Vec::new(),
             generator: CpuCost::default(),
             steps: Vec::new(),

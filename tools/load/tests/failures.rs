@@ -78,6 +78,17 @@ fn counts_every_operation() {
     assert!(result.operations[0].latency.max_ns() > 0 && !result.operations[0].series.is_empty());
 }
 
+/// Goal: an open loop reports lateness and service time for the requests of all threads, also while they spin.
+#[test]
+fn parts_of_the_latency() {
+    let server = TestServer::start(Manner::Good, None);
+    let arguments = Vec::from_iter("put --rate 500 --total 50 --threads 2 --spin".split(' '));
+    let (result, output) = measured(&server.address.to_string(), &arguments);
+    let parts = result.parts.expect("an open loop");
+    assert_eq!((parts.lateness.count(), parts.service.count()), (50, 50));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("service time"));
+}
+
 /// Goal: an open loop sends what its rate says, and a ramp ends with a knee.
 #[test]
 fn open_loop_and_ramp() {

@@ -120,6 +120,9 @@ struct ShapeArguments {
     /// Binds the generator to one CPU.
     #[arg(long)]
     cpu: Option<usize>,
+    /// Polls instead of sleeping, so that the generator's wakes do not count as latency. Each thread needs a CPU of its own.
+    #[arg(long)]
+    spin: bool,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -274,6 +277,7 @@ impl LoadArguments {
             },
             connections,
             threads: shape.threads,
+            spins: shape.spin,
             warm_up: if self.time.total.is_some() {
                 Duration::ZERO
             } else {

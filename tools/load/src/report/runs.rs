@@ -338,6 +338,7 @@ fn operations(shown: &Shown<'_>) -> Vec<Block> {
         .time("max", latency(|all| all.max_ns))
         .count("errors", |(_, (done, _))| done.error_count());
     let mut blocks = vec![table.block()];
+    blocks.extend(parts(shown));
     let errors = shown.rows(RunResult::each_error);
     if !errors.is_empty() {
         let table = shown
@@ -349,6 +350,26 @@ fn operations(shown: &Shown<'_>) -> Vec<Block> {
         blocks.push(table.block());
     }
     blocks
+}
+
+/// Table that tells the generator's share of the latency from the servers'. Only open loops have one.
+fn parts(shown: &Shown<'_>) -> Option<Block> {
+    let rows = shown.rows(|run| {
+        let measured = run.parts.iter().filter(|parts| parts.service.count() > 0);
+        measured.flat_map(|parts| {
+            [
+                ("lateness of the send", parts.lateness.summary()),
+                ("service time", parts.service.summary()),
+            ]
+        })
+    });
+    let table = shown
+        .table(&rows)
+        .name("part of the latency", |(_, (name, _))| *name)
+        .time("p50", |(_, (_, all))| Some(all.p50_ns))
+        .time("p99", |(_, (_, all))| Some(all.p99_ns))
+        .time("max", |(_, (_, all))| Some(all.max_ns));
+    (!rows.is_empty()).then(|| table.block())
 }
 
 fn cost(shown: &Shown<'_>) -> Vec<Block> {

@@ -29,6 +29,7 @@ fn sample(label: &str, step_ns: u64) -> RunResult {
         system: Duration::from_millis(system_ms),
     };
     RunResult {
+        parts: None,
         label: label.to_owned(),
         command: ["kontiki-load", "put", "--in-flight", "64"]
             .map(str::to_owned)

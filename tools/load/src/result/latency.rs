@@ -30,6 +30,22 @@ const V2_COOKIE: u32 = 0x1c84_9303 | 0x10;
 #[derive(Clone, PartialEq)]
 pub struct Latency(Histogram<u64>);
 
+/// The two parts of a latency that counts from a planned start.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct LatencyParts {
+    /// From the planned start to the sending: the generator woke late, or had too many requests in flight.
+    pub lateness: Latency,
+    /// From the sending to the response.
+    pub service: Latency,
+}
+
+impl LatencyParts {
+    pub fn add(&mut self, other: &LatencyParts) {
+        self.lateness.add(&other.lateness);
+        self.service.add(&other.service);
+    }
+}
+
 /// Read-only histogram of some hundred bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Packed {

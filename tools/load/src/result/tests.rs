@@ -14,6 +14,7 @@ fn run() -> RunResult {
     put.add_error("Unavailable", "gone");
     put.add_error("Unavailable", "gone again");
     RunResult {
+        parts: Some(LatencyParts::default()),
         label: "etcd".to_owned(),
         command: vec!["kontiki-load".to_owned(), "put".to_owned()],
         generator_version: "0.1.0".to_owned(),

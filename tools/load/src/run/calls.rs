@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::BuildHasher as _;
+use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
 use crate::measure::Tally;
+use crate::result::LatencyParts;
 use crate::wire::{End, Event};
 use crate::workload::messages::watch_answer;
 use crate::workload::{Kind, RequestGenerator, RequestInfo, stamped_start_ns};
@@ -55,6 +57,7 @@ struct Call {
     link: usize,
     stream: u32,
     start_ns: u64,
+    sent_ns: u64,
     /// Deadline of the response.
     expires_ns: u64,
     /// Distinguishes successive calls in the same place.
@@ -100,6 +103,8 @@ struct WatchStream {
 pub(super) struct CallTable {
     pub(super) requests: RequestGenerator,
     pub(super) tally: Tally,
+    /// `None` in a closed loop, which plans no starts.
+    pub(super) parts: Option<Box<LatencyParts>>,
     pub(super) window: Window,
     calls: Vec<Call>,
     free: Vec<u32>,
@@ -142,6 +147,7 @@ impl CallTable {
         CallTable {
             requests,
             tally: Tally::default(),
+            parts: None,
             window: Window::default(),
             calls: Vec::new(),
             free: Vec::new(),
@@ -163,14 +169,14 @@ impl CallTable {
         }
     }
 
-    /// Reserves a place for a new call, and returns its token.
+    /// Reserves a place for a new call, and returns its token. `valid_ns` lasts from its sending to its deadline.
     pub(super) fn open(
         &mut self,
         asked: RequestInfo,
         request: &[u8],
         link: usize,
         start_ns: u64,
-        expires_ns: u64,
+        valid_ns: Range<u64>,
     ) -> u64 {
         self.generation = (self.generation + 1) & 0x3fff_ffff;
         let call = Call {
@@ -178,7 +184,8 @@ impl CallTable {
             link,
             stream: 0,
             start_ns,
-            expires_ns,
+            sent_ns: valid_ns.start,
+            expires_ns: valid_ns.end,
             generation: self.generation,
             open: true,
             verdict: None,
@@ -369,7 +376,7 @@ impl CallTable {
         let (kind, link, start_ns) = (call.asked.kind, call.link, call.start_ns);
         let verdict = call.verdict.take();
         let (subject, revision) = (call.asked.subject, call.revision);
-        let late = call.expires_ns <= now_ns;
+        let (sent_ns, late) = (call.sent_ns, call.expires_ns <= now_ns);
         self.write_down((token & 0xffff_ffff) as usize, Some(&end), now_ns);
         self.free.push((token & 0xffff_ffff) as u32);
         self.open_count -= 1;
@@ -396,6 +403,10 @@ impl CallTable {
                 if self.window.holds(start_ns) {
                     self.last_counted_ns = now_ns;
                     self.tally.done(kind, now_ns.saturating_sub(start_ns));
+                    if let Some(parts) = &mut self.parts {
+                        parts.lateness.record_ns(sent_ns.saturating_sub(start_ns));
+                        parts.service.record_ns(now_ns.saturating_sub(sent_ns));
+                    }
                 }
             }
             (End::Ok, Some(Err(why))) => self.failed(kind, start_ns, WRONG_ANSWER, &why),
@@ -654,7 +665,7 @@ mod tests {
     fn put(calls: &mut CallTable, revision: u64) {
         let mut request = Vec::new();
         let asked = calls.requests.next(1, &mut request);
-        let token = calls.open(asked, &request, 0, 1, SECOND_NS);
+        let token = calls.open(asked, &request, 0, 1, 1..SECOND_NS);
         let answer = acknowledgement(revision);
         calls.handle(0, Event::Message(token, &answer), 2);
         calls.handle(0, Event::Ended(token, End::Ok), 2);
@@ -704,6 +715,24 @@ mod tests {
         error.map_or(0, |error| error.count)
     }
 
+    /// Goal: the latency counts from the planned start, and is the sum of lateness and service time.
+    #[test]
+    fn parts_of_the_latency() {
+        let (mut calls, mut request) = (calls(), Vec::new());
+        calls.parts = Some(Box::default());
+        let asked = calls.requests.next(100, &mut request);
+        let token = calls.open(asked, &request, 0, 100, 130..1_000);
+        calls.handle(0, Event::Message(token, &acknowledgement(2)), 600);
+        calls.handle(0, Event::Ended(token, End::Ok), 600);
+        let parts = calls.parts.expect("it was set");
+        let all = [
+            &calls.tally.of(Kind::Put).latency,
+            &parts.lateness,
+            &parts.service,
+        ];
+        assert_eq!(all.map(|latency| latency.max_ns()), [500, 30, 470]);
+    }
+
     /// Goal: an answer after the patience is no success, whether the timeout was noticed before it or not.
     #[test]
     fn late_answers() {
@@ -711,7 +740,7 @@ mod tests {
         let mut check = |answered_ns: u64, expected: (u64, u64)| {
             let mut request = Vec::new();
             let asked = calls.requests.next(1, &mut request);
-            let token = calls.open(asked, &request, 0, 1, 1_000);
+            let token = calls.open(asked, &request, 0, 1, 1..1_000);
             let answer = acknowledgement(answered_ns);
             calls.handle(0, Event::Message(token, &answer), answered_ns);
             calls.handle(0, Event::Ended(token, End::Ok), answered_ns);

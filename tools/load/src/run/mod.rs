@@ -66,6 +66,8 @@ pub struct RunSpec {
     /// Connections of all threads together.
     pub connections: usize,
     pub threads: usize,
+    /// Whether the threads poll during the load, and never sleep.
+    pub spins: bool,
     pub warm_up: Duration,
     pub duration: Duration,
     /// Number of operations after which the run ends, with those of the warm-up.
@@ -99,6 +101,7 @@ impl RunSpec {
             shape,
             connections: 10,
             threads: 1,
+            spins: false,
             warm_up: Duration::ZERO,
             duration: Duration::ZERO,
             operations_max: None,
@@ -497,6 +500,9 @@ impl Coordinator<'_> {
             let silent = end_ns.saturating_sub(last_ns.max(window.from_ns)) as f64 / 1e9;
             result.end_early(format!("no operation succeeded in the last {silent:.1} s"));
         }
+        for parts in endings.clone().filter_map(|ending| ending.parts.as_ref()) {
+            result.parts.get_or_insert_default().add(parts);
+        }
         let succeeded: u64 = endings.map(|ending| ending.succeeded).sum();
         let parameters = &mut result.workload.parameters;
         parameters.insert(SUCCEEDED_ALL.to_owned(), succeeded.to_string());
@@ -632,6 +638,9 @@ fn describe(plan: &Plan) -> Workload {
     facts.add("shape", &shape);
     facts.add("connections", connections);
     facts.add("threads of the generator", plan.worker_count);
+    if spec.spins {
+        facts.add("generator spins", true);
+    }
     facts.add("keys", workload.keys.count);
     facts.add("bytes of a key", workload.keys.size_bytes);
     facts.add(

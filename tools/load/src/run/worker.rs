@@ -4,6 +4,7 @@
 //! connection.
 
 use std::io;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +15,7 @@ use rustix::event::{Timespec, epoll};
 use rustix::fd::OwnedFd;
 
 use crate::measure::Sample;
+use crate::result::LatencyParts;
 use crate::shape::{Schedule, Shape};
 use crate::wire::{Event, Method, READ_BYTES, Started};
 use crate::workload::{Kind, RequestGenerator, RequestInfo};
@@ -101,6 +103,7 @@ pub(super) struct Ending {
     pub(super) last_success_ns: u64,
     /// Reasons of connections that are down at the end.
     pub(super) down: Vec<String>,
+    pub(super) parts: Option<Box<LatencyParts>>,
 }
 
 pub(super) struct Worker {
@@ -150,6 +153,9 @@ impl Worker {
         number: usize,
         recorder: Option<Recorder>,
     ) -> io::Result<Worker> {
+        // By default the kernel ends each wait 50 us late.
+        let _lateness_shows_a_refusal =
+            rustix::thread::set_current_timer_slack(Some(NonZeroU64::MIN));
         let spec = &plan.spec;
         let own = |whole| share(whole, number, plan.worker_count);
         let in_flight = match spec.shape {
@@ -274,6 +280,7 @@ impl Worker {
                 Some(Schedule::new(rate, poisson, worker, worker_count, begin_ns))
             }
         };
+        self.calls.parts = schedule.is_some().then(Box::default);
         let mut phase = Phase::Load(schedule);
         let mut until_ns = window.until_ns;
         let timeout_ns = self.plan.spec.timeout.as_nanos() as u64;
@@ -344,6 +351,7 @@ impl Worker {
         self.calls.give_up(self.plan.now_ns());
         let _ = notes.send(WorkerEvent::Sample(self.calls.tally.hand_over(self.second)));
         Ending {
+            parts: self.calls.parts.take(),
             succeeded: self.calls.succeeded,
             last_success_ns: self.calls.last_success_ns,
             down: self
@@ -376,9 +384,12 @@ impl Worker {
             }
         }
         self.flush();
-        let wait_ns = next_ns
-            .min(self.next_tick_ns)
-            .saturating_sub(self.plan.now_ns());
+        let wait_ns = match phase {
+            Phase::Load(_) if self.plan.spec.spins => 0,
+            _ => next_ns
+                .min(self.next_tick_ns)
+                .saturating_sub(self.plan.now_ns()),
+        };
         let timeout = Timespec {
             tv_sec: (wait_ns / SECOND_NS) as i64,
             tv_nsec: (wait_ns % SECOND_NS) as i64,
@@ -528,7 +539,7 @@ impl Worker {
         let expires_ns = now_ns.saturating_add(self.plan.spec.timeout.as_nanos() as u64);
         let token = self
             .calls
-            .open(asked, &self.request, number, start_ns, expires_ns);
+            .open(asked, &self.request, number, start_ns, now_ns..expires_ns);
         let connection = &mut self.links[number].connection;
         if asked.kind == Kind::Renew {
             let renewals = &mut self.calls.renewals[number];
