@@ -1,7 +1,7 @@
 //! Binding statements of a member, for the checker of pledges: votes and acknowledgements as they leave, changes of its
 //! log, and its memory at each start.
 
-use kontiki_engine::raft::{AppendResult, Body, Message, Standing};
+use kontiki_engine::raft::{AppendResult, Body, Matched, Message, Standing};
 use kontiki_engine::shard::event::PeerMessage;
 
 use super::checker::Verdict;
@@ -32,6 +32,13 @@ impl Cluster {
             }
             Body::HeartbeatResponse(response) if response.standing == Standing::Whole => {
                 response.matched
+            }
+            &Body::DurableNotice(durable) => {
+                self.statistics.durable_notices += 1;
+                Matched {
+                    durable,
+                    verified: durable,
+                }
             }
             _ => return Ok(()),
         };

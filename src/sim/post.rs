@@ -183,6 +183,7 @@ fn kind_of_message(message: &PeerMessage) -> (&'static str, u64) {
         Body::HeartbeatResponse(_) => "heartbeat response",
         Body::ReadRequest { .. } => "read request",
         Body::ReadResponse { .. } => "read response",
+        Body::DurableNotice(_) => "durable notice",
         Body::TimeoutNow => "timeout now",
         Body::NewerTerm => "newer term",
         Body::IdentityRequest => "identity question",

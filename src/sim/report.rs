@@ -68,6 +68,8 @@ statistics! {
     truncations,
     /// Times that a leader held appends back.
     appends_held,
+    /// Notices that let a follower commit by itself.
+    durable_notices,
     /// Torn tails that were cut at a start.
     torn_tails,
     /// Damage that a member found when it started.

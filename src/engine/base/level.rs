@@ -13,7 +13,7 @@ impl FeatureLevel {
     /// Level of the first release, which announces none.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// Highest level that this build knows.
-    pub const NEWEST: FeatureLevel = FeatureLevel(8);
+    pub const NEWEST: FeatureLevel = FeatureLevel(9);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -59,6 +59,8 @@ pub enum Feature {
     Migration,
     /// The version without a key that marks a bumped revision.
     BumpMarker,
+    /// A leader's notice that lets a follower commit by itself.
+    DurableNotices,
 }
 
 impl Feature {
@@ -81,6 +83,7 @@ impl Feature {
             | Feature::V2
             | Feature::Migration => FeatureLevel(7),
             Feature::BumpMarker => FeatureLevel(8),
+            Feature::DurableNotices => FeatureLevel(9),
         }
     }
 }

@@ -110,6 +110,8 @@ pub enum Defect {
     LearnerReadyEarly,
     /// A follower does not apply the revocation of a permission.
     FollowerKeepsPermission,
+    /// A read uses the leader's commit index, although a follower may have committed more.
+    ReadBelowDurableNotice,
 }
 
 impl Defect {
@@ -171,6 +173,7 @@ impl Defect {
         Defect::ReadyWithoutVote,
         Defect::LearnerReadyEarly,
         Defect::FollowerKeepsPermission,
+        Defect::ReadBelowDurableNotice,
     ];
 }
 

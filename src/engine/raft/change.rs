@@ -56,7 +56,7 @@ impl Raft {
 
     /// Returns whether the newest change is uncommitted. The majorities before and after two changes need not have a
     /// voter in common, so the next one must wait.
-    fn has_change_in_progress(&self) -> bool {
+    pub(super) fn has_change_in_progress(&self) -> bool {
         self.memberships.index() > self.hard_state.commit
     }
 

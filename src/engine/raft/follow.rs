@@ -28,6 +28,8 @@ pub(super) struct Following {
     acknowledged: Index,
     /// Highest index that it may acknowledge for now.
     acknowledged_max: Option<Index>,
+    /// Index of the leader's last durable notice.
+    pub(super) leader_durable: Index,
 }
 
 impl Raft {
@@ -196,7 +198,7 @@ impl Raft {
     }
 
     /// Returns what may be acknowledged: entries that are durable and agree with the leader's.
-    fn matched(&self) -> Matched {
+    pub(super) fn matched(&self) -> Matched {
         let verified = self.following.verified;
         let allowed = self.following.acknowledged_max.unwrap_or(verified);
         Matched {
@@ -234,6 +236,7 @@ impl Raft {
             standing: self.standing(),
         };
         self.send(to, Body::AppendResponse(response), outputs);
+        self.commit_with_leader(outputs);
     }
 
     pub(super) fn following_verified(&self) -> Index {

@@ -22,6 +22,8 @@ pub(super) struct Leading {
     pub(super) first_index: Index,
     /// One for every other member, learners included.
     pub(super) progress: BTreeMap<MemberId, Progress>,
+    /// Highest index of any durable notice.
+    pub(super) notified: Index,
     pub(super) heartbeat_due: Instant,
     pub(super) transfer: Option<Transfer>,
     /// Members that were asked to take over and did not. Others are asked first.
@@ -33,7 +35,11 @@ pub(super) struct Leading {
 }
 
 impl Leading {
-    pub(super) fn new(others: Vec<MemberId>, last: Index, now: Instant) -> Leading {
+    pub(super) fn new(
+        others: impl IntoIterator<Item = MemberId>,
+        last: Index,
+        now: Instant,
+    ) -> Leading {
         let follower = |id| (id, Progress::new(last.next(), now));
         Leading {
             first_index: last.next(),
@@ -228,6 +234,7 @@ impl Raft {
         let commit = self.hard_state.commit;
         for to in self.others() {
             while self.send_append(to, last, commit, outputs) {}
+            self.send_durable_notice(to, outputs);
         }
     }
 
@@ -245,7 +252,7 @@ impl Raft {
             return false;
         };
         let probe = progress.state != ProgressState::Replicate;
-        if !probe && progress.next > last && progress.sent_commit >= commit {
+        if !probe && progress.next > last && progress.known_commit() >= commit {
             return false;
         }
         let withheld = probe && progress.lost_entries;
@@ -444,7 +451,14 @@ impl Raft {
         }
     }
 
-    fn is_of_own_term(&self, index: Index) -> bool {
+    /// Returns whether this leader has committed in its term, and is a majority together with one follower.
+    pub(super) fn is_quorum_with(&self, follower: MemberId) -> bool {
+        let voters = self.membership().voters.iter();
+        self.has_committed_in_term()
+            && majority_value(voters.map(|voter| [self.id, follower].contains(voter)))
+    }
+
+    pub(super) fn is_of_own_term(&self, index: Index) -> bool {
         self.terms.term_at(index) == Some(self.hard_state.term)
             || self.planted.has(Defect::OlderTermCommitted)
     }

@@ -44,6 +44,7 @@ impl Message {
                 (Term(0), matched.durable.max(matched.verified))
             }
             Body::ReadResponse { index, last, .. } => (Term(0), *index.max(last)),
+            Body::DurableNotice(index) => (Term(0), *index),
             Body::IdentityConfirmed { voters, .. } => (Term(0), voters.changed_at),
             Body::ReadRequest { .. }
             | Body::TimeoutNow
@@ -66,6 +67,8 @@ pub enum Body {
     Append(Append),
     /// Response to an append. Entries are acknowledged only after they are durable.
     AppendResponse(AppendResponse),
+    /// The leader's log is durable up to this index, and the leader and the receiver are a majority.
+    DurableNotice(Index),
     /// Sign of life of the leader. Overtakes appends.
     Heartbeat(Heartbeat),
     HeartbeatResponse(HeartbeatResponse),

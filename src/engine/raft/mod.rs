@@ -14,9 +14,11 @@
 //!
 //! Modules: `vote` elections; `identity` and `peer_incarnations` the data directories of members; `lead` and `progress`
 //! the leader's side of the log; `follow` the follower's; `rebuild` damaged logs; `read` confirmed leadership; `change`
-//! and `membership` the members; `transfer` handing over; `outage` causes of time-outs, for clients.
+//! and `membership` the members; `transfer` handing over; `outage` causes of time-outs, for clients; `durable_notice`
+//! commits at a follower.
 
 mod change;
+mod durable_notice;
 mod follow;
 mod identity;
 mod lead;
@@ -35,6 +37,8 @@ mod vote;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+use smallvec::SmallVec;
 
 pub use identity::Confirmation;
 pub use log::LogTerms;
@@ -55,6 +59,7 @@ use self::identity::Identity;
 use self::lead::Leading;
 use self::membership::Memberships;
 use self::outage::Outages;
+use self::quorum::VOTERS_INLINE;
 use self::read::Reads;
 use self::rebuild::{Rebuilding, above_floor};
 use self::vote::Election;
@@ -388,6 +393,7 @@ impl Raft {
             } => {
                 self.on_read_response(from, context, (index, last), outputs);
             }
+            Body::DurableNotice(index) => self.on_durable_notice(from, index, outputs),
             Body::TimeoutNow => self.on_timeout_now(from, outputs),
             // The message only carries the later term, which was handled above.
             Body::NewerTerm => {}
@@ -546,7 +552,7 @@ impl Raft {
     }
 
     /// Returns the other members whose messages and votes matter.
-    fn others(&self) -> Vec<MemberId> {
+    fn others(&self) -> SmallVec<[MemberId; VOTERS_INLINE]> {
         let own = self.id;
         self.membership()
             .members()

@@ -73,6 +73,10 @@ pub struct Progress {
     pub heartbeat_acked: Instant,
     /// Commit index that was last sent to it.
     pub sent_commit: Index,
+    /// Highest index whose commit its clients wait for.
+    pub(super) awaited: Index,
+    /// Index of the last durable notice, unless that may be lost.
+    pub(super) notified: Index,
     /// Messages with entries: the last index and the bytes of each.
     inflight: VecDeque<(Index, u64)>,
     inflight_bytes: u64,
@@ -102,6 +106,8 @@ impl Progress {
             has_responded: false,
             heartbeat_acked: Instant(0),
             sent_commit: Index(0),
+            awaited: Index(0),
+            notified: Index(0),
             inflight: VecDeque::new(),
             inflight_bytes: 0,
             has_progressed: false,
@@ -124,6 +130,12 @@ impl Progress {
     #[must_use]
     pub fn is_intact(&self) -> bool {
         self.is_counted && !self.lost_entries
+    }
+
+    /// Returns the commit index that the follower has once the messages in flight have arrived.
+    pub(super) fn known_commit(&self) -> Index {
+        self.sent_commit
+            .max(self.notified.min(self.counted_match()))
     }
 
     /// Returns whether entries are in flight.
@@ -200,6 +212,7 @@ impl Progress {
     }
 
     fn forget_inflight(&mut self) {
+        self.notified = Index(0);
         self.inflight.clear();
         self.inflight_bytes = 0;
     }

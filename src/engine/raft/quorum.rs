@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 /// Voters that are counted without a heap allocation.
-const VOTERS_INLINE: usize = 8;
+pub(super) const VOTERS_INLINE: usize = 8;
 
 /// Returns how many of `voters` are a majority. Without voters there is none, so the result is one more than exist.
 #[must_use]

@@ -43,7 +43,7 @@ pub(super) struct Reads {
 struct RoundInProgress {
     round: Round,
     context: ReadContext,
-    /// Commit index when the round began.
+    /// Read index when the round began.
     index: Index,
     /// Members that have confirmed the leader in this round.
     confirmed: BTreeSet<MemberId>,
@@ -115,7 +115,7 @@ impl Raft {
         self.reads.in_progress = Some(RoundInProgress {
             round: Round(self.reads.rounds_started),
             context,
-            index: self.hard_state.commit,
+            index: self.read_index(),
             confirmed,
         });
         context
@@ -214,12 +214,14 @@ impl Raft {
     }
 
     fn send_read_response(
-        &self,
+        &mut self,
         to: MemberId,
         context: ReadContext,
         index: Index,
         outputs: &mut Vec<Output>,
     ) {
+        // An index above the commit index would otherwise cost the follower another round trip.
+        self.await_commit_at(to, index);
         let last = self.terms.last_index();
         let response = Body::ReadResponse {
             context,
@@ -240,9 +242,12 @@ impl Raft {
         if self.role != Role::Leader || !self.leading.progress.contains_key(&from) {
             return;
         }
-        if self.is_quorum_with(from, standing) {
+        // The follower was still in this term after its reads had come in, and this member still is. If
+        // the two are a majority, no later leader can have committed anything before. Reads of other members may have come
+        // in later, so they are not covered.
+        if standing == Standing::Whole && self.is_quorum_with(from) {
             self.reads.follower_requests.remove(&from);
-            return self.send_read_response(from, context, self.hard_state.commit, outputs);
+            return self.send_read_response(from, context, self.read_index(), outputs);
         }
         // A repeated request keeps its round. Moved to a later round each time, it might never be answered.
         let known = self.reads.follower_requests.get(&from);
@@ -251,17 +256,6 @@ impl Raft {
         }
         let round = self.reads.next();
         self.reads.follower_requests.insert(from, (context, round));
-    }
-
-    /// Returns whether a follower's request alone confirms this leader for the follower's reads. When the follower sent
-    /// it, after its reads had come in, it was still in this term, and this member still is. If the two are a majority,
-    /// no later leader can have committed anything before. Other reads may have come in after the request was sent, so
-    /// they are not covered.
-    fn is_quorum_with(&self, from: MemberId, standing: Standing) -> bool {
-        let both = BTreeSet::from([self.id, from]);
-        standing == Standing::Whole
-            && self.has_committed_in_term()
-            && self.membership().is_majority(&both)
     }
 
     /// Ends a follower's round with the leader's response.
@@ -275,7 +269,7 @@ impl Raft {
         if self.role == Role::Leader
             || self.leader != Some(from)
             || self.reads.context() != Some(context)
-            // A leader's commit index cannot lie beyond the end of its log.
+            // A read index cannot lie beyond the end of the leader's log.
             || index > last
         {
             return;

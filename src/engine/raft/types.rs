@@ -122,7 +122,8 @@ pub enum Output {
     /// Reads of this round or an earlier one are linearizable at `index`.
     ReadReady {
         round: Round,
-        /// Index that must be applied here before the reads are answered.
+        /// Index that must be applied here before the reads are answered. It may never be committed; a committed entry of
+        /// a later term then takes its place.
         index: Index,
     },
     /// The log no longer holds the entries that this follower needs. Send it a checkpoint, then call `checkpoint_sent`.

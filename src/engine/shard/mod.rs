@@ -573,7 +573,8 @@ impl Shard {
         } else {
             self.state.keyspace.committed_index()
         };
-        self.requests.reads.settle(committed);
+        let its_term = || self.raft.log().term_at(committed);
+        self.requests.reads.settle(committed, its_term);
     }
 
     fn drive_log(&mut self, now: Instant, effects: &mut Effects) {

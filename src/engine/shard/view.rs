@@ -49,6 +49,12 @@ impl Shard {
             && self.state.cluster.members_at_head().count() > 1
     }
 
+    /// Returns whether this leader writes so often that writes gain by waiting for each other.
+    #[must_use]
+    pub fn is_busy(&self, now: Instant) -> bool {
+        self.group.traffic.is_busy(now)
+    }
+
     pub(super) fn can_read(&self) -> bool {
         (self.requests.reads.has_work() || self.has_due_v2_waiters())
             && self.has_auth()
@@ -103,7 +109,9 @@ impl Shard {
         self.is_answered() && self.is_at_rest()
     }
 
-    fn is_answered(&self) -> bool {
+    /// Returns whether no request is pending.
+    #[must_use]
+    pub fn is_answered(&self) -> bool {
         self.requests.pending.is_empty()
     }
 

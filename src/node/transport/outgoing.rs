@@ -34,7 +34,9 @@ const GATHERED_MAX: usize = 256;
 pub(super) fn path_of(message: &PeerMessage) -> (Path, Class) {
     match message {
         PeerMessage::Raft { message, .. } => match message.body {
-            Body::Append(_) | Body::AppendResponse(_) => (Path::Ordered, Class::Consensus),
+            Body::Append(_) | Body::AppendResponse(_) | Body::DurableNotice(_) => {
+                (Path::Ordered, Class::Consensus)
+            }
             _ => (Path::Prompt, Class::Consensus),
         },
         PeerMessage::Late => (Path::Prompt, Class::Consensus),

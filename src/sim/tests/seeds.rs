@@ -106,6 +106,7 @@ fn three_members() {
     assert!(all.calm_slow > 0, "{all:?}");
     assert!(all.bad_checkpoints > 5, "{all:?}");
     assert!(all.greetings_refused > 5, "{all:?}");
+    assert!(all.durable_notices > 100, "{all:?}");
     assert!(all.appends_held > 100 && all.auth_changes > 100, "{all:?}");
 }
 

@@ -11,7 +11,7 @@ use crate::base::planted::Defect;
 use crate::base::{Index, MemberId, ShardId};
 use crate::frame::Record;
 use crate::keyspace::auth;
-use crate::raft::{Change, Output, StateDigest};
+use crate::raft::{Change, Output, Position, StateDigest};
 use crate::shard::Shard;
 use crate::shard::event::{EndReason, KnownMembers, Notice, PeerMessage, Refusal};
 use crate::shard::state::cluster::ClusterChange;
@@ -49,7 +49,10 @@ impl Shard {
                         self.step_down();
                     }
                     Output::ReadReady { round, index } => {
-                        self.requests.reads.round_ended(round, index)
+                        let term = self.raft.term();
+                        self.requests
+                            .reads
+                            .round_ended(round, Position { term, index });
                     }
                     Output::CompareDigest(digest) => self.group.compare = Some(digest),
                     Output::LearnIncarnation {
@@ -226,6 +229,7 @@ impl Shard {
                 .staged_record(&staged)
                 .expect("it was just staged");
             self.group.recent.push(index, record);
+            self.group.traffic.count_entry(self.requests.pending.now);
         }
         let appended = match change {
             Some(change) => self

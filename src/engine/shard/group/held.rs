@@ -1,6 +1,6 @@
 //! Appends that a leader holds back while writes follow each other closely, to save its followers wakes and syncs.
 //!
-//! A *notice* is an append without entries, which only tells the commit index. If the last notice was soon followed by
+//! A commit *notice* is an append without entries, which only tells the commit index. If the last notice was soon followed by
 //! entries, the next one is held for [`NOTICE_HOLD_MAX`], and dropped when entries come.
 //!
 //! A follower is *spare* if the last commit did not need it, and the other voters still keep up. It gets the appends of
@@ -88,7 +88,7 @@ impl Held {
     }
 
     /// Holds a message, or sends it behind the batch of its follower. `commits_without` is
-    /// [`Raft::commits_without`](crate::raft::Raft::commits_without).
+    /// [`Raft::commits_without`](crate::raft::Raft::commits_without) at a busy leader, and false at any other.
     pub(crate) fn pass(
         &mut self,
         (to, message): (MemberId, PeerMessage),

@@ -10,6 +10,7 @@ mod pace;
 pub(crate) mod peers;
 pub(crate) mod recent;
 pub(crate) mod timeouts;
+mod traffic;
 pub(crate) mod transfer;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use self::level::AnnouncedLevels;
 use self::pace::Pace;
 use self::peers::Sending;
 use self::recent::Recent;
+use self::traffic::Traffic;
 use self::transfer::Transfers;
 use super::event::{KnownMembers, PeerMessage};
 use crate::base::{Index, Instant, MemberId};
@@ -47,6 +49,7 @@ pub(crate) struct Group {
     /// Messages that leave at the end of this event.
     pub(crate) messages: Vec<(MemberId, PeerMessage)>,
     pub(crate) pace: Pace,
+    pub(crate) traffic: Traffic,
     held: Held,
     /// Number of changes of the members when `held` was last reset.
     held_for: u64,
@@ -81,6 +84,7 @@ impl Group {
             compare: None,
             fence: None,
             pace: Pace::default(),
+            traffic: Traffic::default(),
             held: Held::default(),
             held_for: 0,
             refused_peers: BTreeSet::new(),
@@ -115,8 +119,12 @@ impl Group {
             self.held.reset(now, sent);
         }
         for message in self.messages.drain(..) {
-            self.held
-                .pass(message, now, |absent| raft.commits_without(absent), sent);
+            self.held.pass(
+                message,
+                now,
+                |absent| self.traffic.is_busy(now) && raft.commits_without(absent),
+                sent,
+            );
         }
     }
 

@@ -9,7 +9,10 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 
 use crate::base::Index;
-use crate::base::limits::{RECENT_CHUNK_BYTES, RECENT_ENTRIES_BYTES_MIN};
+use crate::base::limits::{RECENT_CHUNK_BYTES, RECENT_ENTRIES_BYTES_MAX, RECENT_ENTRIES_BYTES_MIN};
+
+/// The minimum is a fixed share of the maximum, so that the simulator's short logs reach it.
+const KEPT_SHARE_DIVISOR: usize = RECENT_ENTRIES_BYTES_MAX / RECENT_ENTRIES_BYTES_MIN;
 
 /// The newest entries of a log, in a row.
 #[derive(Debug)]
@@ -53,11 +56,11 @@ impl Recent {
         }
     }
 
-    /// Drops records up to `replicated`, but keeps at least [`RECENT_ENTRIES_BYTES_MIN`].
+    /// Drops records up to `replicated`, but keeps the minimum.
     pub(crate) fn release(&mut self, replicated: Index) {
         while self.first <= replicated
             && let Some(oldest) = self.records.front()
-            && self.size_bytes - oldest.len() >= RECENT_ENTRIES_BYTES_MIN
+            && self.size_bytes - oldest.len() >= self.size_bytes_max / KEPT_SHARE_DIVISOR
         {
             self.drop_oldest();
         }
@@ -127,7 +130,7 @@ mod tests {
     /// Goal: replicated records are dropped down to the minimum, which large records never undercut.
     #[test]
     fn release_keeps_the_minimum() {
-        let mut recent = Recent::new(usize::MAX);
+        let mut recent = Recent::new(RECENT_ENTRIES_BYTES_MAX);
         for index in 1..=5 {
             recent.push(Index(index), &vec![1; RECENT_ENTRIES_BYTES_MIN - 1]);
         }

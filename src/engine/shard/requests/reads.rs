@@ -18,7 +18,7 @@ use crate::base::limits::{
     SLICE_STEPS_MAX, URGENT_REQUESTS_MAX,
 };
 use crate::base::planted::Defect;
-use crate::base::{Index, Instant};
+use crate::base::{Index, Instant, Term};
 use crate::keyspace::apply::ApplyJob;
 use crate::keyspace::cursor::{CursorEnded, CursorJob};
 use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
@@ -28,7 +28,7 @@ use crate::keyspace::revision::View;
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::PlanJob;
 use crate::keyspace::v2::ReadKind;
-use crate::raft::Round;
+use crate::raft::{Position, Round};
 use crate::shard::Shard;
 use crate::shard::event::{
     Caller, LeaseResponse, MigrationRefusal, ReadRequest, Refusal, Response,
@@ -53,8 +53,8 @@ pub(crate) struct Reads {
     unconfirmed: VecDeque<(Round, QueuedRead)>,
     /// Reads that may start.
     waiting: VecDeque<QueuedRead>,
-    /// Rounds that are confirmed as soon as this index is committed here.
-    confirming: VecDeque<(Round, Index)>,
+    /// Rounds that are confirmed as soon as this index, or an entry of a later term, is committed here.
+    confirming: VecDeque<(Round, Position)>,
     /// Every round up to this one is confirmed.
     confirmed: Round,
     /// Started and not finished, in turn.
@@ -95,21 +95,23 @@ impl Reads {
         }
     }
 
-    /// Every round up to `round` is confirmed when `index` is committed here.
-    pub(crate) fn round_ended(&mut self, round: Round, index: Index) {
+    /// Every round up to `round` is confirmed when `at` is committed here.
+    pub(crate) fn round_ended(&mut self, round: Round, at: Position) {
         if self.confirming.len() == SHARD_ROUNDS_WAITING_MAX
             && let Some(last) = self.confirming.back_mut()
         {
             // Where the commit lags for long, a read of an earlier round may wait a little longer than it must.
-            *last = (last.0.max(round), last.1.max(index));
+            *last = (last.0.max(round), last.1.max(at));
             return;
         }
-        self.confirming.push_back((round, index));
+        self.confirming.push_back((round, at));
     }
 
     /// Everything up to `committed` is committed here: lets go what that makes linearizable.
-    pub(crate) fn settle(&mut self, committed: Index) {
-        let settled = |&mut (_, index): &mut (Round, Index)| index <= committed;
+    pub(crate) fn settle(&mut self, committed: Index, its_term: impl Fn() -> Option<Term>) {
+        let settled = |&mut (_, at): &mut (Round, Position)| {
+            at.index <= committed || Some(at.term) < its_term()
+        };
         while let Some((round, _)) = self.confirming.pop_front_if(settled) {
             self.confirmed = self.confirmed.max(round);
         }
@@ -407,11 +409,17 @@ mod tests {
         let mut reads = Reads::default();
         let most = SHARD_ROUNDS_WAITING_MAX as u64;
         for number in 1..=3 * most {
-            reads.round_ended(Round(number), Index(10 + number));
+            reads.round_ended(
+                Round(number),
+                Position {
+                    term: Term(1),
+                    index: Index(10 + number),
+                },
+            );
         }
         assert_eq!(reads.confirming.len(), SHARD_ROUNDS_WAITING_MAX);
         let mut check = |committed: u64, confirmed: u64| {
-            reads.settle(Index(committed));
+            reads.settle(Index(committed), || Some(Term(1)));
             assert_eq!(reads.confirmed(), Round(confirmed), "at {committed}");
         };
         check(10, 0);

@@ -15,12 +15,12 @@ use super::body::{Body, archived_effects};
 use super::cluster::ClusterChange;
 use super::entry::{EntryBody, ForwardId, ForwardedEffects};
 use super::plan::{Planning, plan, plan_steps_max};
-use crate::base::Index;
 use crate::base::limits::{
     SHARD_STAGED_BYTES_MAX, SHARD_UNCOMMITTED_BYTES_MAX, SHARD_UNCOMMITTED_ENTRIES_MAX,
     WRITE_RESPONSE_BYTES_MAX,
 };
 use crate::base::planted::Defect;
+use crate::base::{Feature, Index};
 use crate::keyspace::apply::{Applied, ApplyJob, ApplyResponse};
 use crate::keyspace::auth;
 use crate::keyspace::request::{RequestOp, TxnRequest};
@@ -345,6 +345,11 @@ impl Shard {
             Ok(appended) => appended,
             Err(refusal) => return self.wait_at_head(recipient, Err(refusal)),
         };
+        if let Some(forward) = recipient.forward
+            && self.may_write(Feature::DurableNotices)
+        {
+            self.raft.await_commit_at(forward.member, index);
+        }
         let mut apply = ApplyJob::lead(&mut self.state.keyspace, index, plan.script);
         let body = self
             .storage

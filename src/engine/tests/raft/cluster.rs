@@ -134,6 +134,13 @@ impl Cluster {
         self.act(id, |member, now| member.propose(payload, now));
     }
 
+    /// Tells a leader that clients of a follower wait for its last entry.
+    pub(crate) fn await_commit_at(&mut self, leader: MemberId, follower: MemberId) {
+        self.with(leader, |raft, _, _| {
+            raft.await_commit_at(follower, raft.last_index())
+        });
+    }
+
     pub(crate) fn read(&mut self, id: MemberId) {
         if let Some(member) = self.members.get_mut(&id) {
             let round = member.raft.read();

@@ -178,6 +178,7 @@ impl World {
                 self.value += 1;
                 self.cluster.propose(id, Payload::Data(self.value));
             }
+            self.cluster.await_commit_at(id, MemberId(self.value % 5));
         }
     }
 

@@ -88,6 +88,7 @@ impl Story {
                 self.value += 1;
                 self.cluster.propose(id(1), Payload::Data(self.value));
             }
+            "await" => self.cluster.await_commit_at(id(1), id(2)),
             "read" => self.cluster.read(id(1)),
             "transfer" => {
                 let to = id(2);
@@ -354,6 +355,7 @@ fn body(message: &Message) -> String {
         Body::ReadResponse { index, last, .. } => {
             format!("read at {index}, my log ends at {last}")
         }
+        Body::DurableNotice(index) => format!("durable up to {index}"),
         Body::TimeoutNow => "campaign now".into(),
         Body::NewerTerm => "your term is over".into(),
         Body::IdentityRequest => "who am I?".into(),

@@ -9,16 +9,16 @@ use kontiki_engine::base::limits::{
 };
 use kontiki_engine::base::{FeatureLevel, Incarnation, Index, MemberId};
 use kontiki_engine::keyspace::request::{
-    Compare, CompareResult, CompareTarget, KeyRange, KeyValue, PutRequest, PutResponse, RequestOp,
-    TxnRequest,
+    Compare, CompareResult, CompareTarget, KeyRange, KeyValue, PutRequest, PutResponse,
+    RangeRequest, RequestOp, TxnRequest,
 };
-use kontiki_engine::raft::ReadMode;
+use kontiki_engine::raft::{Body, ReadMode};
 use kontiki_engine::shard::event::{
     AlarmKind, AlarmRequest, Event, Header, MembershipRequest, PeerMessage, Refusal, Request,
     Response, WriteRequest,
 };
 
-use crate::driver::{Driver, PATIENCE, forwarded, put};
+use crate::driver::{Driver, PATIENCE, everything, forwarded, put};
 use crate::group::{Group, pair};
 
 const MIB: usize = 1 << 20;
@@ -457,5 +457,64 @@ fn forwards_share_an_append() {
     group.settle();
     for number in numbers {
         assert!(matches!(group.member(from).take(number), Some((_, Ok(_)))));
+    }
+}
+
+/// Returns the body of a message of consensus.
+fn body(message: &PeerMessage) -> Option<&Body> {
+    match message {
+        PeerMessage::Raft { message, .. } => Some(&message.body),
+        _ => None,
+    }
+}
+
+/// Goal: a follower responds to a put before the leader has any acknowledgement. No member then reads the old value.
+#[test]
+fn follower_responds_after_one_round_trip() {
+    for reader in (1..=3).map(MemberId) {
+        let (mut group, leader, follower) = healthy();
+        let commit = group.member(leader).shard.raft().commit();
+        let number = group.ask(follower, put("k", "1"));
+        group.settle_losing(|to, message| match body(message) {
+            Some(Body::Append(_)) => to != follower,
+            other => matches!(other, Some(Body::AppendResponse(_))),
+        });
+        assert_put(&mut group, follower, vec![number]);
+        assert_eq!(group.member(leader).shard.raft().commit(), commit);
+        let read = group.ask(reader, get_all());
+        group.settle();
+        group.run(Duration::from_millis(500));
+        assert_eq!(value_of(&mut group, reader, read), "1", "at {reader}");
+    }
+}
+
+/// Goal: a read whose index the next leader's log never reaches is served all the same.
+#[test]
+fn read_index_is_cut_off() {
+    let (mut group, leader, follower) = healthy();
+    let reader = group.followers()[1];
+    let is_append = |_, message: &PeerMessage| matches!(body(message), Some(Body::Append(_)));
+    group.member(leader).ask(puts());
+    group.ask(follower, put("other", "1"));
+    group.settle_losing(is_append);
+    let read = group.ask(reader, get_all());
+    group.settle_losing(is_append);
+    assert!(group.member(reader).take(read).is_none());
+    group.cut_off.insert(leader);
+    group.run(Duration::from_secs(3));
+    assert_eq!(value_of(&mut group, reader, read), "0");
+}
+
+fn get_all() -> Request {
+    Request::from(RangeRequest {
+        range: everything(),
+        ..RangeRequest::default()
+    })
+}
+
+fn value_of(group: &mut Group, reader: MemberId, read: u32) -> Bytes {
+    match group.member(reader).take(read) {
+        Some((_, Ok(Response::Range(range)))) => range.kvs[0].value.clone(),
+        other => panic!("no response to the range: {other:?}"),
     }
 }

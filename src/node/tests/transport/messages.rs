@@ -30,6 +30,12 @@ pub(crate) fn all(version: u8) -> Vec<(String, PeerMessage)> {
     for (name, body) in bodies() {
         add(format!("raft {name}"), raft(body));
     }
+    if version > 1 {
+        add(
+            "raft durable notice".into(),
+            raft(Body::DurableNotice(Index(23))),
+        );
+    }
     add("raft append".into(), append(5, &[3, 0, 40]));
     add("raft append nothing".into(), append(5, &[]));
     add("introduce".into(), PeerMessage::Introduce(member()));

@@ -57,6 +57,7 @@ pub(super) enum Body {
         incarnation: [u8; 16],
     },
     Removed,
+    DurableNotice(Bounded),
 }
 
 mirror! {
@@ -236,6 +237,7 @@ impl ToMirror<Body> for Said {
                 incarnation: incarnation.to_mirror(),
             },
             Said::Removed => Body::Removed,
+            Said::DurableNotice(index) => Body::DurableNotice(index.to_mirror()),
         }
     }
 }
@@ -296,6 +298,7 @@ impl Decode<Said> for ArchivedBody {
                 incarnation: incarnation.decode()?,
             },
             Self::Removed => Said::Removed,
+            Self::DurableNotice(index) => Said::DurableNotice(index.decode()?),
         })
     }
 }

@@ -1,0 +1,86 @@
+//! Commits at a follower whose clients wait, without the round trip of acknowledgement and commit index.
+//!
+//! With two or three voters, the leader and one follower are a majority. A *durable notice* tells the follower how far the
+//! leader's log is durable. The follower commits what is durable on both.
+//!
+//! ```text
+//! follower   forward .                 . sync ....... commit, respond
+//! leader              ' append, sync .'. notice .'                   ' acknowledgement, commit
+//! ```
+//!
+//! So a client may have its response before the leader knows of the commit. Every read index must therefore cover all
+//! notices of the term, also those to the reading follower: a restart makes it forget its commit index.
+//! `tools/model/commit.pml` checks these rules.
+
+use super::Raft;
+use super::message::{Body, Standing};
+use super::progress::ProgressState;
+use super::types::{Output, Role};
+use crate::base::planted::Defect;
+use crate::base::{Index, MemberId};
+
+impl Raft {
+    /// Notes that clients of a follower wait for the commit of `index`. All members must know durable notices.
+    pub fn await_commit_at(&mut self, follower: MemberId, index: Index) {
+        if let Some(progress) = self.leading.progress.get_mut(&follower) {
+            progress.awaited = progress.awaited.max(index);
+        }
+    }
+
+    /// Returns the follower that waits for the only uncommitted entry, if it needs no third member to commit that.
+    #[must_use]
+    pub fn lone_committer(&self) -> Option<MemberId> {
+        let last = self.terms.last_index();
+        let mut followers = self.leading.progress.iter();
+        let (&follower, _) = followers.find(|(_, progress)| progress.awaited == last)?;
+        (self.hard_state.commit.next() == last && self.is_quorum_with(follower)).then_some(follower)
+    }
+
+    /// Returns the highest index that any member may have committed under this leader.
+    pub(super) fn read_index(&self) -> Index {
+        if self.planted.has(Defect::ReadBelowDurableNotice) {
+            return self.hard_state.commit;
+        }
+        self.hard_state.commit.max(self.leading.notified)
+    }
+
+    /// Sends a notice if the follower waits for entries that are durable here and not committed.
+    pub(super) fn send_durable_notice(&mut self, to: MemberId, outputs: &mut Vec<Output>) {
+        let progress = &self.leading.progress[&to];
+        let index = progress.awaited.min(self.durable);
+        let is_due = index > progress.notified.max(self.hard_state.commit)
+            && progress.state == ProgressState::Replicate
+            && progress.is_intact()
+            && self.is_quorum_with(to)
+            && !self.has_change_in_progress();
+        if is_due {
+            self.progress_of(to).notified = index;
+            self.leading.notified = self.leading.notified.max(index);
+            self.send(to, Body::DurableNotice(index), outputs);
+        }
+    }
+
+    pub(super) fn on_durable_notice(
+        &mut self,
+        from: MemberId,
+        index: Index,
+        outputs: &mut Vec<Output>,
+    ) {
+        if self.role == Role::Follower && self.leader == Some(from) {
+            self.following.leader_durable = self.following.leader_durable.max(index);
+            self.commit_with_leader(outputs);
+        }
+    }
+
+    /// Commits the entries that this follower may acknowledge, as far as they are durable at the leader. Only an
+    /// entry of the present term is committed by counting.
+    pub(super) fn commit_with_leader(&mut self, outputs: &mut Vec<Output>) {
+        let index = self.following.leader_durable.min(self.matched().durable);
+        if index > self.hard_state.commit
+            && self.standing() == Standing::Whole
+            && self.is_of_own_term(index)
+        {
+            self.commit_to(index, outputs);
+        }
+    }
+}
