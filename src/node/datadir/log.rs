@@ -94,9 +94,19 @@ impl<B: AsRef<[u8]> + Send + 'static> LogWriter<B> {
 
     /// Wakes the thread if it has jobs. It then takes the CPU, so the core sends its messages first.
     pub fn flush(&self) {
-        if self.pending_count.get() > 0 {
+        if self.is_busy() {
             self.jobs.ring();
         }
+    }
+
+    /// Returns whether a job was submitted that [`LogWriter::poll_done`] has not returned.
+    pub fn is_busy(&self) -> bool {
+        self.pending_count.get() > 0
+    }
+
+    /// Returns whether [`LogWriter::poll_done`] is ready.
+    pub fn has_done(&self) -> bool {
+        self.is_busy() && !self.done.borrow().is_empty()
     }
 
     /// Returns the next completed job.

@@ -39,7 +39,7 @@ use crate::datadir::log::{LogDone, LogJob, LogWriter};
 use crate::datadir::removed;
 use crate::datadir::segments::{DiskResponse, DiskThread, PreparedSegment};
 use crate::io::clock::Clock;
-use crate::io::executor::{Sleep, poll_timer, sleep, yield_if_needed};
+use crate::io::executor::{Queue, Sleep, poll_timer, run_first, sleep, yield_if_needed};
 use crate::io::fatal::fatal;
 use crate::io::mailbox::{Receiver, SendError, Sender};
 use crate::io::random::random_u64;
@@ -50,6 +50,9 @@ use crate::io::stats::CoreStats;
 const COMMIT_PAUSE: Duration = Duration::from_micros(100);
 /// Age of a turn up to which it begins further slices. A slice in cached memory is much shorter than the pause after it.
 const SLICES_TIME: Duration = Duration::from_micros(150);
+
+/// Most responses of a turn that leave before its messages to peers. More would delay the next round of reads.
+const RESPONSES_FIRST_MAX: usize = 2;
 
 /// Mail from one core to another.
 #[derive(Debug)]
@@ -153,6 +156,8 @@ pub struct Turns {
     pause: Option<Sleep>,
     /// Responses for other cores, gathered over a turn.
     outgoing: Vec<Vec<Answer>>,
+    /// Responses for this core in this turn.
+    local_answer_count: usize,
     reserve: CheckpointReserve,
     feed: Feed,
     timing: Timing,
@@ -185,6 +190,7 @@ impl Turns {
             last_write: Instant::default(),
             pause: None,
             outgoing,
+            local_answer_count: 0,
             reserve: CheckpointReserve::default(),
             feed: Feed::default(),
             timing: Timing::default(),
@@ -317,14 +323,20 @@ impl Turns {
 
     fn turn(&mut self) {
         let now = self.core.clock.now();
+        if self.gathered.deadline {
+            self.tick.bring_forward(now);
+        }
         let tick = self.tick.take(now);
         self.core.stats.turn_begin(now);
+        let has_synced = !self.gathered.done.is_empty();
         self.feed.begin_turn(
             &self.core.shard,
             self.core.demand.has_watches(self.core.shard.id()),
         );
         let waiting = self.core.shard.queued_write_count();
-        let holds_writes = self.rounds.may_hold(waiting) && self.core.shard.is_replicating();
+        let holds_writes = self.rounds.may_hold(waiting)
+            && self.core.shard.is_busy(now)
+            && self.core.shard.is_replicating();
         self.core.shard.hold_writes(holds_writes);
         let mut steps = self
             .core
@@ -437,24 +449,56 @@ impl Turns {
             // The leader's own sync may have committed the entries.
             self.release_writes(now);
         }
-        self.give_up_segments();
         let (id, raft) = (self.core.shard.id(), self.core.shard.raft());
         let leaders = &self.core.leaders;
         leaders.observe(id, raft.term(), raft.leader().is_some(), now);
         self.mail_answers();
         self.mail_changes();
+        self.group
+            .release_held(&mut self.core.shard, &mut self.effects, now);
+        self.send_awaited();
+        // If the sync is complete already, its turn follows at once. That turn always flushes and does the bookkeeping.
+        if has_synced || !self.core.writer.has_done() {
+            self.group.peers.flush();
+            self.end_turn(now);
+        }
+        self.core.stats.turn_end(self.core.clock.now());
+    }
+
+    /// Sends what clients wait for, the most urgent first. Each send may hand this CPU to the receiver.
+    fn send_awaited(&mut self) {
+        let ShardCore { shard, writer, .. } = &self.core;
+        let count = std::mem::take(&mut self.local_answer_count);
+        if (1..=RESPONSES_FIRST_MAX).contains(&count) && !writer.is_busy() {
+            run_first(Queue::Connections, count);
+        }
+        // The announcement of a queued write must leave in this turn.
+        match shard.raft().lone_committer() {
+            Some(follower) if shard.queued_write_count() == 0 => {
+                self.group.peers.flush_to(follower)
+            }
+            _ => self.group.peers.flush(),
+        }
+        writer.flush();
+    }
+
+    /// Does the bookkeeping of a turn, after its bytes have left.
+    fn end_turn(&mut self, now: Instant) {
+        self.give_up_segments();
         let has_retries = self.feed.was_lost
             || !self.needless.is_empty()
             || self.outgoing.iter().any(|answers| !answers.is_empty());
         let is_dormant = self.core.shard.is_dormant() && !has_retries;
         self.tick.set_dormant(is_dormant, now);
-        self.group
-            .end_turn(&mut self.core.shard, &mut self.effects, is_dormant, now);
-        self.core.writer.flush();
+        // A tick takes longer than a put, so it comes early only while no request waits.
+        if self.core.shard.is_answered() && !self.core.writer.is_busy() {
+            self.tick.bring_forward(now);
+        }
+        self.group.end_turn(&self.core.shard, is_dormant, now);
         if self.has_left_cluster() {
             self.leave_group();
         }
-        if leaving {
+        if self.core.ending.leaving.get() {
             let handing_over = self.core.shard.is_handing_over();
             self.core.ending.handing_over.set(handing_over);
         }
@@ -468,7 +512,6 @@ impl Turns {
             self.pause = Some(sleep(pause));
         }
         self.timing.end_turn(&self.core.shard, now);
-        self.core.stats.turn_end(self.core.clock.now());
     }
 
     /// Lets the shard evaluate the writes that it holds, unless they are to wait for more. Returns whether it does.
@@ -626,6 +669,9 @@ impl Turns {
                     .push(Answer::refused(ticket, Refusal::TooManyRequests));
             }
         }
+        if self.effects.answers.is_empty() {
+            return;
+        }
         let own = self.core.core.0;
         if self
             .effects
@@ -633,6 +679,7 @@ impl Turns {
             .iter()
             .all(|answer| answer.ticket.core == own)
         {
+            self.local_answer_count += self.effects.answers.len();
             self.core.router.deliver(self.effects.answers.drain(..));
             return;
         }
@@ -640,6 +687,7 @@ impl Turns {
         for answer in answers.extract_if(.., |answer| answer.ticket.core != own) {
             self.outgoing[answer.ticket.core as usize].push(answer);
         }
+        self.local_answer_count += answers.len();
         self.core.router.deliver(answers.drain(..));
         self.effects.answers = answers;
     }

@@ -42,6 +42,8 @@ pub trait Peers {
     fn send(&mut self, to: MemberId, message: PeerMessage);
     /// Sends the queued messages. Called at the end of each turn.
     fn flush(&mut self);
+    /// Sends the queued messages for one peer.
+    fn flush_to(&mut self, peer: MemberId);
     /// Returns the next event; events of one peer come in order.
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<PeerEvent>;
 }
@@ -66,7 +68,7 @@ pub enum PeerEvent {
 
 /// A member's side of its group.
 pub(super) struct Group {
-    peers: Box<dyn Peers>,
+    pub(super) peers: Box<dyn Peers>,
     clock: Clock,
     log_directory: PathBuf,
     events: VecDeque<PeerEvent>,
@@ -198,18 +200,15 @@ impl Group {
         self.removed
     }
 
-    /// Ends a turn: sends the messages, arms the timer, and logs changes.
-    pub(super) fn end_turn(
-        &mut self,
-        shard: &mut Shard,
-        effects: &mut Effects,
-        is_dormant: bool,
-        now: Instant,
-    ) {
+    /// Queues the held messages that are due.
+    pub(super) fn release_held(&mut self, shard: &mut Shard, effects: &mut Effects, now: Instant) {
         let due = shard.end_turn(now, effects);
         self.send(effects);
         self.held_due = due.map(|due| sleep(due.since(self.clock.now())));
-        self.peers.flush();
+    }
+
+    /// Ends a turn: arms the timer, and logs changes.
+    pub(super) fn end_turn(&mut self, shard: &Shard, is_dormant: bool, now: Instant) {
         self.arm(shard.next_deadline().filter(|_| !is_dormant), now);
         // A removed member knows no leader any more, and needs none.
         if !self.removed {

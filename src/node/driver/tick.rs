@@ -1,7 +1,7 @@
 //! Schedule of a shard's ticks.
 //!
 //! Wakes are the main cost of a member with little load. So a tick has no wake of its own if it can: it comes a little
-//! early when a turn runs anyway, such as for a message of the leader.
+//! early after a turn that runs anyway, such as for a message of the leader.
 
 use std::task::Context;
 use std::time::Duration;
@@ -33,9 +33,15 @@ impl Tick {
         self.timer.is_none()
     }
 
+    /// Makes the tick overdue if its time is near.
+    pub(super) fn bring_forward(&mut self, now: Instant) {
+        self.timer
+            .take_if(|_| now.since(self.last) >= INTERVAL - SLACK);
+    }
+
     /// Returns whether the turn at `now` has a tick, and schedules the next one then.
     pub(super) fn take(&mut self, now: Instant) -> bool {
-        if self.timer.is_some() && now.since(self.last) < INTERVAL - SLACK {
+        if self.timer.is_some() && now.since(self.last) < INTERVAL + SLACK {
             return false;
         }
         self.last = now;
@@ -68,15 +74,18 @@ mod tests {
     use crate::io::clock::Clock;
     use crate::io::executor::run;
 
-    /// Goal: a tick rides on a turn shortly before its time, and comes without any turn too. A shard that stops being
+    /// Goal: a tick follows a turn shortly before its time, and comes without any turn too. A shard that stops being
     /// dormant does not wait for the long interval.
     #[test]
     fn shares_wakes() {
         let test = async {
             let (mut tick, start) = (Tick::default(), Instant(1));
             assert!(tick.take(start));
+            tick.bring_forward(start + INTERVAL / 2);
             assert!(!tick.take(start + INTERVAL / 2));
             let now = start + (INTERVAL - SLACK);
+            assert!(!tick.take(now), "a request may wait for this turn");
+            tick.bring_forward(now);
             assert!(tick.take(now));
             let deadline = |tick: &Tick| tick.timer.as_ref().expect("armed").deadline();
             let before = Clock::new().now();

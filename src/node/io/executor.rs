@@ -95,6 +95,11 @@ pub async fn yield_if_needed() {
     }
 }
 
+/// Polls the first `count` ready tasks of a queue inside the calling task, which must hold no borrow that they need.
+pub(crate) fn run_first(queue: Queue, count: usize) {
+    scheduler().run_first(queue, count);
+}
+
 /// Lets the other tasks of this core run and its I/O proceed.
 pub async fn yield_to_io() {
     sleep(Duration::ZERO).await;

@@ -148,6 +148,11 @@ pub struct Receiver<T> {
 }
 
 impl<T> Receiver<T> {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.shared.queue.is_empty()
+    }
+
     /// Returns the next batch, if there is one.
     pub fn try_receive(&mut self) -> Option<T> {
         self.shared.queue.pop()

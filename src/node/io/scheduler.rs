@@ -156,6 +156,14 @@ impl Scheduler {
         self.is_idle()
     }
 
+    /// Polls the first `count` ready tasks of a queue.
+    pub(super) fn run_first(&self, queue: Queue, count: usize) {
+        let next = || self.tasks[queue as usize].borrow_mut().pop_front();
+        for task in std::iter::from_fn(next).take(count) {
+            task.run();
+        }
+    }
+
     /// Runs tasks until none is ready or the slice is over.
     async fn run_slice(&self, sharing: &mut Sharing) {
         match sharing {

@@ -127,6 +127,10 @@ impl Peers for Connections {
         self.transport.send(to, message);
     }
 
+    fn flush_to(&mut self, peer: MemberId) {
+        self.transport.flush_to(peer);
+    }
+
     fn flush(&mut self) {
         if !self.leaving.is_empty() {
             let now = self.clock.now();

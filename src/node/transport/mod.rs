@@ -241,7 +241,12 @@ impl Transport {
     /// Sends the queued messages at the end of a turn, with one system call for each peer and path. A background task
     /// sends what the kernel has no room for.
     pub fn flush(&mut self) {
-        self.shared.table.borrow_mut().flush();
+        self.shared.table.borrow_mut().flush(None);
+    }
+
+    /// Does the same for one peer.
+    pub fn flush_to(&mut self, peer: MemberId) {
+        self.shared.table.borrow_mut().flush(Some(peer));
     }
 
     /// Returns the next event, or wakes the caller when there is one.

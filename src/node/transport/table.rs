@@ -283,9 +283,9 @@ impl Table {
     }
 
     /// Sends queued messages at the end of a turn.
-    pub(super) fn flush(&mut self) {
-        for peer in self.peers.values_mut() {
-            if !std::mem::take(&mut peer.is_dirty) {
+    pub(super) fn flush(&mut self, only: Option<MemberId>) {
+        for (&member, peer) in &mut self.peers {
+            if only.is_some_and(|only| only != member) || !std::mem::take(&mut peer.is_dirty) {
                 continue;
             }
             for lane in &mut peer.lanes {
