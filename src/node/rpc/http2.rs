@@ -34,6 +34,10 @@ const MOVE_RETRY: Duration = Duration::from_secs(5);
 /// Longest time for which the response to a ping waits for other output. The Go client pings after nearly each response.
 /// The limit is above the latency of a loaded cluster, and far below the timeout of a keepalive ping.
 const PONG_WAIT_MAX: Duration = Duration::from_millis(100);
+/// Time in which small responses overtake a held pong. Meanwhile the client sends no ping, which would wake this core.
+const PONG_WAIT_MIN: Duration = Duration::from_millis(50);
+/// Bytes that may overtake a held pong. The client grows its window only after a pong.
+const PONG_OVERTAKEN_BYTES_MAX: u64 = 16 << 10;
 
 /// Connection that speaks HTTP/2. Completes when it is over, or ready to move.
 pub(super) struct Http2<IO> {
@@ -45,8 +49,7 @@ pub(super) struct Http2<IO> {
     closing: bool,
     /// Time of the next deadline, and its timer.
     timer: Option<(Instant, Sleep)>,
-    /// End of the wait of a response to a ping.
-    pong: Option<Sleep>,
+    pong: Option<Box<HeldPong>>,
     /// Time of the client's last ping that followed data.
     last_ping: Instant,
     now: Instant,
@@ -66,6 +69,14 @@ pub(super) struct Http2<IO> {
     /// Core that the connection is to move to, and the end of its wait for that.
     leaving: Option<(CoreId, Instant)>,
     stays_until: Instant,
+}
+
+/// Response to a ping, while it waits for other output.
+struct HeldPong {
+    frame: Vec<u8>,
+    timer: Sleep,
+    /// Bytes that the connection had sent before the ping.
+    sent_total: u64,
 }
 
 /// A connection between two cores.
@@ -246,9 +257,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             if progressed && self.unsent_bytes() < output_bytes_max {
                 continue;
             }
-            if !self.holds_pong(cx) {
-                self.wire.append(self.calls.connection.output());
-            }
+            self.pass_output(cx);
             match self.wire.poll_send(cx) {
                 Poll::Ready(Err(_)) => return Poll::Ready(Ok(())),
                 Poll::Ready(Ok(())) if self.calls.connection.is_finished() => self.closing = true,
@@ -258,29 +267,45 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         }
         // Others first. What is written leaves now, the rest in the next turn.
         cx.waker().wake_by_ref();
-        self.pong = None;
-        self.wire.append(self.calls.connection.output());
+        self.pass_output(cx);
         match self.wire.poll_send(cx) {
             Poll::Ready(Err(_)) => Poll::Ready(Ok(())),
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
         }
     }
 
-    /// Returns whether the output is a response to a ping that can share the system call of the next response.
-    fn holds_pong(&mut self, cx: &mut Context<'_>) -> bool {
-        let may_wait = self.calls.connection.has_only_a_measuring_pong()
-            && self.leaving.is_none()
-            && self.drain_until.is_none();
-        if may_wait && self.pong.is_none() {
-            // On a quiet connection the timer would fire, and cost more than the system call.
+    /// Moves the output to the wire, except for a response to a ping that can share the system call of a later response.
+    fn pass_output(&mut self, cx: &mut Context<'_>) {
+        let is_pong = self.calls.connection.has_only_a_measuring_pong();
+        let output = self.calls.connection.output();
+        let mut is_due = self.leaving.is_some() || self.drain_until.is_some();
+        if is_pong {
             let gap = self
                 .now
                 .since(std::mem::replace(&mut self.last_ping, self.now));
-            self.pong = (gap < PONG_WAIT_MAX).then(|| self.edge.clock.sleep(PONG_WAIT_MAX));
+            // On a quiet connection the timer would fire, and cost more than the system call.
+            is_due |= gap >= PONG_WAIT_MAX || self.pong.is_some();
+            if !is_due {
+                self.pong = Some(Box::new(HeldPong {
+                    frame: output.clone(),
+                    timer: self.edge.clock.sleep(PONG_WAIT_MAX),
+                    sent_total: self.wire.sent_total,
+                }));
+                output.clear();
+            }
         }
-        self.pong
-            .take_if(|timer| !may_wait || timer.as_mut().poll(cx).is_ready());
-        self.pong.is_some()
+        is_due |= !output.is_empty() && self.now.since(self.last_ping) >= PONG_WAIT_MIN;
+        let total = self.wire.sent_total + output.len() as u64;
+        if let Some(pong) = self.pong.take_if(|pong| {
+            is_due
+                || total - pong.sent_total > PONG_OVERTAKEN_BYTES_MAX
+                || pong.timer.as_mut().poll(cx).is_ready()
+        }) {
+            output.splice(..0, pong.frame);
+        }
+        if !output.is_empty() {
+            self.wire.append(output);
+        }
     }
 
     /// Looks at the clock when it is time to.

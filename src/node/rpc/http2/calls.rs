@@ -183,7 +183,7 @@ impl Calls {
     pub(super) fn end_turn(&mut self) {
         let output = self.connection.output();
         if output.capacity() > 0 {
-            // At most the response to a ping is left.
+            // Output is left only while the connection closes.
             let left = output.clone();
             self.edge
                 .buffers

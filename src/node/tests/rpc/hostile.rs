@@ -192,7 +192,7 @@ fn too_many_pings() {
     });
 }
 
-/// Goal: on a busy connection, the response to a ping leaves with the next response, or after a short time without one.
+/// Goal: on a busy connection, the response to a ping leaves with a later response, or after a short time without one.
 #[test]
 fn pong_shares_a_response() {
     run(async {
@@ -213,9 +213,11 @@ fn pong_shares_a_response() {
         assert_eq!(exchange(&ping).await, pong, "the connection was quiet");
         exchange(&request(3)).await;
         assert!(exchange(&ping).await.is_empty());
+        let early = exchange(&request(5)).await;
+        assert!(!early.is_empty() && !early.windows(pong.len()).any(|frame| frame == pong));
         core.clock.advance(Duration::from_millis(50));
         assert!(exchange(&[]).await.is_empty(), "a commit may take 50 ms");
-        let both = exchange(&request(5)).await;
+        let both = exchange(&request(7)).await;
         assert!(both.starts_with(&pong) && both.len() > pong.len());
         assert!(exchange(&ping).await.is_empty());
         core.clock.advance(Duration::from_millis(100));
