@@ -16,14 +16,20 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
+use rustix::param::page_size;
 
 use super::directory::is_out_of_space;
-use super::segments::SPACE_RETRY;
+use super::segments::{SPACE_RETRY, drop_cached_pages};
 use crate::io::fatal::fatal;
-use crate::io::mmap::MappedSegment;
+use crate::io::mmap::{MappedSegment, dirtied_bytes};
 
 /// Types of file systems that give each write new blocks, from statfs(2): btrfs, ZFS, bcachefs, F2FS, NILFS.
 const COPY_ON_WRITE: [u32; 5] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0xf2f5_2010, 0x3434];
+
+/// Bytes that a commit may make dirty beside its own: some file systems count their metadata.
+const EXCESS_BYTES_MAX: u64 = 2 * PAGE_SIZE_BYTES;
+/// Times that a segment's cache is dropped. That does not help on a file system whose blocks are larger than a page.
+const CACHE_DROPS_MAX: u32 = 64;
 
 /// Method of writing commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +47,7 @@ impl WriteMode {
     pub fn best_for(directory: &Path) -> WriteMode {
         let found = rustix::fs::statfs(directory);
         let is_in_place = found.is_ok_and(|found| !COPY_ON_WRITE.contains(&(found.f_type as u32)));
-        if is_in_place && rustix::param::page_size() as u64 == PAGE_SIZE_BYTES {
+        if is_in_place && page_size() as u64 == PAGE_SIZE_BYTES {
             WriteMode::Mapped
         } else {
             WriteMode::Written
@@ -63,6 +69,9 @@ pub(super) struct LogFile {
     file: File,
     /// None in the mode `written`, and once the kernel has refused the mapping or a page of it.
     map: Option<MappedSegment>,
+    /// Value of [`dirtied_bytes`] after the last commit.
+    dirtied_bytes: u64,
+    cache_drop_count: u32,
 }
 
 impl LogFile {
@@ -74,7 +83,13 @@ impl LogFile {
             .unwrap_or_else(|error| stop(&path, "open", &error));
         let map = (mode == WriteMode::Mapped).then(|| MappedSegment::map(&file));
         let map = map.and_then(|map| map.inspect_err(|error| note_unmapped(&path, error)).ok());
-        LogFile { path, file, map }
+        LogFile {
+            path,
+            file,
+            map,
+            dirtied_bytes: dirtied_bytes(),
+            cache_drop_count: 0,
+        }
     }
 
     /// Returns once the bytes are durable at `offset`.
@@ -85,7 +100,7 @@ impl LogFile {
             let _thawed = self.file.write_at(&[], offset);
             match map.copy_in(offset, bytes) {
                 Ok(map) => match self.file.sync_data() {
-                    Ok(()) => return self.map.insert(map).advance(offset + bytes.len() as u64),
+                    Ok(()) => return self.prepare_next(map, offset, bytes.len() as u64),
                     Err(error) if is_out_of_space(&error) => note_unmapped(&self.path, &error),
                     Err(error) => stop(&self.path, "sync", &error),
                 },
@@ -94,6 +109,23 @@ impl LogFile {
             }
         }
         self.write(offset, bytes);
+    }
+
+    /// Prepares the mapping for the commit after that of `size` bytes at `offset`.
+    ///
+    /// The read-ahead of another program, such as a file backup, fills the cache with folios of up to 2 MiB. Each commit
+    /// would write a whole folio. So the first such commit drops the cache, and the log reads single pages again.
+    fn prepare_next(&mut self, mut map: MappedSegment, offset: u64, size: u64) {
+        let before = std::mem::replace(&mut self.dirtied_bytes, dirtied_bytes());
+        if self.dirtied_bytes
+            > before + size.next_multiple_of(page_size() as u64) + EXCESS_BYTES_MAX
+            && self.cache_drop_count < CACHE_DROPS_MAX
+        {
+            self.cache_drop_count += 1;
+            map.release();
+            drop_cached_pages(&self.file);
+        }
+        self.map.insert(map).advance(offset + size);
     }
 
     /// Writes the bytes. Waits as long as the disk has no room: file systems that share blocks between copies of a file
@@ -133,4 +165,32 @@ fn stop(path: &Path, action: &str, error: &io::Error) -> ! {
         "{}: cannot {action} the log: {error}. Acknowledged writes are safe; others may be lost",
         path.display()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: after another program has read the segment into the cache, one commit at most writes more than its page.
+    #[test]
+    fn small_commits_after_a_file_backup() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, vec![0; 16 << 20]).expect("written");
+        file.as_file().sync_all().expect("synced");
+        let mut log = LogFile::open(file.path().to_owned(), WriteMode::Mapped);
+        for first_page in [1_000, 3_000] {
+            drop_cached_pages(file.as_file());
+            io::copy(&mut file.reopen().expect("opened"), &mut io::sink()).expect("read");
+            let sizes = Vec::from_iter((first_page..first_page + 30).map(|page| {
+                let before = dirtied_bytes();
+                log.commit(page * PAGE_SIZE_BYTES, &[1; PAGE_SIZE_BYTES as usize]);
+                dirtied_bytes() - before
+            }));
+            let size_max = page_size() as u64 + EXCESS_BYTES_MAX;
+            assert!(
+                sizes.iter().filter(|&&size| size > size_max).count() <= 1,
+                "{sizes:?}"
+            );
+        }
+    }
 }

@@ -294,7 +294,7 @@ impl Worker {
 
 /// Drops what an earlier run or a backup has left in the page cache. That may be in large units, and a small commit to
 /// a mapping would write a whole unit. Ignores errors: only speed depends on it.
-fn drop_cached_pages(file: &File) {
+pub(super) fn drop_cached_pages(file: &File) {
     let _ = fadvise(file, 0, None, Advice::DontNeed);
 }
 

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Once;
 use std::sync::atomic::{Ordering, compiler_fence};
 
-use kontiki_engine::base::limits::{KIB, MIB};
+use kontiki_engine::base::limits::{KIB, MIB, PAGE_SIZE_BYTES};
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
 /// Bytes after which further pages are requested from the disk.
@@ -62,23 +62,36 @@ impl MappedSegment {
             let destination = self.map.as_mut_ptr().add(range.start);
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), destination, bytes.len());
         })?;
-        // Otherwise the sync would protect the pages one by one, and interrupt the other CPUs for each.
+        if range.len() > PAGE_SIZE_BYTES as usize {
+            // Otherwise the sync would protect the pages one by one, and interrupt the other CPUs for each.
+            self.unmap_pages(range);
+        }
+        Ok(self)
+    }
+
+    /// Takes all pages out of the mapping, so that the cache can drop them. The next [`Self::advance`] reads ahead again.
+    pub fn release(&mut self) {
+        self.unmap_pages(0..self.map.len());
+        self.window = None;
+    }
+
+    fn unmap_pages(&self, range: Range<usize>) {
         // SAFETY: the mapping is shared, so the pages stay dirty in the file's cache. There is no reference into it.
         let _only_speed_depends_on_it = unsafe {
             self.map
                 .unchecked_advise_range(UncheckedAdvice::DontNeed, range.start, range.len())
         };
-        Ok(self)
     }
 
     /// Notes that the log ends at `end`. Pages ahead are read now if the cache has lost them, so that the next commits
-    /// need not wait for that.
+    /// need not wait for that. Pages behind leave the resident memory.
     pub fn advance(&mut self, end: u64) {
         let end = self.checked(end, 0).start;
         let window = end - end % WINDOW_BYTES;
         if self.window.replace(window) == Some(window) {
             return;
         }
+        self.unmap_pages(0..end);
         read_mapping_ahead(
             &self.map,
             end..self.map.len().min(window + 2 * WINDOW_BYTES),
@@ -94,6 +107,18 @@ impl MappedSegment {
         );
         start..start + length
     }
+}
+
+/// Returns the bytes of page cache that the calling thread has made dirty. A store counts with its whole folio.
+#[must_use]
+pub fn dirtied_bytes() -> u64 {
+    // SAFETY: a zeroed `rusage` is valid, and the kernel writes only that struct.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
+        usage
+    };
+    usage.ru_oublock as u64 * 512
 }
 
 /// Copies `size` bytes at `offset` of `file` out of a mapping, fewer where the file ends.
