@@ -9,8 +9,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use kontiki_engine::base::CoreId;
+use kontiki_engine::base::checksum::crc32c;
 
 use super::backend::Backend;
+use super::cpu_claims::CpuClaims;
 use super::executor::{Queue, spawn_local};
 use super::fatal::fatal;
 use super::scheduler::{Executor, Settings};
@@ -93,6 +95,38 @@ pub fn choose(request: &CoreRequest) -> Result<Vec<usize>, PlacementError> {
         .copied()
         .collect();
     pick(request, allowed, physical)
+}
+
+/// Chooses the CPUs of a member, those for its shards first. Unless the request is a list, the shards avoid the CPUs of
+/// other members on this host. `name` must differ between members.
+///
+/// # Errors
+/// As for [`choose`].
+pub fn choose_for_member(
+    request: &CoreRequest,
+    shard_count: usize,
+    name: &str,
+) -> Result<(Vec<usize>, CpuClaims), PlacementError> {
+    let mut cpus = choose(request)?;
+    let mut count = cpus.len();
+    match request {
+        CoreRequest::List(_) => {
+            let mut of_shards = cpus[..shard_count.min(count)].to_vec();
+            return Ok((cpus, CpuClaims::take(&mut of_shards, shard_count, 0)));
+        }
+        CoreRequest::Count(_) => {
+            cpus = std::cmp::max_by_key(cpus, choose(&CoreRequest::All)?, Vec::len)
+        }
+        // More busy cores than a container's quota allows are all paused together, the shard's too.
+        CoreRequest::All => count = std::thread::available_parallelism().map_or(count, usize::from),
+    }
+    let claims = CpuClaims::take(
+        &mut cpus,
+        shard_count.min(count),
+        crc32c(name.as_bytes()) as usize,
+    );
+    cpus.truncate(count);
+    Ok((cpus, claims))
 }
 
 /// Returns whether no lower allowed CPU shares `cpu`'s physical core. Without information from the kernel, no CPUs

@@ -52,7 +52,7 @@ use crate::io::backend::{self, Backend, RingRefused};
 use crate::io::clock::Clock;
 use crate::io::mailbox::mailbox;
 use crate::io::net::{self, ListenError, Listener, Sharing};
-use crate::io::placement::{self, CoreRequest, PlacementError, StartError};
+use crate::io::placement::{self, PlacementError, StartError};
 use crate::io::preflight::{self, PreflightError};
 use crate::io::signals::{self, Signal};
 use crate::io::stats::CoreStats;
@@ -173,13 +173,10 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         tracing::warn!("--memory-mlock has no effect: {refused}");
     }
     background::remember_cpus();
-    let mut cpus = placement::choose(&config.placement.cores)?;
-    if config.placement.cores == CoreRequest::All
-        && let Ok(quota) = std::thread::available_parallelism()
-    {
-        // More busy cores than a container's quota allows are all paused together, the shard's too.
-        cpus.truncate(quota.get());
-    }
+    let name = format!("{} {:?}", config.name, config.urls.advertise_peer);
+    let shard_count = prefixes_of(&config).shard_count();
+    let (cpus, _claims) =
+        placement::choose_for_member(&config.placement.cores, shard_count, &name)?;
     let systemd = Systemd::start(cpus.len()).map_err(system("start a thread"))?;
     let signed_tokens = config
         .auth

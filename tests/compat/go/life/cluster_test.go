@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
@@ -14,7 +13,6 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
 	"kontiki/tests/member"
@@ -86,7 +84,7 @@ func (c cluster) without(n *node) cluster {
 // launch starts the processes of members, and does not wait.
 func (l *life) launch(nodes ...*node) {
 	for _, n := range nodes {
-		own := []string{anyCore(), "--heartbeat-interval=100", "--election-timeout=500", "--wal-write=written"}
+		own := []string{"--cores=1", "--heartbeat-interval=100", "--election-timeout=500", "--wal-write=written"}
 		if n.kind == l.etcd {
 			own = []string{"--heartbeat-interval=20", "--election-timeout=100", fmt.Sprint("--max-request-bytes=", etcdRequestBytesMax)}
 		}
@@ -94,17 +92,6 @@ func (l *life) launch(nodes ...*node) {
 		n.process = l.spawn(n.kind.Binary, slices.Concat(n.identity(), own, n.flags, []string{
 			"--listen-client-urls", n.clientURL, "--advertise-client-urls", n.clientURL, "--listen-peer-urls", n.peerURL, "--bcrypt-cost=4",
 		})...)
-	}
-}
-
-// anyCore returns a flag for one of the allowed CPUs. With --cores=1, all members would share the first one.
-func anyCore() string {
-	var allowed unix.CPUSet
-	member.Must(0, unix.SchedGetaffinity(0, &allowed))
-	for {
-		if cpu := rand.IntN(1024); allowed.IsSet(cpu) {
-			return fmt.Sprintf("--cores=%d-%d", cpu, cpu)
-		}
 	}
 }
 

@@ -48,7 +48,9 @@ func TestMemoryLimit(t *testing.T) {
 // TestCPUQuota: with the time of one CPU, a member uses one core.
 func TestCPUQuota(t *testing.T) {
 	m := member.Start(t, confined(t, "cpu", "cpu.cfs_quota_us", 100_000), member.Options{})
-	m.AwaitLog(t, `"cpus":"[0]"`, func() {})
+	if !regexp.MustCompile(`"cpus":"\[\d+\]"`).MatchString(m.Log()) {
+		t.Error("the member does not report a single CPU")
+	}
 }
 
 // inParallel makes a number of calls, 200 at a time.
