@@ -16,9 +16,6 @@ use kontiki_node::tls::ClientFiles;
 
 use crate::output::say;
 
-/// Longest commit of which the wakes of sleeping CPUs can be a noticeable part.
-const BUSY_POLL_COMMIT_MS_MAX: f64 = 1.0;
-
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Client or metrics URLs of all members, comma-separated.
@@ -99,18 +96,11 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
             "Rows with fewer than {SAMPLES_ADVISED} samples may miss rare stalls. Run it again after the cluster has served its usual load."
         );
     }
-    say!("{}", busy_poll_advice(delays.commit_ms()));
+    say!(
+        "A commit takes up to {:.1} ms at the median.",
+        delays.commit_ms()
+    );
     arguments.experiment.run(&advice)
-}
-
-/// Says whether `--busy-poll` pays where a round trip and a sync usually take `commit_ms` together.
-fn busy_poll_advice(commit_ms: f64) -> String {
-    let verdict = if commit_ms <= BUSY_POLL_COMMIT_MS_MAX {
-        "may shorten it if each member has CPUs of its own; measure with and without"
-    } else {
-        "would not pay: it saves tens of microseconds"
-    };
-    format!("A commit takes up to {commit_ms:.1} ms at the median. --busy-poll {verdict}.")
 }
 
 fn print_table(delays: &Delays) {
@@ -121,17 +111,5 @@ fn print_table(delays: &Delays) {
             "{:10}{median:8.1}{usual:8.1}{tail:8.1}  {name}",
             histogram.count()
         );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Goal: busy polling is advised for quick commits only.
-    #[test]
-    fn busy_polling() {
-        assert!(busy_poll_advice(0.4).contains("CPUs of its own"));
-        assert!(busy_poll_advice(8.0).contains("would not pay"));
     }
 }

@@ -405,7 +405,7 @@ pub const FLAGS: &[Flag] = &[
     works("shards", Uint32, "1", Kontiki, "Expected number of shards: one more than the number of --shard-prefixes. 1 skips this check."),
     works("io-backend", Text, "auto", Kontiki, "How the cores wait for I/O: io_uring, epoll, or auto (io_uring where the kernel and the container allow it)."),
     works("console", Bool, "true", Kontiki, "Serve the read-only console at /ui on the ports of the JSON gateway."),
-    works("busy-poll", Bool, "false", Kontiki, "Let idle cores poll before they sleep. Lowers latency on dedicated CPUs; ignored under a container's CPU quota."),
+    works("busy-poll", Bool, "false", Kontiki, "Let idle cores poll before they sleep. Not recommended: it has shown no gain. Ignored under a container's CPU quota."),
     works("busy-poll-time", Duration, "2ms", Kontiki, "Time for which an idle core polls with --busy-poll, at most 1s."),
     works("wal-write", Text, "auto", Kontiki, "How the log is written: mapped (memory map and fdatasync), written (synchronous writes), or auto (mapped where that pays, as on ext4 and XFS)."),
     works("max-write-keys", Uint, "100000", Kontiki, "Maximum number of keys that one write reads, compares or returns, and of keys of one lease; 0: no limit. Other writes wait while these keys are processed. The leader's value applies."),
