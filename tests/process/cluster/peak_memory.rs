@@ -232,7 +232,10 @@ fn follower_held_two_states() {
         group.kill(late);
         // The leader releases a whole segment of the log that the follower lacks.
         grow_log(&client).await;
-        group.ctl(leader, HASH).expect("a checkpoint");
+        // On a busy machine, the leadership may have moved.
+        for (member, _) in group.running() {
+            group.ctl(member, HASH).expect("a checkpoint");
+        }
         group.options[late].extra.push(scale.budget_flag());
         group.start_missing();
         // The start needs a segment of the log beside the data, which would hide a second state of this size.
