@@ -41,8 +41,8 @@ impl Group {
     pub(crate) fn prepare(name: &str, count: usize, flags: &[&str]) -> Group {
         let home = tempfile::Builder::new()
             .prefix(name)
-            .tempdir_in(env!("CARGO_TARGET_TMPDIR"))
-            .expect("a directory below target");
+            .tempdir_in(scratch_directory())
+            .expect("a directory");
         let mut members = Members::prepare(&program(), home, count).expect("free ports");
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         for (index, member) in members.options.iter_mut().enumerate() {
@@ -184,6 +184,16 @@ pub(crate) fn wait_for_text(log: &Path, text: &str) {
             log.display()
         );
         std::thread::park_timeout(LOOK);
+    }
+}
+
+/// Returns a memory file system if it has room. Each member fills 128 MiB of segments at its start, so on a disk these
+/// tests mostly wait for each other. The tests of `crash` always use the disk.
+fn scratch_directory() -> &'static str {
+    const FREE_BYTES_MIN: u64 = 8 << 30;
+    match rustix::fs::statvfs("/dev/shm") {
+        Ok(space) if space.f_bavail * space.f_frsize >= FREE_BYTES_MIN => "/dev/shm",
+        _ => env!("CARGO_TARGET_TMPDIR"),
     }
 }
 
