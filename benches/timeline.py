@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Prints the timeline of a typical call of each measurement. benches/timeline runs it.
 
 The argument is the file of go-client's -calls. Standard input has the output of perf script.
