@@ -146,12 +146,16 @@ fn over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
     socket.set_read_timeout(Some(PATIENCE))?;
     socket.send(question)?;
     let mut response = vec![0; u16::MAX.into()];
-    let size = socket
-        .recv(&mut response)
-        .map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
-            _ => error,
-        })?;
+    let size = loop {
+        match socket.recv(&mut response) {
+            // The kernel never restarts a read that has a timeout.
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            result => break result?,
+        }
+    };
     // Shorter than a header.
     if size < 12 {
         return Err(io::ErrorKind::UnexpectedEof.into());
