@@ -156,10 +156,7 @@ impl Cluster {
             Outcome::Done => self.statistics.done += 1,
             Outcome::Declined => self.statistics.declined += 1,
             outcome @ (Outcome::Refused | Outcome::Unknown) => {
-                // Prefix shards move their leaders in the calm, too.
-                let is_moved = self.conditions.shard != ShardId::ROOT
-                    && matches!(answer.result, Err(Refusal::LeaderChanged));
-                if asked.must_succeed && !is_moved {
+                if asked.must_succeed {
                     return Err(broken(
                         Promise::Liveness,
                         format_args!(

@@ -112,6 +112,10 @@ pub enum Defect {
     FollowerKeepsPermission,
     /// A read uses the leader's commit index, although a follower may have committed more.
     ReadBelowDurableNotice,
+    /// A deposed leader retries a write as soon as its entry is cut.
+    CutWriteRepeated,
+    /// A renewal does not clear the logged remaining time of its lease.
+    RemainingTimeKept,
 }
 
 impl Defect {
@@ -174,6 +178,8 @@ impl Defect {
         Defect::LearnerReadyEarly,
         Defect::FollowerKeepsPermission,
         Defect::ReadBelowDurableNotice,
+        Defect::CutWriteRepeated,
+        Defect::RemainingTimeKept,
     ];
 }
 

@@ -92,12 +92,6 @@ impl Steps {
         self.overdraft
     }
 
-    /// Whether at least so many are left.
-    #[must_use]
-    pub fn has(&self, steps: usize) -> bool {
-        self.left >= steps
-    }
-
     /// Returns the number of steps that are left.
     #[must_use]
     pub fn left(&self) -> usize {

@@ -549,6 +549,7 @@ impl Shard {
         self.repair_log();
         self.evaluate_writes(steps);
         self.activity.end();
+        self.decide_cut_writes();
         self.limit_acknowledgements();
         self.change_members();
         self.move_leader(now);

@@ -85,6 +85,7 @@ impl Shard {
                     Output::TransferAbandoned { to } => self.move_abandoned(to),
                     Output::LeaderChanged(leader) => {
                         self.counts.leader_changes += u64::from(leader.is_some());
+                        self.leases.leader_changed(leader.is_some());
                         self.leader_changed();
                     }
                     Output::PeerRejected {
@@ -302,11 +303,8 @@ impl Shard {
         self.state.truncate(after);
         self.requests.forwards.truncate(after);
         self.truncate_evaluation(after);
-        let gone = self.requests.waiters.truncate(after);
-        // The outcome is unknown: this member may forget the cut in a crash, or another member may hold the same entry,
-        // be elected, and commit it.
-        for key in gone {
-            self.finish(key, Err(Refusal::TimedOut));
+        for waiter in self.requests.waiters.truncate(after) {
+            self.keep_cut_write(waiter);
         }
     }
 
@@ -323,7 +321,7 @@ impl Shard {
         self.group.sending.clear();
         self.group.transfers.clear();
         for key in self.requests.waiters.step_down() {
-            self.finish(key, Err(Refusal::LeaderChanged));
+            self.retry_write(key);
         }
     }
 

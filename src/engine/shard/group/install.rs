@@ -414,10 +414,13 @@ impl Shard {
         let unknown = waiters.truncate(committed);
         // The place of a read in the old state is gone. Its client can ask again.
         let reading = self.requests.reads.drop_running();
-        for key in undone.into_iter().chain(reading) {
+        for waiter in undone {
+            self.retry_write(waiter.key);
+        }
+        for key in reading {
             self.finish(key, Err(Refusal::LeaderChanged));
         }
-        for key in unknown.into_iter().chain(forwarded) {
+        for key in unknown.iter().map(|waiter| waiter.key).chain(forwarded) {
             self.finish(key, Err(Refusal::TimedOut));
         }
         let free = CheckpointEffect::Free(Box::new(old));

@@ -7,6 +7,7 @@ mod announcement;
 pub(crate) mod auth;
 pub(crate) mod backups;
 pub(crate) mod changes;
+mod cut_writes;
 pub(crate) mod deadlines;
 pub(crate) mod forwards;
 mod lease_list;

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::origin::Origin;
+use super::writes::QueuedWrite;
 use crate::base::Instant;
 
 /// Deadlines of requests that have left, which the heap may hold beside as many as there are requests.
@@ -55,6 +56,8 @@ pub(crate) enum Awaits {
 pub(crate) struct Pending {
     /// Each with the number of its key.
     slots: Vec<Option<(u64, PendingRequest)>>,
+    /// Copies of the writes that this member evaluates for its own clients, by slot.
+    writes: Vec<Option<QueuedWrite>>,
     free: Vec<u32>,
     next_number: u64,
     /// Time of the present event.
@@ -67,6 +70,7 @@ impl Pending {
     pub(crate) fn insert(&mut self, request: PendingRequest) -> RequestKey {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
+            self.writes.push(None);
             u32::try_from(self.slots.len() - 1).expect("every queue of requests is bounded")
         });
         let number = self.next_number;
@@ -101,10 +105,23 @@ impl Pending {
         }
     }
 
+    /// Keeps a copy of a write until its request leaves, if the client is one of this member.
+    pub(crate) fn keep_write(&mut self, write: &QueuedWrite) {
+        if let Some(Origin::Client(_)) = self.get(write.key).map(|request| request.origin) {
+            self.writes[write.key.slot as usize] = Some(write.clone());
+        }
+    }
+
+    pub(crate) fn take_write(&mut self, key: RequestKey) -> Option<QueuedWrite> {
+        let write = self.writes.get_mut(key.slot as usize)?;
+        write.take_if(|write| write.key == key)
+    }
+
     /// Takes out a request, whose client gets its response now.
     pub(crate) fn remove(&mut self, key: RequestKey) -> Option<PendingRequest> {
         let slot = self.slots.get_mut(key.slot as usize)?;
         let (_, request) = slot.take_if(|(number, _)| *number == key.number)?;
+        self.writes[key.slot as usize] = None;
         self.free.push(key.slot);
         Some(request)
     }

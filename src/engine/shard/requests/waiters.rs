@@ -32,8 +32,8 @@ pub(crate) struct Waiter {
 /// Member whose response tells the outcome of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Teller {
-    /// The leader that wrote the entry, and no other.
-    Leader,
+    /// The leader that wrote the entry, and no other. With the term of the entry, if there is an entry.
+    Leader(Option<Term>),
     /// The member that forwarded the write under this number, which is this one. It tells the outcome of whatever entry the
     /// write gets.
     ThisMember(u64),
@@ -46,7 +46,11 @@ pub(crate) struct Waiters {
     /// Responses whose request has an entry.
     logged: VecDeque<Waiter>,
     unlogged: VecDeque<(Round, Waiter)>,
-    /// Size of all their responses.
+    /// Responses whose entry was cut. They do not count towards the limits, so that a later term can begin.
+    cut: Vec<Waiter>,
+    /// Commit index with which all of those were compared.
+    cut_compared: Option<Index>,
+    /// Size of the responses in both queues.
     size_bytes: u64,
 }
 
@@ -90,14 +94,33 @@ impl Waiters {
         }
     }
 
-    /// Removes the responses whose entries lay after `after`, where the log ends now. Returns the names of the requests
-    /// that another leader's log can tell nothing about: all but those that were forwarded.
-    pub(crate) fn truncate(&mut self, after: Index) -> Vec<RequestKey> {
+    /// Adds a response whose entry was cut just now.
+    pub(crate) fn push_cut(&mut self, waiter: Waiter) {
+        self.cut_compared = None;
+        self.keep_cut(waiter);
+    }
+
+    /// Takes back a response of [`Self::take_cut`] that is still undecided.
+    pub(crate) fn keep_cut(&mut self, waiter: Waiter) {
+        self.cut.push(waiter);
+    }
+
+    /// Takes out the responses whose entry was cut, unless they were compared with this commit index already.
+    pub(crate) fn take_cut(&mut self, committed: Index) -> Vec<Waiter> {
+        if self.cut_compared.replace(committed) == Some(committed) {
+            return Vec::new();
+        }
+        std::mem::take(&mut self.cut)
+    }
+
+    /// Removes the responses whose entries lay after `after`, where the log ends now. Returns them, except for those to
+    /// forwards of this member.
+    pub(crate) fn truncate(&mut self, after: Index) -> Vec<Waiter> {
         let mut removed = Vec::new();
         while let Some(waiter) = self.logged.pop_back_if(|last| last.index > after) {
             self.size_bytes -= answer_bytes(&waiter.result);
             if !matches!(waiter.teller, Teller::ThisMember(_)) {
-                removed.push(waiter.key);
+                removed.push(waiter);
             }
         }
         removed
@@ -113,6 +136,7 @@ impl Waiters {
 
     pub(crate) fn retain(&mut self, keep: impl Fn(RequestKey) -> bool) {
         self.logged.retain(|waiter| keep(waiter.key));
+        self.cut.retain(|waiter| keep(waiter.key));
         self.unlogged.retain(|(_, waiter)| keep(waiter.key));
         self.measure();
     }
@@ -176,7 +200,7 @@ mod tests {
                 revision: 1,
                 result: Ok(Response::Compact),
                 reclaim_through: None,
-                teller: Teller::Leader,
+                teller: Teller::Leader(None),
             }
         };
         let mut queue = Waiters::default();

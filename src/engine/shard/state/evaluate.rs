@@ -14,13 +14,13 @@ use super::applier::OwnOutcome;
 use super::body::{Body, archived_effects};
 use super::cluster::ClusterChange;
 use super::entry::{EntryBody, ForwardId, ForwardedEffects};
-use super::plan::{Planning, plan, plan_steps_max};
+use super::plan::{Planning, plan};
 use crate::base::limits::{
     SHARD_STAGED_BYTES_MAX, SHARD_UNCOMMITTED_BYTES_MAX, SHARD_UNCOMMITTED_ENTRIES_MAX,
     WRITE_RESPONSE_BYTES_MAX,
 };
 use crate::base::planted::Defect;
-use crate::base::{Feature, Index};
+use crate::base::{Feature, Index, Term};
 use crate::keyspace::apply::{Applied, ApplyJob, ApplyResponse};
 use crate::keyspace::auth;
 use crate::keyspace::request::{RequestOp, TxnRequest};
@@ -88,14 +88,14 @@ impl Recipient {
 }
 
 enum Stage {
-    /// Keeps the write if the plan may take more than one slice: without an entry it can go to the next leader.
-    Plan(PlanJob, Option<Box<QueuedWrite>>),
+    Plan(PlanJob),
     /// The answer of a plan without effects is being read at the head.
     Read(ApplyJob),
     /// The entry is in the log and being applied. Its body is kept apart, because the log's staging
     /// buffer goes its own way.
     Apply {
         index: Index,
+        term: Term,
         apply: ApplyJob,
         body: Body,
     },
@@ -239,6 +239,10 @@ impl Shard {
     }
 
     pub(in crate::shard) fn start_write(&mut self, write: QueuedWrite, steps: &mut Steps) {
+        if self.group.has_peers {
+            // The next leader may have to evaluate it again.
+            self.requests.pending.keep_write(&write);
+        }
         let recipient = Recipient::of(&write);
         let table = self.auth_at_head();
         let permitted = self.authorize(table, &write.caller, steps, |check| {
@@ -247,8 +251,6 @@ impl Shard {
         if let Err(refusal) = permitted.and_then(|()| self.check_state(&write.request)) {
             return self.reject(recipient, refusal, steps);
         }
-        // Not always: a copy costs a tenth of what the usual transaction does.
-        let kept = (!steps.has(plan_steps_max(&write.request))).then(|| Box::new(write.clone()));
         let QueuedWrite {
             key,
             caller,
@@ -261,7 +263,7 @@ impl Shard {
             Planning::Complete(Err(refusal)) => self.wait_at_head(recipient, Err(refusal.into())),
             Planning::UnderWay(mut plan) => {
                 plan.limit(self.settings.write_keys_max);
-                self.run_write(recipient, Stage::Plan(plan, kept), steps);
+                self.run_write(recipient, Stage::Plan(plan), steps);
             }
             Planning::Lease(request) => self.answer_lease(recipient, request, steps),
             Planning::Auth(change) => self.change_auth(recipient, change),
@@ -288,7 +290,7 @@ impl Shard {
     /// Gives a write a slice; what is left of it becomes the job.
     fn run_write(&mut self, recipient: Recipient, mut stage: Stage, steps: &mut Steps) {
         match &mut stage {
-            Stage::Plan(plan, _) => match plan.run(&mut self.state.keyspace, steps) {
+            Stage::Plan(plan) => match plan.run(&mut self.state.keyspace, steps) {
                 Some(Ok(plan)) => return self.carry_out(recipient, plan, steps),
                 Some(Err(refusal)) => return self.reject(recipient, refusal.into(), steps),
                 None => {}
@@ -298,7 +300,9 @@ impl Shard {
                     return self.wait_at_head(recipient, Ok(response(applied.answer)));
                 }
             }
-            Stage::Apply { index, apply, body } => {
+            Stage::Apply {
+                index, apply, body, ..
+            } => {
                 if let Some(applied) = body.run(apply, &mut self.state.keyspace, steps) {
                     let index = *index;
                     return self.respond_at(recipient, index, applied);
@@ -363,6 +367,7 @@ impl Shard {
             None => {
                 let stage = Stage::Apply {
                     index,
+                    term: self.raft.term(),
                     apply,
                     body: Body::new(Bytes::copy_from_slice(body)),
                 };
@@ -501,7 +506,7 @@ impl Shard {
     ) {
         let teller = match recipient.forward {
             Some(forward) => Teller::Member(forward.member),
-            None => Teller::Leader,
+            None => Teller::Leader(self.raft.log().term_at(index)),
         };
         self.requests.waiters.push(Waiter {
             teller,
@@ -509,17 +514,13 @@ impl Shard {
         });
     }
 
-    /// This member leads no longer: what was being evaluated is not, and what has no plan yet is for the next leader. A
-    /// apply goes on, because its entry is in the log.
+    /// Leaves the write in evaluation to the next leader. An apply continues, because its entry is in the log.
     pub(in crate::shard) fn abandon_evaluation(&mut self) {
         let Some(WriteJob { recipient, stage }) = self.requests.job.take() else {
             return;
         };
         match stage {
-            Stage::Plan(_, Some(write)) => self.requests.put_back(*write),
-            Stage::Plan(_, None) | Stage::Read(_) => {
-                self.finish(recipient.key, Err(Refusal::LeaderChanged));
-            }
+            Stage::Plan(_) | Stage::Read(_) => self.retry_write(recipient.key),
             Stage::Apply { .. } => self.requests.job = Some(WriteJob { recipient, stage }),
         }
     }
@@ -535,9 +536,15 @@ impl Shard {
     pub(in crate::shard) fn truncate_evaluation(&mut self, after: Index) {
         let is_cut =
             |job: &mut WriteJob| matches!(job.stage, Stage::Apply { index, .. } if index > after);
-        if let Some(job) = self.requests.job.take_if(is_cut) {
-            // Its entry is in the log, and may be in others' logs.
-            self.finish(job.recipient.key, Err(Refusal::TimedOut));
+        if let Some(job) = self.requests.job.take_if(is_cut)
+            && let Stage::Apply { index, term, .. } = job.stage
+        {
+            // The response is incomplete, so the client gets none if another leader commits the entry.
+            let revision = self.state.keyspace.committed_revision();
+            self.keep_cut_write(Waiter {
+                teller: Teller::Leader(job.recipient.forward.is_none().then_some(term)),
+                ..waiter(job.recipient, index, revision, Err(Refusal::TimedOut))
+            });
             self.state
                 .applier
                 .give_up_apply(&mut self.state.keyspace, after);
@@ -559,7 +566,7 @@ fn waiter(
     Waiter {
         index,
         key,
-        teller: Teller::Leader,
+        teller: Teller::Leader(None),
         revision,
         reclaim_through: reclaim_through.filter(|_| result.is_ok()),
         result,

@@ -4,8 +4,11 @@
 //! still while this process does: clients cannot renew then. Renewals are in the leader's memory only. A response to one
 //! leaves when a majority has confirmed the leader, as every response without an entry.
 //!
-//! With the gate `LeaseCheckpoint`, the leader also logs at intervals how much time long leases have left, and a new leader
-//! starts from that. A renewal clears the record by an entry, and its response waits for that entry's commit.
+//! A *checkpoint* logs how much time a lease has left, and a new leader starts from that. A renewal clears it by an entry,
+//! and its response waits for that entry's commit. With the gate `LeaseCheckpoint`, long leases get checkpoints at intervals.
+//!
+//! A run of elections must not keep a lease alive. So if the previous term was too short to end a lease, the lease gets
+//! checkpoints until its first renewal in this term. Their intervals double, which records at least half of each term.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -31,12 +34,22 @@ const LEASE_STEPS: usize = 2;
 /// Leases that get their timers in one go.
 const LEASES_BEGUN_AT_ONCE: usize = 64;
 
+/// Shortest time between an election and a checkpoint. Checkpoints hold whole seconds.
+const FIRST_CHECKPOINT_MS_MIN: u64 = 1_000;
+/// Grace periods that the previous term must have lasted for a new leader to grant another. Otherwise they could add more
+/// time than checkpoints take away.
+const GRACES_PER_TERM_MIN: u64 = 8;
+
 /// Timers of a leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTimers {
     clock: LeaseClock,
     /// Set on a leader only.
     leading: Option<Leading>,
+    /// Time since which this member knows the present leader.
+    leader_since_ms: Option<u64>,
+    /// Time for which it knew the previous leader.
+    previous_term_ms: Option<u64>,
 }
 
 /// Time that passes while the process runs.
@@ -70,6 +83,8 @@ pub(crate) struct CheckpointTimes {
 #[derive(Debug)]
 struct Leading {
     since_ms: u64,
+    /// `u64::MAX` if unknown.
+    previous_term_ms: u64,
     /// Time between two checkpoints of a lease; `u64::MAX` for none.
     interval_ms: u64,
     grace_seconds: i64,
@@ -95,9 +110,26 @@ impl Leading {
         self.since_ms + millis(seconds.min(lease.ttl_seconds))
     }
 
+    /// Returns whether a lease is unrenewed in this term, and may outlast terms like the previous one.
+    fn may_outlast_term(&self, ttl_seconds: i64, timer: &LeaseTimer) -> bool {
+        let ttl_ms = millis(ttl_seconds);
+        timer.ends_ms <= self.since_ms + ttl_ms && self.previous_term_ms / 2 < ttl_ms
+    }
+
     /// Schedules the next look at a lease: at its end, or at its next checkpoint.
-    fn schedule_next(&mut self, id: LeaseId, timer: &mut LeaseTimer, now_ms: u64) {
-        let at_ms = timer.ends_ms.min(now_ms.saturating_add(self.interval_ms));
+    fn schedule_next(
+        &mut self,
+        id: LeaseId,
+        ttl_seconds: i64,
+        timer: &mut LeaseTimer,
+        now_ms: u64,
+    ) {
+        let mut interval_ms = self.interval_ms;
+        if self.may_outlast_term(ttl_seconds, timer) {
+            let first_ms = FIRST_CHECKPOINT_MS_MIN.max(self.previous_term_ms / 4);
+            interval_ms = interval_ms.min(first_ms.max(now_ms - self.since_ms));
+        }
+        let at_ms = timer.ends_ms.min(now_ms.saturating_add(interval_ms));
         self.schedule(id, timer, at_ms);
     }
 
@@ -126,9 +158,9 @@ impl Leading {
             let leases = keyspace.leases_behind(last, LEASES_BEGUN_AT_ONCE);
             for &id in &leases {
                 let ends_ms = self.first_end_ms(keyspace.lease(id).expect("the lease exists"));
-                let (_, timer) = keyspace.lease_timer_mut(id).expect("the lease exists");
+                let (ttl, timer) = keyspace.lease_timer_mut(id).expect("the lease exists");
                 timer.ends_ms = timer.ends_ms.max(ends_ms);
-                self.schedule_next(id, timer, now_ms);
+                self.schedule_next(id, ttl, timer, now_ms);
             }
             self.begun = leases.last().map(|last| Some(*last));
         }
@@ -162,9 +194,10 @@ impl Leading {
                 self.due.push_back(id);
                 self.schedule(id, timer, now_ms + LEASE_RETRY_MS);
             } else {
-                self.to_checkpoint
-                    .extend((millis(ttl) > self.interval_ms).then_some(id));
-                self.schedule_next(id, timer, now_ms);
+                if millis(ttl) > self.interval_ms || self.may_outlast_term(ttl, timer) {
+                    self.to_checkpoint.push(id);
+                }
+                self.schedule_next(id, ttl, timer, now_ms);
             }
         }
     }
@@ -176,6 +209,15 @@ impl LeaseTimers {
         self.clock.advance(now);
     }
 
+    /// Notes that there is another leader, or none.
+    pub(crate) fn leader_changed(&mut self, has_leader: bool) {
+        let now_ms = self.clock.now_ms();
+        let since_ms = std::mem::replace(&mut self.leader_since_ms, has_leader.then_some(now_ms));
+        if let Some(since_ms) = since_ms {
+            self.previous_term_ms = Some(now_ms - since_ms);
+        }
+    }
+
     /// This member leads from now on.
     pub(crate) fn lead(&mut self, times: CheckpointTimes, planted: Planted) {
         let since_ms = if planted.has(Defect::LeasesEndWithTheLeader) {
@@ -183,12 +225,15 @@ impl LeaseTimers {
         } else {
             self.clock.now_ms()
         };
+        let previous_term_ms = self.previous_term_ms.unwrap_or(u64::MAX);
+        let has_grace = previous_term_ms / GRACES_PER_TERM_MIN >= millis(times.grace_seconds);
         self.leading = Some(Leading {
             since_ms,
+            previous_term_ms,
             interval_ms: times
                 .interval
                 .map_or(u64::MAX, |interval| interval.as_millis() as u64),
-            grace_seconds: times.grace_seconds,
+            grace_seconds: if has_grace { times.grace_seconds } else { 0 },
             to_checkpoint: Vec::new(),
             begun: Some(None),
             slots: BTreeMap::new(),
@@ -259,9 +304,9 @@ impl LeaseTimers {
         };
         if let Some(leading) = &mut self.leading
             && is_begun(leading)
-            && let Some((_, timer)) = keyspace.lease_timer_mut(id)
+            && let Some((ttl, timer)) = keyspace.lease_timer_mut(id)
         {
-            leading.schedule_next(id, timer, self.clock.now_ms());
+            leading.schedule_next(id, ttl, timer, self.clock.now_ms());
             leading.forget_ended(keyspace.lease_count());
         }
     }
@@ -372,7 +417,8 @@ impl Shard {
     /// Clears the checkpoints of leases that are renewed. The next leader would end them too early otherwise.
     fn clear_checkpoints(&mut self, ids: &[LeaseId], steps: &mut Steps) -> Result<(), Refusal> {
         let keyspace = &self.state.keyspace;
-        if !keyspace.has_lease_checkpoints() {
+        if !keyspace.has_lease_checkpoints() || self.settings.planted.has(Defect::RemainingTimeKept)
+        {
             return Ok(());
         }
         let has_checkpoint = |id: &&LeaseId| {

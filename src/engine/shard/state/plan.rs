@@ -72,12 +72,3 @@ pub(crate) fn is_of_keys(write: &WriteRequest) -> bool {
             | WriteRequest::Migrate(_)
     )
 }
-
-/// Steps that a plan takes at most.
-pub(crate) fn plan_steps_max(write: &WriteRequest) -> usize {
-    match write {
-        WriteRequest::DeleteRange(delete) => PlanJob::delete_range_steps_max(delete),
-        WriteRequest::Txn(txn) => PlanJob::txn_steps_max(txn),
-        _ => 0,
-    }
-}

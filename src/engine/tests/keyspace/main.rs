@@ -7,7 +7,6 @@ mod cursors;
 mod events;
 mod million;
 mod model;
-mod plans;
 mod rig;
 mod rules;
 mod scenarios;

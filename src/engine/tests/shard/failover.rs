@@ -313,3 +313,22 @@ fn a_checkpoint_overtakes_a_forward() {
     assert!(matches!(answer, Ok(Response::Put(_))), "{answer:?}");
     assert_eq!(version(&mut group, leader, "k"), 1);
 }
+
+/// Goal: a deposed leader fails none of its clients' writes, with or without an entry, and each takes effect once.
+#[test]
+fn a_deposed_leader_retries_its_own_writes() {
+    let (mut group, old, through) = start_with_key(3);
+    group.cut_off.insert(old);
+    let requests = vec![put("k", "1"), put("k", "2"), crate::never_true()];
+    let writes = group.member(old).ask(requests);
+    group.run(Duration::from_secs(3));
+    assert_ne!(group.leader(), old);
+    group.cut_off.clear();
+    group.run(Duration::from_millis(500));
+    for write in writes {
+        let (_, result) = group.member(old).take(write).expect("a response");
+        result.expect("the next leader takes the write");
+    }
+    assert_eq!(version(&mut group, through, "k"), 3);
+    group.assert_same();
+}

@@ -295,3 +295,27 @@ fn shortest_time_of_a_lease() {
     };
     assert_eq!(group.lease(MemberId(3), short), granted);
 }
+
+/// Goal: in a run of elections an unrenewed lease expires, but not early. A lease that is renewed now and then does not.
+#[test]
+fn elections_keep_no_lease_alive() {
+    let mut group = Group::start(3, 1 << 20);
+    let first = group.leader();
+    group.grant_with_key(first, 7, "renewed");
+    group.grant_with_key(first, 8, "unrenewed");
+    for term in 1..=24 {
+        let (leader, next) = (group.leader(), group.followers()[0]);
+        let moved = group.call(leader, LocalRequest::MoveLeader(next).into());
+        moved.expect("the follower is in sync");
+        group.run(SECOND * 3 / 2);
+        if term % 6 == 0 {
+            assert_eq!(group.renew(first, 7), TTL_SECONDS, "term {term}");
+        }
+        match term {
+            ..=6 => assert_eq!(group.keys(first).len(), 2),
+            12.. => assert_eq!(group.keys(first), ["renewed"]),
+            _ => {}
+        }
+    }
+    group.assert_same();
+}
