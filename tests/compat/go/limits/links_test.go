@@ -3,9 +3,7 @@
 package limits
 
 import (
-	"context"
 	"flag"
-	"net"
 	"os/exec"
 	"regexp"
 	"slices"
@@ -19,17 +17,14 @@ import (
 
 var calmTime = flag.Duration("calm", 10*time.Minute, "time in which TestLinks counts needless elections")
 
-const (
-	failoverTrials = 15
-	// piecesDelayedMax bounds the reads that a connection of a relay holds.
-	piecesDelayedMax = 4096
-)
+const failoverTrials = 15
 
 // TestLinks: on links with three round trips, advised and adaptive timeouts cause no election, and shorten the failover.
 func TestLinks(t *testing.T) {
 	for _, roundTrip := range []time.Duration{0, 5 * time.Millisecond, 40 * time.Millisecond} {
 		start := func(t *testing.T, flags ...string) linked {
-			members := member.ClusterOf(t, member.Subject(t), 3, member.Options{Flags: flags, Relay: func(url string) string { return relay(t, url, roundTrip/2) }})
+			network := member.Network{Delay: func() time.Duration { return roundTrip / 2 }}
+			members := member.ClusterOf(t, member.Subject(t), 3, member.Options{Flags: flags, Relay: network.Relay(t)})
 			return linked{t, members, []load{connect(t, members[0]), connect(t, members[1]), connect(t, members[2])}}
 		}
 		t.Run(roundTrip.String()+"/advised", func(t *testing.T) {
@@ -103,43 +98,4 @@ func (c linked) failovers(name string, trials int) {
 	}
 	slices.Sort(times)
 	c.t.Logf("%s: %d failovers, median %v, longest %v", name, trials, times[trials/2], times[trials-1])
-}
-
-// relay returns a URL that leads to another one, with a delay in each direction.
-func relay(t *testing.T, url string, delay time.Duration) string {
-	listener := member.Must(net.Listen("tcp", member.FreeAddress(t)))
-	context.AfterFunc(t.Context(), func() { _ = listener.Close() })
-	go func() {
-		for near, err := listener.Accept(); err == nil; near, err = listener.Accept() {
-			far, err := net.Dial("tcp", strings.TrimPrefix(url, "http://"))
-			if err != nil {
-				_ = near.Close()
-				continue
-			}
-			go passOn(near, far, delay)
-			go passOn(far, near, delay)
-		}
-	}()
-	return "http://" + listener.Addr().String()
-}
-
-func passOn(from, to net.Conn, delay time.Duration) {
-	type piece struct {
-		due   time.Time
-		bytes []byte
-	}
-	pieces := make(chan piece, piecesDelayedMax)
-	defer close(pieces)
-	go func() {
-		defer to.Close()
-		for next := range pieces {
-			time.Sleep(time.Until(next.due))
-			// The reader of the other direction sees the same error.
-			_, _ = to.Write(next.bytes)
-		}
-	}()
-	buffer := make([]byte, 32<<10)
-	for count, err := from.Read(buffer); err == nil; count, err = from.Read(buffer) {
-		pieces <- piece{time.Now().Add(delay), slices.Clone(buffer[:count])}
-	}
 }
