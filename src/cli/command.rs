@@ -41,7 +41,11 @@ Example:
     /// Recommend a heartbeat interval and an election timeout for a running cluster
     #[command(after_help = "Example:
   kontiki tune --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379")]
-    Tune(tune::Arguments),
+    Tune(Box<tune::Arguments>),
+    /// Show or change the heartbeat interval and the election timeout of a running cluster
+    #[command(after_help = "Example:
+  kontiki timeouts set --heartbeat-interval 15 --election-timeout 150 --endpoints 10.0.0.1:2379")]
+    Timeouts(Box<ctl::timeouts::Timeouts>),
     /// Show or change how a cluster confirms linearizable reads
     #[command(after_help = read_mode::NOTES)]
     ReadMode(read_mode::ReadModeCommand),
@@ -100,7 +104,7 @@ pub(crate) fn tree() -> clap::Command {
         .args(help::member_flags())
         .mut_subcommands(|command| match command.get_name() {
             "ctl" => ctl::with_examples(ctl::with_etcdctl_rules(command)),
-            "backup" | "migrate" => ctl::with_etcdctl_rules(command),
+            "backup" | "migrate" | "timeouts" | "tune" => ctl::with_etcdctl_rules(command),
             "local-cluster" | "read-mode" | "restore" => command.mut_args(syntax::with_go_values),
             "inspect" | "verify" | "recover" => command.args(help::directory_flags()),
             _ => command,
@@ -113,7 +117,7 @@ pub(crate) fn run(program: Program, words: Vec<OsString>) -> ExitCode {
     match (program, words.first().and_then(|word| word.to_str())) {
         (Program::Etcdctl, _) => return ctl::run_as_etcdctl(words),
         (Program::Etcdutl, _) => return ctl::run_as_etcdutl(words),
-        (Program::Kontiki, Some("ctl" | "backup" | "migrate")) => {
+        (Program::Kontiki, Some("ctl" | "backup" | "migrate" | "timeouts")) => {
             return parse(words).map_or_else(ctl::reject, |command| command.run(&[]));
         }
         (Program::Etcd, Some(name @ ("gateway" | "grpc-proxy"))) => {
@@ -178,7 +182,8 @@ impl Command {
             Command::LocalCluster(cluster) => finish(local_cluster::run(&cluster)),
             Command::Preflight(arguments) => finish(preflight::run(arguments)),
             Command::Deploy(arguments) => finish(deploy::run(arguments)),
-            Command::Tune(arguments) => finish(tune::run(arguments)),
+            Command::Tune(arguments) => finish(tune::run(*arguments)),
+            Command::Timeouts(timeouts) => timeouts.run(),
             Command::ReadMode(command) => finish(read_mode::run(&command)),
             Command::Backup(backup) => backup.run(),
             Command::Migrate(migrate) => migrate.run(),

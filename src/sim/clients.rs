@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_engine::base::{LeaseId, ShardId};
+use kontiki_engine::base::LeaseId;
 use kontiki_engine::shard::event::{
     Answer, Caller, ClientRequest, Event, Refusal, Request, Response, Ticket,
 };
@@ -199,6 +199,6 @@ pub(super) fn kind_of(result: &Result<Response, Refusal>) -> &'static str {
         Err(Refusal::Corrupt) => "corrupt",
         Err(Refusal::TooLarge) => "too large",
         Err(Refusal::Stopped) => "stopped",
-        Err(Refusal::Membership(_)) => "not so",
+        Err(Refusal::Membership(_) | Refusal::TimeoutTooShort) => "not so",
     }
 }

@@ -182,6 +182,9 @@ pub struct Conditions {
     /// Whether candidates ask for pre-votes.
     pub pre_vote: bool,
     pub adapts_timeouts: bool,
+    /// Whether the operator changes the timeouts.
+    pub sets_timeouts: bool,
+    pub has_priorities: bool,
     /// Time between two checkpoints of a lease, in half of the runs.
     pub lease_checkpoint_interval: Option<Duration>,
     /// Network conditions during a storm.
@@ -295,7 +298,9 @@ impl Conditions {
                 delay_max: dice.time(millis(1), millis(100)),
                 held_max: dice.time(millis(10), millis(3_000)),
             },
-            adapts_timeouts: dice.below(4) == 0,
+            adapts_timeouts: dice.below(2) == 0,
+            sets_timeouts: dice.below(3) == 0,
+            has_priorities: dice.below(4) == 0,
             lease_checkpoint_interval: (dice.below(2) == 0)
                 .then(|| dice.time(millis(500), millis(5_000))),
             runbook: None,

@@ -5,8 +5,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use kontiki_engine::base::advice::RETRANSMISSION_MS_SHORT;
 use kontiki_engine::base::limits::WRITE_KEYS_DEFAULT;
 use kontiki_engine::base::planted::{Defect, Planted};
+use kontiki_engine::base::timeouts::PRIORITY_DEFAULT;
 use kontiki_engine::base::{
     ClusterId, FeatureLevel, HistoryId, Incarnation, Index, Instant, MemberId, ShardId,
 };
@@ -446,6 +448,13 @@ impl Member {
             write_keys_max: WRITE_KEYS_DEFAULT,
             lease_checkpoint_interval: conditions.lease_checkpoint_interval,
             adapts_timeouts: conditions.adapts_timeouts,
+            retransmission_ms: RETRANSMISSION_MS_SHORT,
+            // Another one with each start.
+            leader_priority: if conditions.has_priorities {
+                (seed % 3) as u32
+            } else {
+                PRIORITY_DEFAULT
+            },
             pre_vote: conditions.pre_vote,
             windows: conditions.windows,
             recent_bytes_max: conditions.recent_bytes_max,

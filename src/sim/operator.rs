@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::MemberId;
 use kontiki_engine::base::limits::SIM_MEMBERS_MAX;
+use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy};
 use kontiki_engine::keyspace::auth::{Access, Change, Permission};
 use kontiki_engine::raft::{ReadMode, Role};
 use kontiki_engine::shard::event::{
@@ -59,6 +60,7 @@ enum Kind {
     Remove,
     Change,
     ReadMode,
+    Timeouts,
     Transfer,
     Auth,
 }
@@ -72,6 +74,7 @@ enum Step {
     Remove,
     Update,
     ReadMode,
+    Timeouts,
 }
 
 impl Cluster {
@@ -196,6 +199,13 @@ impl Cluster {
                 };
                 ("update", request, Kind::Change)
             }
+            Step::Timeouts => {
+                let request = MembershipRequest::Timeouts {
+                    policy: self.draw_timeouts(),
+                    force: self.dice.below(4) != 0,
+                };
+                ("timeouts", request, Kind::Timeouts)
+            }
             Step::ReadMode => {
                 let (what, mode) = if self.dice.below(2) == 0 {
                     ("index reads", ReadMode::Quorum)
@@ -211,7 +221,7 @@ impl Cluster {
             | MembershipRequest::Remove(id)
             | MembershipRequest::Promote(id)
             | MembershipRequest::Update { id, .. } => member_number(*id),
-            MembershipRequest::ReadMode(_) => at,
+            MembershipRequest::ReadMode(_) | MembershipRequest::Timeouts { .. } => at,
         };
         if let Kind::Add(number) = kind {
             let member = Member::new(number, 0, &self.conditions, &mut self.dice, self.now);
@@ -222,6 +232,18 @@ impl Cluster {
         self.operator.changes_until = self.now.after(self.conditions.patience);
         self.order(at, Request::from(request), kind, what, about);
         true
+    }
+
+    /// Draws timeouts, some too short for the links and disks, and some longer than those of the flags.
+    fn draw_timeouts(&mut self) -> TimeoutPolicy {
+        let election_ms = match self.dice.below(6) {
+            0 => return TimeoutPolicy::Flags,
+            1 => return TimeoutPolicy::Auto,
+            2 | 3 => self.dice.between(50, 200),
+            _ => self.dice.between(200, 1_500),
+        };
+        let fixed = FixedTimeouts::new(election_ms / 5, election_ms);
+        TimeoutPolicy::Fixed(fixed.expect("five heartbeats are valid"))
     }
 
     /// Returns whether no request of the operator may still take effect.
@@ -258,6 +280,7 @@ impl Cluster {
             ),
             (weight(!group.is_empty(), 1), Step::Update),
             (weight(self.conditions.read_modes, 4), Step::ReadMode),
+            (weight(self.conditions.sets_timeouts, 10), Step::Timeouts),
         ])
     }
 
@@ -365,6 +388,10 @@ impl Cluster {
                 self.statistics.membership_changes += 1;
                 self.operator.changes_until = self.now;
             }
+            (Ok(Response::TimeoutsSet), Kind::Timeouts) => {
+                self.statistics.timeout_changes += 1;
+                self.operator.changes_until = self.now;
+            }
             (Ok(Response::ReadMode(mode)), Kind::ReadMode) => {
                 if *mode == ReadMode::Lease {
                     self.statistics.lease_switches += 1;
@@ -377,7 +404,7 @@ impl Cluster {
                 self.retire(joining);
                 self.operator.changes_until = self.now;
             }
-            (Err(_), Kind::Change | Kind::Remove | Kind::ReadMode) => {
+            (Err(_), Kind::Change | Kind::Remove | Kind::ReadMode | Kind::Timeouts) => {
                 self.operator.removals.remove(&order);
                 self.operator.changes_until = self.now
             }

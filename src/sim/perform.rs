@@ -90,6 +90,11 @@ impl Cluster {
                     self.line(number, What::Says("memory full"));
                     continue;
                 }
+                Notice::PreferredLeader(_) => {
+                    self.statistics.priority_transfers += 1;
+                    self.line(number, What::Says("hands over to a higher priority"));
+                    continue;
+                }
                 Notice::DiskHasRoom => {
                     self.line(number, What::Says("disk has room"));
                     continue;

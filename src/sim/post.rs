@@ -163,6 +163,7 @@ fn kind_of_message(message: &PeerMessage) -> (&'static str, u64) {
     let PeerMessage::Raft { message, .. } = message else {
         return match message {
             PeerMessage::Introduce(_) => ("introduction", 0),
+            PeerMessage::Priority(priority) => ("priority", (*priority).into()),
             PeerMessage::Late => ("late", 0),
             PeerMessage::Forward { .. } => ("forward", 0),
             PeerMessage::CheckpointOffer { term, .. } => ("checkpoint offer", term.0),

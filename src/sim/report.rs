@@ -98,6 +98,10 @@ statistics! {
     runbooks,
     /// Switches to lease reads.
     lease_switches,
+    /// Changes of the timeouts by the operator.
+    timeout_changes,
+    /// Transfers of leadership to a higher priority.
+    priority_transfers,
     /// Members that were removed and ended.
     removals,
     /// Transfers of leadership that were acknowledged.

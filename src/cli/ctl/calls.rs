@@ -79,6 +79,8 @@ calls! {
 calls! {
     kontiki;
     Admin Shards ShardsRequest ShardsResponse true;
+    Admin Timeouts TimeoutsRequest TimeoutsResponse true;
+    Admin SetTimeouts SetTimeoutsRequest SetTimeoutsResponse true;
     Admin Usage UsageRequest UsageResponse true;
     Admin Migration MigrationRequest MigrationResponse true;
     Admin Migrate MigrateRequest MigrateResponse true;

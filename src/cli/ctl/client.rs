@@ -45,7 +45,7 @@ pub(super) struct Settings {
     pub(super) is_local: bool,
 }
 
-pub(super) struct Client {
+pub(crate) struct Client {
     pub(super) settings: Settings,
     channel_settings: ChannelSettings,
     /// Endpoints as typed, with their URLs. The first is in use.
@@ -123,7 +123,7 @@ impl Client {
     }
 
     /// Returns a client for each endpoint, or for each client URL of the whole cluster.
-    pub(super) fn split(&mut self, whole_cluster: bool) -> Outcome<Vec<Client>> {
+    pub(crate) fn split(&mut self, whole_cluster: bool) -> Outcome<Vec<Client>> {
         let names: Vec<String> = if whole_cluster {
             // Not linearizable: operators need the list most when there is no majority.
             let members = self
@@ -148,7 +148,7 @@ impl Client {
     }
 
     /// Returns the endpoint in use, as it was typed.
-    pub(super) fn endpoint(&self) -> &str {
+    pub(crate) fn endpoint(&self) -> &str {
         &self.endpoints[0].0
     }
 
@@ -229,7 +229,7 @@ impl Client {
     }
 
     /// Fetches a page of the endpoint in use. Returns whether its status is a success, and its body.
-    pub(super) fn page(&self, path: &str) -> Outcome<(bool, String)> {
+    pub(crate) fn page(&self, path: &str) -> Outcome<(bool, String)> {
         let (status, body) = client::page(&self.endpoints[0].1, &self.settings.access, path)?;
         Ok((status.is_success(), body))
     }
@@ -445,7 +445,7 @@ impl Client {
 }
 
 /// Runs `work` for all clients at once. Returns the results in their order.
-pub(super) fn in_parallel<T: Send>(
+pub(crate) fn in_parallel<T: Send>(
     clients: &mut [Client],
     work: impl Fn(&mut Client) -> T + Sync,
 ) -> Vec<T> {

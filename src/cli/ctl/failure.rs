@@ -16,7 +16,7 @@ pub(super) const EXIT_ARGUMENTS: u8 = 128;
 pub(super) type Outcome<T = ()> = Result<T, Failure>;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     #[error("{}", call_text(.0))]
     Call(#[from] ClientError),
     #[error("{}", call_text(.0))]

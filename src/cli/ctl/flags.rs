@@ -24,7 +24,7 @@ const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Args, Clone)]
 #[command(next_help_heading = "Global flags, also as variables such as ETCDCTL_ENDPOINTS")]
-pub(super) struct Flags {
+pub(crate) struct Flags {
     /// Members to call: host:port, or URLs with http, https, unix or unixs
     #[arg(
         long,
@@ -111,7 +111,7 @@ impl Flags {
     }
 
     /// Returns a client, which connects at its first call.
-    pub(super) fn client(&self) -> Outcome<Client> {
+    pub(crate) fn client(&self) -> Outcome<Client> {
         if self.cert.is_some() != self.key_file.is_some() {
             return Err(Failure::arguments(
                 "a certificate and its key must be given together",

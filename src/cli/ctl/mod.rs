@@ -11,16 +11,17 @@
 
 mod commands;
 mod examples;
-mod flags;
+pub(crate) mod flags;
 mod follow;
 mod migrate;
+pub(crate) mod timeouts;
 
 mod calls;
 mod change_stream;
-mod client;
+pub(crate) mod client;
 mod watches;
 
-mod failure;
+pub(crate) mod failure;
 mod keys;
 mod output;
 mod quoting;

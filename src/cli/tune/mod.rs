@@ -1,52 +1,39 @@
 //! `kontiki tune`: advises a heartbeat interval and an election timeout from the metrics of a running cluster.
 //!
-//! Only reads from that cluster. The experiment of `--prove` has members of its own.
+//! Without `--apply`, only reads from that cluster. The experiment of `--prove` has members of its own.
 
 mod prove;
 
 use std::io;
-use std::path::PathBuf;
 use std::process::ExitStatus;
 
-use kontiki_node::config::{ClientAccess, Url, UrlFault};
+use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy};
 use kontiki_node::rpc::advice::metrics::Metrics;
-use kontiki_node::rpc::advice::timeouts::{Delays, SAMPLES_ADVISED, SHARES};
-use kontiki_node::rpc::client::{self, ClientError};
-use kontiki_node::tls::ClientFiles;
+use kontiki_node::rpc::advice::timeouts::{Delays, SHARES};
 
+use crate::ctl::client::{Client, in_parallel};
+use crate::ctl::failure::Failure;
+use crate::ctl::flags::Flags;
+use crate::ctl::timeouts;
 use crate::output::say;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Client or metrics URLs of all members, comma-separated.
-    #[arg(
-        long,
-        env = "ETCDCTL_ENDPOINTS",
-        value_delimiter = ',',
-        default_value = "127.0.0.1:2379"
-    )]
-    endpoints: Vec<String>,
-    /// CAs of the members.
-    #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE")]
-    cacert: Option<PathBuf>,
-    /// Certificate of this client.
-    #[arg(long, env = "ETCDCTL_CERT", value_name = "FILE", requires = "key")]
-    cert: Option<PathBuf>,
-    /// Key of that certificate.
-    #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", requires = "cert")]
-    key: Option<PathBuf>,
+    /// Set the advised timeouts for the whole cluster, as `kontiki timeouts set` does
+    #[arg(long)]
+    apply: bool,
     #[command(flatten)]
     experiment: prove::Experiment,
+    #[command(flatten)]
+    flags: Flags,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("--endpoints {0:?}: {1}")]
-    Endpoint(String, UrlFault),
+    #[error(transparent)]
+    Client(#[from] Failure),
     #[error("cannot read the metrics of {0}: {1}; check the port and the scheme")]
-    Scrape(String, ClientError),
-    #[error("cannot read the metrics of {0}: HTTP status {1}; check the port and the scheme")]
-    Status(String, u16),
+    Scrape(String, Failure),
     #[error("{0} reports no log syncs; check that it is a member")]
     NoSyncs(String),
     #[error(
@@ -66,45 +53,98 @@ pub(crate) enum Error {
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
-    let mut access = ClientAccess::default();
-    access.files.ca_file = arguments.cacert;
-    access.files.own = arguments.cert.zip(arguments.key);
+    let pages = scrape(&arguments.flags)?;
+    let endpoint_of = |id: &str| {
+        let has_id = |page: &Metrics| page.label("etcd_server_id", "server_id") == Some(id);
+        let found = pages.iter().find(|(_, page)| has_id(page));
+        found.map_or(format!("member {}", id.escape_debug()), |(endpoint, _)| {
+            endpoint.clone()
+        })
+    };
     let mut delays = Delays::default();
-    for endpoint in &arguments.endpoints {
-        let url = Url::parse_endpoint(endpoint, access.files != ClientFiles::default())
-            .map_err(|fault| Error::Endpoint(endpoint.clone(), fault))?;
-        let page = match client::page(&url, &access, "/metrics") {
-            Ok((status, body)) if status.is_success() => Metrics(body),
-            Ok((status, _)) => return Err(Error::Status(endpoint.clone(), status.as_u16())),
-            Err(error) => return Err(Error::Scrape(endpoint.clone(), error)),
-        };
-        if !delays.add_disk(&page, format!("sync at {endpoint}")) {
+    for (endpoint, page) in &pages {
+        if !delays.add_disk(page, format!("sync at {endpoint}")) {
             return Err(Error::NoSyncs(endpoint.clone()));
         }
-        delays.add_links(&page, |peer| {
-            format!("round trip from {endpoint} to {peer}")
+        delays.add_links(page, |peer| {
+            format!("round trip from {endpoint} to {}", endpoint_of(peer))
         });
     }
     if delays.links.is_empty() {
         return Err(Error::NoRoundTrips);
     }
+    print_in_force(&pages);
     print_table(&delays);
-    let advice = delays.advice().ok_or(Error::TooSlow)?;
-    say!("\n{advice}");
-    if delays.lacks_samples() {
-        say!(
-            "Rows with fewer than {SAMPLES_ADVISED} samples may miss rare stalls. Run it again after the cluster has served its usual load."
-        );
-    }
     say!(
         "A commit takes up to {:.1} ms at the median.",
         delays.commit_ms()
     );
-    arguments.experiment.run(&advice)
+    if let Some(recent) = &delays.recent {
+        say!("\n{recent}");
+    }
+    let advice = delays.advice().ok_or(Error::TooSlow)?;
+    say!("\n{advice}");
+    if delays.lacks_samples() {
+        say!(
+            "Rare stalls may be missing so far. Run this again after the cluster has served its usual load for ten minutes."
+        );
+    }
+    arguments.experiment.run(&advice)?;
+    if arguments.apply {
+        let fixed = FixedTimeouts::new(advice.heartbeat_ms, advice.election_ms)
+            .expect("an advice is valid");
+        timeouts::change(&arguments.flags, TimeoutPolicy::Fixed(fixed), false)?;
+    }
+    Ok(())
+}
+
+/// Returns the endpoints that respond, with their metrics. Fails unless they are a majority.
+fn scrape(flags: &Flags) -> Result<Vec<(String, Metrics)>, Error> {
+    let read = |client: &mut Client| {
+        let endpoint = client.endpoint().to_owned();
+        match client.page("/metrics") {
+            Ok((true, body)) => Ok((endpoint, Metrics(body))),
+            Ok((false, _)) => Err(Error::Scrape(
+                endpoint,
+                Failure::Exit(1, "the HTTP status is an error".to_owned()),
+            )),
+            Err(failure) => Err(Error::Scrape(endpoint, failure)),
+        }
+    };
+    let results = in_parallel(&mut flags.client()?.split(false)?, read);
+    if 2 * results.iter().flatten().count() <= results.len() {
+        return results.into_iter().collect();
+    }
+    let pages = results
+        .into_iter()
+        .map(|page| page.inspect_err(|error| eprintln!("Warning: {error}")));
+    Ok(pages.flatten().collect())
+}
+
+fn print_in_force(pages: &[(String, Metrics)]) {
+    say!("In force:\n heartbeat  timeout       source  leaders seen");
+    for (endpoint, page) in pages {
+        // The first series is that of the root shard.
+        let first = |name| {
+            page.series(name)
+                .next()
+                .map_or("-".to_owned(), |(_, value)| value.to_string())
+        };
+        say!(
+            "{:>7} ms{:>6} ms{:>13}{:>14}  {endpoint}",
+            first("kontiki_heartbeat_interval_milliseconds"),
+            first("kontiki_election_timeout_milliseconds"),
+            page.label("kontiki_timeout_source", "source")
+                .unwrap_or("-")
+                .escape_debug()
+                .to_string(),
+            first("etcd_server_leader_changes_seen_total"),
+        );
+    }
 }
 
 fn print_table(delays: &Delays) {
-    say!("   samples     p50     p99  p99.99  (upper bounds in ms)");
+    say!("\nSince the members started:\n   samples     p50     p99  p99.99  (upper bounds in ms)");
     for (name, histogram) in delays.rows() {
         let [median, usual, tail] = SHARES.map(|share| histogram.quantile_ms(share));
         say!(

@@ -9,24 +9,31 @@ use std::fmt;
 pub const USUAL: f64 = 0.99;
 /// Share of the delays that the election timeout must cover.
 pub const TAIL: f64 = 0.9999;
+/// Minutes for which a delay counts towards an advice.
+pub const WINDOW_MINUTES: usize = 10;
 /// Limit of the flag.
 pub const ELECTION_MS_MAX: u64 = 50_000;
 /// Round trips and timeouts are rounded up to a multiple of this.
 const STEP_MS: u64 = 10;
+/// Round trip below the first step, which gives the shortest advice of all: 50 ms.
+const LOCAL_ROUND_TRIP_MS: f64 = 5.0;
 pub const HEARTBEATS_PER_TIMEOUT: u64 = 10;
 /// Linux resends a lost TCP segment after the round trip plus this time. Later heartbeats may wait behind it.
-const RETRANSMISSION_MS: f64 = 200.0;
+pub const RETRANSMISSION_MS_DEFAULT: u64 = 200;
+/// The same time on connections between members, where the kernel lets a program choose.
+pub const RETRANSMISSION_MS_SHORT: u64 = 20;
 /// Allowance for the heartbeat interval before that loss, and for the way of the copy.
 const RETRANSMISSION_ROUND_TRIPS: f64 = 5.0;
 /// A leader hands over after half a timeout without a sync. This factor doubles that margin.
-const TAILS_PER_TIMEOUT: f64 = 4.0;
+pub const TAILS_PER_TIMEOUT: u32 = 4;
 
-/// Quantiles of the slowest link and the slowest disk.
+/// Delays of links and disks.
 #[derive(Clone, Copy)]
 pub struct Latencies {
     pub round_trip_ms_usual: f64,
     pub round_trip_ms_tail: f64,
     pub sync_ms_tail: f64,
+    pub retransmission_ms: u64,
 }
 
 pub struct Advice {
@@ -39,23 +46,28 @@ pub struct Advice {
 impl Advice {
     /// Returns `None` if no valid timeout is long enough.
     pub fn new(latencies: Latencies) -> Option<Advice> {
-        let usual_ms = round_up(latencies.round_trip_ms_usual)? as f64;
+        let mut usual_ms = round_up(latencies.round_trip_ms_usual)? as f64;
+        if latencies.retransmission_ms < RETRANSMISSION_MS_DEFAULT
+            && latencies.round_trip_ms_usual <= LOCAL_ROUND_TRIP_MS
+        {
+            usual_ms = LOCAL_ROUND_TRIP_MS;
+        }
         let needs = [
             (
                 HEARTBEATS_PER_TIMEOUT as f64 * usual_ms,
-                "ten round trips of the slowest link at p99",
+                "ten usual round trips",
             ),
             (
-                RETRANSMISSION_MS + RETRANSMISSION_ROUND_TRIPS * usual_ms,
+                latencies.retransmission_ms as f64 + RETRANSMISSION_ROUND_TRIPS * usual_ms,
                 "the retransmission of a lost packet",
             ),
             (
-                TAILS_PER_TIMEOUT * latencies.round_trip_ms_tail,
-                "four round trips of the slowest link at p99.99",
+                f64::from(TAILS_PER_TIMEOUT) * latencies.round_trip_ms_tail,
+                "four of the longest round trips",
             ),
             (
-                TAILS_PER_TIMEOUT * latencies.sync_ms_tail,
-                "four syncs of the slowest disk at p99.99",
+                f64::from(TAILS_PER_TIMEOUT) * latencies.sync_ms_tail,
+                "four of the longest syncs",
             ),
         ];
         let (need_ms, reason) = needs.into_iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
@@ -96,6 +108,7 @@ mod tests {
             round_trip_ms_usual,
             round_trip_ms_tail,
             sync_ms_tail,
+            retransmission_ms: RETRANSMISSION_MS_DEFAULT,
         })
     }
 
@@ -104,8 +117,8 @@ mod tests {
     fn longest_delay_decides() {
         for (latencies, expected, reason) in [
             ([0.2, 1.6, 2.0], (25, 250), "lost packet"),
-            ([51.2, 102.4, 2.0], (60, 600), "ten round trips"),
-            ([6.4, 204.8, 2.0], (82, 820), "four round trips"),
+            ([51.2, 102.4, 2.0], (60, 600), "usual round trips"),
+            ([6.4, 204.8, 2.0], (82, 820), "longest round trips"),
             ([0.2, 1.6, 512.0], (205, 2_050), "syncs"),
         ] {
             let advice = advise(latencies).unwrap();

@@ -13,7 +13,7 @@ impl FeatureLevel {
     /// Level of the first release, which announces none.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// Highest level that this build knows.
-    pub const NEWEST: FeatureLevel = FeatureLevel(9);
+    pub const NEWEST: FeatureLevel = FeatureLevel(10);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -61,6 +61,10 @@ pub enum Feature {
     BumpMarker,
     /// A leader's notice that lets a follower commit by itself.
     DurableNotices,
+    /// The policy of `kontiki timeouts`.
+    TimeoutPolicy,
+    /// Priorities of leaders.
+    Priorities,
 }
 
 impl Feature {
@@ -84,6 +88,7 @@ impl Feature {
             | Feature::Migration => FeatureLevel(7),
             Feature::BumpMarker => FeatureLevel(8),
             Feature::DurableNotices => FeatureLevel(9),
+            Feature::TimeoutPolicy | Feature::Priorities => FeatureLevel(10),
         }
     }
 }

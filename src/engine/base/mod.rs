@@ -13,6 +13,7 @@ pub mod limits;
 pub mod planted;
 pub mod prng;
 pub mod time;
+pub mod timeouts;
 pub mod url;
 
 pub use hard_state::HardState;

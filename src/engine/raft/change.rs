@@ -49,7 +49,7 @@ impl Raft {
     pub fn is_recently_active(&self, member: MemberId) -> bool {
         let lately = |progress: &Progress| {
             progress.has_responded
-                && self.now.since(progress.last_heard_counted) < self.election_timeout
+                && self.now.since(progress.last_heard_counted) < self.disk_timeout()
         };
         member == self.id || self.progress(member).is_some_and(lately)
     }

@@ -100,6 +100,7 @@ impl Raft {
         self.role = Role::Follower;
         self.set_leader(Some(leader), outputs);
         self.election.heard = Some(self.now);
+        self.election.was_extended = false;
         self.reset_election_timeout();
         self.request_leader_end();
     }

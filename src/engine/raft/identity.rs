@@ -420,7 +420,7 @@ impl Raft {
     fn lacks_leader_for_long(&self) -> bool {
         let heard = self.election.heard.max(self.started);
         let silence = heard.map_or(Duration::ZERO, |at| self.now.since(at));
-        self.role != Role::Leader && silence > 2 * self.election_timeout
+        self.role != Role::Leader && silence > 2 * self.timeout_ceiling()
     }
 
     /// Returns the voters by this member's log, or by a newer report of another member.

@@ -25,6 +25,8 @@ pub(super) struct Leading {
     /// Highest index of any durable notice.
     pub(super) notified: Index,
     pub(super) heartbeat_due: Instant,
+    /// End of a time in which followers could not respond in time: this leader was paused, or its heartbeats were slower.
+    pub(super) excused: Instant,
     pub(super) transfer: Option<Transfer>,
     /// Members that were asked to take over and did not. Others are asked first.
     pub(super) declined: BTreeSet<MemberId>,
@@ -137,7 +139,13 @@ impl Raft {
     /// Sends heartbeats, and steps down when no majority follows any more.
     pub(super) fn tick_leader(&mut self, outputs: &mut Vec<Output>) {
         if self.check_quorum && self.has_lost_quorum() {
+            self.back_off_after_short_tenure();
             self.step_down(StepDown::LostQuorum, outputs);
+            if self.pre_vote {
+                self.schedule_retry();
+            } else {
+                self.reset_election_timeout();
+            }
             return;
         }
         self.abandon_expired_transfer(outputs);
@@ -148,21 +156,33 @@ impl Raft {
         }
     }
 
-    /// Returns whether no majority responded for an election timeout (dissertation, section 6.2): clients must not wait
-    /// for a leader without followers.
-    fn has_lost_quorum(&self) -> bool {
-        let heard = self.each_voter(self.now, |progress| progress.last_heard_counted);
-        self.now.since(majority_value(heard)) > self.election_timeout
+    /// Returns whether no majority responded in time (dissertation, section 6.2): clients must not wait for a leader
+    /// without followers. A pause of this leader is excused once.
+    fn has_lost_quorum(&mut self) -> bool {
+        let heard =
+            majority_value(self.each_voter(self.now, |progress| progress.last_heard_counted));
+        if self.was_paused(self.leading.heartbeat_due) && self.leading.excused <= heard {
+            self.leading.excused = self.now;
+        }
+        // An adapted timeout spans few heartbeats, and stepping down early would elect no other leader sooner.
+        let timeout = self.disk_timeout().min(2 * self.silence_max());
+        self.now.since(heard.max(self.leading.excused)) > timeout
     }
 
-    /// Stops leading without a new term.
+    /// Returns the sending time of the newest heartbeat that a majority has answered; zero for none.
+    #[must_use]
+    pub fn quorum_heartbeat_answered(&self) -> Instant {
+        majority_value(self.each_voter(self.now, |progress| progress.heartbeat_answered))
+    }
+
+    /// Stops leading without a new term, and lets the other members campaign first.
     pub(super) fn step_down(&mut self, why: StepDown, outputs: &mut Vec<Output>) {
         self.role = Role::Follower;
         self.leading = Leading::default();
         self.reads.abandon();
         outputs.push(Output::SteppedDown(why));
         self.set_leader(None, outputs);
-        self.reset_election_timeout();
+        self.campaign_after(2 * self.disk_timeout());
     }
 
     /// Returns a value for each voter: `own` for this member, `of` its progress for the others.
@@ -400,6 +420,7 @@ impl Raft {
         if let ProgressState::Probe { waiting } = &mut progress.state {
             *waiting &= progress.is_reading_log;
         }
+        progress.heartbeat_answered = progress.heartbeat_answered.max(response.sent.min(now));
         // A follower promises not to vote only if it knows that leases are on.
         if progress.is_counted && progress.matched >= lease_since && response.sent <= now {
             progress.heartbeat_acked = progress.heartbeat_acked.max(response.sent);

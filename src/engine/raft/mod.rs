@@ -12,7 +12,7 @@
 //!                  flush, once per turn: what queued meanwhile leaves in batches
 //! ```
 //!
-//! Modules: `vote` elections; `identity` and `peer_incarnations` the data directories of members; `lead` and `progress`
+//! Modules: `vote` elections; `timing` their times; `identity` and `peer_incarnations` the data directories of members; `lead` and `progress`
 //! the leader's side of the log; `follow` the follower's; `rebuild` damaged logs; `read` confirmed leadership; `change`
 //! and `membership` the members; `transfer` handing over; `outage` causes of time-outs, for clients; `durable_notice`
 //! commits at a follower.
@@ -31,6 +31,7 @@ mod progress;
 mod quorum;
 mod read;
 mod rebuild;
+mod timing;
 mod transfer;
 mod types;
 mod vote;
@@ -51,6 +52,7 @@ pub use outage::Outage;
 pub use peer_incarnations::{PeerIncarnations, PeerIncarnationsVersion};
 pub use progress::{Progress, ProgressState, Windows};
 pub use quorum::{majority_size, majority_value};
+pub use timing::Timeouts;
 pub use transfer::{SyncStall, TransferError};
 pub use types::{Output, PeerError, Position, Rebuild, Role, Round, StepDown};
 
@@ -62,7 +64,8 @@ use self::outage::Outages;
 use self::quorum::VOTERS_INLINE;
 use self::read::Reads;
 use self::rebuild::{Rebuilding, above_floor};
-use self::vote::Election;
+use self::timing::Timing;
+use self::vote::{Election, Leaderless};
 use crate::base::planted::{Defect, Planted};
 use crate::base::prng::Prng;
 use crate::base::{HardState, Incarnation, Index, Instant, MemberId, Term};
@@ -83,7 +86,7 @@ pub struct Config {
     pub rebuild: Option<Rebuild>,
     /// Highest term in which the member may have voted before part of its log was lost. It votes only in later terms.
     pub vote_floor: Term,
-    /// `--election-timeout`: a follower without a leader campaigns after one to two of these.
+    /// `--election-timeout`.
     pub election_timeout: Duration,
     /// `--heartbeat-interval`.
     pub heartbeat_interval: Duration,
@@ -101,9 +104,10 @@ pub struct Config {
 pub struct Raft {
     id: MemberId,
     incarnation: Incarnation,
+    /// Configured timeout. [`Raft::silence_max`] returns the one in force.
     election_timeout: Duration,
-    /// Shorter time for which a follower waits for a silent leader.
-    silence: Option<Duration>,
+    timing: Timing,
+    /// Interval in force.
     heartbeat_interval: Duration,
     windows: Windows,
     pre_vote: bool,
@@ -178,7 +182,7 @@ impl Raft {
             id: config.id,
             incarnation: config.incarnation,
             election_timeout: config.election_timeout,
-            silence: None,
+            timing: Timing::new(config.heartbeat_interval, config.election_timeout),
             heartbeat_interval: config.heartbeat_interval,
             windows: config.windows,
             pre_vote: config.pre_vote,
@@ -316,6 +320,7 @@ impl Raft {
             return;
         }
         self.tick_identity(outputs);
+        self.tick_timing();
         if self.role == Role::Leader {
             self.tick_leader(outputs);
         } else {
@@ -508,6 +513,7 @@ impl Raft {
         self.hard_state.term = term;
         self.hard_state.vote = vote;
         self.election.held_messages.clear();
+        self.election.leaderless.terms = self.election.leaderless.terms.saturating_add(1);
         self.following = Following::default();
         outputs.push(Output::PersistHardState(self.hard_state));
     }
@@ -517,6 +523,10 @@ impl Raft {
             return;
         }
         self.leader = leader;
+        self.timing.leader_changed = self.now;
+        if leader.is_some() {
+            self.election.leaderless = Leaderless::default();
+        }
         self.forget_leader_end();
         self.reads.abandon();
         outputs.push(Output::LeaderChanged(leader));
@@ -562,7 +572,9 @@ impl Raft {
 
     fn observe(&mut self, now: Instant) {
         self.now = self.now.max(now);
-        self.started.get_or_insert(self.now);
+        if self.started.is_none() {
+            (self.started, self.timing.leader_changed) = (Some(self.now), self.now);
+        }
     }
 }
 

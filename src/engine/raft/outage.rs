@@ -42,7 +42,7 @@ impl Raft {
         let ago = |at: Instant| self.now.since(at);
         // The request may have waited for the failed leader before this election. A leader is replaced after one or two
         // election timeouts.
-        let replaced = |at| ago(at) < span && ago(at) + 2 * self.election_timeout > span;
+        let replaced = |at| ago(at) < span && ago(at) + 2 * self.timeout_ceiling() > span;
         if self.outages.elected.is_some_and(replaced) {
             return Some(Outage::LeaderFailed);
         }

@@ -70,6 +70,8 @@ pub struct Progress {
     /// Whether its last message in this term counted.
     pub has_responded: bool,
     /// Sending time of the newest heartbeat that it answered, on the leader's clock; zero for none.
+    pub(super) heartbeat_answered: Instant,
+    /// The same time for the responses that count towards a lease.
     pub heartbeat_acked: Instant,
     /// Commit index that was last sent to it.
     pub sent_commit: Index,
@@ -104,6 +106,7 @@ impl Progress {
             last_heard: now,
             last_heard_counted: now,
             has_responded: false,
+            heartbeat_answered: Instant(0),
             heartbeat_acked: Instant(0),
             sent_commit: Index(0),
             awaited: Index(0),

@@ -27,6 +27,8 @@ use crate::base::{Index, Instant, MemberId};
 /// Election timeouts until a follower's disk counts as better without evidence, if the follower cannot be sent entries
 /// that would give evidence.
 const UNPROVEN_DISK_TIMEOUTS: u32 = 4;
+/// Entries that a follower may lack for its priority to count. Writes wait while the successor catches up.
+const SUCCESSOR_LAG_MAX: u64 = 4_096;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transfer {
@@ -64,7 +66,7 @@ pub enum TransferError {
 }
 
 impl Raft {
-    /// Hands leadership over to `to`. Without a target, chooses the voter with the longest log that has not declined
+    /// Hands leadership over to `to`. Without a target, chooses the best voter that has not declined
     /// before.
     ///
     /// # Errors When this member does not lead, is handing over already, or the target cannot lead.
@@ -91,7 +93,7 @@ impl Raft {
         }
         self.leading.transfer = Some(Transfer {
             to,
-            deadline: self.now + self.election_timeout,
+            deadline: self.now + self.disk_timeout(),
             asked: false,
         });
         Ok(to)
@@ -107,7 +109,7 @@ impl Raft {
     /// Gives the successor time to lead, if this member had asked one to campaign.
     pub(super) fn note_transfer_requested(&mut self) {
         let asked = self.leading.transfer.filter(|transfer| transfer.asked);
-        self.successor_deadline = asked.map(|_| self.now + 2 * self.election_timeout);
+        self.successor_deadline = asked.map(|_| self.now + 2 * self.disk_timeout());
     }
 
     /// Returns whether this member has just handed over and no leader is known yet: its successor may still need its
@@ -140,7 +142,7 @@ impl Raft {
             self.step_down(StepDown::SyncStalled, outputs);
         } else {
             let heard = self.active_voters();
-            let to = furthest(heard.filter(|(id, _)| better.contains(id)));
+            let to = self.best_of(heard.filter(|(id, _)| better.contains(id)));
             // This fails only while a transfer is in progress already.
             let _handing_over = self.transfer_leader(to, now);
         }
@@ -158,26 +160,41 @@ impl Raft {
         // The log may have been cut off before the mark.
         if progress.matched < stall.mark.min(last) {
             // Older responses say nothing about the disk now.
-            let lately = self.now.since(progress.last_heard) < self.election_timeout / 4;
-            let long = stall.span >= self.election_timeout * UNPROVEN_DISK_TIMEOUTS;
+            let lately = self.now.since(progress.last_heard) < self.disk_timeout() / 4;
+            let long = stall.span >= self.disk_timeout() * UNPROVEN_DISK_TIMEOUTS;
             return long && lately && progress.verified <= progress.matched;
         }
         progress.matched > stall.mark || stall.is_full && progress.matched == last
     }
 
-    /// Returns the recently active voter with the longest log; of equals the one with the highest id. A voter that
+    /// Returns the best of the recently active voters. A voter that
     /// declined comes last: asked each time, it would keep leadership here for ever. Once all have declined, all are
     /// asked again.
     fn best_successor(&mut self) -> Option<MemberId> {
         let declined = &self.leading.declined;
-        let untried = furthest(
+        let untried = self.best_of(
             self.active_voters()
                 .filter(|(id, _)| !declined.contains(id)),
         );
         untried.or_else(|| {
             self.leading.declined.clear();
-            furthest(self.active_voters())
+            self.best_of(self.active_voters())
         })
+    }
+
+    /// Returns the follower with the highest priority among those that keep up, then the longest log, then the highest id.
+    fn best_of<'a>(
+        &self,
+        followers: impl Iterator<Item = (MemberId, &'a Progress)>,
+    ) -> Option<MemberId> {
+        let priority = |id, progress: &Progress| {
+            let keeps_up = self.lag(id) <= SUCCESSOR_LAG_MAX
+                && self.now.since(progress.last_heard) <= 2 * self.heartbeat_interval;
+            keeps_up.then(|| self.priority(id))
+        };
+        let best =
+            followers.max_by_key(|&(id, progress)| (priority(id, progress), progress.matched, id));
+        best.map(|(id, _)| id)
     }
 
     fn active_voters(&self) -> impl Iterator<Item = (MemberId, &Progress)> {
@@ -187,7 +204,7 @@ impl Raft {
             .filter(|&(id, progress)| {
                 self.membership().voters.contains(&id)
                     && progress.is_intact()
-                    && self.now.since(progress.last_heard) < self.election_timeout
+                    && self.now.since(progress.last_heard) < self.disk_timeout()
             })
     }
 
@@ -237,10 +254,4 @@ impl Raft {
         let matched = self.leading.progress.get(&of).map(|of| of.matched);
         matched.map_or(0, |Index(matched)| self.terms.last_index().0 - matched)
     }
-}
-
-fn furthest<'a>(followers: impl Iterator<Item = (MemberId, &'a Progress)>) -> Option<MemberId> {
-    followers
-        .max_by_key(|&(id, progress)| (progress.matched, id))
-        .map(|(id, _)| id)
 }

@@ -19,6 +19,22 @@ use super::{Leading, Raft};
 use crate::base::planted::Defect;
 use crate::base::{Instant, MemberId, Term};
 
+/// Shortest wait for responses before a member reports the loss of its quorum. A peer may be busy for a moment.
+const UNANSWERED_MIN: Duration = Duration::from_millis(250);
+/// Time, and number of timeouts, that no ordinary election takes.
+const LEADERLESS_MIN: Duration = Duration::from_secs(3);
+const LEADERLESS_TIMEOUTS: u32 = 3;
+
+/// Attempts since the last leader.
+#[derive(Debug, Default)]
+pub(super) struct Leaderless {
+    /// Rounds of pre-votes.
+    pub(super) rounds: u32,
+    pub(super) terms: u32,
+    /// Time since which this member asks for votes without responses of a majority, and the members that have responded.
+    unanswered: Option<(Instant, BTreeSet<MemberId>)>,
+}
+
 /// State of elections, of a voter and of a candidate.
 #[derive(Debug, Default)]
 pub(super) struct Election {
@@ -26,6 +42,9 @@ pub(super) struct Election {
     pub(super) deadline: Option<Instant>,
     /// Time of the last message from a leader.
     pub(super) heard: Option<Instant>,
+    /// Whether the deadline was extended since that message, because this member was paused.
+    pub(super) was_extended: bool,
+    pub(super) leaderless: Leaderless,
     /// Members that granted their vote or pre-vote.
     granted: BTreeSet<MemberId>,
     /// Members that rejected the request.
@@ -54,7 +73,7 @@ impl Raft {
             return;
         }
         match self.election.deadline {
-            None => self.reset_election_timeout(),
+            None => self.campaign_after(self.timeout_ceiling()),
             // The vote of another term would take as long to store, so the candidate would never ask for any. And a
             // later term alone would depose a leader that was elected meanwhile.
             Some(deadline) if deadline <= self.now && self.is_storing_own_vote() => {
@@ -64,7 +83,19 @@ impl Raft {
             Some(deadline) if deadline <= self.now && self.has_active_leader() => {
                 self.reset_election_timeout()
             }
-            Some(deadline) if deadline <= self.now => self.start_election(outputs),
+            // Messages of the leader may be waiting, or the whole machine stood still.
+            Some(deadline)
+                if self.leader.is_some()
+                    && self.was_paused(deadline)
+                    && !self.election.was_extended =>
+            {
+                self.election.was_extended = true;
+                self.election.deadline = Some(self.now + self.heartbeat_interval);
+            }
+            Some(deadline) if deadline <= self.now => {
+                self.back_off_after_short_tenure();
+                self.start_election(outputs);
+            }
             Some(_) => {}
         }
     }
@@ -79,31 +110,30 @@ impl Raft {
         Some(heard + self.election_timeout)
     }
 
-    /// Shortens the time for which followers wait for a silent leader, or restores it.
-    pub fn adapt(&mut self, silence: Option<Duration>, heartbeat_interval: Duration) {
-        (self.silence, self.heartbeat_interval) = (silence, heartbeat_interval);
+    /// Returns whether this member has no leader and expects none soon: no majority responds to its campaigns, or they
+    /// have failed for longer than an ordinary election takes.
+    #[must_use]
+    pub fn lacks_quorum(&self) -> bool {
+        if self.leader.is_some() || self.is_only_voter() {
+            return false;
+        }
+        let unanswered = self.election.leaderless.unanswered.as_ref();
+        let is_cut_off = unanswered.is_some_and(|(since, _)| {
+            self.now.since(*since) >= self.silence_max().max(UNANSWERED_MIN)
+        });
+        let leaderless_max = LEADERLESS_MIN.max(LEADERLESS_TIMEOUTS * self.timeout_ceiling());
+        is_cut_off || self.now.since(self.timing.leader_changed) >= leaderless_max
     }
 
-    /// Returns the shortest time that a follower waits for a silent leader. Leases rest on the configured time.
-    pub fn silence_max(&self) -> Duration {
-        self.silence
-            .filter(|_| self.membership().read_mode != ReadMode::Lease)
-            .unwrap_or(self.election_timeout)
-    }
-
-    /// Sets the election timeout to a random time between one and two of the shortest ones.
-    pub(super) fn reset_election_timeout(&mut self) {
-        let shortest = if self.leader.is_some() {
-            self.silence_max()
-        } else {
-            self.election_timeout
-        };
-        self.election.deadline = Some(self.now + shortest + self.random_span(shortest));
-    }
-
-    fn random_span(&mut self, below: Duration) -> Duration {
-        let below = u64::try_from(below.as_nanos()).unwrap_or(u64::MAX).max(1);
-        Duration::from_nanos(self.prng.below(below))
+    fn note_answer(&mut self, from: MemberId) {
+        let membership = self.memberships.in_force();
+        self.election
+            .leaderless
+            .unanswered
+            .take_if(|(_, responded)| {
+                responded.extend(membership.voters.get(&from));
+                membership.is_majority(responded)
+            });
     }
 
     /// Notes that the connection to the leader is closed: the lost leader no longer keeps this member from voting.
@@ -112,11 +142,17 @@ impl Raft {
         if self.membership().read_mode == ReadMode::Lease {
             return;
         }
+        let preferred_count = self.preferred_count();
         self.election.heard = None;
         self.set_leader(None, outputs);
         // Without pre-votes the followers would campaign at the same time and split the vote.
-        if self.pre_vote && self.may_campaign() {
+        if !self.pre_vote || !self.may_campaign() {
+            return;
+        }
+        if preferred_count == 0 {
             self.start_election(outputs);
+        } else {
+            self.election.deadline = Some(self.now + self.stagger() * preferred_count);
         }
     }
 
@@ -181,12 +217,15 @@ impl Raft {
         if self.role == Role::Leader {
             return true;
         }
-        let heard = self
-            .election
+        let silence_max = match self.membership().read_mode {
+            ReadMode::Lease => self.silence_max(),
+            // The first candidate may have received the leader's last message a little earlier.
+            ReadMode::Quorum if self.leader.is_some() => self.silence_max() - self.stagger(),
+            ReadMode::Quorum => return false,
+        };
+        self.election
             .heard
-            .is_some_and(|at| self.now.since(at) < self.silence_max());
-        let lease = self.membership().read_mode == ReadMode::Lease;
-        heard && (lease || self.leader.is_some())
+            .is_some_and(|at| self.now.since(at) < silence_max)
     }
 
     /// Returns whether the leader of the present term asked for this campaign.
@@ -215,7 +254,9 @@ impl Raft {
 
     /// Asks for pre-votes. This changes no member's term or vote.
     fn pre_campaign(&mut self, outputs: &mut Vec<Output>) {
-        self.reset_election_timeout();
+        self.schedule_retry();
+        let unanswered = &mut self.election.leaderless.unanswered;
+        unanswered.get_or_insert((self.now, BTreeSet::from([self.id])));
         self.role = Role::PreCandidate;
         self.set_leader(None, outputs);
         self.reset_votes();
@@ -250,11 +291,11 @@ impl Raft {
     /// Starts a campaign: next term, vote for itself (Raft paper, section 5.2). The requests leave once that is
     /// durable: after a crash the member must not campaign in the same term with another log.
     fn campaign(&mut self, transfer: bool, outputs: &mut Vec<Output>) {
-        self.reset_election_timeout();
         self.role = Role::Candidate;
         self.set_leader(None, outputs);
         self.reset_votes();
         self.enter_term(self.hard_state.term.next(), Some(self.id), outputs);
+        self.reset_election_timeout();
         let request = self.vote_request(false, transfer);
         for to in self.others() {
             if self.membership().voters.contains(&to) {
@@ -311,6 +352,7 @@ impl Raft {
         request: VoteRequest,
         outputs: &mut Vec<Output>,
     ) {
+        self.note_answer(from);
         if request.pre {
             self.on_pre_vote(from, request, outputs);
         } else if request.term == sender_term {
@@ -324,12 +366,13 @@ impl Raft {
             && !self.rejects_votes(&request)
             && self.is_up_to_date(&request);
         if self.role == Role::PreCandidate {
-            // All followers notice at once that the connection to their leader was closed. To avoid split votes, the
-            // most complete log goes first, and of equal ones the highest id.
-            if (request.last, from) > (self.terms.last(), self.id) {
+            // All followers notice the loss of their leader at once. To avoid split votes, the most complete log goes
+            // first, then the highest priority, then the highest id.
+            if (request.last, self.priority(from), from)
+                > (self.terms.last(), self.priority(self.id), self.id)
+            {
                 if granted {
                     self.role = Role::Follower;
-                    self.reset_election_timeout();
                 }
             } else {
                 granted = false;
@@ -338,7 +381,14 @@ impl Raft {
         }
         self.send_vote_response(from, &request, granted, outputs);
         let misses_leader = self.leader.is_some() && !self.has_active_leader();
-        if misses_leader && request.term > self.hard_state.term && !self.is_up_to_date(&request) {
+        if granted {
+            // The candidate needs time to store its own vote.
+            let later = self.now + self.silence_max() / 2;
+            self.election.deadline = self.election.deadline.map(|deadline| deadline.max(later));
+        } else if misses_leader
+            && request.term > self.hard_state.term
+            && !self.is_up_to_date(&request)
+        {
             self.campaign_soon();
         }
     }
@@ -346,7 +396,7 @@ impl Raft {
     /// Shortens the election timeout, because the first follower to miss the leader lacks entries and may not win. The time is
     /// random: several followers with complete logs would split the vote.
     fn campaign_soon(&mut self) {
-        let soon = self.now + self.random_span(self.heartbeat_interval);
+        let soon = self.now + self.random_span(self.stagger());
         self.election.deadline = self.election.deadline.map(|deadline| deadline.min(soon));
     }
 
@@ -402,6 +452,7 @@ impl Raft {
         response: VoteResponse,
         outputs: &mut Vec<Output>,
     ) {
+        self.note_answer(from);
         if sender_term > self.hard_state.term {
             self.become_follower(sender_term, None, outputs);
             return;

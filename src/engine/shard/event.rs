@@ -253,6 +253,9 @@ pub enum Notice {
         /// Oldest revision that is kept.
         revision: i64,
     },
+    /// This leader hands over.
+    #[error("transferring leadership to member {0}, which has a higher --leader-priority")]
+    PreferredLeader(MemberId),
     /// This member leads no longer.
     #[error("stepped down as leader: {0}")]
     SteppedDown(StepDown),
@@ -464,6 +467,8 @@ pub enum PeerMessage {
     },
     /// The sender withholds acknowledgements, because it applies entries late. The receiver leads.
     Late,
+    /// The sender's `--leader-priority`, which its log lacks. The receiver leads.
+    Priority(u32),
     /// The sender leads and has this checkpoint for the receiver, which needs what the log has not any more.
     /// Answered by [`PeerMessage::CheckpointPosition`]; without an answer it comes again.
     CheckpointOffer {

@@ -2,6 +2,7 @@
 
 use super::Shard;
 use super::event::Status;
+use crate::base::timeouts::TimeoutStatus;
 use crate::base::{FeatureLevel, MemberId};
 use crate::keyspace::Tally;
 
@@ -17,6 +18,16 @@ pub struct Counts {
     pub leases_expired: u64,
     pub appends_sent: u64,
     pub appends_received: u64,
+}
+
+/// Recent delays between a leader and a majority. Zero at other members.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QuorumDelays {
+    /// Time that the longest delays cover.
+    pub seconds: u64,
+    pub round_trip_us_usual: u64,
+    pub round_trip_us_longest: u64,
+    pub commit_us_longest: u64,
 }
 
 /// State of a shard at one moment.
@@ -36,7 +47,9 @@ pub struct Figures {
     pub keys: u64,
     pub leases: u64,
     pub level: FeatureLevel,
-    pub election_timeout_ms: u64,
+    pub delays: QuorumDelays,
+    pub timeouts: TimeoutStatus,
+    pub retransmission_ms: u64,
     pub memory_used_bytes: u64,
     pub memory_budget_bytes: u64,
     /// All members. A leader knows the number of entries that each follower lacks.
@@ -70,7 +83,9 @@ impl Shard {
             keys: keyspace.key_count() as u64,
             leases: keyspace.lease_count() as u64,
             level: cluster.feature_level(),
-            election_timeout_ms: self.raft.silence_max().as_millis() as u64,
+            delays: self.delays.figures(&self.raft),
+            timeouts: self.timeout_status(),
+            retransmission_ms: self.settings.retransmission_ms,
             memory_used_bytes: self.storage.memory.used_bytes(keyspace),
             memory_budget_bytes: self.settings.memory_budget_bytes,
             members: cluster

@@ -32,12 +32,12 @@ use std::time::Duration;
 use self::activity::{Activity, Kind};
 use self::event::{
     AuthResponse, Caller, ClientRequest, Effects, EndReason, Event, Header, Identity, KnownMembers,
-    LeaseRequest, LocalRequest, LogEffect, Member, MigrationStep, Notice, PeerMessage, Refusal,
-    Request, Response, WriteRequest,
+    LeaseRequest, LocalRequest, LogEffect, Member, MembershipRequest, MigrationStep, Notice,
+    PeerMessage, Refusal, Request, Response, WriteRequest,
 };
 use self::group::Group;
 use self::group::consensus::has_others;
-use self::group::timeouts::Delays;
+use self::group::delays::Delays;
 use self::requests::Requests;
 pub use self::requests::deadlines::request_time_max;
 use self::requests::members::MembershipRules;
@@ -114,6 +114,10 @@ pub struct Settings {
     pub heartbeat_interval: Duration,
     /// `--adaptive-timeouts`.
     pub adapts_timeouts: bool,
+    /// Shortest time after which the kernel resends a lost segment to a peer.
+    pub retransmission_ms: u64,
+    /// `--leader-priority`.
+    pub leader_priority: u32,
     /// `--pre-vote`.
     pub pre_vote: bool,
     /// Limits on messages in flight to one follower.
@@ -329,11 +333,11 @@ impl Shard {
                 message,
             } => {
                 self.note_level(from, incarnation, level);
-                self.note_round_trip(&message, now);
                 self.take_peer_message(from, incarnation, message, now);
             }
             Event::PeerDisconnected(peer) => {
                 self.group.peer_disconnected(peer);
+                self.delays.forget(peer);
                 self.requests.forwards.peer_disconnected(peer);
                 self.raft.peer_disconnected(peer, now, &mut self.outputs);
                 if self.raft.leader() == Some(peer) {
@@ -346,12 +350,15 @@ impl Shard {
                 self.memory_measured(memory_used_bytes, now);
                 self.storage.checkpoints.tick(now);
                 self.requests.forwards.tick();
+                self.delays.tick(&self.raft, now);
                 self.raft.tick(now, &mut self.outputs);
                 self.tick_pace(now);
                 self.watch_sync(now);
                 self.watch_disk_space(now);
                 self.tick_membership();
                 self.adapt_timeouts(now);
+                self.tick_priority(now);
+                self.end_reads_without_quorum();
                 self.state.cluster.tokens.tick(now, self.settings.token_ttl);
                 if let Some(kept) = self.settings.auto_compaction {
                     let revision = self.state.keyspace.committed_revision();
@@ -448,6 +455,7 @@ impl Shard {
             LocalRequest::Status => Response::Status(Box::new(self.status())),
             LocalRequest::MemberList => Response::MemberList(cluster.members()),
             LocalRequest::ReadMode => Response::ReadMode(cluster.read_mode()),
+            LocalRequest::Timeouts => Response::Timeouts(self.timeout_status()),
             LocalRequest::Shards => Response::Shards(vec![self.shard_status()]),
             LocalRequest::Figures => Response::Figures(Box::new(self.figures())),
             LocalRequest::User => Response::Auth(AuthResponse::User(caller.user().cloned())),
@@ -465,6 +473,7 @@ impl Shard {
             WriteRequest::Lease(_) => Feature::Leases,
             WriteRequest::Downgrade(_) => Feature::Downgrade,
             WriteRequest::V2(_) => Feature::V2,
+            WriteRequest::Membership(MembershipRequest::Timeouts { .. }) => Feature::TimeoutPolicy,
             WriteRequest::Migrate(step) => match &**step {
                 MigrationStep::Copy { batch, .. } if batch.has_bump_marker() => Feature::BumpMarker,
                 _ => Feature::Migration,
@@ -485,7 +494,7 @@ impl Shard {
 
     /// Returns the shortest time to live of a lease. An election must not take it up.
     fn lease_seconds_min(&self) -> i64 {
-        let millis = self.settings.election_timeout.as_millis() * 3 / 2;
+        let millis = self.raft.timeout_ceiling().as_millis() * 3 / 2;
         i64::try_from(millis.div_ceil(1_000)).unwrap_or(i64::MAX)
     }
 
@@ -512,6 +521,8 @@ impl Shard {
         if self.is_fenced() {
             return;
         }
+        let settled = self.raft.commit().min(self.storage.log.durable_index());
+        self.delays.note_settled(settled, now);
         self.drive_log(now, effects);
         self.release();
         self.ask_root();
@@ -522,6 +533,7 @@ impl Shard {
     fn flush_consensus(&mut self, now: Instant) {
         self.raft.flush(now, &mut self.outputs);
         self.follow_raft(VecDeque::new());
+        self.follow_timing();
         self.settle_reads();
     }
 

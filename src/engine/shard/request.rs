@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::figures::Figures;
 use super::sharding::root::{RootQuestion, RootView};
 use super::state::migration::{Migration, MigrationRefusal, MigrationStep};
+use crate::base::timeouts::{TimeoutPolicy, TimeoutStatus};
 use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, ShardId, Term};
 use crate::keyspace::auth::{self, AuthError, Permission, Principal, TokenDigest};
 use crate::keyspace::cursor::Cursor;
@@ -233,6 +234,8 @@ pub enum LocalRequest {
     MemberList,
     /// Admin.ReadMode.
     ReadMode,
+    /// Admin.Timeouts.
+    Timeouts,
     /// Maintenance.MoveLeader to this member. Refused unless the member it reached leads.
     MoveLeader(MemberId),
     /// A durable checkpoint with everything that is committed now, for a backup.
@@ -319,6 +322,12 @@ pub enum MembershipRequest {
     },
     /// On what linearizable reads rest from now on, of the whole group.
     ReadMode(ReadMode),
+    /// Admin.SetTimeouts.
+    Timeouts {
+        policy: TimeoutPolicy,
+        /// Whether to skip the comparison with the measured delays.
+        force: bool,
+    },
 }
 
 /// Request about leases. The leader alone counts their time, so it answers all of them.
@@ -482,6 +491,8 @@ pub enum Response {
     LeaderMoved,
     /// To a question on what linearizable reads rest, or to a change of that.
     ReadMode(ReadMode),
+    Timeouts(TimeoutStatus),
+    TimeoutsSet,
     /// To a question for changes.
     Changes(Changes),
     /// To a request about leases.
@@ -503,7 +514,10 @@ pub enum Response {
     /// To a request of the v2 API.
     V2(Box<v2::Reply>),
     /// To [`ReadRequest::Migration`], with the compacted revision.
-    Migration { migration: Migration, floor: i64 },
+    Migration {
+        migration: Migration,
+        floor: i64,
+    },
 }
 
 /// A member's view of a shard.
@@ -612,6 +626,9 @@ pub enum Refusal {
          written: check the log of the failed leader before you retry"
     )]
     LeaderFailedInEvaluation,
+    /// The leader has measured delays that a new timeout does not cover.
+    #[error("the election timeout is too short for the measured round trips and syncs")]
+    TimeoutTooShort,
     /// The member is stopping.
     #[error("server stopped")]
     Stopped,

@@ -136,7 +136,6 @@ impl Shard {
             && !self.has_work()
             && settings.prefixes.is_empty()
             && settings.auto_compaction.is_none()
-            && !settings.adapts_timeouts
     }
 
     /// Returns whether requests can be answered: this member leads and has committed an entry of its term, or it knows
@@ -169,8 +168,14 @@ impl Shard {
         self.settings.shard
     }
 
-    pub fn election_timeout(&self) -> Duration {
-        self.settings.election_timeout
+    /// Returns the timeout by which streams that require a leader end. Only a member without a quorum uses a short
+    /// timeout in force: an election may wait for a disk, and must not end watches.
+    pub fn leaderless_timeout(&self) -> Duration {
+        if self.raft.lacks_quorum() {
+            self.raft.silence_max()
+        } else {
+            self.raft.timeout_ceiling()
+        }
     }
 
     /// Consensus, for checks from outside.

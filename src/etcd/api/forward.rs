@@ -21,7 +21,7 @@ use prost::Message;
 use super::method::Method;
 use super::nested::{self, Transaction};
 use super::pb::{etcdserverpb as pb, kontiki, mvccpb};
-use super::{admin, cluster, convert, downgrade, lease, maintenance};
+use super::{admin, cluster, convert, downgrade, lease, maintenance, timeouts};
 
 /// A path or a message that no member sends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -157,6 +157,9 @@ fn encode_change(change: &MembershipRequest) -> (Method, Bytes) {
                 peer_ur_ls: peer_urls.clone(),
             },
         ),
+        &MembershipRequest::Timeouts { policy, force } => {
+            named(Method::SetTimeouts, &timeouts::request(policy, force))
+        }
         MembershipRequest::ReadMode(mode) => named(
             Method::SetReadMode,
             &kontiki::SetReadModeRequest {
@@ -241,6 +244,9 @@ pub fn decode_write(path: &str, message: Bytes) -> Result<WriteRequest, Unreadab
                 old: MemberId(request.replaces),
             })
         }
+        Method::SetTimeouts => {
+            WriteRequest::Membership(timeouts::change(decode(message)?).map_err(|_| Unreadable)?)
+        }
         Method::SetReadMode => {
             let kontiki::SetReadModeRequest { mode } = decode(message)?;
             WriteRequest::Membership(MembershipRequest::ReadMode(
@@ -285,7 +291,9 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
             named(Method::SetReadMode, &admin::read_mode_response(None, *mode))
         }
         Response::Auth(AuthResponse::Done) => (Method::AuthEnable, Bytes::new()),
+        Response::TimeoutsSet => (Method::SetTimeouts, Bytes::new()),
         Response::Range(_)
+        | Response::Timeouts(_)
         | Response::Status(_)
         | Response::Auth(_)
         | Response::Root(_)
@@ -311,6 +319,7 @@ pub fn decode_response(path: &str, message: Bytes) -> Result<Response, Unreadabl
         Method::Txn => Response::Txn(txn_response(decode_txn(message)?)),
         Method::Compact => Response::Compact,
         Method::Shards => Response::Permitted,
+        Method::SetTimeouts => Response::TimeoutsSet,
         V2 => Response::V2(Box::new(v2::Reply::decode(&message).ok_or(Unreadable)?)),
         Method::AuthEnable => Response::Auth(AuthResponse::Done),
         Method::LeaseGrant => {

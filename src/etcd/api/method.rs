@@ -24,7 +24,7 @@ use super::status::{self, Code, Status};
 use super::usage::{self, UsageQuery};
 use super::{
     admin, auth, cluster, convert, downgrade, election, health, kv, lease, lock, maintenance,
-    migration, nested, watch,
+    migration, nested, timeouts, watch,
 };
 
 /// Request of a client, as its message was read.
@@ -98,7 +98,10 @@ impl Call {
     pub fn suits_learner(&self) -> bool {
         match self {
             Call::Ask(Request::Local(
-                LocalRequest::Status | LocalRequest::ReadMode | LocalRequest::Shards,
+                LocalRequest::Status
+                | LocalRequest::ReadMode
+                | LocalRequest::Timeouts
+                | LocalRequest::Shards,
             )) => true,
             Call::Ask(Request::Read(ReadRequest::Range(range))) => range.serializable,
             Call::Backup(Backup::Snapshot { .. }) | Call::Recipe(Recipe::Usage(_)) => true,
@@ -202,6 +205,8 @@ methods! {
     MemberPromote "/etcdserverpb.Cluster/MemberPromote" cluster::member_promote, "cluster/member/promote";
     ReadMode "/kontiki.Admin/ReadMode" admin::read_mode;
     SetReadMode "/kontiki.Admin/SetReadMode" admin::set_read_mode;
+    Timeouts "/kontiki.Admin/Timeouts" timeouts::read;
+    SetTimeouts "/kontiki.Admin/SetTimeouts" timeouts::set;
     ReplaceMember "/kontiki.Admin/ReplaceMember" admin::replace_member;
     Shards "/kontiki.Admin/Shards" admin::shards;
     Usage "/kontiki.Admin/Usage" usage::read, "kontiki/usage";
@@ -347,6 +352,10 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
         }
         Response::Alarm(alarms) => convert::frame(&maintenance::alarm_response(header, &alarms)),
         Response::Downgrade(version) => convert::frame(&downgrade::response(header, version)),
+        Response::Timeouts(status) => convert::frame(&timeouts::response(header, status)),
+        Response::TimeoutsSet => {
+            convert::frame(&super::pb::kontiki::SetTimeoutsResponse { header })
+        }
         Response::ReadMode(mode) => convert::frame(&admin::read_mode_response(header, mode)),
         Response::Migration { migration, floor } => {
             convert::frame(&migration::response(header, migration, floor))

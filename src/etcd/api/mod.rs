@@ -40,6 +40,7 @@ mod nested;
 pub mod pb;
 pub mod range_stream;
 pub mod status;
+pub mod timeouts;
 pub mod usage;
 pub mod v2;
 pub mod version;

@@ -256,7 +256,7 @@ impl From<Refusal> for Status {
             Refusal::OldBuild => NOT_CAPABLE,
             Refusal::DowngradeTarget => DOWNGRADE_TARGET,
             Refusal::Downgraded => DOWNGRADED,
-            Refusal::SpansShards(..) | Refusal::Migration(_) => {
+            Refusal::SpansShards(..) | Refusal::Migration(_) | Refusal::TimeoutTooShort => {
                 Status::new(Code::FailedPrecondition, format!("kontiki: {refusal}"))
             }
             Refusal::LeaderFailedInEvaluation => {

@@ -239,8 +239,9 @@ pub struct RaftSettings {
     pub heartbeat_interval: Duration,
     /// Whether a member asks for pre-votes before it starts an election.
     pub pre_vote: bool,
-    /// Whether the leader shortens both times by what it measures.
+    /// Whether the leader shortens the election timeout by what it measures.
     pub adapts_timeouts: bool,
+    pub leader_priority: u32,
 }
 
 /// Checks of changes of the membership.

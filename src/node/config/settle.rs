@@ -15,6 +15,7 @@ use std::time::Duration;
 use kontiki_engine::base::limits::{
     ENTRY_SIZE_BYTES_MAX, MIB, QUOTA_BYTES_DEFAULT, SEGMENT_SIZE_BYTES,
 };
+use kontiki_engine::base::timeouts::HEARTBEATS_PER_ELECTION_MIN;
 use kontiki_engine::shard::Prefixes;
 
 use super::error::ConfigError;
@@ -37,8 +38,6 @@ const WATCH_NOTIFY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const AUTO_COMPACTION_MIN: Duration = Duration::from_secs(1);
 /// Longest `--busy-poll-time`. With heartbeats in between, a core never sleeps then.
 const BUSY_POLL_MAX: Duration = Duration::from_secs(1);
-/// An election timeout is at least this many heartbeats.
-const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
 /// Above this a quota is worth a warning.
 const QUOTA_BYTES_RECOMMENDED_MAX: u64 = 8 * 1_024 * MIB;
 /// Above this a request size is worth a warning.
@@ -302,10 +301,15 @@ impl Checker<'_> {
                 sources,
             });
         }
+        let is_default = !timing.into_iter().any(|flag| self.settings.is_set(flag))
+            && self.settings.bool("pre-vote");
+        let may_adapt = is_default || self.settings.is_set("adaptive-timeouts");
         RaftSettings {
             election_timeout: Duration::from_millis(election_ms),
             heartbeat_interval: Duration::from_millis(heartbeat_ms),
-            adapts_timeouts: self.settings.bool("adaptive-timeouts"),
+            adapts_timeouts: may_adapt && self.settings.bool("adaptive-timeouts"),
+            leader_priority: u32::try_from(self.settings.uint("leader-priority"))
+                .unwrap_or(u32::MAX),
             pre_vote: self.settings.bool("pre-vote"),
         }
     }

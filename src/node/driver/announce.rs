@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use kontiki_engine::base::timeouts::TimeoutSource;
 use kontiki_engine::base::{FeatureLevel, Instant, MemberId, Term};
 use kontiki_engine::raft::{ReadMode, majority_size};
 use kontiki_engine::shard::Shard;
@@ -24,6 +25,8 @@ pub(super) struct Announcer {
     /// Time of the last line about a log that is being rebuilt.
     rebuilding: Option<Instant>,
     read_mode: ReadMode,
+    /// Heartbeat interval and election timeout of the last line.
+    timeouts: Option<(Duration, Duration, TimeoutSource)>,
     feature_level: FeatureLevel,
     /// Time of the last line about a voter that has not started.
     missing_voter: Option<Instant>,
@@ -40,6 +43,7 @@ impl Announcer {
         self.observe_first_peer(shard);
         self.observe_new_voters(shard, now);
         self.observe_read_mode(shard);
+        self.observe_timeouts(shard);
         self.observe_feature_level(shard);
     }
 
@@ -104,6 +108,14 @@ impl Announcer {
             "the damaged log is being rebuilt from the other members, and this member does not vote until that is done. It \
              needs a leader and a majority of undamaged members; if these are lost, see kontiki recover --accept-cut"
         );
+    }
+
+    fn observe_timeouts(&mut self, shard: &Shard) {
+        let (raft, source) = (shard.raft(), shard.timeout_source());
+        let (heartbeat, election) = (raft.wanted_timeouts().heartbeat, raft.silence_max());
+        if self.timeouts.replace((heartbeat, election, source)) != self.timeouts {
+            tracing::info!(?heartbeat, ?election, %source, "timeouts in force");
+        }
     }
 
     fn observe_read_mode(&mut self, shard: &Shard) {

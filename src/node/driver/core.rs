@@ -451,6 +451,9 @@ impl Turns {
         }
         let (id, raft) = (self.core.shard.id(), self.core.shard.raft());
         let leaders = &self.core.leaders;
+        if raft.leader().is_none() {
+            leaders.set_timeout(id, self.core.shard.leaderless_timeout());
+        }
         leaders.observe(id, raft.term(), raft.leader().is_some(), now);
         self.mail_answers();
         self.mail_changes();
@@ -638,6 +641,7 @@ impl Turns {
                 | Notice::Reloading { .. }
                 | Notice::Installed { .. }
                 | Notice::DiskHasRoom
+                | Notice::PreferredLeader(_)
                 | Notice::Compacting { .. }
                 | Notice::SteppedDown(_) => {
                     tracing::info!("{notice}");

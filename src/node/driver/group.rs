@@ -242,12 +242,13 @@ impl Group {
         }
     }
 
-    /// Arms the timer unless it fires early enough: an early timer costs one look, a new one costs each time.
+    /// Arms the timer. Each message of the leader moves the deadline, so the timer follows only before it would cost a wake.
     fn arm(&mut self, due: Option<Instant>, now: Instant) {
         let Some(due) = due else {
             return;
         };
-        if self.deadline.as_ref().is_some_and(|(at, _)| *at <= due) {
+        let suffices = |at: Instant| at <= due && due.since(at) <= at.since(now) / 2;
+        if self.deadline.as_ref().is_some_and(|(at, _)| suffices(*at)) {
             return;
         }
         // The turn took a while since `now`.

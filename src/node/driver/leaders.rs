@@ -16,6 +16,8 @@ pub struct Leaders {
     root_term_since: AtomicU64,
     /// Time since which each shard has no leader. Zero, which no clock returns, while it has one.
     lost_at: [AtomicU64; SHARDS_MAX],
+    /// Milliseconds of each shard's timeout while it has no leader.
+    timeouts_ms: [AtomicU64; SHARDS_MAX],
 }
 
 impl Leaders {
@@ -29,6 +31,11 @@ impl Leaders {
             let lost_at = if has_leader { 0 } else { now.0.max(1) };
             self.lost_at[shard.place()].store(lost_at, Ordering::Release);
         }
+    }
+
+    /// Records the timeout of a shard that has no leader, before [`Self::observe`].
+    pub fn set_timeout(&self, shard: ShardId, timeout: Duration) {
+        self.timeouts_ms[shard.place()].store(timeout.as_millis() as u64, Ordering::Release);
     }
 
     /// Returns the term of the root shard. It never falls.
@@ -49,10 +56,11 @@ impl Leaders {
         self.lost_at[shard.place()].load(Ordering::Acquire) == 0
     }
 
-    /// Returns whether a shard has had no leader for at least `span`.
+    /// Returns whether a shard has had no leader for at least so many of its timeouts.
     #[must_use]
-    pub fn has_lacked_leader(&self, shard: ShardId, span: Duration, now: Instant) -> bool {
+    pub fn has_lacked_leader(&self, shard: ShardId, timeouts: u32, now: Instant) -> bool {
         let lost_at = self.lost_at[shard.place()].load(Ordering::Acquire);
-        lost_at != 0 && now.since(Instant(lost_at)) >= span
+        let timeout_ms = self.timeouts_ms[shard.place()].load(Ordering::Acquire);
+        lost_at != 0 && now.since(Instant(lost_at)) >= timeouts * Duration::from_millis(timeout_ms)
     }
 }

@@ -25,6 +25,8 @@ pub mod pool;
 pub mod preflight;
 pub mod random;
 mod reactor;
+#[expect(unsafe_code, reason = "a socket option that no library knows")]
+pub mod retransmission;
 mod scheduler;
 pub mod signals;
 pub mod stats;

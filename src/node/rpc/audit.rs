@@ -338,6 +338,7 @@ impl Fields<'_> {
             MembershipRequest::Remove(id) | MembershipRequest::Promote(id) => {
                 self.shown("member", id);
             }
+            MembershipRequest::Timeouts { policy, .. } => self.shown("action", policy),
             MembershipRequest::ReadMode(mode) => self.shown("action", format_args!("{mode:?}")),
         }
         if let MembershipRequest::Replace { old, .. } = change {

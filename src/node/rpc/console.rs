@@ -55,7 +55,8 @@ const FILES: [(&str, &str, &str); 11] = [
 /// State that all browsers share. Only background threads take its locks.
 #[derive(Debug)]
 pub struct Console {
-    heartbeat_interval: Duration,
+    /// `--election-timeout`.
+    election_timeout: Duration,
     sampler: Mutex<Sampler>,
     /// Newest first.
     elections: Mutex<VecDeque<Election>>,
@@ -63,9 +64,9 @@ pub struct Console {
 
 impl Console {
     #[must_use]
-    pub fn new(heartbeat_interval: Duration) -> Console {
+    pub fn new(election_timeout: Duration) -> Console {
         Console {
-            heartbeat_interval,
+            election_timeout,
             sampler: Mutex::default(),
             elections: Mutex::default(),
         }
@@ -128,7 +129,6 @@ async fn state_page(
         // A linearizable read would delay the state just when the leader is lost.
         complaint: pages.check(Check::NonLearner).await.err(),
         totals: Totals::read(&edge.config.metrics, edge.clock.now(), edge.clock.wall()),
-        election_timeout: edge.config.election_timeout,
         prefixes: edge.config.prefixes.texts().to_vec(),
     };
     let (console, metrics) = (Arc::clone(console), Arc::clone(&edge.config.metrics));

@@ -113,8 +113,6 @@ pub struct EdgeConfig {
     pub request_size_bytes_max: u64,
     /// `--max-txn-ops`.
     pub transaction_operations_max: usize,
-    /// `--election-timeout`.
-    pub election_timeout: Duration,
     /// The server's own limit for a request: 5 s and two election timeouts.
     pub request_timeout: Duration,
     /// `--max-concurrent-streams`, at most `EDGE_STREAMS_MAX`.
@@ -178,7 +176,6 @@ impl Default for EdgeConfig {
             request_size_bytes_max: REQUEST_SIZE_BYTES_DEFAULT,
             transaction_operations_max: usize::try_from(TXN_OPERATIONS_DEFAULT)
                 .expect("a small number"),
-            election_timeout: Duration::from_secs(1),
             request_timeout: Duration::from_secs(7),
             streams_per_connection_max: EDGE_STREAMS_DEFAULT,
             connections_max: EDGE_CONNECTIONS_DEFAULT,
@@ -333,16 +330,14 @@ impl Edge {
     /// A follower notices at once that its leader has exited, where one of etcd names it for another election timeout. The
     /// clients of that leader arrive in this time, and Kubernetes reads all keys again if its watch is rejected.
     pub(super) fn rejects_leaderless_stream(&self, now: Instant) -> bool {
-        let config = &self.config;
-        config
-            .leaders
-            .has_lacked_leader(ShardId::ROOT, config.election_timeout, now)
+        self.config.leaders.has_lacked_leader(ShardId::ROOT, 1, now)
     }
 
     /// Returns whether open streams that require a leader of this shard end.
     pub(super) fn ends_leaderless_streams(&self, shard: ShardId, now: Instant) -> bool {
-        let span = LEADERLESS_TIMEOUTS_MAX * self.config.election_timeout;
-        self.config.leaders.has_lacked_leader(shard, span, now)
+        self.config
+            .leaders
+            .has_lacked_leader(shard, LEADERLESS_TIMEOUTS_MAX, now)
     }
 
     /// Returns the status of a refusal, with the prefixes of the shards that it names.

@@ -142,6 +142,17 @@ impl Metrics {
             // The root shard has the series of etcd, without a further label.
             let label = (*shard != ShardId::ROOT).then_some(("shard", number.as_str()));
             sheet.add_all(label.as_slice(), shard_rows(own, figures));
+            let source = figures.timeouts.source.to_string();
+            let row = (
+                GAUGE,
+                "kontiki_timeout_source",
+                "Origin of the election timeout in force.",
+                1,
+            );
+            sheet.add_all(
+                &[label.as_slice(), &[("source", &source)]].concat(),
+                vec![row],
+            );
             sheet.add_members(own, label.as_slice(), figures);
         }
         for (core, (clients, turns)) in self.cores().enumerate() {
@@ -197,7 +208,7 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (GAUGE, "etcd_server_proposals_applied_total", "Highest applied index.", status.raft_applied_index),
         (GAUGE, "etcd_server_proposals_pending", "Writes that wait for their commit.", figures.pending_writes),
         (COUNTER, "etcd_server_proposals_failed_total", "Writes that timed out.", counts.late_writes),
-        (COUNTER, "etcd_server_read_indexes_failed_total", "Reads that timed out.", counts.late_reads),
+        (COUNTER, "etcd_server_read_indexes_failed_total", "Reads that timed out or found no quorum.", counts.late_reads),
         (GAUGE, "etcd_server_quota_backend_bytes", "Quota of the keyspace.", status.db_size_quota_bytes.unsigned_abs()),
         (GAUGE, "etcd_mvcc_db_total_size_in_bytes", "Size of the keyspace.", status.db_size_bytes.unsigned_abs()),
         (GAUGE, "etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the keyspace.", status.db_size_in_use_bytes.unsigned_abs()),
@@ -216,7 +227,14 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (GAUGE, "etcd_mvcc_db_open_read_transactions", "Reads that take several turns.", figures.long_reads),
         (GAUGE, "etcd_server_snapshot_apply_in_progress_total", "1 while a checkpoint is received.", figures.is_receiving.into()),
         (GAUGE, "kontiki_leases", "Leases.", figures.leases),
-        (GAUGE, "kontiki_election_timeout_milliseconds", "Shortest wait for a silent leader.", figures.election_timeout_ms),
+        (GAUGE, "kontiki_election_timeout_milliseconds", "Election timeout in force.", figures.timeouts.election_ms),
+        (GAUGE, "kontiki_heartbeat_interval_milliseconds", "Heartbeat interval in force.", figures.timeouts.heartbeat_ms),
+        (GAUGE, "kontiki_peer_retransmission_milliseconds", "Shortest retransmission timeout of TCP between members.", figures.retransmission_ms),
+        (GAUGE, "kontiki_quorum_window_seconds", "Time that the other kontiki_quorum series cover; 0 unless this member leads.", figures.delays.seconds),
+        (GAUGE, "kontiki_quorum_round_trip_usual_microseconds", "Round trip to a majority that occurs in every other second.", figures.delays.round_trip_us_usual),
+        (GAUGE, "kontiki_quorum_round_trip_longest_microseconds", "Longest round trip to a majority, or pause of this leader.", figures.delays.round_trip_us_longest),
+        (GAUGE, "kontiki_quorum_sync_longest_microseconds", "Longest time until this leader and a majority had synced an entry.", figures.delays.commit_us_longest),
+        (GAUGE, "kontiki_leader_priority", "Priority of this member as a leader.", figures.timeouts.priority.into()),
         (GAUGE, "kontiki_term", "Current term.", status.raft_term),
         (GAUGE, "kontiki_feature_level", "Feature level of the cluster.", figures.level.0.into()),
         (GAUGE, "kontiki_pending_requests", "Requests without a response.", figures.pending_requests),

@@ -88,6 +88,8 @@ pub(super) fn shard_settings(
         election_timeout: config.raft.election_timeout,
         heartbeat_interval: config.raft.heartbeat_interval,
         adapts_timeouts: config.raft.adapts_timeouts,
+        leader_priority: config.raft.leader_priority,
+        retransmission_ms: crate::io::retransmission::shortest_ms(),
         pre_vote: config.raft.pre_vote,
         windows: Windows::default(),
         recent_bytes_max: RECENT_ENTRIES_BYTES_MAX,
@@ -134,7 +136,6 @@ pub(super) fn edge_config(
         request_size_bytes_max: config.limits.request_size_bytes_max,
         transaction_operations_max: usize::try_from(config.limits.txn_operations_max)
             .unwrap_or(usize::MAX),
-        election_timeout: config.raft.election_timeout,
         request_timeout: request_time_max(config.raft.election_timeout),
         // etcd's default is no limit at all; every stream costs memory here.
         streams_per_connection_max: match config.limits.concurrent_streams_max {
@@ -160,7 +161,7 @@ pub(super) fn edge_config(
         has_gateway: config.has_gateway,
         has_v2: config.has_v2,
         console: (config.has_console && config.has_gateway)
-            .then(|| Arc::new(crate::rpc::Console::new(config.raft.heartbeat_interval))),
+            .then(|| Arc::new(crate::rpc::Console::new(config.raft.election_timeout))),
         signed_tokens: signed_tokens.map(Arc::new),
         bcrypt_cost: config.auth.bcrypt_cost,
         watch_notify_interval: config.watch_notify_interval,

@@ -39,7 +39,7 @@ pub(super) fn path_of(message: &PeerMessage) -> (Path, Class) {
             }
             _ => (Path::Prompt, Class::Consensus),
         },
-        PeerMessage::Late => (Path::Prompt, Class::Consensus),
+        PeerMessage::Late | PeerMessage::Priority(_) => (Path::Prompt, Class::Consensus),
         PeerMessage::CheckpointOffer { .. } | PeerMessage::CheckpointPosition { .. } => {
             (Path::Ordered, Class::Consensus)
         }
@@ -139,6 +139,7 @@ fn weight(message: &PeerMessage) -> usize {
             PeerMessage::Forwarded { result, .. } => of_client(answer_bytes(result)),
             PeerMessage::Introduce(_)
             | PeerMessage::Late
+            | PeerMessage::Priority(_)
             | PeerMessage::CheckpointOffer { .. }
             | PeerMessage::CheckpointPosition { .. } => 0,
         }

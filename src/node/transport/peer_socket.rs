@@ -17,6 +17,7 @@ use socket2::{Socket, TcpKeepalive};
 
 use super::peer_tls::{Gathering, Records};
 use crate::io::net::{Accepted, TcpStream};
+use crate::io::retransmission;
 use crate::tls::Tls;
 
 /// Least room for one read.
@@ -133,6 +134,7 @@ impl PeerSocket {
 
 /// Makes the kernel end a connection whose other side is silent.
 fn limit_silence(socket: &Socket, silence: Duration) -> io::Result<()> {
+    retransmission::shorten(socket);
     // The user timeout ends a connection with unacknowledged bytes, keepalive an idle one.
     socket.set_tcp_user_timeout(Some(silence))?;
     let probe = (silence / KEEPALIVE_PROBES).max(Duration::from_secs(1));

@@ -486,6 +486,8 @@ fn wrote(response: &Response) -> Option<bool> {
         | Response::Usage(_)
         | Response::Migration { .. }
         | Response::Lease(_)
+        | Response::Timeouts(_)
+        | Response::TimeoutsSet
         | Response::ReadMode(_) => None,
     }
 }

@@ -99,6 +99,7 @@ fn three_members() {
     assert!(all.damage_found > 20 && all.rebuilt > 20, "{all:?}");
     assert!(all.lost_logs > 10 && all.lost_again > 5, "{all:?}");
     assert!(all.membership_changes > 40, "{all:?}");
+    assert!(all.timeout_changes > 3, "{all:?}");
     assert!(all.lease_switches > 3, "{all:?}");
     assert!(all.removals > 10 && all.transfers > 20, "{all:?}");
     assert!(all.foreign_directories > 5, "{all:?}");

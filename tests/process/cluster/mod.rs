@@ -21,5 +21,6 @@ mod readers;
 mod released;
 mod restores;
 mod spread;
+mod timeouts;
 mod tls;
 mod writers;

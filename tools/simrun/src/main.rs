@@ -77,7 +77,7 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 19] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 21] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("held appends", 10_000, |all| all.appends_held),
@@ -89,6 +89,10 @@ const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 19] = [
     ("rebuilt members", 400, |all| all.rebuilt),
     ("membership changes", 2_000, |all| all.membership_changes),
     ("compactions", 20_000, |all| all.compactions),
+    ("changes of the timeouts", 200, |all| all.timeout_changes),
+    ("transfers to a higher priority", 200, |all| {
+        all.priority_transfers
+    }),
     ("switches to lease reads", 200, |all| all.lease_switches),
     ("leaders deposed by hanging disks", 300, |all| {
         all.hung_leaders_left

@@ -87,10 +87,13 @@ fn complete_log_campaigns_instead() {
             transfer: false,
         };
         say(&mut raft, behind, Body::VoteRequest(request), now);
-        raft.tick(now + raft.heartbeat_interval, &mut Vec::new());
+        raft.tick(
+            now + (raft.heartbeat_interval - Duration::from_nanos(1)),
+            &mut Vec::new(),
+        );
         raft.role()
     };
-    assert_eq!(role_after_request(1, at(999)), Role::Follower);
-    assert_eq!(role_after_request(1, at(1_000)), Role::PreCandidate);
-    assert_eq!(role_after_request(2, at(1_000)), Role::Follower);
+    assert_eq!(role_after_request(1, at(899)), Role::Follower);
+    assert_eq!(role_after_request(1, at(900)), Role::PreCandidate);
+    assert_eq!(role_after_request(2, at(900)), Role::Follower);
 }

@@ -85,6 +85,13 @@ impl Shard {
                     Output::TransferAbandoned { to } => self.move_abandoned(to),
                     Output::LeaderChanged(leader) => {
                         self.counts.leader_changes += u64::from(leader.is_some());
+                        if let Some(leader) = leader {
+                            self.group.preference.note_leader(
+                                &self.raft,
+                                leader,
+                                self.requests.pending.now,
+                            );
+                        }
                         self.leases.leader_changed(leader.is_some());
                         self.leader_changed();
                     }
@@ -124,6 +131,7 @@ impl Shard {
     /// The first entries of a term: the no-op that commits what came before, and what this member has
     /// to say about itself.
     fn lead(&mut self) {
+        self.delays.lead(&self.raft, self.requests.pending.now);
         if self.settings.shard == ShardId::ROOT {
             self.lead_leases();
         } else {

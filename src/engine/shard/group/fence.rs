@@ -88,7 +88,7 @@ impl Shard {
             return;
         }
         let leader = (self.raft.leader().unwrap_or_default(), self.raft.term());
-        let mut fence = Fence::new(index, leader, self.settings.election_timeout, now);
+        let mut fence = Fence::new(index, leader, self.raft.timeout_ceiling(), now);
         if self.settings.planted.has(Defect::OutvotedByLeaderAlone) {
             (fence.proves_from, fence.election_timeout) = (now, Duration::ZERO);
         }

@@ -43,7 +43,7 @@ impl Shard {
         }
     }
 
-    fn is_member_at_head(&self, id: MemberId) -> bool {
+    pub(super) fn is_member_at_head(&self, id: MemberId) -> bool {
         self.state
             .cluster
             .members_at_head()

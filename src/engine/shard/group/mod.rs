@@ -2,14 +2,16 @@
 
 pub(crate) mod admission;
 pub(crate) mod consensus;
+pub(crate) mod delays;
 pub(crate) mod fence;
 mod held;
 pub(crate) mod install;
 pub(crate) mod level;
 mod pace;
 pub(crate) mod peers;
+mod priority;
 pub(crate) mod recent;
-pub(crate) mod timeouts;
+mod timeouts;
 mod traffic;
 pub(crate) mod transfer;
 
@@ -20,6 +22,7 @@ use self::held::Held;
 use self::level::AnnouncedLevels;
 use self::pace::Pace;
 use self::peers::Sending;
+use self::priority::Preference;
 use self::recent::Recent;
 use self::traffic::Traffic;
 use self::transfer::Transfers;
@@ -53,6 +56,9 @@ pub(crate) struct Group {
     held: Held,
     /// Number of changes of the members when `held` was last reset.
     held_for: u64,
+    /// That number when consensus last got its timeouts and priorities.
+    timing_for: Option<u64>,
+    preference: Preference,
     /// Digest of the leader, at an index that is not committed here yet.
     pub(crate) compare: Option<StateDigest>,
     /// Set once the state differs from the leader's.
@@ -87,6 +93,8 @@ impl Group {
             traffic: Traffic::default(),
             held: Held::default(),
             held_for: 0,
+            timing_for: None,
+            preference: Preference::default(),
             refused_peers: BTreeSet::new(),
         }
     }

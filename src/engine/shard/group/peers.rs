@@ -264,6 +264,7 @@ impl Shard {
                 self.group.pace.note_forward(from, now);
                 self.take_forward(origin, now + patience, user, body);
             }
+            PeerMessage::Priority(priority) => self.log_priority(from, priority),
             PeerMessage::Late => self.group.pace.note_late(from, now),
             PeerMessage::Forwarded {
                 request,
@@ -333,8 +334,16 @@ impl Shard {
             }
             _ => VecDeque::new(),
         };
+        let is_round_trip = matches!(message.body, Body::HeartbeatResponse(_));
+        if message.body == Body::TimeoutNow {
+            self.delays.forget(from);
+        }
         self.raft.step(from, message, now, &mut self.outputs);
         self.follow_raft(incoming);
+        self.delays.note_message(&self.raft, from, now);
+        if is_round_trip {
+            self.delays.note_heartbeat_response(&self.raft, now);
+        }
     }
 
     /// Whether the leader's entries may come: neither the disk nor the apply is far behind.

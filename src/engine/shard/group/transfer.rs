@@ -176,7 +176,7 @@ impl Shard {
             progress.is_some_and(|progress| progress.state == ProgressState::Checkpoint)
         });
         let newest = self.checkpoint_to_send();
-        let attempt_span = self.settings.election_timeout;
+        let attempt_span = self.raft.timeout_ceiling();
         let entry_bytes = self.storage.log.entry_bytes();
         let Transfers { to, attempt, .. } = &mut self.group.transfers;
         for (&to, transfer) in to {

@@ -1,4 +1,4 @@
-//! Changes of the members, of the read mode and of the leader, on request.
+//! Changes of the members, of the read mode, of the timeouts and of the leader, on request.
 //!
 //! A change is checked against the head and becomes one entry. Its response waits for the commit. One change is in
 //! flight at a time (Raft dissertation, section 4.1). Later ones wait here in order, and go to the next leader with the
@@ -215,6 +215,7 @@ impl Shard {
         let id = match request {
             MembershipRequest::Add { id, .. } | MembershipRequest::Replace { id, .. } => id,
             MembershipRequest::ReadMode(mode) => return Response::ReadMode(*mode),
+            MembershipRequest::Timeouts { .. } => return Response::TimeoutsSet,
             MembershipRequest::Remove(_)
             | MembershipRequest::Promote(_)
             | MembershipRequest::Update { .. } => return Response::MembersChanged(members),
@@ -272,6 +273,15 @@ impl Shard {
                 }
             }
             MembershipRequest::ReadMode(mode) => ClusterChange::ReadMode(*mode),
+            MembershipRequest::Timeouts { .. } if !self.may_write(Feature::TimeoutPolicy) => {
+                return Err(Refusal::OldBuild);
+            }
+            &MembershipRequest::Timeouts { policy, force } => {
+                if !force {
+                    self.check_timeouts(policy)?;
+                }
+                ClusterChange::Timeouts(policy)
+            }
         };
         if let Some(raft_change) = change.raft_change() {
             self.raft.check_change(&raft_change).map_err(refusal)?;

@@ -79,6 +79,7 @@ pub(crate) fn of_local(request: LocalRequest, check: Check<'_>) -> Verdict {
         LocalRequest::Status
         | LocalRequest::MemberList
         | LocalRequest::ReadMode
+        | LocalRequest::Timeouts
         | LocalRequest::Shards
         | LocalRequest::User => Need::AnyUser,
         LocalRequest::MoveLeader(_)

@@ -174,7 +174,7 @@ impl Shard {
             .pending
             .now
             .since(self.sharding.following.checked)
-            >= timeouts * self.settings.election_timeout
+            >= timeouts * self.raft.timeout_ceiling()
     }
 
     /// Hands over if this member's replica of the root shard lags, so that the whole shard does not wait for it.

@@ -135,6 +135,12 @@ impl Shard {
                 .filter(may_leave)
                 .map(MembershipRequest::Remove),
         );
+        if root.timeout_policy != cluster.timeout_policy_at_head() {
+            changes.push(MembershipRequest::Timeouts {
+                policy: root.timeout_policy,
+                force: true,
+            });
+        }
         if root.read_mode != self.raft.membership().read_mode {
             changes.push(MembershipRequest::ReadMode(root.read_mode));
         }
@@ -161,7 +167,8 @@ impl Shard {
             .any(|id| is_small || both_respond(id))
     }
 
-    /// Moves the leadership of shard n to the nth voter behind the leader of the root shard.
+    /// Moves the leadership of shard n to the nth voter behind the leader of the root shard. Only voters with the
+    /// priority of this leader count.
     pub(super) fn balance_leaders(&mut self, now: Instant) {
         let wanted = self
             .wanted_leader()
@@ -181,7 +188,7 @@ impl Shard {
         } else {
             0
         };
-        if now.since(since) >= self.settings.election_timeout * (BALANCE_TIMEOUTS << doublings)
+        if now.since(since) >= self.raft.timeout_ceiling() * (BALANCE_TIMEOUTS << doublings)
             && self.raft.transfer_leader(Some(to), now).is_ok()
         {
             *successor = None;
@@ -191,12 +198,10 @@ impl Shard {
 
     fn wanted_leader(&self) -> Option<MemberId> {
         let root = self.sharding.following.group.as_ref()?;
-        let voters = &self.raft.membership().voters;
-        let first = voters.iter().position(|id| Some(*id) == root.leader)?;
-        voters
-            .iter()
-            .copied()
-            .cycle()
-            .nth(first + self.id().place())
+        let priority = self.raft.priority(self.raft.id());
+        let voters = self.raft.membership().voters.iter().copied();
+        let equals = voters.filter(|id| self.raft.priority(*id) == priority);
+        let first = equals.clone().position(|id| Some(id) == root.leader)?;
+        equals.cycle().nth(first + self.id().place())
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::base::timeouts::TimeoutPolicy;
 use crate::base::{Index, LeaseId, MemberId, ShardId};
 use crate::keyspace::auth::{AuthTable, TokenDigest};
 use crate::keyspace::leases::Grant;
@@ -46,6 +47,7 @@ pub(super) struct RootGroup {
     pub(super) leaving: BTreeSet<MemberId>,
     pub(super) leader: Option<MemberId>,
     pub(super) read_mode: ReadMode,
+    pub(super) timeout_policy: TimeoutPolicy,
 }
 
 impl Shard {
@@ -89,6 +91,7 @@ impl Shard {
                 leaving: cluster.leaving().clone(),
                 leader: self.raft.leader(),
                 read_mode: cluster.read_mode(),
+                timeout_policy: cluster.timeout_policy(),
             },
         }
     }

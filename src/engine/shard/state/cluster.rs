@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::migration::Migration;
 use super::revision_pairs::{RevisionPair, RevisionPairs};
 use super::tokens::Tokens;
+use crate::base::timeouts::TimeoutPolicy;
 use crate::base::{FeatureLevel, Incarnation, Index, MemberId};
 use crate::keyspace::auth::{self, AuthTable};
 use crate::raft::{Change, Membership, ReadMode};
@@ -82,9 +83,18 @@ pub enum ClusterChange {
     /// The founding number of the history id.
     Founding(u64),
     /// A prefix shard notes a pair of revisions, and forgets those up to its floor.
-    Revisions { pair: RevisionPair, floor: i64 },
+    Revisions {
+        pair: RevisionPair,
+        floor: i64,
+    },
     /// The migration from another cluster has a new state.
     Migration(Migration),
+    Timeouts(TimeoutPolicy),
+    /// A member reports its `--leader-priority`.
+    Priority {
+        id: MemberId,
+        priority: u32,
+    },
 }
 
 /// One copy of the state.
@@ -101,6 +111,8 @@ struct Copy {
     leaving: BTreeSet<MemberId>,
     root_auth: Index,
     silence_ms: u64,
+    timeout_policy: TimeoutPolicy,
+    priorities: BTreeMap<MemberId, u32>,
     founding: u64,
     migration: Migration,
     revisions: RevisionPairs,
@@ -137,6 +149,7 @@ impl Copy {
                 self.alarms.retain(|alarm| alarm.member != *id);
                 self.removed.insert(*id);
                 self.leaving.remove(id);
+                self.priorities.remove(id);
                 // A learner still gets the vote that it was promised.
                 self.replacements.remove(id);
                 let members = &self.members;
@@ -168,6 +181,10 @@ impl Copy {
             ClusterChange::Founding(number) => self.founding = *number,
             ClusterChange::Migration(migration) => self.migration = *migration,
             ClusterChange::Silence(ms) => self.silence_ms = *ms,
+            ClusterChange::Timeouts(policy) => self.timeout_policy = *policy,
+            ClusterChange::Priority { id, priority } => {
+                self.priorities.insert(*id, *priority);
+            }
             ClusterChange::RootAuth(index) => self.root_auth = *index,
             ClusterChange::Revisions { pair, floor } => self.revisions.push(*pair, *floor),
             ClusterChange::Downgraded(is_enabled) => self.is_downgraded = *is_enabled,
@@ -236,6 +253,8 @@ impl ClusterChange {
             | ClusterChange::MemberLeaves(_)
             | ClusterChange::RootAuth(_)
             | ClusterChange::Silence(_)
+            | ClusterChange::Timeouts(_)
+            | ClusterChange::Priority { .. }
             | ClusterChange::Founding(_)
             | ClusterChange::Migration(_)
             | ClusterChange::Revisions { .. }
@@ -357,6 +376,8 @@ impl ClusterState {
             leaving,
             root_auth,
             silence_ms,
+            timeout_policy,
+            priorities,
             founding,
             migration,
             revisions,
@@ -401,6 +422,12 @@ impl ClusterState {
                 .map(|&pair| ClusterChange::Revisions { pair, floor: 0 }),
         );
         changes.extend((*silence_ms > 0).then_some(ClusterChange::Silence(*silence_ms)));
+        if *timeout_policy != TimeoutPolicy::Flags {
+            changes.push(ClusterChange::Timeouts(*timeout_policy));
+        }
+        for (&id, &priority) in priorities {
+            changes.push(ClusterChange::Priority { id, priority });
+        }
         changes.extend((*founding > 0).then_some(ClusterChange::Founding(*founding)));
         let has_started = *migration != Migration::default();
         changes.extend(has_started.then_some(ClusterChange::Migration(*migration)));
@@ -451,6 +478,18 @@ impl ClusterState {
 
     pub(crate) fn silence_ms_at_head(&self) -> u64 {
         self.head.silence_ms
+    }
+
+    pub(crate) fn timeout_policy(&self) -> TimeoutPolicy {
+        self.committed.timeout_policy
+    }
+
+    pub(crate) fn timeout_policy_at_head(&self) -> TimeoutPolicy {
+        self.head.timeout_policy
+    }
+
+    pub(crate) fn priorities_at_head(&self) -> &BTreeMap<MemberId, u32> {
+        &self.head.priorities
     }
 
     pub(crate) fn root_auth_at_head(&self) -> Index {

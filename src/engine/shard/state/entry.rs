@@ -8,6 +8,7 @@ use rkyv::{Archive, Serialize};
 
 use super::migration::Migration;
 use super::revision_pairs::RevisionPair;
+use crate::base::timeouts::{FixedTimeouts, InvalidTimeouts, TimeoutPolicy};
 use crate::base::{FeatureLevel, Incarnation, Index, MemberId, Term};
 use crate::keyspace::auth;
 use crate::keyspace::effects::{ArchivedEffect, Effect};
@@ -159,6 +160,16 @@ pub(crate) enum ClusterEffect {
         number: u64,
     },
     Migration(Box<Migration>),
+    TimeoutsOfFlags,
+    TimeoutsAuto,
+    TimeoutsFixed {
+        heartbeat_ms: u64,
+        election_ms: u64,
+    },
+    Priority {
+        id: u64,
+        priority: u32,
+    },
 }
 
 // Archives of earlier builds are read with these types.
@@ -220,6 +231,15 @@ impl From<&ClusterChange> for ClusterEffect {
             ClusterChange::MemberLeaves(id) => ClusterEffect::MemberLeaves { id: id.0 },
             &ClusterChange::Founding(number) => ClusterEffect::Founding { number },
             &ClusterChange::Migration(state) => ClusterEffect::Migration(Box::new(state)),
+            ClusterChange::Timeouts(TimeoutPolicy::Flags) => ClusterEffect::TimeoutsOfFlags,
+            ClusterChange::Timeouts(TimeoutPolicy::Auto) => ClusterEffect::TimeoutsAuto,
+            ClusterChange::Timeouts(TimeoutPolicy::Fixed(fixed)) => ClusterEffect::TimeoutsFixed {
+                heartbeat_ms: fixed.heartbeat_ms(),
+                election_ms: fixed.election_ms(),
+            },
+            &ClusterChange::Priority { id, priority } => {
+                ClusterEffect::Priority { id: id.0, priority }
+            }
             &ClusterChange::Silence(ms) => ClusterEffect::Silence { ms },
             ClusterChange::RootAuth(index) => ClusterEffect::RootAuth { index: index.0 },
             &ClusterChange::Revisions {
@@ -249,6 +269,8 @@ pub(crate) enum EntryError {
     /// The change of users or roles is unknown.
     #[error("unknown kind of change to users or roles")]
     Auth,
+    #[error(transparent)]
+    Timeouts(#[from] InvalidTimeouts),
     /// Only later builds know the level.
     #[error("the cluster has feature level {0}, and this build supports levels up to {known}", known = FeatureLevel::NEWEST)]
     FeatureLevel(FeatureLevel),
@@ -342,6 +364,19 @@ impl TryFrom<&ArchivedClusterEffect> for ClusterChange {
                 let Ok(state) = rkyv::deserialize::<Migration, Infallible>(state.get());
                 ClusterChange::Migration(state)
             }
+            ArchivedClusterEffect::TimeoutsOfFlags => ClusterChange::Timeouts(TimeoutPolicy::Flags),
+            ArchivedClusterEffect::TimeoutsAuto => ClusterChange::Timeouts(TimeoutPolicy::Auto),
+            ArchivedClusterEffect::TimeoutsFixed {
+                heartbeat_ms,
+                election_ms,
+            } => {
+                let fixed = FixedTimeouts::new(heartbeat_ms.to_native(), election_ms.to_native())?;
+                ClusterChange::Timeouts(TimeoutPolicy::Fixed(fixed))
+            }
+            ArchivedClusterEffect::Priority { id, priority } => ClusterChange::Priority {
+                id: MemberId(id.to_native()),
+                priority: priority.to_native(),
+            },
             ArchivedClusterEffect::Silence { ms } => ClusterChange::Silence(ms.to_native()),
             ArchivedClusterEffect::RootAuth { index } => {
                 ClusterChange::RootAuth(Index(index.to_native()))

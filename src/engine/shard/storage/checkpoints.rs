@@ -523,7 +523,7 @@ impl Shard {
         let others = self.raft.membership().members().filter(|&id| id != own);
         let needs = |id| {
             let progress = self.raft.progress(id)?;
-            let heard = now.since(progress.last_heard) <= self.settings.election_timeout;
+            let heard = now.since(progress.last_heard) <= self.raft.timeout_ceiling();
             let served = progress.state != ProgressState::Checkpoint && !progress.lost_entries;
             (heard && served).then_some(progress.matched)
         };

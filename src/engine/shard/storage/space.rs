@@ -109,7 +109,7 @@ impl Shard {
             self.report_disk_space(is_full, now);
             return;
         };
-        let is_lasting = now.since(since) >= self.settings.election_timeout;
+        let is_lasting = now.since(since) >= self.raft.disk_timeout();
         if is_lasting && !self.storage.space.handed_over && self.may_hand_over() {
             self.storage.space.handed_over = true;
             // Without a successor this member goes on leading.

@@ -47,6 +47,7 @@ impl SyncWatch {
 impl Shard {
     /// The driver is asked to write and sync.
     pub(in crate::shard) fn sync_begins(&mut self, now: Instant) {
+        self.delays.commit_begins(&self.raft, now);
         self.storage.sync.under_way = Some(Sync {
             began: now,
             looked: now,
@@ -80,7 +81,7 @@ impl Shard {
         let Some(sync) = &mut self.storage.sync.under_way else {
             return;
         };
-        let between_looks = self.settings.election_timeout / 4;
+        let between_looks = self.raft.disk_timeout() / 4;
         let since = now.since(sync.looked);
         if since < between_looks {
             return;

@@ -71,6 +71,16 @@ impl Story {
             "timeout" => {
                 self.cluster.now = self.cluster.now + 2 * ELECTION_TIMEOUT;
                 self.cluster.tick(id(1));
+                // A follower takes the late tick for a pause of its own, and waits for one more heartbeat.
+                let (later, mut waits) = (self.cluster.now + HEARTBEAT_INTERVAL, false);
+                self.cluster.with(id(1), |raft, _, _| {
+                    waits = raft.role() == kontiki_engine::raft::Role::Follower
+                        && raft.next_deadline() == Some(later);
+                });
+                if waits {
+                    self.cluster.now = later;
+                    self.cluster.tick(id(1));
+                }
             }
             "heartbeat" => {
                 self.cluster.now = self.cluster.now + HEARTBEAT_INTERVAL;

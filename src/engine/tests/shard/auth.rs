@@ -215,7 +215,8 @@ fn grant_of_a_deposed_leader_is_undone() {
     let before = at_head(&group);
     group.cut_off.insert(old);
     group.ask(old, grant("one", Access::Read, "b", "").into());
-    group.run(5 * SECOND);
+    // A grant whose client still waits would go to the next leader.
+    group.run(crate::driver::PATIENCE + SECOND);
     assert_ne!(at_head(&group), before);
     assert_eq!(
         group.error_of(old, &user("ann"), get("b", true)),

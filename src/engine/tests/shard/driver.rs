@@ -128,6 +128,8 @@ pub(crate) fn settings() -> Settings {
         shard: ShardId(0),
         prefixes: Prefixes::default(),
         adapts_timeouts: false,
+        retransmission_ms: 20,
+        leader_priority: 1,
         identity: Identity {
             cluster: CLUSTER,
             member: MEMBER,

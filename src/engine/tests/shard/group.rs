@@ -223,8 +223,8 @@ fn every_member_serves() {
     assert_eq!(names, ["m1", "m2", "m3"]);
 }
 
-/// Goal: what a leader appended while it was cut off is gone: its client is told that it may be, the others go on, and it
-/// follows them when it is back. An answer without an entry that it could not confirm is not given.
+/// Goal: a leader that is cut off gives no response, with or without an entry. When it is back it follows the others, and
+/// its write takes effect after theirs.
 #[test]
 fn old_leader_follows() {
     let mut group = Group::start(3, 1 << 20);
@@ -233,23 +233,20 @@ fn old_leader_follows() {
         .call(old, put("a", "1"))
         .expect("a healthy group answers");
     group.cut_off.insert(old);
-    let lost = group.ask(old, put("a", "lost"));
+    let cut = group.ask(old, put("a", "cut"));
     let compare = group.ask(old, never_true());
     group.settle();
     group.run(Duration::from_secs(4));
     let new = group.leader();
     assert_ne!(new, old);
     group.call(new, put("a", "2")).expect("a majority answers");
-    assert_eq!(
-        group.member(old).take(compare).expect("answered").1.err(),
-        Some(Refusal::LeaderChanged)
-    );
+    assert!(group.member(old).take(compare).is_none());
+    assert!(group.member(old).take(cut).is_none());
     group.cut_off.clear();
     group.run(Duration::from_secs(1));
-    let answer = group.member(old).take(lost).expect("answered").1;
-    // The leader cannot know whether another member holds the entry.
-    assert_eq!(answer.err(), Some(Refusal::TimedOut));
-    assert_eq!(group.contents(old), [pair("a", "2")]);
+    let (revision, result) = group.member(old).take(cut).expect("answered");
+    assert_eq!((revision, result.err()), (4, None));
+    assert_eq!(group.contents(old), [pair("a", "cut")]);
     group.assert_same();
 }
 
@@ -343,7 +340,7 @@ fn why_it_took_too_long() {
     let read = group.ask(new, Request::from(ReadRequest::MemberList));
     group.run(PATIENCE);
     assert_eq!(told(&mut group, (new, write)), Refusal::NoLeaderInTime);
-    assert_eq!(told(&mut group, (new, read)), Refusal::TimedOut);
+    assert_eq!(told(&mut group, (new, read)), Refusal::NoLeader);
 }
 
 /// Goal: a follower that stops comes to rest while its leader goes on to write: it takes no entries any more, and the

@@ -21,6 +21,7 @@ mod read_mode;
 mod reclaim;
 mod space;
 mod stall;
+mod timeouts;
 
 use bytes::Bytes;
 use kontiki_engine::base::MemberId;

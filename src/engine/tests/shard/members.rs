@@ -360,12 +360,12 @@ fn one_at_a_time() {
     group.run(SECOND);
     let result =
         |group: &mut Group, number| group.member(leader).take(number).map(|(_, result)| result);
-    // Its entry was cut off, but another member may still hold it.
+    // Its entry was cut, so it is retried once the next leader has committed.
     assert_eq!(
         result(&mut group, first).map(|result| result.err()),
-        Some(Some(Refusal::TimedOut))
+        Some(None)
     );
-    // The learner is still there, and there may be one.
+    // The second change did not wait for that, and there may be only one learner.
     assert_eq!(
         result(&mut group, second).map(|result| result.err()),
         Some(Some(Refusal::Membership(No::TooManyLearners)))

@@ -26,6 +26,97 @@ pub struct ReadModeResponse {
     pub mode: i32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeoutPolicy {
+    #[prost(enumeration = "timeout_policy::Kind", tag = "1")]
+    pub kind: i32,
+    /// Both only for FIXED.
+    #[prost(uint64, tag = "2")]
+    pub heartbeat_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub election_ms: u64,
+}
+/// Nested message and enum types in `TimeoutPolicy`.
+pub mod timeout_policy {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Unspecified = 0,
+        /// Each member follows its flags.
+        Flags = 1,
+        /// The leader adapts the election timeout, up to that of the flags.
+        Auto = 2,
+        Fixed = 3,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "KIND_UNSPECIFIED",
+                Self::Flags => "FLAGS",
+                Self::Auto => "AUTO",
+                Self::Fixed => "FIXED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_UNSPECIFIED" => Some(Self::Unspecified),
+                "FLAGS" => Some(Self::Flags),
+                "AUTO" => Some(Self::Auto),
+                "FIXED" => Some(Self::Fixed),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeoutsRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeoutsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, optional, tag = "2")]
+    pub policy: ::core::option::Option<TimeoutPolicy>,
+    #[prost(uint64, tag = "3")]
+    pub heartbeat_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub election_ms: u64,
+    /// Origin of the election timeout: flags, adaptive, set, lease-reads or back-off.
+    #[prost(string, tag = "5")]
+    pub source: ::prost::alloc::string::String,
+    /// Shortest election timeout that the measured delays allow. Zero unless the member leads.
+    #[prost(uint64, tag = "6")]
+    pub shortest_election_ms: u64,
+    #[prost(uint32, tag = "7")]
+    pub leader_priority: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetTimeoutsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub policy: ::core::option::Option<TimeoutPolicy>,
+    /// Accepts an election timeout below the shortest one.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetTimeoutsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShardsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardsResponse {

@@ -1,6 +1,6 @@
 //! Protobuf messages of etcd's API and of our own calls, generated from `proto/` and checked in.
 //!
-//! Never edited by hand: `REWRITE=1 cargo test --test rpc_pb` writes them, and a plain run of that test
+//! Never edited by hand: `REWRITE=1 cargo test -p kontiki-client-tests --test generated` writes them, and a plain run
 //! compares. Below `api` nothing names these types: requests are `keyspace::request` and
 //! `shard::event`.
 

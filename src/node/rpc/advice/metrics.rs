@@ -23,6 +23,12 @@ impl Metrics {
         })
     }
 
+    /// Returns the value of a label in the first series of a metric.
+    #[must_use]
+    pub fn label(&self, metric: &str, name: &str) -> Option<&str> {
+        label(self.series(metric).next()?.0, name)
+    }
+
     /// Returns the values of two metrics in the shard in which their ratio is highest.
     #[must_use]
     pub fn highest_ratio(&self, part: &str, whole: &str) -> Option<(f64, f64)> {

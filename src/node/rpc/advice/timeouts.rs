@@ -1,20 +1,56 @@
-//! From the round trips and syncs in the metrics of members to the timeouts that suit them.
+//! From the metrics of members to the timeouts that suit them.
+//!
+//! The advice follows the recent delays of a majority, which leaders report. Without such a leader, as with etcd, it
+//! follows the histograms since the start of the members.
 
-use kontiki_engine::base::advice::{Advice, Latencies, TAIL, USUAL};
+use std::fmt;
+
+use kontiki_engine::base::advice::{
+    Advice, Latencies, RETRANSMISSION_MS_DEFAULT, TAIL, USUAL, WINDOW_MINUTES,
+};
 
 use super::histogram::Histogram;
 use super::metrics::Metrics;
 
-/// With fewer samples, the advice comes with a warning.
-pub const SAMPLES_ADVISED: u64 = 10_000;
+/// With fewer samples, an advice from histograms comes with a warning.
+const SAMPLES_ADVISED: u64 = 10_000;
 /// Quantiles that are shown for each link and disk.
 pub const SHARES: [f64; 3] = [0.5, USUAL, TAIL];
 
-/// Delays since the start of the members, each with the caller's name for its link or disk.
 #[derive(Default)]
 pub struct Delays {
+    /// Delays since the start of the members, each with the caller's name for its link or disk.
     pub links: Vec<(String, Histogram)>,
     pub disks: Vec<(String, Histogram)>,
+    /// `None` unless a leader reports such delays.
+    pub recent: Option<Recent>,
+    retransmission_ms: u64,
+}
+
+/// Highest figures among the leaders of all shards.
+#[derive(Default)]
+pub struct Recent {
+    seconds: f64,
+    round_trip_ms_usual: f64,
+    round_trip_ms_longest: f64,
+    commit_ms_longest: f64,
+}
+
+impl fmt::Display for Recent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "Between the leader and a majority, in the last {} s:",
+            self.seconds
+        )?;
+        writeln!(f, "{:10.1} ms  usual round trip", self.round_trip_ms_usual)?;
+        writeln!(
+            f,
+            "{:10.1} ms  longest round trip, or pause of the leader",
+            self.round_trip_ms_longest
+        )?;
+        write!(f, "{:10.1} ms  longest sync", self.commit_ms_longest)
+    }
 }
 
 impl Delays {
@@ -23,6 +59,33 @@ impl Delays {
         let links = Histogram::parse(page, "etcd_network_peer_round_trip_time_seconds");
         let named = links.into_iter().map(|(peer, link)| (name(peer), link));
         self.links.extend(named);
+        let highest = |name| page.series(name).map(|(_, value)| value).reduce(f64::max);
+        let retransmission_ms = highest("kontiki_peer_retransmission_milliseconds");
+        let retransmission_ms = retransmission_ms.map_or(RETRANSMISSION_MS_DEFAULT, |ms| ms as u64);
+        self.retransmission_ms = self.retransmission_ms.max(retransmission_ms);
+        let Some(seconds) =
+            highest("kontiki_quorum_window_seconds").filter(|seconds| *seconds > 0.0)
+        else {
+            return;
+        };
+        let recent = self.recent.get_or_insert_default();
+        recent.seconds = recent.seconds.max(seconds);
+        for (ms, name) in [
+            (
+                &mut recent.round_trip_ms_usual,
+                "kontiki_quorum_round_trip_usual_microseconds",
+            ),
+            (
+                &mut recent.round_trip_ms_longest,
+                "kontiki_quorum_round_trip_longest_microseconds",
+            ),
+            (
+                &mut recent.commit_ms_longest,
+                "kontiki_quorum_sync_longest_microseconds",
+            ),
+        ] {
+            *ms = ms.max(highest(name).unwrap_or(f64::INFINITY) / 1e3);
+        }
     }
 
     /// Adds the syncs of a member. Returns false if it reports none.
@@ -40,18 +103,35 @@ impl Delays {
     /// Returns `None` if no valid timeout is long enough.
     #[must_use]
     pub fn advice(&self) -> Option<Advice> {
+        let [round_trip_ms_usual, round_trip_ms_tail, sync_ms_tail] = match &self.recent {
+            Some(recent) => [
+                recent.round_trip_ms_usual,
+                recent.round_trip_ms_longest,
+                recent.commit_ms_longest,
+            ],
+            None => [
+                slowest(&self.links, USUAL),
+                slowest(&self.links, TAIL),
+                slowest(&self.disks, TAIL),
+            ],
+        };
         Advice::new(Latencies {
-            round_trip_ms_usual: slowest(&self.links, USUAL),
-            round_trip_ms_tail: slowest(&self.links, TAIL),
-            sync_ms_tail: slowest(&self.disks, TAIL),
+            round_trip_ms_usual,
+            round_trip_ms_tail,
+            sync_ms_tail,
+            retransmission_ms: self.retransmission_ms,
         })
     }
 
-    /// Returns whether a link or a disk has fewer than [`SAMPLES_ADVISED`] samples.
+    /// Returns whether the measurement may have missed rare stalls.
     #[must_use]
     pub fn lacks_samples(&self) -> bool {
-        self.rows()
-            .any(|(_, histogram)| histogram.count() < SAMPLES_ADVISED)
+        match &self.recent {
+            Some(recent) => recent.seconds < 60.0 * (WINDOW_MINUTES - 1) as f64,
+            None => self
+                .rows()
+                .any(|(_, histogram)| histogram.count() < SAMPLES_ADVISED),
+        }
     }
 
     /// Returns the sum of the medians of the slowest link and the slowest disk.

@@ -1,7 +1,6 @@
 //! The JSON of `/ui/state`. Runs on a background thread. `assets/api.js` has its type for the browser.
 
 use std::sync::PoisonError;
-use std::time::Duration;
 
 use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::shard::event::{Identity, Member};
@@ -27,7 +26,6 @@ pub(super) struct Gathered {
     /// Reason why this member has no vote.
     pub(super) complaint: Option<String>,
     pub(super) totals: Totals,
-    pub(super) election_timeout: Duration,
     pub(super) prefixes: Vec<String>,
 }
 
@@ -60,9 +58,10 @@ impl Console {
             "members": members(&facts, root),
             "problems": facts.problems(),
             "warnings": facts.warnings(),
-            "heartbeat_ms": self.heartbeat_interval.as_millis() as u64,
-            "election_ms": gathered.election_timeout.as_millis() as u64,
-            "adapted_election_ms": root.election_timeout_ms,
+            "heartbeat_ms": root.timeouts.heartbeat_ms,
+            "election_ms": self.election_timeout.as_millis() as u64,
+            "adapted_election_ms": root.timeouts.election_ms,
+            "timeout_source": root.timeouts.source.to_string(),
             "delays": delays(&facts.metrics, own),
             "elections": self.elections(),
             "sample": sampler.sample(gathered.totals, metrics),

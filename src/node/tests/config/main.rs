@@ -615,3 +615,18 @@ proptest::proptest! {
         let _ = config::parse(&flagged, &[], None);
     }
 }
+
+/// Goal: timeouts adapt unless the user has chosen them.
+#[test]
+fn timeouts_adapt_by_default() {
+    for (line, expected) in [
+        ("", true),
+        ("--adaptive-timeouts=false", false),
+        ("--election-timeout=1000", false),
+        ("--heartbeat-interval=50", false),
+        ("--pre-vote=false", false),
+        ("--election-timeout=2000 --adaptive-timeouts", true),
+    ] {
+        assert_eq!(run(line).raft.adapts_timeouts, expected, "{line}");
+    }
+}

@@ -647,6 +647,7 @@ fn streams_that_want_a_leader() {
                     finish(response).await.unwrap().message
                 })
             };
+            leaders.set_timeout(ShardId::ROOT, SECOND);
             leaders.observe(ShardId::ROOT, Term(7), false, Instant(1));
             let during_election = open("true");
             settle().await;

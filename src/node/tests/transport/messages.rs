@@ -91,6 +91,7 @@ pub(crate) fn all(version: u8) -> Vec<(String, PeerMessage)> {
     add("checkpoint block".into(), block(&[0xc4; 21]));
     if version > 1 {
         add("late".into(), PeerMessage::Late);
+        add("priority".into(), PeerMessage::Priority(7));
         add(
             "forward in any term".into(),
             PeerMessage::Forward {

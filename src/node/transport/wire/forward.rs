@@ -55,7 +55,7 @@ enum Outcome {
 }
 
 /// Numbers of refusals. A number is never used again for another one.
-const REFUSALS: [(u8, Refusal); 63] = [
+const REFUSALS: [(u8, Refusal); 64] = [
     (1, Refusal::NoLeader),
     (2, Refusal::LeaderChanged),
     (3, Refusal::TimedOut),
@@ -68,6 +68,7 @@ const REFUSALS: [(u8, Refusal); 63] = [
     (10, Refusal::DowngradeTarget),
     (11, Refusal::Downgraded),
     (12, Refusal::LeaderFailedInEvaluation),
+    (13, Refusal::TimeoutTooShort),
     (20, Refusal::Keyspace(KeyspaceError::KeyNotFound)),
     (21, Refusal::Keyspace(KeyspaceError::LeaseNotFound)),
     (22, Refusal::Keyspace(KeyspaceError::Compacted)),

@@ -52,6 +52,7 @@ const KIND_CHECKPOINT_BLOCK: u8 = 6;
 const KIND_CHECKPOINT_POSITION: u8 = 7;
 const KIND_USER_FORWARD: u8 = 8;
 const KIND_LATE: u8 = 9;
+const KIND_PRIORITY: u8 = 10;
 
 /// A client's write on its way to the leader, in version 1.
 #[derive(Archive, Serialize)]
@@ -138,6 +139,9 @@ pub fn encode(
             let body: raft::Message = message.to_mirror();
             encoder.frame(label(KIND_RAFT), &body, records, buffer)
         }
+        PeerMessage::Priority(priority) => {
+            encoder.frame(label(KIND_PRIORITY), priority, &[], buffer)
+        }
         PeerMessage::Late => encoder.frame(label(KIND_LATE), &0_u8, &[], buffer),
         PeerMessage::Introduce(member) => {
             let body: Member = member.to_mirror();
@@ -170,7 +174,9 @@ pub fn encode(
                 | WriteRequest::CatchUp(_)
                 | WriteRequest::V2(_)
                 | WriteRequest::Migrate(_)
-                | WriteRequest::Membership(MembershipRequest::Replace { .. }),
+                | WriteRequest::Membership(
+                    MembershipRequest::Replace { .. } | MembershipRequest::Timeouts { .. },
+                ),
             ..
         } => Err(EncodeError::Body),
         // Its receiver would take the connection for broken.
@@ -255,6 +261,7 @@ pub fn attachment(message: &PeerMessage) -> &[Bytes] {
         PeerMessage::CheckpointBlock { block, .. } => std::slice::from_ref(&block.bytes),
         PeerMessage::Introduce(_)
         | PeerMessage::Late
+        | PeerMessage::Priority(_)
         | PeerMessage::Forward { .. }
         | PeerMessage::Forwarded { .. }
         | PeerMessage::CheckpointOffer { .. }
@@ -279,6 +286,9 @@ pub fn decode(frame: &Frame, version: u8, shard: ShardId) -> Result<PeerMessage,
     }
     match frame.header.kind {
         KIND_RAFT => decode_raft(frame),
+        KIND_PRIORITY => Ok(PeerMessage::Priority(
+            access::<u32>(&frame.archive)?.to_native(),
+        )),
         KIND_LATE => Ok(PeerMessage::Late),
         KIND_INTRODUCE => {
             let member = access::<Member>(&frame.archive)?;

@@ -200,7 +200,9 @@ impl ToMirror<Request> for event::WriteRequest {
             | Asked::CatchUp(_)
             | Asked::V2(_)
             | Asked::Migrate(_)
-            | Asked::Membership(MembershipRequest::Replace { .. }) => {
+            | Asked::Membership(
+                MembershipRequest::Replace { .. } | MembershipRequest::Timeouts { .. },
+            ) => {
                 unreachable!("version 1 does not forward it")
             }
             Asked::Membership(MembershipRequest::Remove(id)) => {

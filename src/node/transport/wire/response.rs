@@ -190,6 +190,8 @@ impl ToMirror<Answer> for Result<event::Response, event::Refusal> {
                 | Given::Auth(_)
                 | Given::Downgrade(_)
                 | Given::Permitted
+                | Given::Timeouts(_)
+                | Given::TimeoutsSet
                 | Given::Root(_)
                 | Given::Shards(_)
                 | Given::Usage(_)
@@ -245,6 +247,7 @@ impl ToMirror<Refusal> for event::Refusal {
             | Of::OldBuild
             | Of::DowngradeTarget
             | Of::Downgraded
+            | Of::TimeoutTooShort
             | Of::Migration(_)
             | Of::SpansShards(..)
             | Of::LeaderFailedInEvaluation

@@ -22,7 +22,8 @@
  * @property {Finding[]} warnings
  * @property {number} heartbeat_ms
  * @property {number} election_ms
- * @property {number} adapted_election_ms
+ * @property {number} adapted_election_ms The election timeout in force.
+ * @property {string} timeout_source
  * @property {{links: Delay[], disks: Delay[], advice: string | null, lacks_samples: boolean}} delays
  * @property {Election[]} elections
  * @property {Sample | null} sample

@@ -21,10 +21,10 @@ function delays(state) {
   /** @type {[name: string, colour: number, ms: number][]} */
   const limits = [
     ["heartbeat interval", 4, state.heartbeat_ms],
-    ["election timeout", 3, state.election_ms],
+    [`election timeout (${state.timeout_source})`, 3, state.adapted_election_ms],
   ];
-  if (state.adapted_election_ms !== state.election_ms) limits.push(["adapted timeout", 5, state.adapted_election_ms]);
-  const longest = Math.max(state.election_ms, ...[...links, ...disks].flatMap(({ ms }) => ms.map(Number)));
+  if (state.adapted_election_ms !== state.election_ms) limits.push(["--election-timeout", 5, state.election_ms]);
+  const longest = Math.max(...limits.map(([, , ms]) => ms), ...[...links, ...disks].flatMap(({ ms }) => ms.map(Number)));
   const powerMax = Math.max(POWER_MAX, Math.log10(longest)) + 0.4;
   /** @param {number | null} ms A quantile beyond the last bucket is null. */
   const x = (ms) =>
@@ -91,13 +91,7 @@ function advice(state) {
   return section(
     html("pre", {}, flags),
     html("p", {}, reason, lacks_samples && " There are few samples so far, so rare stalls may be missing."),
-    html(
-      "p",
-      "note",
-      "This counts only this member's disk and links. ",
-      html("code", {}, "kontiki tune"),
-      " counts those of all members.",
-    ),
+    html("p", "note", html("code", {}, "kontiki tune --apply"), " asks all members, and sets the advice."),
   );
 }
 

@@ -1,0 +1,393 @@
+//! Times of elections: fixed, adapted and changed timeouts, and priorities. Time passes by the millisecond.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy, TimeoutSource};
+use kontiki_engine::base::{FeatureLevel, MemberId, Term};
+use kontiki_engine::keyspace::request::RangeRequest;
+use kontiki_engine::raft::ReadMode;
+use kontiki_engine::shard::Settings;
+use kontiki_engine::shard::event::{
+    Event, LocalRequest, MembershipRequest, PeerMessage, Refusal, Request, Response,
+};
+
+use crate::driver::{Disk, Driver, everything, put};
+use crate::group::{Group, settings_of};
+
+/// Group with a delay on its links, whose members can be paused.
+struct Cluster {
+    group: Group,
+    now_ms: u64,
+    delay_ms: u64,
+    paused: BTreeSet<MemberId>,
+    /// Messages to each member, with their arrival time and their sender.
+    mail: BTreeMap<MemberId, VecDeque<(u64, MemberId, PeerMessage)>>,
+}
+
+impl Cluster {
+    fn start(count: u64, configure: impl Fn(&mut Settings)) -> Cluster {
+        let start = |id| {
+            let mut settings = settings_of(id, count, 1 << 20);
+            configure(&mut settings);
+            (MemberId(id), Driver::recover(Disk::default(), settings))
+        };
+        let mut cluster = Cluster {
+            group: Group {
+                members: (1..=count).map(start).collect(),
+                cut_off: BTreeSet::new(),
+            },
+            now_ms: 0,
+            delay_ms: 1,
+            paused: BTreeSet::new(),
+            mail: BTreeMap::new(),
+        };
+        cluster.run(8_000);
+        cluster
+    }
+
+    fn run(&mut self, ms: u64) {
+        for _ in 0..ms {
+            self.now_ms += 1;
+            for id in (1..=self.group.members.len() as u64).map(MemberId) {
+                let driver = self.group.member(id);
+                driver.now = driver.now + Duration::from_millis(1);
+                if !self.paused.contains(&id) {
+                    self.turn(id);
+                }
+            }
+        }
+    }
+
+    /// Fires the timers before it delivers messages, which is the worse order after a pause.
+    fn turn(&mut self, id: MemberId) {
+        let driver = self.group.member(id);
+        if self.now_ms.is_multiple_of(100)
+            || driver
+                .shard
+                .next_deadline()
+                .is_some_and(|due| due <= driver.now)
+        {
+            driver.tick();
+        }
+        let inbox = self.mail.entry(id).or_default();
+        while let Some((_, from, message)) = inbox.pop_front_if(|(at, ..)| *at <= self.now_ms) {
+            if !self.group.cut_off.contains(&from) && !self.group.cut_off.contains(&id) {
+                self.group.deliver(from, id, message);
+            }
+        }
+        let driver = self.group.member(id);
+        driver.settle();
+        for (to, message) in driver.messages.drain(..) {
+            self.mail
+                .entry(to)
+                .or_default()
+                .push_back((self.now_ms + self.delay_ms, id, message));
+        }
+    }
+
+    fn pause(&mut self, members: &[MemberId], ms: u64) {
+        self.paused.extend(members);
+        self.run(ms);
+        self.paused.clear();
+    }
+
+    /// Returns the response, and the milliseconds until it came.
+    fn call(
+        &mut self,
+        id: MemberId,
+        request: impl Into<Request>,
+    ) -> (Result<Response, Refusal>, u64) {
+        let (number, start_ms) = (self.group.ask(id, request.into()), self.now_ms);
+        loop {
+            if let Some((_, result)) = self.group.member(id).take(number) {
+                return (result, self.now_ms - start_ms);
+            }
+            self.run(1);
+        }
+    }
+
+    fn change(&mut self, policy: TimeoutPolicy, force: bool) -> Result<(), Refusal> {
+        let (result, _) = self.call(MemberId(1), MembershipRequest::Timeouts { policy, force });
+        self.run(200);
+        result.map(drop)
+    }
+
+    /// Cuts the leader off right after a put. Returns the milliseconds until the next put succeeds.
+    fn fail_over(&mut self) -> u64 {
+        let (leader, follower) = (self.group.leader(), self.group.followers()[0]);
+        self.call(follower, put("k", "v"))
+            .0
+            .expect("a healthy group");
+        self.group.cut_off.insert(leader);
+        let (result, ms) = self.call(follower, put("k", "v"));
+        result.expect("a majority is left");
+        ms
+    }
+
+    fn term(&self) -> Option<Term> {
+        self.group
+            .members
+            .values()
+            .map(|driver| driver.shard.raft().term())
+            .max()
+    }
+
+    #[track_caller]
+    fn check(&self, election_ms: u64, source: TimeoutSource) {
+        for (id, driver) in &self.group.members {
+            let status = driver.shard.timeout_status();
+            assert_eq!(
+                (status.election_ms, status.source),
+                (election_ms, source),
+                "at {id}"
+            );
+        }
+    }
+}
+
+fn fixed(election_ms: u64) -> TimeoutPolicy {
+    TimeoutPolicy::Fixed(FixedTimeouts::new(election_ms / 5, election_ms).expect("valid"))
+}
+
+fn adapted() -> Cluster {
+    let mut cluster = Cluster::start(3, |settings| settings.adapts_timeouts = true);
+    cluster.check(1_000, TimeoutSource::Adaptive);
+    cluster.run(12_000);
+    cluster.check(250, TimeoutSource::Adaptive);
+    cluster
+}
+
+/// Goal: a silent leader is replaced after one timeout and a few round trips, in one term.
+#[test]
+fn first_round_has_no_random_wait() {
+    for count in [3, 5] {
+        let mut cluster = Cluster::start(count, |_| {});
+        cluster.change(fixed(200), false).unwrap();
+        for _ in 0..5 {
+            cluster.group.cut_off.clear();
+            cluster.run(2_000);
+            let term = cluster.term();
+            let ms = cluster.fail_over();
+            assert!((195..=215).contains(&ms), "{ms} ms with {count} members");
+            assert_eq!(cluster.term(), term.map(Term::next));
+        }
+    }
+}
+
+/// Goal: a round of pre-votes that is lost costs a fraction of the timeout.
+#[test]
+fn lost_round_is_retried_soon() {
+    let mut cluster = Cluster::start(3, |_| {});
+    let old = cluster.group.leader();
+    cluster.group.cut_off.extend((1..=3).map(MemberId));
+    cluster.run(1_005);
+    cluster.group.cut_off = BTreeSet::from([old]);
+    cluster.run(250);
+    assert_ne!(cluster.group.leader(), old);
+}
+
+/// Goal: a pause of the whole machine causes no election.
+#[test]
+fn paused_members_do_not_campaign() {
+    let mut cluster = Cluster::start(3, |_| {});
+    let (term, leader) = (cluster.term(), cluster.group.leader());
+    cluster.pause(&[1, 2, 3].map(MemberId), 3_000);
+    cluster.pause(&[leader], 20);
+    cluster.run(3_000);
+    assert_eq!((cluster.term(), cluster.group.leader()), (term, leader));
+}
+
+/// Goal: timeouts rise and fall without an election, and outlast restarts from the log and from a checkpoint.
+#[test]
+fn changes_need_no_election() {
+    let mut cluster = Cluster::start(3, |_| {});
+    let term = cluster.term();
+    for ms in [50, 20_000, 50, 150] {
+        cluster.change(fixed(ms), false).unwrap();
+        cluster.check(ms, TimeoutSource::Set);
+        cluster.run(1_570);
+    }
+    assert_eq!(cluster.term(), term);
+    cluster
+        .call(MemberId(1), LocalRequest::Checkpoint)
+        .0
+        .unwrap();
+    let restart =
+        |(id, driver): (MemberId, Driver)| (id, Driver::recover(driver.disk, driver.settings));
+    cluster.group.members = cluster.group.members.into_iter().map(restart).collect();
+    cluster.mail.clear();
+    cluster.run(3_000);
+    cluster.check(150, TimeoutSource::Set);
+    cluster.change(TimeoutPolicy::Auto, false).unwrap();
+    cluster.run(20_000);
+    cluster.check(250, TimeoutSource::Adaptive);
+    cluster.change(TimeoutPolicy::Flags, false).unwrap();
+    cluster.check(1_000, TimeoutSource::Flags);
+}
+
+/// Goal: a timeout below the round trip is rejected. If it is forced, a leader is still elected that commits a reset.
+#[test]
+fn no_timeout_locks_the_operator_out() {
+    let mut cluster = Cluster::start(3, |_| {});
+    cluster.delay_ms = 40;
+    cluster.run(15_000);
+    assert_eq!(
+        cluster.change(fixed(300), false),
+        Err(Refusal::TimeoutTooShort)
+    );
+    cluster.check(1_000, TimeoutSource::Flags);
+    cluster.change(fixed(5), true).unwrap();
+    let old = cluster.group.members.keys().copied().max();
+    cluster.group.cut_off.extend(old);
+    cluster.run(3_000);
+    cluster.change(TimeoutPolicy::Flags, false).unwrap();
+    cluster.group.cut_off.clear();
+    cluster.run(3_000);
+    cluster.check(1_000, TimeoutSource::Flags);
+}
+
+/// Goal: under lease reads, no follower votes before the configured timeout.
+#[test]
+fn lease_reads_keep_the_configured_timeout() {
+    let mut cluster = Cluster::start(3, |_| {});
+    cluster.change(fixed(100), false).unwrap();
+    cluster
+        .call(MemberId(1), MembershipRequest::ReadMode(ReadMode::Lease))
+        .0
+        .unwrap();
+    assert!(cluster.fail_over() >= 1_000);
+    cluster.check(1_000, TimeoutSource::LeaseReads);
+}
+
+/// Goal: neither a policy nor a priority is logged while a member runs an older build.
+#[test]
+fn new_entries_need_a_level() {
+    let mut cluster = Cluster::start(3, |settings| match settings.identity.member {
+        MemberId(3) => settings.level = FeatureLevel(9),
+        _ => settings.leader_priority = 5,
+    });
+    assert_eq!(cluster.change(fixed(100), true), Err(Refusal::OldBuild));
+    assert_eq!(
+        cluster
+            .group
+            .member(MemberId(1))
+            .shard
+            .timeout_status()
+            .priority,
+        1
+    );
+}
+
+/// Goal: a paused follower does not move the adapted timeout. Slow links and a paused leader raise it for a while.
+#[test]
+fn adapts_to_the_majority() {
+    let mut cluster = adapted();
+    let term = cluster.term();
+    for follower in cluster.group.followers() {
+        cluster.pause(&[follower], 4_000);
+        cluster.run(500);
+        cluster.check(250, TimeoutSource::Adaptive);
+    }
+    cluster.delay_ms = 20;
+    cluster.run(15_000);
+    cluster.check(400, TimeoutSource::Adaptive);
+    let leader = cluster.group.leader();
+    cluster.pause(&[leader], 280);
+    cluster.run(1);
+    assert!(
+        cluster
+            .group
+            .member(leader)
+            .shard
+            .timeout_status()
+            .election_ms
+            >= 700
+    );
+    cluster.delay_ms = 1;
+    cluster.run(32_000);
+    cluster.check(250, TimeoutSource::Adaptive);
+    assert_eq!(cluster.term(), term);
+}
+
+/// Goal: pauses that the configured timeout would tolerate cause one election. A real failure keeps the short timeout.
+#[test]
+fn needless_election_restores_the_configured_timeout() {
+    let mut cluster = adapted();
+    assert!(cluster.fail_over() < 270);
+    cluster.run(1_000);
+    cluster.group.cut_off.clear();
+    cluster.run(2_000);
+    cluster.check(250, TimeoutSource::Adaptive);
+    let term = cluster.term();
+    for _ in 0..3 {
+        cluster.pause(&[cluster.group.leader()], 600);
+        cluster.run(40_000);
+        cluster.check(1_000, TimeoutSource::Adaptive);
+    }
+    assert_eq!(cluster.term(), term.map(Term::next));
+}
+
+/// Goal: reads fail soon at a member that is cut off, and wait at the members that elect a leader.
+#[test]
+fn reads_end_without_a_quorum() {
+    let read = || RangeRequest {
+        range: everything(),
+        ..RangeRequest::default()
+    };
+    let mut cluster = adapted();
+    let (leader, follower) = (cluster.group.leader(), cluster.group.followers()[0]);
+    for member in [follower, leader] {
+        cluster.group.cut_off = BTreeSet::from([member]);
+        let other = if member == leader { follower } else { leader };
+        let waiting = cluster.group.ask(other, read().into());
+        let (result, ms) = cluster.call(member, read());
+        assert_eq!(result.err(), Some(Refusal::NoLeader));
+        assert!(ms < 1_000, "{ms}");
+        assert_eq!(cluster.call(member, read()).1, 0);
+        cluster
+            .group
+            .member(other)
+            .take(waiting)
+            .expect("a response")
+            .1
+            .unwrap();
+        cluster.group.cut_off.clear();
+        cluster.run(2_000);
+        cluster.call(member, read()).0.unwrap();
+    }
+}
+
+/// Goal: the highest priority leads, the next one follows it after any kind of loss, and leadership returns once a minute.
+#[test]
+fn priorities_decide() {
+    let [best, second, lowest] = [1, 2, 3].map(MemberId);
+    let mut cluster = Cluster::start(3, |settings| {
+        settings.leader_priority = 3 - settings.identity.member.0 as u32
+    });
+    cluster.run(60_000);
+    assert_eq!(cluster.group.leader(), best);
+    cluster.fail_over();
+    assert_eq!(cluster.group.leader(), second);
+    cluster.group.cut_off.clear();
+    cluster.run(5_000);
+    assert_eq!(cluster.group.leader(), best);
+
+    cluster.group.member(best).hand_in(Event::HandOver);
+    cluster.run(100);
+    assert_eq!(cluster.group.leader(), second);
+    cluster.run(55_000);
+    assert_eq!(cluster.group.leader(), second);
+    cluster.run(10_000);
+    assert_eq!(cluster.group.leader(), best);
+
+    cluster.group.cut_off.insert(best);
+    for id in [lowest, second] {
+        cluster
+            .group
+            .member(id)
+            .hand_in(Event::PeerDisconnected(best));
+    }
+    cluster.run(20);
+    assert_eq!(cluster.group.leader(), second);
+}
