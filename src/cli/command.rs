@@ -39,8 +39,12 @@ Example:
   kontiki deploy inventory.yaml --apply")]
     Deploy(deploy::Arguments),
     /// Recommend a heartbeat interval and an election timeout for a running cluster
-    #[command(after_help = "Example:
-  kontiki tune --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379")]
+    #[command(
+        after_help = "Name all members in --endpoints. Without --apply, their metrics URLs work too.
+
+Example:
+  kontiki tune --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379"
+    )]
     Tune(Box<tune::Arguments>),
     /// Show or change the heartbeat interval and the election timeout of a running cluster
     #[command(after_help = "Example:

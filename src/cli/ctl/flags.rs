@@ -111,7 +111,7 @@ impl Flags {
     }
 
     /// Returns a client, which connects at its first call.
-    pub(crate) fn client(&self) -> Outcome<Client> {
+    pub(super) fn client(&self) -> Outcome<Client> {
         if self.cert.is_some() != self.key_file.is_some() {
             return Err(Failure::arguments(
                 "a certificate and its key must be given together",
@@ -158,6 +158,15 @@ impl Flags {
             }
             Some(domain) => Client::new(settings, &self.discover(domain)?),
         }
+    }
+
+    /// Returns a client that asks for no password, for the pages that need none.
+    pub(crate) fn anonymous_client(&self) -> Outcome<Client> {
+        Flags {
+            login: None,
+            ..self.clone()
+        }
+        .client()
     }
 
     fn login(&self) -> Outcome<Option<Login>> {

@@ -86,7 +86,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     say!("\n{advice}");
     if delays.lacks_samples() {
         say!(
-            "Rare stalls may be missing so far. Run this again after the cluster has served its usual load for ten minutes."
+            "Rare stalls may be missing so far, so the advice is at least 250 ms. Run this again after the cluster has served its usual load for ten minutes."
         );
     }
     arguments.experiment.run(&advice)?;
@@ -111,7 +111,7 @@ fn scrape(flags: &Flags) -> Result<Vec<(String, Metrics)>, Error> {
             Err(failure) => Err(Error::Scrape(endpoint, failure)),
         }
     };
-    let results = in_parallel(&mut flags.client()?.split(false)?, read);
+    let results = in_parallel(&mut flags.anonymous_client()?.split(false)?, read);
     if 2 * results.iter().flatten().count() <= results.len() {
         return results.into_iter().collect();
     }

@@ -65,6 +65,8 @@ pub enum Feature {
     TimeoutPolicy,
     /// Priorities of leaders.
     Priorities,
+    /// Checkpoints of leases after a short term.
+    ElectionCheckpoints,
 }
 
 impl Feature {
@@ -88,7 +90,9 @@ impl Feature {
             | Feature::Migration => FeatureLevel(7),
             Feature::BumpMarker => FeatureLevel(8),
             Feature::DurableNotices => FeatureLevel(9),
-            Feature::TimeoutPolicy | Feature::Priorities => FeatureLevel(10),
+            Feature::TimeoutPolicy | Feature::Priorities | Feature::ElectionCheckpoints => {
+                FeatureLevel(10)
+            }
         }
     }
 }

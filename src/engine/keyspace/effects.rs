@@ -55,7 +55,7 @@ pub enum Effect {
     /// [`Feature::LeaseCheckpoints`](crate::base::Feature::LeaseCheckpoints) on.
     CheckpointLease {
         id: i64,
-        /// Zero clears the record.
+        /// Zero clears the record. See [`Lease::remaining_seconds`](super::leases::Lease::remaining_seconds).
         remaining_seconds: i64,
     },
     /// Changes the store of the v2 API. Written from [`Feature::V2`](crate::base::Feature::V2) on.

@@ -25,6 +25,7 @@ pub struct Lease {
     /// Granted time to live, in seconds.
     pub ttl_seconds: i64,
     /// Time that was left at its last checkpoint, in seconds. Zero if it has none, or was renewed since.
+    /// Negated if snapshots must leave it out: without its own gate, etcd would never clear it, and cut each renewal short.
     pub remaining_seconds: i64,
     /// Index of the entry that granted it.
     granted: Index,

@@ -513,6 +513,7 @@ impl Raft {
         self.hard_state.term = term;
         self.hard_state.vote = vote;
         self.election.held_messages.clear();
+        self.election.leaderless.votes = None;
         self.election.leaderless.terms = self.election.leaderless.terms.saturating_add(1);
         self.following = Following::default();
         outputs.push(Output::PersistHardState(self.hard_state));

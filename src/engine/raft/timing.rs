@@ -86,7 +86,7 @@ impl Raft {
         }
     }
 
-    /// Returns the timeouts without a back-off, and whatever the read mode is.
+    /// Returns the timeouts before a back-off, and before the floor of lease reads.
     pub fn wanted_timeouts(&self) -> Timeouts {
         self.timing.wanted
     }

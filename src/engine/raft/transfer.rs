@@ -24,7 +24,7 @@ use super::progress::Progress;
 use super::types::{Output, Role, StepDown};
 use crate::base::{Index, Instant, MemberId};
 
-/// Election timeouts until a follower's disk counts as better without evidence, if the follower cannot be sent entries
+/// Configured timeouts until a follower's disk counts as better without evidence, if the follower cannot be sent entries
 /// that would give evidence.
 const UNPROVEN_DISK_TIMEOUTS: u32 = 4;
 /// Entries that a follower may lack for its priority to count. Writes wait while the successor catches up.
@@ -161,7 +161,7 @@ impl Raft {
         if progress.matched < stall.mark.min(last) {
             // Older responses say nothing about the disk now.
             let lately = self.now.since(progress.last_heard) < self.disk_timeout() / 4;
-            let long = stall.span >= self.disk_timeout() * UNPROVEN_DISK_TIMEOUTS;
+            let long = stall.span >= self.timeout_ceiling() * UNPROVEN_DISK_TIMEOUTS;
             return long && lately && progress.verified <= progress.matched;
         }
         progress.matched > stall.mark || stall.is_full && progress.matched == last

@@ -31,6 +31,9 @@ pub(super) struct Leaderless {
     /// Rounds of pre-votes.
     pub(super) rounds: u32,
     pub(super) terms: u32,
+    /// Durable votes, if this member has campaigned in the present term. They still count while it asks for the pre-votes
+    /// of the next term, because a slow disk may take longer than the timeout to store a vote.
+    pub(super) votes: Option<BTreeSet<MemberId>>,
     /// Time since which this member asks for votes without responses of a majority, and the members that have responded.
     unanswered: Option<(Instant, BTreeSet<MemberId>)>,
 }
@@ -45,7 +48,7 @@ pub(super) struct Election {
     /// Whether the deadline was extended since that message, because this member was paused.
     pub(super) was_extended: bool,
     pub(super) leaderless: Leaderless,
-    /// Members that granted their vote or pre-vote.
+    /// Members that granted their pre-vote in this round.
     granted: BTreeSet<MemberId>,
     /// Members that rejected the request.
     rejected: BTreeSet<MemberId>,
@@ -76,7 +79,7 @@ impl Raft {
             None => self.campaign_after(self.timeout_ceiling()),
             // The vote of another term would take as long to store, so the candidate would never ask for any. And a
             // later term alone would depose a leader that was elected meanwhile.
-            Some(deadline) if deadline <= self.now && self.is_storing_own_vote() => {
+            Some(deadline) if deadline <= self.now && self.is_storing_vote() => {
                 self.reset_election_timeout()
             }
             // The deadline may be from before a switch to leases.
@@ -264,7 +267,7 @@ impl Raft {
         for to in self.others() {
             self.send_pre_vote_request(to, outputs);
         }
-        self.count_votes(outputs);
+        self.count_pre_votes(outputs);
     }
 
     fn send_pre_vote_request(&self, to: MemberId, outputs: &mut Vec<Output>) {
@@ -296,6 +299,7 @@ impl Raft {
         self.reset_votes();
         self.enter_term(self.hard_state.term.next(), Some(self.id), outputs);
         self.reset_election_timeout();
+        self.election.leaderless.votes = Some(BTreeSet::new());
         let request = self.vote_request(false, transfer);
         for to in self.others() {
             if self.membership().voters.contains(&to) {
@@ -321,9 +325,11 @@ impl Raft {
         self.election.held_messages.push((to, body));
     }
 
-    /// Returns whether a campaign has begun and its requests wait for the own vote to be durable.
-    fn is_storing_own_vote(&self) -> bool {
-        self.role == Role::Candidate && !self.vote_is_durable()
+    /// Returns whether the election of the present term waits for this member's disk. The next would take as long.
+    fn is_storing_vote(&self) -> bool {
+        self.election.leaderless.terms > 0
+            && self.hard_state.vote.is_some()
+            && !self.vote_is_durable()
     }
 
     pub(super) fn vote_is_durable(&self) -> bool {
@@ -336,13 +342,14 @@ impl Raft {
         if !self.vote_is_durable() {
             return;
         }
+        if !self.election.held_messages.is_empty() {
+            // The time of an election begins when its messages leave.
+            self.reset_election_timeout();
+        }
         for (to, body) in std::mem::take(&mut self.election.held_messages) {
             self.send(to, body, outputs);
         }
-        if self.role == Role::Candidate && self.hard_state.vote == Some(self.id) {
-            self.election.granted.insert(self.id);
-            self.count_votes(outputs);
-        }
+        self.count_vote(self.id, outputs);
     }
 
     pub(super) fn on_vote_request(
@@ -363,6 +370,7 @@ impl Raft {
     fn on_pre_vote(&mut self, from: MemberId, request: VoteRequest, outputs: &mut Vec<Output>) {
         let mut granted = request.term > self.hard_state.term
             && self.may_vote()
+            && !self.is_storing_vote()
             && !self.rejects_votes(&request)
             && self.is_up_to_date(&request);
         if self.role == Role::PreCandidate {
@@ -457,38 +465,41 @@ impl Raft {
             self.become_follower(sender_term, None, outputs);
             return;
         }
-        let asked = match self.role {
-            Role::PreCandidate => (true, self.hard_state.term.next()),
-            Role::Candidate => (false, self.hard_state.term),
-            Role::Follower | Role::Learner | Role::Leader => return,
-        };
         // Only voters were asked. Responses of invented ids must not fill memory.
-        let was_asked = self.membership().voters.contains(&from);
-        if (response.pre, response.term) != asked || !was_asked {
+        if !self.membership().voters.contains(&from) {
             return;
         }
-        if response.granted {
-            self.election.granted.insert(from);
-            self.count_votes(outputs);
-        } else {
-            self.election.rejected.insert(from);
-            // A pre-candidate continues: a member that rejects may not have noticed yet that the leader is gone.
-            if self.role == Role::Candidate
-                && self.membership().is_majority(&self.election.rejected)
-            {
-                self.role = Role::Follower;
+        let term = self.hard_state.term;
+        match (response.pre, response.granted, self.role) {
+            (true, true, Role::PreCandidate) if response.term == term.next() => {
+                self.election.granted.insert(from);
+                self.count_pre_votes(outputs);
             }
+            (false, true, _) if response.term == term => self.count_vote(from, outputs),
+            (false, false, Role::Candidate) if response.term == term => {
+                self.election.rejected.insert(from);
+                if self.membership().is_majority(&self.election.rejected) {
+                    self.role = Role::Follower;
+                }
+            }
+            // A pre-candidate continues: a member that rejects may not have noticed yet that the leader is gone.
+            _ => {}
         }
     }
 
-    fn count_votes(&mut self, outputs: &mut Vec<Output>) {
-        if !self.membership().is_majority(&self.election.granted) {
-            return;
+    fn count_pre_votes(&mut self, outputs: &mut Vec<Output>) {
+        if self.membership().is_majority(&self.election.granted) {
+            self.campaign(false, outputs);
         }
-        match self.role {
-            Role::PreCandidate => self.campaign(false, outputs),
-            Role::Candidate => self.become_leader(outputs),
-            Role::Follower | Role::Learner | Role::Leader => {}
+    }
+
+    fn count_vote(&mut self, from: MemberId, outputs: &mut Vec<Output>) {
+        let Some(votes) = &mut self.election.leaderless.votes else {
+            return;
+        };
+        votes.insert(from);
+        if self.memberships.in_force().is_majority(votes) {
+            self.become_leader(outputs);
         }
     }
 

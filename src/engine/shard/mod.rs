@@ -114,6 +114,8 @@ pub struct Settings {
     pub heartbeat_interval: Duration,
     /// `--adaptive-timeouts`.
     pub adapts_timeouts: bool,
+    /// Whether that flag was given. Otherwise it waits until no member runs a build in which an election fails writes.
+    pub adapts_with_old_builds: bool,
     /// Shortest time after which the kernel resends a lost segment to a peer.
     pub retransmission_ms: u64,
     /// `--leader-priority`.
@@ -384,6 +386,7 @@ impl Shard {
             }
             Event::Continue => {}
             Event::HandOver => {
+                self.group.preference.is_leaving = true;
                 // Refused unless it leads, a successor exists and no hand-over is under way.
                 let _handing_over = self.raft.transfer_leader(None, now);
             }

@@ -627,7 +627,9 @@ pub enum Refusal {
     )]
     LeaderFailedInEvaluation,
     /// The leader has measured delays that a new timeout does not cover.
-    #[error("the election timeout is too short for the measured round trips and syncs")]
+    #[error(
+        "the election timeout is too short for the measured round trips and syncs, or for the kernel's retransmission timeout"
+    )]
     TimeoutTooShort,
     /// The member is stopping.
     #[error("server stopped")]

@@ -167,7 +167,7 @@ pub fn lease_record(id: LeaseId, lease: StoredLease) -> Vec<u8> {
     let mut record = Vec::new();
     put_number(1, id.0, &mut record);
     put_number(2, lease.grant.ttl_seconds, &mut record);
-    put_number(3, lease.remaining_seconds, &mut record);
+    put_number(3, lease.remaining_seconds.max(0), &mut record);
     record
 }
 
@@ -325,6 +325,8 @@ mod tests {
         let mut lease = StoredLease::from(Grant::without_generation(60));
         assert_eq!(lease_record(LeaseId(5), lease), b"\x08\x05\x10\x3c");
         assert_eq!(parse_lease(b"\x08\x05\x10\x3c"), Some((LeaseId(5), lease)));
+        lease.remaining_seconds = -7;
+        assert_eq!(lease_record(LeaseId(5), lease), b"\x08\x05\x10\x3c");
         lease.remaining_seconds = 7;
         let record = lease_record(LeaseId(5), lease);
         assert_eq!(record, b"\x08\x05\x10\x3c\x18\x07");

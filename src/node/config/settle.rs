@@ -303,11 +303,12 @@ impl Checker<'_> {
         }
         let is_default = !timing.into_iter().any(|flag| self.settings.is_set(flag))
             && self.settings.bool("pre-vote");
-        let may_adapt = is_default || self.settings.is_set("adaptive-timeouts");
+        let is_given = self.settings.is_set("adaptive-timeouts");
         RaftSettings {
             election_timeout: Duration::from_millis(election_ms),
             heartbeat_interval: Duration::from_millis(heartbeat_ms),
-            adapts_timeouts: may_adapt && self.settings.bool("adaptive-timeouts"),
+            adapts_with_old_builds: is_given,
+            adapts_timeouts: (is_default || is_given) && self.settings.bool("adaptive-timeouts"),
             leader_priority: u32::try_from(self.settings.uint("leader-priority"))
                 .unwrap_or(u32::MAX),
             pre_vote: self.settings.bool("pre-vote"),

@@ -242,7 +242,8 @@ impl Group {
         }
     }
 
-    /// Arms the timer. Each message of the leader moves the deadline, so the timer follows only before it would cost a wake.
+    /// Arms the timer. Each message of the leader postpones the deadline. The timer is replaced only after a third of its
+    /// time: often enough that it does not fire between heartbeats.
     fn arm(&mut self, due: Option<Instant>, now: Instant) {
         let Some(due) = due else {
             return;

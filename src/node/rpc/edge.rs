@@ -325,12 +325,12 @@ impl Edge {
         source.filter(|source| !source.is_promoted()).cloned()
     }
 
-    /// Returns whether a new stream that requires a leader is rejected.
+    /// Returns whether a new call that requires a leader is rejected.
     ///
     /// A follower notices at once that its leader has exited, where one of etcd names it for another election timeout. The
     /// clients of that leader arrive in this time, and Kubernetes reads all keys again if its watch is rejected.
-    pub(super) fn rejects_leaderless_stream(&self, now: Instant) -> bool {
-        self.config.leaders.has_lacked_leader(ShardId::ROOT, 1, now)
+    pub(super) fn lacks_leader(&self, shard: ShardId, now: Instant) -> bool {
+        self.config.leaders.has_lacked_leader(shard, 1, now)
     }
 
     /// Returns whether open streams that require a leader of this shard end.

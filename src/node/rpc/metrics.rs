@@ -231,7 +231,7 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (GAUGE, "kontiki_heartbeat_interval_milliseconds", "Heartbeat interval in force.", figures.timeouts.heartbeat_ms),
         (GAUGE, "kontiki_peer_retransmission_milliseconds", "Shortest retransmission timeout of TCP between members.", figures.retransmission_ms),
         (GAUGE, "kontiki_quorum_window_seconds", "Time that the other kontiki_quorum series cover; 0 unless this member leads.", figures.delays.seconds),
-        (GAUGE, "kontiki_quorum_round_trip_usual_microseconds", "Round trip to a majority that occurs in every other second.", figures.delays.round_trip_us_usual),
+        (GAUGE, "kontiki_quorum_round_trip_usual_microseconds", "Median of each second's longest round trip to a majority.", figures.delays.round_trip_us_usual),
         (GAUGE, "kontiki_quorum_round_trip_longest_microseconds", "Longest round trip to a majority, or pause of this leader.", figures.delays.round_trip_us_longest),
         (GAUGE, "kontiki_quorum_sync_longest_microseconds", "Longest time until this leader and a majority had synced an entry.", figures.delays.commit_us_longest),
         (GAUGE, "kontiki_leader_priority", "Priority of this member as a leader.", figures.timeouts.priority.into()),

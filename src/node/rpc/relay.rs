@@ -301,7 +301,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
                 call.promote(links);
             } else if call.needs_leader() && call.is_held() {
                 let is_leaderless = match call.is_unsent() {
-                    true => edge.rejects_leaderless_stream(now),
+                    true => edge.lacks_leader(ShardId::ROOT, now),
                     false => edge.ends_leaderless_streams(ShardId::ROOT, now),
                 };
                 if is_leaderless {

@@ -88,6 +88,7 @@ pub(super) fn shard_settings(
         election_timeout: config.raft.election_timeout,
         heartbeat_interval: config.raft.heartbeat_interval,
         adapts_timeouts: config.raft.adapts_timeouts,
+        adapts_with_old_builds: config.raft.adapts_with_old_builds,
         leader_priority: config.raft.leader_priority,
         retransmission_ms: crate::io::retransmission::shortest_ms(),
         pre_vote: config.raft.pre_vote,

@@ -237,7 +237,8 @@ fn restored_cluster() {
     group.start_missing();
     let read = group.ctl(0, "get k --consistency=s --command-timeout=1s");
     assert!(
-        read.as_ref().is_err_and(|said| said.contains("deadline")),
+        read.as_ref()
+            .is_err_and(|said| said.contains("deadline") || said.contains("no leader")),
         "{read:?}"
     );
     for member in 0..3 {

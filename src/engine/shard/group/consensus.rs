@@ -92,7 +92,9 @@ impl Shard {
                                 self.requests.pending.now,
                             );
                         }
-                        self.leases.leader_changed(leader.is_some());
+                        if leader != Some(self.raft.id()) {
+                            self.leases.leader_changed(leader.map(|_| self.raft.term()));
+                        }
                         self.leader_changed();
                     }
                     Output::PeerRejected {
@@ -137,6 +139,7 @@ impl Shard {
         } else {
             self.sharding.following.lead(self.requests.pending.now);
         }
+        self.leases.leader_changed(Some(self.raft.term()));
         let appended = self.append(&EntryBody::Noop, None);
         let (index, _) = appended.expect("the log has room for an election's entries");
         self.state.append_changes(index, []);

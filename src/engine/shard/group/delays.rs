@@ -58,12 +58,14 @@ struct Series {
     seconds: [Option<Duration>; WINDOW_SECONDS],
     minutes: [Duration; WINDOW_MINUTES],
     last: Duration,
+    before_last: Option<Duration>,
 }
 
 impl Series {
     fn add(&mut self, sample: Duration) {
         self.seconds[0] = self.seconds[0].max(Some(sample));
         self.minutes[0] = self.minutes[0].max(sample);
+        self.before_last = Some(self.last).filter(|last| !last.is_zero());
         self.last = sample;
     }
 
@@ -84,7 +86,7 @@ impl Series {
             .map_or(0.0, |longest| millis(*longest))
     }
 
-    /// Returns the delay that occurs in every other second, or the last sample if there are few.
+    /// Returns the median of the seconds' maxima. With few of them, returns the shorter of the last two samples.
     fn usual_ms(&self) -> f64 {
         let mut sorted = self.seconds;
         sorted.sort_unstable();
@@ -93,7 +95,7 @@ impl Series {
         millis(
             *median
                 .filter(|_| count >= MEDIAN_SECONDS_MIN)
-                .unwrap_or(&self.last),
+                .unwrap_or(&self.last.min(self.before_last.unwrap_or(self.last))),
         )
     }
 }
@@ -136,7 +138,7 @@ impl Delays {
         }
     }
 
-    /// Notes that no timeout is the cause if this member is replaced.
+    /// Notes that `member` has disconnected or handed over, so no timeout is the cause of the next election.
     pub(crate) fn forget(&mut self, member: MemberId) {
         self.contact.take_if(|(id, _)| *id == member);
         self.term.replaced.take_if(|(id, _)| *id == member);
@@ -157,7 +159,12 @@ impl Delays {
 
     /// Moves the window. Called before the tick of consensus.
     pub(crate) fn tick(&mut self, raft: &Raft, now: Instant) {
-        if raft.role() != Role::Leader {
+        // A member without followers has no heartbeat timer.
+        if raft.role() != Role::Leader
+            || self.term.heartbeat == Instant(0)
+            || raft.membership().members().count() == 1
+        {
+            self.term.next_second = now;
             return;
         }
         let term = &mut self.term;

@@ -58,7 +58,7 @@ pub(crate) struct Group {
     held_for: u64,
     /// That number when consensus last got its timeouts and priorities.
     timing_for: Option<u64>,
-    preference: Preference,
+    pub(crate) preference: Preference,
     /// Digest of the leader, at an index that is not committed here yet.
     pub(crate) compare: Option<StateDigest>,
     /// Set once the state differs from the leader's.

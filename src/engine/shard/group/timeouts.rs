@@ -57,7 +57,11 @@ impl Shard {
 
     fn adapts_timeouts(&self) -> bool {
         match self.state.cluster.timeout_policy_at_head() {
-            TimeoutPolicy::Flags => self.settings.adapts_timeouts,
+            TimeoutPolicy::Flags => {
+                self.settings.adapts_timeouts
+                    && (self.settings.adapts_with_old_builds
+                        || self.may_write(Feature::TimeoutPolicy))
+            }
             TimeoutPolicy::Auto => true,
             TimeoutPolicy::Fixed(_) => false,
         }

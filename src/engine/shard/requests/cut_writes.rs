@@ -51,7 +51,7 @@ impl Shard {
         }
     }
 
-    /// Queues a write without an effect for the next leader. A member that forwarded it gets an error, and retries itself.
+    /// Queues a write that was not applied for the next leader. A member that forwarded it gets an error, and retries itself.
     pub(in crate::shard) fn retry_write(&mut self, key: RequestKey) {
         match self.requests.pending.take_write(key) {
             Some(write) => self.requests.put_back(write),

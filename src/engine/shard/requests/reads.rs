@@ -231,10 +231,17 @@ impl Shard {
         }
     }
 
-    /// Fails the linearizable reads of a member without a quorum, so that their clients try another member.
+    /// Fails the linearizable reads and the renewals of a member without a quorum, so that their clients try another member.
     pub(in crate::shard) fn end_reads_without_quorum(&mut self) {
         if !self.raft.lacks_quorum() {
             return;
+        }
+        for key in self
+            .requests
+            .writes
+            .remove(|write| write.request.is_renewal())
+        {
+            self.finish(key, Err(Refusal::NoLeader));
         }
         for (round, read) in std::mem::take(&mut self.requests.reads.unconfirmed) {
             if read.can_go_elsewhere() {

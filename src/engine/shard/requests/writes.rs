@@ -143,13 +143,15 @@ impl Writes {
         if self.members_bytes == 0 {
             return Vec::new();
         }
+        self.remove(|write| write.member_bytes > 0)
+    }
+
+    pub(crate) fn remove(&mut self, is_removed: impl Fn(&QueuedWrite) -> bool) -> Vec<RequestKey> {
         let mut removed = Vec::new();
         self.retain(|write| {
-            let is_forwarded = write.member_bytes > 0;
-            if is_forwarded {
-                removed.push(write.key);
-            }
-            !is_forwarded
+            let is_removed = is_removed(write);
+            removed.extend(is_removed.then_some(write.key));
+            !is_removed
         });
         removed
     }

@@ -1,7 +1,7 @@
 //! Time of leases, which only the leader counts: it renews them, and ends those whose time is over by an entry of the log.
 //!
-//! A lease has its whole time again with each renewal and each new leader, so it never ends early. The clock of leases stands
-//! still while this process does: clients cannot renew then. Renewals are in the leader's memory only. A response to one
+//! A lease has its whole time again with each renewal, and with each new leader unless it has a checkpoint. The clock of
+//! leases stands still while this process does: clients cannot renew then. Renewals are in the leader's memory only. A response to one
 //! leaves when a majority has confirmed the leader, as every response without an entry.
 //!
 //! A *checkpoint* logs how much time a lease has left, and a new leader starts from that. A renewal clears it by an entry,
@@ -18,7 +18,7 @@ use crate::base::limits::{
     LEASE_GAP_MAX, LEASE_RETRY_MS, LEASE_SLOT_MS, LEASES_DUE_MAX, LEASES_ENDED_EARLY_MAX,
 };
 use crate::base::planted::{Defect, Planted};
-use crate::base::{Feature, Instant, LeaseId};
+use crate::base::{Feature, Instant, LeaseId, Term};
 use crate::keyspace::Keyspace;
 use crate::keyspace::leases::{Lease, LeaseTimer};
 use crate::keyspace::request::KeyspaceError;
@@ -46,10 +46,10 @@ pub(crate) struct LeaseTimers {
     clock: LeaseClock,
     /// Set on a leader only.
     leading: Option<Leading>,
-    /// Time since which this member knows the present leader.
-    leader_since_ms: Option<u64>,
-    /// Time for which it knew the previous leader.
-    previous_term_ms: Option<u64>,
+    /// Last term with a leader, and the time at which this member learned of that leader.
+    term: Option<(Term, u64)>,
+    /// Time at which it last lost a leader.
+    lost_ms: u64,
 }
 
 /// Time that passes while the process runs.
@@ -78,6 +78,8 @@ pub(crate) struct CheckpointTimes {
     pub(crate) interval: Option<Duration>,
     /// Time that is added to a recorded remaining time, because clients cannot renew during an election.
     pub(crate) grace_seconds: i64,
+    /// Whether leases get checkpoints after a short term.
+    pub(crate) follow_elections: bool,
 }
 
 #[derive(Debug)]
@@ -104,8 +106,10 @@ impl Leading {
     /// Returns the end of a lease that this leader has not renewed.
     fn first_end_ms(&self, lease: &Lease) -> u64 {
         let seconds = match lease.remaining_seconds {
-            ..=0 => lease.ttl_seconds,
-            remaining => remaining.saturating_add(self.grace_seconds),
+            0 => lease.ttl_seconds,
+            remaining => remaining
+                .saturating_abs()
+                .saturating_add(self.grace_seconds),
         };
         self.since_ms + millis(seconds.min(lease.ttl_seconds))
     }
@@ -209,12 +213,13 @@ impl LeaseTimers {
         self.clock.advance(now);
     }
 
-    /// Notes that there is another leader, or none.
-    pub(crate) fn leader_changed(&mut self, has_leader: bool) {
+    /// Notes that a member leads in this term, or that no member does. A new leader calls [`Self::lead`] before.
+    pub(crate) fn leader_changed(&mut self, term: Option<Term>) {
         let now_ms = self.clock.now_ms();
-        let since_ms = std::mem::replace(&mut self.leader_since_ms, has_leader.then_some(now_ms));
-        if let Some(since_ms) = since_ms {
-            self.previous_term_ms = Some(now_ms - since_ms);
+        match term {
+            None => self.lost_ms = now_ms,
+            Some(term) if self.term.is_some_and(|(known, _)| known == term) => {}
+            Some(term) => self.term = Some((term, now_ms)),
         }
     }
 
@@ -225,15 +230,25 @@ impl LeaseTimers {
         } else {
             self.clock.now_ms()
         };
-        let previous_term_ms = self.previous_term_ms.unwrap_or(u64::MAX);
-        let has_grace = previous_term_ms / GRACES_PER_TERM_MIN >= millis(times.grace_seconds);
+        // Unknown after a start, and when a migration is finished in the middle of a term.
+        let previous_term_ms = self
+            .term
+            .and_then(|(_, began_ms)| self.lost_ms.checked_sub(began_ms));
+        let leaderless_ms = previous_term_ms.map_or(0, |_| since_ms.saturating_sub(self.lost_ms));
+        let mut grace_seconds = (leaderless_ms / 1_000).cast_signed();
+        let previous_term_ms = previous_term_ms
+            .filter(|_| times.follow_elections)
+            .unwrap_or(u64::MAX);
+        if previous_term_ms / GRACES_PER_TERM_MIN >= millis(times.grace_seconds) {
+            grace_seconds = grace_seconds.max(times.grace_seconds);
+        }
         self.leading = Some(Leading {
             since_ms,
             previous_term_ms,
             interval_ms: times
                 .interval
                 .map_or(u64::MAX, |interval| interval.as_millis() as u64),
-            grace_seconds: if has_grace { times.grace_seconds } else { 0 },
+            grace_seconds,
             to_checkpoint: Vec::new(),
             begun: Some(None),
             slots: BTreeMap::new(),
@@ -282,15 +297,21 @@ impl LeaseTimers {
         std::iter::from_fn(|| due.pop_front()).find(|id| is_over(*id))
     }
 
-    /// Takes the leases whose checkpoint is due, each with its remaining seconds, rounded up.
+    /// Takes the leases whose checkpoint is due, each with its [`Lease::remaining_seconds`], rounded up.
     fn take_checkpoints(&mut self, keyspace: &Keyspace) -> Vec<(LeaseId, i64)> {
-        let leading = self.leading.as_mut();
-        let ids = leading.map_or(Vec::new(), |leading| {
-            std::mem::take(&mut leading.to_checkpoint)
-        });
+        let Some(leading) = &mut self.leading else {
+            return Vec::new();
+        };
+        let (ids, interval_ms) = (
+            std::mem::take(&mut leading.to_checkpoint),
+            leading.interval_ms,
+        );
         let remaining = |id| {
             let seconds = self.left_ms(keyspace, id).div_ceil(1_000).cast_signed();
-            (0 < seconds && seconds < keyspace.lease(id)?.ttl_seconds).then_some((id, seconds))
+            let ttl = keyspace.lease(id)?.ttl_seconds;
+            let is_of_gate = millis(ttl) > interval_ms;
+            (0 < seconds && seconds < ttl)
+                .then_some((id, if is_of_gate { seconds } else { -seconds }))
         };
         ids.into_iter().filter_map(remaining).collect()
     }
@@ -345,7 +366,7 @@ fn millis(ttl_seconds: i64) -> u64 {
 }
 
 impl Shard {
-    /// Gives every lease its whole time. The leases of a copy have no timers, because their clients renew at the source.
+    /// Gives every lease its whole or its remaining time. The leases of a copy have no timers, because their clients renew at the source.
     pub(in crate::shard) fn lead_leases(&mut self) {
         if self.state.cluster.migration_at_head().is_copy() {
             return self.leases.step_down();
@@ -353,6 +374,7 @@ impl Shard {
         let times = CheckpointTimes {
             interval: self.settings.lease_checkpoint_interval,
             grace_seconds: self.lease_seconds_min(),
+            follow_elections: self.may_write(Feature::ElectionCheckpoints),
         };
         self.leases.lead(times, self.settings.planted);
     }
@@ -408,7 +430,7 @@ impl Shard {
             return false;
         }
         // A lease without this checkpoint only lasts longer.
-        if self.may_write(Feature::LeaseCheckpoints) && !self.stopping {
+        if self.may_write(Feature::LeaseCheckpoints) && !self.stopping && !self.storage.is_full() {
             let _logged = self.log_checkpoints(&leases, steps);
         }
         true

@@ -319,3 +319,19 @@ fn elections_keep_no_lease_alive() {
     }
     group.assert_same();
 }
+
+/// Goal: after a long time without a leader, a holder gets more than the time that its lease had left.
+#[test]
+fn outage_extends_the_remaining_time() {
+    let mut group = Group::start(3, 1 << 20);
+    let (first, next) = (group.leader(), group.followers()[0]);
+    group.grant_with_key(first, 7, "a");
+    let moved = group.call(first, LocalRequest::MoveLeader(next).into());
+    moved.expect("the follower is in sync");
+    group.run(SECOND * 17 / 2);
+    group.cut_off.extend((1..=3).map(MemberId));
+    group.run(20 * SECOND);
+    group.cut_off.clear();
+    group.run(8 * SECOND);
+    assert_eq!(group.renew(first, 7), TTL_SECONDS);
+}

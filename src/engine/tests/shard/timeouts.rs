@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy, TimeoutSource};
-use kontiki_engine::base::{FeatureLevel, MemberId, Term};
+use kontiki_engine::base::{FeatureLevel, LeaseId, MemberId, Term};
 use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::raft::ReadMode;
 use kontiki_engine::shard::Settings;
 use kontiki_engine::shard::event::{
-    Event, LocalRequest, MembershipRequest, PeerMessage, Refusal, Request, Response,
+    Event, LeaseRequest, LocalRequest, MembershipRequest, PeerMessage, Refusal, Request, Response,
 };
 
 use crate::driver::{Disk, Driver, everything, put};
@@ -20,6 +20,9 @@ struct Cluster {
     group: Group,
     now_ms: u64,
     delay_ms: u64,
+    /// Time that each write of a log takes, and its progress at each member.
+    sync_ms: u64,
+    synced_ms: BTreeMap<MemberId, u64>,
     paused: BTreeSet<MemberId>,
     /// Messages to each member, with their arrival time and their sender.
     mail: BTreeMap<MemberId, VecDeque<(u64, MemberId, PeerMessage)>>,
@@ -39,6 +42,8 @@ impl Cluster {
             },
             now_ms: 0,
             delay_ms: 1,
+            sync_ms: 0,
+            synced_ms: BTreeMap::new(),
             paused: BTreeSet::new(),
             mail: BTreeMap::new(),
         };
@@ -77,7 +82,12 @@ impl Cluster {
             }
         }
         let driver = self.group.member(id);
-        driver.settle();
+        let synced_ms = self.synced_ms.entry(id).or_default();
+        *synced_ms += u64::from(driver.shard.log().in_flight());
+        if *synced_ms >= self.sync_ms {
+            *synced_ms = 0;
+            driver.settle();
+        }
         for (to, message) in driver.messages.drain(..) {
             self.mail
                 .entry(to)
@@ -187,6 +197,18 @@ fn lost_round_is_retried_soon() {
     assert_ne!(cluster.group.leader(), old);
 }
 
+/// Goal: an election completes in one term although each sync takes several timeouts.
+#[test]
+fn late_votes_count() {
+    let mut cluster = Cluster::start(3, |_| {});
+    let (term, old) = (cluster.term(), cluster.group.leader());
+    cluster.sync_ms = 3_500;
+    cluster.group.cut_off.insert(old);
+    cluster.run(9_000);
+    assert_ne!(cluster.group.leader(), old);
+    assert_eq!(cluster.term(), term.map(Term::next));
+}
+
 /// Goal: a pause of the whole machine causes no election.
 #[test]
 fn paused_members_do_not_campaign() {
@@ -260,13 +282,14 @@ fn lease_reads_keep_the_configured_timeout() {
     cluster.check(1_000, TimeoutSource::LeaseReads);
 }
 
-/// Goal: neither a policy nor a priority is logged while a member runs an older build.
+/// Goal: no policy, priority or adapted timeout is logged while a member runs an older build.
 #[test]
 fn new_entries_need_a_level() {
     let mut cluster = Cluster::start(3, |settings| match settings.identity.member {
         MemberId(3) => settings.level = FeatureLevel(9),
-        _ => settings.leader_priority = 5,
+        _ => (settings.leader_priority, settings.adapts_timeouts) = (5, true),
     });
+    cluster.check(1_000, TimeoutSource::Flags);
     assert_eq!(cluster.change(fixed(100), true), Err(Refusal::OldBuild));
     assert_eq!(
         cluster
@@ -345,6 +368,8 @@ fn reads_end_without_a_quorum() {
         assert_eq!(result.err(), Some(Refusal::NoLeader));
         assert!(ms < 1_000, "{ms}");
         assert_eq!(cluster.call(member, read()).1, 0);
+        let (result, _) = cluster.call(member, LeaseRequest::KeepAlive(vec![LeaseId(7)]));
+        assert_eq!(result.err(), Some(Refusal::NoLeader));
         cluster
             .group
             .member(other)
@@ -373,7 +398,10 @@ fn priorities_decide() {
     cluster.run(5_000);
     assert_eq!(cluster.group.leader(), best);
 
-    cluster.group.member(best).hand_in(Event::HandOver);
+    cluster
+        .call(best, LocalRequest::MoveLeader(second))
+        .0
+        .unwrap();
     cluster.run(100);
     assert_eq!(cluster.group.leader(), second);
     cluster.run(55_000);
@@ -390,4 +418,18 @@ fn priorities_decide() {
     }
     cluster.run(20);
     assert_eq!(cluster.group.leader(), second);
+}
+
+/// Goal: leadership does not return to a preferred member that stops, or whose disk is full.
+#[test]
+fn unfit_member_is_not_preferred() {
+    for event in [Event::HandOver, Event::CheckpointRoom(false)] {
+        let mut cluster = Cluster::start(3, |settings| {
+            settings.leader_priority = 4 - settings.identity.member.0 as u32
+        });
+        cluster.run(60_000);
+        cluster.group.member(MemberId(1)).hand_in(event);
+        cluster.run(10_000);
+        assert_eq!(cluster.group.leader(), MemberId(2));
+    }
 }

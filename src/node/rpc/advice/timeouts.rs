@@ -119,7 +119,12 @@ impl Delays {
             round_trip_ms_usual,
             round_trip_ms_tail,
             sync_ms_tail,
-            retransmission_ms: self.retransmission_ms,
+            // A few quiet seconds do not justify the shortest timeouts.
+            retransmission_ms: if self.lacks_samples() {
+                RETRANSMISSION_MS_DEFAULT
+            } else {
+                self.retransmission_ms
+            },
         })
     }
 

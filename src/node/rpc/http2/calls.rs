@@ -335,7 +335,7 @@ impl Calls {
             self.end(slot, &status::NO_SUCH_SHARD);
         } else if head.needs_leader
             && head.method.shape() != Shape::Unary
-            && self.edge.rejects_leaderless_stream(self.now)
+            && self.edge.lacks_leader(ShardId::ROOT, self.now)
         {
             self.end(slot, &status::NO_LEADER);
         } else if end {
@@ -572,7 +572,7 @@ impl Calls {
             Question::Unary(request) => self.shard_of(slot, request).unwrap_or(ShardId::ROOT),
             _ => ShardId::ROOT,
         };
-        self.edge.config.leaders.has_leader(shard)
+        !self.edge.lacks_leader(shard, self.edge.clock.now())
     }
 
     fn submit(
