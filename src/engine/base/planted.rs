@@ -112,10 +112,10 @@ pub enum Defect {
     FollowerKeepsPermission,
     /// A read uses the leader's commit index, although a follower may have committed more.
     ReadBelowDurableNotice,
-    /// A deposed leader retries a write as soon as its entry is cut.
-    CutWriteRepeated,
-    /// A renewal does not clear the logged remaining time of its lease.
-    RemainingTimeKept,
+    /// A deposed leader retries its writes at once, although the next leader may commit their entries.
+    RetriedAtStepDown,
+    /// A checkpoint of a lease records the time that has passed, and not the time that is left.
+    ElapsedTimeRecorded,
 }
 
 impl Defect {
@@ -178,8 +178,8 @@ impl Defect {
         Defect::LearnerReadyEarly,
         Defect::FollowerKeepsPermission,
         Defect::ReadBelowDurableNotice,
-        Defect::CutWriteRepeated,
-        Defect::RemainingTimeKept,
+        Defect::RetriedAtStepDown,
+        Defect::ElapsedTimeRecorded,
     ];
 }
 

@@ -327,9 +327,9 @@ impl Raft {
 
     /// Returns whether the election of the present term waits for this member's disk. The next would take as long.
     fn is_storing_vote(&self) -> bool {
-        self.election.leaderless.terms > 0
-            && self.hard_state.vote.is_some()
-            && !self.vote_is_durable()
+        // Without pre-votes, a candidate that cannot win raises terms too, and must not hold up this member.
+        let is_serious = self.pre_vote || self.hard_state.vote.is_some();
+        is_serious && self.election.leaderless.terms > 0 && !self.vote_is_durable()
     }
 
     pub(super) fn vote_is_durable(&self) -> bool {

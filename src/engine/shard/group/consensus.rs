@@ -331,6 +331,11 @@ impl Shard {
         self.refuse_forwarded();
         self.group.sending.clear();
         self.group.transfers.clear();
+        if self.settings.planted.has(Defect::RetriedAtStepDown) {
+            for waiter in self.requests.waiters.truncate(self.raft.commit()) {
+                self.retry_write(waiter.key);
+            }
+        }
         for key in self.requests.waiters.step_down() {
             self.retry_write(key);
         }

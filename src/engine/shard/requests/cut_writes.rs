@@ -12,7 +12,6 @@
 
 use super::pending::RequestKey;
 use super::waiters::{Teller, Waiter};
-use crate::base::planted::Defect;
 use crate::shard::Shard;
 use crate::shard::event::Refusal;
 
@@ -20,9 +19,6 @@ impl Shard {
     /// Takes the response of an entry that was cut.
     pub(in crate::shard) fn keep_cut_write(&mut self, waiter: Waiter) {
         match waiter.teller {
-            Teller::Leader(_) if self.settings.planted.has(Defect::CutWriteRepeated) => {
-                self.retry_write(waiter.key);
-            }
             Teller::Leader(Some(_)) => self.requests.waiters.push_cut(waiter),
             // The member that forwarded the write finds the outcome in its own log.
             _ => self.finish(waiter.key, Err(Refusal::TimedOut)),

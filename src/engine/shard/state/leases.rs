@@ -298,7 +298,7 @@ impl LeaseTimers {
     }
 
     /// Takes the leases whose checkpoint is due, each with its [`Lease::remaining_seconds`], rounded up.
-    fn take_checkpoints(&mut self, keyspace: &Keyspace) -> Vec<(LeaseId, i64)> {
+    fn take_checkpoints(&mut self, keyspace: &Keyspace, planted: Planted) -> Vec<(LeaseId, i64)> {
         let Some(leading) = &mut self.leading else {
             return Vec::new();
         };
@@ -307,8 +307,11 @@ impl LeaseTimers {
             leading.interval_ms,
         );
         let remaining = |id| {
-            let seconds = self.left_ms(keyspace, id).div_ceil(1_000).cast_signed();
+            let mut seconds = self.left_ms(keyspace, id).div_ceil(1_000).cast_signed();
             let ttl = keyspace.lease(id)?.ttl_seconds;
+            if planted.has(Defect::ElapsedTimeRecorded) {
+                seconds = ttl - seconds;
+            }
             let is_of_gate = millis(ttl) > interval_ms;
             (0 < seconds && seconds < ttl)
                 .then_some((id, if is_of_gate { seconds } else { -seconds }))
@@ -425,7 +428,9 @@ impl Shard {
 
     /// Logs the checkpoints of leases that are due. Returns false if there are none.
     pub(in crate::shard) fn checkpoint_leases(&mut self, steps: &mut Steps) -> bool {
-        let leases = self.leases.take_checkpoints(&self.state.keyspace);
+        let leases = self
+            .leases
+            .take_checkpoints(&self.state.keyspace, self.settings.planted);
         if leases.is_empty() {
             return false;
         }
@@ -439,8 +444,7 @@ impl Shard {
     /// Clears the checkpoints of leases that are renewed. The next leader would end them too early otherwise.
     fn clear_checkpoints(&mut self, ids: &[LeaseId], steps: &mut Steps) -> Result<(), Refusal> {
         let keyspace = &self.state.keyspace;
-        if !keyspace.has_lease_checkpoints() || self.settings.planted.has(Defect::RemainingTimeKept)
-        {
+        if !keyspace.has_lease_checkpoints() {
             return Ok(());
         }
         let has_checkpoint = |id: &&LeaseId| {

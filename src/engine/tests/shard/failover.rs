@@ -9,7 +9,7 @@ use kontiki_engine::keyspace::request::{
     RequestOp, TxnRequest,
 };
 use kontiki_engine::shard::event::{
-    LocalRequest, PeerMessage, Refusal, Request, Response, WriteRequest,
+    Event, LocalRequest, PeerMessage, Refusal, Request, Response, WriteRequest,
 };
 
 use crate::driver::put;
@@ -331,4 +331,34 @@ fn a_deposed_leader_retries_its_own_writes() {
     }
     assert_eq!(version(&mut group, through, "k"), 3);
     group.assert_same();
+}
+
+/// Goal: an entry that its leader has cut, and that a later leader commits, gets its response and is not repeated (Raft
+/// paper, figure 8).
+#[test]
+fn a_cut_entry_may_still_be_committed() {
+    let (mut group, old, holder) = start_with_key(5);
+    let others = group.followers().split_off(1);
+    let write = group.ask(old, put("k", "1"));
+    group.settle_losing(|to, _| others.contains(&to));
+    let entry = group.member(old).shard.raft().log().last();
+
+    // The others elect a leader whose entries reach only the old one.
+    group.cut_off.insert(holder);
+    for &id in &others {
+        group.member(id).hand_in(Event::PeerDisconnected(old));
+    }
+    group.settle_losing(|to, message| to != old && has_entries(message));
+    let second = group.leader();
+    assert!(group.member(old).shard.raft().log().term_at(entry.index) > Some(entry.term));
+
+    group.cut_off = [old, second].into();
+    group.run(FAILOVER);
+    assert_eq!(group.leader(), holder);
+    assert!(group.member(old).take(write).is_none());
+    group.cut_off.clear();
+    group.run(Duration::from_secs(1));
+    let (revision, result) = group.member(old).take(write).expect("a response");
+    assert_eq!((revision, result.err()), (3, None));
+    assert_eq!(version(&mut group, old, "k"), 2);
 }
