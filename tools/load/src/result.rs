@@ -160,8 +160,17 @@ pub struct Pairing {
 pub struct OpResult {
     /// `put`, `get`, `watch event`.
     pub name: String,
-    /// Latency of the operations that succeeded.
+    /// Latency of the operations that succeeded or timed out.
     pub latency: Latency,
+    /// Number of failed operations in `latency`, each with the time until it was given up.
+    #[serde(default)]
+    pub timed_out: u64,
+    /// Successful reads and deletions that found no key.
+    #[serde(default)]
+    pub misses: u64,
+    /// Successful compare-and-swaps that wrote nothing, because the key had changed.
+    #[serde(default)]
+    pub conflicts: u64,
     /// Failed operations, by the name of the gRPC code or of a fault of the connection.
     pub errors: BTreeMap<String, ErrorCount>,
     /// Seconds in ascending order, at most [`INTERVALS_MAX`].
@@ -187,8 +196,11 @@ pub struct Interval {
     /// Measured part of that second: less than one at the end.
     #[serde(rename = "length_seconds", with = "seconds")]
     pub length: Duration,
-    /// Latency of the operations that ended in it and succeeded.
+    /// Latency of the operations that succeeded or timed out in it.
     pub latency: Packed,
+    /// Number of failed operations in `latency`.
+    #[serde(default)]
+    pub timed_out: u64,
     /// Operations that ended in it and failed.
     pub errors: u64,
 }
@@ -414,6 +426,12 @@ impl RunResult {
         named.map_or_else(Latency::new, |done| done.latency.clone())
     }
 
+    /// Returns the successes of one kind of operation, by its name.
+    pub fn count_of(&self, name: &str) -> u64 {
+        let named = self.operations.iter().find(|done| done.name == name);
+        named.map_or(0, OpResult::count)
+    }
+
     /// Returns the highest rate of ending leases that held, or zero; `None` if none was tried.
     pub fn expiries_per_second(&self) -> Option<f64> {
         let held = self.steps.iter().filter(|step| step.held);
@@ -503,14 +521,24 @@ impl OpResult {
         OpResult {
             name: name.into(),
             latency: Latency::new(),
+            timed_out: 0,
+            misses: 0,
+            conflicts: 0,
             errors: BTreeMap::new(),
             series: Vec::new(),
             intervals_dropped: 0,
         }
     }
 
+    /// Returns the number of successful operations.
     pub fn count(&self) -> u64 {
-        self.latency.count()
+        self.latency.count().saturating_sub(self.timed_out)
+    }
+
+    /// Adds a timeout to the latencies. Without it, the percentiles would improve when the slowest operations fail.
+    pub fn add_timeout(&mut self, waited_ns: u64) {
+        self.latency.record_ns(waited_ns);
+        self.timed_out += 1;
     }
 
     pub fn error_count(&self) -> u64 {
@@ -534,7 +562,8 @@ impl OpResult {
         entry.count = entry.count.saturating_add(count);
     }
 
-    /// Adds the operations of one second, or one thread's part of them, to the total and to the series.
+    /// Adds the successes of one second to the total and to the series.
+    #[cfg(test)]
     pub fn close_interval(
         &mut self,
         second: u32,
@@ -547,6 +576,7 @@ impl OpResult {
             second,
             length,
             latency: latency.pack(),
+            timed_out: 0,
             errors,
         });
     }
@@ -554,6 +584,9 @@ impl OpResult {
     /// Adds the results of another run for the same seconds.
     pub fn merge(&mut self, other: &OpResult) {
         self.latency.add(&other.latency);
+        self.timed_out = self.timed_out.saturating_add(other.timed_out);
+        self.misses = self.misses.saturating_add(other.misses);
+        self.conflicts = self.conflicts.saturating_add(other.conflicts);
         for (code, error) in &other.errors {
             self.add_errors(code, &error.first, error.count);
         }
@@ -573,6 +606,7 @@ impl OpResult {
             Ok(at) => {
                 let own = &mut self.series[at];
                 own.length = own.length.max(interval.length);
+                own.timed_out = own.timed_out.saturating_add(interval.timed_out);
                 own.errors = own.errors.saturating_add(interval.errors);
                 own.latency = Packed::sum([&own.latency, &interval.latency]);
             }
@@ -581,6 +615,13 @@ impl OpResult {
             }
             Err(at) => self.series.insert(at, interval.clone()),
         }
+    }
+}
+
+impl Interval {
+    /// Returns the number of successful operations.
+    pub fn count(&self) -> u64 {
+        self.latency.summary().count.saturating_sub(self.timed_out)
     }
 }
 

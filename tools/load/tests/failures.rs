@@ -287,6 +287,26 @@ fn deadline() {
     assert_eq!(result.count(), 50);
 }
 
+/// Goal: operations that time out are in the percentiles, but not in the counts of successes.
+#[test]
+fn timeouts_were_missing_from_the_percentiles() {
+    let server = TestServer::start(Manner::SilentAfter(40), None);
+    let (result, _) = measured(
+        &server.address.to_string(),
+        &["put", "--total=50", "--timeout=1s"],
+    );
+    let puts = &result.operations[0];
+    assert!(puts.timed_out >= 10 && puts.latency.quantile_ns(0.9) >= 999_000_000);
+    assert_eq!(
+        (puts.count() + puts.timed_out, puts.latency.count()),
+        (50, 50)
+    );
+    assert_eq!(
+        puts.series.iter().map(|second| second.count()).sum::<u64>(),
+        puts.count()
+    );
+}
+
 /// Goal: a server that dies midway leaves a partial result with what was measured until then.
 #[test]
 fn dies_midway() {

@@ -159,7 +159,7 @@ struct Keys {
     /// Bytes of a value: a number, or the smallest and the largest as 100-2000.
     #[arg(long, value_parser = value_size, default_value = "256")]
     value_size: ValueSpec,
-    /// Puts every key once before the load. Default for loads with reads.
+    /// Puts every key once before the load. Default for loads with reads, swaps or deletions.
     #[arg(long, conflicts_with = "no_fill")]
     fill: bool,
     /// Uses the existing keys.
@@ -173,12 +173,12 @@ struct Keys {
 impl LoadArguments {
     /// Returns a workload of `mix` with the settings of the command line.
     pub(super) fn workload(&self, mix: Vec<(Kind, u32)>) -> WorkloadSpec {
-        let reads = mix
+        let needs_keys = mix
             .iter()
-            .any(|(kind, _)| matches!(kind, Kind::Get | Kind::Range));
+            .any(|(kind, _)| matches!(kind, Kind::Get | Kind::Range | Kind::Txn | Kind::Delete));
         let keys = self.keys.space.clone();
         WorkloadSpec {
-            fill: self.keys.fill || (reads && !self.keys.no_fill),
+            fill: self.keys.fill || (needs_keys && !self.keys.no_fill),
             ..WorkloadSpec::new(mix, keys, self.keys.value_size, self.keys.seed)
         }
     }
@@ -247,7 +247,10 @@ impl LoadArguments {
         at_least("--in-flight", in_flight, 1)?;
         at_least("--connections", connections, 1)?;
         at_least("--threads", shape.threads, 1)?;
-        shape.rate.map(check_rate).transpose()?;
+        if let Some(rate) = shape.rate {
+            check_rate(rate)?;
+            self.check_renewals(&workload, rate)?;
+        }
         if shape.rate.is_none() && connections > in_flight {
             return Err(
                 format!("--connections {connections} exceeds --in-flight {in_flight}").into(),
@@ -302,6 +305,20 @@ impl LoadArguments {
             }),
             progress: !self.quiet,
         })
+    }
+
+    /// Rejects a rate at which leases would expire during the run, between two of their renewals.
+    fn check_renewals(&self, workload: &WorkloadSpec, rate: f64) -> Result<(), String> {
+        let by_total = self.time.total.unwrap_or(0) as f64 / rate;
+        let run_seconds = self.span().map_or(by_total, |span| span.as_secs_f64());
+        let round_seconds = workload.leases as f64 / (rate * workload.share(Kind::Renew));
+        let ttl = workload.lease_ttl_seconds;
+        if workload.does(Kind::Renew) && round_seconds.min(run_seconds) >= ttl as f64 {
+            return Err(format!(
+                "--rate {rate} renews each lease every {round_seconds:.0} s, but it expires after {ttl} s; raise --rate or lower --leases"
+            ));
+        }
+        Ok(())
     }
 
     fn ramp(&self) -> Result<RampSpec, Failure> {

@@ -66,7 +66,7 @@ pub(super) fn lease_expiries(
 
 fn step(baseline: &Latency, ending: &RunResult, rate: f64, duration: Duration) -> RampStep {
     let puts = ending.latency_of(Kind::Put.name());
-    let ended = ending.latency_of(Kind::Expiry.name()).count();
+    let ended = ending.count_of(Kind::Expiry.name());
     let achieved = ended as f64 / duration.as_secs_f64();
     let p99 = |latency: &Latency| latency.quantile_ns(0.99) as f64;
     RampStep {

@@ -14,7 +14,7 @@ pub(super) fn refusal(operation: Operation, result: &RunResult) -> Option<String
     if let Some(missing) = errors.find(|(_, code, _)| *code == UNIMPLEMENTED) {
         return Some(describe(missing));
     }
-    let count = |kind: Kind| result.latency_of(kind.name()).count();
+    let count = |kind: Kind| result.count_of(kind.name());
     // Without a successful put the server is overloaded, or ill.
     let silent = operation == Operation::Watch
         && count(Kind::Put) > 0

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::tally::Sample;
-use crate::result::{OpResult, Summary};
+use crate::result::{Interval, OpResult};
 use crate::workload::Kind;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -15,20 +15,19 @@ pub(crate) struct Collector(BTreeMap<Kind, OpResult>);
 impl Collector {
     /// Adds the counts of a thread.
     pub(crate) fn add(&mut self, sample: Sample) {
-        for (kind, counted) in sample.kinds {
+        for (kind, mut counted) in sample.kinds {
             let all = self
                 .0
                 .entry(kind)
                 .or_insert_with(|| OpResult::new(kind.name()));
-            all.close_interval(
-                sample.second,
-                SECOND,
-                &counted.latency,
-                counted.error_count(),
-            );
-            for (code, error) in &counted.errors {
-                all.add_errors(code, &error.first, error.count);
-            }
+            counted.series.push(Interval {
+                second: sample.second,
+                length: SECOND,
+                latency: counted.latency.pack(),
+                timed_out: counted.timed_out,
+                errors: counted.error_count(),
+            });
+            all.merge(&counted);
         }
     }
 
@@ -47,10 +46,10 @@ impl Collector {
     }
 
     /// Returns the latencies of one second, for a line of progress.
-    pub(crate) fn second(&self, second: u32) -> impl Iterator<Item = (Kind, &Summary)> {
+    pub(crate) fn second(&self, second: u32) -> impl Iterator<Item = (Kind, &Interval)> {
         self.0.iter().filter_map(move |(kind, all)| {
             let at = all.series.binary_search_by_key(&second, |each| each.second);
-            Some((*kind, all.series[at.ok()?].latency.summary()))
+            Some((*kind, &all.series[at.ok()?]))
         })
     }
 
@@ -85,7 +84,7 @@ mod tests {
             }
         }
         assert_eq!(collector.errors(), 2);
-        assert_eq!(collector.second(1).next().expect("puts").1.count, 2);
+        assert_eq!(collector.second(1).next().expect("puts").1.count(), 2);
         let operations = collector.finish(Duration::from_millis(2500));
         let [put, get] = &operations[..] else {
             panic!("two kinds: {operations:?}");

@@ -39,6 +39,7 @@ impl Tally {
                 kinds.push((kind, counted.clone()));
                 counted.latency.clear();
                 counted.errors.clear();
+                (counted.timed_out, counted.misses, counted.conflicts) = (0, 0, 0);
             }
         }
         Sample { second, kinds }

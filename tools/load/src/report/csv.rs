@@ -29,7 +29,7 @@ pub fn operations(runs: &[RunResult]) -> String {
         for operation in operations {
             let fields = [
                 identity(index, run, operation),
-                latency(&operation.latency.summary()),
+                latency(operation.count(), &operation.latency.summary()),
                 format!("{:.3}", run.duration.as_secs_f64()),
                 format!("{:.2}", run.per_second(operation.count())),
                 operation.error_count().to_string(),
@@ -57,7 +57,7 @@ pub fn intervals(runs: &[RunResult]) -> String {
                     identity.clone(),
                     interval.second.to_string(),
                     format!("{:.3}", interval.length.as_secs_f64()),
-                    latency(interval.latency.summary()),
+                    latency(interval.count(), interval.latency.summary()),
                     interval.errors.to_string(),
                 ];
                 push_row(&mut text, &fields);
@@ -100,7 +100,7 @@ fn identity(index: usize, run: &RunResult, operation: &OpResult) -> String {
     format!("{index},{label},{point},{side},{pair},{name}")
 }
 
-fn latency(all: &Summary) -> String {
+fn latency(successes: u64, all: &Summary) -> String {
     let times = [
         all.mean_ns,
         all.p50_ns,
@@ -110,7 +110,7 @@ fn latency(all: &Summary) -> String {
         all.max_ns,
     ];
     let times = times.map(|ns| format!("{:.3}", ns as f64 / 1e3));
-    format!("{},{}", all.count, times.join(","))
+    format!("{successes},{}", times.join(","))
 }
 
 fn optional(value: Option<f64>) -> String {

@@ -15,7 +15,7 @@ use super::chart::{Axis, Bar, BarChart, Line, LineChart, Scale, Stroke};
 use super::number::counted;
 use super::pairs::Comparison;
 use super::{Block, Chart, Columns, Facts, Report, Table, Unit, pairs};
-use crate::result::{CpuCost, Machine, OpResult, RampStep, RunResult, Summary, us_per};
+use crate::result::{CpuCost, Machine, OpResult, RampStep, RunResult, Summary, sum, us_per};
 
 /// Limit of runs in one report.
 pub const RUNS_MAX: usize = 1_000;
@@ -319,11 +319,11 @@ fn operations(shown: &Shown<'_>) -> Vec<Block> {
             .iter()
             .map(|done| (done, done.latency.summary()))
     });
-    // Without a success there is no latency; zero would be wrong.
+    // Without a success or a timeout there is no latency; zero would be wrong.
     let latency = |of: fn(&Summary) -> u64| {
         move |(_, (_, all)): &(&Run<'_>, (&OpResult, Summary))| (all.count > 0).then(|| of(all))
     };
-    let table = shown
+    let mut table = shown
         .table(&rows)
         .name("operation", |(_, (done, _))| done.name.as_str())
         .count("count", |(_, (done, _))| done.count())
@@ -335,9 +335,23 @@ fn operations(shown: &Shown<'_>) -> Vec<Block> {
         .time("p90", latency(|all| all.p90_ns))
         .time("p99", latency(|all| all.p99_ns))
         .time("p99.9", latency(|all| all.p999_ns))
-        .time("max", latency(|all| all.max_ns))
-        .count("errors", |(_, (done, _))| done.error_count());
+        .time("max", latency(|all| all.max_ns));
+    let total = |of: fn(&OpResult) -> u64| sum(rows.iter().map(|(_, (done, _))| of(done)));
+    if total(|done| done.misses) > 0 {
+        table = table.count("misses", |(_, (done, _))| done.misses);
+    }
+    if total(|done| done.conflicts) > 0 {
+        table = table.count("conflicts", |(_, (done, _))| done.conflicts);
+    }
+    // Scripts take the errors from the last column.
+    let table = table.count("errors", |(_, (done, _))| done.error_count());
     let mut blocks = vec![table.block()];
+    if let count @ 1.. = total(|done| done.timed_out) {
+        blocks.push(Block::Text(format!(
+            "The latencies include {}, each with the time until it was given up.",
+            counted(count, "timeout")
+        )));
+    }
     blocks.extend(parts(shown));
     let errors = shown.rows(RunResult::each_error);
     if !errors.is_empty() {

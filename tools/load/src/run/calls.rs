@@ -11,7 +11,7 @@ use crate::measure::Tally;
 use crate::result::LatencyParts;
 use crate::wire::{End, Event};
 use crate::workload::messages::watch_answer;
-use crate::workload::{Kind, RequestGenerator, RequestInfo, stamped_start_ns};
+use crate::workload::{Effect, Kind, RequestGenerator, RequestInfo, stamped_start_ns};
 
 use super::expected::ExpectedEvents;
 use super::record::{CallEnd, Recorder};
@@ -64,7 +64,7 @@ struct Call {
     generation: u32,
     open: bool,
     /// Judgement of the response message.
-    verdict: Option<Result<(), String>>,
+    verdict: Option<Result<Effect, String>>,
     /// Revision in the response.
     revision: i64,
     /// Request and response, kept only for a record.
@@ -280,14 +280,14 @@ impl CallTable {
         self.missing_events().any(|missing| missing > 0)
     }
 
-    /// Counts missing events as lost.
-    pub(super) fn miss_events(&mut self) {
+    /// Counts missing events as lost, after a wait of `waited_ns`.
+    pub(super) fn miss_events(&mut self, waited_ns: u64) {
         let missing = self.missing_events().sum();
         let why = "an acknowledged put was not seen by a watcher of its key";
         if missing > 0 {
-            self.tally
-                .of(Kind::Event)
-                .add_errors("event missing", why, missing);
+            let events = self.tally.of(Kind::Event);
+            events.add_errors("event missing", why, missing);
+            (0..missing).for_each(|_| events.add_timeout(waited_ns));
         }
     }
 
@@ -383,15 +383,15 @@ impl CallTable {
         self.busy[link] -= 1;
         match (end, verdict) {
             // Deadlines are checked only every few milliseconds, so the call may be late.
-            (End::Ok, Some(Ok(()))) if late && !self.filling => {
-                self.failed(
+            (End::Ok, Some(Ok(_))) if late && !self.filling => {
+                self.timed_out(
                     kind,
-                    start_ns,
+                    start_ns..now_ns,
                     TIMEOUT,
                     "the response came after the timeout",
                 );
             }
-            (End::Ok, Some(Ok(()))) => {
+            (End::Ok, Some(Ok(effect))) => {
                 self.succeeded += 1;
                 self.last_success_ns = now_ns;
                 if let Some(successes) = self.successes.as_ref().filter(|_| !self.filling) {
@@ -403,6 +403,11 @@ impl CallTable {
                 if self.window.holds(start_ns) {
                     self.last_counted_ns = now_ns;
                     self.tally.done(kind, now_ns.saturating_sub(start_ns));
+                    match effect {
+                        Effect::Done => {}
+                        Effect::Miss => self.tally.of(kind).misses += 1,
+                        Effect::Conflict => self.tally.of(kind).conflicts += 1,
+                    }
                     if let Some(parts) = &mut self.parts {
                         parts.lateness.record_ns(sent_ns.saturating_sub(start_ns));
                         parts.service.record_ns(now_ns.saturating_sub(sent_ns));
@@ -415,7 +420,12 @@ impl CallTable {
             }
             (end, _) => {
                 let (code, text) = failure(&end);
-                self.failed(kind, start_ns, &code, &text);
+                // A server may give up before the client, or reset the stream at the client's deadline.
+                if late || code == "DeadlineExceeded" || text.contains("request timed out") {
+                    self.timed_out(kind, start_ns..now_ns, &code, &text);
+                } else {
+                    self.failed(kind, start_ns, &code, &text);
+                }
             }
         }
     }
@@ -429,9 +439,12 @@ impl CallTable {
     pub(super) fn give_up(&mut self, now_ns: u64) {
         self.end_watches(now_ns);
         for end_ns in self.requests.overdue(self.window.until_ns) {
-            if self.window.holds(end_ns) {
+            if self.window.holds(end_ns) && end_ns <= now_ns {
                 self.tally
                     .failed(Kind::Expiry, TIMEOUT, "the key is still there");
+                self.tally
+                    .of(Kind::Expiry)
+                    .add_timeout(now_ns.saturating_sub(end_ns));
             }
         }
         for place in 0..self.calls.len() {
@@ -476,9 +489,20 @@ impl CallTable {
         }
     }
 
+    /// Counts a failure whose time from the planned start belongs in the percentiles.
+    fn timed_out(&mut self, kind: Kind, waited_ns: Range<u64>, code: &str, why: &str) {
+        self.failed(kind, waited_ns.start, code, why);
+        if self.window.holds(waited_ns.start) {
+            self.tally
+                .of(kind)
+                .add_timeout(waited_ns.end.saturating_sub(waited_ns.start));
+        }
+    }
+
     /// Counts an operation that was due and never sent.
-    pub(super) fn never_sent(&mut self, kind: Kind, start_ns: u64, why: &str) {
-        self.failed(kind, start_ns, "not sent", why);
+    pub(super) fn never_sent(&mut self, kind: Kind, waited_ns: Range<u64>) {
+        let why = "the servers were too slow to accept it before the timeout";
+        self.timed_out(kind, waited_ns, "not sent", why);
     }
 
     /// Ends the expired calls, and gives their connections and streams to `cancel`.
@@ -504,9 +528,9 @@ impl CallTable {
             self.free.push(place as u32);
             self.open_count -= 1;
             self.busy[link] -= 1;
-            self.failed(
+            self.timed_out(
                 kind,
-                start_ns,
+                start_ns..now_ns,
                 TIMEOUT,
                 &format!("no response within {timeout_ms} ms"),
             );
@@ -628,7 +652,7 @@ fn code_name(code: u32) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{KeyOrder, KeySpec, ValueSpec, WorkloadSpec};
+    use crate::workload::{KeyOrder, KeySpec, Revisions, ValueSpec, WorkloadSpec};
     use kontiki_harness::messages as pb;
     use prost::Message as _;
 
@@ -647,7 +671,12 @@ mod tests {
             ..WorkloadSpec::new(vec![(Kind::Put, 1)], keys, ValueSpec::equal(16), 1)
         };
         let expected = Arc::new(ExpectedEvents::new(KEYS, 1));
-        let mut calls = CallTable::new(RequestGenerator::new(&spec, 0, 1), 1, expected, None);
+        let mut calls = CallTable::new(
+            RequestGenerator::new(&spec, 0, 1, Revisions::new(&spec)),
+            1,
+            expected,
+            None,
+        );
         calls.window = Window {
             from_ns: 0,
             until_ns: SECOND_NS,
@@ -708,7 +737,7 @@ mod tests {
     }
 
     fn missing(calls: &mut CallTable) -> u64 {
-        calls.miss_events();
+        calls.miss_events(SECOND_NS);
         let sample = calls.tally.hand_over(0);
         let events = sample.kinds.iter().find(|(kind, _)| *kind == Kind::Event);
         let error = events.and_then(|(_, counted)| counted.errors.get("event missing"));
@@ -749,7 +778,8 @@ mod tests {
                 panic!("puts only: {sample:?}");
             };
             let errors = counted.errors.get(TIMEOUT).map_or(0, |error| error.count);
-            assert_eq!((counted.latency.count(), errors), expected, "{answered_ns}");
+            assert_eq!((counted.count(), errors), expected, "{answered_ns}");
+            assert_eq!(counted.latency.count(), 1);
         };
         check(999, (1, 0));
         check(1_000, (0, 1));

@@ -53,6 +53,9 @@ const EDGE_LOOK_NS: u64 = 2_000_000;
 /// Longest time without a success at the end of a complete run.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
+/// Limit up to which a load of deletions raises its number of keys, so that a high rate cannot exhaust the quota.
+const KEYS_TO_DELETE_MAX: u64 = 1_000_000;
+
 /// Plan of a run.
 #[derive(Clone, Debug)]
 pub struct RunSpec {
@@ -114,6 +117,46 @@ impl RunSpec {
             successes: None,
             progress: false,
         }
+    }
+
+    /// Returns the plan with a key for every deletion, if the load only deletes. A closed loop has no known number of
+    /// operations, so it ends with its keys.
+    fn with_keys_to_delete(&self) -> RunSpec {
+        let mut spec = self.clone();
+        if !spec.workload.only_deletes() {
+            return spec;
+        }
+        let keys = &mut spec.workload.keys.count;
+        let deletions = match (spec.operations_max, spec.shape) {
+            (Some(total), _) => total,
+            (None, Shape::Open { rate, poisson, .. }) => {
+                let mean = rate * (spec.warm_up + spec.duration).as_secs_f64();
+                let deviation = if poisson {
+                    (mean * spec.threads as f64).sqrt()
+                } else {
+                    0.0
+                };
+                (mean + 5.0 * deviation).ceil() as u64
+            }
+            (None, Shape::Closed { .. }) => {
+                (spec.operations_max, spec.warm_up) = (Some(*keys), Duration::ZERO);
+                *keys
+            }
+        };
+        *keys = deletions.min(KEYS_TO_DELETE_MAX).max(*keys);
+        spec
+    }
+
+    /// Returns the plan of one of several open loops in a row.
+    pub(crate) fn step(&self, rate: f64, is_first: bool) -> RunSpec {
+        let mut step = self.clone();
+        if let Shape::Open { rate: planned, .. } = &mut step.shape {
+            *planned = rate;
+        }
+        // Deletions use up the keys, and swaps learn the revisions from the fill.
+        step.workload.fill &=
+            is_first || self.workload.does(Kind::Delete) || self.workload.does(Kind::Txn);
+        step
     }
 }
 
@@ -178,6 +221,7 @@ fn run_told(
     stop: &Arc<AtomicBool>,
     loading: impl FnOnce(),
 ) -> Result<RunResult, RunError> {
+    let spec = &spec.with_keys_to_delete();
     let tls = match spec.endpoints.iter().any(|endpoint| endpoint.tls) {
         true => Some(client_config(&spec.tls)?),
         false => None,
@@ -258,13 +302,7 @@ pub fn ramp(spec: &RunSpec, ramp: RampSpec, stop: &Arc<AtomicBool>) -> Result<Ru
     let mut best: Option<RunResult> = None;
     let mut last = None;
     while let Some(rate) = search.next_rate() {
-        let mut step = spec.clone();
-        if let Shape::Open { rate: asked, .. } = &mut step.shape {
-            *asked = rate;
-        }
-        // The first step has filled the keys.
-        step.workload.fill = spec.workload.fill && steps.is_empty();
-        let result = run(&step, stop)?;
+        let result = run(&spec.step(rate, steps.is_empty()), stop)?;
         let (count, latency) = step_figures(&result.operations);
         let p99 = Duration::from_nanos(latency.quantile_ns(0.99));
         let achieved = result.per_second(count);
@@ -608,9 +646,13 @@ impl Coordinator<'_> {
             left = left.min(Duration::try_from_secs_f64(seconds).unwrap_or(left));
         }
         let mut line = format!("[{} s, {}]", second + 1, time_left(left));
-        for (kind, all) in self.collector.second(second) {
+        for (kind, interval) in self.collector.second(second) {
+            let all = interval.latency.summary();
             let [p50, p99] = [all.p50_ns, all.p99_ns].map(Duration::from_nanos);
-            line += &format!("  {kind} {}/s p50 {p50:.1?} p99 {p99:.1?}", all.count);
+            line += &format!(
+                "  {kind} {}/s p50 {p50:.1?} p99 {p99:.1?}",
+                interval.count()
+            );
         }
         match self.collector.errors() {
             0 => {}

@@ -18,7 +18,7 @@ use crate::measure::Sample;
 use crate::result::LatencyParts;
 use crate::shape::{Schedule, Shape};
 use crate::wire::{Event, Method, READ_BYTES, Started};
-use crate::workload::{Kind, RequestGenerator, RequestInfo};
+use crate::workload::{Kind, RequestGenerator, RequestInfo, Revisions};
 
 use super::RunSpec;
 use super::calls::{CallTable, SECOND_NS, Window};
@@ -52,6 +52,7 @@ pub(super) struct Plan {
     pub(super) edges: Edges,
     /// Events that the watchers of all threads must still see.
     expected: Arc<ExpectedEvents>,
+    revisions: Revisions,
 }
 
 impl Plan {
@@ -67,6 +68,7 @@ impl Plan {
             epoch,
             edges: Edges::new(),
             expected: Arc::new(expected),
+            revisions: Revisions::new(&spec.workload),
         }
     }
 
@@ -167,8 +169,12 @@ impl Worker {
             Link::new(link, place, share(in_flight, link, own(plan.connections)))
         });
         let links: Vec<Link> = links.collect();
-        let requests =
-            RequestGenerator::new(&spec.workload, number as u64, plan.worker_count as u64);
+        let requests = RequestGenerator::new(
+            &spec.workload,
+            number as u64,
+            plan.worker_count as u64,
+            plan.revisions.clone(),
+        );
         let mut calls = CallTable::new(requests, links.len(), Arc::clone(&plan.expected), recorder);
         calls.successes.clone_from(&spec.successes);
         Ok(Worker {
@@ -194,18 +200,18 @@ impl Worker {
         })
     }
 
-    /// Connects, fills the keys, and creates the watchers.
+    /// Connects, fills the keys, grants the leases, and creates the watchers.
     pub(super) fn prepare(&mut self, stop: &AtomicBool) -> Result<(), String> {
         let time_max = self.plan.spec.connect_timeout;
         self.drive_until(Phase::Connect, time_max, stop, |worker| {
             worker.links.iter().all(Link::is_up)
         })?;
-        if self.plan.spec.workload.fill {
+        if self.plan.spec.workload.fill || self.plan.spec.workload.does(Kind::Renew) {
             self.calls.filling = true;
             let filled = |worker: &Worker| worker.filled && worker.calls.open_count == 0;
             let outcome = self.drive_until(Phase::Fill, Duration::MAX, stop, filled);
             self.calls.filling = false;
-            outcome.map_err(|why| format!("filling the keys: {why}"))?;
+            outcome.map_err(|why| format!("preparing keys and leases: {why}"))?;
         }
         if self.plan.spec.workload.watchers > 0 {
             for link in 0..self.links.len() {
@@ -232,11 +238,11 @@ impl Worker {
         loop {
             self.turn(&mut phase, u64::MAX)
                 .map_err(|error| error.to_string())?;
-            if done(self) {
-                return Ok(());
-            }
             if let Some(why) = self.calls.fill_failure.take() {
                 return Err(why);
+            }
+            if done(self) {
+                return Ok(());
             }
             if stop.load(Ordering::Relaxed) {
                 return Err("interrupted".into());
@@ -344,7 +350,7 @@ impl Worker {
                 break;
             }
             if now_ns.saturating_sub(complete_ns) > timeout_ns {
-                self.calls.miss_events();
+                self.calls.miss_events(timeout_ns);
                 break;
             }
         }
@@ -495,11 +501,7 @@ impl Worker {
                 // The operation expired before it could be sent.
                 self.operations_left -= 1;
                 let kind = self.calls.requests.unsent();
-                self.calls.never_sent(
-                    kind,
-                    start_ns,
-                    "the servers were too slow to accept it before the timeout",
-                );
+                self.calls.never_sent(kind, start_ns..now_ns);
                 schedule.advance();
                 continue;
             }

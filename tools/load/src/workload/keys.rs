@@ -130,12 +130,14 @@ impl KeyPicker {
                 key
             }
             Pick::Uniform => random.u64(0..self.count),
-            Pick::Zipfian(zipf) => {
-                let rank = zipf.rank(random);
-                (u128::from(rank) * u128::from(SCATTER) % u128::from(self.count)) as u64
-            }
+            Pick::Zipfian(zipf) => scattered(zipf.rank(random), self.count),
         }
     }
+}
+
+/// Returns the key of a rank. No two ranks below `count` have the same key.
+pub(super) fn scattered(rank: u64, count: u64) -> u64 {
+    (u128::from(rank) * u128::from(SCATTER) % u128::from(count)) as u64
 }
 
 /// Zipf distribution by rejection and inversion (Hoermann and Derflinger, 1996), in constant time without a table.

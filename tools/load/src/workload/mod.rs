@@ -8,13 +8,15 @@ mod keys;
 pub(crate) mod messages;
 mod proto;
 mod requests;
+mod revisions;
 
 use std::fmt;
 
 pub use keys::{KeyOrder, KeySpec, ValueSpec};
 
 pub(crate) use keys::{KEY_BYTES, STAMP_BYTES, stamped_start_ns};
-pub(crate) use requests::{RequestGenerator, RequestInfo};
+pub(crate) use requests::{Effect, RequestGenerator, RequestInfo};
+pub(crate) use revisions::Revisions;
 
 /// Kind of operation. Each is counted on its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -145,8 +147,26 @@ impl WorkloadSpec {
             .any(|(other, weight)| *other == kind && *weight > 0)
     }
 
+    /// Returns whether all operations are deletions. Each key is then chosen once.
+    pub(crate) fn only_deletes(&self) -> bool {
+        matches!(self.mix[..], [(Kind::Delete, _)])
+    }
+
+    /// Returns the share of the operations that are of `kind`.
+    pub(crate) fn share(&self, kind: Kind) -> f64 {
+        let weight = |(_, weight): &(Kind, u32)| f64::from(*weight);
+        let own = self.mix.iter().find(|(other, _)| *other == kind);
+        own.map_or(0.0, weight) / self.mix.iter().map(weight).sum::<f64>()
+    }
+
     /// Returns a short description: `put 20 : get 80, 100000 keys (uniform), 256 B values`.
     pub fn summary(&self) -> String {
+        if let [(kind @ (Kind::Grant | Kind::Renew), _)] = self.mix[..] {
+            return format!(
+                "{kind}, {} at a time, TTL {} s",
+                self.leases, self.lease_ttl_seconds
+            );
+        }
         let reads = self.does(Kind::Get) || self.does(Kind::Range);
         let consistency = match (reads, self.serializable) {
             (false, _) => "",
@@ -155,6 +175,7 @@ impl WorkloadSpec {
         };
         let order = match self.keys.order {
             KeyOrder::Sequential => "sequential".to_owned(),
+            _ if self.only_deletes() => "scattered".to_owned(),
             KeyOrder::Uniform => "uniform".to_owned(),
             KeyOrder::Zipfian { exponent } => format!("zipfian {exponent}"),
         };

@@ -9,9 +9,9 @@ use prost::Message;
 
 use crate::wire::Method;
 
-use super::keys::{KeyPicker, ValueMaker, write_key};
+use super::keys::{KeyPicker, ValueMaker, scattered, write_key};
 use super::messages::{self, Answer, prefix_end};
-use super::{Kind, WorkloadSpec};
+use super::{KeyOrder, Kind, Revisions, WorkloadSpec};
 
 /// Number of remembered revisions, to find one that was given twice.
 const REVISIONS_REMEMBERED: usize = 1 << 16;
@@ -27,6 +27,16 @@ pub(crate) struct RequestInfo {
     pub(crate) floor: i64,
 }
 
+/// Effect of an operation with a correct response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Done,
+    /// A read or a deletion found no key.
+    Miss,
+    /// A compare-and-swap found another revision.
+    Conflict,
+}
+
 /// Generator of one thread.
 #[derive(Debug)]
 pub(crate) struct RequestGenerator {
@@ -37,8 +47,11 @@ pub(crate) struct RequestGenerator {
     key: Vec<u8>,
     key_end: Vec<u8>,
     weight_sum: u32,
-    /// Last known modification revision of each key; only for swaps.
-    modified: Vec<i64>,
+    modified: Revisions,
+    /// Rank of the next key of a load that only deletes.
+    next_deleted: u64,
+    /// Number of leases that the preparation has yet to grant.
+    leases_to_grant: usize,
     /// Leases, oldest first, and their limit.
     leases: VecDeque<i64>,
     leases_max: usize,
@@ -63,23 +76,34 @@ pub(crate) struct RequestGenerator {
 
 impl RequestGenerator {
     /// Creates the state of one of `worker_count` threads.
-    pub(crate) fn new(spec: &WorkloadSpec, worker: u64, worker_count: u64) -> RequestGenerator {
+    pub(crate) fn new(
+        spec: &WorkloadSpec,
+        worker: u64,
+        worker_count: u64,
+        modified: Revisions,
+    ) -> RequestGenerator {
         let mut random =
             fastrand::Rng::with_seed(spec.seed.wrapping_mul(worker_count).wrapping_add(worker));
-        let swaps = if spec.does(Kind::Txn) {
-            spec.keys.count as usize
-        } else {
-            0
-        };
+        let leases_max = spec
+            .leases
+            .saturating_sub(worker)
+            .div_ceil(worker_count)
+            .max(1) as usize;
         RequestGenerator {
             keys: KeyPicker::new(&spec.keys, worker, worker_count),
             values: ValueMaker::new(spec.values, worker, &mut random),
             key: Vec::new(),
             key_end: Vec::new(),
             weight_sum: spec.mix.iter().map(|(_, weight)| weight).sum(),
-            modified: vec![0; swaps],
+            modified,
+            next_deleted: worker,
+            leases_to_grant: if spec.does(Kind::Renew) {
+                leases_max
+            } else {
+                0
+            },
             leases: VecDeque::new(),
-            leases_max: (spec.leases / worker_count).max(1) as usize,
+            leases_max,
             next_lease: 0,
             unkeyed: VecDeque::new(),
             ending: BTreeMap::new(),
@@ -95,14 +119,15 @@ impl RequestGenerator {
         }
     }
 
-    /// Writes the next put of the fill; `None` at the end.
+    /// Writes the next request of the preparation; `None` at the end. Leases come last, because they expire.
     pub(crate) fn fill(&mut self, out: &mut Vec<u8>) -> Option<RequestInfo> {
-        if self.fill >= self.spec.keys.count {
-            return None;
+        out.clear();
+        if !self.spec.fill || self.fill >= self.spec.keys.count {
+            self.leases_to_grant = self.leases_to_grant.checked_sub(1)?;
+            return Some(self.new_lease(out));
         }
         let key = self.fill;
         self.fill += self.worker_count;
-        out.clear();
         Some(self.put(key, 0, 0, out))
     }
 
@@ -114,6 +139,7 @@ impl RequestGenerator {
             Kind::Grant => return self.grant(out),
             Kind::Renew | Kind::Revoke => return self.use_lease(kind, out),
             Kind::Expiry => return self.hang_on_lease(start_ns, out),
+            Kind::Delete if self.spec.only_deletes() => return self.delete_next(out),
             _ => {}
         }
         let key = self.keys.next(&mut self.random);
@@ -188,6 +214,17 @@ impl RequestGenerator {
         self.asked(Kind::Get, Method::Range, key as i64)
     }
 
+    /// Deletes a key that this run has not deleted yet, as long as there is one.
+    fn delete_next(&mut self, out: &mut Vec<u8>) -> RequestInfo {
+        let (rank, keys) = (self.next_deleted, &self.spec.keys);
+        self.next_deleted += self.worker_count;
+        let key = match keys.order {
+            KeyOrder::Sequential => rank % keys.count,
+            _ => scattered(rank, keys.count),
+        };
+        self.delete(key, out)
+    }
+
     fn delete(&mut self, key: u64, out: &mut Vec<u8>) -> RequestInfo {
         write_key(&mut self.key, &self.spec.keys, key);
         let request = DeleteRangeRequest {
@@ -206,7 +243,9 @@ impl RequestGenerator {
         if first + length < self.spec.keys.count {
             write_key(&mut self.key_end, &self.spec.keys, first + length);
         } else {
-            self.key_end = prefix_end(&self.spec.keys.prefix);
+            // An earlier load may have left further keys with this prefix.
+            write_key(&mut self.key_end, &self.spec.keys, first + length - 1);
+            self.key_end.push(0);
         }
         write_key(&mut self.key, &self.spec.keys, first);
         write(
@@ -221,7 +260,7 @@ impl RequestGenerator {
         let value = self.values.next(start_ns, &mut self.random);
         write(
             out,
-            &messages::swap(&self.key, value, self.modified[key as usize]),
+            &messages::swap(&self.key, value, self.modified.of(key)),
         );
         self.asked(Kind::Txn, Method::Txn, key as i64)
     }
@@ -304,7 +343,7 @@ impl RequestGenerator {
         asked: &RequestInfo,
         message: &[u8],
         at_ns: u64,
-    ) -> Result<(), String> {
+    ) -> Result<Effect, String> {
         let answer = messages::answer(message, asked.kind).ok_or("malformed response")?;
         self.judged = answer.revision;
         let wrote = match asked.kind {
@@ -314,7 +353,18 @@ impl RequestGenerator {
             _ => false,
         };
         self.judge_revision(asked, &answer, wrote)?;
-        self.judge_content(asked, &answer, at_ns)
+        self.judge_content(asked, &answer, at_ns)?;
+        let key = asked.subject as u64;
+        match asked.kind {
+            Kind::Put | Kind::Txn if wrote => self.modified.update(key, answer.revision),
+            Kind::Txn | Kind::Delete => self.modified.update(key, answer.modified),
+            _ => {}
+        }
+        Ok(match asked.kind {
+            Kind::Get | Kind::Range | Kind::Delete if answer.count == 0 => Effect::Miss,
+            Kind::Txn if !wrote => Effect::Conflict,
+            _ => Effect::Done,
+        })
     }
 
     fn judge_revision(
@@ -374,17 +424,6 @@ impl RequestGenerator {
                     count if count == expected => Ok(()),
                     count => Err(format!("a range of {expected} keys found {count}")),
                 }
-            }
-            Kind::Txn => {
-                let known = &mut self.modified[asked.subject as usize];
-                let seen = if answer.succeeded {
-                    answer.revision
-                } else {
-                    answer.modified
-                };
-                // Responses may arrive in another order. Zero stands for a deletion.
-                *known = if seen == 0 { 0 } else { seen.max(*known) };
-                Ok(())
             }
             Kind::Grant if self.spec.does(Kind::Expiry) => {
                 let ttl_ns = answer.ttl_seconds.max(0) as u64 * 1_000_000_000;

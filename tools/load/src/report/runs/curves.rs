@@ -205,10 +205,10 @@ fn curve(latency: &Latency) -> Vec<(f64, f64)> {
 }
 
 fn rate(interval: &Interval) -> f64 {
-    interval.latency.summary().count as f64 / interval.length.as_secs_f64()
+    interval.count() as f64 / interval.length.as_secs_f64()
 }
 
-/// Returns NaN, which interrupts the line, if nothing was acknowledged.
+/// Returns NaN, which interrupts the line, if the interval has no latency.
 fn latency(interval: &Interval, ns: u64) -> f64 {
     if interval.latency.summary().count == 0 {
         f64::NAN
@@ -254,6 +254,7 @@ fn shortened(series: &[Interval], duration: Duration) -> Vec<Interval> {
             second,
             length,
             latency,
+            timed_out: sum(here.iter().map(|interval| interval.timed_out)),
             errors: sum(here.iter().map(|interval| interval.errors)),
         });
     }
@@ -274,6 +275,7 @@ mod tests {
                 second: *second,
                 length: Duration::from_millis(*length_ms),
                 latency: latency.pack(),
+                timed_out: 0,
                 errors: 0,
             }
         };

@@ -6,7 +6,7 @@
 use crate::report::number::{counted, listed, time};
 use crate::report::pairs::{self, Comparison, Row};
 use crate::report::{Block, Cell, Table, Unit};
-use crate::result::{RunResult, sum};
+use crate::result::{OpResult, RunResult, sum};
 use crate::workload::Kind;
 
 /// Figures for the sentence with their names in it, the most important first.
@@ -19,6 +19,8 @@ const SPOKEN: [(&str, &str); 6] = [
     (pairs::STREAM_MEMORY, "memory per watch stream"),
 ];
 const SPOKEN_MAX: usize = 3;
+/// Misses and conflicts are in the sentence if more than one in this many operations of a kind has them.
+const RARE_ONE_IN: u64 = 20;
 
 /// Columns of the table. Each shows the first of its figures that a point has.
 const COLUMNS: [(&str, &[&str]); 4] = [
@@ -80,7 +82,7 @@ fn of_one(run: &RunResult) -> String {
         return "No operation succeeded".to_owned();
     };
     let rate = Unit::Count.format(run.rate_per_second());
-    let what = match run.latency_of(Kind::Event.name()).count() {
+    let what = match run.count_of(Kind::Event.name()) {
         0 => "operations",
         _ => "operations and events",
     };
@@ -156,9 +158,16 @@ fn doubts(runs: &[RunResult], comparisons: &[Comparison]) -> Vec<String> {
     let errors = sum(runs.iter().map(RunResult::errors));
     let partial = runs.iter().filter(|run| run.partial.is_some()).count();
     let left_out: usize = comparisons.iter().map(|each| each.pairs_left_out).sum();
+    let kinds = || runs.iter().flat_map(|run| &run.operations);
+    let frequent = |of: fn(&OpResult) -> u64, what: &str| {
+        let is_frequent = kinds().any(|done| of(done) > done.count() / RARE_ONE_IN);
+        is_frequent.then(|| format!("{} {what}", counted(sum(kinds().map(of)), "operation")))
+    };
     let noted = runs.iter().any(|run| !run.notes.is_empty());
     let doubts = [
         (errors > 0).then(|| format!("{} failed", counted(errors, "operation"))),
+        frequent(|done| done.misses, "found no key"),
+        frequent(|done| done.conflicts, "had a conflict"),
         (partial > 0).then(|| match runs.len() {
             1 => "the run ended early".to_owned(),
             all => format!("{partial} of {all} runs ended early"),
