@@ -143,7 +143,7 @@ impl<F: Found> Outcome<F> {
         parameters.add("seed", spec.setup().seed);
         let origin = Origin {
             format: F::FORMAT,
-            command: std::env::args().collect(),
+            command: crate::connect::command_line(),
             generator_version: env!("CARGO_PKG_VERSION").to_owned(),
             started,
             target: Target {

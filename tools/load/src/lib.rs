@@ -1,7 +1,7 @@
 //! Load generator for any etcd v3 endpoint. Measures latency, errors, and the cost of the servers.
 //!
 //! ```text
-//! cli        flags                     subcommands and files of results; times and bounds of flags
+//! cli        flags     connect         subcommands and files of results; values of flags; flags of etcdctl
 //! compare                              kontiki beside etcd, in alternating runs
 //! elections  failover  slow            spurious elections; failed members; a slow follower
 //! experiment cluster                   common flags, result and report of these three; servers under control
@@ -25,6 +25,7 @@
 pub mod cli;
 pub mod cluster;
 pub mod compare;
+mod connect;
 pub mod elections;
 pub mod experiment;
 pub mod failover;

@@ -7,6 +7,7 @@
 mod figure;
 mod latency;
 pub(crate) mod machine;
+mod member;
 mod optimum;
 mod watch_memory;
 
@@ -23,6 +24,7 @@ use thiserror::Error;
 pub use figure::{Better, Figure};
 pub use latency::{LATENCY_NS_MAX, Latency, LatencyParts, Packed, PackedError, Summary};
 pub use machine::Machine;
+pub use member::{MemberResult, Reading};
 pub use optimum::Optimum;
 pub use watch_memory::WatchMemory;
 
@@ -81,6 +83,9 @@ pub struct RunResult {
     /// Parts of the latency of all successful requests of an open loop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parts: Option<LatencyParts>,
+    /// Members behind the endpoints; empty for servers that this program has started.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<MemberResult>,
     /// Servers whose processes were watched; may be empty.
     pub servers: Vec<ServerCost>,
     /// CPU time of the generator over the measured part.
@@ -88,6 +93,9 @@ pub struct RunResult {
     /// Steps of a ramp; empty for other shapes.
     #[serde(default)]
     pub steps: Vec<RampStep>,
+    /// Bound of the 99th percentile in a ramp.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub p99_max_ns: Option<u64>,
     /// Position among alternating runs (A B A B ...).
     #[serde(default)]
     pub pairing: Option<Pairing>,
@@ -137,6 +145,11 @@ pub struct Workload {
 }
 
 impl Workload {
+    /// Returns the planned rate of an open loop: `1000/s`.
+    pub fn rate(&self) -> Option<&str> {
+        Some(self.parameters.get("shape")?.split_once(" at ")?.0)
+    }
+
     /// Returns whether the number of operations in flight was fixed, and not their rate.
     pub fn is_closed_loop(&self) -> bool {
         let shape = self.parameters.get("shape");
@@ -346,7 +359,7 @@ impl RunResult {
     pub fn begin(label: &str) -> RunResult {
         RunResult {
             label: label.to_owned(),
-            command: std::env::args().collect(),
+            command: crate::connect::command_line(),
             generator_version: env!("CARGO_PKG_VERSION").to_owned(),
             started: SystemTime::now(),
             warmup: Duration::ZERO,
@@ -357,6 +370,8 @@ impl RunResult {
             workload: Workload::default(),
             operations: Vec::new(),
             parts: None,
+            members: Vec::new(),
+            p99_max_ns: None,
             servers: Vec::new(),
             generator: CpuCost::default(),
             steps: Vec::new(),
@@ -506,6 +521,7 @@ impl RunResult {
                 None => self.servers.push(server.clone()),
             }
         }
+        member::append(&mut self.members, &next.members, f64::from(offset));
         self.generator = self.generator.plus(next.generator);
         self.steps.extend(next.steps.iter().cloned());
         self.notes.extend(next.notes.iter().cloned());

@@ -44,6 +44,7 @@ fn ask<A: Message + Default>(
     let own = call(
         &endpoint,
         None,
+        None,
         method,
         &request.encode_to_vec(),
         Duration::from_secs(20),

@@ -217,6 +217,9 @@ fn absurd_rates() {
         .expect("the program runs");
     let mut said = BufReader::new(child.stderr.take().expect("a pipe"));
     let mut line = String::new();
+    said.read_line(&mut line).expect("the target");
+    assert!(line.starts_with("Target: "), "{line}");
+    line.clear();
     // The first second is over.
     said.read_line(&mut line).expect("progress");
     let begin = Instant::now();

@@ -10,6 +10,7 @@ use crate::flags::Failure;
 
 pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<ExitCode, Failure> {
     let sides = spec.sides()?;
+    outputs.prepare()?;
     spec.servers.bind_generator()?;
     let mut outcome = compare::compare(spec, &sides, &stop_at_signals()?);
     let failure = outcome.failure();
@@ -24,7 +25,7 @@ pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<Exit
 
 pub(super) fn experiment<E: Experiment>(spec: &E, outputs: &Outputs) -> Result<ExitCode, Failure> {
     let cluster = spec.cluster()?;
-    outputs.make_directory()?;
+    outputs.prepare()?;
     if E::BINDS_GENERATOR {
         spec.setup().servers.bind_generator()?;
     }

@@ -3,16 +3,20 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use super::clean::clean;
 use super::outputs::RunOutputs;
-use crate::flags::{Failure, at_least, check_rate, duration};
-use crate::run::{self, RecordClock, RecordSpec, RunSpec};
+use super::require::Requirement;
+use crate::connect::ConnectFlags;
+use crate::flags::{Failure, at_least, check_rate, duration, within};
+use crate::output::note;
+use crate::result::{ResultFile, RunResult};
+use crate::run::{self, RecordClock, RecordSpec, RunError, RunSpec};
 use crate::shape::{OPEN_IN_FLIGHT_MAX, RampSpec, Shape};
-use crate::wire::{Endpoint, TlsOptions};
 use crate::workload::{KeySpec, Kind, ValueSpec, WorkloadSpec};
 
 /// Default number of connections.
@@ -21,6 +25,8 @@ const CONNECTIONS: usize = 10;
 const DURATION: Duration = Duration::from_secs(10);
 /// Longest duration of a run with a given number of operations.
 const TOTAL_DURATION_MAX: Duration = Duration::from_secs(3600);
+/// Limit of rates in a list.
+const RATES_MAX: usize = 100;
 /// Limit of a value.
 const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -28,7 +34,7 @@ const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct LoadArguments {
     #[command(flatten)]
-    servers: Servers,
+    connect: ConnectFlags,
     #[command(flatten)]
     shape: ShapeArguments,
     #[command(flatten)]
@@ -60,19 +66,20 @@ pub(super) struct LoadArguments {
     /// Returns exit code 0 even if operations failed. After an early end it is still 1.
     #[arg(long, help_heading = "Results")]
     allow_errors: bool,
-}
-
-#[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Servers")]
-struct Servers {
-    /// Endpoints of the servers: http://host:port, https://host:port or host:port.
-    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
-    endpoints: Vec<Endpoint>,
-    /// Endpoints that get load.
-    #[arg(long, value_enum, default_value = "all")]
-    target: TargetArgument,
-    #[command(flatten)]
-    tls: TlsOptions,
+    /// Returns exit code 1 unless a bound is met, such as 'p99<2ms' or 'put:rate>=1000'. May be repeated.
+    #[arg(
+        long,
+        value_name = "BOUND",
+        value_delimiter = ',',
+        help_heading = "Results"
+    )]
+    require: Vec<Requirement>,
+    /// Compares the run with a saved one: a file of --json, or a directory of --out.
+    #[arg(long, value_name = "PATH", help_heading = "Results")]
+    baseline: Option<PathBuf>,
+    /// Does not read the members' /metrics each second.
+    #[arg(long, help_heading = "Results")]
+    no_metrics: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -86,6 +93,9 @@ enum TargetArgument {
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Shape of the load")]
 struct ShapeArguments {
+    /// Endpoints that get load.
+    #[arg(long, value_enum, default_value = "all")]
+    target: TargetArgument,
     /// Operations in flight; with --rate their limit [default: 64; with --rate 10000].
     #[arg(long, value_name = "COUNT", conflicts_with = "clients")]
     in_flight: Option<usize>,
@@ -96,8 +106,9 @@ struct ShapeArguments {
     #[arg(long, value_name = "COUNT")]
     clients: Option<usize>,
     /// Operations per second, whether the servers keep up or not. Latency counts from the planned start.
-    #[arg(long)]
-    rate: Option<f64>,
+    /// With a list such as 1000,5000,20000, each rate is measured in turn.
+    #[arg(long, value_delimiter = ',')]
+    rate: Vec<f64>,
     /// Random intervals, as of many independent users, instead of equal ones.
     #[arg(long, requires = "rate")]
     poisson: bool,
@@ -138,13 +149,13 @@ struct Time {
     #[arg(long, value_name = "OPERATIONS")]
     total: Option<u64>,
     /// Time limit of one operation after it was sent. With --rate, also the limit of its wait to be sent.
-    #[arg(long, value_parser = duration, default_value = "5s")]
+    #[arg(long, visible_alias = "command-timeout", value_parser = duration, default_value = "5s")]
     timeout: Duration,
     /// Sends --timeout with each request, like a client with a deadline.
     #[arg(long)]
     send_timeout: bool,
     /// Time limit to reach an endpoint at the beginning.
-    #[arg(long, value_parser = duration, default_value = "5s")]
+    #[arg(long, visible_alias = "dial-timeout", value_parser = duration, default_value = "5s")]
     connect_timeout: Duration,
     /// Time without any connection after which the run ends.
     #[arg(long, value_parser = duration, default_value = "3s")]
@@ -165,6 +176,9 @@ struct Keys {
     /// Uses the existing keys.
     #[arg(long)]
     no_fill: bool,
+    /// Deletes the keys afterwards, as `kontiki-load clean` does.
+    #[arg(long)]
+    clean: bool,
     /// Seed of all random choices.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -185,7 +199,7 @@ impl LoadArguments {
 
     /// Returns whether the load is an open loop.
     pub(super) fn has_rate(&self) -> bool {
-        self.shape.rate.is_some()
+        !self.shape.rate.is_empty()
     }
 
     /// Returns the duration with the warm-up; `None` if the number of operations ends the run.
@@ -208,19 +222,89 @@ impl LoadArguments {
             kontiki_harness::cpu::bind_to_cpu(cpu)
                 .map_err(|error| format!("--cpu {cpu}: {error}"))?;
         }
-        let stop = stop_at_signals()?;
-        let result = match self.shape.ramp {
-            false => run::run(&spec, &stop)?,
-            true => run::ramp(&spec, self.ramp()?, &stop)?,
+        let saved = self.saved()?;
+        self.outputs.prepare()?;
+        let measured = self.measure(&spec, &stop_at_signals()?);
+        let may_have_written = matches!(
+            measured,
+            Ok(_) | Err(RunError::Preparation(_) | RunError::System(_))
+        );
+        let judged = measured
+            .map_err(Failure::from)
+            .and_then(|runs| self.judge(runs, &saved));
+        if self.keys.clean && may_have_written {
+            match (
+                clean(&spec.endpoints, &spec.access, &spec.workload.keys.prefix),
+                &judged,
+            ) {
+                (Err(error), Err(_)) => note(format_args!("kontiki-load: {error}")),
+                (cleaned, _) => cleaned?,
+            }
+        }
+        judged
+    }
+
+    /// Reads the runs of `--baseline`.
+    fn saved(&self) -> Result<Vec<RunResult>, Failure> {
+        let Some(mut path) = self.baseline.clone() else {
+            return Ok(Vec::new());
         };
-        let partial = result.partial.clone();
-        let errors = result.errors();
-        self.outputs.deliver(vec![result])?;
+        if path.is_dir() {
+            path.push("result.json");
+        }
+        let runs = ResultFile::read(&path)?.runs;
+        if runs.is_empty() || runs.iter().any(|run| run.pairing.is_some()) {
+            return Err(format!(
+                "{} is not the result of one load; save one with --json",
+                path.display()
+            )
+            .into());
+        }
+        Ok(runs)
+    }
+
+    fn measure(&self, spec: &RunSpec, stop: &Arc<AtomicBool>) -> Result<Vec<RunResult>, RunError> {
+        if self.shape.ramp {
+            return Ok(vec![run::ramp(spec, self.ramp(), stop)?]);
+        }
+        let mut runs = vec![run::run(spec, stop)?];
+        for rate in self.shape.rate.iter().skip(1) {
+            let next = match stop.load(Ordering::Relaxed) {
+                true => Err(RunError::Preparation("interrupted".into())),
+                false => run::run(&spec.step(*rate, false), stop),
+            };
+            match next {
+                Ok(run) => runs.push(run),
+                Err(error) => {
+                    let last = runs.last_mut().expect("the first rate has run");
+                    last.end_early(format!("{rate}/s was not measured: {error}"));
+                    break;
+                }
+            }
+        }
+        Ok(runs)
+    }
+
+    /// Delivers the runs, and returns the exit code.
+    fn judge(&self, mut runs: Vec<RunResult>, saved: &[RunResult]) -> Result<ExitCode, Failure> {
+        let mut unmet = Vec::new();
+        for run in &mut runs {
+            let violations =
+                Vec::from_iter(self.require.iter().flat_map(|bound| bound.violations(run)));
+            run.notes.extend_from_slice(&violations);
+            unmet.extend(violations);
+        }
+        let partial = runs.iter().find_map(|run| run.partial.clone());
+        let errors: u64 = runs.iter().map(RunResult::errors).sum();
+        self.outputs.deliver_beside(runs, saved)?;
         if let Some(why) = partial {
             return Err(format!("partial result: {why}").into());
         }
         if errors > 0 && !self.allow_errors {
             return Err(format!("{errors} operations failed").into());
+        }
+        if !unmet.is_empty() {
+            return Err(unmet.join("; ").into());
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -233,13 +317,14 @@ impl LoadArguments {
                 "--prefix must not be empty, so that the load touches no other keys".into(),
             );
         }
-        let in_flight = shape
-            .clients
-            .or(shape.in_flight)
-            .unwrap_or(match shape.rate {
-                None => 64,
-                Some(_) => OPEN_IN_FLIGHT_MAX,
-            });
+        let in_flight =
+            shape
+                .clients
+                .or(shape.in_flight)
+                .unwrap_or(match shape.rate.first().copied() {
+                    None => 64,
+                    Some(_) => OPEN_IN_FLIGHT_MAX,
+                });
         let connections = shape
             .clients
             .or(shape.connections)
@@ -247,15 +332,23 @@ impl LoadArguments {
         at_least("--in-flight", in_flight, 1)?;
         at_least("--connections", connections, 1)?;
         at_least("--threads", shape.threads, 1)?;
-        if let Some(rate) = shape.rate {
+        within("the number of rates", shape.rate.len(), 0..=RATES_MAX)?;
+        if shape.rate.len() > 1 && (shape.ramp || self.record.is_some()) {
+            return Err("--ramp and --record need a single --rate".into());
+        }
+        if shape.ramp && (shape.growth <= 1.0 || shape.precision <= 0.0) {
+            return Err("--growth must be above 1, --precision above 0".into());
+        }
+        for &rate in &shape.rate {
             check_rate(rate)?;
             self.check_renewals(&workload, rate)?;
         }
-        if shape.rate.is_none() && connections > in_flight {
+        if shape.rate.is_empty() && connections > in_flight {
             return Err(
                 format!("--connections {connections} exceeds --in-flight {in_flight}").into(),
             );
         }
+        let (endpoints, access) = self.connect.resolve()?;
         Ok(RunSpec {
             label: match self.label.as_str() {
                 "" => workload
@@ -266,11 +359,15 @@ impl LoadArguments {
                     .join("+"),
                 label => label.to_owned(),
             },
-            endpoints: self.servers.endpoints.clone(),
-            tls: self.servers.tls.clone(),
-            leader_only: self.servers.target == TargetArgument::Leader,
+            endpoints,
+            access,
+            // Without the flag, the command line does not show where the load goes.
+            announces: !self.quiet || self.connect.endpoints.is_empty(),
+            reports_members: true,
+            reads_metrics: !self.no_metrics,
+            leader_only: shape.target == TargetArgument::Leader,
             workload,
-            shape: match shape.rate {
+            shape: match shape.rate.first().copied() {
                 None => Shape::Closed { in_flight },
                 Some(rate) => Shape::Open {
                     rate,
@@ -321,17 +418,14 @@ impl LoadArguments {
         Ok(())
     }
 
-    fn ramp(&self) -> Result<RampSpec, Failure> {
+    fn ramp(&self) -> RampSpec {
         let shape = &self.shape;
-        if shape.growth <= 1.0 || shape.precision <= 0.0 {
-            return Err("--growth must be above 1, --precision above 0".into());
-        }
-        Ok(RampSpec {
-            start_rate: shape.rate.ok_or("--ramp begins at --rate")?,
+        RampSpec {
+            start_rate: shape.rate[0],
             growth: shape.growth,
             precision: shape.precision,
             p99_max: shape.p99_max,
-        })
+        }
     }
 }
 

@@ -12,12 +12,14 @@ use load::LoadArguments;
 use outputs::{Outputs, RunOutputs};
 
 mod check;
+mod clean;
 mod cluster;
 mod lease;
 mod load;
 mod operations;
 mod outputs;
 mod report;
+mod require;
 
 /// Load generator for any etcd v3 endpoint. Measures latency, errors, and the cost of the servers.
 #[derive(Debug, Parser)]
@@ -47,6 +49,8 @@ enum Command {
     Lease(lease::Arguments),
     /// A mix like that of a Kubernetes API server: guarded updates, reads, lists, watches, leases.
     Kube(operations::KubeArguments),
+    /// Deletes the keys that loads have written.
+    Clean(clean::Arguments),
     /// Compares kontiki with etcd in alternating runs.
     Compare(WithOutputs<compare::Spec, RunOutputs>),
     /// Kills, stops or isolates members under load, and measures the recovery.
@@ -85,6 +89,7 @@ pub fn main() -> ExitCode {
         Command::Failover(both) => cluster::experiment(&both.spec, &both.outputs),
         Command::Elections(both) => cluster::experiment(&both.spec, &both.outputs),
         Command::SlowFollower(both) => cluster::experiment(&both.spec, &both.outputs),
+        Command::Clean(arguments) => clean::run(&arguments),
         Command::Check(arguments) => check::run(&arguments),
         Command::Report(arguments) => report::run(&arguments),
     };

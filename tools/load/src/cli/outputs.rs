@@ -48,8 +48,15 @@ pub(super) struct RunOutputs {
 type Content<'a> = &'a dyn Fn() -> String;
 
 impl Outputs {
+    /// Checks before a run that its files can be written.
+    pub(super) fn prepare(&self) -> Result<(), Failure> {
+        self.make_directory()?;
+        let summary = self.out.as_ref().map(|out| out.join("summary.txt"));
+        check_writable(&[&summary, &self.json, &self.html, &self.csv])
+    }
+
     /// Creates the directory of `--out`.
-    pub(super) fn make_directory(&self) -> Result<(), Failure> {
+    fn make_directory(&self) -> Result<(), Failure> {
         let Some(directory) = &self.out else {
             return Ok(());
         };
@@ -119,14 +126,29 @@ impl Outputs {
 }
 
 impl RunOutputs {
+    /// Checks before a run that its files can be written.
+    pub(super) fn prepare(&self) -> Result<(), Failure> {
+        self.files.prepare()?;
+        check_writable(&[&self.csv_intervals, &self.hlog])
+    }
+
     /// Prints the report of these runs, and writes the requested files.
     pub(super) fn deliver(&self, runs: Vec<RunResult>) -> Result<(), Failure> {
+        self.deliver_beside(runs, &[])
+    }
+
+    /// Delivers the runs with a comparison to `saved` ones. JSON and CSV have only the new runs.
+    pub(super) fn deliver_beside(
+        &self,
+        runs: Vec<RunResult>,
+        saved: &[RunResult],
+    ) -> Result<(), Failure> {
         let mut file = ResultFile::new(runs);
         file.figures = pairs::figures(&file.runs);
         let (runs, json) = (&file.runs, || file.to_json());
         let printed = self.files.write(
             io::stdout(),
-            &runs::report(runs),
+            &runs::report_beside(runs, saved),
             ("result.json", &json),
             &|| csv::operations(runs),
         )?;
@@ -140,6 +162,23 @@ impl RunOutputs {
         }
         Ok(printed?)
     }
+}
+
+fn check_writable(paths: &[&Option<PathBuf>]) -> Result<(), Failure> {
+    for path in paths.iter().copied().flatten() {
+        let beside = path.with_added_extension("part");
+        let written = match path.is_dir() {
+            true => Err(io::ErrorKind::IsADirectory.into()),
+            false => std::fs::write(&beside, "").and_then(|()| std::fs::remove_file(&beside)),
+        };
+        written.map_err(|error| {
+            format!(
+                "cannot write {}: {error}; name a file in a writable directory",
+                path.display()
+            )
+        })?;
+    }
+    Ok(())
 }
 
 /// Returns `a.hlog`, `a-2.hlog`, `a-3.hlog`, ...

@@ -242,12 +242,12 @@ impl Experiment for Spec {
         };
         parameters.add("heartbeat interval, election timeout", timing);
         parameters.add("between probes of one endpoint", ms(self.interval));
-        parameters.add("patience with one operation", ms(self.timeout));
+        parameters.add("timeout of one operation", ms(self.timeout));
         parameters.add("puts in flight beside the probes", self.in_flight());
         parameters.add("value size", format!("{} B", self.setup.value_size));
         let before = format!("{} to {}", ms(self.before), ms(self.before * 2));
         parameters.add("load before each fault", before);
-        parameters.add("hurt", self.victim.name());
+        parameters.add("failed member", self.victim.name());
         let newer = self.upgrade_to.clone().unwrap_or_default();
         parameters.add("upgraded to", newer.display());
         let (keys, in_flight) = (self.history_keys, self.history_in_flight);

@@ -45,9 +45,9 @@ impl Victim {
 mod tests {
     use super::*;
 
-    /// Goal: a follower is never the leader, and every member that may be hurt has its turn.
+    /// Goal: a follower is never the leader, and every member that may fail has its turn.
     #[test]
-    fn who_is_hurt() {
+    fn chooses_by_role() {
         let check = |victim: Victim, candidates: &[usize], expected: &[usize]| {
             let mut random = fastrand::Rng::with_seed(1);
             let mut found: Vec<usize> = (0..100)

@@ -1,7 +1,7 @@
 //! Report as one HTML page without network or script, light or dark as the reader's system.
 
 use super::markup::Element;
-use super::{Block, Report, Section};
+use super::{Block, Chart, Report, Section};
 
 const STYLE: &str = include_str!("style.css");
 
@@ -39,10 +39,12 @@ fn section(section: &Section) -> Element {
     if !section.heading.is_empty() {
         element = element.child(Element::new("h2").text(&section.heading));
     }
-    element.children(section.blocks.iter().map(block))
+    let has_lines = |block: &Block| matches!(block, Block::Chart(Chart::Line(_)));
+    let groups = section.blocks.chunk_by(|a, b| has_lines(a) && has_lines(b));
+    element.children(groups.flat_map(|group| group.iter().map(|each| block(each, group.len() > 1))))
 }
 
-fn block(block: &Block) -> Element {
+fn block(block: &Block, has_neighbour: bool) -> Element {
     match block {
         Block::Headline(text) => Element::new("p").attribute("class", "headline").text(text),
         Block::Text(text) => Element::new("p").text(text),
@@ -59,6 +61,6 @@ fn block(block: &Block) -> Element {
             }))
         }
         Block::Table(table) => table.to_element(),
-        Block::Chart(chart) => chart.to_element(),
+        Block::Chart(chart) => chart.to_element(has_neighbour),
     }
 }

@@ -5,6 +5,8 @@
 
 mod curves;
 mod headline;
+mod members;
+mod saved;
 mod throughput;
 
 use std::time::{Duration, SystemTime};
@@ -25,6 +27,11 @@ const BARS_MAX: usize = 16;
 
 /// The report of these runs, at most [`RUNS_MAX`] of them.
 pub fn report(runs: &[RunResult]) -> Report {
+    report_beside(runs, &[])
+}
+
+/// Returns the report of these runs, with a comparison to `saved` ones if there are any.
+pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
     let left_out = runs.len().saturating_sub(RUNS_MAX);
     let runs = &runs[..runs.len() - left_out];
     let shown = Shown::new(runs);
@@ -42,13 +49,22 @@ pub fn report(runs: &[RunResult]) -> Report {
             "{left_out} further runs are not shown"
         )));
     }
+    // One screen has room for the costs, the baseline or the members.
+    let shows_cost = runs
+        .iter()
+        .any(|run| !run.servers.is_empty() || run.members.is_empty());
     let mut percentiles = curves::percentiles(&shown);
     if comparisons.is_empty() {
         opening.extend(percentiles.drain(..percentiles.len().min(1)));
         opening.extend(throughput::of_runs(runs));
         report.lead("", opening);
         report.lead("Operations", operations(&shown));
-        report.lead("Cost", cost(&shown));
+        report.lead("Compared with the baseline", saved::compare(&shown, saved));
+        report.add(
+            "Members".into(),
+            members::table(&shown),
+            shown.single() && saved.is_empty() && !shows_cost,
+        );
     } else {
         let mut charts = throughput::of_comparison(runs, &leading);
         opening.extend(charts.drain(..charts.len().min(2)));
@@ -60,11 +76,23 @@ pub fn report(runs: &[RunResult]) -> Report {
             report.push(heading, pairs::blocks(comparison));
         }
         report.push("Operations", operations(&shown));
-        report.push("Cost", cost(&shown));
     }
+    report.push(
+        "Parts of the latency",
+        Vec::from_iter(parts(&shown).filter(|_| !shown.single())),
+    );
     report.push("Highest sustained rate", steps(&shown));
     report.push("Latency by percentile", percentiles);
-    report.push("Over time", curves::over_time(&shown));
+    report.push(
+        "Over time",
+        [curves::over_time(&shown), members::over_time(&shown)].concat(),
+    );
+
+    report.add(
+        "Cost".into(),
+        cost(&shown),
+        comparisons.is_empty() && shows_cost,
+    );
     if let [run] = runs {
         report.push("Setup", vec![Block::Facts(facts(run))]);
     } else {
@@ -78,12 +106,24 @@ fn title(runs: &[RunResult], comparisons: &[Comparison]) -> String {
     let count = counted(runs.len() as u64, "run");
     match (runs, comparisons) {
         ([run], _) => format!("kontiki-load: {}", run.workload.summary),
+        ([first, ..], []) if is_list_of_rates(runs) => format!(
+            "kontiki-load: {} at {} rates, {}",
+            first.label,
+            runs.len(),
+            target(first)
+        ),
         (_, []) => format!("kontiki-load: {count}"),
         _ => {
             let targets = pairs::distinct(runs.iter().map(target));
             format!("kontiki-load: {count} of {}", targets.join(" beside "))
         }
     }
+}
+
+/// Returns whether one command has made all runs, each at another rate.
+fn is_list_of_rates(runs: &[RunResult]) -> bool {
+    let own = runs.iter().filter(|run| run.command == runs[0].command);
+    runs.len() > 1 && pairs::distinct(own.filter_map(|run| run.workload.rate())).len() == runs.len()
 }
 
 /// Runs with the names and colours by which a report knows them.
@@ -104,6 +144,7 @@ impl<'a> Shown<'a> {
     fn new(results: &'a [RunResult]) -> Shown<'a> {
         let sides = results.iter().filter_map(|run| run.pairing.as_ref());
         let sides = pairs::distinct(sides.map(|pairing| pairing.side.as_str()));
+        let by_rate = is_list_of_rates(results);
         let mut runs: Vec<Run<'a>> = Vec::with_capacity(results.len());
         for (index, result) in results.iter().enumerate() {
             let label = if result.label.is_empty() {
@@ -122,6 +163,9 @@ impl<'a> Shown<'a> {
                 }
                 None => {
                     let name = match alike.count() {
+                        _ if by_rate => {
+                            format!("{label} at {}", result.workload.rate().unwrap_or_default())
+                        }
                         0 => label.to_owned(),
                         before => format!("{label} ({})", before + 1),
                     };
@@ -237,7 +281,12 @@ fn target(run: &RunResult) -> String {
         1 => ", 1 member".to_owned(),
         members => format!(", {members} members"),
     };
-    format!("{} {}{members}", target.program, target.version)
+    // Without the name of the program, the version is the one in its status.
+    let program = match target.program.as_str() {
+        "" if !target.version.is_empty() => "API",
+        name => name,
+    };
+    format!("{program} {}{members}", target.version)
         .trim()
         .to_owned()
 }
@@ -352,7 +401,7 @@ fn operations(shown: &Shown<'_>) -> Vec<Block> {
             counted(count, "timeout")
         )));
     }
-    blocks.extend(parts(shown));
+    blocks.extend(parts(shown).filter(|_| shown.single()));
     let errors = shown.rows(RunResult::each_error);
     if !errors.is_empty() {
         let table = shown
@@ -405,7 +454,7 @@ fn cost(shown: &Shown<'_>) -> Vec<Block> {
             rss.map_or(f64::NAN, |bytes| bytes as f64)
         });
     let mut blocks = vec![table.block()];
-    if rows.len() <= BARS_MAX {
+    if rows.len() <= BARS_MAX && rows.len() > shown.runs.len() {
         let bars = rows.iter().map(|(run, (name, cpu, _))| Bar {
             name: match shown.single() {
                 true => name.clone(),
@@ -457,6 +506,10 @@ fn steps(shown: &Shown<'_>) -> Vec<Block> {
         .time("p99", |(_, step)| step.latency.summary().p99_ns)
         .time("p99.9", |(_, step)| step.latency.summary().p999_ns)
         .time("max", |(_, step)| step.latency.summary().max_ns);
+    // The opening has the chart of a ramp.
+    if rows.iter().all(|(run, _)| run.result.pairing.is_none()) {
+        return vec![table.block()];
+    }
     let p99 = |step: &RampStep| step.latency.summary().p99_ns as f64;
     let lines = shown.runs.iter().filter_map(|run| {
         let steps = run.result.steps.iter();

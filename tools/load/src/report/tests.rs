@@ -30,6 +30,8 @@ fn sample(label: &str, step_ns: u64) -> RunResult {
     };
     RunResult {
         parts: None,
+        members: Vec::new(),
+        p99_max_ns: None,
         label: label.to_owned(),
         command: ["kontiki-load", "put", "--in-flight", "64"]
             .map(str::to_owned)
@@ -378,7 +380,9 @@ fn pages_are_well_formed() {
     check(&[sample("etcd", 10_000)], "9.90 ms");
     check(&[sample("a", 1_000), sample("a", 2_000)], "a (2)");
     check(&paired(), "kontiki / etcd, each pair and the median");
-    check(&[ramp], "p99 by offered rate");
+    ramp.steps.push(ramp.steps[0].clone());
+    ramp.p99_max_ns = Some(10_000_000);
+    check(&[ramp], "bound of p99, 10 ms");
     let mut idle = paired();
     for run in &mut idle {
         run.operations.clear();

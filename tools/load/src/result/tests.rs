@@ -41,6 +41,8 @@ fn run() -> RunResult {
             rss_bytes: 40 << 20,
         }],
         generator: CpuCost::default(),
+        members: Vec::new(),
+        p99_max_ns: Some(5),
         steps: vec![RampStep {
             offered_per_second: 1_000.0,
             achieved_per_second: 999.5,

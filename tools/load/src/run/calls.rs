@@ -8,8 +8,8 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 
 use crate::measure::Tally;
-use crate::result::LatencyParts;
-use crate::wire::{End, Event};
+use crate::result::{LatencyParts, OpResult};
+use crate::wire::{End, Event, rejects_token};
 use crate::workload::messages::watch_answer;
 use crate::workload::{Effect, Kind, RequestGenerator, RequestInfo, stamped_start_ns};
 
@@ -105,6 +105,11 @@ pub(super) struct CallTable {
     pub(super) tally: Tally,
     /// `None` in a closed loop, which plans no starts.
     pub(super) parts: Option<Box<LatencyParts>>,
+    /// Requests by member, and the member of each connection. Both are empty if members are not reported.
+    pub(super) members: Vec<OpResult>,
+    pub(super) member_of: Vec<usize>,
+    /// Connection whose member has rejected the token.
+    pub(super) rejected_token: Option<usize>,
     pub(super) window: Window,
     calls: Vec<Call>,
     free: Vec<u32>,
@@ -148,6 +153,9 @@ impl CallTable {
             requests,
             tally: Tally::default(),
             parts: None,
+            members: Vec::new(),
+            member_of: Vec::new(),
+            rejected_token: None,
             window: Window::default(),
             calls: Vec::new(),
             free: Vec::new(),
@@ -386,6 +394,7 @@ impl CallTable {
             (End::Ok, Some(Ok(_))) if late && !self.filling => {
                 self.timed_out(
                     kind,
+                    Some(link),
                     start_ns..now_ns,
                     TIMEOUT,
                     "the response came after the timeout",
@@ -403,6 +412,9 @@ impl CallTable {
                 if self.window.holds(start_ns) {
                     self.last_counted_ns = now_ns;
                     self.tally.done(kind, now_ns.saturating_sub(start_ns));
+                    if let Some(member) = self.member(Some(link)) {
+                        member.latency.record_ns(now_ns.saturating_sub(start_ns));
+                    }
                     match effect {
                         Effect::Done => {}
                         Effect::Miss => self.tally.of(kind).misses += 1,
@@ -414,17 +426,28 @@ impl CallTable {
                     }
                 }
             }
-            (End::Ok, Some(Err(why))) => self.failed(kind, start_ns, WRONG_ANSWER, &why),
+            (End::Ok, Some(Err(why))) => {
+                self.failed(kind, Some(link), start_ns, WRONG_ANSWER, &why)
+            }
             (End::Ok, None) => {
-                self.failed(kind, start_ns, WRONG_ANSWER, "an OK without a message");
+                self.failed(
+                    kind,
+                    Some(link),
+                    start_ns,
+                    WRONG_ANSWER,
+                    "an OK without a message",
+                );
             }
             (end, _) => {
                 let (code, text) = failure(&end);
+                if rejects_token(&text) {
+                    self.rejected_token = Some(link);
+                }
                 // A server may give up before the client, or reset the stream at the client's deadline.
                 if late || code == "DeadlineExceeded" || text.contains("request timed out") {
-                    self.timed_out(kind, start_ns..now_ns, &code, &text);
+                    self.timed_out(kind, Some(link), start_ns..now_ns, &code, &text);
                 } else {
-                    self.failed(kind, start_ns, &code, &text);
+                    self.failed(kind, Some(link), start_ns, &code, &text);
                 }
             }
         }
@@ -479,30 +502,46 @@ impl CallTable {
         recorder.over(call.link, call.asked.method, &call.request, times, &came);
     }
 
-    fn failed(&mut self, kind: Kind, start_ns: u64, code: &str, why: &str) {
+    fn member(&mut self, link: Option<usize>) -> Option<&mut OpResult> {
+        self.members.get_mut(*self.member_of.get(link?)?)
+    }
+
+    fn failed(&mut self, kind: Kind, link: Option<usize>, start_ns: u64, code: &str, why: &str) {
         if self.filling {
             self.fill_failure
                 .get_or_insert_with(|| format!("{code}: {why}"));
         } else if self.window.holds(start_ns) || code == WRONG_ANSWER {
             // A wrong response counts also outside the measured part.
             self.tally.failed(kind, code, why);
+            if let Some(member) = self.member(link) {
+                member.add_error(code, why);
+            }
         }
     }
 
     /// Counts a failure whose time from the planned start belongs in the percentiles.
-    fn timed_out(&mut self, kind: Kind, waited_ns: Range<u64>, code: &str, why: &str) {
-        self.failed(kind, waited_ns.start, code, why);
+    fn timed_out(
+        &mut self,
+        kind: Kind,
+        link: Option<usize>,
+        waited_ns: Range<u64>,
+        code: &str,
+        why: &str,
+    ) {
+        self.failed(kind, link, waited_ns.start, code, why);
         if self.window.holds(waited_ns.start) {
-            self.tally
-                .of(kind)
-                .add_timeout(waited_ns.end.saturating_sub(waited_ns.start));
+            let waited_ns = waited_ns.end.saturating_sub(waited_ns.start);
+            self.tally.of(kind).add_timeout(waited_ns);
+            if let Some(member) = self.member(link) {
+                member.add_timeout(waited_ns);
+            }
         }
     }
 
     /// Counts an operation that was due and never sent.
     pub(super) fn never_sent(&mut self, kind: Kind, waited_ns: Range<u64>) {
         let why = "the servers were too slow to accept it before the timeout";
-        self.timed_out(kind, waited_ns, "not sent", why);
+        self.timed_out(kind, None, waited_ns, "not sent", why);
     }
 
     /// Ends the expired calls, and gives their connections and streams to `cancel`.
@@ -530,6 +569,7 @@ impl CallTable {
             self.busy[link] -= 1;
             self.timed_out(
                 kind,
+                Some(link),
                 start_ns..now_ns,
                 TIMEOUT,
                 &format!("no response within {timeout_ms} ms"),

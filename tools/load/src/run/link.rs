@@ -18,6 +18,8 @@ const RECONNECT_NS: u64 = 100_000_000;
 /// Endpoint with everything that a new connection needs.
 #[derive(Clone, Debug)]
 pub(super) struct Destination {
+    /// Index among the members of the result.
+    pub(super) member: usize,
     pub(super) endpoint: Endpoint,
     pub(super) address: SocketAddr,
     pub(super) tls: Option<Arc<ClientConfig>>,

@@ -5,6 +5,8 @@ mod calls;
 mod edges;
 mod expected;
 mod link;
+mod observe;
+mod ramp;
 mod record;
 mod successes;
 mod target;
@@ -26,9 +28,10 @@ use crate::measure::{Collector, Watched};
 use crate::output::note;
 use crate::progress::time_left;
 use crate::report::Facts;
-use crate::result::{Latency, OpResult, RampStep, RunResult, Workload};
-use crate::shape::{Ramp, RampSpec, Shape};
-use crate::wire::{CallOptions, Endpoint, EndpointError, TlsError, TlsOptions, client_config};
+use crate::report::number::counted;
+use crate::result::{MemberResult, OpResult, RunResult, Workload};
+use crate::shape::Shape;
+use crate::wire::{Access, CallError, CallOptions, Endpoint, EndpointError};
 use crate::workload::{Kind, WorkloadSpec};
 
 use calls::{SECOND_NS, Window};
@@ -38,9 +41,11 @@ use record::Recorder;
 use worker::{Ending, Plan, Worker, WorkerEvent};
 
 pub(crate) use calls::WRONG_ANSWER;
+pub use ramp::ramp;
 pub use record::{RecordClock, RecordSpec};
 pub(crate) use successes::whole_ns;
 pub use successes::{Gap, SuccessCounter};
+pub(crate) use target::Survey;
 
 /// Limit of messages that wait for the main thread.
 const NOTES_MAX: usize = 64;
@@ -61,7 +66,13 @@ const KEYS_TO_DELETE_MAX: u64 = 1_000_000;
 pub struct RunSpec {
     pub label: String,
     pub endpoints: Vec<Endpoint>,
-    pub tls: TlsOptions,
+    pub access: Access,
+    /// Whether the cluster is named on stderr before the first write.
+    pub announces: bool,
+    /// Whether the result has the requests of each member.
+    pub reports_members: bool,
+    /// Whether the members' `/metrics` are read.
+    pub reads_metrics: bool,
     /// Whether only the leader gets load.
     pub leader_only: bool,
     pub workload: WorkloadSpec,
@@ -98,7 +109,10 @@ impl RunSpec {
         RunSpec {
             label: String::new(),
             endpoints,
-            tls: TlsOptions::default(),
+            access: Access::default(),
+            announces: false,
+            reports_members: false,
+            reads_metrics: false,
             leader_only: false,
             workload,
             shape,
@@ -153,6 +167,7 @@ impl RunSpec {
         if let Shape::Open { rate: planned, .. } = &mut step.shape {
             *planned = rate;
         }
+        step.announces &= is_first;
         // Deletions use up the keys, and swaps learn the revisions from the fill.
         step.workload.fill &=
             is_first || self.workload.does(Kind::Delete) || self.workload.does(Kind::Txn);
@@ -171,8 +186,10 @@ pub enum RunError {
     /// Unknown host name.
     #[error("{0}")]
     Endpoint(#[from] EndpointError),
-    #[error("{0}")]
-    Tls(#[from] TlsError),
+    #[error("{0}; check --user and --password, or ETCDCTL_USER and ETCDCTL_PASSWORD")]
+    Login(CallError),
+    #[error("{0} and {1} belong to different clusters; check the endpoints")]
+    TwoClusters(Endpoint, Endpoint),
     /// Missing server process, or an error of the system.
     #[error("{0}")]
     System(#[from] io::Error),
@@ -222,43 +239,28 @@ fn run_told(
     loading: impl FnOnce(),
 ) -> Result<RunResult, RunError> {
     let spec = &spec.with_keys_to_delete();
-    let tls = match spec.endpoints.iter().any(|endpoint| endpoint.tls) {
-        true => Some(client_config(&spec.tls)?),
-        false => None,
-    };
-    let found = target::find(
-        &spec.endpoints,
-        tls.as_ref(),
-        spec.leader_only,
-        spec.connect_timeout,
-    )?;
+    let mut found = Survey::take(&spec.endpoints, &spec.access, spec.connect_timeout)?;
+    if spec.reads_metrics {
+        found.identify(&spec.access);
+    }
+    if spec.announces {
+        note(format_args!(
+            "Target: {found}; keys with the prefix {:?}",
+            spec.workload.keys.prefix
+        ));
+    }
     for why in &found.down {
         note(format_args!("kontiki-load: skipping an endpoint: {why}"));
     }
     let mut watched = Watched::new(&spec.server_pids)?;
-    let mut places = Vec::new();
-    for endpoint in &found.up {
-        let timeout = spec
-            .send_timeout
-            .then(|| format!("{}m", spec.timeout.as_millis().max(1)));
-        places.push(Destination {
-            endpoint: endpoint.clone(),
-            address: endpoint.address()?,
-            tls: tls.clone(),
-            options: CallOptions {
-                scheme: endpoint.scheme(),
-                authority: endpoint.authority(),
-                timeout,
-            },
-        });
-    }
+    let places = destinations(spec, &found)?;
     let epoch = match (&spec.record, &spec.successes) {
         (Some(record), _) => record.clock.zero,
         (None, Some(successes)) => successes.zero(),
         (None, None) => Instant::now(),
     };
     let record = match &spec.record {
-        Some(record) => Some(record::start(record, spec, &found.up[0], tls.as_ref())?),
+        Some(record) => Some(record::start(record, spec, &places[0].endpoint)?),
         None => None,
     };
     let mut result = RunResult::begin(&spec.label);
@@ -271,9 +273,18 @@ fn run_told(
     result.started = SystemTime::now();
     result.warmup = spec.warm_up;
     result.endpoints = spec.endpoints.iter().map(Endpoint::to_string).collect();
-    result.target = found.target;
+    result.target = found.target.clone();
+    let members = found.up.iter().filter(|_| spec.reports_members);
+    result.members.extend(members.map(|member| MemberResult {
+        name: member.name.clone(),
+        role: member.role().to_owned(),
+        requests: OpResult::new("requests"),
+        readings: Vec::new(),
+    }));
     result.workload = describe(&plan);
-    workers.measure(&plan, stop, &mut watched, &mut result);
+    observe::during(spec, &found, &mut result, |result| {
+        workers.measure(&plan, stop, &mut watched, result);
+    });
     if let Some(record) = record {
         record.finish()?;
     }
@@ -289,98 +300,44 @@ fn run_told(
         result.notes.push(format!("{wrong} responses were wrong"));
     }
     // The protocol has no name of the program, but its process has one.
-    if let Some(server) = result.servers.first() {
+    if let Some(server) = result.servers.first()
+        && result.target.program.is_empty()
+    {
         result.target.program.clone_from(&server.name);
     }
     Ok(result)
 }
 
-/// Searches for the highest rate that holds. Returns the result of the best step, with all steps.
-pub fn ramp(spec: &RunSpec, ramp: RampSpec, stop: &Arc<AtomicBool>) -> Result<RunResult, RunError> {
-    let mut search = Ramp::new(ramp);
-    let mut steps = Vec::new();
-    let mut best: Option<RunResult> = None;
-    let mut last = None;
-    while let Some(rate) = search.next_rate() {
-        let result = run(&spec.step(rate, steps.is_empty()), stop)?;
-        let (count, latency) = step_figures(&result.operations);
-        let p99 = Duration::from_nanos(latency.quantile_ns(0.99));
-        let achieved = result.per_second(count);
-        let in_time = achieved * tail_factor(&result, spec.duration, ramp.p99_max);
-        let held = search.tried(rate, in_time, p99, result.errors());
-        if spec.progress {
-            let sign = if held { "holds" } else { "does not hold" };
-            let left = search.steps_left().map_or_else(String::new, |steps| {
-                let time = time_left((spec.warm_up + spec.duration) * steps);
-                format!("; the search has about {time}")
-            });
-            note(format_args!(
-                "{rate:>10.0}/s offered, {achieved:>10.0}/s done, p99 {p99:>10.1?}: {sign}{left}"
-            ));
-        }
-        steps.push(RampStep {
-            offered_per_second: rate,
-            achieved_per_second: achieved,
-            latency: latency.pack(),
-            held,
-        });
-        if held && search.knee() == Some(rate) {
-            best = Some(result);
-        } else {
-            last = Some(result);
-        }
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
+/// Returns the endpoints that get load.
+fn destinations(spec: &RunSpec, found: &Survey) -> Result<Vec<Destination>, RunError> {
+    let timeout = spec
+        .send_timeout
+        .then(|| format!("{}m", spec.timeout.as_millis().max(1)));
+    let mut loaded = 0..found.up.len();
+    if spec.leader_only {
+        let leader = found
+            .up
+            .iter()
+            .position(target::Reached::leads)
+            .ok_or(RunError::NoLeader)?;
+        loaded = leader..leader + 1;
     }
-    let mut result = match (best, last) {
-        (Some(best), _) => best,
-        (None, Some(mut last)) => {
-            last.notes.push("no rate held".into());
-            last.end_early("no rate held");
-            last
-        }
-        (None, None) => return Err(RunError::Preparation("no rate was tried".into())),
+    let destination = |member: usize| {
+        let endpoint = &found.up[member].endpoint;
+        Ok(Destination {
+            member,
+            endpoint: endpoint.clone(),
+            address: endpoint.address()?,
+            tls: spec.access.tls.clone(),
+            options: CallOptions {
+                scheme: endpoint.scheme(),
+                authority: endpoint.authority(),
+                timeout: timeout.clone(),
+                auth_token: spec.access.token(),
+            },
+        })
     };
-    if stop.load(Ordering::Relaxed) {
-        result.end_early("interrupted");
-    }
-    result.workload.summary = format!(
-        "{}; the highest rate with a p99 below {:?}",
-        result.workload.summary, ramp.p99_max
-    );
-    result.steps = steps;
-    Ok(result)
-}
-
-/// Returns the figures that decide a step of a ramp: the number of successful requests, and the latency of the slowest
-/// kind. Events and expiries are not requests: a single put may cause a thousand events, which would hide missing
-/// responses and slow requests.
-fn step_figures(operations: &[OpResult]) -> (u64, Latency) {
-    let follows = [Kind::Event.name(), Kind::Expiry.name()];
-    let requests = operations
-        .iter()
-        .filter(|operation| !follows.contains(&operation.name.as_str()));
-    let slowest = operations
-        .iter()
-        .map(|operation| &operation.latency)
-        .max_by_key(|latency| latency.quantile_ns(0.99));
-    (
-        requests.map(OpResult::count).sum(),
-        slowest.cloned().unwrap_or_else(Latency::new),
-    )
-}
-
-/// Returns the factor that removes the wait for the last response from a rate. The measured part of an open loop ends
-/// with its last success, and in a short run that wait is much of the time. Counts at most `p99_max`.
-fn tail_factor(result: &RunResult, asked: Duration, p99_max: Duration) -> f64 {
-    let tail = result.duration.saturating_sub(asked).min(p99_max);
-    let rest = result.duration.saturating_sub(tail).as_secs_f64();
-    if rest > 0.0 {
-        result.duration.as_secs_f64() / rest
-    } else {
-        1.0
-    }
+    loaded.map(destination).collect()
 }
 
 struct Workers {
@@ -464,6 +421,7 @@ impl Workers {
             endings: Vec::new(),
             result,
             stopped_ns: None,
+            next_login_ns: 0,
         };
         coordinator.collect(&self.notes, stop, watched);
         self.dismiss();
@@ -509,6 +467,8 @@ struct Coordinator<'a> {
     result: &'a mut RunResult,
     /// Time of an early end.
     stopped_ns: Option<u64>,
+    /// Earliest time of another login. Calls with the old token may still fail after the last one.
+    next_login_ns: u64,
 }
 
 impl Coordinator<'_> {
@@ -540,6 +500,11 @@ impl Coordinator<'_> {
         }
         for parts in endings.clone().filter_map(|ending| ending.parts.as_ref()) {
             result.parts.get_or_insert_default().add(parts);
+        }
+        for ending in endings.clone() {
+            for (member, requests) in result.members.iter_mut().zip(&ending.members) {
+                member.requests.merge(requests);
+            }
         }
         let succeeded: u64 = endings.map(|ending| ending.succeeded).sum();
         let parameters = &mut result.workload.parameters;
@@ -625,6 +590,14 @@ impl Coordinator<'_> {
                     }
                 }
             }
+            WorkerEvent::RejectedToken(endpoint) => {
+                if self.plan.now_ns() >= self.next_login_ns {
+                    let spec = &self.plan.spec;
+                    // After an error the next rejection causes another attempt.
+                    let _ = spec.access.log_in(&endpoint, spec.connect_timeout);
+                    self.next_login_ns = self.plan.now_ns() + SECOND_NS;
+                }
+            }
             WorkerEvent::Lost(why) => {
                 self.result
                     .end_early(format!("the servers are gone: {why}"));
@@ -691,7 +664,7 @@ fn describe(plan: &Plan) -> Workload {
     );
     facts.add("filled first", workload.fill);
     facts.add("load goes to", to);
-    facts.add("patience with one operation", format!("{:?}", spec.timeout));
+    facts.add("timeout of one operation", format!("{:?}", spec.timeout));
     facts.add("seed", workload.seed);
     if workload.does(Kind::Range) {
         facts.add("keys of a range", workload.range_keys);
@@ -701,39 +674,10 @@ fn describe(plan: &Plan) -> Workload {
     }
     Workload {
         summary: format!(
-            "{}, {shape} over {connections} connections",
-            workload.summary()
+            "{}, {shape} over {}",
+            workload.summary(),
+            counted(connections as u64, "connection")
         ),
         parameters: facts.0.into_iter().collect(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Goal: neither the number nor the speed of events makes a ramp believe that requests were answered in time.
-    #[test]
-    fn events_are_no_requests() {
-        let operation = |kind: Kind, count, latency_ns| {
-            let mut operation = OpResult::new(kind.name());
-            for _ in 0..count {
-                operation.latency.record_ns(latency_ns);
-            }
-            operation
-        };
-        let check = |operations: &[OpResult], expected: (u64, u64)| {
-            let (count, latency) = step_figures(operations);
-            // Histograms keep two digits at least.
-            let millis = (latency.quantile_ns(0.99) as f64 / 1e6).round() as u64;
-            assert_eq!((count, millis), expected);
-        };
-        let puts = operation(Kind::Put, 10, 80_000_000);
-        let gets = operation(Kind::Get, 5, 1_000_000);
-        let events = |latency_ns| operation(Kind::Event, 10_000, latency_ns);
-        check(&[puts.clone(), gets, events(2_000_000)], (15, 80));
-        check(&[puts.clone(), events(200_000_000)], (10, 200));
-        check(&[puts, operation(Kind::Expiry, 50, 1_000_000)], (10, 80));
-        check(&[], (0, 0));
     }
 }

@@ -6,14 +6,12 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use kontiki_harness::messages::watch_request::RequestUnion;
 use kontiki_harness::messages::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use prost::Message as _;
-use rustls::ClientConfig;
 
 use crate::history::{
     self, Answer, Base, Entry, Header, Operation, Outcome, RecordBuffer, RecordWriter, WatchEntry,
@@ -75,7 +73,6 @@ pub(super) fn start(
     record: &RecordSpec,
     spec: &RunSpec,
     endpoint: &Endpoint,
-    tls: Option<&Arc<ClientConfig>>,
 ) -> Result<RecordWriter<File>, RunError> {
     let writer = record.create()?;
     let everything = RangeRequest {
@@ -84,8 +81,15 @@ pub(super) fn start(
         ..RangeRequest::default()
     };
     let everything = everything.encode_to_vec();
-    let state = call(endpoint, tls, Method::Range, &everything, spec.timeout)
-        .map_err(|error| RunError::Preparation(format!("reading the initial state: {error}")))?;
+    let state = call(
+        endpoint,
+        spec.access.tls.as_ref(),
+        spec.access.token(),
+        Method::Range,
+        &everything,
+        spec.timeout,
+    )
+    .map_err(|error| RunError::Preparation(format!("reading the initial state: {error}")))?;
     let state = history::answer(Method::Range.path(), &state[..]);
     let Some((revision, Answer::Range(state))) = state else {
         return Err(RunError::Preparation(

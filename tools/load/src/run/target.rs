@@ -1,68 +1,148 @@
-//! Search for the servers behind the endpoints, before the load starts.
+//! Search for the servers behind the endpoints, before anything is written.
 
-use std::sync::Arc;
+use std::fmt;
 use std::time::Duration;
 
-use kontiki_harness::messages::{MemberListResponse, StatusResponse};
-use prost::Message as _;
-use rustls::ClientConfig;
+use kontiki_harness::messages::{Member, MemberListResponse, StatusResponse};
 
+use crate::report::number::counted;
 use crate::result::Target;
-use crate::wire::{Endpoint, Method, call};
+use crate::wire::{Access, CallError, Endpoint, Method, Metrics};
 
 use super::RunError;
 
 /// Result of the search.
-#[derive(Debug)]
-pub(super) struct Found {
-    /// Endpoints that responded, in order.
-    pub(super) up: Vec<Endpoint>,
+#[derive(Clone, Debug)]
+pub(crate) struct Survey {
+    /// Endpoints that responded, in order; never empty.
+    pub(crate) up: Vec<Reached>,
     /// Errors of the other endpoints.
-    pub(super) down: Vec<String>,
-    pub(super) target: Target,
+    pub(crate) down: Vec<String>,
+    /// All members of the cluster; empty if it does not list them.
+    pub(crate) listed: Vec<Member>,
+    pub(crate) target: Target,
 }
 
-/// Requests the status of every endpoint. With `leader_only`, returns only the leader.
-pub(super) fn find(
-    endpoints: &[Endpoint],
-    tls: Option<&Arc<ClientConfig>>,
-    leader_only: bool,
-    time_max: Duration,
-) -> Result<Found, RunError> {
-    let mut members: Vec<(Endpoint, StatusResponse)> = Vec::new();
-    let mut down = Vec::new();
-    for endpoint in endpoints {
-        match call(endpoint, tls, Method::Status, &[], time_max) {
-            Ok(answer) => {
-                let status = StatusResponse::decode(&answer[..]);
-                members.push((endpoint.clone(), status.unwrap_or_default()));
-            }
-            Err(error) => down.push(error.to_string()),
+/// Endpoint that has responded.
+#[derive(Clone, Debug)]
+pub(crate) struct Reached {
+    pub(crate) endpoint: Endpoint,
+    /// Name of the member, or else the endpoint.
+    pub(crate) name: String,
+    status: StatusResponse,
+}
+
+impl Reached {
+    pub(crate) fn id(&self) -> u64 {
+        self.status.header.unwrap_or_default().member_id
+    }
+
+    pub(super) fn leads(&self) -> bool {
+        self.status.leader != 0 && self.status.leader == self.id()
+    }
+
+    pub(super) fn role(&self) -> &'static str {
+        match (self.leads(), self.status.is_learner) {
+            (true, _) => "leader",
+            (false, true) => "learner",
+            (false, false) => "follower",
         }
     }
-    let Some((first, about)) = members.first() else {
-        return Err(RunError::NoEndpoint(down.join("; ")));
-    };
-    let listed = call(first, tls, Method::MemberList, &[], time_max);
-    let target = Target {
-        version: about.version.clone(),
-        members: listed.map_or(0, |answer| {
-            let listed = MemberListResponse::decode(&answer[..]).unwrap_or_default();
-            listed.members.len() as u32
-        }),
-        ..Target::default()
-    };
-    if leader_only {
-        let leads = |(_, status): &(Endpoint, StatusResponse)| {
-            let member = status.header.map_or(0, |header| header.member_id);
-            status.leader != 0 && status.leader == member
-        };
-        let leader = members.into_iter().find(leads).ok_or(RunError::NoLeader)?;
-        members = vec![leader];
+
+    fn cluster_id(&self) -> u64 {
+        self.status.header.unwrap_or_default().cluster_id
     }
-    Ok(Found {
-        up: members.into_iter().map(|(endpoint, _)| endpoint).collect(),
-        down,
-        target,
-    })
+}
+
+impl Survey {
+    /// Logs in, and requests the status of every endpoint.
+    pub(crate) fn take(
+        endpoints: &[Endpoint],
+        access: &Access,
+        time_max: Duration,
+    ) -> Result<Survey, RunError> {
+        let (mut up, mut down) = (Vec::new(), Vec::new());
+        for endpoint in endpoints {
+            match access.call(endpoint, Method::Status, &(), time_max) {
+                Ok(status) => up.push(Reached {
+                    endpoint: endpoint.clone(),
+                    name: endpoint.authority(),
+                    status,
+                }),
+                Err(error) if is_about_login(&error) => return Err(RunError::Login(error)),
+                Err(error) => down.push(error.to_string()),
+            }
+        }
+        let first = up
+            .first()
+            .ok_or_else(|| RunError::NoEndpoint(down.join("; ")))?;
+        if let Some(other) = up
+            .iter()
+            .find(|other| other.cluster_id() != first.cluster_id())
+        {
+            return Err(RunError::TwoClusters(
+                first.endpoint.clone(),
+                other.endpoint.clone(),
+            ));
+        }
+        let listed =
+            access.call::<MemberListResponse>(&first.endpoint, Method::MemberList, &(), time_max);
+        let listed = listed.unwrap_or_default().members;
+        let target = Target {
+            version: first.status.version.clone(),
+            members: listed.len() as u32,
+            ..Target::default()
+        };
+        let mut survey = Survey {
+            up,
+            down,
+            listed,
+            target,
+        };
+        for reached in &mut survey.up {
+            let is_named = |member: &&Member| member.id == reached.id() && !member.name.is_empty();
+            if let Some(member) = survey.listed.iter().find(is_named) {
+                reached.name.clone_from(&member.name);
+            }
+        }
+        Ok(survey)
+    }
+
+    /// Takes the program and its own version from the metrics, if the first endpoint serves them.
+    pub(crate) fn identify(&mut self, access: &Access) {
+        let metrics = Metrics::read(&self.up[0].endpoint, access).ok();
+        if let Some((program, version)) = metrics.as_ref().and_then(Metrics::program) {
+            (self.target.program, self.target.version) = (program.to_owned(), version.to_owned());
+        }
+    }
+}
+
+impl fmt::Display for Survey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Target {
+            program,
+            version,
+            members,
+            ..
+        } = &self.target;
+        let program = if program.is_empty() { "API" } else { program };
+        let endpoints = Vec::from_iter(self.up.iter().map(|reached| reached.endpoint.to_string()));
+        write!(
+            f,
+            "cluster {:x} ({program} {}, {}) at {}",
+            self.up[0].cluster_id(),
+            version.escape_debug(),
+            counted(u64::from(*members), "member"),
+            endpoints.join(", ")
+        )
+    }
+}
+
+fn is_about_login(error: &CallError) -> bool {
+    let texts = [
+        "authentication failed",
+        "user name is empty",
+        "permission denied",
+    ];
+    matches!(error, CallError::Refused { message, .. } if texts.iter().any(|text| message.contains(text)))
 }

@@ -15,9 +15,9 @@ use rustix::event::{Timespec, epoll};
 use rustix::fd::OwnedFd;
 
 use crate::measure::Sample;
-use crate::result::LatencyParts;
+use crate::result::{LatencyParts, OpResult};
 use crate::shape::{Schedule, Shape};
-use crate::wire::{Event, Method, READ_BYTES, Started};
+use crate::wire::{Endpoint, Event, Method, READ_BYTES, Started};
 use crate::workload::{Kind, RequestGenerator, RequestInfo, Revisions};
 
 use super::RunSpec;
@@ -91,6 +91,8 @@ pub(super) enum WorkerEvent {
     Ready,
     /// Counts of one second.
     Sample(Sample),
+    /// A member has rejected the token. Dropped if the queue is full.
+    RejectedToken(Endpoint),
     /// All connections are lost for too long. Only `Finished` follows.
     Lost(String),
     /// The thread could not begin. No other message follows.
@@ -106,6 +108,8 @@ pub(super) struct Ending {
     /// Reasons of connections that are down at the end.
     pub(super) down: Vec<String>,
     pub(super) parts: Option<Box<LatencyParts>>,
+    /// Requests by member.
+    pub(super) members: Vec<OpResult>,
 }
 
 pub(super) struct Worker {
@@ -177,6 +181,10 @@ impl Worker {
         );
         let mut calls = CallTable::new(requests, links.len(), Arc::clone(&plan.expected), recorder);
         calls.successes.clone_from(&spec.successes);
+        if spec.reports_members {
+            calls.member_of = links.iter().map(|link| link.place.member).collect();
+            calls.members = vec![OpResult::new(""); spec.endpoints.len()];
+        }
         Ok(Worker {
             number,
             operations_left: spec
@@ -302,6 +310,11 @@ impl Worker {
                 let _ = notes.send(WorkerEvent::Lost(error.to_string()));
                 break;
             }
+            if let Some(link) = self.calls.rejected_token.take() {
+                let _ = notes.try_send(WorkerEvent::RejectedToken(
+                    self.links[link].place.endpoint.clone(),
+                ));
+            }
             if self.calls.last_counted_ns > 0 {
                 self.plan.edges.done(self.calls.last_counted_ns);
             }
@@ -358,6 +371,7 @@ impl Worker {
         let _ = notes.send(WorkerEvent::Sample(self.calls.tally.hand_over(self.second)));
         Ending {
             parts: self.calls.parts.take(),
+            members: std::mem::take(&mut self.calls.members),
             succeeded: self.calls.succeeded,
             last_success_ns: self.calls.last_success_ns,
             down: self
@@ -420,7 +434,12 @@ impl Worker {
 
     fn tick(&mut self, now_ns: u64) {
         self.next_tick_ns = now_ns + TICK_NS;
+        let token = self.plan.spec.access.token();
         for link in &mut self.links {
+            if link.place.options.auth_token != token {
+                link.place.options.auth_token.clone_from(&token);
+                link.connection.set_auth_token(token.clone());
+            }
             link.revive(&self.poller, now_ns);
         }
         let links = &mut self.links;

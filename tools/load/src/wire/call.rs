@@ -31,6 +31,7 @@ pub enum CallError {
 pub fn call(
     endpoint: &Endpoint,
     tls: Option<&Arc<ClientConfig>>,
+    auth_token: Option<String>,
     method: Method,
     message: &[u8],
     time_max: Duration,
@@ -45,6 +46,7 @@ pub fn call(
         scheme: endpoint.scheme(),
         authority: endpoint.authority(),
         timeout: None,
+        auth_token,
     });
     let mut started = false;
     let mut answer = None;

@@ -42,6 +42,7 @@ pub enum Method {
     LeaseKeepAlive,
     Status,
     MemberList,
+    Authenticate,
 }
 
 impl Method {
@@ -58,6 +59,7 @@ impl Method {
             Method::LeaseKeepAlive => paths::LEASE_KEEP_ALIVE,
             Method::Status => paths::STATUS,
             Method::MemberList => paths::MEMBER_LIST,
+            Method::Authenticate => "/etcdserverpb.Auth/Authenticate",
         }
     }
 }
@@ -68,6 +70,8 @@ pub struct CallOptions {
     pub authority: String,
     /// Value of `grpc-timeout`: `5000m`.
     pub timeout: Option<String>,
+    /// Token of a login.
+    pub auth_token: Option<String>,
 }
 
 /// Event of a connection. A token is the caller's name for a call, given with [`Connection::start`].
@@ -110,6 +114,8 @@ struct Rest {
 pub struct Connection {
     http2: kontiki_http2::Connection<ResponseFields>,
     options: CallOptions,
+    /// Set once the token has changed. The encoder must then not repeat its earlier heads.
+    has_new_token: bool,
     /// By stream.
     rests: HashMap<u32, Rest, FixedState>,
     /// Received part of an incomplete frame.
@@ -132,10 +138,17 @@ impl Connection {
         Connection {
             http2: kontiki_http2::Connection::client(settings, NOW),
             options: options.clone(),
+            has_new_token: false,
             rests: HashMap::with_hasher(FixedState::default()),
             partial: Vec::new(),
             framed: Vec::new(),
         }
+    }
+
+    /// Sets the token of all further calls.
+    pub fn set_auth_token(&mut self, token: Option<String>) {
+        self.options.auth_token = token;
+        self.has_new_token = true;
     }
 
     /// Returns whether the server has sent its settings.
@@ -185,7 +198,8 @@ impl Connection {
             }
         }
         let timeout = self.options.timeout.as_deref();
-        let fields = [
+        let auth_token = self.options.auth_token.as_deref();
+        let mut fields = [
             field(":method", "POST"),
             field(":scheme", self.options.scheme),
             field(":path", method.path()),
@@ -197,11 +211,17 @@ impl Connection {
                 concat!("kontiki-load/", env!("CARGO_PKG_VERSION")),
             ),
             field("grpc-timeout", timeout.unwrap_or_default()),
+            field("token", auth_token.unwrap_or_default()),
         ];
-        let count = fields.len() - usize::from(timeout.is_none());
+        let last = fields.len() - 1;
+        if timeout.is_none() {
+            fields.swap(last - 1, last);
+        }
+        let count =
+            fields.len() - usize::from(timeout.is_none()) - usize::from(auth_token.is_none());
         let head = Head {
             fields: &fields[..count],
-            number: Some(method as usize),
+            number: (!self.has_new_token).then_some(method as usize),
         };
         self.http2.open(&head, false, token)
     }

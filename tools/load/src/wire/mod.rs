@@ -4,18 +4,24 @@
 //! until the end of a turn. A [`Socket`] transfers them, plain or through TLS. All buffers have limits, and no byte of a
 //! server causes a panic.
 //!
-//! Runs on the thread that owns the connection. Must never block, except in [`call()`].
+//! Runs on the thread that owns the connection. Must never block, except in [`call()`], [`Access`] and the
+//! read of metrics.
 
+mod access;
 mod call;
 mod connection;
 mod endpoint;
+mod metrics;
 mod response;
 mod socket;
 mod tls;
 
+pub(crate) use access::rejects_token;
+pub use access::{Access, Login};
 pub use call::{CallError, call};
 pub use connection::{CallOptions, Connection, Event, Fault, Method, Started};
 pub use endpoint::{Endpoint, EndpointError};
+pub(crate) use metrics::Metrics;
 pub use response::End;
 pub use socket::{Received, Sent, Socket};
 pub use tls::{TlsError, TlsOptions, client_config};

@@ -27,6 +27,7 @@ fn setting(id: u8, value: u32) -> Vec<u8> {
 
 fn connection() -> Connection {
     Connection::new(&CallOptions {
+        auth_token: None,
         scheme: "http",
         authority: "127.0.0.1:2379".into(),
         timeout: None,

@@ -4,6 +4,7 @@ use std::f64::consts::E;
 
 /// Default size of a key.
 pub(crate) const KEY_BYTES: usize = 24;
+pub(crate) const PREFIX_DEFAULT: &str = "kontiki-load/";
 
 /// Key space of a run.
 #[derive(Clone, Debug, PartialEq, clap::Args)]
@@ -15,7 +16,7 @@ pub struct KeySpec {
     #[arg(long = "key-size", value_name = "BYTES", default_value_t = KEY_BYTES)]
     pub size_bytes: usize,
     /// Prefix of every key.
-    #[arg(long, default_value = "kontiki-load/")]
+    #[arg(long, default_value = PREFIX_DEFAULT)]
     pub prefix: String,
     /// Order of keys: sequential, uniform, zipfian, or zipfian:EXPONENT.
     #[arg(long, value_parser = key_order, default_value = "uniform")]

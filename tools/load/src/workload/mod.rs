@@ -14,7 +14,7 @@ use std::fmt;
 
 pub use keys::{KeyOrder, KeySpec, ValueSpec};
 
-pub(crate) use keys::{KEY_BYTES, STAMP_BYTES, stamped_start_ns};
+pub(crate) use keys::{KEY_BYTES, PREFIX_DEFAULT, STAMP_BYTES, stamped_start_ns};
 pub(crate) use requests::{Effect, RequestGenerator, RequestInfo};
 pub(crate) use revisions::Revisions;
 
@@ -186,19 +186,19 @@ impl WorkloadSpec {
             ValueSpec { size_min, size_max } => format!("values of {size_min} to {size_max} B"),
         };
         let mut summary = format!(
-            "{}{consistency}, {} keys ({order}), {values}",
+            "{}{consistency}, {} ({order}), {values}",
             self.mix_text(),
-            self.keys.count
+            counted(self.keys.count, "key")
         );
         if self.does(Kind::Range) {
-            summary += &format!(", ranges of {} keys", self.range_keys);
+            summary += &format!(", ranges of {}", counted(self.range_keys, "key"));
         }
         if self.watchers > 0 {
             let watched = match self.watched_keys {
                 0 => "of all keys".to_owned(),
-                keys => format!("of {keys} keys"),
+                keys => format!("of {}", counted(keys, "key")),
             };
-            summary += &format!(", {} watchers {watched}", self.watchers);
+            summary += &format!(", {} {watched}", counted(self.watchers, "watcher"));
         }
         summary
     }
@@ -212,4 +212,9 @@ impl WorkloadSpec {
         let parts: Vec<String> = self.mix.iter().map(part).collect();
         parts.join(" : ")
     }
+}
+
+/// Formats a number with its noun. It has no separators, because saved results are matched by their summaries.
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

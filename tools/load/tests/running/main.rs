@@ -5,6 +5,8 @@
     reason = "a test of real processes uses real sockets and clocks"
 )]
 
+mod access;
+mod results;
 mod workloads;
 
 use std::io::{Read as _, Write as _};
@@ -12,32 +14,91 @@ use std::net::TcpStream;
 use std::process::{Command, Output};
 
 use kontiki_harness::cluster::Members;
-use kontiki_harness::server::kontiki_program;
+use kontiki_harness::server::{free_port, kontiki_program};
 use kontiki_load::result::{ResultFile, RunResult};
+
+const PASSWORD: &str = "s3cret:'x";
 
 struct Cluster {
     members: Members,
-    endpoints: String,
+    /// Variables of etcdctl that lead to the members.
+    variables: Vec<(&'static str, String)>,
 }
 
 impl Cluster {
     fn start(count: usize) -> Cluster {
-        let home = tempfile::tempdir().expect("a directory");
-        let mut members = Members::prepare(&kontiki_program(), home, count).expect("free ports");
-        members.start_missing().expect("members start");
-        let endpoints =
-            Vec::from_iter(members.addresses().iter().map(ToString::to_string)).join(",");
-        Cluster { members, endpoints }
+        Cluster::start_with(count, false)
     }
 
-    /// Returns a command of `kontiki-load` for this cluster. Blanks separate the arguments.
-    fn load(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_kontiki-load"));
+    /// Starts members with TLS and passwords.
+    fn start_secure(count: usize) -> Cluster {
+        let mut cluster = Cluster::start_with(count, true);
+        exits(
+            0,
+            cluster
+                .kontiki("ctl user add root --new-user-password")
+                .arg(PASSWORD),
+        );
+        exits(0, &mut cluster.kontiki("ctl auth enable"));
+        cluster.variables.extend([
+            ("ETCDCTL_USER", "root".into()),
+            ("ETCDCTL_PASSWORD", PASSWORD.into()),
+        ]);
+        cluster
+    }
+
+    fn start_with(count: usize, has_tls: bool) -> Cluster {
+        let home = tempfile::tempdir().expect("a directory");
+        let mut members = Members::prepare(&kontiki_program(), home, count).expect("free ports");
+        // Empty variables count as missing.
+        let mut pem = String::new();
+        if has_tls {
+            pem = members.home().join("server.pem").display().to_string();
+            let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])
+                .expect("a certificate");
+            std::fs::write(&pem, made.cert.pem() + &made.signing_key.serialize_pem())
+                .expect("written");
+            for member in &mut members.options {
+                member.tls_port = Some(free_port().expect("a port"));
+                member.extra.extend([
+                    format!("--cert-file={pem}"),
+                    format!("--key-file={pem}"),
+                    "--bcrypt-cost=4".into(),
+                ]);
+            }
+        }
+        members.start_missing().expect("members start");
+        let ports = members
+            .options
+            .iter()
+            .map(|member| member.tls_port.unwrap_or(member.client_port));
+        let endpoints = Vec::from_iter(ports.map(|port| format!("127.0.0.1:{port}"))).join(",");
+        Cluster {
+            members,
+            variables: vec![("ETCDCTL_ENDPOINTS", endpoints), ("ETCDCTL_CACERT", pem)],
+        }
+    }
+
+    /// Returns a command for this cluster. Blanks separate the arguments.
+    fn command(&self, program: impl AsRef<std::ffi::OsStr>, line: &str) -> Command {
+        let mut command = Command::new(program);
         command
             .current_dir(self.members.home())
-            .args(line.split(' '));
-        command.args(["--endpoints", &self.endpoints]);
+            .args(line.split(' '))
+            .envs(self.variables.clone());
         command
+    }
+
+    fn load(&self, line: &str) -> Command {
+        self.command(env!("CARGO_BIN_EXE_kontiki-load"), line)
+    }
+
+    fn kontiki(&self, line: &str) -> Command {
+        self.command(kontiki_program(), line)
+    }
+
+    fn read(&self, file: &str) -> String {
+        std::fs::read_to_string(self.members.home().join(file)).expect(file)
     }
 
     /// Runs a load that must succeed, and returns its first run and its output.

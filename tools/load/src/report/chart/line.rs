@@ -4,7 +4,7 @@
 //! interrupts its line.
 
 use super::axis::Ruler;
-use super::canvas::{NARROW, plot, series};
+use super::canvas::{plot, series};
 use super::{Axis, SERIES_COLOURS};
 
 /// Points of a line up to which each one is marked.
@@ -35,10 +35,24 @@ pub enum Stroke {
     Solid,
     /// Marks a series at another percentile.
     Dashed,
+    /// Marks a value that was not measured, such as a bound. It has no dots.
+    Mark,
+}
+
+impl Line {
+    /// Creates a grey, straight line.
+    pub fn mark(name: String, ends: [(f64, f64); 2]) -> Line {
+        Line {
+            name,
+            colour: SERIES_COLOURS - 1,
+            stroke: Stroke::Mark,
+            points: ends.to_vec(),
+        }
+    }
 }
 
 impl LineChart {
-    pub(super) fn draw(&self) -> Option<String> {
+    pub(super) fn draw(&self, width: u32) -> Option<String> {
         let drawable =
             |point: &(f64, f64)| self.x.scale.accepts(point.0) && self.y.scale.accepts(point.1);
         let points = self
@@ -49,19 +63,21 @@ impl LineChart {
             .filter(drawable);
         let x = Ruler::fit(&self.x, points.clone().map(|point| point.0))?;
         let y = Ruler::fit(&self.y, points.map(|point| point.1))?;
-        Some(plot(x, y, (NARROW, 420), 56, |canvas| {
+        Some(plot(x, y, (width, 420), 56, |canvas| {
             for line in &self.lines {
                 let colour = series(line.colour);
                 // The style sheet dashes lines of width 3. Plotters would write an element for each dash.
                 let width = match line.stroke {
                     Stroke::Solid => 4,
-                    Stroke::Dashed => 3,
+                    Stroke::Dashed | Stroke::Mark => 3,
                 };
                 for piece in line.points.split(|point| !drawable(point)) {
                     if piece.len() > 1 {
                         canvas.line(piece, colour, width);
                     }
-                    if piece.len() == 1 || line.points.len() <= MARKED_POINTS_MAX {
+                    let has_dots =
+                        line.stroke != Stroke::Mark && line.points.len() <= MARKED_POINTS_MAX;
+                    if piece.len() == 1 || has_dots {
                         piece.iter().for_each(|point| canvas.dot(*point, colour));
                     }
                 }

@@ -48,10 +48,11 @@ impl Chart {
         }
     }
 
-    /// Draws the chart with its title and legend.
-    pub(super) fn to_element(&self) -> Element {
+    /// Draws the chart with its title and legend. A chart of lines takes half of the page if it `has_neighbour`.
+    pub(super) fn to_element(&self, has_neighbour: bool) -> Element {
         let (drawing, names) = match self {
-            Chart::Line(chart) => (chart.draw(), chart.legend()),
+            Chart::Line(chart) if has_neighbour => (chart.draw(canvas::NARROW), chart.legend()),
+            Chart::Line(chart) => (chart.draw(canvas::WIDE), chart.legend()),
             Chart::Bars(chart) => {
                 let parts = chart.parts.iter().zip(0..);
                 let names = parts.map(|(name, colour)| (name, colour, Stroke::Solid));
@@ -62,7 +63,7 @@ impl Chart {
             Chart::Heat(chart) => (chart.draw(), Vec::new()),
         };
         let width = match self {
-            Chart::Line(_) => "half",
+            Chart::Line(_) if has_neighbour => "half",
             _ => "whole",
         };
         let figure = Element::new("figure")
@@ -93,7 +94,7 @@ fn legend(entries: &[(&String, usize, Stroke)]) -> Option<Element> {
     let entry = |(name, colour, stroke): &(&String, usize, Stroke)| {
         let dashed = match stroke {
             Stroke::Solid => "",
-            Stroke::Dashed => " dashed",
+            Stroke::Dashed | Stroke::Mark => " dashed",
         };
         let class = format!("swatch b{}{dashed}", colour % SERIES_COLOURS);
         let swatch = Element::new("span").attribute("class", class);

@@ -166,7 +166,7 @@ fn verdicts() {
 
 fn page(chart: &Chart) -> String {
     let mut page = String::new();
-    chart.to_element().write(&mut page);
+    chart.to_element(true).write(&mut page);
     page
 }
 

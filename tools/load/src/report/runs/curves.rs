@@ -66,6 +66,20 @@ pub(super) fn percentiles_of_sides(runs: &[RunResult], point: &Comparison) -> Bl
     percentile_chart(&point.point, sides.map(line).collect())
 }
 
+/// Draws the curve of a run beside that of a saved one.
+pub(super) fn percentiles_beside(run: &RunResult, saved: &RunResult) -> Block {
+    let line = |name: &str, colour, run: &RunResult| Line {
+        name: name.to_owned(),
+        colour,
+        stroke: Stroke::Solid,
+        points: curve(&run.latency()),
+    };
+    percentile_chart(
+        "all operations",
+        vec![line("this run", 0, run), line("baseline", 1, saved)],
+    )
+}
+
 fn percentile_chart(load: &str, lines: Vec<Line>) -> Block {
     Block::Chart(Chart::Line(LineChart {
         title: format!("Latency by percentile: {load}"),

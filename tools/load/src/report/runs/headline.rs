@@ -6,7 +6,7 @@
 use crate::report::number::{counted, listed, time};
 use crate::report::pairs::{self, Comparison, Row};
 use crate::report::{Block, Cell, Table, Unit};
-use crate::result::{OpResult, RunResult, sum};
+use crate::result::{MemberResult, OpResult, RunResult, sum};
 use crate::workload::Kind;
 
 /// Figures for the sentence with their names in it, the most important first.
@@ -105,6 +105,9 @@ fn of_unpaired(runs: &[RunResult]) -> String {
     let (Some(rates), Some(p99s)) = (rates, range(Unit::Nanoseconds, p99s)) else {
         return "No operation succeeded".to_owned();
     };
+    if super::is_list_of_rates(runs) {
+        return format!("At {rates} operations per second, p99 was {p99s}");
+    }
     format!(
         "The runs completed {rates} operations per second with p99 {p99s} (they are not paired, so a difference may \
          be noise)"
@@ -163,11 +166,18 @@ fn doubts(runs: &[RunResult], comparisons: &[Comparison]) -> Vec<String> {
         let is_frequent = kinds().any(|done| of(done) > done.count() / RARE_ONE_IN);
         is_frequent.then(|| format!("{} {what}", counted(sum(kinds().map(of)), "operation")))
     };
+    let changes = sum(runs.iter().filter_map(|run| {
+        run.members
+            .iter()
+            .filter_map(MemberResult::leader_changes)
+            .max()
+    }));
     let noted = runs.iter().any(|run| !run.notes.is_empty());
     let doubts = [
         (errors > 0).then(|| format!("{} failed", counted(errors, "operation"))),
         frequent(|done| done.misses, "found no key"),
         frequent(|done| done.conflicts, "had a conflict"),
+        (changes > 0).then(|| format!("the cluster had {}", counted(changes, "leader change"))),
         (partial > 0).then(|| match runs.len() {
             1 => "the run ended early".to_owned(),
             all => format!("{partial} of {all} runs ended early"),

@@ -4,7 +4,7 @@
 
 use super::curves;
 use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke};
-use crate::report::number::{counted, listed};
+use crate::report::number::{counted, listed, time};
 use crate::report::pairs::{self, Comparison, distinct};
 use crate::report::{Block, Chart, Unit};
 use crate::result::RunResult;
@@ -38,7 +38,10 @@ pub(super) fn of_comparison(runs: &[RunResult], comparisons: &[Comparison]) -> V
             (points[0].ours.as_str(), side(|row| row.0.ours)),
             (points[0].theirs.as_str(), side(|row| row.0.theirs)),
         ];
-        chart(format!("Latency over throughput: {title}"), sides)
+        Block::Chart(Chart::Line(chart(
+            format!("Latency over throughput: {title}"),
+            sides,
+        )))
     });
     percentiles.into_iter().chain(charts).collect()
 }
@@ -54,7 +57,19 @@ pub(super) fn of_runs(runs: &[RunResult]) -> Option<Block> {
     let labels = distinct(runs.iter().map(|run| run.label.as_str()));
     let lines: Vec<_> = labels.into_iter().map(line).collect();
     let count: usize = lines.iter().map(|(_, loads)| loads.len()).sum();
-    (count > 1).then(|| chart("Latency over throughput".to_owned(), lines))
+    let highest = lines
+        .iter()
+        .flat_map(|(_, loads)| loads)
+        .fold(0.0, |highest, load| load.0.max(highest));
+    let mut chart = chart("Latency over throughput".to_owned(), lines);
+    let bounds = distinct(runs.iter().filter_map(|run| run.p99_max_ns));
+    chart.lines.extend(bounds.into_iter().map(|ns| {
+        Line::mark(
+            format!("bound of p99, {}", time(ns)),
+            [(0.0, ns as f64), (highest, ns as f64)],
+        )
+    }));
+    (count > 1).then_some(Block::Chart(Chart::Line(chart)))
 }
 
 fn loads(run: &RunResult) -> Vec<Load> {
@@ -71,7 +86,7 @@ fn loads(run: &RunResult) -> Vec<Load> {
         .collect()
 }
 
-fn chart<'a>(title: String, sides: impl IntoIterator<Item = (&'a str, Vec<Load>)>) -> Block {
+fn chart<'a>(title: String, sides: impl IntoIterator<Item = (&'a str, Vec<Load>)>) -> LineChart {
     let mut lines = Vec::new();
     for (colour, (side, loads)) in sides.into_iter().enumerate() {
         for (at, name, stroke) in [(1, "p99", Stroke::Solid), (0, "p50", Stroke::Dashed)] {
@@ -83,12 +98,12 @@ fn chart<'a>(title: String, sides: impl IntoIterator<Item = (&'a str, Vec<Load>)
             });
         }
     }
-    Block::Chart(Chart::Line(LineChart {
+    LineChart {
         title,
         x: Axis::new("throughput", Unit::PerSecond, Scale::Linear),
         y: Axis::new("latency", Unit::Nanoseconds, Scale::Log),
         lines,
-    }))
+    }
 }
 
 /// Groups the closed loops by operation and connections. Without any, the first point with latencies stands alone.

@@ -1,0 +1,87 @@
+//! `kontiki-load clean` and `--clean`: removal of the keys that loads have written.
+//!
+//! Deletes only ranges in which every key is the prefix and a number, because the prefix may hold other data.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use kontiki_harness::messages::{DeleteRangeRequest, DeleteRangeResponse, KeyValue, RangeResponse};
+
+use crate::connect::ConnectFlags;
+use crate::flags::Failure;
+use crate::output::note;
+use crate::report::number::counted;
+use crate::run::Survey;
+use crate::wire::{Access, Endpoint, Method};
+use crate::workload::{PREFIX_DEFAULT, messages};
+
+/// Limit of keys in one read and one deletion.
+const PAGE_KEYS_MAX: i64 = 5_000;
+const CALL_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// Command line of `kontiki-load clean`.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct Arguments {
+    /// Prefix of the load. Only keys that continue with nothing but digits are deleted.
+    #[arg(long, default_value = PREFIX_DEFAULT, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    prefix: String,
+    #[command(flatten)]
+    connect: ConnectFlags,
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+    let (endpoints, access) = arguments.connect.resolve()?;
+    clean(&endpoints, &access, &arguments.prefix)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn clean(endpoints: &[Endpoint], access: &Access, prefix: &str) -> Result<(), Failure> {
+    let mut survey = Survey::take(endpoints, access, CALL_TIME_MAX)?;
+    survey.identify(access);
+    note(format_args!("Cleaning {survey}"));
+    let count = delete_numbered(&survey.up[0].endpoint, access, prefix).map_err(|error| {
+        format!("cannot delete the keys: {error}; repeat it with `kontiki-load clean`")
+    })?;
+    note(format_args!(
+        "Deleted {} with the prefix {prefix:?}",
+        counted(count, "key")
+    ));
+    Ok(())
+}
+
+fn delete_numbered(endpoint: &Endpoint, access: &Access, prefix: &str) -> Result<u64, Failure> {
+    let is_numbered = |pair: &KeyValue| {
+        pair.key
+            .strip_prefix(prefix.as_bytes())
+            .is_some_and(|rest| rest.iter().all(u8::is_ascii_digit))
+    };
+    let after = |pair: &KeyValue| [&pair.key[..], &[0]].concat().into();
+    // The colon follows the digits.
+    let mut read = messages::range(
+        format!("{prefix}0").as_bytes(),
+        format!("{prefix}:").as_bytes(),
+        false,
+    );
+    (read.keys_only, read.limit) = (true, PAGE_KEYS_MAX);
+    let mut count = 0;
+    loop {
+        let page: RangeResponse = access.call(endpoint, Method::Range, &read, CALL_TIME_MAX)?;
+        for own in page.kvs.split(|pair| !is_numbered(pair)) {
+            let Some((first, last)) = own.first().zip(own.last()) else {
+                continue;
+            };
+            let delete = DeleteRangeRequest {
+                key: first.key.clone(),
+                range_end: after(last),
+                prev_kv: false,
+            };
+            let response: DeleteRangeResponse =
+                access.call(endpoint, Method::DeleteRange, &delete, CALL_TIME_MAX)?;
+            count += response.deleted.unsigned_abs();
+        }
+        match page.kvs.last() {
+            Some(last) if page.more => read.key = after(last),
+            _ => return Ok(count),
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Latency by member and role, and the members' own metrics on the time axis of the load.
+
+use super::Shown;
+use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke};
+use crate::report::{Block, Chart, Unit};
+use crate::result::{MemberResult, Reading};
+
+pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
+    let rows = shown.rows(|run| &run.members);
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    let latency = |member: &MemberResult, share| {
+        let all = &member.requests.latency;
+        (all.count() > 0).then(|| all.quantile_ns(share))
+    };
+    let table = shown
+        .table(&rows)
+        .name("member", |(_, member)| member.name.as_str())
+        .name("role", |(_, member)| member.role.as_str())
+        .count("count", |(_, member)| member.requests.count())
+        .time("p50", |(_, member)| latency(member, 0.5))
+        .time("p99", |(_, member)| latency(member, 0.99))
+        .time("max", |(_, member)| latency(member, 1.0))
+        .count("errors", |(_, member)| member.requests.error_count())
+        .figure("log sync", Unit::Nanoseconds, |(_, member)| {
+            mean(member, |reading| reading.sync_mean_ns)
+        })
+        .figure("CPU", Unit::Share, |(_, member)| {
+            mean(member, |reading| reading.cpu_share)
+        })
+        .count("leader changes", |(_, member)| member.leader_changes());
+    vec![table.block()]
+}
+
+/// Returns the charts of the metrics. Several runs have one line each, for the highest figure among their members.
+pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
+    let chart = |title: &str, name, unit, of: fn(&Reading) -> Option<f64>| {
+        let line = |name, colour, member: &MemberResult| Line {
+            name,
+            colour,
+            stroke: Stroke::Solid,
+            points: member
+                .readings
+                .iter()
+                .filter_map(|reading| Some((reading.at_seconds, of(reading)?)))
+                .collect(),
+        };
+        let mut lines = Vec::new();
+        for run in &shown.runs {
+            let members = run
+                .result
+                .members
+                .iter()
+                .enumerate()
+                .filter(|(_, member)| mean(member, of).is_finite());
+            if shown.single() {
+                lines.extend(members.map(|(colour, member)| {
+                    line(format!("{} ({})", member.name, member.role), colour, member)
+                }));
+            } else {
+                let highest = members.max_by(|a, b| mean(a.1, of).total_cmp(&mean(b.1, of)));
+                lines.extend(highest.map(|(_, member)| {
+                    line(format!("{}: {}", run.name, member.name), run.colour, member)
+                }));
+            }
+        }
+        let has_values = lines
+            .iter()
+            .flat_map(|line| &line.points)
+            .any(|point| point.1 > 0.0);
+        let which = if shown.single() {
+            ""
+        } else {
+            ", highest member of each run"
+        };
+        has_values.then(|| {
+            Block::Chart(Chart::Line(LineChart {
+                title: format!("{title}{which}"),
+                x: Axis::new("time", Unit::Seconds, Scale::Linear),
+                y: Axis::new(name, unit, Scale::Linear),
+                lines,
+            }))
+        })
+    };
+    let charts = [
+        chart("Server CPU", "share of one CPU", Unit::Share, |reading| {
+            reading.cpu_share
+        }),
+        chart("Log syncs", "mean time", Unit::Nanoseconds, |reading| {
+            reading.sync_mean_ns
+        }),
+        chart("Elections", "leader changes", Unit::Count, |reading| {
+            reading.leader_changes.map(|count| count as f64)
+        }),
+    ];
+    charts.into_iter().flatten().collect()
+}
+
+/// Returns the mean of a figure over all readings; NaN without any.
+fn mean(member: &MemberResult, of: fn(&Reading) -> Option<f64>) -> f64 {
+    let values = member.readings.iter().filter_map(of);
+    values.clone().sum::<f64>() / values.count() as f64
+}

@@ -1,0 +1,89 @@
+//! Comparison of new runs with saved ones, for `--baseline`.
+
+use super::{Run, Shown, curves, stamp, target};
+use crate::report::{Block, Unit};
+use crate::result::{OpResult, RunResult};
+
+type Figure = fn(&RunResult, &OpResult) -> f64;
+
+const FIGURES: [(&str, Unit, Figure); 3] = [
+    ("rate", Unit::PerSecond, |run, done| {
+        run.per_second(done.count())
+    }),
+    ("p50", Unit::Nanoseconds, |_, done| quantile(done, 0.5)),
+    ("p99", Unit::Nanoseconds, |_, done| quantile(done, 0.99)),
+];
+
+pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
+    let Some(first) = saved.first() else {
+        return Vec::new();
+    };
+    let (mut blocks, mut rows) = (Vec::new(), Vec::new());
+    for run in &shown.runs {
+        let same = saved
+            .iter()
+            .find(|old| old.workload.summary == run.result.workload.summary);
+        let Some(old) = same.or((shown.single() && saved.len() == 1).then_some(first)) else {
+            blocks.push(Block::Warning(format!(
+                "{}: the baseline has no run of this load",
+                run.name
+            )));
+            continue;
+        };
+        if same.is_none() {
+            blocks.push(Block::Warning(format!(
+                "the baseline had another load: {}",
+                old.workload.summary
+            )));
+        }
+        if !old.is_clean() {
+            blocks.push(Block::Warning(format!(
+                "{}: the baseline had errors or ended early",
+                run.name
+            )));
+        }
+        for done in &run.result.operations {
+            let before = old
+                .operations
+                .iter()
+                .find(|before| before.name == done.name);
+            rows.extend(before.map(|before| (run, (done, old, before))));
+        }
+    }
+    let mut table = shown
+        .table(&rows)
+        .name("operation", |(_, (done, ..))| done.name.as_str());
+    for (name, unit, of) in FIGURES {
+        table = table
+            .figure(&format!("saved {name}"), unit, |(_, (_, old, before))| {
+                of(old, before)
+            })
+            .number("change", |(run, (done, old, before))| {
+                change(of(run.result, done) / of(old, before))
+            });
+    }
+    blocks.push(table.block());
+    blocks.push(Block::Text(format!(
+        "Saved {}, of {}. A change between single runs may be noise.",
+        stamp(first.started),
+        target(first)
+    )));
+    if let Some((Run { result, .. }, (_, old, _))) = rows.first().filter(|_| shown.single()) {
+        blocks.push(curves::percentiles_beside(result, old));
+    }
+    blocks
+}
+
+fn quantile(done: &OpResult, share: f64) -> f64 {
+    match done.latency.count() {
+        0 => f64::NAN,
+        _ => done.latency.quantile_ns(share) as f64,
+    }
+}
+
+fn change(ratio: f64) -> String {
+    match ratio.is_finite() {
+        true => format!("{:+} %", ((ratio - 1.0) * 100.0).round() as i64),
+        false => "-".to_owned(),
+    }
+}

@@ -1,0 +1,60 @@
+//! Part of a run that concerns one member: the requests that it got, and its own metrics.
+
+use serde::{Deserialize, Serialize};
+
+use super::OpResult;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct MemberResult {
+    /// Name in the cluster, or else the endpoint.
+    pub name: String,
+    /// `leader`, `follower`, `learner`, or [`MemberResult::CHANGED`].
+    pub role: String,
+    /// Requests of all kinds that were sent to it, without a time series.
+    pub requests: OpResult,
+    /// Readings of `/metrics`, in order.
+    pub readings: Vec<Reading>,
+}
+
+/// Changes of a member's metrics since their previous read. A figure is missing after a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Reading {
+    /// Middle between the two reads, from the begin of the measured part.
+    pub at_seconds: f64,
+    /// CPU time of the process, as a share of one CPU.
+    pub cpu_share: Option<f64>,
+    /// Mean time of a sync of the log.
+    pub sync_mean_ns: Option<f64>,
+    pub leader_changes: Option<u64>,
+}
+
+impl MemberResult {
+    /// Role of a member that has gained or lost leadership during the run.
+    pub const CHANGED: &str = "changed";
+
+    /// Returns the leader changes that the member has seen; `None` without metrics.
+    pub fn leader_changes(&self) -> Option<u64> {
+        self.readings
+            .iter()
+            .filter_map(|reading| reading.leader_changes)
+            .reduce(u64::saturating_add)
+    }
+}
+
+/// Adds the members of a run that begins `offset_seconds` later.
+pub(super) fn append(members: &mut Vec<MemberResult>, later: &[MemberResult], offset_seconds: f64) {
+    for mut next in later.iter().cloned() {
+        for reading in &mut next.readings {
+            reading.at_seconds += offset_seconds;
+        }
+        let Some(own) = members.iter_mut().find(|own| own.name == next.name) else {
+            members.push(next);
+            continue;
+        };
+        own.requests.merge(&next.requests);
+        own.readings.extend(next.readings);
+        if own.role != next.role {
+            MemberResult::CHANGED.clone_into(&mut own.role);
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Runs of a ramp, and the figures that decide whether a rate holds.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use super::{RunError, RunSpec, run, whole_ns};
+use crate::output::note;
+use crate::progress::time_left;
+use crate::result::{Latency, OpResult, RampStep, RunResult};
+use crate::shape::{Ramp, RampSpec};
+use crate::workload::Kind;
+
+/// Searches for the highest rate that holds. Returns the result of the best step, with all steps.
+pub fn ramp(spec: &RunSpec, ramp: RampSpec, stop: &Arc<AtomicBool>) -> Result<RunResult, RunError> {
+    let mut search = Ramp::new(ramp);
+    let mut steps = Vec::new();
+    let mut best: Option<RunResult> = None;
+    let mut last = None;
+    while let Some(rate) = search.next_rate() {
+        let result = run(&spec.step(rate, steps.is_empty()), stop)?;
+        let (count, latency) = step_figures(&result.operations);
+        let p99 = Duration::from_nanos(latency.quantile_ns(0.99));
+        let achieved = result.per_second(count);
+        let in_time = achieved * tail_factor(&result, spec.duration, ramp.p99_max);
+        let held = search.tried(rate, in_time, p99, result.errors());
+        if spec.progress {
+            let sign = if held { "holds" } else { "does not hold" };
+            let left = search.steps_left().map_or_else(String::new, |steps| {
+                let time = time_left((spec.warm_up + spec.duration) * steps);
+                format!("; the search has about {time}")
+            });
+            note(format_args!(
+                "{rate:>10.0}/s offered, {achieved:>10.0}/s done, p99 {p99:>10.1?}: {sign}{left}"
+            ));
+        }
+        steps.push(RampStep {
+            offered_per_second: rate,
+            achieved_per_second: achieved,
+            latency: latency.pack(),
+            held,
+        });
+        if held && search.knee() == Some(rate) {
+            best = Some(result);
+        } else {
+            last = Some(result);
+        }
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
+    }
+    let mut result = match (best, last) {
+        (Some(best), _) => best,
+        (None, Some(mut last)) => {
+            last.notes.push("no rate held".into());
+            last.end_early("no rate held");
+            last
+        }
+        (None, None) => return Err(RunError::Preparation("no rate was tried".into())),
+    };
+    if stop.load(Ordering::Relaxed) {
+        result.end_early("interrupted");
+    }
+    result.workload.summary = format!(
+        "{}; the highest rate with a p99 below {:?}",
+        result.workload.summary, ramp.p99_max
+    );
+    result.steps = steps;
+    result.p99_max_ns = Some(whole_ns(ramp.p99_max));
+    Ok(result)
+}
+
+/// Returns the figures that decide a step of a ramp: the number of successful requests, and the latency of the slowest
+/// kind. Events and expiries are not requests: a single put may cause a thousand events, which would hide missing
+/// responses and slow requests.
+fn step_figures(operations: &[OpResult]) -> (u64, Latency) {
+    let follows = [Kind::Event.name(), Kind::Expiry.name()];
+    let requests = operations
+        .iter()
+        .filter(|operation| !follows.contains(&operation.name.as_str()));
+    let slowest = operations
+        .iter()
+        .map(|operation| &operation.latency)
+        .max_by_key(|latency| latency.quantile_ns(0.99));
+    (
+        requests.map(OpResult::count).sum(),
+        slowest.cloned().unwrap_or_else(Latency::new),
+    )
+}
+
+/// Returns the factor that removes the wait for the last response from a rate. The measured part of an open loop ends
+/// with its last success, and in a short run that wait is much of the time. Counts at most `p99_max`.
+fn tail_factor(result: &RunResult, asked: Duration, p99_max: Duration) -> f64 {
+    let tail = result.duration.saturating_sub(asked).min(p99_max);
+    let rest = result.duration.saturating_sub(tail).as_secs_f64();
+    if rest > 0.0 {
+        result.duration.as_secs_f64() / rest
+    } else {
+        1.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: neither the number nor the speed of events makes a ramp believe that requests were answered in time.
+    #[test]
+    fn events_are_no_requests() {
+        let operation = |kind: Kind, count, latency_ns| {
+            let mut operation = OpResult::new(kind.name());
+            for _ in 0..count {
+                operation.latency.record_ns(latency_ns);
+            }
+            operation
+        };
+        let check = |operations: &[OpResult], expected: (u64, u64)| {
+            let (count, latency) = step_figures(operations);
+            // Histograms keep two digits at least.
+            let millis = (latency.quantile_ns(0.99) as f64 / 1e6).round() as u64;
+            assert_eq!((count, millis), expected);
+        };
+        let puts = operation(Kind::Put, 10, 80_000_000);
+        let gets = operation(Kind::Get, 5, 1_000_000);
+        let events = |latency_ns| operation(Kind::Event, 10_000, latency_ns);
+        check(&[puts.clone(), gets, events(2_000_000)], (15, 80));
+        check(&[puts.clone(), events(200_000_000)], (10, 200));
+        check(&[puts, operation(Kind::Expiry, 50, 1_000_000)], (10, 80));
+        check(&[], (0, 0));
+    }
+}

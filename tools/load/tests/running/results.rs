@@ -1,0 +1,53 @@
+//! Lists of rates, bounds, and saved runs.
+
+use crate::{Cluster, contains, exits};
+
+/// Goal: each rate is a run, is compared with the saved run of the same rate, and must meet the bounds.
+#[test]
+fn rates_with_baseline_and_bounds() {
+    let cluster = Cluster::start(1);
+    cluster.measure("put --rate 400,800 --total 20 --out saved --require p99<1h,errors<1");
+    assert_eq!(cluster.metric("etcd_mvcc_put_total"), 40);
+    contains(
+        &cluster.read("saved/report.html"),
+        "Latency over throughput",
+    );
+    let text = exits(
+        1,
+        &mut cluster
+            .load("put --rate 800,900 --total 20 --baseline saved --require p99<1us --verbose"),
+    );
+    contains(&text, "kontiki-load: p99<1us is not met: put has ");
+    contains(&text, "put at 900/s: the baseline has no run of this load");
+    let compared = text.lines().filter(|line| line.matches(" %").count() == 3);
+    assert!(
+        compared
+            .map(|line| line.starts_with("put at 800/s"))
+            .eq([true]),
+        "{text}"
+    );
+}
+
+/// Goal: a command that cannot succeed fails before it writes a key.
+#[test]
+fn errors_come_before_the_load() {
+    let (cluster, other) = (Cluster::start(1), Cluster::start(1));
+    let both = format!(
+        "--endpoints {},{}",
+        cluster.variables[0].1, other.variables[0].1
+    );
+    for (flags, error) in [
+        ("--html missing/x.html", "cannot write missing/x.html"),
+        ("--hlog m1", "cannot write m1"),
+        ("--baseline missing.json", "missing.json"),
+        ("--rate 10,20 --ramp", "a single --rate"),
+        ("--rate 10,0", "above zero"),
+        (&both, "different clusters"),
+    ] {
+        contains(
+            &exits(1, &mut cluster.load(&format!("put --total 1 {flags}"))),
+            error,
+        );
+    }
+    assert_eq!(cluster.metric("etcd_mvcc_put_total"), 0);
+}
