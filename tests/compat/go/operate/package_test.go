@@ -12,7 +12,7 @@ import (
 	"kontiki/tests/member"
 )
 
-// TestDebianPackage: the package installs into an empty root, its program serves, and its removal leaves the data.
+// TestDebianPackage: the package installs into an empty root, its programs work, and its removal leaves the data.
 func TestDebianPackage(t *testing.T) {
 	t.Parallel()
 	kind, root := member.Subject(t), t.TempDir()
@@ -25,10 +25,12 @@ func TestDebianPackage(t *testing.T) {
 	prints(t, "kontiki:x:", "cat", root+"/etc/passwd")
 	prints(t, "--listen-client-urls\n", "bash", "-c", `. "$0"; COMP_WORDS=(kontiki --listen-client-u) COMP_CWORD=1; _kontiki kontiki --listen-client-u kontiki; echo "${COMPREPLY[@]}"`, root+"/usr/share/bash-completion/completions/kontiki")
 
+	load := root + "/usr/bin/kontiki-load"
 	kind.Binary = root + "/usr/bin/kontiki"
 	data := root + "/var/lib/kontiki/data"
 	m := member.Start(t, kind, member.Options{Flags: []string{"--data-dir", data}})
 	prints(t, "OK", member.Etcdctls(t)[0], "--endpoints", m.Address, "put", "k", "v")
+	prints(t, "Deleted 1 key", load, "put", "--endpoints", m.Address, "--total", "1", "--clean")
 	m.Stop(t)
 	dpkg("--purge", "kontiki")
 	if left := member.Must(filepath.Glob(root + "/usr/*")); left != nil {

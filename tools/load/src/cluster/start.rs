@@ -17,6 +17,7 @@ use crate::flags::duration;
 
 /// Number of log lines in the error of a failed start.
 const SHOWN_LINES_MAX: usize = 2;
+const DATA_DIR_NAME: &str = "kontiki-load-data";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Placement {
@@ -77,7 +78,8 @@ pub struct Servers {
     /// Path of etcd [default: $ETCD_BIN, or the newest of tools/fetch-etcd].
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
-    /// Directory for the servers' data, on a disk [default: beside this program].
+    /// Directory for the servers' data, on a disk [default: beside this program; if it is installed, in the current
+    /// directory].
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
     /// Members of each cluster.
@@ -95,11 +97,11 @@ impl Servers {
             Kind::Kontiki => &self.kontiki,
             Kind::Etcd => &self.etcd,
         };
-        let usual = || beside_this_executable("kontiki-load-data");
+
         Ok(ClusterOptions {
             program: Program::find(kind, given.as_deref())?,
             members: self.members,
-            data_dir: self.data_dir.clone().unwrap_or_else(usual),
+            data_dir: self.data_dir.clone().unwrap_or_else(default_data_dir),
             placement: self.placement,
             settings: None,
             proxied: false,
@@ -167,6 +169,20 @@ impl Cluster {
             members: self.size(),
             cause: last_lines(&error.to_string()),
         })
+    }
+}
+
+/// Returns a directory beside this program, but none among installed programs.
+fn default_data_dir() -> PathBuf {
+    let beside = beside_this_executable(DATA_DIR_NAME);
+    match beside
+        .parent()
+        .is_some_and(|parent| parent.ends_with("bin"))
+    {
+        true => std::env::current_dir()
+            .unwrap_or_default()
+            .join(DATA_DIR_NAME),
+        false => beside,
     }
 }
 
