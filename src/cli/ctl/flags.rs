@@ -169,6 +169,38 @@ impl Flags {
         .client()
     }
 
+    /// Passes endpoints and credentials to a child process as variables, which other users cannot read.
+    pub(crate) fn export(&self, command: &mut std::process::Command) -> Outcome {
+        let endpoints = match self.discovery_srv.as_deref() {
+            None | Some("") => tidy_list(&self.endpoints.join(",")),
+            Some(domain) => self.discover(domain)?.join(","),
+        };
+        let (user, password) = self
+            .login()?
+            .map(|login| (login.user, login.password))
+            .unwrap_or_default();
+        let texts = [
+            ("ENDPOINTS", endpoints),
+            ("USER", user),
+            ("PASSWORD", password),
+            ("INSECURE_TRANSPORT", self.insecure_transport.to_string()),
+            (
+                "INSECURE_SKIP_TLS_VERIFY",
+                self.insecure_skip_tls_verify.to_string(),
+            ),
+        ];
+        let files = [
+            ("CACERT", &self.cacert),
+            ("CERT", &self.cert),
+            ("KEY", &self.key_file),
+        ];
+        command.envs(texts.map(|(name, text)| (format!("ETCDCTL_{name}"), text)));
+        command.envs(
+            files.map(|(name, file)| (format!("ETCDCTL_{name}"), file.clone().unwrap_or_default())),
+        );
+        Ok(())
+    }
+
     fn login(&self) -> Outcome<Option<Login>> {
         let user = self.login.as_deref().unwrap_or_default();
         if user.is_empty() || self.auth_jwt_token.is_some() {

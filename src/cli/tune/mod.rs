@@ -1,6 +1,6 @@
 //! `kontiki tune`: advises a heartbeat interval and an election timeout from the metrics of a running cluster.
 //!
-//! Without `--apply`, only reads from that cluster. The experiment of `--prove` has members of its own.
+//! Only reads from that cluster, except with `--apply`, or with `--prove` and a way to fail its members.
 
 mod prove;
 
@@ -89,7 +89,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
             "Rare stalls may be missing so far, so the advice is at least 250 ms. Run this again after the cluster has served its usual load for ten minutes."
         );
     }
-    arguments.experiment.run(&advice)?;
+    arguments.experiment.run(&advice, &arguments.flags)?;
     if arguments.apply {
         let fixed = FixedTimeouts::new(advice.heartbeat_ms, advice.election_ms)
             .expect("an advice is valid");

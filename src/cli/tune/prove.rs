@@ -9,6 +9,7 @@ use std::process::Command;
 use kontiki_engine::base::advice::{Advice, ELECTION_MS_MAX};
 
 use super::Error;
+use crate::ctl::flags::Flags;
 use crate::output::say;
 
 const LOAD_TOOL: &str = "kontiki-load";
@@ -17,10 +18,28 @@ const ELECTION_MS_DEFAULT: u64 = 1_000;
 #[derive(clap::Args)]
 #[command(next_help_heading = "Experiment")]
 pub(super) struct Experiment {
-    /// Measure failovers around the advice, with three temporary members on this machine.
+    /// Measure failovers around the advice: on the cluster itself with --ssh or --fault-command, otherwise with three
+    /// temporary members on this machine.
     #[arg(long)]
     prove: bool,
-    /// Directory for their data and for the report, on a disk.
+    /// Freeze the cluster's leaders through ssh and systemctl. The value is the command, as in --ssh='ssh -l admin'.
+    #[arg(long, group = "fault", requires = "prove", value_name = "COMMAND", num_args = 0..=1, default_missing_value = "ssh")]
+    ssh: Option<String>,
+    /// Fail the cluster's leaders with this shell command, which gets $FAULT_MEMBER, $FAULT_HOST and $FAULT_PORT.
+    #[arg(long, group = "fault", requires_all = ["prove", "heal_command"], value_name = "COMMAND")]
+    fault_command: Option<String>,
+    /// Shell command that ends that fault.
+    #[arg(
+        long,
+        requires = "fault_command",
+        conflicts_with = "ssh",
+        value_name = "COMMAND"
+    )]
+    heal_command: Option<String>,
+    /// Do not ask before the first fault.
+    #[arg(long, requires = "fault")]
+    yes: bool,
+    /// Directory for the report and the data of temporary members, on a disk.
     #[arg(
         long,
         requires = "prove",
@@ -41,24 +60,41 @@ pub(super) struct Experiment {
 
 impl Experiment {
     /// Runs the sweep, if `--prove` asks for it.
-    pub(super) fn run(self, advice: &Advice) -> Result<(), Error> {
+    pub(super) fn run(self, advice: &Advice, flags: &Flags) -> Result<(), Error> {
         if !self.prove {
             return Ok(());
         }
         let server = std::env::current_exe().map_err(Error::NoLoadTool)?;
         let beside = Some(server.with_file_name(LOAD_TOOL)).filter(|path| path.exists());
-        say!(
-            "\nThe experiment uses the CPUs, disk and loopback of this machine, and not the cluster's network."
-        );
-        let status = Command::new(self.load.or(beside).unwrap_or(LOAD_TOOL.into()))
-            .args(["failover", "--sweep", "--fault=stop"])
+        let mut command = Command::new(self.load.or(beside).unwrap_or(LOAD_TOOL.into()));
+        command.args(["failover", "--sweep"]);
+        command.args(self.fault_command.is_none().then_some("--fault=stop"));
+        if self.ssh.is_some() || self.fault_command.is_some() {
+            flags.export(&mut command)?;
+            for (name, value) in [
+                ("ssh", self.ssh),
+                ("fault-command", self.fault_command),
+                ("heal-command", self.heal_command),
+            ] {
+                command.args(value.map(|value| format!("--{name}={value}")));
+            }
+            command
+                .arg("--ends-with-parent")
+                .args(self.yes.then_some("--yes"));
+        } else {
+            say!(
+                "\nThe experiment uses the CPUs, disk and loopback of this machine. To test the cluster's network, add --ssh."
+            );
+            command.args(["--kontiki".into(), server]);
+            command.args(["--data-dir".into(), self.out.join("data")]);
+        }
+        let status = command
+            .arg(format!("--advice={}ms", advice.election_ms))
             .arg(format!("--heartbeats={}ms", advice.heartbeat_ms))
             .args(timeouts_ms(advice).map(|ms| format!("--elections={ms}ms")))
             .arg(format!("--trials={}", self.trials))
             .arg(format!("--quiet-phase={}s", self.seconds))
             .arg(format!("--loaded-phase={}s", self.seconds))
-            .args(["--kontiki".into(), server])
-            .args(["--data-dir".into(), self.out.join("data")])
             .args(["--out".into(), self.out.clone()])
             .status()
             .map_err(Error::NoLoadTool)?;

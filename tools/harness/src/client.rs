@@ -78,6 +78,7 @@ impl From<h2::Error> for CallError {
 pub struct Client {
     send: SendRequest<Bytes>,
     address: SocketAddr,
+    scheme: &'static str,
 }
 
 /// Runs a future and the local tasks that it spawns on this thread.
@@ -94,6 +95,15 @@ impl Client {
     pub async fn connect(address: SocketAddr) -> io::Result<Client> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
+        Client::over(stream, address, "http").await
+    }
+
+    /// Begins HTTP/2 on a connected stream, such as one with TLS.
+    pub async fn over(
+        stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
+        address: SocketAddr,
+        scheme: &'static str,
+    ) -> io::Result<Client> {
         let wire = Rc::new(RefCell::new(Wire {
             stream,
             unsent: BytesMut::with_capacity(SEND_BUFFER_BYTES_MAX),
@@ -112,7 +122,11 @@ impl Client {
             let _ = wire.borrow_mut().poll_send(cx);
             driven.map(drop)
         }));
-        Ok(Client { send, address })
+        Ok(Client {
+            send,
+            address,
+            scheme,
+        })
     }
 
     /// Calls `path` with one message, and decodes the one message of the response.
@@ -149,7 +163,7 @@ impl Client {
         *request.method_mut() = Method::POST;
         *request.version_mut() = Version::HTTP_2;
         *request.uri_mut() = Uri::builder()
-            .scheme("http")
+            .scheme(self.scheme)
             .authority(self.address.to_string())
             .path_and_query(path)
             .build()
@@ -303,12 +317,12 @@ fn check_status(headers: &HeaderMap) -> Result<(), CallError> {
 }
 
 /// Socket and unsent data.
-struct Wire {
-    stream: TcpStream,
+struct Wire<S> {
+    stream: S,
     unsent: BytesMut,
 }
 
-impl Wire {
+impl<S: AsyncWrite + Unpin> Wire<S> {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.unsent.is_empty() {
             let sent = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.unsent))?;
@@ -319,14 +333,14 @@ impl Wire {
                 self.unsent.advance(sent);
             }
         }
-        Poll::Ready(Ok(()))
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 }
 
 /// Stream for `h2` whose flush does nothing, because the driver sends.
-struct Coalescing(Rc<RefCell<Wire>>);
+struct Coalescing<S>(Rc<RefCell<Wire<S>>>);
 
-impl AsyncRead for Coalescing {
+impl<S: AsyncRead + Unpin> AsyncRead for Coalescing<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -336,7 +350,7 @@ impl AsyncRead for Coalescing {
     }
 }
 
-impl AsyncWrite for Coalescing {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -1,6 +1,7 @@
 //! Connection flags of etcdctl, and their `ETCDCTL_` variables. A flag overrides its variable.
 
 use std::path::PathBuf;
+use std::process::Command;
 
 use crate::flags::Failure;
 use crate::wire::{Access, Endpoint, Login, TlsOptions, client_config};
@@ -53,6 +54,28 @@ impl ConnectFlags {
             .any(|endpoint| endpoint.tls)
             .then(|| client_config(&tls));
         Ok((endpoints, Access::new(config.transpose()?, self.login()?)))
+    }
+
+    /// Passes the flags to a child process as variables, which other users cannot read.
+    pub(crate) fn export(&self, command: &mut Command) -> Result<(), Failure> {
+        let endpoints = Vec::from_iter(self.resolve()?.0.iter().map(Endpoint::to_string));
+        command.env("ETCDCTL_ENDPOINTS", endpoints.join(","));
+        let tls = &self.tls;
+        for (name, file) in [
+            ("ETCDCTL_CACERT", &tls.cacert),
+            ("ETCDCTL_CERT", &tls.cert),
+            ("ETCDCTL_KEY", &tls.key),
+        ] {
+            command.envs(file.iter().map(|file| (name, file)));
+        }
+        if tls.insecure_skip_tls_verify {
+            command.env("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "true");
+        }
+        let Login { user, password } = self.login()?.unwrap_or_default();
+        command
+            .env("ETCDCTL_USER", user)
+            .env("ETCDCTL_PASSWORD", password);
+        Ok(())
     }
 
     fn listed(&self) -> Result<String, Failure> {

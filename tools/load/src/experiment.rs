@@ -132,9 +132,24 @@ impl<F: Found> Outcome<F> {
         out: Option<&Path>,
         stop: &Arc<AtomicBool>,
     ) -> Result<Outcome<F>, Failure> {
+        let target = Target {
+            program: cluster.program.kind.to_string(),
+            version: cluster.program.version.clone(),
+            members: cluster.members as u32,
+            details: BTreeMap::from([("flags".to_owned(), cluster.flags.join(" "))]),
+        };
+        Outcome::of(spec, target, |found| spec.run(cluster, out, found, stop))
+    }
+
+    /// Returns what `run` finds at `target`. Fails if that is nothing.
+    pub(crate) fn of(
+        spec: &impl Experiment<Found = F>,
+        target: Target,
+        run: impl FnOnce(&mut F) -> Result<(), Failure>,
+    ) -> Result<Outcome<F>, Failure> {
         let started = format!("{:.0}", jiff::Timestamp::now());
         let mut found = F::default();
-        let partial = match spec.run(cluster, out, &mut found, stop) {
+        let partial = match run(&mut found) {
             Err(error) if found.is_empty() => return Err(error),
             ended => ended.err().map(|error| error.to_string()),
         };
@@ -146,12 +161,7 @@ impl<F: Found> Outcome<F> {
             command: crate::connect::command_line(),
             generator_version: env!("CARGO_PKG_VERSION").to_owned(),
             started,
-            target: Target {
-                program: cluster.program.kind.to_string(),
-                version: cluster.program.version.clone(),
-                members: cluster.members as u32,
-                details: BTreeMap::from([("flags".to_owned(), cluster.flags.join(" "))]),
-            },
+            target,
             machine: Machine::read(),
             parameters: parameters.0.into_iter().collect(),
         };

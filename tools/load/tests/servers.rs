@@ -222,6 +222,8 @@ fn every_fault_once() {
             _ => 0,
         };
         assert_eq!(trial.follower_puts.len(), puts, "{trial:?}");
+        let served = trial.clients.iter().filter(|view| view.acknowledged > 0);
+        assert_eq!(served.count(), 3, "{trial:?}");
         assert_eq!((trial.lost, trial.stale), (0, 0), "{trial:?}");
         assert!(trial.term_after > trial.term_before, "{trial:?}");
         assert!(trial.acknowledged > 20 && trial.reads > 20, "{trial:?}");

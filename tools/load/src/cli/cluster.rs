@@ -1,12 +1,12 @@
-//! Subcommands that start servers of their own: `compare`, and the three experiments.
+//! Subcommands that control their servers: `compare`, and the three experiments.
 
 use std::process::ExitCode;
 
 use super::load::stop_at_signals;
 use super::outputs::{Outputs, RunOutputs};
-use crate::compare;
-use crate::experiment::{Experiment, Outcome};
+use crate::experiment::{Experiment, Found, Outcome};
 use crate::flags::Failure;
+use crate::{compare, failover};
 
 pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<ExitCode, Failure> {
     let sides = spec.sides()?;
@@ -30,10 +30,23 @@ pub(super) fn experiment<E: Experiment>(spec: &E, outputs: &Outputs) -> Result<E
         spec.setup().servers.bind_generator()?;
     }
     let outcome = Outcome::measure(spec, &cluster, outputs.out.as_deref(), &stop_at_signals()?)?;
+    deliver(&outcome, outputs)
+}
+
+pub(super) fn failover(spec: &failover::Spec, outputs: &Outputs) -> Result<ExitCode, Failure> {
+    if !spec.has_running_cluster() {
+        return experiment(spec, outputs);
+    }
+    outputs.prepare()?;
+    let cluster = failover::Running::prepare(spec)?;
+    deliver(&cluster.measure(&*stop_at_signals()?)?, outputs)
+}
+
+fn deliver<F: Found>(outcome: &Outcome<F>, outputs: &Outputs) -> Result<ExitCode, Failure> {
     let failure = outcome.failure();
     match failure {
-        None => outputs.deliver(&outcome)?,
-        Some(_) => outputs.after_failure().deliver(&outcome)?,
+        None => outputs.deliver(outcome)?,
+        Some(_) => outputs.after_failure().deliver(outcome)?,
     }
     ended(failure)
 }

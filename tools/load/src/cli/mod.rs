@@ -55,6 +55,8 @@ enum Command {
     Compare(WithOutputs<compare::Spec, RunOutputs>),
     /// Kills, stops or isolates members under load, and measures the recovery.
     Failover(WithOutputs<failover::Spec, Outputs>),
+    #[command(hide = true)]
+    AfterFailover(failover::Restore),
     /// Counts spurious elections under puts, compactions and a busy machine.
     Elections(WithOutputs<elections::Spec, Outputs>),
     /// Slows or stops a follower, and measures the effect on the other members.
@@ -86,7 +88,8 @@ pub fn main() -> ExitCode {
         Command::Lease(arguments) => lease::run(&arguments),
         Command::Kube(arguments) => operations::kube(&arguments),
         Command::Compare(both) => cluster::compare(&both.spec, &both.outputs),
-        Command::Failover(both) => cluster::experiment(&both.spec, &both.outputs),
+        Command::Failover(both) => cluster::failover(&both.spec, &both.outputs),
+        Command::AfterFailover(restore) => restore.run().map(|()| ExitCode::SUCCESS),
         Command::Elections(both) => cluster::experiment(&both.spec, &both.outputs),
         Command::SlowFollower(both) => cluster::experiment(&both.spec, &both.outputs),
         Command::Clean(arguments) => clean::run(&arguments),

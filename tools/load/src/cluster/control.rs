@@ -40,36 +40,18 @@ impl Cluster {
 
     /// Waits until all members agree on a leader, and returns their status.
     pub fn wait_agreed(&self) -> Result<ClusterStatus, ClusterError> {
-        self.wait(
-            "all members to agree on a leader",
-            AGREE_TIME_MAX,
-            ClusterStatus::agreed,
-        )
+        wait_agreed(|| self.status())
     }
 
     /// Waits until all members have the same leader and revision. Only without load.
     pub fn wait_level(&self, time_max: Duration) -> Result<ClusterStatus, ClusterError> {
         let level = |status: &ClusterStatus| status.agreed() && status.level();
-        self.wait("all members to reach the same revision", time_max, level)
-    }
-
-    fn wait(
-        &self,
-        what: &'static str,
-        time_max: Duration,
-        done: fn(&ClusterStatus) -> bool,
-    ) -> Result<ClusterStatus, ClusterError> {
-        let start = Instant::now();
-        loop {
-            let status = self.status();
-            if done(&status) {
-                return Ok(status);
-            }
-            if start.elapsed() > time_max {
-                return Err(ClusterError::Timeout { what, status });
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        wait(
+            || self.status(),
+            "all members to reach the same revision",
+            time_max,
+            level,
+        )
     }
 
     /// Moves leadership to the member that shares its CPU with the fewest others, and waits until all members know it.
@@ -187,6 +169,37 @@ impl Cluster {
         let state = "not behind a proxy";
         let proxies = self.proxies.as_ref();
         proxies.ok_or(ClusterError::State { member, state })
+    }
+}
+
+/// Requests the status until all members agree on a leader.
+pub(crate) fn wait_agreed(
+    request: impl Fn() -> ClusterStatus,
+) -> Result<ClusterStatus, ClusterError> {
+    wait(
+        request,
+        "all members to agree on a leader",
+        AGREE_TIME_MAX,
+        ClusterStatus::agreed,
+    )
+}
+
+fn wait(
+    request: impl Fn() -> ClusterStatus,
+    what: &'static str,
+    time_max: Duration,
+    done: fn(&ClusterStatus) -> bool,
+) -> Result<ClusterStatus, ClusterError> {
+    let start = Instant::now();
+    loop {
+        let status = request();
+        if done(&status) {
+            return Ok(status);
+        }
+        if start.elapsed() > time_max {
+            return Err(ClusterError::Timeout { what, status });
+        }
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

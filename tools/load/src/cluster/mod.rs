@@ -11,6 +11,7 @@ mod proxy;
 mod start;
 mod throttle;
 
+pub(crate) use control::wait_agreed;
 pub use kontiki_harness::cluster::{ClusterStatus, MemberStatus};
 pub use program::{Kind, Program};
 pub use start::{ClusterOptions, Placement, Servers, Settings, Timing};

@@ -90,7 +90,7 @@ pub(super) fn run_recorded(
     Cluster::remove_logs(directory)?;
     let ended = record_and_judge(&mut trials, directory, cell);
     if ended.is_err() || cell.violations() > 0 || cell.gaps().next().is_some() {
-        let copied = trials.cluster.copy_logs(directory);
+        let copied = trials.cluster.local()?.copy_logs(directory);
         // The first error is the most important one.
         return ended.and(copied.map_err(Failure::from));
     }
@@ -111,7 +111,10 @@ fn record_and_judge(
     let writer = record(TRIALS_FILE).create()?;
     trials.record = Some(writer.recorder());
     let stop = Arc::new(AtomicBool::new(false));
-    let load = Background::start(run_spec(spec, &trials.cluster, record(LOAD_FILE)), &stop)?;
+    let load = Background::start(
+        run_spec(spec, trials.cluster.local()?, record(LOAD_FILE)),
+        &stop,
+    )?;
     let mut tried = trials.run(&mut cell.trials);
     let healed_ns = tried.is_ok().then_some(trials.healed_ns);
     if let Some(healed_ns) = healed_ns {
@@ -128,9 +131,9 @@ fn record_and_judge(
         // The record lacks puts of the last trial, whose revisions would have no writer.
         return tried;
     }
-    for address in trials.cluster.members.addresses() {
+    for member in trials.members.clone() {
         // Read the final state through every member.
-        tried = tried.and_then(|()| trials.read_back(&[address], LOAD_PREFIX).map(drop));
+        tried = tried.and_then(|()| trials.read_back(&[member], LOAD_PREFIX).map(drop));
     }
     if !spec.setup.quiet {
         note(format_args!(

@@ -7,13 +7,17 @@
 //! threads of their own.
 
 mod check;
+mod clients;
 mod follower_puts;
 mod history;
 mod opening;
 mod outcome;
+mod probe;
 mod read_back;
 mod report;
+mod running;
 mod stream;
+mod subject;
 mod sweep;
 mod trial;
 mod upgrade;
@@ -33,14 +37,19 @@ use crate::progress::Progress;
 use crate::report::Facts;
 use crate::run::whole_ns;
 
+pub use clients::ClientView;
 pub use follower_puts::{FollowerPut, MOMENTS_MS};
 pub use history::History;
 pub use outcome::{Cell, Failovers, Trial};
+pub use running::{Restore, Running};
 pub use upgrade::Change;
 
+use subject::Source;
 use trial::Trials;
 use victim::Victim;
 
+/// Prefix of all keys of trials.
+const PREFIX: &str = "kontiki-load/failover/";
 /// Limit of trials in one run, or in one cell of a sweep.
 const TRIALS_MAX: u32 = 10_000;
 /// Limit of cells in a sweep.
@@ -63,6 +72,9 @@ pub enum Fault {
     Isolate,
     /// SIGTERM: a planned stop, before which the member may hand over.
     Terminate,
+    /// The command of `--fault-command`.
+    #[value(skip)]
+    Command,
 }
 
 impl Fault {
@@ -72,6 +84,7 @@ impl Fault {
             Fault::Stop => "stop",
             Fault::Isolate => "isolate",
             Fault::Terminate => "terminate",
+            Fault::Command => "command",
         }
     }
 }
@@ -106,14 +119,14 @@ pub struct Spec {
     /// Time limit of one operation.
     #[arg(long, value_parser = duration, default_value = "2s")]
     timeout: Duration,
-    /// Puts in flight beside the probes [default: 16; with --history 0].
+    /// Puts in flight beside the probes [default: 16; with --history or on a running cluster 0].
     #[arg(long)]
     in_flight: Option<usize>,
     /// Time under load before each fault. The actual time is random, up to twice as long.
     #[arg(long, value_parser = duration, default_value = "1s")]
     before: Duration,
     /// Time under load between the recovery and the end of the fault.
-    #[arg(long, value_parser = duration, default_value = "500ms")]
+    #[arg(long, value_parser = duration, default_value = "1s")]
     after: Duration,
     /// Longest time until an acknowledged put. After it a trial has failed.
     #[arg(long, value_parser = duration, default_value = "30s")]
@@ -148,13 +161,78 @@ pub struct Spec {
     /// Time for counting elections under load.
     #[arg(long, value_parser = duration, default_value = "10s", help_heading = "Sweep")]
     loaded_phase: Duration,
+    /// Election timeout that the report marks as the advice.
+    #[arg(long, value_parser = duration, requires = "sweep", help_heading = "Sweep")]
+    advice: Option<Duration>,
     #[command(flatten)]
     setup: Setup,
     #[command(flatten)]
     timing: Timing,
+    #[command(flatten)]
+    running: running::RunningFlags,
 }
 
 impl Spec {
+    /// Returns whether the trials are for a running cluster. Variables alone never decide that.
+    pub(crate) fn has_running_cluster(&self) -> bool {
+        let faults = &self.running.faults;
+        faults.ssh.is_some() || faults.fault_command.is_some()
+    }
+
+    fn faults(&self) -> &[Fault] {
+        match self.running.faults.fault_command {
+            Some(_) => &[Fault::Command],
+            None => &self.fault,
+        }
+    }
+
+    /// Checks the flags that apply to any cluster.
+    fn check(&self) -> Result<(), Failure> {
+        within("--trials", self.trials(), 1..=TRIALS_MAX)?;
+        within("--value-size", self.setup.value_size, 0..=VALUE_BYTES_MAX)?;
+        within("--in-flight", self.in_flight(), 0..=10_000)?;
+        within("--history-in-flight", self.history_in_flight, 1..=10_000)?;
+        within("--history-keys", self.history_keys, 1..=1_000_000)?;
+        at_least("--interval", self.interval, Duration::from_millis(1))?;
+        let kills_leaders = self.faults().contains(&Fault::Kill) && self.victim != Victim::Follower;
+        if self.follower_puts && !kills_leaders {
+            return Err(
+                "--follower-puts needs --fault kill, and a --victim that can be the leader".into(),
+            );
+        }
+        if self.sweep && self.heartbeats.len() * self.elections.len() > CELLS_MAX {
+            return Err(format!("a sweep has at most {CELLS_MAX} pairs of settings").into());
+        }
+        Ok(())
+    }
+
+    fn run_on(
+        &self,
+        source: Source<'_>,
+        found: &mut Failovers,
+        stop: &AtomicBool,
+    ) -> Result<(), Failure> {
+        found.recovery_max_ns = whole_ns(self.recovery_max);
+        found.advice_ms = self.advice.map(|time| time.as_millis() as u64);
+        if self.sweep {
+            return sweep::sweep(self, source, &mut found.cells, stop);
+        }
+        let mut progress = Progress::start(self.setup.quiet);
+        progress.plan(self.trials(), self.trial_time());
+        let replacements = match source {
+            Source::Local(options) => trial::replacements(self, options)?,
+            Source::Running(_) => Vec::new(),
+        };
+        let settings = self.timing.settings();
+        let mut trials = Trials::new(self, source.open(settings)??, &mut progress, stop)?;
+        trials.replacements = replacements;
+        let cell = found.cells.push_mut(Cell::of(settings));
+        match &self.history {
+            None => trials.run(&mut cell.trials),
+            Some(directory) => history::run_recorded(trials, directory, cell),
+        }
+    }
+
     fn trials(&self) -> u32 {
         self.trials.unwrap_or_else(|| match self.upgrade_to {
             None => 10,
@@ -167,10 +245,15 @@ impl Spec {
         self.before * 3 / 2 + self.after
     }
 
-    /// Returns the puts in flight beside the probes. The load of a recorded history replaces them.
+    /// Returns the puts in flight beside the probes. The load of a recorded history replaces them. On a running
+    /// cluster their keys could exhaust the quota.
     fn in_flight(&self) -> usize {
         self.in_flight
-            .unwrap_or(if self.history.is_some() { 0 } else { 16 })
+            .unwrap_or(if self.history.is_some() || self.has_running_cluster() {
+                0
+            } else {
+                16
+            })
     }
 }
 
@@ -182,28 +265,17 @@ impl Experiment for Spec {
     }
 
     fn cluster(&self) -> Result<ClusterOptions, Failure> {
-        let mut options = self.setup.cluster()?;
-        within("--trials", self.trials(), 1..=TRIALS_MAX)?;
-        within("--value-size", self.setup.value_size, 0..=VALUE_BYTES_MAX)?;
-        within("--in-flight", self.in_flight(), 0..=10_000)?;
-        within("--history-in-flight", self.history_in_flight, 1..=10_000)?;
-        within("--history-keys", self.history_keys, 1..=1_000_000)?;
-        at_least("--interval", self.interval, Duration::from_millis(1))?;
-        let kills_leaders = self.fault.contains(&Fault::Kill) && self.victim != Victim::Follower;
-        if self.follower_puts && !kills_leaders {
-            return Err(
-                "--follower-puts needs --fault kill, and a --victim that can be the leader".into(),
-            );
+        if !self.running.connect.endpoints.is_empty() {
+            return Err("--endpoints needs a way to fail members: give --ssh, or --fault-command and --heal-command".into());
         }
+        let mut options = self.setup.cluster()?;
+        self.check()?;
         let ends_members = |fault: &Fault| matches!(fault, Fault::Kill | Fault::Terminate);
         if self.upgrade_to.is_some() && !self.fault.iter().all(ends_members) {
             return Err("--upgrade-to needs --fault kill, terminate, or both".into());
         }
         if self.upgrade_to.as_ref() == Some(&options.program.path) {
             return Err("--upgrade-to names the program that the cluster starts with".into());
-        }
-        if self.sweep && self.heartbeats.len() * self.elections.len() > CELLS_MAX {
-            return Err(format!("a sweep has at most {CELLS_MAX} pairs of settings").into());
         }
         options.settings = self.timing.settings();
         options.proxied = self.fault.contains(&Fault::Isolate);
@@ -217,18 +289,7 @@ impl Experiment for Spec {
         found: &mut Failovers,
         stop: &Arc<AtomicBool>,
     ) -> Result<(), Failure> {
-        found.recovery_max_ns = whole_ns(self.recovery_max);
-        if self.sweep {
-            return sweep::sweep(self, options, &mut found.cells, stop);
-        }
-        let mut progress = Progress::start(self.setup.quiet);
-        progress.plan(self.trials(), self.trial_time());
-        let mut trials = Trials::start(self, options, &mut progress, stop)?;
-        let cell = found.cells.push_mut(Cell::of(options.settings));
-        match &self.history {
-            None => trials.run(&mut cell.trials),
-            Some(directory) => history::run_recorded(trials, directory, cell),
-        }
+        self.run_on(Source::Local(options), found, stop)
     }
 
     fn describe(&self, _: &Failovers, parameters: &mut Facts) {
@@ -238,6 +299,9 @@ impl Experiment for Spec {
             true => format!(
                 "of each cell; elections counted for {quiet} without load and {loaded} under load"
             ),
+            false if self.has_running_cluster() && self.timing.settings().is_none() => {
+                "those of the cluster".to_owned()
+            }
             false => self.timing.describe(),
         };
         parameters.add("heartbeat interval, election timeout", timing);

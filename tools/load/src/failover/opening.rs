@@ -13,6 +13,9 @@ use crate::result::sum;
 
 const FAILOVER: &str = "Failover is the time to the first acknowledged put; after terminate, the longest gap between puts.";
 
+const FAILOVER_BY_COMMAND: &str =
+    "Failover is the longest gap between acknowledged puts, over all members.";
+
 type SweepRow<'a> = ((Settings, &'a Cell), Times);
 
 /// Returns the cell of a run that is no sweep. A sweep may have a single cell too, but it counts elections.
@@ -33,7 +36,7 @@ pub(super) fn sentence(found: &Failovers) -> String {
 pub(super) fn blocks(found: &Failovers) -> Vec<Block> {
     let mut blocks = match only_cell(found) {
         Some(cell) => vec![faults(cell)],
-        None => sweep(found),
+        None => [Vec::from_iter(advice(found)), sweep(found)].concat(),
     };
     let total = |of: fn(&Trial) -> u64| whole(sum(found.trials().map(of)));
     let histories = found.cells.iter().filter_map(|cell| cell.history.as_ref());
@@ -45,8 +48,14 @@ pub(super) fn blocks(found: &Failovers) -> Vec<Block> {
             counted(violations, "violation")
         )
     });
+    let by_command = found.trials().any(|trial| trial.command_ns.is_some());
+    let meaning = if by_command {
+        FAILOVER_BY_COMMAND
+    } else {
+        FAILOVER
+    };
     blocks.push(Block::Text(format!(
-        "{FAILOVER} Acknowledged puts: {}; lost: {}; stale results: {}.{}",
+        "{meaning} Acknowledged puts: {}; lost: {}; stale results: {}.{}",
         total(|trial| trial.acknowledged),
         total(|trial| trial.lost),
         total(|trial| trial.stale),
@@ -58,8 +67,10 @@ pub(super) fn blocks(found: &Failovers) -> Vec<Block> {
 /// Returns the time for which a fault stopped the writes. A terminated member may serve for a while before it does.
 fn failover_ns(trial: &Trial) -> Option<u64> {
     match trial.fault {
+        // The moment of the fault within its command is unknown.
+        _ if trial.command_ns.is_some() => trial.first_put_ns.and(trial.longest_gap_ns),
         Fault::Terminate => trial.longest_gap_ns,
-        Fault::Kill | Fault::Stop | Fault::Isolate => trial.first_put_ns,
+        Fault::Kill | Fault::Stop | Fault::Isolate | Fault::Command => trial.first_put_ns,
     }
 }
 
@@ -149,6 +160,27 @@ fn of_sweep(rows: &[SweepRow<'_>]) -> String {
     )
 }
 
+/// Says how the advised timeout did; `None` without an advice.
+fn advice(found: &Failovers) -> Option<Block> {
+    let ms = found.advice_ms?;
+    let cells = found
+        .cells
+        .iter()
+        .filter(|cell| cell.settings.is_some_and(|both| both.election_ms == ms));
+    let times = Times::new(cells.clone().flat_map(|cell| &cell.trials).map(failover_ns));
+    let elections = sum(cells.filter_map(spurious));
+    let text = format!(
+        "At the advised timeout of {ms} ms, the median failover was {}, with {}.",
+        times.at(0.5),
+        counted(elections, "spurious election")
+    );
+    Some(match (times.count(), elections) {
+        (0, _) => Block::Warning(format!("The advised timeout of {ms} ms was not measured.")),
+        (_, 0) => Block::Text(text),
+        _ => Block::Warning(text),
+    })
+}
+
 /// Returns the charts over the election timeout, and their table. Settings that servers refuse are left out.
 fn sweep(found: &Failovers) -> Vec<Block> {
     let mut rows = sweep_rows(found, failover_ns);
@@ -163,7 +195,12 @@ fn sweep(found: &Failovers) -> Vec<Block> {
     let elections = Axis::new("spurious elections", Unit::Count, Scale::Linear);
     let table = Table::of(&rows)
         .number("timeout", |((both, _), _)| {
-            format!("{} ms", both.election_ms)
+            let mark = if found.advice_ms == Some(both.election_ms) {
+                "advice: "
+            } else {
+                ""
+            };
+            format!("{mark}{} ms", both.election_ms)
         })
         .number("heartbeat", |((both, _), _)| {
             format!("{} ms", both.heartbeat_ms)
@@ -174,10 +211,14 @@ fn sweep(found: &Failovers) -> Vec<Block> {
         .count("spurious, idle", |((_, cell), _)| cell.elections_quiet)
         .count("under load", |((_, cell), _)| cell.elections_loaded);
     vec![
-        over_timeout(&rows, "Failover time", failover, median),
-        over_timeout(&rows, "Spurious elections", elections, |((_, cell), _)| {
-            spurious(cell)
-        }),
+        over_timeout(&rows, found.advice_ms, "Failover time", failover, median),
+        over_timeout(
+            &rows,
+            found.advice_ms,
+            "Spurious elections",
+            elections,
+            |((_, cell), _)| spurious(cell),
+        ),
         table.block(),
     ]
 }
@@ -185,6 +226,7 @@ fn sweep(found: &Failovers) -> Vec<Block> {
 /// Draws one line for each heartbeat interval.
 fn over_timeout(
     rows: &[SweepRow<'_>],
+    advice_ms: Option<u64>,
     what: &str,
     y: Axis,
     of: impl Fn(&SweepRow<'_>) -> Option<u64>,
@@ -206,11 +248,19 @@ fn over_timeout(
             points: alike.map(point).collect(),
         }
     };
+    let mut lines = Vec::from_iter(heartbeats.into_iter().enumerate().map(line));
+    let top = rows.iter().filter_map(&of).fold(1, u64::max) as f64;
+    lines.extend(advice_ms.map(|ms| {
+        Line::mark(
+            format!("advice, {ms} ms"),
+            [0.0, top].map(|y| (ms as f64 * 1e6, y)),
+        )
+    }));
     Block::Chart(Chart::Line(LineChart {
         title: format!("{what} over the election timeout"),
         x: Axis::new("election timeout", Unit::Nanoseconds, Scale::Linear),
         y,
-        lines: heartbeats.into_iter().enumerate().map(line).collect(),
+        lines,
     }))
 }
 

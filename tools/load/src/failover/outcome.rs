@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Fault, FollowerPut, History, opening, report};
+use super::{Change, ClientView, Fault, FollowerPut, History, opening, report};
 use crate::cluster::Settings;
 use crate::experiment::Found;
 use crate::report::{Block, Report};
@@ -14,6 +14,9 @@ pub struct Failovers {
     /// Longest time to the first acknowledged put of a successful trial.
     #[serde(default)]
     pub recovery_max_ns: u64,
+    /// Advised election timeout, which the report marks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advice_ms: Option<u64>,
     /// One cell of a run, or one for each pair of settings of a sweep.
     pub cells: Vec<Cell>,
 }
@@ -51,6 +54,9 @@ pub struct Trial {
     pub member: usize,
     /// Whether that member was the leader.
     pub led: bool,
+    /// Duration of the command that failed a running member. The fault began within it; times count from its end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command_ns: Option<u64>,
     pub term_before: u64,
     /// Term after the recovery.
     pub term_after: u64,
@@ -84,6 +90,9 @@ pub struct Trial {
     /// Puts through the followers of a killed leader, if requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub follower_puts: Vec<FollowerPut>,
+    /// Puts through each member, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clients: Vec<ClientView>,
 }
 
 impl Cell {
@@ -132,6 +141,15 @@ impl Trial {
         let answers = || self.follower_puts.iter().map(|put| put.answer_ns);
         let slowest = answers().collect::<Option<Vec<u64>>>();
         answers().next().map(|_| slowest?.into_iter().max())
+    }
+
+    /// Returns the name of the failed member, or its number in older results.
+    pub(super) fn member_name(&self) -> String {
+        let view = self.clients.get(self.member);
+        view.map_or_else(
+            || self.member.saturating_add(1).to_string(),
+            |view| view.member.escape_debug().to_string(),
+        )
     }
 
     pub fn role(&self) -> &'static str {

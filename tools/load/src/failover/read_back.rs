@@ -3,12 +3,13 @@
 //! Repeats a failed read. Blocks the calling thread.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use kontiki_harness::client::{Client, block_on, framed};
+use kontiki_harness::client::block_on;
 use kontiki_harness::messages::RANGE;
+use tokio::time::timeout;
 
+use super::probe::Probed;
 use super::stream::CLIENTS_FROM;
 use crate::flags::Failure;
 use crate::history::{Answer, Operation, Outcome, RangeAnswer};
@@ -18,23 +19,26 @@ use crate::workload::messages::{prefix_end, range};
 const PAGE_KEYS: i64 = 5_000;
 /// Limit of attempts, because a member may still be starting.
 const ATTEMPTS_MAX: usize = 10;
+const CALL_TIME_MAX: Duration = Duration::from_secs(60);
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(3);
 
-/// Reads all keys with a prefix by linearizable reads at one revision, through the first of `addresses` that responds
+/// Reads all keys with a prefix by linearizable reads at one revision, through the first of `members` that responds
 /// to all of them. Returns at least one page.
 pub(super) fn read_back(
-    addresses: &[SocketAddr],
+    members: &[Probed],
     prefix: &str,
     clock: &RecordClock,
 ) -> Result<Vec<Operation>, Failure> {
     let mut attempt = 0;
     loop {
-        let address = addresses[attempt % addresses.len()];
+        let member = &members[attempt % members.len()];
         attempt += 1;
-        match block_on(read_pages(address, prefix, clock)) {
+        match block_on(read_pages(member, prefix, clock)) {
             Ok(pages) => return Ok(pages),
             Err(error) if attempt == ATTEMPTS_MAX => {
-                return Err(format!("reading the keys back from {address}: {error}").into());
+                return Err(
+                    format!("reading the keys back from {}: {error}", member.endpoint).into(),
+                );
             }
             Err(_) => std::thread::sleep(ATTEMPT_PAUSE),
         }
@@ -42,17 +46,17 @@ pub(super) fn read_back(
 }
 
 async fn read_pages(
-    address: SocketAddr,
+    member: &Probed,
     prefix: &str,
     clock: &RecordClock,
 ) -> Result<Vec<Operation>, Failure> {
-    let client = Client::connect(address).await?;
+    let client = timeout(CALL_TIME_MAX, member.connect()).await??;
     let mut pages = Vec::new();
     let mut request = range(prefix.as_bytes(), &prefix_end(prefix), false);
     request.limit = PAGE_KEYS;
     loop {
         let invoked = clock.now_ns();
-        let response = client.send(client.prepare(RANGE), framed(&request)).await?;
+        let response = timeout(CALL_TIME_MAX, member.send(&client, RANGE, &request)).await??;
         let times = (invoked, clock.now_ns());
         let page = Operation::of_call(CLIENTS_FROM - 1, times, RANGE, &request, Ok(response));
         let answer = answer_of(pages.push_mut(page)).ok_or("malformed response")?;

@@ -39,6 +39,11 @@ const FIGURES: [Figure; 5] = [
 
 /// Adds the sections of trials, or of a sweep if there is more than one cell.
 pub(super) fn show(found: &Failovers, report: &mut Report) {
+    let (heading, clients) = ("Clients of each member", super::clients::blocks(found));
+    match found.cells.len() {
+        1 => report.lead(heading, clients),
+        _ => report.push(heading, clients),
+    }
     report.push("Checks", checks(found));
     let percentiles = Block::Text(format!(
         "Percentiles are values that occurred. \"= max\" means too few trials to tell one from the maximum. \
@@ -61,7 +66,7 @@ pub(super) fn show(found: &Failovers, report: &mut Report) {
         .name("trial", |trial| trial.number.to_string())
         .name("fault", fault_of)
         .name("victim", |trial| {
-            format!("member {}, {}", trial.member + 1, trial.role())
+            format!("member {}, {}", trial.member_name(), trial.role())
         })
         .name("terms", |trial| {
             format!("{} -> {}", trial.term_before, trial.term_after)
@@ -109,7 +114,7 @@ pub(super) fn progress(trial: &Trial) -> String {
     let [put, read, all, gap, _] = FIGURES.map(|(.., of)| shown(of(trial)));
     let follower = trial.slowest_follower_put().map(shown);
     let follower = follower.map(|slowest| format!(", slowest put through a follower {slowest}"));
-    let (fault, member, role) = (fault_of(trial), trial.member + 1, trial.role());
+    let (fault, member, role) = (fault_of(trial), trial.member_name(), trial.role());
     format!(
         "trial {number}, {fault} member {member} ({role}): put {put}, read {read}, all endpoints {all}, \
          longest gap {gap}{}, term {term_before} -> {term_after}, {acknowledged} puts, {unanswered} unanswered, \
@@ -173,7 +178,7 @@ fn checks(found: &Failovers) -> Vec<Block> {
 pub(super) fn by_fault<'a>(
     trials: impl Iterator<Item = &'a Trial> + Clone,
 ) -> impl Iterator<Item = (String, Vec<&'a Trial>)> {
-    let faults = Fault::value_variants().iter();
+    let faults = Fault::value_variants().iter().chain(&[Fault::Command]);
     let kinds = faults.flat_map(|fault| [(*fault, true), (*fault, false)]);
     kinds.filter_map(move |(fault, led)| {
         let alike = |trial: &&Trial| (trial.fault, trial.led) == (fault, led);
@@ -415,6 +420,7 @@ pub(super) mod tests {
     pub(in crate::failover) fn outcome(cells: Vec<Cell>) -> Outcome<Failovers> {
         Outcome {
             found: Failovers {
+                advice_ms: None,
                 recovery_max_ns: 30_000_000_000,
                 cells,
             },
@@ -427,6 +433,8 @@ pub(super) mod tests {
             number,
             fault: Fault::Kill,
             change: None,
+            command_ns: None,
+            clients: Vec::new(),
             member: 1,
             led: true,
             term_before: 2,
@@ -650,6 +658,7 @@ pub(super) mod tests {
         ];
         let chart = |cells: &[Cell], from_end: usize| {
             let blocks = grid(&Failovers {
+                advice_ms: None,
                 recovery_max_ns: 9,
                 cells: cells.to_vec(),
             });

@@ -7,19 +7,19 @@
 //! threads of its own.
 
 use std::cell::{Cell, RefCell};
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use kontiki_harness::client::{CallError, Client, block_on, framed};
+use kontiki_harness::client::{CallError, Client, block_on};
 use kontiki_harness::messages::{PUT, RANGE};
 use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use super::probe::Probed;
 use crate::history::Operation;
 use crate::run::RecordClock;
 use crate::workload::messages;
@@ -32,6 +32,8 @@ pub(super) const RECORDS_MAX: usize = 4_000_000;
 const WAITING_MAX: usize = 1_024;
 /// Time limit of a connection attempt. An attempt at a stopped member must not delay the next one for long.
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(200);
+/// Time limit of a connection attempt over a network, or with a TLS handshake.
+const FAR_CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// Longest time without a response on a connection. After it a new one is opened.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
 /// Pause of the load after a failure.
@@ -40,7 +42,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// Plan of a stream.
 #[derive(Clone, Debug)]
 pub(super) struct StreamSpec {
-    pub(super) addresses: Vec<SocketAddr>,
+    pub(super) members: Vec<Probed>,
     pub(super) prefix: String,
     pub(super) clock: RecordClock,
     /// Interval of probes at each endpoint.
@@ -166,7 +168,7 @@ impl Shared {
     pub(super) fn link(&self, member: usize) -> Link {
         Link {
             member,
-            address: self.spec.addresses[member],
+            probed: self.spec.members[member].clone(),
             client: RefCell::new(None),
             connecting: Cell::new(false),
             heard: Cell::new(Instant::now()),
@@ -206,7 +208,7 @@ impl Shared {
     ) -> Result<i64, Failed> {
         let client = link.client().await.ok_or(Failed::Unanswered)?;
         let invoked = self.spec.clock.now_ns();
-        let ended = timeout(patience, client.send(client.prepare(path), framed(request))).await;
+        let ended = timeout(patience, link.probed.send(&client, path, request)).await;
         let times = (invoked, self.spec.clock.now_ns());
         let failed = match &ended {
             Ok(Ok(_) | Err(CallError::Refused { .. })) => {
@@ -235,7 +237,7 @@ impl Shared {
 
 async fn run_probe(shared: Arc<Shared>) {
     let mut endpoints = JoinSet::new();
-    for member in 0..shared.spec.addresses.len() {
+    for member in 0..shared.spec.members.len() {
         endpoints.spawn_local(probe_endpoint(Arc::clone(&shared), member));
     }
     endpoints.join_all().await;
@@ -265,7 +267,7 @@ async fn probe_endpoint(shared: Arc<Shared>, member: usize) {
 }
 
 async fn run_load(shared: Arc<Shared>) {
-    let members = 0..shared.spec.addresses.len();
+    let members = 0..shared.spec.members.len();
     let links: Rc<Vec<Link>> = Rc::new(members.map(|member| shared.link(member)).collect());
     let mut callers = JoinSet::new();
     for mut at in 0..shared.spec.in_flight {
@@ -286,7 +288,7 @@ async fn run_load(shared: Arc<Shared>) {
 /// Connection to one endpoint, opened again after it breaks or gets no response.
 pub(super) struct Link {
     member: usize,
-    address: SocketAddr,
+    probed: Probed,
     client: RefCell<Option<Client>>,
     connecting: Cell<bool>,
     /// Time of its last response, or of its creation.
@@ -302,7 +304,13 @@ impl Link {
         if self.connecting.replace(true) {
             return None;
         }
-        let made = timeout(CONNECT_TIME_MAX, Client::connect(self.address)).await;
+        let is_near = self.probed.address.ip().is_loopback() && !self.probed.endpoint.tls;
+        let time_max = if is_near {
+            CONNECT_TIME_MAX
+        } else {
+            FAR_CONNECT_TIME_MAX
+        };
+        let made = timeout(time_max, self.probed.connect()).await;
         self.connecting.set(false);
         let client = made.ok()?.ok()?;
         self.heard.set(Instant::now());
@@ -322,7 +330,7 @@ mod tests {
         let silent = kontiki_harness::server::free_listener().expect("a port");
         let finished = |records_max| {
             let spec = StreamSpec {
-                addresses: vec![silent.local_addr().expect("bound")],
+                members: vec![Probed::plain("m1", silent.local_addr().expect("bound"))],
                 prefix: "t/".to_owned(),
                 clock: RecordClock::start(),
                 interval: Duration::from_millis(1),

@@ -1,19 +1,18 @@
 //! Trials of failovers on one cluster.
 
 use std::fs::File;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
-
 use super::check::check;
 use super::follower_puts::FollowerPuts;
+use super::probe::Probed;
 use super::read_back::{Digest, read_back};
 use super::stream::{CLIENTS_FROM, RECORDS_MAX, Stream, StreamSpec};
-use super::{Change, EXAMPLES_MAX, Fault, Spec, Trial, report, upgrade};
-use crate::cluster::{Cluster, ClusterOptions, Program};
+use super::subject::Subject;
+use super::{Change, ClientView, EXAMPLES_MAX, Fault, Spec, Trial, report, upgrade};
+use crate::cluster::{ClusterOptions, Program};
 use crate::experiment::check_stop;
 use crate::flags::Failure;
 use crate::history::{Operation, RecordBuffer, Request};
@@ -29,7 +28,10 @@ const SERVE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Cluster with the state of its trials. All times are those of `clock`.
 pub(super) struct Trials<'a> {
     pub(super) spec: &'a Spec,
-    pub(super) cluster: Cluster,
+    pub(super) cluster: Subject<'a>,
+    pub(super) members: Vec<Probed>,
+    /// Prefix of all keys of these trials.
+    prefix: String,
     pub(super) clock: RecordClock,
     /// Record of all operations, if a history is checked.
     pub(super) record: Option<RecordBuffer<File>>,
@@ -38,38 +40,29 @@ pub(super) struct Trials<'a> {
     /// Set if a trial had more operations than are kept.
     pub(super) overflowed: bool,
     /// Direction and program of each trial of an upgrade.
-    replacements: Vec<(Change, PathBuf)>,
+    pub(super) replacements: Vec<(Change, PathBuf)>,
     random: fastrand::Rng,
     pub(super) progress: &'a mut Progress,
     stop: &'a AtomicBool,
 }
 
 impl<'a> Trials<'a> {
-    /// Starts the cluster.
-    pub(super) fn start(
+    pub(super) fn new(
         spec: &'a Spec,
-        options: &ClusterOptions,
+        cluster: Subject<'a>,
         progress: &'a mut Progress,
         stop: &'a AtomicBool,
     ) -> Result<Trials<'a>, Failure> {
-        let mut replacements = Vec::new();
-        if let Some(newer) = &spec.upgrade_to {
-            Program::find(options.program.kind, Some(newer))?;
-            for change in upgrade::changes(options.members) {
-                replacements.push(match change {
-                    Change::Upgrade => (change, newer.clone()),
-                    Change::Downgrade => (change, options.program.path.clone()),
-                });
-            }
-        }
         Ok(Trials {
             spec,
-            cluster: Cluster::start(options)?,
+            members: cluster.members()?,
+            prefix: cluster.new_prefix(),
+            cluster,
             clock: RecordClock::start(),
             record: None,
             healed_ns: 0,
             overflowed: false,
-            replacements,
+            replacements: Vec::new(),
             random: fastrand::Rng::with_seed(spec.setup.seed),
             progress,
             stop,
@@ -79,7 +72,7 @@ impl<'a> Trials<'a> {
     /// Runs all trials. After an error `trials` has the complete ones.
     pub(super) fn run(&mut self, trials: &mut Vec<Trial>) -> Result<(), Failure> {
         let mut digests = Vec::new();
-        for (number, fault) in (1..=self.spec.trials()).zip(self.spec.fault.iter().cycle()) {
+        for (number, fault) in (1..=self.spec.trials()).zip(self.spec.faults().iter().cycle()) {
             check_stop(self.stop)?;
             let mut trial = Trial {
                 number,
@@ -90,6 +83,12 @@ impl<'a> Trials<'a> {
             self.progress
                 .step(self.spec.trial_time(), report::progress(&trial));
             if !trials.push_mut(trial).recovered() {
+                if let Subject::Running(..) = self.cluster {
+                    return Err(
+                        "the other members did not recover in time, so no further fault was caused"
+                            .into(),
+                    );
+                }
                 // Otherwise the next trial would measure the rest of this recovery.
                 self.cluster.wait_agreed()?;
             }
@@ -100,10 +99,16 @@ impl<'a> Trials<'a> {
         Ok(())
     }
 
+    /// Returns the prefix of a trial, or of a phase of a sweep.
+    pub(super) fn prefix(&self, part: impl std::fmt::Display) -> String {
+        format!("{}{part}/", self.prefix)
+    }
+
     /// Starts the stream of a trial, or of a phase of a sweep.
-    pub(super) fn start_stream(&self, prefix: &str) -> std::io::Result<Stream> {
-        Stream::start(StreamSpec {
-            addresses: self.cluster.members.addresses(),
+    pub(super) fn start_stream(&self, prefix: &str) -> Result<Stream, Failure> {
+        self.cluster.log_in()?;
+        Ok(Stream::start(StreamSpec {
+            members: self.members.clone(),
             prefix: prefix.to_owned(),
             clock: self.clock,
             interval: self.spec.interval,
@@ -111,16 +116,16 @@ impl<'a> Trials<'a> {
             in_flight: self.spec.in_flight(),
             value_bytes: self.spec.setup.value_size,
             records_max: RECORDS_MAX,
-        })
+        })?)
     }
 
     /// Reads all keys with a prefix, and records the reads.
     pub(super) fn read_back(
         &mut self,
-        addresses: &[SocketAddr],
+        members: &[Probed],
         prefix: &str,
     ) -> Result<Vec<Operation>, Failure> {
-        let pages = read_back(addresses, prefix, &self.clock)?;
+        let pages = read_back(members, prefix, &self.clock)?;
         self.keep(&pages);
         Ok(pages)
     }
@@ -132,7 +137,7 @@ impl<'a> Trials<'a> {
     }
 
     fn run_one(&mut self, trial: &mut Trial) -> Result<Digest, Failure> {
-        let prefix = prefix(trial.number);
+        let prefix = self.prefix(trial.number);
         let stream = self.start_stream(&prefix)?;
         let seen = self.fail_and_heal(trial, &stream);
         let Some(operations) = stream.finish() else {
@@ -146,10 +151,10 @@ impl<'a> Trials<'a> {
         self.keep(&operations);
         let (at_ns, healing_ns) = seen?;
         self.healed_ns = self.clock.now_ns();
-        let mut addresses = self.cluster.members.addresses();
+        let mut members = self.members.clone();
         // Read through another member in each trial.
-        addresses.rotate_left(trial.number as usize % self.cluster.size());
-        let pages = self.read_back(&addresses, &prefix)?;
+        members.rotate_left(trial.number as usize % self.members.len());
+        let pages = self.read_back(&members, &prefix)?;
         check(&operations, &pages, trial);
         let first = |puts: bool| {
             let after = acknowledged(&operations, puts).filter(|each| each.invoked >= at_ns);
@@ -157,14 +162,20 @@ impl<'a> Trials<'a> {
         };
         trial.first_put_ns = first(true).filter(|ns| *ns <= whole_ns(self.spec.recovery_max));
         trial.first_read_ns = first(false);
-        trial.longest_gap_ns = longest_gap_ns(&operations, at_ns, healing_ns);
+        let earliest_ns = at_ns - trial.command_ns.unwrap_or(0);
+        trial.longest_gap_ns = longest_gap_ns(&operations, earliest_ns, healing_ns);
+        let views =
+            self.members.iter().enumerate().map(|(member, probed)| {
+                ClientView::of(&operations, member, &probed.name, earliest_ns)
+            });
+        trial.clients = views.collect();
         Ok(Digest::new(&pages))
     }
 
     /// Causes the fault under load, measures the recovery, and ends the fault. Returns the times of its begin and end.
     fn fail_and_heal(&mut self, trial: &mut Trial, stream: &Stream) -> Result<(u64, u64), Failure> {
         let (spec, clock, cluster) = (self.spec, self.clock, &mut self.cluster);
-        let everywhere: Vec<usize> = (0..cluster.size()).collect();
+        let everywhere: Vec<usize> = (0..self.members.len()).collect();
         let served = |members: &[usize], since_ns, time_max| {
             wait_served(stream, &clock, members, since_ns, time_max)
         };
@@ -180,7 +191,8 @@ impl<'a> Trials<'a> {
         let replacement = self.replacements.get(trial.number as usize - 1);
         let mut candidates = everywhere.clone();
         if let Some((_, program)) = replacement {
-            candidates.retain(|member| cluster.members.options[*member].program != *program);
+            let options = &cluster.local()?.members.options;
+            candidates.retain(|member| options[*member].program != *program);
         }
         let member = spec.victim.choose(leader, &candidates, &mut self.random);
         (trial.member, trial.led) = (member, member == leader);
@@ -190,16 +202,20 @@ impl<'a> Trials<'a> {
         let prepared = asked.then(|| FollowerPuts::prepare(stream, others.clone()));
         let prepared = prepared.transpose()?;
 
-        match trial.fault {
-            Fault::Kill => cluster.server(member)?.signal(Signal::KILL),
-            Fault::Stop => cluster.server(member)?.signal(Signal::STOP),
-            Fault::Terminate => cluster.server(member)?.signal(Signal::TERM),
-            Fault::Isolate => cluster.isolate(member)?,
+        cluster.prepare_fault(member, trial.fault)?;
+        let is_running = matches!(cluster, Subject::Running(..));
+        if is_running {
+            check_stop(self.stop)?;
         }
+        let before_ns = clock.now_ns();
+        cluster.fail(member, trial.fault)?;
         let at_ns = clock.now_ns();
+        trial.command_ns = is_running.then_some(at_ns - before_ns);
         let sending = prepared.map(|puts| puts.begin(Instant::now()));
         let mut all_served_ns = served(&others, at_ns, spec.recovery_max);
-        if matches!(trial.fault, Fault::Kill | Fault::Terminate) {
+        if matches!(trial.fault, Fault::Kill | Fault::Terminate)
+            && let Subject::Local(cluster) = cluster
+        {
             cluster.wait_ended(member)?;
         }
         // After SIGTERM the member may serve and lead for a while. The other members must serve after its end.
@@ -216,12 +232,22 @@ impl<'a> Trials<'a> {
 
         if let Some((change, program)) = replacement {
             trial.change = Some(*change);
-            cluster.members.options[member].program.clone_from(program);
+            cluster.local()?.members.options[member]
+                .program
+                .clone_from(program);
         }
         let healing_ns = clock.now_ns();
         cluster.heal(member)?;
         (trial.term_before, trial.term_after) = (status.term(), cluster.wait_agreed()?.term());
         trial.heal_ns = clock.now_ns() - healing_ns;
+        if is_running && trial.led && trial.term_after == trial.term_before {
+            return Err(format!(
+                "member {:?} still leads after its fault; check that the command fails this member",
+                self.members[member].name
+            )
+            .into());
+        }
+        cluster.log_in()?;
         served(&everywhere, healing_ns, SERVE_TIME_MAX).ok_or_else(|| silent("after the fault"))?;
         Ok((at_ns, healing_ns))
     }
@@ -231,9 +257,10 @@ impl<'a> Trials<'a> {
     fn read_again(&mut self, trial: &mut Trial, digest: &Digest) -> Result<(), Failure> {
         // Several members may have lost the same puts.
         let mut lost_max = 0;
-        for (member, address) in (1..).zip(self.cluster.members.addresses()) {
+        self.cluster.log_in()?;
+        for (member, probed) in (1..).zip(self.members.clone()) {
             check_stop(self.stop)?;
-            let pages = self.read_back(&[address], &prefix(trial.number))?;
+            let pages = self.read_back(&[probed], &self.prefix(trial.number))?;
             let Some((lost, what)) = digest.lost(&pages) else {
                 continue;
             };
@@ -253,13 +280,32 @@ impl<'a> Trials<'a> {
     }
 }
 
-fn prefix(trial: u32) -> String {
-    format!("kontiki-load/failover/{trial}/")
+/// Returns direction and program of each trial of an upgrade.
+pub(super) fn replacements(
+    spec: &Spec,
+    options: &ClusterOptions,
+) -> Result<Vec<(Change, PathBuf)>, Failure> {
+    let mut replacements = Vec::new();
+    if let Some(newer) = &spec.upgrade_to {
+        Program::find(options.program.kind, Some(newer))?;
+        for change in upgrade::changes(options.members) {
+            replacements.push(match change {
+                Change::Upgrade => (change, newer.clone()),
+                Change::Downgrade => (change, options.program.path.clone()),
+            });
+        }
+    }
+    Ok(replacements)
 }
 
 /// Returns the successful puts, or the successful reads.
-fn acknowledged(operations: &[Operation], puts: bool) -> impl Iterator<Item = &Operation> {
-    let succeeded = operations.iter().filter(|each| each.revision().is_some());
+fn acknowledged<'a>(
+    operations: impl IntoIterator<Item = &'a Operation>,
+    puts: bool,
+) -> impl Iterator<Item = &'a Operation> {
+    let succeeded = operations
+        .into_iter()
+        .filter(|each| each.revision().is_some());
     succeeded.filter(move |each| matches!(each.request, Request::Put(_)) == puts)
 }
 
@@ -291,7 +337,11 @@ fn wait_served(
 
 /// Returns the longest time between two acknowledgements of puts, from the last one before `from_ns` until `to_ns`;
 /// `None` if there is none after `from_ns`.
-fn longest_gap_ns(operations: &[Operation], from_ns: u64, to_ns: u64) -> Option<u64> {
+pub(super) fn longest_gap_ns<'a>(
+    operations: impl IntoIterator<Item = &'a Operation>,
+    from_ns: u64,
+    to_ns: u64,
+) -> Option<u64> {
     let puts = acknowledged(operations, true);
     let mut times: Vec<u64> = puts.map(|put| put.returned).collect();
     times.sort_unstable();

@@ -302,7 +302,7 @@ fn machine(machine: &Machine) -> String {
 }
 
 /// Formats a command line for a shell.
-fn command(arguments: &[String]) -> String {
+pub(crate) fn command(arguments: &[String]) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
     let word = |argument: &String| {
         if !argument.is_empty() && argument.chars().all(plain) {

@@ -45,7 +45,7 @@ pub use ramp::ramp;
 pub use record::{RecordClock, RecordSpec};
 pub(crate) use successes::whole_ns;
 pub use successes::{Gap, SuccessCounter};
-pub(crate) use target::Survey;
+pub(crate) use target::{Reached, Survey};
 
 /// Limit of messages that wait for the main thread.
 const NOTES_MAX: usize = 64;
@@ -318,7 +318,7 @@ fn destinations(spec: &RunSpec, found: &Survey) -> Result<Vec<Destination>, RunE
         let leader = found
             .up
             .iter()
-            .position(target::Reached::leads)
+            .position(Reached::leads)
             .ok_or(RunError::NoLeader)?;
         loaded = leader..leader + 1;
     }

@@ -20,7 +20,7 @@ pub struct Access {
     token: Arc<Mutex<Option<String>>>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Login {
     pub user: String,
     pub password: String,

@@ -43,6 +43,8 @@ pub enum Method {
     Status,
     MemberList,
     Authenticate,
+    Timeouts,
+    SetTimeouts,
 }
 
 impl Method {
@@ -60,6 +62,8 @@ impl Method {
             Method::Status => paths::STATUS,
             Method::MemberList => paths::MEMBER_LIST,
             Method::Authenticate => "/etcdserverpb.Auth/Authenticate",
+            Method::Timeouts => "/kontiki.Admin/Timeouts",
+            Method::SetTimeouts => "/kontiki.Admin/SetTimeouts",
         }
     }
 }

@@ -6,6 +6,7 @@
 )]
 
 mod access;
+mod failover;
 mod results;
 mod workloads;
 

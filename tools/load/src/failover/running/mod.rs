@@ -1,0 +1,279 @@
+//! Failovers of a cluster that this program has not started.
+//!
+//! Must never change the cluster before the user agrees, nor without a [`Guard`] that undoes the change. Must never fail
+//! a member unless all voters serve.
+
+mod faults;
+mod guard;
+mod restore;
+mod timeouts;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use kontiki_harness::messages::pb::kontiki::TimeoutPolicy;
+use rustix::process::{Signal, set_parent_process_death_signal};
+
+use super::probe::Probed;
+use super::subject::Source;
+use super::{Failovers, Fault, Spec, sweep};
+use crate::cluster::{self, ClusterError, ClusterStatus, MemberStatus};
+use crate::connect::ConnectFlags;
+use crate::experiment::{Found as _, Outcome};
+use crate::flags::Failure;
+use crate::output::note;
+use crate::report::number::counted;
+use crate::run::{Reached, Survey};
+use crate::wire::{Access, Method};
+use crate::workload::messages;
+
+pub(super) use guard::Guard;
+pub use restore::Restore;
+
+const CALL_TIME_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Time by which a fault may outlast its trial before it heals by itself.
+const FAULT_MARGIN: Duration = Duration::from_secs(20);
+/// Fewest voters that keep a majority without one of them.
+const VOTERS_MIN: usize = 3;
+/// Flags that describe a cluster of this program.
+const LOCAL_FLAGS: [&str; 9] = [
+    "history",
+    "upgrade_to",
+    "members",
+    "kontiki",
+    "etcd",
+    "program",
+    "flags",
+    "data_dir",
+    "placement",
+];
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("running").conflicts_with_all(LOCAL_FLAGS)))]
+pub(super) struct RunningFlags {
+    #[command(flatten)]
+    pub(super) faults: faults::FaultFlags,
+    /// Does not ask before the first change.
+    #[arg(long, requires = "running")]
+    yes: bool,
+    /// Also tries timeouts that the leader finds too short for its links and disks.
+    #[arg(long, requires = "running")]
+    force: bool,
+    /// Ends the trials when the parent process exits, for `kontiki tune`.
+    #[arg(long, hide = true)]
+    ends_with_parent: bool,
+    #[command(flatten)]
+    pub(super) connect: ConnectFlags,
+}
+
+/// Running cluster whose user has agreed to the trials.
+pub struct Running<'a> {
+    spec: &'a Spec,
+    /// Has only the voters among its endpoints, because learners reject puts.
+    survey: Survey,
+    access: Access,
+    /// Policy to restore; `None` if the timeouts do not change.
+    old_policy: Option<TimeoutPolicy>,
+    /// Part of all keys. The checks need keys that no earlier run has written.
+    run_id: u32,
+}
+
+impl<'a> Running<'a> {
+    /// Checks the flags, the cluster and the access to its hosts, and asks the user. Changes nothing.
+    pub(crate) fn prepare(spec: &'a Spec) -> Result<Running<'a>, Failure> {
+        let flags = &spec.running;
+        if flags.ends_with_parent {
+            set_parent_process_death_signal(Some(Signal::TERM))?;
+        }
+        spec.check()?;
+        let (endpoints, access) = flags.connect.resolve()?;
+        let mut survey = Survey::take(&endpoints, &access, CALL_TIME_MAX)?;
+        keep_voters(&mut survey)?;
+        survey.identify(&access);
+        flags.faults.check(&survey.up, spec.faults())?;
+        let mut running = Running {
+            spec,
+            survey,
+            access,
+            old_policy: None,
+            run_id: fastrand::u32(..),
+        };
+        running.check_access()?;
+        if spec.sweep || spec.timing.settings().is_some() {
+            let remedy = "upgrade the cluster, or omit --sweep and --election";
+            let old = running
+                .timeouts(running.leader()?)
+                .map_err(|error| format!("cannot read the timeouts: {error}; {remedy}"))?;
+            running.old_policy = Some(
+                old.policy
+                    .ok_or("the leader reports no policy of timeouts")?,
+            );
+        }
+        running.ask()?;
+        Ok(running)
+    }
+
+    /// Runs the trials, and restores the cluster.
+    pub(crate) fn measure(&self, stop: &AtomicBool) -> Result<Outcome<Failovers>, Failure> {
+        if let Some(old) = self.old_policy {
+            let remedy = "that needs the role root, and all members upgraded";
+            // This changes nothing, but shows that the restore is permitted.
+            self.set_policy(self.leader()?, old, true)
+                .map_err(|error| format!("cannot set timeouts: {error}; {remedy}"))?;
+        }
+        let guard = Restore::arm(&self.spec.running.connect, self.run_id, self.old_policy)?;
+        let mut target = self.survey.target.clone();
+        target.add("running cluster", self.survey.to_string());
+        Outcome::of(self.spec, target, |found| {
+            let tried = self.spec.run_on(Source::Running(self), found, stop);
+            match (tried, guard.end()) {
+                (Err(first), Err(second)) => Err(format!("{first}; {second}").into()),
+                (Ok(()), Ok(())) if found.is_empty() => {
+                    Err("all timeouts were rejected; choose longer ones".into())
+                }
+                (tried, restored) => tried.and(restored),
+            }
+        })
+    }
+
+    pub(super) fn prefix(&self) -> String {
+        prefix(self.run_id)
+    }
+
+    pub(super) fn members(&self) -> Result<Vec<Probed>, Failure> {
+        let probed = |member: &Reached| {
+            Ok(Probed {
+                name: member.name.clone(),
+                endpoint: member.endpoint.clone(),
+                address: member.endpoint.address()?,
+                access: self.access.clone(),
+            })
+        };
+        self.survey.up.iter().map(probed).collect()
+    }
+
+    pub(super) fn wait_agreed(&self) -> Result<ClusterStatus, ClusterError> {
+        let status = |member: &Reached| {
+            MemberStatus::of(
+                &self
+                    .access
+                    .call(&member.endpoint, Method::Status, &(), CALL_TIME_MAX)
+                    .ok()?,
+            )
+        };
+        cluster::wait_agreed(|| ClusterStatus(self.survey.up.iter().map(status).collect()))
+    }
+
+    pub(super) fn prepare_fault(&self, member: usize, fault: Fault) -> Result<Guard, Failure> {
+        let time_max = self.spec.recovery_max + self.spec.after + FAULT_MARGIN;
+        self.spec
+            .running
+            .faults
+            .prepare(&self.survey.up[member], fault, time_max)
+    }
+
+    /// Replaces the token, which may have ended by time or with a restart.
+    pub(super) fn log_in(&self) -> Result<(), Failure> {
+        Ok(self
+            .access
+            .log_in(&self.survey.up[self.leader()?].endpoint, CALL_TIME_MAX)?)
+    }
+
+    fn leader(&self) -> Result<usize, ClusterError> {
+        Ok(self
+            .wait_agreed()?
+            .leader()
+            .expect("members that agree have a leader"))
+    }
+
+    fn check_access(&self) -> Result<(), Failure> {
+        let read = messages::range(self.prefix().as_bytes(), &[], false);
+        let result = self.access.call(
+            &self.survey.up[0].endpoint,
+            Method::Range,
+            &read,
+            CALL_TIME_MAX,
+        );
+        result.map_err(|error| {
+            format!(
+                "cannot read {}: {error}; check the cluster's health and --user",
+                self.prefix()
+            )
+            .into()
+        })
+    }
+
+    fn ask(&self) -> Result<(), Failure> {
+        let spec = self.spec;
+        let valid = Vec::from_iter(sweep::settings(spec).filter(sweep::is_valid));
+        let settings = if spec.sweep {
+            valid
+        } else {
+            Vec::from_iter(spec.timing.settings())
+        };
+        let count = u64::from(spec.trials()) * settings.len().max(1) as u64;
+        note(format_args!("Target: {}", self.survey));
+        note(format_args!(
+            "This causes {} of {}. Clients of the cluster will see delays and errors.",
+            counted(count, "fault"),
+            spec.victim.name()
+        ));
+        for fault in spec.faults() {
+            let [change, undo] = spec.running.faults.commands(*fault)?;
+            note(format_args!("  fault:    {change}\n  heal:     {undo}"));
+        }
+        note(format_args!(
+            "  keys:     {}, deleted afterwards",
+            self.prefix()
+        ));
+        if let Some(old) = self.old_policy {
+            let timeouts = BTreeSet::from_iter(settings.iter().map(|both| both.election_ms));
+            let timeouts = Vec::from_iter(timeouts.iter().map(u64::to_string)).join(", ");
+            note(format_args!(
+                "  timeouts: {timeouts} ms, then restored as by `{}`",
+                timeouts::command(old)
+            ));
+        }
+        if spec.running.yes {
+            return Ok(());
+        }
+        note("Continue? [y/N]");
+        let mut line = String::new();
+        std::io::stdin().read_line(&mut line)?;
+        match line.trim().to_ascii_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err("nothing was changed; confirm with y, or give --yes".into()),
+        }
+    }
+}
+
+fn prefix(run_id: u32) -> String {
+    format!("{}run-{run_id:08x}/", super::PREFIX)
+}
+
+/// Keeps one endpoint for each voter. Fails unless all voters respond, and can do without one of them.
+fn keep_voters(survey: &mut Survey) -> Result<(), Failure> {
+    if let Some(why) = survey.down.first() {
+        return Err(format!("{why}; faults need a cluster in which all members serve").into());
+    }
+    let voters = || survey.listed.iter().filter(|member| !member.is_learner);
+    let mut missing = BTreeSet::from_iter(voters().map(|member| member.id));
+    if missing.len() < VOTERS_MIN {
+        return Err(format!(
+            "the cluster lists {}; a failover needs {VOTERS_MIN}",
+            counted(missing.len() as u64, "voter")
+        )
+        .into());
+    }
+    survey.up.retain(|member| missing.remove(&member.id()));
+    match voters().find(|member| missing.contains(&member.id)) {
+        Some(member) => Err(format!(
+            "member {:?} is not among the endpoints; name every voter in --endpoints",
+            member.name
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
