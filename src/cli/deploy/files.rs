@@ -60,19 +60,22 @@ pub(super) fn of_host(
     Ok(files)
 }
 
-/// Returns the variables that a member reads at its first start. `state` is `new` or `existing`.
+/// Returns the variables that a member reads at its first start. Only a new cluster has a `token`: a member that joins
+/// would compare it with its cluster's, which a restore changes.
 pub(super) fn first_start<'a>(
-    inventory: &Inventory,
-    state: &str,
+    token: Option<&str>,
     members: impl Iterator<Item = &'a Host>,
 ) -> String {
     let members: Vec<String> = members
         .map(|host| format!("{}={}", host.name, host.peer_url()))
         .collect();
+    let state = match token {
+        Some(token) => format!("new\nETCD_INITIAL_CLUSTER_TOKEN={token}"),
+        None => "existing".into(),
+    };
     format!(
-        "ETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_CLUSTER_STATE={state}\nETCD_INITIAL_CLUSTER_TOKEN={}\n",
-        members.join(","),
-        inventory.cluster
+        "ETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_CLUSTER_STATE={state}\n",
+        members.join(",")
     )
 }
 

@@ -95,7 +95,11 @@ impl Deployment<'_> {
         match step {
             Step::Install => self.install(host),
             Step::Preflight => self.preflight(host),
-            Step::Bootstrap => self.prepare(host, "new", self.inventory.members()),
+            Step::Bootstrap => self.prepare(
+                host,
+                Some(&self.inventory.cluster),
+                self.inventory.members(),
+            ),
             Step::Add => self.add(host),
             Step::Start => run("start"),
             Step::Promote => self.cluster.promote(host),
@@ -179,20 +183,16 @@ impl Deployment<'_> {
     fn add(&self, host: &Host) -> Result<(), Error> {
         let members = self.cluster.add(host)?;
         let is_member = |host: &&Host| member_at(&members, host).is_some();
-        self.prepare(
-            host,
-            "existing",
-            self.inventory.hosts.iter().filter(is_member),
-        )
+        self.prepare(host, None, self.inventory.hosts.iter().filter(is_member))
     }
 
     fn prepare<'a>(
         &self,
         host: &Host,
-        state: &str,
+        token: Option<&str>,
         members: impl Iterator<Item = &'a Host>,
     ) -> Result<(), Error> {
-        let variables = quote(&files::first_start(self.inventory, state, members));
+        let variables = quote(&files::first_start(token, members));
         self.ssh(host)
             .run(&format!("prepare {variables}"))
             .map(drop)

@@ -198,9 +198,11 @@ func TestLifeOfACluster(t *testing.T) {
 	}
 }
 
-// TestScheduledBackup: the timer saves snapshots and keeps the newest, also with authentication. A snapshot brings a lost cluster back.
+// TestScheduledBackup: the timer saves snapshots and keeps the newest, also with authentication. A snapshot brings a lost cluster back,
+// and a host joins that although its token is new.
 func TestScheduledBackup(t *testing.T) {
-	s := newSite(t, bootHosts(t, 1))
+	hosts := bootHosts(t, 2)
+	s := newSite(t, hosts[:1])
 	h := s.hosts[0]
 	s.more = "backup: {schedule: sometimes, keep: 2}"
 	s.fails("sometimes")
@@ -227,8 +229,9 @@ func TestScheduledBackup(t *testing.T) {
 	s.fails("restore a backup")
 	h.run(fmt.Sprintf(`runuser -u kontiki -- kontiki restore $(%s | tail -1) --data-dir /var/lib/kontiki/data --name m0 \
 		--initial-cluster m0=%[2]s --initial-advertise-peer-urls %[2]s`, list, "https://"+h.address+":2380"))
+	s.hosts = hosts
 	s.apply()
-	s.holds([]string{"kept"}, h)
+	s.holds([]string{"kept"}, hosts...)
 }
 
 // TestContinuousBackup: a follower that cannot store fails the deployment. It is replaced by a working one on another
