@@ -39,6 +39,7 @@ use self::failure::{Failure, Outcome};
 pub(crate) use self::flags::with_etcdctl_rules;
 pub(crate) use self::follow::READY_STATUS;
 pub(crate) use self::migrate::Migrate;
+pub(crate) use self::output::Table;
 
 #[derive(Args)]
 pub(crate) struct CommandLine {

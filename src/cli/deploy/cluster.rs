@@ -8,13 +8,21 @@ use kontiki_etcd::api::pb::etcdserverpb::{self as pb, Member};
 use kontiki_etcd::api::status::Code;
 use kontiki_node::config::{ClientAccess, Url};
 use kontiki_node::io::clock::Clock;
-use kontiki_node::rpc::client::{ClientError, Remote, page};
+use kontiki_node::rpc::client::{ClientError, Remote, page, shown};
 use kontiki_node::tls::ClientFiles;
 
 use super::error::Error;
 use super::inventory::{Host, Inventory};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Time after which the lease of an interrupted health check expires.
+const PROBE_TTL_SECONDS: i64 = 30;
+
+pub(super) enum Writes {
+    Commit,
+    /// Rejected until an operator acts, such as after an alarm.
+    Rejected(String),
+}
 
 pub(super) struct Cluster<'a> {
     inventory: &'a Inventory,
@@ -56,13 +64,44 @@ impl<'a> Cluster<'a> {
         self.call(host, Method::Range, &request)
     }
 
-    pub(super) fn is_leader(&self, host: &Host) -> bool {
+    pub(super) fn status(&self, host: &Host) -> Result<pb::StatusResponse, ClientError> {
         self.call(host, Method::Status, &pb::StatusRequest {})
-            .is_ok_and(|status: pb::StatusResponse| {
-                status
-                    .header
-                    .is_some_and(|header| header.member_id == status.leader)
-            })
+    }
+
+    /// Grants and revokes a lease. That passes the quota and the log as a put does, but changes no key and no revision.
+    pub(super) fn write(&self, host: &Host) -> Result<Writes, ClientError> {
+        // Leases are in the root shard, but the status has the alarms of all shards.
+        let mut errors = self.status(host)?.errors.into_iter();
+        if let Some(alarm) = errors.find(|error| error.contains("alarm")) {
+            return Ok(Writes::Rejected(shown(alarm.trim())));
+        }
+        let grant = pb::LeaseGrantRequest {
+            ttl: PROBE_TTL_SECONDS,
+            id: 0,
+        };
+        let lease: pb::LeaseGrantResponse = match self.call(host, Method::LeaseGrant, &grant) {
+            Err(ClientError::Refused { code, message })
+                if code == Code::FailedPrecondition as u32
+                    || message.contains("space exceeded") =>
+            {
+                return Ok(Writes::Rejected(message));
+            }
+            response => response?,
+        };
+        self.call(
+            host,
+            Method::LeaseRevoke,
+            &pb::LeaseRevokeRequest { id: lease.id },
+        )
+        .map(|()| Writes::Commit)
+    }
+
+    /// Waits until a write through this member commits.
+    pub(super) fn await_write(&self, host: &Host) -> Result<(), Error> {
+        match self.retry(host, |_| self.write(host))? {
+            Writes::Commit => Ok(()),
+            Writes::Rejected(reason) => Err(Error::Writes(host.name.clone(), reason)),
+        }
     }
 
     pub(super) fn members(&self) -> Result<Vec<Member>, ClientError> {

@@ -67,6 +67,29 @@ pub(crate) enum Error {
     Unstable,
     #[error("gave up on {0}: {1}\nSee `journalctl -u kontiki` there, and run the command again")]
     Late(String, ClientError),
+    #[error(
+        "settings of {host}: with {name} at {limit}, writes would fail; set at least {needed} bytes"
+    )]
+    Limit {
+        host: String,
+        name: &'static str,
+        limit: u64,
+        needed: u64,
+    },
+    #[error(
+        "settings of {0}: the data has the shard-prefixes {1:?}, which cannot change; set these, or deploy a new cluster"
+    )]
+    Prefixes(String, String),
+    #[error(
+        "{0} rejects writes: {1}\n`kontiki ctl explain` shows the remedy. After you raise a quota, run `kontiki ctl alarm disarm`"
+    )]
+    Writes(String, String),
+    #[error("{1}\n{0} runs with its previous files, and no further host was changed")]
+    RolledBack(String, Box<Error>),
+    #[error("{0}\nThe rollback failed too: {1}")]
+    Rollback(Box<Error>, Box<Error>),
+    #[error("{0} is not healthy; without --status, the command plans a repair")]
+    Unhealthy(String),
 }
 
 impl Error {

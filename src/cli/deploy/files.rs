@@ -13,6 +13,8 @@ use super::follower::CREDENTIALS_PATH;
 use super::inventory::{Backup, Host, Inventory};
 use crate::archive::default_profile;
 
+/// Path of the unit with the flags of the member.
+pub(super) const DROP_IN_PATH: &str = "/etc/systemd/system/kontiki.service.d/deploy.conf";
 const PACKAGE_SIZE_BYTES_MAX: u64 = 1 << 30;
 const PACKAGE_MAGIC: &[u8] = b"!<arch>\ndebian-binary";
 
@@ -28,10 +30,7 @@ pub(super) fn of_host(
         ("/etc/kontiki/peer-ca.crt", certificates.peers.pem.clone()),
         ("/etc/kontiki/server.pem", certificates.server(host)?),
         ("/etc/kontiki/peer.pem", certificates.peer(host)?),
-        (
-            "/etc/systemd/system/kontiki.service.d/deploy.conf",
-            drop_in(&inventory.flags(host)),
-        ),
+        (DROP_IN_PATH, drop_in(&inventory.flags(host))),
     ];
     let follower = inventory.follower_on(host);
     if inventory.backup.is_some() || follower.is_some() {

@@ -13,9 +13,13 @@ state=/var/lib/kontiki
 schedule_files="$etc/backup.sh $units/kontiki-backup.service $units/kontiki-backup.timer"
 follower_files="$etc/s3-credentials $units/kontiki-follower.service"
 member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf"
+all_files="$etc/ca.crt $member_files $etc/backup.pem $schedule_files $follower_files"
+package_files="/usr/bin/kontiki /usr/lib/systemd/system/kontiki.service"
+# Copies of these files, from the start of an update until the member has returned.
+previous=/var/lib/kontiki-previous
 
 fail() {
-    echo "$1" >&2
+    printf '%s\n' "$1" >&2
     exit 1
 }
 
@@ -30,10 +34,79 @@ survey() {
     if [ -e /usr/bin/kontiki ] && [ -e $etc/package ]; then echo "package $(cat $etc/package)"; fi
     if [ -d $state/data ] && [ -n "$(ls $state/data)" ]; then echo data; fi
     if systemctl --quiet is-active kontiki; then echo running; fi
-    grep -so 'listen-peer-urls=[^"]*' $units/kontiki.service.d/deploy.conf || true
-    for file in $etc/ca.crt $member_files $etc/backup.pem $schedule_files $follower_files; do
-        if [ -e "$file" ]; then echo "file $(sha256sum "$file")"; fi
+    if [ -e $previous ]; then echo previous; fi
+    /usr/bin/kontiki --version 2>/dev/null | sed -n 's/^kontiki /version /p'
+    print_identity $state/data
+    for file in $all_files; do
+        [ -e "$file" ] || continue
+        echo "file $(sha256sum "$file")"
+        case "$file" in
+        *.crt | *.pem) sed -n "/BEGIN CERTIFICATE/,/END CERTIFICATE/s|^|$file |p" "$file" ;;
+        "$units"/*) sed "s|^|$file |" "$file" ;;
+        esac
+        echo
     done
+}
+
+print_identity() {
+    if [ -e "$1/identity" ]; then printf 'identity %s\n' "$(head --lines 1 "$1/identity")"; fi
+}
+
+as_member() {
+    (cd / && runuser -u kontiki -- "$@")
+}
+
+# check_read SETTING PATH
+check_read() {
+    as_member test -r "$2" || fail "$1: the user kontiki cannot read $2; put the file on this host"
+}
+
+# check_write SETTING PATH
+check_write() {
+    if as_member test -e "$2"; then target=$2; else target=$(dirname -- "$2")/; fi
+    [ ! -d "$2" ] && as_member test -w "$target" ||
+        fail "$1: the user kontiki cannot write the file $2; create its directory with that owner, or use a file in $state"
+}
+
+check_flags() {
+    /usr/bin/kontiki "$@" --help >/dev/null || fail "the program of this package does not run here, or rejects a setting"
+}
+
+# The copies of an interrupted update stay, because they are the last files that have worked.
+keep_previous() {
+    [ ! -e $previous ] || return 0
+    rm -rf $previous.new
+    mkdir --mode 700 $previous.new
+    for file in $all_files $package_files $etc/package; do
+        if [ -e "$file" ]; then cp -p "$file" $previous.new; fi
+    done
+    sync $previous.new/* $previous.new
+    mv -T $previous.new $previous
+}
+
+restore_previous() {
+    [ -d $previous ] || fail "$previous is missing"
+    touch $etc/changed
+    # dpkg still lists the new package, so the next run must install again.
+    [ "$(cat $etc/package 2>&1)" = "$(cat $previous/package 2>&1)" ] || rm -f $etc/package
+    [ -e $previous/kontiki-backup.timer ] || remove_backup_schedule
+    [ -e $previous/kontiki-follower.service ] || remove_follower
+    for file in $all_files $package_files; do
+        if [ -e "$previous/${file##*/}" ]; then
+            cp -p "$previous/${file##*/}" "$file.new"
+            commit "$file"
+        else
+            rm -f "$file"
+        fi
+    done
+    systemctl daemon-reload
+}
+
+# The rename ensures that no incomplete set of copies remains.
+drop_previous() {
+    rm -rf $previous.new
+    if [ -e $previous ]; then mv -T $previous $previous.new; fi
+    rm -rf $previous.new
 }
 
 # install_package DIGEST: installs standard input. A running member goes on with its old program.
@@ -56,6 +129,10 @@ put() {
     touch $etc/changed
     install -D --mode $mode --group kontiki /dev/null "$1.new"
     printf %s "$2" >"$1.new"
+    commit "$1"
+}
+
+commit() {
     sync "$1.new"
     mv "$1.new" "$1"
 }
@@ -106,12 +183,14 @@ start() {
 }
 
 set_aside() {
+    drop_previous
     if [ -e /usr/bin/kontiki ]; then systemctl disable --now kontiki; fi
     if [ -e $state/data ]; then mv -T $state/data "$state/data-until-$(date --utc +%Y%m%dT%H%M%SZ)"; fi
 }
 
 # Keeps the files that tie the data to its cluster.
 uninstall() {
+    drop_previous
     remove_backup_schedule
     remove_follower
     dpkg --purge kontiki

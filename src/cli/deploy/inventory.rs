@@ -7,7 +7,7 @@ use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
-use kontiki_node::config::{self, ConfigErrors, Value};
+use kontiki_node::config::{self, Config, ConfigErrors, Invocation, Value};
 use serde::Deserialize;
 
 use super::follower::Follower;
@@ -28,7 +28,7 @@ const RESERVED: [&str; 8] = [
 ];
 
 /// Flags of a member, by their names without dashes in front.
-type Settings = BTreeMap<String, String>;
+pub(super) type Settings = BTreeMap<String, String>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
@@ -127,13 +127,26 @@ impl Inventory {
 
     /// Returns the command line of a member. It names no other host, so a change of the members restarts none.
     pub(super) fn flags(&self, host: &Host) -> Vec<String> {
-        let mut settings = self.settings.clone();
-        settings.extend(host.settings.clone());
+        let mut settings = self.settings_of(host);
         settings.extend(host.fixed_settings());
         settings
             .iter()
-            .map(|(name, value)| format!("--{name}={}", flag_value(name, value)))
+            .map(|(name, value)| format!("--{name}={value}"))
             .collect()
+    }
+
+    /// Returns the operator's settings for a member, in the syntax of flags.
+    pub(super) fn settings_of(&self, host: &Host) -> Settings {
+        let mut settings = Settings::new();
+        for (name, value) in self.settings.iter().chain(&host.settings) {
+            settings.insert(name.clone(), flag_value(name, value));
+        }
+        settings
+    }
+
+    pub(super) fn config(&self, host: &Host) -> Box<Config> {
+        self.parse(host)
+            .expect("the check of the inventory has parsed it")
     }
 
     fn check(&self) -> Result<(), Fault> {
@@ -168,10 +181,15 @@ impl Inventory {
                 return Err(Fault::Reserved(name.clone()));
             }
         }
-        let parsed = config::parse(&self.flags(host), &[], None);
-        parsed
-            .map(drop)
-            .map_err(|errors| Fault::Settings(host.name.clone(), errors))
+        self.parse(host).map(drop)
+    }
+
+    fn parse(&self, host: &Host) -> Result<Box<Config>, Fault> {
+        match config::parse(&self.flags(host), &[], None) {
+            Ok(Invocation::Run(config, _)) => Ok(config),
+            Ok(_) => Err(Fault::Reserved("help or version".into())),
+            Err(errors) => Err(Fault::Settings(host.name.clone(), errors)),
+        }
     }
 }
 

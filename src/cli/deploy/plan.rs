@@ -4,8 +4,8 @@
 //! retired members that still serve, and then restart one member at a time.
 
 use Step::{
-    Add, AwaitAll, AwaitMember, Bootstrap, DeleteData, Install, Preflight, Promote, Remove,
-    SetAside, Start, Uninstall,
+    Add, AwaitAll, AwaitMember, Bootstrap, Check, DeleteData, Install, Preflight, Promote, Remove,
+    SetAside, Start, Uninstall, Update,
 };
 use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_node::rpc::client::ClientError;
@@ -15,12 +15,15 @@ use super::cluster::member_at;
 use super::error::Error;
 use super::inventory::Host;
 
-/// State of a host. For a retired host that cannot be reached, all is false.
+/// State of a host. If ssh cannot reach it, nothing else is known.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Facts {
+    pub(super) is_unreachable: bool,
     pub(super) is_installed: bool,
     /// Whether the member was last started with the package and the files of the inventory.
     pub(super) is_current: bool,
+    /// Whether an update was interrupted, so that the host still keeps its previous files.
+    pub(super) is_updating: bool,
     /// Whether the host knows its cluster and waits for its first start.
     pub(super) is_prepared: bool,
     /// Whether a member has run here, even if its data is gone.
@@ -34,6 +37,8 @@ pub(super) struct Facts {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
+    Check,
+    Update,
     Install,
     Preflight,
     Bootstrap,
@@ -51,6 +56,8 @@ pub(super) enum Step {
 impl Step {
     pub(super) fn description(self) -> &'static str {
         match self {
+            Check => "check the settings",
+            Update => "update and restart; roll back unless a write commits",
             Install => "install package, certificates and settings",
             Preflight => "check the host",
             Bootstrap => "prepare a new cluster",
@@ -106,7 +113,10 @@ impl<'a> Plan<'a> {
         {
             return Err(Error::AllDataLost);
         }
-        self.together(hosts, &[Install, Preflight, Bootstrap, Start, AwaitMember]);
+        // A host that cannot be reached may have data.
+        if hosts.iter().all(|(_, facts)| !facts.is_unreachable) {
+            self.together(hosts, &[Install, Preflight, Bootstrap, Start, AwaitMember]);
+        }
         Ok(())
     }
 
@@ -150,8 +160,14 @@ impl<'a> Plan<'a> {
         // A running member that has failed a probe may still be needed for the majority, so stopped members come first.
         // With the leader last, leadership moves only once.
         changes.sort_by_key(|&(change, _, facts)| (change, facts.is_running, facts.leads));
+        for &(change, host, _) in &changes {
+            if change == Change::Update {
+                self.push(host, &[Check]);
+            }
+        }
         for (change, host, facts) in changes {
             match change {
+                Change::Repair if facts.is_updating => self.push(host, &[Update]),
                 Change::Repair => self.push(host, &[Install, Start, AwaitMember]),
                 Change::RemoveDead => self.push(host, &[Remove]),
                 Change::Empty => self.push(host, &[SetAside]),
@@ -161,7 +177,7 @@ impl<'a> Plan<'a> {
                 ),
                 Change::Retire => self.push(host, &[AwaitAll, Remove]),
                 Change::Clear => self.clear(host, facts, arguments),
-                Change::Update => self.push(host, &[AwaitAll, Install, Start, AwaitMember]),
+                Change::Update => self.push(host, &[AwaitAll, Update]),
             }
         }
         Ok(())
@@ -212,6 +228,7 @@ impl Change {
     ) -> Result<&'static [Change], Error> {
         let rejoins = is_named(host, arguments);
         Ok(match member {
+            _ if facts.is_unreachable && !host.retired => &[],
             None if host.retired => &[Change::Clear],
             None if rejoins => &[Change::Empty, Change::Join],
             None if facts.has_data => return Err(Error::DataStale(host.name.clone())),

@@ -1,18 +1,19 @@
-//! The survey of a host, and the steps of a plan as calls to hosts and to the cluster.
+//! The steps of a plan, as calls to hosts and to the cluster.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kontiki_node::io::clock::Clock;
 
 use super::certificates::Certificates;
+use super::checks;
 use super::cluster::{Cluster, member_at};
 use super::error::Error;
 use super::files;
 use super::follower::CREDENTIALS_PATH;
 use super::inventory::{Host, Inventory};
-use super::plan::{Facts, Step};
+use super::plan::Step;
 use super::ssh::{Ssh, quote};
+use super::survey::{Health, State};
 use crate::ctl::READY_STATUS;
 use crate::output::say;
 use crate::progress;
@@ -30,70 +31,16 @@ pub(super) struct Deployment<'a> {
 }
 
 impl Deployment<'_> {
-    /// Reads the state of a host. Fails for a host of another cluster, so no step ever touches that.
-    pub(super) fn survey(&self, host: &Host) -> Result<Facts, Error> {
-        let schedule = self
-            .inventory
-            .backup
-            .as_ref()
-            .map(|backup| quote(&backup.schedule));
-        let report = match self
-            .ssh(host)
-            .run(&format!("survey {}", schedule.unwrap_or_default()))
-        {
-            Err(Error::Unreachable(name, reason)) if host.retired => {
-                say!("{name} is retired and cannot be reached, so its files stay: {reason}");
-                return Ok(Facts::default());
-            }
-            report => report?,
-        };
-        let has = |fact: &str| report.lines().any(|line| line == fact);
-        let file_fact = |path, text: &str| format!("file {}  {path}", files::digest(text));
-        let is_ours = has(&file_fact(
-            "/etc/kontiki/ca.crt",
-            &self.certificates.clients.pem,
-        ));
-        if !is_ours && (has("data") || has("running") || has("started")) {
-            return Err(Error::Foreign(
-                host.name.clone(),
-                self.certificates.directory.clone(),
-            ));
-        }
-        // The DNS name of a retired host may have moved to its replacement.
-        if let Some(url) = report
-            .lines()
-            .find_map(|line| line.strip_prefix("listen-peer-urls="))
-            && url != host.peer_url()
-        {
-            return Err(Error::OtherMember(host.name.clone(), url.into()));
-        }
-        let wanted = self.files_of(host)?;
-        let wanted: BTreeSet<String> = wanted
-            .iter()
-            .map(|(path, text)| file_fact(path, text))
-            .collect();
-        let found: BTreeSet<String> = report
-            .lines()
-            .filter(|line| line.starts_with("file "))
-            .map(String::from)
-            .collect();
-        let serves = has("running") && self.cluster.probe(host).is_ok();
-        Ok(Facts {
-            is_installed: has("installed"),
-            is_current: found == wanted && self.has_package(&report) && !has("changed"),
-            is_prepared: has("prepared"),
-            has_started: has("started"),
-            has_data: has("data"),
-            is_running: has("running"),
-            serves,
-            leads: serves && self.cluster.is_leader(host),
-        })
-    }
-
-    pub(super) fn perform(&self, host: &Host, step: Step) -> Result<(), Error> {
-        let run = |calls| self.ssh(host).run(calls).map(drop);
+    pub(super) fn perform(&self, state: &State, step: Step) -> Result<(), Error> {
+        let host = state.host;
+        let run = |calls: &str| self.ssh(host).run(calls).map(drop);
         match step {
-            Step::Install => self.install(host),
+            Step::Check => match checks::file_calls(self.inventory, host, &state.report).as_str() {
+                "" => Ok(()),
+                calls => run(calls),
+            },
+            Step::Update => self.update(state),
+            Step::Install => self.install(state),
             Step::Preflight => self.preflight(host),
             Step::Bootstrap => self.prepare(
                 host,
@@ -115,16 +62,60 @@ impl Deployment<'_> {
         }
     }
 
-    fn install(&self, host: &Host) -> Result<(), Error> {
-        let ssh = self.ssh(host);
-        if !self.has_package(&ssh.run("survey")?) {
+    /// Restarts a member with new files. If it does not return, puts its previous files back.
+    fn update(&self, state: &State) -> Result<(), Error> {
+        let (host, ssh) = (state.host, self.ssh(state.host));
+        ssh.run("keep_previous")?;
+        if let Err(cause) = self.install(state) {
+            // After an interrupted update, the member may run with other files than the previous ones.
+            return Err(self.roll_back(host, cause, state.facts.is_updating));
+        }
+        let restart = || {
+            ssh.run("start")?;
+            self.cluster.await_member(host)?;
+            // A cluster that is full must still accept a higher quota.
+            if matches!(state.health, Health::ReadOnly(_)) {
+                Ok(())
+            } else {
+                self.cluster.await_write(host)
+            }
+        };
+        restart().map_err(|cause| self.roll_back(host, cause, true))?;
+        ssh.run("drop_previous").map(drop)
+    }
+
+    fn roll_back(&self, host: &Host, cause: Error, restarts: bool) -> Error {
+        say!(
+            "      {} failed; putting its previous files back",
+            host.name
+        );
+        let start = if restarts { "start" } else { "" };
+        let outcome = self
+            .ssh(host)
+            .run(&format!("restore_previous\n{start}\ndrop_previous"));
+        match outcome.and_then(|_| self.cluster.await_member(host)) {
+            Ok(()) => Error::RolledBack(host.name.clone(), cause.into()),
+            Err(error) => Error::Rollback(cause.into(), error.into()),
+        }
+    }
+
+    /// Installs the package and the files, and checks that the program knows the flags.
+    fn install(&self, state: &State) -> Result<(), Error> {
+        let (host, ssh) = (state.host, self.ssh(state.host));
+        if state.report.value("package") != Some(&self.package_digest) {
             ssh.feed(
                 &format!("install_package {}", self.package_digest),
                 &self.package,
             )?;
         }
         let files = self.files_of(host)?;
-        let mut calls = String::new();
+        let flags: Vec<String> = self
+            .inventory
+            .flags(host)
+            .iter()
+            .map(|flag| quote(flag))
+            .collect();
+        let mut calls = format!("check_flags {}\n", flags.join(" "));
         for (path, text) in &files {
             calls += &format!("put {path} {}\n", quote(text));
         }
@@ -142,7 +133,7 @@ impl Deployment<'_> {
         ssh.run(&calls).map(drop)
     }
 
-    fn files_of(&self, host: &Host) -> Result<Vec<(&'static str, String)>, Error> {
+    pub(super) fn files_of(&self, host: &Host) -> Result<Vec<(&'static str, String)>, Error> {
         let credentials = self.credentials.as_deref();
         files::of_host(self.inventory, self.certificates, credentials, host)
     }
@@ -174,8 +165,13 @@ impl Deployment<'_> {
 
     fn preflight(&self, host: &Host) -> Result<(), Error> {
         let report = self.ssh(host).run("preflight")?;
-        for warning in report.lines().filter(|line| line.starts_with("WARN")) {
-            say!("      {warning}");
+        let mut is_warning = false;
+        for line in report.lines() {
+            // Indented lines have the remedy of the finding above them.
+            is_warning = line.starts_with("WARN") || is_warning && line.starts_with(' ');
+            if is_warning {
+                say!("      {line}");
+            }
         }
         Ok(())
     }
@@ -198,11 +194,7 @@ impl Deployment<'_> {
             .map(drop)
     }
 
-    fn has_package(&self, report: &str) -> bool {
-        report.contains(&format!("package {}\n", self.package_digest))
-    }
-
-    fn ssh<'a>(&'a self, host: &'a Host) -> Ssh<'a> {
+    pub(super) fn ssh<'a>(&'a self, host: &'a Host) -> Ssh<'a> {
         Ssh {
             host,
             options: &self.inventory.ssh_options,

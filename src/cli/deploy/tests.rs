@@ -7,11 +7,12 @@ use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_node::rpc::client::ClientError;
 
 use super::plan::Facts;
+use super::report::Report;
 use super::*;
 
 const WELL: &str = "voter data serves current";
 const JOIN: &str = "Install Preflight Add Start Promote AwaitMember";
-const UPDATE: &str = "AwaitAll Install Start AwaitMember";
+const UPDATE: &str = "AwaitAll Update";
 
 fn read(hosts: &str) -> Result<Inventory, inventory::Fault> {
     let text = format!("cluster: test\npackage: k.deb\nhosts:\n{hosts}");
@@ -39,6 +40,8 @@ fn plan(states: &[&str], flags: &str) -> String {
             });
         }
         let facts = Facts {
+            is_unreachable: has("unreachable"),
+            is_updating: has("updating"),
             is_installed: has("data"),
             is_current: has("current"),
             is_prepared: has("prepared"),
@@ -79,7 +82,7 @@ fn order_keeps_the_majority() {
     check(
         &["voter data serves leads", "voter data serves", "voter data"],
         "",
-        &format!("c: Install Start AwaitMember b: {UPDATE} a: {UPDATE}"),
+        &format!("b: Check a: Check c: Install Start AwaitMember b: {UPDATE} a: {UPDATE}"),
     );
     check(
         &[WELL, "", "voter retired"],
@@ -111,6 +114,7 @@ fn interrupted_runs_continue() {
         "",
         &format!("c: {JOIN} b: {JOIN}"),
     );
+    check(&[WELL, "voter data updating"], "", "b: Update");
     check(&[WELL, "data retired"], "", "b: Uninstall");
     check(&[WELL, "retired"], "--rejoin a --delete-data", "");
 }
@@ -286,4 +290,104 @@ fn mistakes_are_named() {
         assert!(fault.to_string().contains(expected), "{fault}");
     }
     assert!(matches!(read(" []"), Err(inventory::Fault::Empty)));
+}
+
+/// Goal: the other hosts have a plan while a host is down, but that host is never taken for empty.
+#[test]
+fn unreachable_host_gets_no_steps() {
+    check(
+        &["voter data serves", "voter unreachable"],
+        "--rejoin b",
+        &format!("a: Check {UPDATE}"),
+    );
+    check(&["", "unreachable"], "", "");
+}
+
+fn single(more: &str) -> Inventory {
+    read(&format!("- {{name: a, address: 127.0.0.1}}\n{more}")).unwrap()
+}
+
+fn files_of(pki: &Path, more: &str, credentials: &str) -> Vec<(&'static str, String)> {
+    let (inventory, certificates) = (single(more), Certificates::open(pki).unwrap());
+    files::of_host(
+        &inventory,
+        &certificates,
+        Some(credentials),
+        &inventory.hosts[0],
+    )
+    .unwrap()
+}
+
+/// Returns the report of a host that was deployed with these lines of an inventory.
+fn deployed(pki: &Path, more: &str) -> Report {
+    let mut report = String::from("package 1\n");
+    for (path, text) in files_of(pki, more, "key=old") {
+        report += &format!("file {}  {path}\n", files::digest(&text));
+        report.extend(text.lines().map(|line| format!("{path} {line}\n")));
+    }
+    Report(report)
+}
+
+/// Goal: a plan has old and new values as the operator wrote them, and no secret.
+#[test]
+fn differences_have_values() {
+    let pki = tempfile::tempdir().unwrap();
+    let old = "settings: {cores: 1}\nbackup: {schedule: daily, keep: 1}\n\
+               continuous-backup: {host: a, archive: 's3://old', credentials: c}";
+    let report = deployed(pki.path(), old);
+    assert!(differences::between(&report, "1", &files_of(pki.path(), old, "key=old")).is_empty());
+    let new = old.replace("daily", "weekly").replace("old", "new");
+    let new = new.replace(
+        "cores: 1",
+        r#"cores: 2, audit-log: '/a "$%\', cors: 'http://u:p@h'"#,
+    );
+    assert_eq!(
+        differences::between(&report, "2", &files_of(pki.path(), &new, "key=new")),
+        [
+            "package: 1 -> 2",
+            r#"audit-log: (default) -> /a "$%\"#,
+            "cores: 1 -> 2",
+            "cors: (default) -> (hidden)",
+            "kontiki-follower.service: archive: s3://old -> s3://new",
+            "s3-credentials: replaced",
+            "kontiki-backup.timer: OnCalendar: daily -> weekly",
+        ]
+    );
+}
+
+/// Goal: a limit cannot fall below the data, but a full cluster can keep or raise its limit.
+#[test]
+fn limits_leave_room() {
+    let pki = tempfile::tempdir().unwrap();
+    for (old, new, data_bytes, is_valid) in [
+        ("", "quota-backend-bytes: 8", 0, false),
+        ("", "memory-budget-bytes: 2e8", 1 << 30, false),
+        ("", "quota-backend-bytes: 1e9", 1 << 20, true),
+        ("quota-backend-bytes: 8e9", "", 3 << 30, false),
+        (
+            "quota-backend-bytes: -1",
+            "quota-backend-bytes: 1e9",
+            3 << 30,
+            false,
+        ),
+        (
+            "quota-backend-bytes: 1e9",
+            "quota-backend-bytes: 2e9",
+            3 << 30,
+            true,
+        ),
+        ("", "", 3 << 30, true),
+    ] {
+        let report = deployed(pki.path(), &format!("settings: {{{old}}}"));
+        let inventory = single(&format!("settings: {{{new}}}"));
+        let outcome = checks::limits(&inventory, &inventory.hosts[0], &report, data_bytes);
+        assert_eq!(outcome.is_ok(), is_valid, "{old} -> {new}");
+    }
+}
+
+/// Goal: only odd numbers from three on pass without a warning.
+#[test]
+fn poor_member_counts_get_a_warning() {
+    let counts = (1..=7).filter(|count| checks::voters(*count).is_none());
+    assert_eq!(counts.collect::<Vec<_>>(), [3, 5, 7]);
 }

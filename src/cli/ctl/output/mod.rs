@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 pub(super) use kontiki_node::rpc::advice::findings::size;
 
-pub(super) use self::table::Table;
+pub(crate) use self::table::Table;
 use super::calls::Response;
 use super::failure::{Failure, Outcome};
 use super::terminal::{print, print_line};

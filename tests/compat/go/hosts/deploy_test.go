@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
@@ -125,6 +126,34 @@ func repack(t *testing.T, deb, script string) string {
 	return directory + "/next.deb"
 }
 
+// rejectsBadSettings checks that faults which can be foreseen stop no member, and that another fault is rolled back.
+func (s *site) rejectsBadSettings() {
+	s.t.Helper()
+	pids := func() (all []string) {
+		for _, h := range s.hosts {
+			all = append(all, h.pid())
+		}
+		return all
+	}
+	bad, before := *s, pids()
+	for setting, reason := range map[string]string{
+		"quota-backend-bytes: 8":                "writes would fail",
+		"shard-prefixes: a/":                    "cannot change",
+		"audit-log: /var/log/kontiki/audit.log": "cannot write the file",
+	} {
+		bad.more = "settings: {" + setting + "}"
+		bad.fails(reason)
+	}
+	if after := pids(); !slices.Equal(before, after) {
+		s.t.Fatalf("a member was restarted: %v became %v", before, after)
+	}
+	// sshd has this port.
+	bad.more = "settings: {listen-metrics-urls: 'http://127.0.0.1:22'}"
+	_, err := bad.try("--apply")
+	contains(s.t, fmt.Sprint(err), "m0: listen-metrics-urls: (default) -> http://127.0.0.1:22", "runs with its previous files")
+	contains(s.t, member.Must(s.try()), "Nothing to do")
+}
+
 // TestLifeOfACluster: from bare hosts over upgrades and replacements to the removal, no put fails or is lost.
 func TestLifeOfACluster(t *testing.T) {
 	hosts := bootHosts(t, 4)
@@ -136,12 +165,16 @@ func TestLifeOfACluster(t *testing.T) {
 	contains(t, hosts[0].run("kontiki preflight --seconds 0"), "io_uring")
 
 	keys := s.underWrites("upgrade", first, func() {
+		s.rejectsBadSettings()
 		next := repack(t, s.deb, "true")
 		s.deb = repack(t, s.deb, "cp /usr/bin/false usr/bin/kontiki")
-		s.fails("kontiki.service")
+		s.fails("runs with its previous files")
 		untouched := func(h *host) bool { return !strings.Contains(h.run("dpkg-query --show kontiki"), "+next") }
 		if broken := slices.DeleteFunc(slices.Clone(first), untouched); len(broken) != 1 {
 			t.Fatalf("a bad package has reached %d hosts", len(broken))
+		}
+		for _, h := range first {
+			h.run("cmp /usr/bin/kontiki /proc/" + h.pid() + "/exe")
 		}
 		s.deb, s.more = next, `settings: {heartbeat-interval: 50, cors: "http://a'b\"${c}%n\\"}`
 		s.apply()
@@ -172,6 +205,8 @@ func TestLifeOfACluster(t *testing.T) {
 	run(t, "ip", "route", "add", "unreachable", hosts[3].address)
 	defer run(t, "ip", "route", "delete", hosts[3].address)
 	s.fails("m3 cannot be reached")
+	_, err := s.try("--status")
+	contains(t, fmt.Sprint(err), "unreachable", "follower", "is not healthy")
 	keys = append(keys, s.underWrites("replace-dead", hosts[1:3], func() {
 		s.retired = hosts[3:]
 		s.fails("--rejoin m0")
@@ -210,6 +245,13 @@ func TestScheduledBackup(t *testing.T) {
 	s.apply()
 	client := s.connect(h)
 	member.Must(client.Put(t.Context(), "kept", "kept"))
+	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: 1}
+	member.Must(pb.NewMaintenanceClient(client.ActiveConnection()).Alarm(t.Context(), alarm))
+	s.more = "settings: {quota-backend-bytes: 4e9}"
+	s.fails("m0 rejects writes")
+	contains(t, h.run("cat /proc/"+h.pid()+"/cmdline"), "--quota-backend-bytes=4000000000")
+	member.Must(client.AlarmDisarm(t.Context(), &clientv3.AlarmMember{}))
+	contains(t, member.Must(s.try("--status")), "leader", " healthy")
 	member.Must(client.UserAdd(t.Context(), "root", "password"))
 	member.Must(client.UserGrantRole(t.Context(), "root", "root"))
 	member.Must(client.AuthEnable(t.Context()))

@@ -1,0 +1,106 @@
+//! Checks of new settings against a host and its data, made before any member stops. No I/O.
+
+use super::error::Error;
+use super::files::DROP_IN_PATH;
+use super::inventory::{Host, Inventory};
+use super::report::{Report, unit_settings};
+use super::ssh::quote;
+
+/// Room that a lowered quota must leave above the data.
+const QUOTA_ROOM_BYTES: u64 = 1 << 20;
+/// Room that a lowered memory budget must leave above the data, for the rest of the process.
+const MEMORY_ROOM_BYTES: u64 = 64 << 20;
+/// Log destinations that are not files.
+const LOG_STREAMS: [&str; 4] = ["default", "stderr", "stdout", "systemd/journal"];
+
+/// Rejects a limit that is lowered too far. Only the leader enforces limits, so a restart would show the fault too late.
+pub(super) fn limits(
+    inventory: &Inventory,
+    host: &Host,
+    report: &Report,
+    data_bytes: u64,
+) -> Result<(), Error> {
+    let (old, new) = (
+        unit_settings(&report.text(DROP_IN_PATH)),
+        inventory.config(host),
+    );
+    for (name, limit, room) in [
+        (
+            "quota-backend-bytes",
+            new.limits.quota_bytes,
+            QUOTA_ROOM_BYTES,
+        ),
+        (
+            "memory-budget-bytes",
+            new.memory_budget_bytes,
+            MEMORY_ROOM_BYTES,
+        ),
+    ] {
+        let (before, needed) = (old.get(name), data_bytes + room);
+        let is_changed = before != inventory.settings_of(host).get(name);
+        let before = before
+            .and_then(|text| text.parse().ok())
+            .filter(|bytes| *bytes > 0);
+        if let Some(limit) = limit
+            && is_changed
+            && limit < needed.min(before.unwrap_or(u64::MAX))
+        {
+            return Err(Error::Limit {
+                host: host.name.clone(),
+                name,
+                limit,
+                needed,
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Rejects other shard prefixes than the data has. As for a member, the setting may be left out.
+pub(super) fn prefixes(inventory: &Inventory, host: &Host, report: &Report) -> Result<(), Error> {
+    let wanted = inventory.config(host).placement.prefixes;
+    match report.prefixes() {
+        Some(found) if !wanted.is_empty() && wanted.texts() != found => {
+            Err(Error::Prefixes(host.name.clone(), found.join(",")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the calls of `host.sh` that check the files which changed settings name.
+pub(super) fn file_calls(inventory: &Inventory, host: &Host, report: &Report) -> String {
+    let old = unit_settings(&report.text(DROP_IN_PATH));
+    let mut calls = String::new();
+    for (name, value) in inventory.settings_of(host) {
+        let (access, paths) = match name.as_str() {
+            _ if old.get(&name) == Some(&value) => continue,
+            "audit-log" => ("write", vec![value.as_str()]),
+            "log-outputs" => ("write", value.split(',').map(str::trim).collect()),
+            "migrate-cert-file" | "migrate-key-file" => {
+                ("read", value.split(',').map(str::trim).collect())
+            }
+            _ if name.ends_with("-file") => ("read", vec![value.as_str()]),
+            _ => continue,
+        };
+        for path in paths {
+            if !path.is_empty() && !path.starts_with("/dev/") && !LOG_STREAMS.contains(&path) {
+                calls += &format!("check_{access} {name} {}\n", quote(path));
+            }
+        }
+    }
+    calls
+}
+
+/// Returns a warning if another number of members would tolerate more failures, or as many with fewer hosts.
+pub(super) fn voters(count: usize) -> Option<String> {
+    match count {
+        1 | 2 => {
+            Some("with fewer than 3 members, the failure of any host stops the cluster".into())
+        }
+        _ if count.is_multiple_of(2) => Some(format!(
+            "{count} members tolerate no more failures than {}; use an odd number",
+            count - 1
+        )),
+        _ => None,
+    }
+}

@@ -1,0 +1,88 @@
+//! The output of `survey` in `host.sh`, and the settings and certificates in a host's files. No I/O.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use x509_parser::pem::Pem;
+
+use super::inventory::Settings;
+
+/// Lines that each begin with the name of a fact. They contain no key and no password.
+#[derive(Default)]
+pub(super) struct Report(pub(super) String);
+
+impl Report {
+    pub(super) fn has(&self, fact: &str) -> bool {
+        self.0.lines().any(|line| line == fact)
+    }
+
+    pub(super) fn value(&self, fact: &str) -> Option<&str> {
+        self.values(fact).next()
+    }
+
+    /// Returns the digest of each file, by its path.
+    pub(super) fn digests(&self) -> BTreeMap<&str, &str> {
+        let files = self.values("file").filter_map(|line| line.split_once("  "));
+        files.map(|(digest, path)| (path, digest)).collect()
+    }
+
+    /// Returns the text of a unit, or the certificates of a PEM file.
+    pub(super) fn text(&self, path: &str) -> String {
+        self.values(path).flat_map(|line| [line, "\n"]).collect()
+    }
+
+    /// Returns the shard prefixes of the host's data, if its identity file is readable.
+    pub(super) fn prefixes(&self) -> Option<Vec<String>> {
+        #[derive(serde::Deserialize)]
+        struct Identity {
+            #[serde(default)]
+            prefixes: Vec<String>,
+        }
+        let identity: Identity = serde_json::from_str(self.value("identity")?).ok()?;
+        Some(identity.prefixes)
+    }
+
+    fn values<'a>(&'a self, fact: &str) -> impl Iterator<Item = &'a str> {
+        self.0
+            .lines()
+            .filter_map(move |line| line.strip_prefix(fact)?.strip_prefix(' '))
+    }
+}
+
+/// Returns the flags and directives of a unit that `files.rs` has written. The last other argument is `archive`.
+pub(super) fn unit_settings(unit: &str) -> Settings {
+    let mut settings = Settings::new();
+    for line in unit.lines() {
+        let line = line.trim_end_matches(" \\");
+        let word = line
+            .strip_prefix("  \"")
+            .and_then(|word| word.strip_suffix('"'))
+            .map(unescape);
+        let pair = match &word {
+            Some(word) => word
+                .strip_prefix("--")
+                .and_then(|flag| flag.split_once('='))
+                .or(Some(("archive", word))),
+            None => line.split_once('='),
+        };
+        settings.extend(pair.map(|(name, value)| (name.into(), value.into())));
+    }
+    settings
+}
+
+/// Returns the earliest expiry of the certificates in a PEM text.
+pub(super) fn expiry(pem: &str) -> Option<Timestamp> {
+    let blocks = Pem::iter_from_buffer(pem.as_bytes()).map_while(Result::ok);
+    let ends =
+        blocks.filter_map(|block| Some(block.parse_x509().ok()?.validity().not_after.timestamp()));
+    Some(Timestamp::from_second(ends.min()?).unwrap_or(Timestamp::MAX))
+}
+
+fn unescape(word: &str) -> String {
+    let mut letters = word.chars();
+    std::iter::from_fn(|| match letters.next()? {
+        '\\' | '%' | '$' => letters.next(),
+        letter => Some(letter),
+    })
+    .collect()
+}

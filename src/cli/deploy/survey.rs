@@ -1,0 +1,185 @@
+//! The survey of all hosts, and the status table that shows it.
+
+use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
+
+use super::cluster::Writes;
+use super::differences;
+use super::error::Error;
+use super::files::{self, DROP_IN_PATH};
+use super::inventory::Host;
+use super::plan::Facts;
+use super::report::{Report, expiry, unit_settings};
+use super::ssh::quote;
+use super::steps::Deployment;
+use crate::ctl::Table;
+use crate::output::{print, say};
+use crate::progress;
+
+/// Result of the survey of one host.
+pub(super) struct State<'a> {
+    pub(super) host: &'a Host,
+    pub(super) facts: Facts,
+    pub(super) report: Report,
+    pub(super) differences: Vec<String>,
+    pub(super) status: Option<StatusResponse>,
+    pub(super) health: Health,
+}
+
+#[derive(PartialEq)]
+pub(super) enum Health {
+    /// A write through this member has committed.
+    Healthy,
+    ReadOnly(String),
+    Unhealthy(String),
+    Unreachable(String),
+    Stopped,
+    Absent,
+}
+
+impl<'a> Deployment<'a> {
+    /// Reads the state of all hosts at once. Fails for a host of another cluster, so no step ever touches that.
+    pub(super) fn survey(&self) -> Result<Vec<State<'a>>, Error> {
+        let survey = || {
+            std::thread::scope(|scope| {
+                let hosts = self.inventory.hosts.iter();
+                let threads: Vec<_> = hosts
+                    .map(|host| scope.spawn(|| self.survey_host(host)))
+                    .collect();
+                threads
+                    .into_iter()
+                    .map(|thread| thread.join().expect("a survey does not panic"))
+                    .collect()
+            })
+        };
+        progress::show(|| "surveying the hosts".into(), survey)
+    }
+
+    fn survey_host(&self, host: &'a Host) -> Result<State<'a>, Error> {
+        let backup = self.inventory.backup.as_ref();
+        let schedule = backup
+            .map(|backup| quote(&backup.schedule))
+            .unwrap_or_default();
+        let (report, ssh_error) = match self.ssh(host).run(&format!("survey {schedule}")) {
+            Err(Error::Unreachable(_, reason)) => (Report::default(), Some(reason)),
+            report => (Report(report?), None),
+        };
+        self.check_owner(host, &report)?;
+        let differences =
+            differences::between(&report, &self.package_digest, &self.files_of(host)?);
+        let read = report.has("running").then(|| self.cluster.probe(host));
+        let status = read.as_ref().and_then(|_| self.cluster.status(host).ok());
+        let serves = matches!(read, Some(Ok(())));
+        let facts = Facts {
+            is_unreachable: ssh_error.is_some(),
+            is_installed: report.has("installed"),
+            is_current: differences.is_empty() && !report.has("changed") && !report.has("previous"),
+            is_updating: report.has("previous"),
+            is_prepared: report.has("prepared"),
+            has_started: report.has("started"),
+            has_data: report.has("data"),
+            is_running: report.has("running"),
+            serves,
+            leads: serves && status.as_ref().is_some_and(leads),
+        };
+        let write = read.map(|read| read.and_then(|()| self.cluster.write(host)));
+        let health = match (ssh_error, write) {
+            (Some(reason), _) => Health::Unreachable(reason),
+            (_, Some(Ok(Writes::Commit))) => Health::Healthy,
+            (_, Some(Ok(Writes::Rejected(reason)))) => Health::ReadOnly(reason),
+            (_, Some(Err(error))) => Health::Unhealthy(error.to_string()),
+            (_, None) if facts.is_installed => Health::Stopped,
+            (_, None) => Health::Absent,
+        };
+        Ok(State {
+            host,
+            facts,
+            report,
+            differences,
+            status,
+            health,
+        })
+    }
+
+    fn check_owner(&self, host: &Host, report: &Report) -> Result<(), Error> {
+        let authority = report.digests().remove("/etc/kontiki/ca.crt");
+        let is_ours = authority == Some(&files::digest(&self.certificates.clients.pem));
+        if !is_ours && (report.has("data") || report.has("running") || report.has("started")) {
+            return Err(Error::Foreign(
+                host.name.clone(),
+                self.certificates.directory.clone(),
+            ));
+        }
+        // The DNS name of a retired host may have moved to its replacement.
+        match unit_settings(&report.text(DROP_IN_PATH)).remove("listen-peer-urls") {
+            Some(url) if url != host.peer_url() => Err(Error::OtherMember(host.name.clone(), url)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Prints a row for each host, and then the reason of each fault.
+pub(super) fn print_table(states: &[State]) {
+    let titles = "host, address, version, package, role, index, health, certificates until";
+    print(
+        &Table::new(titles, states.iter().map(State::row))
+            .with_names_first()
+            .bare(),
+    );
+    for State { host, health, .. } in states {
+        match health {
+            Health::Unreachable(reason) if host.retired => {
+                say!(
+                    "{} is retired and cannot be reached, so its files stay: {reason}",
+                    host.name
+                );
+            }
+            Health::Unreachable(reason) | Health::ReadOnly(reason) | Health::Unhealthy(reason) => {
+                say!("{}: {reason}", host.name)
+            }
+            _ => {}
+        }
+    }
+}
+
+impl State<'_> {
+    fn row(&self) -> Vec<String> {
+        let role = match &self.status {
+            _ if self.host.retired => "retired",
+            None => "-",
+            Some(status) if status.is_learner => "learner",
+            Some(status) if leads(status) => "leader",
+            Some(_) => "follower",
+        };
+        let health = match self.health {
+            Health::Healthy => "healthy",
+            Health::ReadOnly(_) => "read-only",
+            Health::Unhealthy(_) => "unhealthy",
+            Health::Unreachable(_) => "unreachable",
+            Health::Stopped => "stopped",
+            Health::Absent => "not installed",
+        };
+        let paths = self.report.digests().into_keys();
+        let end = paths
+            .filter_map(|path| expiry(&self.report.text(path)))
+            .min();
+        vec![
+            self.host.name.clone(),
+            self.host.address.to_string(),
+            self.report.value("version").unwrap_or("-").into(),
+            format!("{:.8}", self.report.value("package").unwrap_or("-")),
+            role.into(),
+            self.status
+                .as_ref()
+                .map_or("-".into(), |status| status.raft_index.to_string()),
+            health.into(),
+            end.map_or("-".into(), |end| end.strftime("%F").to_string()),
+        ]
+    }
+}
+
+fn leads(status: &StatusResponse) -> bool {
+    status
+        .header
+        .as_ref()
+        .is_some_and(|header| header.member_id == status.leader)
+}
