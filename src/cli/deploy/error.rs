@@ -29,7 +29,7 @@ pub(crate) enum Error {
         "the continuous backup on {0} is not ready:\n{1}\nFix the cause or raise --patience, and run the command again"
     )]
     Follower(String, String),
-    #[error("--rejoin: the inventory has no member {0}")]
+    #[error("the inventory has no member {0}; name a host that is not retired")]
     UnknownName(String),
     #[error("cannot make a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
@@ -56,11 +56,11 @@ pub(crate) enum Error {
     #[error("{0} has data but is not a member; --rejoin {0} moves that data aside")]
     DataStale(String),
     #[error(
-        "no member has data, but the cluster is not new; mount the disks or restore a backup. To start empty, use --remove --delete-data and list no retired host"
+        "no member has data, but the cluster is not new; mount the disks or restore a backup with --restore. To start empty, use --remove --delete-data and list no retired host"
     )]
     AllDataLost,
     #[error(
-        "no majority responds: {0}\nCheck that this machine reaches the client ports. Members that you stop are updated and started"
+        "no majority responds: {0}\nCheck that this machine reaches the client ports. Members that you stop are updated and started. If most hosts are lost for good, use --recover"
     )]
     NoMajority(ClientError),
     #[error("the cluster lost its majority again; see `journalctl -u kontiki` on its hosts")]
@@ -90,6 +90,26 @@ pub(crate) enum Error {
     Rollback(Box<Error>, Box<Error>),
     #[error("{0} is not healthy; without --status, the command plans a repair")]
     Unhealthy(String),
+    #[error(
+        "{0} is neither a snapshot nor a directory of `kontiki backup`; for a continuous backup, first run `kontiki restore ARCHIVE --save DIRECTORY`"
+    )]
+    NoBackup(PathBuf),
+    #[error(
+        "a --restore or --recover was interrupted on {0}; repeat that command. To abandon it, remove /var/lib/kontiki/deploy-staged there"
+    )]
+    Unfinished(String),
+    #[error(
+        "most hosts still have their data, so --recover could lose writes needlessly; deploy without it, or list the lost hosts with `retired: true`"
+    )]
+    MajorityHasData,
+    #[error(
+        "{0} has no log to recover from; mount its disk, name another survivor, or use --restore"
+    )]
+    NoLog(String),
+    #[error("{0} has a newer log; use --recover {0}")]
+    NewerLog(String),
+    #[error("{1}\nTo recover without the data of {0}, mark it `retired: true`")]
+    Uncompared(String, Box<Error>),
 }
 
 impl Error {

@@ -17,6 +17,11 @@ all_files="$etc/ca.crt $member_files $etc/backup.pem $schedule_files $follower_f
 package_files="/usr/bin/kontiki /usr/lib/systemd/system/kontiki.service"
 # Copies of these files, from the start of an update until the member has returned.
 previous=/var/lib/kontiki-previous
+# Scratch directory of a restore. Its result becomes $staged, and then $state/data.
+staging=$state/deploy-staging
+staged=$state/deploy-staged
+# File in that result which names its source.
+label=deployed-from
 
 fail() {
     printf '%s\n' "$1" >&2
@@ -36,6 +41,8 @@ survey() {
     if systemctl --quiet is-active kontiki; then echo running; fi
     if [ -e $previous ]; then echo previous; fi
     /usr/bin/kontiki --version 2>/dev/null | sed -n 's/^kontiki /version /p'
+    if [ -e $staged/$label ]; then echo "staged $(cat $staged/$label)"; fi
+    if [ -e $state/data/$label ]; then echo "restored $(cat $state/data/$label)"; fi
     print_identity $state/data
     for file in $all_files; do
         [ -e "$file" ] || continue
@@ -182,10 +189,69 @@ start() {
     rm -f $etc/changed $etc/prepared
 }
 
-set_aside() {
-    drop_previous
+stop() {
     if [ -e /usr/bin/kontiki ]; then systemctl disable --now kontiki; fi
-    if [ -e $state/data ]; then mv -T $state/data "$state/data-until-$(date --utc +%Y%m%dT%H%M%SZ)"; fi
+}
+
+set_aside() {
+    stop
+    drop_previous
+    rm -f $etc/prepared
+    if [ -e $state/data ]; then
+        rm -f $state/data/$label
+        mv -T $state/data "$state/data-until-$(date --utc +%Y%m%dT%H%M%SZ)"
+        sync $state
+    fi
+}
+
+verify_data() {
+    as_member /usr/bin/kontiki verify --data-dir $state/data
+}
+
+clear_staging() {
+    rm -rf $staging
+    install --directory --mode 700 --owner kontiki --group kontiki $state $staging
+}
+
+# upload NAME: stores standard input.
+upload() {
+    as_member mkdir -p "$(dirname "$staging/$1")"
+    as_member tee "$staging/$1" >/dev/null
+}
+
+back_up_data() {
+    as_member /usr/bin/kontiki backup $staging/backup --data-dir $state/data
+}
+
+# restore FLAG...
+restore() {
+    trap 'rm -rf $staging/backup' EXIT
+    as_member /usr/bin/kontiki restore $staging/backup --data-dir $staging/data --mark-compacted "$@" 2>&1
+    print_identity $staging/data
+}
+
+# stage LABEL
+stage() {
+    echo "$1" | upload data/$label
+    sync $staging/data/$label $staging/data
+    if [ -e $staged ]; then mv -T $staged $staging/superseded; fi
+    mv -T $staging/data $staged
+    sync $state
+    rm -rf $staging
+}
+
+# activate VARIABLES
+activate() {
+    [ -e $staged/$label ] || fail "$staged is missing"
+    set_aside
+    put $etc/first-start.env "$1"
+    mv -T $staged $state/data
+    sync $state
+}
+
+finish_restore() {
+    rm -f $state/data/$label
+    sync $state/data
 }
 
 # Keeps the files that tie the data to its cluster.
@@ -201,7 +267,7 @@ uninstall() {
 }
 
 delete_data() {
-    rm -rf $state/data $state/data-until-*
+    rm -rf $state/data $state/data-until-* $staging $staged
     delete_marks
 }
 

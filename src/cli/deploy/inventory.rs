@@ -16,11 +16,10 @@ const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 const NAME_CHARS_MAX: usize = 63;
 /// Prefixes of the flags that would hide a member's data or its cluster from the plan, or that start no member.
-const RESERVED: [&str; 8] = [
+const RESERVED: [&str; 7] = [
     "config-file",
     "data-dir",
     "discovery",
-    "force-new-cluster",
     "help",
     "initial-cluster",
     "version",
@@ -88,6 +87,8 @@ pub(crate) enum Fault {
     Empty,
     #[error("the setting {0} is reserved for kontiki deploy")]
     Reserved(String),
+    #[error("force-new-cluster is reserved; after the loss of a majority, use --recover")]
+    Force,
     #[error("settings of {0}: {1}")]
     Settings(String, ConfigErrors),
     #[error("continuous-backup: {0}")]
@@ -177,6 +178,9 @@ impl Inventory {
         for (name, value) in self.settings.iter().chain(&host.settings) {
             check_name(name)?;
             check_line(value)?;
+            if name.starts_with("force-new-cluster") {
+                return Err(Fault::Force);
+            }
             if fixed.contains_key(name) || RESERVED.iter().any(|prefix| name.starts_with(prefix)) {
                 return Err(Fault::Reserved(name.clone()));
             }

@@ -15,6 +15,8 @@ mod certificates;
 mod files;
 
 mod cluster;
+mod recovery;
+mod rounds;
 mod ssh;
 mod steps;
 mod survey;
@@ -31,12 +33,11 @@ use cluster::Cluster;
 use error::Error;
 use inventory::Inventory;
 use kontiki_node::tls::ClientFiles;
-use plan::Plan;
+use rounds::{converge, replace_cluster};
 use steps::Deployment;
-use survey::{Health, State};
+use survey::Health;
 
 use crate::output::say;
-use crate::progress;
 
 #[derive(clap::Parser)]
 pub(crate) struct Arguments {
@@ -51,6 +52,22 @@ pub(crate) struct Arguments {
     /// If this member does not serve, move its data aside and add it again.
     #[arg(long, value_name = "NAME", group = "task")]
     rejoin: Option<String>,
+    /// Replace the cluster's data with this snapshot or directory of `kontiki backup`. The old data is set aside.
+    #[arg(
+        long,
+        value_name = "BACKUP",
+        group = "task",
+        conflicts_with = "delete_data"
+    )]
+    restore: Option<PathBuf>,
+    /// After the loss of a majority, make a new cluster from this member's data. Writes that it lacks are lost.
+    #[arg(
+        long,
+        value_name = "NAME",
+        group = "task",
+        conflicts_with = "delete_data"
+    )]
+    recover: Option<String>,
     /// Stop the whole cluster and uninstall it. Its data stays.
     #[arg(long, group = "task")]
     remove: bool,
@@ -70,7 +87,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     }
     let inventory =
         Inventory::read(&file, path).map_err(|fault| Error::Inventory(path.clone(), fault))?;
-    if let Some(name) = &arguments.rejoin
+    if let Some(name) = arguments.rejoin.as_ref().or(arguments.recover.as_ref())
         && !inventory.members().any(|host| host.name == *name)
     {
         return Err(Error::UnknownName(name.clone()));
@@ -93,6 +110,11 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         package_digest: files::digest(&package),
         package,
         credentials,
+        backup: arguments
+            .restore
+            .as_deref()
+            .map(recovery::Backup::open)
+            .transpose()?,
     };
     if arguments.status {
         return print_status(&deployment);
@@ -101,9 +123,21 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     {
         say!("Warning: {warning}.");
     }
-    converge(&deployment, &arguments)?;
+    if arguments.restore.is_some() || arguments.recover.is_some() {
+        let has_steps = replace_cluster(&deployment, &arguments)?;
+        if has_steps && !arguments.apply {
+            return Ok(());
+        }
+    }
+    let states = converge(&deployment, &arguments)?;
     if arguments.apply && !arguments.remove {
         deployment.await_follower(patience)?;
+        // Last, because a repeated --restore would now begin again.
+        for state in states.iter().filter(|state| !state.host.retired) {
+            if state.report.value("restored").is_some() {
+                deployment.ssh(state.host).run("finish_restore")?;
+            }
+        }
         print_variables(&inventory, &client);
     }
     Ok(())
@@ -131,94 +165,4 @@ fn print_variables(inventory: &Inventory, client: &ClientFiles) {
             );
         }
     }
-}
-
-/// With `--apply`, succeeds once all hosts match the inventory and each member has committed a write.
-fn converge(deployment: &Deployment, arguments: &Arguments) -> Result<(), Error> {
-    if run_plan(deployment, arguments)?.is_partial
-        && arguments.apply
-        && run_plan(deployment, arguments)?.is_partial
-    {
-        return Err(Error::Unstable);
-    }
-    if arguments.apply && !arguments.remove {
-        for host in deployment.inventory.members() {
-            deployment.cluster.await_write(host)?;
-        }
-    }
-    Ok(())
-}
-
-/// Makes one plan and prints it. With `--apply`, performs each step after its line.
-fn run_plan<'a>(deployment: &Deployment<'a>, arguments: &Arguments) -> Result<Plan<'a>, Error> {
-    let states = deployment.survey()?;
-    survey::print_table(&states);
-    if !arguments.remove {
-        review(deployment.inventory, &states)?;
-    }
-    let hosts: Vec<_> = states
-        .iter()
-        .map(|state| (state.host, state.facts))
-        .collect();
-    let plan = Plan::new(&hosts, || deployment.cluster.members(), arguments);
-    if arguments.apply || plan.is_err() {
-        check_reachable(&states)?;
-    }
-    let plan = plan?;
-    for (number, &(host, step)) in (1..).zip(&plan.steps) {
-        say!(
-            "{number:2}/{} {}: {}",
-            plan.steps.len(),
-            host.name,
-            step.description()
-        );
-        if arguments.apply {
-            let state = states.iter().find(|state| state.host.name == host.name);
-            let state = state.expect("a plan has only surveyed hosts");
-            let status = || format!("step {number} of {} on {}", plan.steps.len(), host.name);
-            progress::show(status, || deployment.perform(state, step))?;
-        }
-    }
-    check_reachable(&states)?;
-    if plan.is_partial {
-        say!("Further steps are planned once a majority serves.");
-    }
-    if plan.steps.is_empty() {
-        say!("Nothing to do.");
-    } else if !arguments.apply {
-        say!("No host was changed. Add --apply to run this plan.");
-    }
-    Ok(plan)
-}
-
-/// Prints the old and new values of each member, and checks the new ones.
-fn review(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
-    let statuses = states.iter().filter_map(|state| state.status.as_ref());
-    let data_bytes = statuses.map(|status| status.db_size.unsigned_abs()).max();
-    for state in states.iter().filter(|state| !state.host.retired) {
-        if state.facts.is_installed {
-            for line in &state.differences {
-                say!("{}: {line}", state.host.name);
-            }
-        }
-        checks::limits(
-            inventory,
-            state.host,
-            &state.report,
-            data_bytes.unwrap_or(0),
-        )?;
-        for serving in states.iter().filter(|state| state.facts.serves) {
-            checks::prefixes(inventory, state.host, &serving.report)?;
-        }
-    }
-    Ok(())
-}
-
-fn check_reachable(states: &[State]) -> Result<(), Error> {
-    states.iter().try_for_each(|state| match &state.health {
-        Health::Unreachable(reason) if !state.host.retired => {
-            Err(Error::Unreachable(state.host.name.clone(), reason.clone()))
-        }
-        _ => Ok(()),
-    })
 }

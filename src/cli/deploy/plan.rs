@@ -4,8 +4,8 @@
 //! retired members that still serve, and then restart one member at a time.
 
 use Step::{
-    Add, AwaitAll, AwaitMember, Bootstrap, Check, DeleteData, Install, Preflight, Promote, Remove,
-    SetAside, Start, Uninstall, Update,
+    Activate, Add, AwaitAll, AwaitMember, Bootstrap, Check, CompareLogs, DeleteData, Install,
+    Preflight, Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
 };
 use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_node::rpc::client::ClientError;
@@ -33,6 +33,16 @@ pub(super) struct Facts {
     /// Whether the member completes a linearizable read.
     pub(super) serves: bool,
     pub(super) leads: bool,
+    pub(super) staged: Option<Staged>,
+    /// Whether the data in use comes from an interrupted run of this command.
+    pub(super) is_restored: bool,
+}
+
+/// Data of a new cluster that lies beside the data directory.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Staged {
+    ByThisCommand,
+    ByAnother,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +58,10 @@ pub(super) enum Step {
     AwaitMember,
     AwaitAll,
     Remove,
+    Stop,
+    CompareLogs,
+    Stage,
+    Activate,
     SetAside,
     Uninstall,
     DeleteData,
@@ -67,6 +81,10 @@ impl Step {
             AwaitMember => "wait until it serves",
             AwaitAll => "check that all members serve",
             Remove => "remove from the cluster",
+            Stop => "stop",
+            CompareLogs => "check that no survivor has a newer log",
+            Stage => "make the data of a new cluster, beside the old data",
+            Activate => "stop, set the old data aside, and use the new data",
             SetAside => "stop, and set the data aside",
             Uninstall => "stop and uninstall",
             DeleteData => "DELETE THE DATA",
@@ -95,6 +113,8 @@ impl<'a> Plan<'a> {
             for &(host, facts) in hosts {
                 plan.clear(host, facts, arguments);
             }
+        } else if let Some((host, _)) = staged(hosts) {
+            return Err(Error::Unfinished(host.name.clone()));
         } else if hosts.iter().all(|(_, facts)| !facts.has_data) {
             plan.bootstrap(hosts)?;
         } else {
@@ -104,6 +124,63 @@ impl<'a> Plan<'a> {
             }
         }
         Ok(plan)
+    }
+
+    /// Plans a new cluster from a backup. Has no steps if an interrupted run has already made that cluster.
+    pub(super) fn restore(hosts: &Survey<'a>) -> Plan<'a> {
+        let mut plan = Plan::default();
+        let mut members = hosts.iter().filter(|(host, _)| !host.retired);
+        if staged(hosts).is_some() || !members.clone().any(|(_, facts)| facts.is_restored) {
+            let (first, _) = staged(hosts)
+                .or(members.next())
+                .expect("an inventory has a member");
+            plan.push(first, &[Install, Preflight, Stage]);
+            plan.replace_cluster(hosts, first);
+        }
+        plan
+    }
+
+    /// Plans a new cluster from the data of a survivor. Has no steps if a majority serves.
+    pub(super) fn recover(
+        hosts: &Survey<'a>,
+        name: &str,
+        has_majority: bool,
+    ) -> Result<Plan<'a>, Error> {
+        let mut plan = Plan::default();
+        if has_majority || hosts.iter().any(|(_, facts)| facts.serves) {
+            return Ok(plan);
+        }
+        if let Some((host, facts)) = staged(hosts)
+            && (host.name != name || facts.staged == Some(Staged::ByAnother))
+        {
+            return Err(Error::Unfinished(host.name.clone()));
+        }
+        let mut survivors = hosts.to_vec();
+        survivors.retain(|(host, facts)| !host.retired && facts.has_data);
+        if 2 * survivors.len() > hosts.len() {
+            return Err(Error::MajorityHasData);
+        }
+        let survivor = survivors.iter().find(|(host, _)| host.name == name);
+        let (first, facts) = survivor
+            .or(staged(hosts))
+            .ok_or_else(|| Error::NoLog(name.into()))?;
+        if facts.has_data {
+            plan.together(&survivors, &[Install, Stop]);
+            plan.push(first, &[CompareLogs, Stage]);
+        }
+        plan.replace_cluster(hosts, first);
+        Ok(plan)
+    }
+
+    /// Stops all old members before the new cluster starts, so that clients never reach both.
+    fn replace_cluster(&mut self, hosts: &Survey<'a>, first: &'a Host) {
+        for (host, facts) in hosts {
+            if host.name != first.name && (facts.is_installed || facts.has_data) {
+                self.push(host, &[SetAside]);
+            }
+        }
+        self.push(first, &[Activate, Start, AwaitMember]);
+        self.is_partial = true;
     }
 
     fn bootstrap(&mut self, hosts: &Survey<'a>) -> Result<(), Error> {
@@ -144,14 +221,7 @@ impl<'a> Plan<'a> {
         members: &[Member],
         arguments: &Arguments,
     ) -> Result<(), Error> {
-        let is_listed = |member: &&Member| {
-            hosts
-                .iter()
-                .any(|(host, _)| member.peer_ur_ls.contains(&host.peer_url()))
-        };
-        if let Some(member) = members.iter().find(|member| !is_listed(member)) {
-            return Err(Error::Unlisted(member.peer_ur_ls.join(",")));
-        }
+        check_listed(hosts, members)?;
         let mut changes = Vec::new();
         for &(host, facts) in hosts {
             let needed = Change::needed(host, facts, member_at(members, host), arguments)?;
@@ -245,7 +315,26 @@ impl Change {
     }
 }
 
+/// Fails if the cluster has a member that no step would reach.
+pub(super) fn check_listed(hosts: &Survey, members: &[Member]) -> Result<(), Error> {
+    let is_listed = |member: &&Member| {
+        hosts
+            .iter()
+            .any(|(host, _)| member.peer_ur_ls.contains(&host.peer_url()))
+    };
+    if let Some(member) = members.iter().find(|member| !is_listed(member)) {
+        return Err(Error::Unlisted(member.peer_ur_ls.join(",")));
+    }
+    Ok(())
+}
+
 /// Returns whether `--rejoin` names this host.
 fn is_named(host: &Host, arguments: &Arguments) -> bool {
     arguments.rejoin.as_ref() == Some(&host.name)
+}
+
+fn staged<'a, 'b>(hosts: &'b Survey<'a>) -> Option<&'b (&'a Host, Facts)> {
+    hosts
+        .iter()
+        .find(|(host, facts)| !host.retired && facts.staged.is_some())
 }

@@ -2,7 +2,7 @@
 //!
 //! Keys travel on standard input, and never in a command line.
 
-use std::io::Write as _;
+use std::io::{self, Read};
 use std::process::{Command, Stdio};
 
 use super::error::Error;
@@ -37,14 +37,14 @@ impl Ssh<'_> {
     }
 
     /// Runs a call that reads `input`.
-    pub(super) fn feed(&self, call: &str, input: &[u8]) -> Result<String, Error> {
+    pub(super) fn feed(&self, call: &str, input: impl Read + Send) -> Result<String, Error> {
         self.shell(
             &format!("-c {}", quote(&format!("{FUNCTIONS}{call}"))),
             input,
         )
     }
 
-    fn shell(&self, arguments: &str, input: &[u8]) -> Result<String, Error> {
+    fn shell(&self, arguments: &str, mut input: impl Read + Send) -> Result<String, Error> {
         let command = format!(
             "$([ $(id -u) = 0 ] || echo sudo -n) timeout {SCRIPT_SECONDS_MAX} sh {arguments}"
         );
@@ -59,8 +59,8 @@ impl Ssh<'_> {
             .map_err(Error::Ssh)?;
         let mut pipe = child.stdin.take().expect("standard input is piped");
         let output = std::thread::scope(|scope| {
-            // Ignore errors: if ssh closes the pipe, its exit code has the reason.
-            scope.spawn(move || pipe.write_all(input));
+            // Ignore errors: if ssh closes the pipe, its exit code has the reason. The host verifies checksums.
+            scope.spawn(move || io::copy(&mut input, &mut pipe));
             child.wait_with_output().map_err(Error::Ssh)
         })?;
         let [out, errors] =

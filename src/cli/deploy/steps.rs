@@ -12,6 +12,7 @@ use super::files;
 use super::follower::CREDENTIALS_PATH;
 use super::inventory::{Host, Inventory};
 use super::plan::Step;
+use super::recovery::Backup;
 use super::ssh::{Ssh, quote};
 use super::survey::{Health, State};
 use crate::ctl::READY_STATUS;
@@ -28,11 +29,13 @@ pub(super) struct Deployment<'a> {
     pub(super) package: Vec<u8>,
     pub(super) package_digest: String,
     pub(super) credentials: Option<String>,
+    pub(super) backup: Option<Backup>,
 }
 
 impl Deployment<'_> {
-    pub(super) fn perform(&self, state: &State, step: Step) -> Result<(), Error> {
-        let host = state.host;
+    pub(super) fn perform(&self, states: &[State], host: &Host, step: Step) -> Result<(), Error> {
+        let state = states.iter().find(|state| state.host.name == host.name);
+        let state = state.expect("a plan has only surveyed hosts");
         let run = |calls: &str| self.ssh(host).run(calls).map(drop);
         match step {
             Step::Check => match checks::file_calls(self.inventory, host, &state.report).as_str() {
@@ -56,6 +59,10 @@ impl Deployment<'_> {
                 .members()
                 .try_for_each(|host| self.cluster.await_member(host)),
             Step::Remove => self.cluster.remove(host),
+            Step::Stop => run("stop"),
+            Step::CompareLogs => self.compare_logs(host, states),
+            Step::Stage => self.stage(host, states),
+            Step::Activate => self.activate(host),
             Step::SetAside => run("set_aside"),
             Step::Uninstall => run("uninstall"),
             Step::DeleteData => run("delete_data"),
@@ -105,7 +112,7 @@ impl Deployment<'_> {
         if state.report.value("package") != Some(&self.package_digest) {
             ssh.feed(
                 &format!("install_package {}", self.package_digest),
-                &self.package,
+                self.package.as_slice(),
             )?;
         }
         let files = self.files_of(host)?;

@@ -7,7 +7,7 @@ use super::differences;
 use super::error::Error;
 use super::files::{self, DROP_IN_PATH};
 use super::inventory::Host;
-use super::plan::Facts;
+use super::plan::{Facts, Staged};
 use super::report::{Report, expiry, unit_settings};
 use super::ssh::quote;
 use super::steps::Deployment;
@@ -74,6 +74,13 @@ impl<'a> Deployment<'a> {
             is_installed: report.has("installed"),
             is_current: differences.is_empty() && !report.has("changed") && !report.has("previous"),
             is_updating: report.has("previous"),
+            staged: report
+                .value("staged")
+                .map(|label| match label == self.label() {
+                    true => Staged::ByThisCommand,
+                    false => Staged::ByAnother,
+                }),
+            is_restored: report.value("restored") == Some(self.label()),
             is_prepared: report.has("prepared"),
             has_started: report.has("started"),
             has_data: report.has("data"),

@@ -6,12 +6,13 @@ use clap::Parser as _;
 use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_node::rpc::client::ClientError;
 
-use super::plan::Facts;
+use super::plan::{Facts, Plan, Staged};
 use super::report::Report;
 use super::*;
 
 const WELL: &str = "voter data serves current";
 const JOIN: &str = "Install Preflight Add Start Promote AwaitMember";
+const ACTIVATE: &str = "Activate Start AwaitMember";
 const UPDATE: &str = "AwaitAll Update";
 
 fn read(hosts: &str) -> Result<Inventory, inventory::Fault> {
@@ -49,6 +50,12 @@ fn plan(states: &[&str], flags: &str) -> String {
             has_data: has("data"),
             is_running: has("running") || has("serves"),
             serves: has("serves"),
+            staged: has("staged").then_some(if has("other") {
+                Staged::ByAnother
+            } else {
+                Staged::ByThisCommand
+            }),
+            is_restored: has("restored"),
             leads: has("leads"),
         };
         hosts.extend((!has("unlisted")).then_some((host, facts)));
@@ -59,7 +66,12 @@ fn plan(states: &[&str], flags: &str) -> String {
             .ok_or(ClientError::Late)
     };
     let arguments = Arguments::parse_from(format!("deploy file {flags}").split_whitespace());
-    let plan = match Plan::new(&hosts, members, &arguments) {
+    let plan = match (&arguments.recover, &arguments.restore) {
+        (Some(name), _) => Plan::recover(&hosts, name, members().is_ok()),
+        (_, Some(_)) => Ok(Plan::restore(&hosts)),
+        _ => Plan::new(&hosts, members, &arguments),
+    };
+    let plan = match plan {
         Ok(plan) => plan,
         Err(error) => return format!("{error:?}").replace('"', ""),
     };
@@ -301,6 +313,43 @@ fn unreachable_host_gets_no_steps() {
         &format!("a: Check {UPDATE}"),
     );
     check(&["", "unreachable"], "", "");
+}
+
+/// Goal: no data moves before the backup has been read. A repeated restore keeps the cluster that it has started.
+#[test]
+fn restore_continues() {
+    let stage = "Install Preflight Stage";
+    check(
+        &[WELL, "", "data retired"],
+        "--restore f",
+        &format!("a: {stage} c: SetAside a: {ACTIVATE}"),
+    );
+    check(
+        &["data", "staged"],
+        "--restore f",
+        &format!("b: {stage} a: SetAside b: {ACTIVATE}"),
+    );
+    check(&["data restored", ""], "--restore f", "");
+    check(&["staged", ""], "", "Unfinished(a)");
+}
+
+/// Goal: only a cluster whose majority is lost is recovered, and only from data that exists.
+#[test]
+fn recovery_needs_a_loss() {
+    let recover = |states: &[&str], expected: &str| check(states, "--recover a", expected);
+    recover(
+        &["data", "data", "retired", "retired", "started"],
+        &format!(
+            "a: Install b: Install a: Stop b: Stop a: CompareLogs Stage b: SetAside a: {ACTIVATE}"
+        ),
+    );
+    recover(&["staged", "retired", "retired"], &format!("a: {ACTIVATE}"));
+    recover(&["data", "voter retired", "voter retired"], "");
+    recover(&["data serves", "", ""], "");
+    recover(&["data", "data running", "retired"], "MajorityHasData");
+    recover(&["started", "data", "retired"], "NoLog(a)");
+    recover(&["data", "staged", "retired"], "Unfinished(b)");
+    recover(&["other staged", "", ""], "Unfinished(a)");
 }
 
 fn single(more: &str) -> Inventory {

@@ -54,6 +54,17 @@ func (s *site) apply(flags ...string) {
 	contains(s.t, member.Must(s.try(flags...)), "Nothing to do")
 }
 
+// once runs a command that a second run would repeat, checks that nothing else is left, and returns its output.
+func (s *site) once(flags ...string) string {
+	s.t.Helper()
+	out, err := s.try(append(flags, "--apply")...)
+	if err != nil {
+		s.t.Fatal("the command has failed")
+	}
+	contains(s.t, member.Must(s.try()), "Nothing to do")
+	return out
+}
+
 func (s *site) fails(reason string, flags ...string) {
 	s.t.Helper()
 	_, err := s.try(append(flags, "--apply")...)
@@ -269,11 +280,16 @@ func TestScheduledBackup(t *testing.T) {
 
 	h.run("systemctl stop kontiki; rm -r /var/lib/kontiki/data")
 	s.fails("restore a backup")
-	h.run(fmt.Sprintf(`runuser -u kontiki -- kontiki restore $(%s | tail -1) --data-dir /var/lib/kontiki/data --name m0 \
-		--initial-cluster m0=%[2]s --initial-advertise-peer-urls %[2]s`, list, "https://"+h.address+":2380"))
+	backup := h.root + h.run(list+" | tail -1")
 	s.hosts = hosts
-	s.apply()
-	s.holds([]string{"kept"}, hosts...)
+	s.fails("m0 failed", "--restore", s.deb)
+	// The second host cannot join, which interrupts the restore. Its repetition must keep the write in between.
+	hosts[1].run("touch /etc/kontiki")
+	s.fails("m1 failed", "--restore", backup)
+	member.Must(s.connect(h).Put(t.Context(), "later", "later"))
+	hosts[1].run("rm /etc/kontiki")
+	s.once("--restore", backup)
+	s.holds([]string{"kept", "later"}, hosts...)
 }
 
 // TestContinuousBackup: a follower that cannot store fails the deployment. It is replaced by a working one on another

@@ -1,0 +1,152 @@
+//! The rounds of a run. Each surveys the hosts, makes a plan and prints it. With `--apply`, it also performs the steps.
+
+use super::error::Error;
+use super::inventory::{Host, Inventory};
+use super::plan::{Facts, Plan, check_listed};
+use super::steps::Deployment;
+use super::survey::{self, Health, State};
+use super::{Arguments, checks};
+use crate::output::say;
+use crate::progress;
+
+/// A round that brings a majority back, and a round for the rest.
+const ROUNDS_MAX: usize = 2;
+
+/// With `--apply`, succeeds once all hosts match the inventory and each member has committed a write. Returns the last
+/// survey.
+pub(super) fn converge<'a>(
+    deployment: &Deployment<'a>,
+    arguments: &Arguments,
+) -> Result<Vec<State<'a>>, Error> {
+    for _ in 0..ROUNDS_MAX {
+        let states = deployment.survey()?;
+        survey::print_table(&states);
+        if !arguments.remove {
+            review(deployment.inventory, &states)?;
+        }
+        let plan = Plan::new(
+            &facts_of(&states),
+            || deployment.cluster.members(),
+            arguments,
+        );
+        if arguments.apply || plan.is_err() {
+            check_reachable(&states)?;
+        }
+        let plan = plan?;
+        execute(deployment, &states, &plan, arguments)?;
+        if !arguments.apply || arguments.remove {
+            return Ok(states);
+        }
+        if !plan.is_partial {
+            for host in deployment.inventory.members() {
+                deployment.cluster.await_write(host)?;
+            }
+            return Ok(states);
+        }
+    }
+    Err(Error::Unstable)
+}
+
+/// Runs the first round of `--restore` or `--recover`. Returns whether it had steps.
+pub(super) fn replace_cluster(
+    deployment: &Deployment,
+    arguments: &Arguments,
+) -> Result<bool, Error> {
+    let states = deployment.survey()?;
+    survey::print_table(&states);
+    check_reachable(&states)?;
+    for state in states.iter().filter(|state| !state.host.retired) {
+        checks::limits(deployment.inventory, state.host, &state.report, 0)?;
+    }
+    let hosts = facts_of(&states);
+    let members = deployment.cluster.members();
+    check_listed(&hosts, members.as_deref().unwrap_or_default())?;
+    let plan = match &arguments.recover {
+        Some(name) => Plan::recover(&hosts, name, members.is_ok())?,
+        None => Plan::restore(&hosts),
+    };
+    match (&arguments.recover, plan.steps.is_empty()) {
+        (Some(_), true) => say!("A majority serves, so its data stays."),
+        (None, true) => say!("An interrupted run has restored this backup. Continuing that run."),
+        (Some(name), false) => say!(
+            "Warning: writes that had not reached {name} are lost, even acknowledged ones. Writes that timed out may take effect."
+        ),
+        (None, false) => say!("Warning: the cluster loses all writes since this backup."),
+    }
+    if plan.steps.is_empty() {
+        return Ok(false);
+    }
+    for (host, _) in hosts.iter().filter(|(_, facts)| facts.is_unreachable) {
+        say!(
+            "Warning: keep {} off, or clients may reach the old cluster there.",
+            host.name
+        );
+    }
+    execute(deployment, &states, &plan, arguments)?;
+    Ok(true)
+}
+
+fn execute(
+    deployment: &Deployment,
+    states: &[State],
+    plan: &Plan,
+    arguments: &Arguments,
+) -> Result<(), Error> {
+    let count = plan.steps.len();
+    for (number, &(host, step)) in (1..).zip(&plan.steps) {
+        say!("{number:2}/{count} {}: {}", host.name, step.description());
+        if arguments.apply {
+            let status = || format!("step {number} of {count} on {}", host.name);
+            progress::show(status, || deployment.perform(states, host, step))?;
+        }
+    }
+    check_reachable(states)?;
+    if plan.is_partial {
+        say!("Further steps are planned once a majority serves.");
+    }
+    if count == 0 {
+        say!("Nothing to do.");
+    } else if !arguments.apply {
+        say!("No host was changed. Add --apply to run this plan.");
+    }
+    Ok(())
+}
+
+fn facts_of<'a>(states: &[State<'a>]) -> Vec<(&'a Host, Facts)> {
+    states
+        .iter()
+        .map(|state| (state.host, state.facts))
+        .collect()
+}
+
+/// Prints the old and new values of each member, and checks the new ones.
+fn review(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
+    let statuses = states.iter().filter_map(|state| state.status.as_ref());
+    let data_bytes = statuses.map(|status| status.db_size.unsigned_abs()).max();
+    for state in states.iter().filter(|state| !state.host.retired) {
+        if state.facts.is_installed {
+            for line in &state.differences {
+                say!("{}: {line}", state.host.name);
+            }
+        }
+        checks::limits(
+            inventory,
+            state.host,
+            &state.report,
+            data_bytes.unwrap_or(0),
+        )?;
+        for serving in states.iter().filter(|state| state.facts.serves) {
+            checks::prefixes(inventory, state.host, &serving.report)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_reachable(states: &[State]) -> Result<(), Error> {
+    states.iter().try_for_each(|state| match &state.health {
+        Health::Unreachable(reason) if !state.host.retired => {
+            Err(Error::Unreachable(state.host.name.clone(), reason.clone()))
+        }
+        _ => Ok(()),
+    })
+}
