@@ -3,66 +3,82 @@
 //! Clients and peers have separate authorities, so no client can pose as a member. Their keys never leave this
 //! machine. A certificate shares a file with its key, so a rename replaces both.
 
-use std::fs::{self, DirBuilder, Permissions};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use kontiki_node::datadir::directory::replace_file;
-use kontiki_node::io::clock;
 use kontiki_node::tls::ClientFiles;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
-};
+use rcgen::{CertificateParams, SanType};
 
+use super::authority::{Authority, CERTIFICATE_DAYS, subject};
 use super::error::Error;
+use super::files::digest;
 use super::inventory::Host;
-
-const DAY: Duration = Duration::from_hours(24);
-const AUTHORITY_DAYS: u32 = 20 * 365;
-const CERTIFICATE_DAYS: u32 = 2 * 365;
-/// A run replaces a certificate that ends within this time.
-const RENEWAL_DAYS: u32 = 365;
+use super::rotation::{self, Stage};
 
 pub(super) struct Certificates {
     pub(super) directory: PathBuf,
+    pub(super) stage: Option<Stage>,
+    /// Signs the certificates of hosts for the client port.
     pub(super) clients: Authority,
     pub(super) peers: Authority,
-}
-
-pub(super) struct Authority {
-    pub(super) pem: String,
-    issuer: Issuer<'static, KeyPair>,
+    /// Signs the certificates of users. Differs from `clients` only during a rotation.
+    users: Authority,
+    /// Texts of `ca.crt` that hosts may still have.
+    earlier: Vec<String>,
 }
 
 impl Certificates {
-    /// Reads the authorities. The first run makes them.
+    pub(super) fn exist(directory: &Path) -> bool {
+        directory.join("root.pem").exists()
+    }
+
+    /// Reads the authorities. The first run makes those that the operator has not supplied.
     pub(super) fn open(directory: &Path) -> Result<Certificates, Error> {
-        let created = DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(directory);
-        let directory = created
-            .and_then(|()| directory.canonicalize())
-            .map_err(Error::file(directory))?;
         // After the first certificate, a new authority would split the cluster.
-        let is_new = !directory.join("root.pem").exists();
+        if !Certificates::exist(directory) {
+            Authority::create(directory, "peer-ca")?
+                .check_separate(&Authority::create(directory, "ca")?)?;
+        }
+        let directory = directory.canonicalize().map_err(Error::file(directory))?;
+        let stage = Stage::read(&directory)?;
+        let open = |name, signs_from| match stage {
+            Some(stage) => stage.authority(&directory, name, signs_from),
+            None => Authority::open(&directory, name),
+        };
+        let (users, peers) = (open("ca", Stage::Clients)?, open("peer-ca", Stage::Hosts)?);
+        if stage.is_some() {
+            users.save(&directory, "ca")?;
+            peers.save(&directory, "peer-ca")?;
+        }
         Ok(Certificates {
-            clients: Authority::open(&directory, "ca", is_new)?,
-            peers: Authority::open(&directory, "peer-ca", is_new)?,
+            clients: open("ca", Stage::Hosts)?,
+            earlier: rotation::earlier_texts(&directory)?,
             directory,
+            stage,
+            peers,
+            users,
         })
+    }
+
+    /// Returns whether a host with this digest of `ca.crt` was deployed from this directory.
+    pub(super) fn is_own(&self, found: &str) -> bool {
+        self.earlier
+            .iter()
+            .chain([&self.clients.pem])
+            .any(|text| digest(text) == found)
     }
 
     /// Returns the files of a client with the user `root`.
     pub(super) fn operator(&self) -> Result<ClientFiles, Error> {
-        let path = self.directory.join("root.pem");
-        self.clients
-            .issue(&path, subject("root", CERTIFICATE_DAYS, &[ClientAuth]))?;
+        self.client("root", &self.directory.join("root.pem"))
+    }
+
+    pub(super) fn client(&self, user: &str, path: &Path) -> Result<ClientFiles, Error> {
+        self.users
+            .issue(path, subject(user, CERTIFICATE_DAYS, &[ClientAuth]))?;
         Ok(ClientFiles {
             ca_file: Some(self.directory.join("ca.crt")),
-            own: Some((path.clone(), path)),
+            own: Some((path.into(), path.into())),
             ..ClientFiles::default()
         })
     }
@@ -95,76 +111,160 @@ impl Certificates {
     }
 }
 
-impl Authority {
-    fn open(directory: &Path, name: &str, is_new: bool) -> Result<Authority, Error> {
-        let [certificate_file, key_file] =
-            ["crt", "key"].map(|end| directory.join(name).with_extension(end));
-        let mut params = subject(&format!("kontiki {name}"), AUTHORITY_DAYS, &[]);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        if is_new && !certificate_file.exists() {
-            let key = KeyPair::generate()?;
-            store(&key_file, &key.serialize_pem())?;
-            store(&certificate_file, &params.self_signed(&key)?.pem())?;
-        }
-        let read = |path| fs::read_to_string(path).map_err(Error::file(path));
-        Ok(Authority {
-            pem: read(&certificate_file)?,
-            issuer: Issuer::new(params, KeyPair::from_pem(&read(&key_file)?)?),
-        })
-    }
-
-    /// Returns the certificate and key at `path`. If they are missing or end soon, makes them anew.
-    fn issue(&self, path: &Path, params: CertificateParams) -> Result<String, Error> {
-        if let Ok(pem) = fs::read_to_string(path)
-            && end_of(&pem) > Some(clock::wall() + RENEWAL_DAYS * DAY)
-        {
-            return Ok(pem);
-        }
-        let key = KeyPair::generate()?;
-        let pem = params.signed_by(&key, &self.issuer)?.pem() + &key.serialize_pem();
-        store(path, &pem)?;
-        Ok(pem)
-    }
-}
-
-fn subject(name: &str, days: u32, usages: &[ExtendedKeyUsagePurpose]) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.extended_key_usages = usages.into();
-    params.use_authority_key_identifier_extension = true;
-    let now = rcgen::date_time_ymd(1970, 1, 1) + clock::wall();
-    // The clock of a host may lag.
-    params.not_before = now - DAY;
-    params.not_after = now + days * DAY;
-    params
-}
-
 fn host_subject(host: &Host, usages: &[ExtendedKeyUsagePurpose]) -> CertificateParams {
     let mut params = subject(&host.name, CERTIFICATE_DAYS, usages);
     params.subject_alt_names = vec![SanType::IpAddress(host.address)];
     params
 }
 
-/// Returns the end of a certificate, since the Unix epoch.
-fn end_of(pem: &str) -> Option<Duration> {
-    let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok()?;
-    let end = block.parse_x509().ok()?.validity().not_after.timestamp();
-    end.try_into().ok().map(Duration::from_secs)
-}
-
-fn store(path: &Path, pem: &str) -> Result<(), Error> {
-    // The file is readable until its mode is set, and the operator may have made the directory.
-    let directory = path.with_file_name(".");
-    fs::set_permissions(&directory, Permissions::from_mode(0o700))
-        .map_err(Error::file(&directory))?;
-    replace_file(path, pem.as_bytes())?;
-    fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(Error::file(path))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use rcgen::{BasicConstraints, DnType, DnValue, IsCa, KeyIdMethod, KeyPair};
+    use rustls::pki_types::pem::PemObject as _;
+    use rustls::pki_types::{CertificateDer, UnixTime};
+    use rustls::server::WebPkiClientVerifier;
+
+    use super::super::authority::{Flaw, RENEWAL_DAYS, read, store};
     use super::*;
+
+    fn accepts(trusted: &str, pem: &str) -> bool {
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add_parsable_certificates(
+            CertificateDer::pem_slice_iter(trusted.as_bytes()).flatten(),
+        );
+        let provider = rustls::crypto::ring::default_provider();
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.into());
+        let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        verifier
+            .build()
+            .unwrap()
+            .verify_client_cert(&certificate, &[], UnixTime::now())
+            .is_ok()
+    }
+
+    /// Returns the trusted CAs and the certificate of the operator, of a host's backup, and of a peer.
+    fn deployed(directory: &Path) -> [(String, String); 3] {
+        let host = serde_json::from_str(r#"{"name": "a", "address": "127.0.0.1"}"#).unwrap();
+        let certificates = Certificates::open(directory).unwrap();
+        certificates.operator().unwrap();
+        let (backup, peer) = (
+            certificates.backup(&host).unwrap(),
+            certificates.peer(&host).unwrap(),
+        );
+        [
+            ["ca.crt", "root.pem"]
+                .map(|name| read(&directory.join(name)).unwrap())
+                .into(),
+            (certificates.clients.pem, backup),
+            (certificates.peers.pem, peer),
+        ]
+    }
+
+    /// Goal: successive stages accept each other, a stage can be repeated, and old certificates end up rejected.
+    #[test]
+    fn rotation_has_no_gap() {
+        let home = tempfile::tempdir().unwrap();
+        let directory = home.path();
+        let mut history = vec![deployed(directory)];
+        for stage in Stage::ALL {
+            stage.enter(directory).unwrap();
+            let now = deployed(directory);
+            for (old, new) in history.last().unwrap().iter().zip(&now) {
+                assert!(
+                    accepts(&old.0, &new.1) && accepts(&new.0, &old.1),
+                    "{stage:?}"
+                );
+            }
+            stage.enter(directory).unwrap();
+            assert_eq!(deployed(directory), now);
+            history.push(now);
+        }
+        rotation::finish(directory).unwrap();
+        let last = deployed(directory);
+        assert_eq!(history.last(), Some(&last));
+        assert!(
+            history[0]
+                .iter()
+                .zip(&last)
+                .all(|(old, new)| !accepts(&new.0, &old.1))
+        );
+        let certificates = Certificates::open(directory).unwrap();
+        assert!(
+            history
+                .iter()
+                .all(|files| certificates.is_own(&digest(&files[1].0)))
+        );
+        assert!(certificates.stage.is_none() && !certificates.is_own(&digest("other")));
+    }
+
+    fn own_authority(change: fn(&mut CertificateParams)) -> tempfile::TempDir {
+        let (home, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
+        let mut params = subject("Example CA", 30, &[]);
+        params.distinguished_name.push(
+            DnType::CountryName,
+            DnValue::PrintableString("NO".try_into().unwrap()),
+        );
+        params.key_identifier_method = KeyIdMethod::Sha512;
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        change(&mut params);
+        store(
+            &home.path().join("ca.crt"),
+            params.self_signed(&key).unwrap().pem(),
+        )
+        .unwrap();
+        store(&home.path().join("ca.key"), key.serialize_pem()).unwrap();
+        home
+    }
+
+    /// Goal: an operator's CA signs valid certificates, and cannot be its own successor.
+    #[test]
+    fn own_authority_signs() {
+        let home = own_authority(|_| {});
+        let own = read(&home.path().join("ca.crt")).unwrap();
+        assert!(accepts(&own, &deployed(home.path())[0].1));
+        Authority::open(home.path(), "ca")
+            .unwrap()
+            .save(&home.path().join("next"), "ca")
+            .unwrap();
+        assert!(matches!(
+            Stage::Trust.enter(home.path()),
+            Err(Error::Authority(_, Flaw::Shared))
+        ));
+        assert_eq!(Stage::read(home.path()).unwrap(), None);
+    }
+
+    /// Goal: a CA whose certificates would be invalid is rejected with its flaw.
+    #[test]
+    fn flawed_authority_is_rejected() {
+        let with_file = |name, text: &str| {
+            let home = own_authority(|_| {});
+            store(&home.path().join(name), text).unwrap();
+            home
+        };
+        let key = KeyPair::generate().unwrap().serialize_pem();
+        for (home, expected) in [
+            (own_authority(|ca| ca.is_ca = IsCa::NoCa), Flaw::NoAuthority),
+            (
+                own_authority(|ca| ca.not_after = ca.not_before),
+                Flaw::Dates,
+            ),
+            (
+                own_authority(|ca| ca.extended_key_usages = vec![ServerAuth]),
+                Flaw::Restricted,
+            ),
+            (with_file("ca.key", "text"), Flaw::Key),
+            (with_file("ca.key", &key), Flaw::Mismatch),
+            (with_file("ca.crt", &key), Flaw::Secret),
+        ] {
+            let error = Certificates::open(home.path()).err();
+            assert!(
+                matches!(error, Some(Error::Authority(_, flaw)) if flaw == expected),
+                "{error:?}"
+            );
+        }
+    }
 
     /// Goal: a certificate is replaced only near its end, and a lost authority never.
     #[test]

@@ -7,6 +7,7 @@ use std::process::ExitStatus;
 use kontiki_node::datadir::directory::{DirectoryError, permission};
 use kontiki_node::rpc::client::ClientError;
 
+use super::authority::Flaw;
 use super::inventory::Fault;
 
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +41,7 @@ pub(crate) enum Error {
     #[error("{0} failed ({1}):\n{2}\nFix the cause, and run the command again")]
     Script(String, ExitStatus, String),
     #[error(
-        "{0} has a member that was not deployed with {1}; check the address, or restore the cluster's certificates"
+        "{0} has a member that was not deployed with {1}; check the address, or restore the cluster's certificates. Only --rotate-ca replaces a CA"
     )]
     Foreign(String, PathBuf),
     #[error(
@@ -110,6 +111,16 @@ pub(crate) enum Error {
     NewerLog(String),
     #[error("{1}\nTo recover without the data of {0}, mark it `retired: true`")]
     Uncompared(String, Box<Error>),
+    #[error("{0}: {1}")]
+    Authority(PathBuf, Flaw),
+    #[error(
+        "{0} is corrupt; write the number of the last stage that --rotate-ca has printed into it"
+    )]
+    Stage(PathBuf),
+    #[error("{0} has no root.pem; deploy the cluster first, or put its certificates back")]
+    NoCertificates(PathBuf),
+    #[error("--browser needs a working openssl on this machine: {0}")]
+    Openssl(io::Error),
 }
 
 impl Error {

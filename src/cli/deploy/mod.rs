@@ -11,8 +11,11 @@ mod inventory;
 mod plan;
 mod report;
 
+mod authority;
 mod certificates;
 mod files;
+mod issue;
+mod rotation;
 
 mod cluster;
 mod recovery;
@@ -33,7 +36,7 @@ use cluster::Cluster;
 use error::Error;
 use inventory::Inventory;
 use kontiki_node::tls::ClientFiles;
-use rounds::{converge, replace_cluster};
+use rounds::{converge, replace_cluster, rotate};
 use steps::Deployment;
 use survey::Health;
 
@@ -68,6 +71,18 @@ pub(crate) struct Arguments {
         conflicts_with = "delete_data"
     )]
     recover: Option<String>,
+    /// Replace both CAs and all certificates, without downtime. Uses the CAs in CLUSTER.pki/next, or makes new ones.
+    #[arg(long, group = "task")]
+    rotate_ca: bool,
+    /// Stop the rotation while both CAs are trusted, so that clients can get new certificates.
+    #[arg(long, requires = "rotate_ca", conflicts_with_all = ["status", "rejoin", "restore", "recover", "issue", "remove"])]
+    pause: bool,
+    /// Only make a client certificate for this user.
+    #[arg(long, value_name = "USER", value_parser = issue::user_name, group = "task", conflicts_with = "delete_data")]
+    issue: Option<String>,
+    /// Also save that certificate as PKCS#12, for a browser. Needs openssl.
+    #[arg(long, requires = "issue", conflicts_with_all = ["status", "rejoin", "restore", "recover", "rotate_ca", "remove"])]
+    browser: bool,
     /// Stop the whole cluster and uninstall it. Its data stays.
     #[arg(long, group = "task")]
     remove: bool,
@@ -92,6 +107,18 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     {
         return Err(Error::UnknownName(name.clone()));
     }
+    let directory = path.with_file_name(format!("{}.pki", inventory.cluster));
+    if (arguments.issue.is_some() || arguments.rotate_ca) && !Certificates::exist(&directory) {
+        return Err(Error::NoCertificates(directory));
+    }
+    if let Some(user) = &arguments.issue {
+        return issue::run(
+            &inventory,
+            &Certificates::open(&directory)?,
+            user,
+            arguments.browser,
+        );
+    }
     let (package, credentials) = match arguments.remove || arguments.status {
         true => (Vec::new(), None),
         false => (
@@ -99,14 +126,13 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
             files::read_credentials(&inventory)?,
         ),
     };
-    let certificates =
-        Certificates::open(&path.with_file_name(format!("{}.pki", inventory.cluster)))?;
+    let certificates = Certificates::open(&directory)?;
     let client = certificates.operator()?;
     let patience = Duration::from_secs(arguments.patience.into());
-    let deployment = Deployment {
+    let mut deployment = Deployment {
         inventory: &inventory,
         cluster: Cluster::new(&inventory, client.clone(), patience),
-        certificates: &certificates,
+        certificates,
         package_digest: files::digest(&package),
         package,
         credentials,
@@ -116,29 +142,58 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
             .map(recovery::Backup::open)
             .transpose()?,
     };
+    if deployment.certificates.stage.is_some() && !arguments.rotate_ca {
+        say!("Warning: a rotation of the CAs is unfinished; --rotate-ca continues it.");
+    }
     if arguments.status {
         return print_status(&deployment);
     }
-    if let Some(warning) = checks::voters(inventory.members().count()).filter(|_| !arguments.remove)
-    {
+    if arguments.remove {
+        return converge(&deployment, &arguments).map(drop);
+    }
+    deploy(&mut deployment, &arguments, patience)?;
+    if arguments.apply {
+        say!("The cluster serves. For etcdctl, kontiki ctl and kontiki tune:");
+        print_variables(&inventory, &client);
+    }
+    Ok(())
+}
+
+fn deploy(
+    deployment: &mut Deployment,
+    arguments: &Arguments,
+    patience: Duration,
+) -> Result<(), Error> {
+    if let Some(warning) = checks::voters(deployment.inventory.members().count()) {
         say!("Warning: {warning}.");
     }
     if arguments.restore.is_some() || arguments.recover.is_some() {
-        let has_steps = replace_cluster(&deployment, &arguments)?;
+        let has_steps = replace_cluster(deployment, arguments)?;
         if has_steps && !arguments.apply {
             return Ok(());
         }
     }
-    let states = converge(&deployment, &arguments)?;
-    if arguments.apply && !arguments.remove {
-        deployment.await_follower(patience)?;
-        // Last, because a repeated --restore would now begin again.
-        for state in states.iter().filter(|state| !state.host.retired) {
-            if state.report.value("restored").is_some() {
-                deployment.ssh(state.host).run("finish_restore")?;
-            }
+    // Also completes the current stage of a rotation.
+    let states = converge(deployment, arguments)?;
+    if arguments.rotate_ca {
+        rotate(deployment, arguments)?;
+    }
+    if !arguments.apply {
+        return Ok(());
+    }
+    deployment.await_follower(patience)?;
+    // Last, because a repeated command would now begin again.
+    for state in states.iter().filter(|state| !state.host.retired) {
+        if state.report.value("restored").is_some() {
+            deployment.ssh(state.host).run("finish_restore")?;
         }
-        print_variables(&inventory, &client);
+    }
+    if arguments.pause {
+        say!(
+            "The rotation is paused. Give each client ca.crt and a certificate from --issue, then run --rotate-ca again."
+        );
+    } else if arguments.rotate_ca {
+        rotation::finish(&deployment.certificates.directory)?;
     }
     Ok(())
 }
@@ -155,7 +210,6 @@ fn print_status(deployment: &Deployment) -> Result<(), Error> {
 
 fn print_variables(inventory: &Inventory, client: &ClientFiles) {
     let urls: Vec<String> = inventory.members().map(|host| host.client_url()).collect();
-    say!("The cluster serves. For etcdctl, kontiki ctl and kontiki tune:");
     say!("export ETCDCTL_ENDPOINTS={}", ssh::quote(&urls.join(",")));
     if let (Some(ca), Some((cert, key))) = (&client.ca_file, &client.own) {
         for (name, path) in [("CACERT", ca), ("CERT", cert), ("KEY", key)] {

@@ -1,8 +1,10 @@
 //! The rounds of a run. Each surveys the hosts, makes a plan and prints it. With `--apply`, it also performs the steps.
 
+use super::certificates::Certificates;
 use super::error::Error;
 use super::inventory::{Host, Inventory};
 use super::plan::{Facts, Plan, check_listed};
+use super::rotation::Stage;
 use super::steps::Deployment;
 use super::survey::{self, Health, State};
 use super::{Arguments, checks};
@@ -86,6 +88,40 @@ pub(super) fn replace_cluster(
     Ok(true)
 }
 
+/// Runs the remaining stages of a rotation. All members must have completed the current stage.
+pub(super) fn rotate(deployment: &mut Deployment, arguments: &Arguments) -> Result<(), Error> {
+    let (directory, current) = (
+        deployment.certificates.directory.clone(),
+        deployment.certificates.stage,
+    );
+    let last = if arguments.pause {
+        Stage::Clients
+    } else {
+        Stage::Distrust
+    };
+    for stage in Stage::ALL
+        .into_iter()
+        .filter(|stage| Some(*stage) > current && *stage <= last)
+    {
+        say!(
+            "Rotation, stage {} of {}: {}.",
+            stage as u8,
+            Stage::ALL.len(),
+            stage.description()
+        );
+        if arguments.apply {
+            stage.enter(&directory)?;
+            deployment.certificates = Certificates::open(&directory)?;
+            deployment.certificates.operator()?;
+            converge(deployment, arguments)?;
+        }
+    }
+    if !arguments.apply {
+        say!("No CA was changed. Add --apply to run these stages.");
+    }
+    Ok(())
+}
+
 fn execute(
     deployment: &Deployment,
     states: &[State],
@@ -104,9 +140,9 @@ fn execute(
     if plan.is_partial {
         say!("Further steps are planned once a majority serves.");
     }
-    if count == 0 {
+    if count == 0 && !arguments.rotate_ca {
         say!("Nothing to do.");
-    } else if !arguments.apply {
+    } else if count > 0 && !arguments.apply {
         say!("No host was changed. Add --apply to run this plan.");
     }
     Ok(())

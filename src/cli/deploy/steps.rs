@@ -24,7 +24,7 @@ const FOLLOWER_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Deployment<'a> {
     pub(super) inventory: &'a Inventory,
-    pub(super) certificates: &'a Certificates,
+    pub(super) certificates: Certificates,
     pub(super) cluster: Cluster<'a>,
     pub(super) package: Vec<u8>,
     pub(super) package_digest: String,
@@ -142,7 +142,7 @@ impl Deployment<'_> {
 
     pub(super) fn files_of(&self, host: &Host) -> Result<Vec<(&'static str, String)>, Error> {
         let credentials = self.credentials.as_deref();
-        files::of_host(self.inventory, self.certificates, credentials, host)
+        files::of_host(self.inventory, &self.certificates, credentials, host)
     }
 
     /// Waits until the continuous backup, if there is one, follows the cluster and can be restored.

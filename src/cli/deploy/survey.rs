@@ -5,7 +5,7 @@ use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
 use super::cluster::Writes;
 use super::differences;
 use super::error::Error;
-use super::files::{self, DROP_IN_PATH};
+use super::files::DROP_IN_PATH;
 use super::inventory::Host;
 use super::plan::{Facts, Staged};
 use super::report::{Report, expiry, unit_settings};
@@ -109,7 +109,7 @@ impl<'a> Deployment<'a> {
 
     fn check_owner(&self, host: &Host, report: &Report) -> Result<(), Error> {
         let authority = report.digests().remove("/etc/kontiki/ca.crt");
-        let is_ours = authority == Some(&files::digest(&self.certificates.clients.pem));
+        let is_ours = authority.is_some_and(|digest| self.certificates.is_own(digest));
         if !is_ours && (report.has("data") || report.has("running") || report.has("started")) {
             return Err(Error::Foreign(
                 host.name.clone(),

@@ -1,0 +1,258 @@
+//! A certificate authority in two files, made by this program or by the operator, and the certificates that it signs.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kontiki_node::datadir::directory::replace_file;
+use kontiki_node::io::clock;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+};
+use x509_parser::der_parser::asn1_rs::Tag;
+use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
+use x509_parser::prelude::{ParsedExtension, Pem, X509Certificate, parse_x509_pem};
+
+use super::error::Error;
+use super::report::expiry;
+
+const DAY: Duration = Duration::from_hours(24);
+const AUTHORITY_DAYS: u32 = 20 * 365;
+pub(super) const CERTIFICATE_DAYS: u32 = 2 * 365;
+/// A run replaces a certificate that ends within this time.
+pub(super) const RENEWAL_DAYS: u32 = 365;
+
+pub(super) struct Authority {
+    /// Text of the certificate file. Hosts trust each certificate in it.
+    pub(super) pem: String,
+    path: PathBuf,
+    issuer: Issuer<'static, KeyPair>,
+    /// Reason why members would reject the certificates of this authority.
+    flaw: Option<Flaw>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
+pub(crate) enum Flaw {
+    #[error(
+        "its key must be P-256, P-384, Ed25519 or RSA, in unencrypted PKCS#8; convert it with `openssl pkey`"
+    )]
+    Key,
+    #[error("it has no PEM certificate for the key beside it; put the matching pair there")]
+    Mismatch,
+    #[error("it contains a private key, which all hosts would get; keep only certificates in it")]
+    Secret,
+    #[error(
+        "its subject repeats an attribute or has an unsupported encoding; use a CA with a simple subject"
+    )]
+    Subject,
+    #[error("it may not sign certificates; use a CA with CA:TRUE and keyCertSign")]
+    NoAuthority,
+    #[error(
+        "it restricts names or usages; use a CA without name constraints, for both servers and clients"
+    )]
+    Restricted,
+    #[error("it has expired or is not valid yet; check this machine's clock, or use another CA")]
+    Dates,
+    #[error(
+        "another CA of this cluster has the same key or certificate; use a separate CA for each port and rotation"
+    )]
+    Shared,
+}
+
+impl Authority {
+    /// Makes an authority, unless its files exist. Fails if they cannot serve a cluster.
+    pub(super) fn create(directory: &Path, name: &str) -> Result<Authority, Error> {
+        let [path, key_path] = paths(directory, name);
+        if !path.exists() {
+            if !key_path.exists() {
+                store(&key_path, KeyPair::generate()?.serialize_pem())?;
+            }
+            // During a rotation, some clients tell two authorities apart only by their names.
+            let mut params = subject(
+                &format!("kontiki {name} {}", clock::wall().as_millis()),
+                AUTHORITY_DAYS,
+                &[],
+            );
+            params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+            params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+            store(
+                &path,
+                params
+                    .self_signed(&KeyPair::from_pem(&read(&key_path)?)?)?
+                    .pem(),
+            )?;
+        }
+        let authority = Authority::open(directory, name)?;
+        authority
+            .flaw
+            .map_or(Ok(authority), |flaw| Err(Error::Authority(path, flaw)))
+    }
+
+    pub(super) fn open(directory: &Path, name: &str) -> Result<Authority, Error> {
+        let [path, key_path] = paths(directory, name);
+        let invalid = |flaw| Error::Authority(path.clone(), flaw);
+        let pem = read(&path)?;
+        if pem.contains("PRIVATE KEY") {
+            return Err(invalid(Flaw::Secret));
+        }
+        let key = KeyPair::from_pem(&read(&key_path)?).map_err(|_| invalid(Flaw::Key))?;
+        let blocks = blocks(&pem);
+        let certificate = certificate_for(&blocks, &key).ok_or_else(|| invalid(Flaw::Mismatch))?;
+        let issuer = issuer_of(&certificate, key).ok_or_else(|| invalid(Flaw::Subject))?;
+        Ok(Authority {
+            flaw: flaw_of(&certificate),
+            pem,
+            path,
+            issuer,
+        })
+    }
+
+    /// Fails if hosts that trust this authority would also accept the certificates of `other`.
+    pub(super) fn check_separate(&self, other: &Authority) -> Result<(), Error> {
+        let (own, others) = (blocks(&self.pem), blocks(&other.pem));
+        let is_shared = own
+            .iter()
+            .any(|own| others.iter().any(|other| own.contents == other.contents));
+        if is_shared || certificate_for(&own, other.issuer.key()).is_some() {
+            return Err(Error::Authority(self.path.clone(), Flaw::Shared));
+        }
+        Ok(())
+    }
+
+    pub(super) fn save(&self, directory: &Path, name: &str) -> Result<(), Error> {
+        let [path, key_path] = paths(directory, name);
+        store(&key_path, self.issuer.key().serialize_pem())?;
+        store(&path, &self.pem)
+    }
+
+    /// Returns the certificate and key at `path`. Makes them anew if they are missing, end soon, or have another issuer.
+    pub(super) fn issue(&self, path: &Path, params: CertificateParams) -> Result<String, Error> {
+        let key = KeyPair::generate()?;
+        let new = params.signed_by(&key, &self.issuer)?.pem() + &key.serialize_pem();
+        let renewal = (clock::wall() + RENEWAL_DAYS * DAY).as_secs().cast_signed();
+        if let Ok(old) = fs::read_to_string(path)
+            && expiry(&old).is_some_and(|end| end.as_second() > renewal)
+            && signer_of(&old) == signer_of(&new)
+        {
+            return Ok(old);
+        }
+        store(path, &new)?;
+        Ok(new)
+    }
+}
+
+pub(super) fn subject(
+    name: &str,
+    days: u32,
+    usages: &[ExtendedKeyUsagePurpose],
+) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.extended_key_usages = usages.into();
+    params.use_authority_key_identifier_extension = true;
+    let now = rcgen::date_time_ymd(1970, 1, 1) + clock::wall();
+    // The clock of a host may lag.
+    params.not_before = now - DAY;
+    params.not_after = now + days * DAY;
+    params
+}
+
+pub(super) fn read(path: &Path) -> Result<String, Error> {
+    fs::read_to_string(path).map_err(Error::file(path))
+}
+
+/// Replaces a private file in one step, unless it has these contents. Creates its directory.
+pub(super) fn store(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Error> {
+    if fs::read(path).is_ok_and(|old| old == contents.as_ref()) {
+        return Ok(());
+    }
+    // The file is readable until its mode is set, and the operator may have made the directory.
+    let directory = path.parent().expect("the path was joined to a directory");
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)
+        .and_then(|()| fs::set_permissions(directory, Permissions::from_mode(0o700)))
+        .map_err(Error::file(directory))?;
+    replace_file(path, contents.as_ref())?;
+    fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(Error::file(path))
+}
+
+fn paths(directory: &Path, name: &str) -> [PathBuf; 2] {
+    ["crt", "key"].map(|end| directory.join(name).with_extension(end))
+}
+
+fn blocks(pem: &str) -> Vec<Pem> {
+    Pem::iter_from_buffer(pem.as_bytes())
+        .map_while(Result::ok)
+        .collect()
+}
+
+fn certificate_for<'a>(blocks: &'a [Pem], key: &KeyPair) -> Option<X509Certificate<'a>> {
+    let mut certificates = blocks.iter().filter_map(|block| block.parse_x509().ok());
+    certificates.find(|certificate| {
+        certificate.public_key().subject_public_key.data == key.public_key_raw()
+    })
+}
+
+/// Returns an issuer whose certificates name `certificate` byte for byte, as verifiers require.
+fn issuer_of(certificate: &X509Certificate, key: KeyPair) -> Option<Issuer<'static, KeyPair>> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    for attribute in certificate.subject().iter_attributes() {
+        let text = attribute.as_str().ok()?;
+        let value = match attribute.attr_value().tag() {
+            Tag::PrintableString => DnValue::PrintableString(text.try_into().ok()?),
+            Tag::Ia5String => DnValue::Ia5String(text.try_into().ok()?),
+            _ => text.into(),
+        };
+        let oid: Vec<u64> = attribute.attr_type().iter()?.collect();
+        params
+            .distinguished_name
+            .push(DnType::from_oid(&oid), value);
+    }
+    for extension in certificate.extensions() {
+        if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
+            params.key_identifier_method = KeyIdMethod::PreSpecified(id.0.into());
+        }
+    }
+    let issuer = Issuer::new(params, key);
+    let sample = subject("sample", 1, &[])
+        .signed_by(issuer.key(), &issuer)
+        .ok()?;
+    (signer_of(&sample.pem())?.0 == certificate.subject().as_raw()).then_some(issuer)
+}
+
+/// Returns the name and the key id of a certificate's issuer.
+fn signer_of(pem: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+    let (_, block) = parse_x509_pem(pem.as_bytes()).ok()?;
+    let certificate = block.parse_x509().ok()?;
+    let id = certificate
+        .get_extension_unique(&OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER)
+        .ok()??;
+    Some((certificate.issuer().as_raw().into(), id.value.into()))
+}
+
+fn flaw_of(certificate: &X509Certificate) -> Option<Flaw> {
+    if !certificate.is_ca() {
+        return Some(Flaw::NoAuthority);
+    }
+    if !certificate.validity().is_valid() {
+        return Some(Flaw::Dates);
+    }
+    certificate
+        .extensions()
+        .iter()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::KeyUsage(usage) if !usage.key_cert_sign() => Some(Flaw::NoAuthority),
+            ParsedExtension::ExtendedKeyUsage(usage)
+                if !(usage.any || usage.server_auth && usage.client_auth) =>
+            {
+                Some(Flaw::Restricted)
+            }
+            ParsedExtension::NameConstraints(_) => Some(Flaw::Restricted),
+            _ => None,
+        })
+}
