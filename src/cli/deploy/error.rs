@@ -20,7 +20,9 @@ pub(crate) enum Error {
     Inventory(PathBuf, Fault),
     #[error("another kontiki deploy uses {0}; wait until it exits")]
     Locked(PathBuf),
-    #[error("{0} is not a Debian package; tools/deploy/make-deb makes one")]
+    #[error(
+        "{0} is neither a Debian package nor a release archive; make-deb and make-archive in tools/deploy make them"
+    )]
     NoPackage(PathBuf),
     #[error(
         "{0} must be UTF-8 text with a profile [default] that has aws_access_key_id and aws_secret_access_key"

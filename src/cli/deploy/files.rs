@@ -11,12 +11,16 @@ use super::certificates::Certificates;
 use super::error::Error;
 use super::follower::CREDENTIALS_PATH;
 use super::inventory::{Backup, Host, Inventory};
+use super::ssh::quote;
 use crate::archive::default_profile;
 
 /// Path of the unit with the flags of the member.
 pub(super) const DROP_IN_PATH: &str = "/etc/systemd/system/kontiki.service.d/deploy.conf";
 const PACKAGE_SIZE_BYTES_MAX: u64 = 1 << 30;
-const PACKAGE_MAGIC: &[u8] = b"!<arch>\ndebian-binary";
+const DEBIAN_MAGIC: &[u8] = b"!<arch>\ndebian-binary";
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+/// Unit of the Debian package. The release archive has none.
+const UNIT: &str = include_str!("../../../tools/deploy/kontiki.service");
 
 /// Returns paths and contents. `host.sh` lists the same paths.
 pub(super) fn of_host(
@@ -81,10 +85,18 @@ pub(super) fn first_start<'a>(
 /// Reads the package once, so all hosts get the same bytes.
 pub(super) fn read_package(path: &Path) -> Result<Vec<u8>, Error> {
     let bytes = read(path, PACKAGE_SIZE_BYTES_MAX)?;
-    if !bytes.starts_with(PACKAGE_MAGIC) {
+    if !bytes.starts_with(DEBIAN_MAGIC) && !bytes.starts_with(GZIP_MAGIC) {
         return Err(Error::NoPackage(path.into()));
     }
     Ok(bytes)
+}
+
+/// Returns the call of `host.sh` that installs this kind of package.
+pub(super) fn install_call(package: &[u8], digest: &str) -> String {
+    match package.starts_with(DEBIAN_MAGIC) {
+        true => format!("install_package {digest}"),
+        false => format!("install_archive {digest} {}", quote(UNIT)),
+    }
 }
 
 /// Returns the S3 credentials of the continuous backup, if it has any. Other profiles of the file stay on this machine.

@@ -14,7 +14,8 @@ schedule_files="$etc/backup.sh $units/kontiki-backup.service $units/kontiki-back
 follower_files="$etc/s3-credentials $units/kontiki-follower.service"
 member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf"
 all_files="$etc/ca.crt $member_files $etc/backup.pem $schedule_files $follower_files"
-package_files="/usr/bin/kontiki /usr/lib/systemd/system/kontiki.service"
+unit=/usr/lib/systemd/system/kontiki.service
+package_files="/usr/bin/kontiki /usr/bin/kontiki-load $unit"
 # Copies of these files, from the start of an update until the member has returned.
 previous=/var/lib/kontiki-previous
 # Scratch directory of a restore. Its result becomes $staged, and then $state/data.
@@ -30,7 +31,7 @@ fail() {
 
 # survey [SCHEDULE]: prints one fact a line, and changes nothing.
 survey() {
-    [ -d /run/systemd/system ] && command -v dpkg >/dev/null || fail "this host needs systemd and dpkg"
+    [ -d /run/systemd/system ] || fail "this host needs systemd"
     [ $# -eq 0 ] || systemd-analyze calendar -- "$1" >/dev/null
     for mark in changed prepared started; do
         if [ -e $etc/$mark ]; then echo $mark; fi
@@ -118,16 +119,43 @@ drop_previous() {
 
 # install_package DIGEST: installs standard input. A running member goes on with its old program.
 install_package() {
-    package=$(mktemp)
-    trap 'rm -f "$package"' EXIT
-    cat >"$package"
-    echo "$1  $package" | sha256sum --check --quiet
-    [ "$(dpkg-deb --field "$package" Package)" = kontiki ] || fail "this is not a package of kontiki"
+    command -v dpkg >/dev/null || fail "this host has no dpkg; set package to a release archive"
+    receive "$1"
+    [ "$(dpkg-deb --field "$work/package" Package)" = kontiki ] || fail "this is not a package of kontiki"
+    forget_package
+    dpkg --force-confold --install "$work/package"
+    put $etc/package "$1"
+}
+
+# install_archive DIGEST UNIT: the same for a release archive, with the paths of the package.
+install_archive() {
+    receive "$1"
+    tar --extract --gzip --file "$work/package" --directory "$work" --strip-components 1 --no-same-owner
+    [ -f "$work/bin/kontiki" ] || fail "this is not a release archive of kontiki"
+    forget_package
+    echo "u kontiki - Kontiki $state" | systemd-sysusers -
+    for program in kontiki kontiki-load; do
+        [ -f "$work/bin/$program" ] || continue
+        install "$work/bin/$program" /usr/bin/$program.new
+        commit /usr/bin/$program
+    done
+    put $unit "$2"
+    systemctl daemon-reload
+    put $etc/package "$1"
+}
+
+# receive DIGEST: stores standard input as $work/package, until the script exits.
+receive() {
+    work=$(mktemp --directory)
+    trap 'rm -rf "$work"' EXIT
+    cat >"$work/package"
+    echo "$1  $work/package" | sha256sum --check --quiet
+}
+
+forget_package() {
     mkdir -p $etc
     rm -f $etc/package
     touch $etc/changed
-    dpkg --force-confold --install "$package"
-    put $etc/package "$1"
 }
 
 # put PATH TEXT: replaces a file in one step. Only the member reads keys.
@@ -190,7 +218,7 @@ start() {
 }
 
 stop() {
-    if [ -e /usr/bin/kontiki ]; then systemctl disable --now kontiki; fi
+    if [ -e $unit ] || systemctl --quiet is-active kontiki; then systemctl disable --now kontiki; fi
 }
 
 set_aside() {
@@ -259,8 +287,9 @@ uninstall() {
     drop_previous
     remove_backup_schedule
     remove_follower
-    dpkg --purge kontiki
-    rm -f $member_files $etc/backup.pem $etc/package
+    stop
+    if command -v dpkg >/dev/null; then dpkg --purge kontiki; fi
+    rm -f $package_files $member_files $etc/backup.pem $etc/package
     rmdir $units/kontiki.service.d 2>/dev/null || true
     systemctl daemon-reload
     [ -e $state/data ] || [ -e $etc/started ] || delete_marks

@@ -111,7 +111,7 @@ impl Deployment<'_> {
         let (host, ssh) = (state.host, self.ssh(state.host));
         if state.report.value("package") != Some(&self.package_digest) {
             ssh.feed(
-                &format!("install_package {}", self.package_digest),
+                &files::install_call(&self.package, &self.package_digest),
                 self.package.as_slice(),
             )?;
         }

@@ -347,3 +347,32 @@ func TestShardsAreDeployed(t *testing.T) {
 	h.await(list)
 	h.await("test ! -e " + h.run(list+" | head -1"))
 }
+
+// TestHostWithoutDpkg: a host gets the archive, under an intermediate CA of the operator. Its removal leaves nothing.
+func TestHostWithoutDpkg(t *testing.T) {
+	s := &site{t: t, directory: t.TempDir(), hosts: bootHosts(t, 1)}
+	h := s.hosts[0]
+	h.run("rm /usr/bin/dpkg*")
+	s.deb = s.directory + "/package"
+	write(s.deb, "!<arch>\ndebian-binary")
+	run(t, "sh", "-ec", `cd "$0"; mkdir test.pki; new="openssl req -x509 -nodes -newkey rsa:2048"
+		$new -subj /CN=top -keyout top.key -out top.crt
+		$new -subj /C=NO/O=Example/CN=store -keyout test.pki/ca.key -out test.pki/ca.crt -CA top.crt -CAkey top.key`, s.directory)
+	s.fails("set package to a release archive")
+	// The layout of make-archive, which would need a build of its own.
+	run(t, "sh", "-ec", `cd "$0"; install -D --strip "$1" tree/bin/kontiki; tar -c tree | gzip -1 >package`, s.directory, member.Subject(t).Binary)
+	s.apply()
+	contains(t, h.run("stat --format %U /proc/"+h.pid()), "kontiki")
+	s.holds(nil, h)
+
+	contains(t, member.Must(s.try("--issue", "ann o'b", "--browser")), "ann o'b.p12")
+	own := s.pki("clients/ann o'b")
+	contains(t, run(t, "curl", "--silent", "--show-error", "--noproxy", "*", "--cacert", s.pki("ca.crt"), "--cert-type", "P12",
+		"--cert", own+".p12", "--pass", run(t, "cat", own+".password"), endpoints(s.hosts)[0]+"/health"), `"health":"true"`)
+
+	pid := h.pid()
+	s.apply("--remove", "--delete-data")
+	if left := h.run("test ! -e /proc/" + pid + "; find /etc /usr/bin /usr/lib/systemd -name '*kontiki*'; ls /var/lib/kontiki"); left != "" {
+		t.Errorf("left behind:\n%s", left)
+	}
+}
