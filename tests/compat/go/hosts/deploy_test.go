@@ -3,6 +3,7 @@
 package hosts
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -28,19 +29,27 @@ type site struct {
 	hosts, retired []*host
 	// more has further lines of the inventory.
 	more string
+	// program deploys in place of the one under test. With a password, clients log in as the user ann.
+	program, password string
 }
 
 func newSite(t *testing.T, hosts []*host) *site {
 	return &site{t: t, directory: t.TempDir(), deb: makePackage(t), hosts: hosts}
 }
 
-func (s *site) try(flags ...string) (string, error) {
+// command writes the inventory, and returns the command line that deploys it.
+func (s *site) command(flags ...string) (string, []string) {
 	text := fmt.Sprintf("cluster: test\npackage: %s\nssh-options: [-F, %s]\nhosts:\n", s.deb, s.hosts[0].sshConfig)
 	for i, h := range s.hosts {
 		text += fmt.Sprintf("- {name: m%d, address: %s, retired: %v}\n", i, h.address, slices.Contains(s.retired, h))
 	}
 	write(s.directory+"/inventory.yaml", text+s.more)
-	out, err := try(member.Subject(s.t).Binary, append([]string{"deploy", s.directory + "/inventory.yaml"}, flags...)...)
+	return cmp.Or(s.program, member.Subject(s.t).Binary), append([]string{"deploy", s.directory + "/inventory.yaml"}, flags...)
+}
+
+func (s *site) try(flags ...string) (string, error) {
+	program, arguments := s.command(flags...)
+	out, err := try(program, arguments...)
 	s.t.Logf("deploy %v\n%s", flags, out)
 	return out, err
 }
@@ -84,7 +93,11 @@ func (s *site) connect(hosts ...*host) *clientv3.Client {
 	own := member.Must(tls.LoadX509KeyPair(s.pki("root.pem"), s.pki("root.pem")))
 	config := &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{own}}
 	config.RootCAs.AppendCertsFromPEM(member.Must(os.ReadFile(s.pki("ca.crt"))))
-	client := member.Must(clientv3.New(clientv3.Config{Endpoints: endpoints(hosts), TLS: config, Logger: zap.NewNop()}))
+	settings := clientv3.Config{Endpoints: endpoints(hosts), TLS: config, Logger: zap.NewNop()}
+	if s.password != "" {
+		settings.Username, settings.Password = "ann", s.password
+	}
+	client := member.Must(clientv3.New(settings))
 	s.t.Cleanup(func() { _ = client.Close() })
 	return client
 }
@@ -158,7 +171,7 @@ func (s *site) rejectsBadSettings() {
 	if after := pids(); !slices.Equal(before, after) {
 		s.t.Fatalf("a member was restarted: %v became %v", before, after)
 	}
-	// sshd has this port.
+	// The member cannot listen on this port.
 	bad.more = "settings: {listen-metrics-urls: 'http://127.0.0.1:22'}"
 	_, err := bad.try("--apply")
 	contains(s.t, fmt.Sprint(err), "m0: listen-metrics-urls: (default) -> http://127.0.0.1:22", "runs with its previous files")
@@ -211,10 +224,7 @@ func TestLifeOfACluster(t *testing.T) {
 		s.apply("--rejoin", "m1")
 	})...)
 
-	hosts[3].powerOff()
-	// Spares ssh its timeouts.
-	run(t, "ip", "route", "add", "unreachable", hosts[3].address)
-	defer run(t, "ip", "route", "delete", hosts[3].address)
+	hosts[3].lose()
 	s.fails("m3 cannot be reached")
 	_, err := s.try("--status")
 	contains(t, fmt.Sprint(err), "unreachable", "follower", "is not healthy")

@@ -133,6 +133,13 @@ func (h *host) powerOff() {
 	_ = h.systemd.Wait()
 }
 
+// lose powers the host off, and spares ssh its timeouts.
+func (h *host) lose() {
+	h.powerOff()
+	run(h.t, "ip", "route", "add", "unreachable", h.address)
+	h.t.Cleanup(func() { run(h.t, "ip", "route", "delete", h.address) })
+}
+
 // try runs a script as root on the host.
 func (h *host) try(script string) (string, error) {
 	return try("ssh", "-F", h.sshConfig, h.address, "sudo sh -ec '"+strings.ReplaceAll(script, "'", `'\''`)+"'")
