@@ -1,5 +1,8 @@
 //! Checks of new settings against a host and its data, made before any member stops. No I/O.
 
+use kontiki_engine::base::limits::QUOTA_BYTES_DEFAULT;
+use kontiki_node::config::{Kind, Value};
+
 use super::error::Error;
 use super::files::DROP_IN_PATH;
 use super::inventory::{Host, Inventory};
@@ -24,26 +27,30 @@ pub(super) fn limits(
         unit_settings(&report.text(DROP_IN_PATH)),
         inventory.config(host),
     );
-    for (name, limit, room) in [
+    let quota_default = QUOTA_BYTES_DEFAULT.unsigned_abs();
+    for (name, limit, default, room) in [
         (
             "quota-backend-bytes",
             new.limits.quota_bytes,
+            quota_default,
             QUOTA_ROOM_BYTES,
         ),
         (
             "memory-budget-bytes",
             new.memory_budget_bytes,
+            u64::MAX,
             MEMORY_ROOM_BYTES,
         ),
     ] {
-        let (before, needed) = (old.get(name), data_bytes + room);
-        let is_changed = before != inventory.settings_of(host).get(name);
-        let before = before
-            .and_then(|text| text.parse().ok())
-            .filter(|bytes| *bytes > 0);
+        let before = match old.get(name).map(|text| Value::parse(Kind::Uint, text)) {
+            None | Some(Ok(Value::Uint(0))) => default,
+            Some(Ok(Value::Uint(bytes))) => bytes,
+            // A negative quota is unlimited.
+            Some(_) => u64::MAX,
+        };
+        let needed = before.min(data_bytes + room);
         if let Some(limit) = limit
-            && is_changed
-            && limit < needed.min(before.unwrap_or(u64::MAX))
+            && limit < needed
         {
             return Err(Error::Limit {
                 host: host.name.clone(),

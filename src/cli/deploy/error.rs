@@ -71,7 +71,7 @@ pub(crate) enum Error {
     #[error("gave up on {0}: {1}\nSee `journalctl -u kontiki` there, and run the command again")]
     Late(String, ClientError),
     #[error(
-        "settings of {host}: with {name} at {limit}, writes would fail; set at least {needed} bytes"
+        "settings of {host}: with {name} at {limit}, writes could fail; set at least {needed} bytes"
     )]
     Limit {
         host: String,

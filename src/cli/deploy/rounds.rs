@@ -157,6 +157,7 @@ fn facts_of<'a>(states: &[State<'a>]) -> Vec<(&'a Host, Facts)> {
 
 /// Prints the old and new values of each member, and checks the new ones.
 fn review(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
+    let serving = states.iter().filter(|state| state.facts.serves);
     let statuses = states.iter().filter_map(|state| state.status.as_ref());
     let data_bytes = statuses.map(|status| status.db_size.unsigned_abs()).max();
     for state in states.iter().filter(|state| !state.host.retired) {
@@ -165,13 +166,19 @@ fn review(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
                 say!("{}: {line}", state.host.name);
             }
         }
+        // A new host may take the limits of a member, also if the cluster is full.
+        let deployed = serving
+            .clone()
+            .next()
+            .filter(|_| !state.facts.has_data)
+            .unwrap_or(state);
         checks::limits(
             inventory,
             state.host,
-            &state.report,
+            &deployed.report,
             data_bytes.unwrap_or(0),
         )?;
-        for serving in states.iter().filter(|state| state.facts.serves) {
+        for serving in serving.clone() {
             checks::prefixes(inventory, state.host, &serving.report)?;
         }
     }

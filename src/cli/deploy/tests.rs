@@ -426,6 +426,7 @@ fn limits_leave_room() {
             true,
         ),
         ("", "", 3 << 30, true),
+        ("", "quota-backend-bytes: 3e9", 5 << 30, true),
     ] {
         let report = deployed(pki.path(), &format!("settings: {{{old}}}"));
         let inventory = single(&format!("settings: {{{new}}}"));

@@ -161,7 +161,7 @@ func (s *site) rejectsBadSettings() {
 	}
 	bad, before := *s, pids()
 	for setting, reason := range map[string]string{
-		"quota-backend-bytes: 8":                "writes would fail",
+		"quota-backend-bytes: 8":                "writes could fail",
 		"shard-prefixes: a/":                    "cannot change",
 		"audit-log: /var/log/kontiki/audit.log": "cannot write the file",
 	} {
