@@ -6,6 +6,7 @@ use kontiki_node::config::{Kind, Value};
 use super::error::Error;
 use super::files::DROP_IN_PATH;
 use super::inventory::{Host, Inventory};
+use super::plan::Facts;
 use super::report::{Report, unit_settings};
 use super::ssh::quote;
 
@@ -66,11 +67,29 @@ pub(super) fn limits(
 /// Rejects other shard prefixes than the data has. As for a member, the setting may be left out.
 pub(super) fn prefixes(inventory: &Inventory, host: &Host, report: &Report) -> Result<(), Error> {
     let wanted = inventory.config(host).placement.prefixes;
-    match report.prefixes() {
+    match report.identity().map(|identity| identity.prefixes) {
         Some(found) if !wanted.is_empty() && wanted.texts() != found => {
             Err(Error::Prefixes(host.name.clone(), found.join(",")))
         }
         _ => Ok(()),
+    }
+}
+
+/// Rejects hosts of two clusters. After a recovery, lost hosts may return with a majority of the old cluster.
+pub(super) fn one_cluster(
+    hosts: &[(&Host, Facts, &Report)],
+    rejoin: Option<&str>,
+) -> Result<(), Error> {
+    let mut known = hosts
+        .iter()
+        .filter_map(|(host, facts, report)| Some((host, facts.serves, report.identity()?.cluster)));
+    let Some((first, _, id)) = known.clone().find(|(_, serves, _)| *serves) else {
+        return Ok(());
+    };
+    let keeps_data = |host: &Host| !host.retired && rejoin != Some(&host.name);
+    match known.find(|(host, serves, cluster)| *cluster != id && (*serves || keeps_data(host))) {
+        Some((other, ..)) => Err(Error::TwoClusters(first.name.clone(), other.name.clone())),
+        None => Ok(()),
     }
 }
 

@@ -123,6 +123,10 @@ pub(crate) enum Error {
     NoCertificates(PathBuf),
     #[error("--browser needs a working openssl on this machine: {0}")]
     Openssl(io::Error),
+    #[error(
+        "{0} and {1} have the data of different clusters; stop the members that have missed a restore or recovery, and retire them or --rejoin one at a time"
+    )]
+    TwoClusters(String, String),
 }
 
 impl Error {

@@ -201,6 +201,7 @@ fn deploy(
 fn print_status(deployment: &Deployment) -> Result<(), Error> {
     let states = deployment.survey()?;
     survey::print_table(&states);
+    rounds::check_one_cluster(&states, None)?;
     let mut members = states.iter().filter(|state| !state.host.retired);
     match members.find(|state| state.health != Health::Healthy) {
         Some(state) => Err(Error::Unhealthy(state.host.name.clone())),

@@ -11,6 +11,14 @@ use super::inventory::Settings;
 #[derive(Default)]
 pub(super) struct Report(pub(super) String);
 
+/// Fields of the file `identity` in a data directory.
+#[derive(serde::Deserialize)]
+pub(super) struct Identity {
+    pub(super) cluster: String,
+    #[serde(default)]
+    pub(super) prefixes: Vec<String>,
+}
+
 impl Report {
     pub(super) fn has(&self, fact: &str) -> bool {
         self.0.lines().any(|line| line == fact)
@@ -31,15 +39,9 @@ impl Report {
         self.values(path).flat_map(|line| [line, "\n"]).collect()
     }
 
-    /// Returns the shard prefixes of the host's data, if its identity file is readable.
-    pub(super) fn prefixes(&self) -> Option<Vec<String>> {
-        #[derive(serde::Deserialize)]
-        struct Identity {
-            #[serde(default)]
-            prefixes: Vec<String>,
-        }
-        let identity: Identity = serde_json::from_str(self.value("identity")?).ok()?;
-        Some(identity.prefixes)
+    /// Returns the identity of the host's data, if that file is readable.
+    pub(super) fn identity(&self) -> Option<Identity> {
+        serde_json::from_str(self.value("identity")?).ok()
     }
 
     fn values<'a>(&'a self, fact: &str) -> impl Iterator<Item = &'a str> {

@@ -24,6 +24,7 @@ pub(super) fn converge<'a>(
         let states = deployment.survey()?;
         survey::print_table(&states);
         if !arguments.remove {
+            check_one_cluster(&states, arguments.rejoin.as_deref())?;
             review(deployment.inventory, &states)?;
         }
         let plan = Plan::new(
@@ -183,6 +184,13 @@ fn review(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+pub(super) fn check_one_cluster(states: &[State], rejoin: Option<&str>) -> Result<(), Error> {
+    let hosts = states
+        .iter()
+        .map(|state| (state.host, state.facts, &state.report));
+    checks::one_cluster(&hosts.collect::<Vec<_>>(), rejoin)
 }
 
 fn check_reachable(states: &[State]) -> Result<(), Error> {

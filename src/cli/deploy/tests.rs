@@ -352,6 +352,35 @@ fn recovery_needs_a_loss() {
     recover(&["other staged", "", ""], "Unfinished(a)");
 }
 
+/// Goal: two clusters that both serve never pass for one, and a stopped host of another cluster must leave or rejoin.
+#[test]
+fn second_cluster_is_rejected() {
+    for (id, serves, retired, rejoin, is_valid) in [
+        (1, true, false, None, true),
+        (2, true, false, Some("b"), false),
+        (2, true, true, None, false),
+        (2, false, false, None, false),
+        (2, false, false, Some("b"), true),
+        (2, false, true, None, true),
+    ] {
+        let hosts = single(&format!(
+            "- {{name: b, address: 127.0.0.2, retired: {retired}}}"
+        ))
+        .hosts;
+        let reports = [1, id].map(|id| Report(format!(r#"identity {{"cluster":"{id}"}}"#)));
+        let facts = [true, serves].map(|serves| Facts {
+            serves,
+            ..Facts::default()
+        });
+        let states = [0, 1].map(|index| (&hosts[index], facts[index], &reports[index]));
+        assert_eq!(
+            checks::one_cluster(&states, rejoin).is_ok(),
+            is_valid,
+            "{id} {serves} {retired} {rejoin:?}"
+        );
+    }
+}
+
 fn single(more: &str) -> Inventory {
     read(&format!("- {{name: a, address: 127.0.0.1}}\n{more}")).unwrap()
 }
