@@ -69,10 +69,25 @@ func TestOperationsOfTheManual(t *testing.T) {
 		keys = append(keys, s.underWrites("checked/"+name, s.hosts, action)...)
 	}
 
+	// The checks of the keys below also show that the benchmark has removed its own.
+	step("benchmark", func() {
+		contains(t, sh(`"${KONTIKI_LOAD_BIN:?}" put --rate 100 --duration 5s --clean`), hosts[0].address, "p99")
+	})
 	step("bad-setting", s.rejectsBadSettings)
 	step("upgrade", func() {
 		s.deb = current
 		contains(t, s.once(), "m0: package: ")
+	})
+	// After the upgrade, because members of b7585e21 cannot change their timeouts while they run.
+	step("tune", func() {
+		isSet := regexp.MustCompile(`\bset\b`).MatchString
+		before := sh("kontiki timeouts show")
+		// The restarts have reset the measurements.
+		sh(`"$KONTIKI_LOAD_BIN" put --rate 200 --duration 15s --clean`)
+		t.Log(sh("kontiki tune --apply"))
+		if after := sh("kontiki timeouts show"); isSet(before) || !isSet(after) {
+			t.Fatalf("the timeouts were\n%s\nand are\n%s", before, after)
+		}
 	})
 
 	const leaked = "ETCDCTL_CERT=leaked.pem ETCDCTL_KEY=leaked.pem kontiki ctl get key"
