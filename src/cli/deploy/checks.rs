@@ -80,14 +80,15 @@ pub(super) fn one_cluster(
     hosts: &[(&Host, Facts, &Report)],
     rejoin: Option<&str>,
 ) -> Result<(), Error> {
+    let keeps_data = |host: &Host| !host.retired && rejoin != Some(&host.name);
     let mut known = hosts
         .iter()
-        .filter_map(|(host, facts, report)| Some((host, facts.serves, report.identity()?.cluster)));
-    let Some((first, _, id)) = known.clone().find(|(_, serves, _)| *serves) else {
+        .filter(|(host, facts, _)| facts.serves || keeps_data(host))
+        .filter_map(|(host, _, report)| Some((host, report.identity()?.cluster)));
+    let Some((first, id)) = known.next() else {
         return Ok(());
     };
-    let keeps_data = |host: &Host| !host.retired && rejoin != Some(&host.name);
-    match known.find(|(host, serves, cluster)| *cluster != id && (*serves || keeps_data(host))) {
+    match known.find(|(_, cluster)| *cluster != id) {
         Some((other, ..)) => Err(Error::TwoClusters(first.name.clone(), other.name.clone())),
         None => Ok(()),
     }

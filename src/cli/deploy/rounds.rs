@@ -65,7 +65,11 @@ pub(super) fn replace_cluster(
     let members = deployment.cluster.members();
     check_listed(&hosts, members.as_deref().unwrap_or_default())?;
     let plan = match &arguments.recover {
-        Some(name) => Plan::recover(&hosts, name, members.is_ok())?,
+        Some(name) => {
+            // The longer log of an earlier cluster would pass for the newer log.
+            check_one_cluster(&states, None)?;
+            Plan::recover(&hosts, name, members.is_ok())?
+        }
         None => Plan::restore(&hosts),
     };
     match (&arguments.recover, plan.steps.is_empty()) {

@@ -368,16 +368,18 @@ fn second_cluster_is_rejected() {
         ))
         .hosts;
         let reports = [1, id].map(|id| Report(format!(r#"identity {{"cluster":"{id}"}}"#)));
-        let facts = [true, serves].map(|serves| Facts {
-            serves,
-            ..Facts::default()
-        });
-        let states = [0, 1].map(|index| (&hosts[index], facts[index], &reports[index]));
-        assert_eq!(
-            checks::one_cluster(&states, rejoin).is_ok(),
-            is_valid,
-            "{id} {serves} {retired} {rejoin:?}"
-        );
+        for first_serves in [true, false] {
+            let facts = [first_serves, serves].map(|serves| Facts {
+                serves,
+                ..Facts::default()
+            });
+            let states = [0, 1].map(|index| (&hosts[index], facts[index], &reports[index]));
+            assert_eq!(
+                checks::one_cluster(&states, rejoin).is_ok(),
+                is_valid,
+                "{first_serves} {id} {serves} {retired} {rejoin:?}"
+            );
+        }
     }
 }
 
