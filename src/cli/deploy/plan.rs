@@ -157,7 +157,12 @@ impl<'a> Plan<'a> {
         }
         let mut survivors = hosts.to_vec();
         survivors.retain(|(host, facts)| !host.retired && facts.has_data);
-        if 2 * survivors.len() > hosts.len() {
+        // A retired host and its replacement count as one member.
+        let retired = hosts.iter().filter(|(host, _)| host.retired);
+        let new = hosts
+            .iter()
+            .filter(|(host, facts)| !host.retired && !facts.has_data && !facts.has_started);
+        if 2 * survivors.len() > hosts.len() - retired.count().min(new.count()) {
             return Err(Error::MajorityHasData);
         }
         let survivor = survivors.iter().find(|(host, _)| host.name == name);

@@ -347,6 +347,11 @@ fn recovery_needs_a_loss() {
     recover(&["data", "voter retired", "voter retired"], "");
     recover(&["data serves", "", ""], "");
     recover(&["data", "data running", "retired"], "MajorityHasData");
+    recover(&["data", "data", "retired", ""], "MajorityHasData");
+    recover(
+        &["data", "retired", ""],
+        &format!("a: Install Stop CompareLogs Stage {ACTIVATE}"),
+    );
     recover(&["started", "data", "retired"], "NoLog(a)");
     recover(&["data", "staged", "retired"], "Unfinished(b)");
     recover(&["other staged", "", ""], "Unfinished(a)");
