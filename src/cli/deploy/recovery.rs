@@ -82,11 +82,10 @@ impl Deployment<'_> {
             if facts.has_data && !host.retired && host.name != chosen.name {
                 let other = read(host)
                     .map_err(|error| Error::Uncompared(host.name.clone(), error.into()))?;
-                let pairs = || other.iter().zip(&own);
-                if other != own && pairs().all(|(other, own)| other >= own) {
+                if is_newer(&other, &own) {
                     return Err(Error::NewerLog(host.name.clone()));
                 }
-                if pairs().any(|(other, own)| other > own) {
+                if exceeds(&other, &own) {
                     say!(
                         "      Warning: {} may have writes that {} lacks",
                         host.name,
@@ -155,10 +154,33 @@ impl Deployment<'_> {
     }
 }
 
-/// Returns the last index, the commit index and the term of each shard, from the output of `kontiki verify`.
-fn log_ends(report: &str) -> Option<Vec<u64>> {
+/// Last index, commit index and term of a shard.
+type LogEnd = [u64; 3];
+
+/// Returns the end of each shard's log, from the output of `kontiki verify`.
+fn log_ends(report: &str) -> Option<Vec<LogEnd>> {
     let lines = report.lines().filter(|line| line.starts_with("log "));
     let words = lines.flat_map(|line| line.split([' ', ',']));
     let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
-    (!numbers.is_empty()).then_some(numbers)
+    let (ends, rest) = numbers.as_chunks();
+    (!ends.is_empty() && rest.is_empty()).then(|| ends.to_vec())
+}
+
+/// Returns whether `a` is the better source. Never true in both directions.
+pub(super) fn is_newer(a: &[LogEnd], b: &[LogEnd]) -> bool {
+    // Lost elections also raise a term, so missing committed entries decide first.
+    let commits_beyond = |a: &[LogEnd], b: &[LogEnd]| {
+        a.iter()
+            .zip(b)
+            .any(|([_, commit, _], [last, ..])| commit > last)
+    };
+    !commits_beyond(b, a) && (commits_beyond(a, b) || exceeds(a, b) && !exceeds(b, a))
+}
+
+/// Returns whether any index or term of `a` is higher than that of `b`.
+fn exceeds(a: &[LogEnd], b: &[LogEnd]) -> bool {
+    a.iter()
+        .flatten()
+        .zip(b.iter().flatten())
+        .any(|(a, b)| a > b)
 }

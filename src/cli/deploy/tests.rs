@@ -357,6 +357,20 @@ fn recovery_needs_a_loss() {
     recover(&["other staged", "", ""], "Unfinished(a)");
 }
 
+/// Goal: neither a higher term nor a longer log in another shard outweighs committed entries.
+#[test]
+fn committed_entries_decide_the_survivor() {
+    for (a, b, expected) in [
+        ([[9, 8, 2], [5, 5, 2]], [[8, 8, 2], [5, 5, 2]], true),
+        ([[90, 90, 2], [5, 5, 2]], [[8, 8, 7], [5, 5, 2]], true),
+        ([[90, 90, 2], [5, 4, 2]], [[8, 8, 2], [6, 5, 2]], true),
+        ([[9, 9, 2], [5, 5, 2]], [[8, 8, 2], [6, 6, 2]], false),
+    ] {
+        assert_eq!(recovery::is_newer(&a, &b), expected, "{a:?} {b:?}");
+        assert!(!recovery::is_newer(&b, &a) && !recovery::is_newer(&a, &a));
+    }
+}
+
 /// Goal: two clusters that both serve never pass for one, and a stopped host of another cluster must leave or rejoin.
 #[test]
 fn second_cluster_is_rejected() {
