@@ -98,7 +98,7 @@ pub(crate) enum Error {
     )]
     NoBackup(PathBuf),
     #[error(
-        "a --restore or --recover was interrupted on {0}; repeat that command. To abandon it, remove /var/lib/kontiki/deploy-staged there"
+        "a --restore or --recover was interrupted on {0}; repeat that command. To abandon it, remove /var/lib/kontiki/deploy-staged there, and on each host without data rename the newest data-until-TIME to data"
     )]
     Unfinished(String),
     #[error(

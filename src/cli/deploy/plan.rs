@@ -131,9 +131,13 @@ impl<'a> Plan<'a> {
         let mut plan = Plan::default();
         let mut members = hosts.iter().filter(|(host, _)| !host.retired);
         if staged(hosts).is_some() || !members.clone().any(|(_, facts)| facts.is_restored) {
-            let (first, _) = staged(hosts)
+            let (first, facts) = staged(hosts)
                 .or(members.next())
                 .expect("an inventory has a member");
+            // The check runs as the user of the package.
+            if facts.is_installed {
+                plan.push(first, &[Check]);
+            }
             plan.push(first, &[Install, Preflight, Stage]);
             plan.replace_cluster(hosts, first);
         }

@@ -322,7 +322,7 @@ fn restore_continues() {
     check(
         &[WELL, "", "data retired"],
         "--restore f",
-        &format!("a: {stage} c: SetAside a: {ACTIVATE}"),
+        &format!("a: Check {stage} c: SetAside a: {ACTIVATE}"),
     );
     check(
         &["data", "staged"],
