@@ -101,8 +101,13 @@ impl Authority {
         let blocks = blocks(&pem);
         let certificate = certificate_for(&blocks, &key).ok_or_else(|| invalid(Flaw::Mismatch))?;
         let issuer = issuer_of(&certificate, key).ok_or_else(|| invalid(Flaw::Subject))?;
+        let flaw = flaw_of(&certificate);
+        // A cluster whose CA has expired can still be surveyed and removed.
+        if let Some(flaw) = flaw.filter(|flaw| *flaw != Flaw::Dates) {
+            return Err(invalid(flaw));
+        }
         Ok(Authority {
-            flaw: flaw_of(&certificate),
+            flaw,
             pem,
             path,
             issuer,

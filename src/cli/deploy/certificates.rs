@@ -36,8 +36,8 @@ impl Certificates {
     pub(super) fn open(directory: &Path) -> Result<Certificates, Error> {
         // After the first certificate, a new authority would split the cluster.
         if !Certificates::exist(directory) {
-            Authority::create(directory, "peer-ca")?
-                .check_separate(&Authority::create(directory, "ca")?)?;
+            Authority::create(directory, "peer-ca")?;
+            Authority::create(directory, "ca")?;
         }
         let directory = directory.canonicalize().map_err(Error::file(directory))?;
         let stage = Stage::read(&directory)?;
@@ -46,6 +46,7 @@ impl Certificates {
             None => Authority::open(&directory, name),
         };
         let (users, peers) = (open("ca", Stage::Clients)?, open("peer-ca", Stage::Hosts)?);
+        peers.check_separate(&users)?;
         if stage.is_some() {
             users.save(&directory, "ca")?;
             peers.save(&directory, "peer-ca")?;
@@ -258,6 +259,30 @@ mod tests {
             (with_file("ca.key", &key), Flaw::Mismatch),
             (with_file("ca.crt", &key), Flaw::Secret),
         ] {
+            let error = Certificates::open(home.path()).err();
+            assert!(
+                matches!(error, Some(Error::Authority(_, flaw)) if flaw == expected),
+                "{error:?}"
+            );
+        }
+    }
+
+    /// Goal: a CA that replaces the CA of a dry run is checked too.
+    #[test]
+    fn replaced_authority_is_checked() {
+        let (home, leaf) = (
+            tempfile::tempdir().unwrap(),
+            own_authority(|ca| ca.is_ca = IsCa::NoCa),
+        );
+        deployed(home.path());
+        for (source, expected) in [(&home, Flaw::Shared), (&leaf, Flaw::NoAuthority)] {
+            for name in ["ca.crt", "ca.key"] {
+                fs::copy(
+                    source.path().join(name),
+                    home.path().join(format!("peer-{name}")),
+                )
+                .unwrap();
+            }
             let error = Certificates::open(home.path()).err();
             assert!(
                 matches!(error, Some(Error::Authority(_, flaw)) if flaw == expected),
