@@ -29,6 +29,12 @@ fail() {
     exit 1
 }
 
+# A call outlives its ssh connection, so a repeated command must wait for it.
+lock=/run/kontiki-deploy.lock
+(umask 077 && touch $lock)
+exec 9<$lock
+flock --wait 120 9 || fail "a step of another kontiki deploy still holds $lock; wait until it exits"
+
 # survey [SCHEDULE]: prints one fact a line, and changes nothing.
 survey() {
     [ -d /run/systemd/system ] || fail "this host needs systemd"

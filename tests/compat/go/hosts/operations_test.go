@@ -136,7 +136,10 @@ func TestOperationsWithTwoSurvivors(t *testing.T) {
 	s := newSite(t, hosts)
 	s.more = "settings: {shard-prefixes: a/}"
 	contains(t, s.once(), "4 members tolerate no more failures than 3")
-	hosts[0].run("systemctl stop kontiki")
+	// The survey waits for a step that an interrupted run has left behind.
+	hosts[0].run("exec 9</run/kontiki-deploy.lock; flock 9; (sleep 3; systemctl stop kontiki) >/dev/null 2>&1 &")
+	status, _ := s.try("--status")
+	contains(t, status, "stopped", "m0 is not healthy")
 	for _, key := range []string{"a/key", "key"} {
 		member.Must(s.connect(hosts[1]).Put(t.Context(), key, "newest"))
 	}
