@@ -54,8 +54,7 @@ func TestOperationsOfTheManual(t *testing.T) {
 	hosts := bootHosts(t, 5)
 	s := newSite(t, hosts[:3])
 	current := s.deb
-	path := member.Must(exec.Command(deployTools+"make-deb", released, t.TempDir()).Output())
-	s.program, s.deb = released, strings.TrimSpace(string(path))
+	s.program, s.deb = released, packageOf(t, released)
 	s.apply()
 	s.program = ""
 	printed := s.once()

@@ -3,13 +3,21 @@
 package hosts
 
 import (
+	"os"
+	"os/exec"
+	"strings"
 	"testing"
 
 	"kontiki/tests/member"
 )
 
-func makePackage(t *testing.T) string {
-	return run(t, deployTools+"make-deb", member.Subject(t).Binary, t.TempDir())
+func makePackage(t *testing.T) string { return packageOf(t, member.Subject(t).Binary) }
+
+// packageOf returns the path of a new package. Warnings of the packaging tools go to standard error.
+func packageOf(t *testing.T, program string) string {
+	command := exec.Command(deployTools+"make-deb", program, t.TempDir())
+	command.Stderr = os.Stderr
+	return strings.TrimSpace(string(member.Must(command.Output())))
 }
 
 // TestPackageUnderSystemd: the unit starts a member and restarts it after kill -9. The removal stops it and leaves only the data.
