@@ -20,7 +20,7 @@ const LOCAL_ROUND_TRIP_MS: f64 = 5.0;
 pub const HEARTBEATS_PER_TIMEOUT: u64 = 10;
 /// Linux resends a lost TCP segment after the round trip plus this time. Later heartbeats may wait behind it.
 pub const RETRANSMISSION_MS_DEFAULT: u64 = 200;
-/// The same time on connections between members, where the kernel lets a program choose.
+/// Retransmission timeout on connections between members, where the kernel lets a program choose.
 pub const RETRANSMISSION_MS_SHORT: u64 = 20;
 /// Allowance for the heartbeat interval before that loss, and for the way of the copy.
 const RETRANSMISSION_ROUND_TRIPS: f64 = 5.0;

@@ -71,7 +71,7 @@ pub struct Progress {
     pub has_responded: bool,
     /// Sending time of the newest heartbeat that it answered, on the leader's clock; zero for none.
     pub(super) heartbeat_answered: Instant,
-    /// The same time for the responses that count towards a lease.
+    /// Sending time of the newest answered heartbeat that counts towards a lease.
     pub heartbeat_acked: Instant,
     /// Commit index that was last sent to it.
     pub sent_commit: Index,

@@ -56,7 +56,7 @@ pub(crate) struct Group {
     held: Held,
     /// Number of changes of the members when `held` was last reset.
     held_for: u64,
-    /// That number when consensus last got its timeouts and priorities.
+    /// Number of those changes when consensus last got its timeouts and priorities.
     timing_for: Option<u64>,
     pub(crate) preference: Preference,
     /// Digest of the leader, at an index that is not committed here yet.

@@ -39,6 +39,8 @@ const FIRST_CHECKPOINT_MS_MIN: u64 = 1_000;
 /// Grace periods that the previous term must have lasted for a new leader to grant another. Otherwise they could add more
 /// time than checkpoints take away.
 const GRACES_PER_TERM_MIN: u64 = 8;
+/// Shortest time without a leader that is added to remaining times. Clients may have backed off for as long.
+const OUTAGE_MS_MIN: u64 = 10_000;
 
 /// Timers of a leader.
 #[derive(Debug, Default)]
@@ -235,7 +237,8 @@ impl LeaseTimers {
             .term
             .and_then(|(_, began_ms)| self.lost_ms.checked_sub(began_ms));
         let leaderless_ms = previous_term_ms.map_or(0, |_| since_ms.saturating_sub(self.lost_ms));
-        let mut grace_seconds = (leaderless_ms / 1_000).cast_signed();
+        let outage_ms = Some(leaderless_ms).filter(|ms| *ms >= OUTAGE_MS_MIN);
+        let mut grace_seconds = outage_ms.map_or(0, |ms| (ms / 1_000).cast_signed());
         let previous_term_ms = previous_term_ms
             .filter(|_| times.follow_elections)
             .unwrap_or(u64::MAX);
