@@ -20,7 +20,7 @@ use crate::output::say;
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Set the advised timeouts for the whole cluster, as `kontiki timeouts set` does
-    #[arg(long)]
+    #[arg(long, conflicts_with = "prove")]
     apply: bool,
     #[command(flatten)]
     experiment: prove::Experiment,

@@ -118,11 +118,20 @@ pub(crate) fn command_line() -> Vec<String> {
 }
 
 fn without_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
+    const SECRET_FLAGS: [&str; 4] = ["--password", "--ssh", "--fault-command", "--heal-command"];
     let mut shown: Vec<String> = Vec::new();
     for mut word in arguments {
         let secret_at = match shown.last().map(String::as_str) {
-            Some("--password") => Some(0),
-            _ if word.starts_with("--password=") => Some("--password=".len()),
+            Some(flag)
+                if SECRET_FLAGS.contains(&flag) && (flag != "--ssh" || !word.starts_with("--")) =>
+            {
+                Some(0)
+            }
+            _ if let Some((flag, _)) = word.split_once('=')
+                && SECRET_FLAGS.contains(&flag) =>
+            {
+                Some(flag.len() + 1)
+            }
             flag if flag == Some("--user") || word.starts_with("--user=") => {
                 word.find(':').map(|colon| colon + 1)
             }
@@ -167,11 +176,11 @@ mod tests {
     /// Goal: no form of a password reaches a result, and other values stay.
     #[test]
     fn hides_passwords() {
-        let line = "--user a:b:c --user=a:b --user a --password x --password=x=y --endpoints h:1";
+        let line = "--user a:b:c --user=a:b --user a --password x --password=x=y --heal-command x --ssh=x --ssh --endpoints h:1";
         let shown = super::without_passwords(line.split(' ').map(str::to_owned));
         assert_eq!(
             shown.join(" "),
-            "--user a:*** --user=a:*** --user a --password *** --password=*** --endpoints h:1"
+            "--user a:*** --user=a:*** --user a --password *** --password=*** --heal-command *** --ssh=*** --ssh --endpoints h:1"
         );
     }
 }

@@ -317,6 +317,10 @@ impl LoadArguments {
                 "--prefix must not be empty, so that the load touches no other keys".into(),
             );
         }
+        if self.keys.clean && !workload.keys.prefix.contains("kontiki-load") {
+            return Err("--clean deletes all numbered keys under the prefix, so --prefix must contain kontiki-load; \
+                otherwise run `kontiki-load clean` afterwards".into());
+        }
         let in_flight =
             shape
                 .clients

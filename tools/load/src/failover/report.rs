@@ -28,7 +28,7 @@ type Figure = (&'static str, bool, fn(&Trial) -> Option<u64>);
 
 /// Reported times, the most important first.
 const FIGURES: [Figure; 5] = [
-    ("first put", true, |trial| trial.first_put_ns),
+    ("first put", true, first_put_ns),
     ("first linearizable read", false, |trial| {
         trial.first_read_ns
     }),
@@ -263,9 +263,17 @@ pub(super) fn sweep_rows(
     rows.collect()
 }
 
+/// Returns the time to the first put. A fault by a command begins at an unknown moment, so the last put before it counts.
+fn first_put_ns(trial: &Trial) -> Option<u64> {
+    match trial.command_ns {
+        Some(_) => trial.first_put_ns.and(trial.longest_gap_ns),
+        None => trial.first_put_ns,
+    }
+}
+
 /// Table and charts of the time to the first put, for each pair of settings.
 fn grid(found: &Failovers) -> Vec<Block> {
-    let rows = sweep_rows(found, |trial| trial.first_put_ns);
+    let rows = sweep_rows(found, first_put_ns);
     let table = Table::of(&rows)
         .name("heartbeat", |((both, _), _)| {
             format!("{} ms", both.heartbeat_ms)

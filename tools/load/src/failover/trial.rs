@@ -205,6 +205,12 @@ impl<'a> Trials<'a> {
         cluster.prepare_fault(member, trial.fault)?;
         let is_running = matches!(cluster, Subject::Running(..));
         if is_running {
+            // A login takes time, and a second fault would cost the quorum.
+            served(&everywhere, clock.now_ns(), SERVE_TIME_MAX)
+                .ok_or_else(|| silent("before the fault"))?;
+            if cluster.wait_agreed()?.leader() != Some(leader) {
+                return Err("the leader changed just before the fault; raise --before, or the election timeout".into());
+            }
             check_stop(self.stop)?;
         }
         let before_ns = clock.now_ns();

@@ -157,7 +157,9 @@ impl RunSpec {
                 *keys
             }
         };
-        *keys = deletions.min(KEYS_TO_DELETE_MAX).max(*keys);
+        if self.workload.fill {
+            *keys = deletions.min(KEYS_TO_DELETE_MAX).max(*keys);
+        }
         spec
     }
 
