@@ -24,7 +24,10 @@ function delays(state) {
     [`election timeout (${state.timeout_source})`, 3, state.adapted_election_ms],
   ];
   if (state.adapted_election_ms !== state.election_ms) limits.push(["--election-timeout", 5, state.election_ms]);
-  const longest = Math.max(...limits.map(([, , ms]) => ms), ...[...links, ...disks].flatMap(({ ms }) => ms.map(Number)));
+  const longest = Math.max(
+    ...limits.map(([, , ms]) => ms),
+    ...[...links, ...disks].flatMap(({ ms }) => ms.map(Number)),
+  );
   const powerMax = Math.max(POWER_MAX, Math.log10(longest)) + 0.4;
   /** @param {number | null} ms A quantile beyond the last bucket is null. */
   const x = (ms) =>
