@@ -259,10 +259,11 @@ func watchSteps() []step {
 	fragmented := prefix()
 	fragmented.Fragment = true
 	add("fragment-of-small", creates(fragmented), commits(opSet("a", "1"), opSet("ab", "1")))
-	// Three deletions with previous values exceed one message.
+	// Three deletions with previous values exceed one message. Such a revision is read at the client's pace, so the
+	// event of the fence may overtake its first response.
 	large := []move{puts("a1", filled(1_000_000)), puts("a2", filled(1_000_000)), puts("a3", filled(1_000_000))}
-	add("fragment-not-wanted", append(large, creates(previous), deletes("a", "b"))...)
-	add("fragment-of-large", append(large, creates(&pb.WatchCreateRequest{Key: b("a"), RangeEnd: b("b"), PrevKv: true, Fragment: true}), deletes("a", "b"))...)
+	add("fragment-not-wanted", append(large, creates(previous), deletes("a", "b").awaiting(1))...)
+	add("fragment-of-large", append(large, creates(&pb.WatchCreateRequest{Key: b("a"), RangeEnd: b("b"), PrevKv: true, Fragment: true}), deletes("a", "b").awaiting(1))...)
 
 	// A server may learn of a write a moment after its response, so these await an event before they go on.
 	add("cancel", creates(key("a")), puts("a", "1").awaiting(1), cancels(0).awaiting(1), puts("a", "2"))
