@@ -12,10 +12,10 @@ use kontiki_etcd::api::method::{Method, Recipe, Shape};
 
 use super::backups::{Output, Running};
 use super::callers::Token;
-use super::edge::Share;
 use super::gateway::{Pieces, RequestBody};
 use super::grpc::{Assembler, PageFields};
 use super::large::LargeResponse;
+use super::memory::Share;
 use super::pages::{Pages, Reply};
 use super::recipes::Handle;
 use crate::io::mailbox::Receiver;

@@ -14,11 +14,9 @@ use std::task::Waker;
 use std::time::Duration;
 
 use kontiki_engine::base::limits::{
-    EDGE_BUFFERS_SHORT_DIVISOR, EDGE_CONNECTION_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX,
-    EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_HTTP1_BYTES,
-    EDGE_OUTPUT_BYTES_MAX, EDGE_OUTPUT_BYTES_SHORT, EDGE_OVERLOAD_LOG_INTERVAL,
-    EDGE_SLOW_LOG_INTERVAL, EDGE_SPARE_FACTOR, EDGE_STREAMS_DEFAULT, EDGE_TLS_BYTES,
-    EDGE_URGENT_BYTES, EDGE_WRITE_RESPONSES_FACTOR, GRPC_OVERHEAD_BYTES,
+    EDGE_CONNECTION_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_CONNECTIONS_DEFAULT,
+    EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_HTTP1_BYTES, EDGE_OVERLOAD_LOG_INTERVAL,
+    EDGE_SLOW_LOG_INTERVAL, EDGE_STREAMS_DEFAULT, EDGE_TLS_BYTES, GRPC_OVERHEAD_BYTES,
     REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT,
 };
 use kontiki_engine::base::prng::Prng;
@@ -37,8 +35,7 @@ use super::busy::Samples;
 use super::callers::{CheckedTokens, SignedTokens};
 use super::counters::{EdgeCounters, Stages, count};
 use super::large::Turns;
-use super::memory::{Buffers, ClientMemory, Ledger};
-pub(super) use super::memory::{Held, Share};
+use super::memory::{Budget, ClientMemory, Held, Share, Urgency};
 use super::metrics::Metrics;
 use super::observer::{Observer, Source};
 use super::recipes::Recipes;
@@ -214,8 +211,7 @@ pub struct Edge {
     pub(super) form: FormLimits,
     pub(super) router: Rc<Router>,
     pub(super) clock: Rc<dyn Clock>,
-    pub(super) buffers: Buffers,
-    ledger: Ledger,
+    pub(super) budget: Rc<Budget>,
     pub(super) turns: Turns,
     pub(super) watches: Watches,
     pub(super) recipes: Recipes,
@@ -248,6 +244,8 @@ impl Edge {
         clock: Rc<dyn Clock>,
     ) -> Rc<Edge> {
         let seed = clock.wall().as_nanos() as u64;
+        let (memory, loads) = (Arc::clone(&config.memory), Arc::clone(&config.loads));
+        let budget = Budget::new(memory, config.held_bytes_max, router.core(), loads);
         Rc::new(Edge {
             identity,
             form: FormLimits {
@@ -257,6 +255,7 @@ impl Edge {
             },
             watches: Watches::new(
                 &router,
+                &budget,
                 Arc::clone(&config.demand),
                 config.prefixes.shard_count(),
                 seed,
@@ -269,12 +268,11 @@ impl Edge {
             rejections: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             expulsions: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             failed_logins: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
-            ledger: Ledger::new(Arc::clone(&config.memory)),
-            turns: Turns::new(&config),
+            turns: Turns::new(&budget, config.loads.core_count()),
             config,
             router,
             clock,
-            buffers: Buffers::default(),
+            budget,
             counters: Arc::default(),
             slow: RareLog::new(EDGE_SLOW_LOG_INTERVAL),
             overloads: RareLog::new(EDGE_OVERLOAD_LOG_INTERVAL),
@@ -397,62 +395,14 @@ impl Edge {
     pub fn held_bytes(&self) -> u64 {
         let shares = Share::ALL.iter().map(|(share, _)| *share);
         let of_calls = shares.filter(|share| !matches!(share, Share::Connections | Share::Buffers));
-        of_calls.map(|share| self.ledger.own_bytes(share)).sum()
-    }
-
-    /// Returns whether all calls together may hold `more` bytes in this share.
-    pub(super) fn has_room(&self, share: Share, more: u64) -> bool {
-        self.ledger.bytes(share) + more <= self.bytes_max(share)
-    }
-
-    /// Returns whether a use that can wait, or has not begun, may hold `more` bytes. The other shares count too.
-    pub(super) fn has_spare_room(&self, share: Share, more: u64) -> bool {
-        self.has_room(share, more)
-            && self.ledger.total_bytes() + more
-                <= EDGE_SPARE_FACTOR * self.bytes_max(Share::Connections)
-    }
-
-    /// Returns whether responses to applied writes may hold `more` bytes.
-    pub(super) fn has_room_after_write(&self, more: u64) -> bool {
-        self.ledger.bytes(Share::Writes) + more
-            <= EDGE_WRITE_RESPONSES_FACTOR * self.bytes_max(Share::Writes)
-    }
-
-    /// Returns whether a renewal or a probe may hold `more` bytes.
-    pub(super) fn has_reserve(&self, more: u64) -> bool {
-        self.ledger.bytes(Share::Calls) + more <= self.bytes_max(Share::Calls) + EDGE_URGENT_BYTES
-    }
-
-    /// Returns whether more than half of a share is in use.
-    pub(super) fn is_half_full(&self, share: Share) -> bool {
-        !self.has_room(share, self.bytes_max(share) / 2)
+        of_calls.map(|share| self.budget.own_bytes(share)).sum()
     }
 
     /// Returns the bytes that one connection may hold in a share: no more than half of it, if the largest request fits.
     pub(super) fn connection_bytes_max(&self, share: Share) -> u64 {
-        let half = self.bytes_max(share) / 2;
+        let half = self.budget.bytes_max(share) / 2;
         EDGE_CONNECTION_HELD_BYTES_MAX
             .min(half.max(self.message_size_bytes_max().saturating_mul(3)))
-    }
-
-    /// Returns the unsent bytes of a connection above which it writes no more. They are few while buffers are scarce.
-    pub(super) fn output_bytes_max(&self) -> usize {
-        let plenty = self.bytes_max(Share::Buffers) / EDGE_BUFFERS_SHORT_DIVISOR;
-        match self.ledger.bytes(Share::Buffers) <= plenty {
-            true => EDGE_OUTPUT_BYTES_MAX,
-            false => EDGE_OUTPUT_BYTES_SHORT,
-        }
-    }
-
-    /// Returns whether the buffers are within their share and its reserve for clients that read.
-    pub(super) fn has_buffer_reserve(&self) -> bool {
-        let share = self.bytes_max(Share::Buffers);
-        self.ledger.bytes(Share::Buffers) <= share + share / EDGE_BUFFERS_SHORT_DIVISOR
-    }
-
-    /// Returns whether stalled connections may be what keeps others from their buffers.
-    pub(super) fn lacks_buffers(&self) -> bool {
-        self.is_half_full(Share::Buffers)
     }
 
     /// Returns whether large reads wait for memory that stalled clients may hold.
@@ -460,21 +410,14 @@ impl Edge {
         self.turns.pages.is_contended() || self.v2.listings.is_contended()
     }
 
-    pub(super) fn bytes_max(&self, share: Share) -> u64 {
-        share.bytes_max(self.config.held_bytes_max)
-    }
-
-    /// Counts bytes that a call holds instead of others.
-    pub(super) fn account(&self, share: Share, before: u64, now: u64) {
-        if self.ledger.account(share, before, now) {
-            let cores = self.config.loads.core_count() as u64;
-            let percent =
-                |share| 100 * cores * self.ledger.own_bytes(share) / self.bytes_max(share).max(1);
-            let fullest = percent(Share::Watches)
-                .max(percent(Share::Listings))
-                .max(percent(Share::Writes));
-            self.config.loads.set_memory(self.router.core(), fullest);
+    /// Sets a booking if there is room. Otherwise counts a rejected request, and returns false.
+    pub(super) fn try_hold(&self, held: &Held, bytes: usize) -> bool {
+        let fits = held.try_set(bytes);
+        if !fits {
+            let reason = "HTTP requests and responses exceed their memory budget";
+            self.note_overload(reason, self.clock.now());
         }
+        fits
     }
 
     /// Counts a call that was refused for want of room, and logs the reason now and then.
@@ -485,8 +428,8 @@ impl Edge {
             tracing::warn!(
                 reason,
                 unlogged,
-                held_bytes = self.ledger.total_bytes(),
-                held_bytes_max = self.config.held_bytes_max,
+                held_bytes = self.budget.total_bytes(),
+                held_bytes_max = self.budget.held_bytes_max,
                 "rejected a client request: too many requests. Find the client that reads slowly or sends too much, \
                  or raise --memory-budget-bytes"
             );
@@ -667,7 +610,11 @@ impl Edge {
             self.note_rejected(address, &error);
             return None;
         }
-        if !self.has_spare_room(Share::Connections, EDGE_CONNECTION_BYTES as u64) {
+        if !self.budget.admits(
+            Share::Connections,
+            EDGE_CONNECTION_BYTES as u64,
+            Urgency::Low,
+        ) {
             let error = "client connections exceed their memory budget: raise --memory-budget-bytes, or find the \
                          client that leaks connections";
             self.note_rejected(address, error);
@@ -693,7 +640,7 @@ impl Edge {
             edge: Rc::clone(self),
             slot: self.connections.borrow_mut().insert(None),
             has_socket: false,
-            held: Held::new(self, Share::Connections),
+            held: self.budget.hold(Share::Connections),
         }
     }
 }
@@ -742,12 +689,12 @@ pub(super) struct Admission {
 impl Admission {
     /// Counts the buffers that the HTTP/1.1 library keeps.
     pub(super) fn count_http1(&mut self) {
-        self.held.force(self.held.bytes() + EDGE_HTTP1_BYTES);
+        self.held.add(EDGE_HTTP1_BYTES);
     }
 
     fn count_memory(&mut self, client: &Client) {
         let tls_bytes = if client.has_tls { EDGE_TLS_BYTES } else { 0 };
-        self.held.force(EDGE_CONNECTION_BYTES + tls_bytes);
+        self.held.set(EDGE_CONNECTION_BYTES + tls_bytes);
     }
 
     pub(super) fn has_socket(&self) -> bool {

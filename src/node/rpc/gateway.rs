@@ -20,8 +20,9 @@ use kontiki_etcd::api::status::{self, Code, Status};
 
 use self::exchange::Exchange;
 pub(super) use self::websocket::WebSocketCall;
-use super::edge::{Edge, Held, Share};
+use super::edge::Edge;
 use super::http::Page;
+use super::memory::{Held, Share};
 use super::pages::{PageRequest, Reply};
 use crate::io::pool::Pool;
 
@@ -39,7 +40,7 @@ pub(super) struct Pieces {
 /// Body of a request, within the budget of its core.
 pub(super) struct RequestBody {
     bytes: Result<Vec<u8>, Status>,
-    size_bytes_max: u64,
+    edge: Rc<Edge>,
     held: Held,
 }
 
@@ -47,8 +48,8 @@ impl RequestBody {
     pub(super) fn new(edge: &Rc<Edge>) -> RequestBody {
         RequestBody {
             bytes: Ok(Vec::new()),
-            size_bytes_max: body_size_bytes_max(edge),
-            held: Held::new(edge, Share::Calls),
+            edge: Rc::clone(edge),
+            held: edge.budget.hold(Share::Calls),
         }
     }
 
@@ -64,10 +65,10 @@ impl RequestBody {
     /// Adds received bytes. Returns false once the request is refused, and the rest is of no use.
     pub(super) fn push(&mut self, more: &[u8]) -> bool {
         if let Ok(bytes) = &mut self.bytes {
-            let size = bytes.len() + more.len();
-            if size as u64 > self.size_bytes_max {
-                self.bytes = Err(Status::message_too_large(size as u64, self.size_bytes_max));
-            } else if self.held.set(size) {
+            let (size, size_max) = (bytes.len() + more.len(), body_size_bytes_max(&self.edge));
+            if size as u64 > size_max {
+                self.bytes = Err(Status::message_too_large(size as u64, size_max));
+            } else if self.edge.try_hold(&self.held, size) {
                 bytes.extend_from_slice(more);
             } else {
                 self.bytes = Err(status::TOO_MANY_REQUESTS);

@@ -37,6 +37,7 @@ use super::counters::count;
 use super::edge::{Admission, Edge};
 use super::gateway::{self, WebSocketCall};
 use super::http::{self as rules, Refusal};
+use super::memory::Share;
 use super::pages::{PageRequest, Pages, Reply};
 use super::wire::Wire;
 
@@ -104,8 +105,8 @@ pub(super) async fn serve<IO>(
             if progress.count() != finished || progress.waits_for_server() {
                 (finished, quiet_since) = (progress.count(), now);
             }
-            let is_in_the_way =
-                progress.is_blocked.get() && (edge.lacks_buffers() || edge.has_waiting_readers());
+            let is_in_the_way = progress.is_blocked.get()
+                && (edge.budget.is_half_full(Share::Buffers) || edge.has_waiting_readers());
             if now.since(quiet_since) >= if is_in_the_way { short } else { idle } {
                 return Poll::Ready(None);
             }

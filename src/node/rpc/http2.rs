@@ -24,6 +24,7 @@ pub(super) use self::calls::server_settings;
 use self::calls::{Calls, MovingCalls};
 use super::Client;
 use super::edge::{Admission, Edge};
+use super::memory::Share;
 use super::wire::Wire;
 
 /// Longest time for which a connection reads nothing, so that its calls end and it can move to another core.
@@ -100,7 +101,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Moving<IO> {
     /// Serves the connection on this core, as [`super::serve_connection`] does.
     pub async fn resume(self, edge: Rc<Edge>) -> Option<Moving<IO>> {
         let calls = Calls::unpack(Rc::clone(&edge), self.calls, edge.clock.now());
-        let wire = Wire::resume(self.wire, Rc::clone(&edge), calls.client.has_tls);
+        let wire = Wire::resume(self.wire, &edge.budget, calls.client.has_tls);
         let admission = edge.admit_moved(&calls.client);
         Box::new(Http2::with_calls(wire, edge, admission, calls))
             .serve()
@@ -358,7 +359,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         if self.unsent_bytes() == 0 || self.wire.sent_total != self.drained.1 {
             self.drained = (self.now, self.wire.sent_total);
         }
-        let stall_ms = match self.edge.lacks_buffers() {
+        let stall_ms = match self.edge.budget.is_half_full(Share::Buffers) {
             true => EDGE_STALL_MS_SHORT,
             false => EDGE_STALL_MS_MAX,
         };

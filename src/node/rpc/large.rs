@@ -24,8 +24,8 @@ use kontiki_etcd::api::status::{self, Code, Status};
 
 use super::ask::ShardClient;
 use super::counters::count;
-use super::edge::{Edge, EdgeConfig};
-use super::memory::{Held, Share};
+use super::edge::Edge;
+use super::memory::{Budget, Held, Share, Urgency};
 use super::observer::Source;
 use super::room::{Permit, Room};
 
@@ -38,10 +38,10 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    pub(super) fn new(config: &EdgeConfig) -> Turns {
+    pub(super) fn new(budget: &Budget, core_count: usize) -> Turns {
         // The other half is for whole responses, which cannot wait.
-        let bytes = Share::Listings.bytes_max(config.held_bytes_max) / 2;
-        let bytes = bytes / config.loads.core_count().max(1) as u64;
+        let bytes = budget.bytes_max(Share::Listings) / 2;
+        let bytes = bytes / core_count.max(1) as u64;
         Turns {
             pages: Room::new(bytes.clamp(1, EDGE_CURSOR_PAGES_BYTES_MAX) as usize),
             pace: Room::new(1),
@@ -208,7 +208,7 @@ impl Sender {
     /// Rejects a read whose sorted keys take more than their whole share.
     fn check_sort(&self, bytes: usize) -> Result<(), Status> {
         let edge = &self.edge;
-        let bytes_max = edge.bytes_max(Share::Sorts);
+        let bytes_max = edge.budget.bytes_max(Share::Sorts);
         if bytes as u64 <= bytes_max {
             return Ok(());
         }
@@ -225,12 +225,12 @@ impl Sender {
     /// Waits for the memory of sorted keys. Other cores free it too, and wake no task of this one.
     async fn hold_sort(&self, bytes: usize) -> Held {
         let edge = &self.edge;
-        let bytes = edge.bytes_max(Share::Sorts).min(bytes as u64);
-        while bytes > 0 && !edge.has_spare_room(Share::Sorts, bytes) {
+        let bytes = edge.budget.bytes_max(Share::Sorts).min(bytes as u64);
+        while bytes > 0 && !edge.budget.admits(Share::Sorts, bytes, Urgency::Low) {
             edge.clock.sleep(EDGE_SORT_RETRY).await;
         }
-        let mut held = Held::new(edge, Share::Sorts);
-        held.force(bytes as usize);
+        let held = edge.budget.hold(Share::Sorts);
+        held.set(bytes as usize);
         held
     }
 

@@ -1,19 +1,21 @@
 //! Memory that clients make a member hold: its shares, their counts, and idle buffers.
 //!
 //! All cores draw on one budget. Each core counts exactly, and tells the others in steps, so that a small call touches no
-//! shared cache line for writing.
+//! shared cache line for writing. [`Budget::admits`] is the only test for room, and [`Held`] the only way to book bytes.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kontiki_engine::base::CoreId;
 use kontiki_engine::base::limits::{
-    EDGE_CONNECTIONS_BYTES_MIN, EDGE_HELD_STEP_BYTES, EDGE_IDLE_BUFFERS_MAX, EDGE_OUTPUT_BYTES_MAX,
-    EDGE_READ_BUFFER_BYTES,
+    EDGE_BUFFERS_SHORT_DIVISOR, EDGE_CONNECTIONS_BYTES_MIN, EDGE_HELD_STEP_BYTES,
+    EDGE_IDLE_BUFFERS_MAX, EDGE_OUTPUT_BYTES_MAX, EDGE_OUTPUT_BYTES_SHORT, EDGE_READ_BUFFER_BYTES,
+    EDGE_SPARE_FACTOR, EDGE_URGENT_BYTES, EDGE_WRITE_RESPONSES_FACTOR,
 };
 
-use super::edge::Edge;
+use super::spread::Loads;
 
 /// Share of the memory of clients. Each kind of use has its own, so that clients that read slowly leave room for all
 /// other calls.
@@ -51,18 +53,16 @@ impl Share {
         (Share::Connections, "connections"),
         (Share::Buffers, "buffers"),
     ];
+}
 
-    /// Returns its limit, given [`super::EdgeConfig::held_bytes_max`].
-    pub(super) fn bytes_max(self, held_bytes_max: u64) -> u64 {
-        match self {
-            Share::Metrics => held_bytes_max / 32,
-            Share::Calls | Share::Watches => held_bytes_max / 4,
-            Share::Listings | Share::Writes => held_bytes_max / 2,
-            Share::Sorts => held_bytes_max,
-            Share::Connections => held_bytes_max.max(EDGE_CONNECTIONS_BYTES_MIN),
-            Share::Buffers => Share::Connections.bytes_max(held_bytes_max) / 2,
-        }
-    }
+/// Claim of a use to memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// It can wait, or has not begun. The sum of all shares limits it too.
+    Low,
+    Normal,
+    /// It may take the reserve of its share: a renewal, a probe, the response to an applied write, or a client that reads.
+    High,
 }
 
 /// Bytes that the clients of all cores hold.
@@ -85,19 +85,82 @@ impl ClientMemory {
 }
 
 /// One core's part of the [`ClientMemory`].
-pub(super) struct Ledger {
+pub(super) struct Budget {
     all: Arc<ClientMemory>,
+    /// Memory for the clients of all cores, of which the limits of the shares are parts.
+    pub(super) held_bytes_max: u64,
     held: [Cell<u64>; Share::COUNT],
     /// Part of `held` that `all` contains.
     told: [Cell<u64>; Share::COUNT],
+    /// The memory of a core counts as its load.
+    loads: Arc<Loads>,
+    core: CoreId,
+    pub(super) buffers: Buffers,
 }
 
-impl Ledger {
-    pub(super) fn new(all: Arc<ClientMemory>) -> Ledger {
-        Ledger {
+impl Budget {
+    pub(super) fn new(
+        all: Arc<ClientMemory>,
+        held_bytes_max: u64,
+        core: CoreId,
+        loads: Arc<Loads>,
+    ) -> Rc<Budget> {
+        Rc::new(Budget {
             all,
+            held_bytes_max,
             held: Default::default(),
             told: Default::default(),
+            loads,
+            core,
+            buffers: Buffers::default(),
+        })
+    }
+
+    /// Returns an empty booking in a share.
+    pub(super) fn hold(self: &Rc<Self>, share: Share) -> Held {
+        Held {
+            budget: Rc::clone(self),
+            share,
+            bytes: Cell::new(0),
+        }
+    }
+
+    /// Returns whether the clients of all cores may hold `more` bytes in a share.
+    pub(super) fn admits(&self, share: Share, more: u64, urgency: Urgency) -> bool {
+        let bytes_max = self.bytes_max(share);
+        let bytes_max = match (urgency, share) {
+            (Urgency::High, Share::Calls) => bytes_max + EDGE_URGENT_BYTES,
+            (Urgency::High, Share::Writes) => EDGE_WRITE_RESPONSES_FACTOR * bytes_max,
+            (Urgency::High, Share::Buffers) => bytes_max + bytes_max / EDGE_BUFFERS_SHORT_DIVISOR,
+            _ => bytes_max,
+        };
+        self.bytes(share) + more <= bytes_max
+            && (!matches!(urgency, Urgency::Low)
+                || self.total_bytes() + more
+                    <= EDGE_SPARE_FACTOR * self.bytes_max(Share::Connections))
+    }
+
+    pub(super) fn is_half_full(&self, share: Share) -> bool {
+        self.bytes(share) > self.bytes_max(share) / 2
+    }
+
+    /// Returns the unsent bytes of a connection above which it writes no more. They are few while buffers are scarce.
+    pub(super) fn output_bytes_max(&self) -> usize {
+        let plenty = self.bytes_max(Share::Buffers) / EDGE_BUFFERS_SHORT_DIVISOR;
+        match self.bytes(Share::Buffers) <= plenty {
+            true => EDGE_OUTPUT_BYTES_MAX,
+            false => EDGE_OUTPUT_BYTES_SHORT,
+        }
+    }
+
+    pub(super) fn bytes_max(&self, share: Share) -> u64 {
+        match share {
+            Share::Metrics => self.held_bytes_max / 32,
+            Share::Calls | Share::Watches => self.held_bytes_max / 4,
+            Share::Listings | Share::Writes => self.held_bytes_max / 2,
+            Share::Sorts => self.held_bytes_max,
+            Share::Connections => self.held_bytes_max.max(EDGE_CONNECTIONS_BYTES_MIN),
+            Share::Buffers => self.bytes_max(Share::Connections) / 2,
         }
     }
 
@@ -106,18 +169,18 @@ impl Ledger {
         self.held[share as usize].get()
     }
 
-    /// Returns the bytes of all cores.
-    pub(super) fn bytes(&self, share: Share) -> u64 {
-        self.all.share_bytes(share) - self.told[share as usize].get() + self.own_bytes(share)
-    }
-
     /// Returns the bytes of all cores and shares.
     pub(super) fn total_bytes(&self) -> u64 {
         Share::ALL.iter().map(|(share, _)| self.bytes(*share)).sum()
     }
 
-    /// Counts `now` bytes in place of `before`. Returns whether the other cores were told.
-    pub(super) fn account(&self, share: Share, before: u64, now: u64) -> bool {
+    /// Returns the bytes of all cores.
+    fn bytes(&self, share: Share) -> u64 {
+        self.all.share_bytes(share) - self.told[share as usize].get() + self.own_bytes(share)
+    }
+
+    /// Counts `now` bytes in place of `before`.
+    fn account(&self, share: Share, before: u64, now: u64) {
         let (held, told) = (&self.held[share as usize], &self.told[share as usize]);
         held.set(held.get() - before + now);
         // Rounded down, so that nothing stays behind when the core holds nothing.
@@ -125,61 +188,63 @@ impl Ledger {
         let change = step.wrapping_sub(told.replace(step));
         if change != 0 {
             self.all.0[share as usize].fetch_add(change, Ordering::Relaxed);
+            let cores = self.loads.core_count() as u64;
+            let percent =
+                |share| 100 * cores * self.own_bytes(share) / self.bytes_max(share).max(1);
+            let bursty = [Share::Watches, Share::Listings, Share::Writes].map(percent);
+            self.loads
+                .set_memory(self.core, bursty.into_iter().fold(0, u64::max));
         }
-        change != 0
     }
 }
 
 /// Bytes that count towards a share until this is dropped.
 pub(super) struct Held {
-    edge: Rc<Edge>,
+    budget: Rc<Budget>,
     share: Share,
-    bytes: u64,
+    bytes: Cell<usize>,
 }
 
 impl Held {
-    pub(super) fn new(edge: &Rc<Edge>, share: Share) -> Held {
-        Held {
-            edge: Rc::clone(edge),
-            share,
-            bytes: 0,
-        }
-    }
-
     pub(super) fn bytes(&self) -> usize {
-        self.bytes as usize
+        self.bytes.get()
     }
 
     /// Counts `bytes` from now on. Returns false, and changes nothing, if the share has no room for them.
-    pub(super) fn set(&mut self, bytes: usize) -> bool {
-        let has_room = |more| match self.share {
-            Share::Writes => self.edge.has_room_after_write(more),
-            share => self.edge.has_room(share, more),
+    pub(super) fn try_set(&self, bytes: usize) -> bool {
+        // A write has been applied before its response is counted.
+        let urgency = match self.share {
+            Share::Writes => Urgency::High,
+            _ => Urgency::Normal,
         };
-        if bytes as u64 > self.bytes && !has_room(bytes as u64 - self.bytes) {
-            self.edge.note_overload(
-                "HTTP requests and responses exceed their memory budget",
-                self.edge.clock.now(),
-            );
-            return false;
+        let more = bytes.saturating_sub(self.bytes()) as u64;
+        let fits = more == 0 || self.budget.admits(self.share, more, urgency);
+        if fits {
+            self.set(bytes);
         }
-        self.force(bytes);
-        true
+        fits
     }
 
-    /// Counts `bytes` from now on, with or without room. Returns whether they are more than before.
-    pub(super) fn force(&mut self, bytes: usize) -> bool {
-        let before = std::mem::replace(&mut self.bytes, bytes as u64);
-        if before != self.bytes {
-            self.edge.account(self.share, before, self.bytes);
+    /// Counts `bytes` from now on, with or without room.
+    pub(super) fn set(&self, bytes: usize) {
+        let before = self.bytes.replace(bytes);
+        if before != bytes {
+            self.budget.account(self.share, before as u64, bytes as u64);
         }
-        self.bytes > before
+    }
+
+    pub(super) fn add(&self, bytes: usize) {
+        self.set(self.bytes() + bytes);
+    }
+
+    pub(super) fn release(&self, bytes: usize) {
+        self.set(self.bytes() - bytes);
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.force(0);
+        self.set(0);
     }
 }
 
@@ -230,7 +295,8 @@ mod tests {
     #[test]
     fn cores_share_one_count() {
         let all = Arc::new(ClientMemory::default());
-        let [one, other] = [(); 2].map(|()| Ledger::new(Arc::clone(&all)));
+        let [one, other] =
+            [(); 2].map(|()| Budget::new(Arc::clone(&all), 0, CoreId(0), Arc::default()));
         let large = 3 * EDGE_HELD_STEP_BYTES;
         one.account(Share::Watches, 0, large + 5);
         other.account(Share::Watches, 0, 7);

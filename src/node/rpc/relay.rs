@@ -41,9 +41,10 @@ use self::link::{Link, Liveness};
 use self::route::Headers;
 pub use self::source::MigrationSource;
 use super::Client;
-use super::edge::{Admission, Edge, Held, Share};
+use super::edge::{Admission, Edge};
 use super::http2::server_settings;
 use super::identity::OtherCluster;
+use super::memory::{Held, Share, Urgency};
 use super::wire::Wire;
 
 /// Bytes of responses that wait for one client. Above them, the relay reads no further responses.
@@ -113,8 +114,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             dial: None,
             untried: None,
             failure: String::new(),
-            requests: Held::new(&edge, Share::Calls),
-            responses: Held::new(&edge, Share::Listings),
+            requests: edge.budget.hold(Share::Calls),
+            responses: edge.budget.hold(Share::Listings),
             has_gated: false,
             has_written: false,
             timer: None,
@@ -177,7 +178,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
     fn read_client(&mut self, cx: &mut Context<'_>) -> Result<bool, Over> {
         // Whole frames may have been read before the protocol was known. A client that does not read is not read either.
         let progressed = self.wire.unread().len() >= FRAME_BYTES_MAX
-            || self.unsent_bytes() < self.edge.output_bytes_max()
+            || self.unsent_bytes() < self.edge.budget.output_bytes_max()
                 && match self.wire.poll_more(cx) {
                     Poll::Ready(Ok(true)) => true,
                     Poll::Ready(Ok(false) | Err(_)) => return Err(Over::Closed),
@@ -231,7 +232,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             return;
         };
         let held = self.requests.bytes() + size;
-        if held as u64 > self.edge.connection_bytes_max(Share::Calls) || !self.requests.set(held) {
+        if held as u64 > self.edge.connection_bytes_max(Share::Calls)
+            || !self.edge.try_hold(&self.requests, held)
+        {
             return call.fail(status::TOO_MANY_REQUESTS, &mut self.links);
         }
         call.receive(data, end, self.edge.message_size_bytes_max(), self.now);
@@ -452,7 +455,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
     /// Sends responses to the client, removes the calls that have ended, and counts the memory of the others.
     fn forward_responses(&mut self) -> bool {
         let mut progressed = false;
-        let output_bytes_max = self.edge.output_bytes_max();
+        let output_bytes_max = self.edge.budget.output_bytes_max();
         // Small responses first, so that a snapshot does not take the window from the renewals of leases.
         for is_large in [false, true] {
             self.calls.retain(|&id, call| {
@@ -471,9 +474,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             });
         }
         self.requests
-            .force(self.calls.values().map(Call::request_bytes).sum());
+            .set(self.calls.values().map(Call::request_bytes).sum());
         self.responses
-            .force(self.calls.values().map(Call::response_bytes).sum());
+            .set(self.calls.values().map(Call::response_bytes).sum());
         progressed
     }
 
@@ -570,7 +573,7 @@ fn unavailable(text: &str) -> Status {
 /// Returns whether further responses must wait for the client.
 fn is_full(edge: &Edge, responses: &Held) -> bool {
     responses.bytes() >= RESPONSES_BYTES_MAX
-        || responses.bytes() > 0 && !edge.has_room(Share::Listings, 0)
+        || responses.bytes() > 0 && !edge.budget.admits(Share::Listings, 0, Urgency::Normal)
 }
 
 /// Time as HTTP/2 takes it.

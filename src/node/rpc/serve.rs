@@ -66,7 +66,7 @@ where
     IO: AsyncRead + AsyncWrite + Unpin + 'static,
 {
     let admission = edge.admit(&client)?;
-    let mut wire = Wire::new(io, Rc::clone(&edge), client.has_tls);
+    let mut wire = Wire::new(io, &edge.budget, client.has_tls);
     let protocol = poll_fn(|cx| poll_protocol(&mut wire, cx));
     let protocol = first_bytes(&edge, &admission, protocol).await;
     if let Some(reason) = wrong_port(wire.unread()) {

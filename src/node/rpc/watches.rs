@@ -48,12 +48,14 @@ use self::backlog::Backlog;
 pub use self::catch_up::catch_up;
 use self::hub::{Hub, Source, Watch};
 use self::index::Index;
+use self::memory::Memory;
 pub(super) use self::moving::MovingStream;
 use self::progress::{LiveWatches, Progress};
 pub use self::serve::serve_watches;
 use self::stream::{Encoded, Stream};
 use self::unread::Unread;
-use super::edge::{Edge, Share};
+use super::edge::Edge;
+use super::memory::{Budget, Share, Urgency};
 use super::observer;
 use crate::driver::demand::Demand;
 use crate::driver::router::{Doorbell, Router, Session};
@@ -109,6 +111,7 @@ pub(super) struct Watches {
 impl Watches {
     pub(super) fn new(
         router: &Rc<Router>,
+        budget: &Rc<Budget>,
         demand: Arc<Demand>,
         shard_count: usize,
         seed: u64,
@@ -118,7 +121,20 @@ impl Watches {
                 index: Index::new(seed),
                 queued: Index::new(seed),
                 sources: (0..shard_count).map(|_| Source::default()).collect(),
-                ..Hub::default()
+                memory: Rc::new(Memory {
+                    held: budget.hold(Share::Watches),
+                    taken_bytes: 0.into(),
+                }),
+                last_number: 0,
+                streams: Default::default(),
+                watches: Default::default(),
+                refusals: Default::default(),
+                refused: Default::default(),
+                reserved: Default::default(),
+                starved: Default::default(),
+                closing: Default::default(),
+                notifying: Default::default(),
+                owed: Default::default(),
             }),
             backlog: Backlog::default(),
             demand,
@@ -186,7 +202,7 @@ impl Watches {
         };
         let deferred = closed.deferred.iter().map(|(_, watch)| watch);
         hub.closing.extend(closed.watches.values().chain(deferred));
-        hub.memory.add(closed.watch_bytes as usize);
+        hub.memory.held.add(closed.watch_bytes as usize);
         self.changed.ring();
     }
 
@@ -218,7 +234,7 @@ impl Watches {
             stream.watch_bytes -= watch.size_bytes();
             stream.live.remove(number, &watch);
         } else {
-            hub.memory.release(watch.size_bytes() as usize);
+            hub.memory.held.release(watch.size_bytes() as usize);
         }
         if watch.cursor.state() == State::Live {
             hub.index.remove(number, &watch.wanted.range);
@@ -254,7 +270,6 @@ impl Watches {
             hub.resume(edge, stream, WATCHES_READING_MAX);
             self.go_on_asking(edge, &mut hub);
         }
-        hub.memory.account(edge);
         if !hub.starved.is_empty() {
             self.changed.ring();
         }
@@ -284,7 +299,6 @@ impl Watches {
             Some(RequestUnion::ProgressRequest(_)) => hub.report_progress(edge, stream),
             None => {}
         }
-        hub.memory.account(edge);
     }
 
     /// Removes a watch from its stream. Returns the stream, the id that the client knows, and the newest header.
@@ -337,7 +351,8 @@ impl Watches {
         let mut wanted = watch::check(create);
         if found.watches.contains_key(&wished_id) && wished_id != 0 {
             wanted = wanted.and(Err(WatchRefusal::DuplicateId));
-        } else if found.watches.len() >= WATCHES_PER_STREAM_MAX || !edge.has_room(Share::Watches, 0)
+        } else if found.watches.len() >= WATCHES_PER_STREAM_MAX
+            || !edge.budget.admits(Share::Watches, 0, Urgency::Normal)
         {
             wanted = wanted.and(Err(WatchRefusal::TooMany));
         }
@@ -606,7 +621,7 @@ impl Watches {
         }
     }
 
-    /// Updates the share of watches, and lets a watch go on that has waited for memory.
+    /// Lets a watch go on that has waited for memory.
     fn settle(&self, edge: &Edge) {
         let hub = &mut *self.hub.borrow_mut();
         while hub.resume_starved(edge) {
@@ -616,7 +631,6 @@ impl Watches {
                 break;
             }
         }
-        hub.memory.account(edge);
     }
 
     /// Asks again what the shard has refused, and ends streams that stall or lack a leader. Returns whether any stream is open.

@@ -1,7 +1,7 @@
 //! Socket of one client behind buffers: large reads, and one write per turn.
 //!
 //! Buffers are borrowed from the core while there is something in them, so an idle connection holds none. A connection
-//! whose client does not read stops its own reading above [`Edge::output_bytes_max`]. The buffers of a waiting
+//! whose client does not read stops its own reading above [`Budget::output_bytes_max`]. The buffers of a waiting
 //! connection count towards the memory of clients.
 
 use std::io::{self, IoSlice};
@@ -15,14 +15,14 @@ use kontiki_engine::base::limits::{
 };
 use kontiki_http2::FRAME_BYTES_MAX;
 
-use super::edge::{Edge, Held, Share};
+use super::memory::{Budget, Held, Share, Urgency};
 
 const _: () = assert!(EDGE_READ_BUFFER_BYTES > 2 * FRAME_BYTES_MAX);
 
 /// The buffered socket of one connection.
 pub(super) struct Wire<IO> {
     io: IO,
-    edge: Rc<Edge>,
+    budget: Rc<Budget>,
     /// Read and not yet consumed: `input[consumed..filled]`.
     input: Box<[u8]>,
     consumed: usize,
@@ -45,13 +45,13 @@ pub(super) struct Wire<IO> {
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
-    pub(super) fn new(io: IO, edge: Rc<Edge>, has_tls: bool) -> Wire<IO> {
+    pub(super) fn new(io: IO, budget: &Rc<Budget>, has_tls: bool) -> Wire<IO> {
         Wire {
             has_tls,
             is_blocked: false,
-            held: Held::new(&edge, Share::Buffers),
+            held: budget.hold(Share::Buffers),
             io,
-            edge,
+            budget: Rc::clone(budget),
             input: Box::default(),
             consumed: 0,
             filled: 0,
@@ -70,8 +70,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
         (self.io, unread)
     }
 
-    pub(super) fn resume((io, unread): (IO, Vec<u8>), edge: Rc<Edge>, has_tls: bool) -> Wire<IO> {
-        let mut wire = Wire::new(io, edge, has_tls);
+    pub(super) fn resume(
+        (io, unread): (IO, Vec<u8>),
+        budget: &Rc<Budget>,
+        has_tls: bool,
+    ) -> Wire<IO> {
+        let mut wire = Wire::new(io, budget, has_tls);
         wire.filled = unread.len();
         wire.input = unread.into();
         wire
@@ -82,18 +86,20 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
     pub(super) fn end_turn(&mut self) -> bool {
         self.release_input();
         let has_buffers = !self.input.is_empty() || self.output.capacity() > 0;
-        if has_buffers && self.edge.output_bytes_max() < EDGE_OUTPUT_BYTES_MAX {
+        if has_buffers && self.budget.output_bytes_max() < EDGE_OUTPUT_BYTES_MAX {
             self.move_input(vec![0; self.unread().len()].into());
             self.output.shrink_to_fit();
         }
         let in_tls = usize::from(self.has_tls && self.is_blocked) * EDGE_TLS_UNSENT_BYTES;
-        let has_grown = self
-            .held
-            .force(self.input.len() + self.output.capacity() + in_tls);
+        let before = self.held.bytes();
+        self.held
+            .set(self.input.len() + self.output.capacity() + in_tls);
         // A connection whose socket takes bytes holds one incomplete frame, and is not the cause of the shortage.
-        !has_grown
-            || self.edge.has_room(Share::Buffers, 0)
-            || !self.is_blocked && self.edge.has_buffer_reserve()
+        let urgency = match self.is_blocked {
+            true => Urgency::Normal,
+            false => Urgency::High,
+        };
+        self.held.bytes() <= before || self.budget.admits(Share::Buffers, 0, urgency)
     }
 
     /// Moves the unread bytes to the front of another buffer.
@@ -101,7 +107,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
         let size = self.unread().len();
         input[..size].copy_from_slice(self.unread());
         (self.consumed, self.filled) = (0, size);
-        self.edge
+        self.budget
             .buffers
             .give_input(std::mem::replace(&mut self.input, input));
     }
@@ -127,9 +133,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
             return Poll::Pending;
         }
         if self.input.is_empty() {
-            self.input = self.edge.buffers.take_input();
+            self.input = self.budget.buffers.take_input();
         } else if self.input.len() < EDGE_READ_BUFFER_BYTES {
-            self.move_input(self.edge.buffers.take_input());
+            self.move_input(self.budget.buffers.take_input());
         }
         if self.consumed > 0 && self.input.len() - self.filled < FRAME_BYTES_MAX {
             // Part of a frame: makes room for the rest.
@@ -185,7 +191,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
     /// Gives the read buffer back while there is nothing in it.
     fn release_input(&mut self) {
         if self.filled == 0 && !self.input.is_empty() {
-            self.edge
+            self.budget
                 .buffers
                 .give_input(std::mem::take(&mut self.input));
         }
@@ -207,7 +213,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
 
     /// Returns the unsent bytes above which the connection is to write no more.
     pub(super) fn output_bytes_max(&self) -> usize {
-        self.edge.output_bytes_max()
+        self.budget.output_bytes_max()
     }
 
     pub(super) fn poll_append(
@@ -215,11 +221,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.unsent_bytes() >= self.edge.output_bytes_max() {
+        if self.unsent_bytes() >= self.budget.output_bytes_max() {
             ready!(self.poll_send(cx))?;
         }
         if self.output.capacity() == 0 {
-            self.output = self.edge.buffers.take_output();
+            self.output = self.budget.buffers.take_output();
         }
         for slice in slices {
             self.output.extend_from_slice(slice);
@@ -247,7 +253,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
         }
         self.sent = 0;
         if self.output.capacity() > 0 {
-            self.edge
+            self.budget
                 .buffers
                 .give_output(std::mem::take(&mut self.output));
         }

@@ -19,9 +19,10 @@ use kontiki_http2::{Connection, Event, Head, Settings};
 
 use crate::rpc::Client;
 use crate::rpc::client::ResponseFields;
-use crate::rpc::edge::{Edge, Held, Share};
+use crate::rpc::edge::Edge;
 use crate::rpc::grpc::{self, Assembler};
 use crate::rpc::http2::Http2;
+use crate::rpc::memory::{Held, Share};
 use crate::rpc::pipe::Pipe;
 use crate::rpc::relay::Relay;
 use crate::rpc::wire::Wire;
@@ -66,8 +67,8 @@ impl Exchange {
             Shape::Unary => Share::Calls,
             _ => Share::Watches,
         };
-        let mut call = Held::new(edge, share);
-        call.set(GATEWAY_CALL_BYTES).then_some(())?;
+        let call = edge.budget.hold(share);
+        edge.try_hold(&call, GATEWAY_CALL_BYTES).then_some(())?;
         let pipe = Pipe::default();
         let server = Server::new(edge, &pipe, address);
         let mut fields = grpc::request_head(method, false, "gateway", token);
@@ -96,8 +97,8 @@ impl Exchange {
             part: None,
             end: None,
             _call: call,
-            held: Held::new(edge, Share::Listings),
-            held_after_write: Held::new(edge, Share::Writes),
+            held: edge.budget.hold(Share::Listings),
+            held_after_write: edge.budget.hold(Share::Writes),
         })
     }
 
@@ -167,7 +168,7 @@ impl Exchange {
 
     /// Counts the text of a part of a large response. The server's end has waited for room, so this needs none.
     pub(super) fn hold_part(&mut self, bytes: usize) {
-        self.held.force(bytes);
+        self.held.set(bytes);
     }
 
     /// Counts the memory of the next message, or of its received part.
@@ -180,10 +181,12 @@ impl Exchange {
     /// Counts the memory of the present response.
     pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Status> {
         let held = match self.server.has_written() {
-            true => &mut self.held_after_write,
-            false => &mut self.held,
+            true => &self.held_after_write,
+            false => &self.held,
         };
-        let has_room = held.set(bytes.saturating_sub(GATEWAY_CALL_BYTES));
+        let has_room = self
+            .edge
+            .try_hold(held, bytes.saturating_sub(GATEWAY_CALL_BYTES));
         match has_room {
             true => Ok(()),
             false => Err(self.undelivered(status::TOO_LARGE_FOR_JSON)),
@@ -266,7 +269,7 @@ enum Server {
 
 impl Server {
     fn new(edge: &Rc<Edge>, pipe: &Pipe, address: Option<SocketAddr>) -> Server {
-        let wire = Wire::new(pipe.clone(), Rc::clone(edge), false);
+        let wire = Wire::new(pipe.clone(), &edge.budget, false);
         let (edge, admission) = (Rc::clone(edge), edge.admit_in_memory());
         let client = Client {
             is_gateway: true,

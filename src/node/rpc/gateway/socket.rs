@@ -17,7 +17,8 @@ use tungstenite::protocol::{CloseFrame, Role, WebSocketConfig, WebSocketContext}
 use tungstenite::{Error, Message};
 
 use super::body_size_bytes_max;
-use crate::rpc::edge::{Edge, Held, Share};
+use crate::rpc::edge::Edge;
+use crate::rpc::memory::{Held, Share};
 use crate::rpc::wire::Wire;
 
 /// Size of the library's read buffer, until a message needs more.
@@ -99,7 +100,7 @@ impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
             wire,
             input,
             frames: WebSocketContext::from_partially_read(unread, Role::Server, Some(config)),
-            held: Held::new(edge, Share::Watches),
+            held: edge.budget.hold(Share::Watches),
         }
     }
 
@@ -130,7 +131,11 @@ impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
             .kept_bytes
             .min(2 * body_size_bytes_max(&self.edge));
         let is_too_long = matches!(read, Err(Error::Capacity(_)));
-        if !is_too_long && !self.held.set(READ_BYTES + kept_bytes as usize) {
+        if !is_too_long
+            && !self
+                .edge
+                .try_hold(&self.held, READ_BYTES + kept_bytes as usize)
+        {
             return Poll::Ready(Err(status::TOO_MANY_REQUESTS.into()));
         }
         Poll::Ready(match read {

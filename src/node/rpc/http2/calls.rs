@@ -39,8 +39,9 @@ pub(super) use self::moving::MovingCalls;
 use crate::driver::router::Session;
 use crate::rpc::call::{Body, Call, Question, State, Stream};
 use crate::rpc::counters::{Stages, count};
-use crate::rpc::edge::{Edge, Share};
+use crate::rpc::edge::Edge;
 use crate::rpc::grpc::{self, Assembler, RequestFields};
+use crate::rpc::memory::{Held, Share, Urgency};
 use crate::rpc::metrics::RARE;
 use crate::rpc::observer::Source;
 use crate::rpc::room::Room;
@@ -57,7 +58,7 @@ pub(super) struct Calls {
     calls_max: usize,
     generation: u16,
     /// Bytes counted for all calls, by [`Share`].
-    held_bytes: [u64; Share::COUNT],
+    held: [Held; Share::COUNT],
     /// Bytes of large messages that may still be sent in this pass.
     room: usize,
     /// Bytes of compressed messages that were unpacked in this turn.
@@ -129,7 +130,7 @@ impl Calls {
             // Cancelled calls stay until the shard's response, hence twice.
             calls_max: 2 * streams_max as usize,
             generation: 0,
-            held_bytes: [0; Share::COUNT],
+            held: Share::ALL.map(|(share, _)| edge.budget.hold(share)),
             room: 0,
             unpacked_bytes: 0,
             output_bytes_max: 0,
@@ -153,9 +154,9 @@ impl Calls {
     pub(super) fn begin_turn(&mut self, now: Instant) {
         self.now = now;
         self.unpacked_bytes = 0;
-        self.output_bytes_max = self.edge.output_bytes_max();
+        self.output_bytes_max = self.edge.budget.output_bytes_max();
         let output = self.connection.output();
-        let left = std::mem::replace(output, self.edge.buffers.take_output());
+        let left = std::mem::replace(output, self.edge.budget.buffers.take_output());
         output.extend_from_slice(&left);
     }
 
@@ -186,6 +187,7 @@ impl Calls {
             // Output is left only while the connection closes.
             let left = output.clone();
             self.edge
+                .budget
                 .buffers
                 .give_output(std::mem::replace(output, left));
         }
@@ -861,8 +863,8 @@ impl Calls {
 
     /// Returns whether the connection and the core may hold this many bytes more.
     fn has_room(&self, share: Share, more: u64) -> bool {
-        self.held_bytes[share as usize] + more <= self.edge.connection_bytes_max(share)
-            && self.edge.has_room(share, more)
+        self.held[share as usize].bytes() as u64 + more <= self.edge.connection_bytes_max(share)
+            && self.edge.budget.admits(share, more, Urgency::Normal)
     }
 
     /// Returns whether a write is rejected while the responses to writes fill their budget. Unread responses of another
@@ -870,7 +872,7 @@ impl Calls {
     fn needs_room(&self, write: &WriteRequest) -> bool {
         match Returned::by(write) {
             Returned::Nothing => false,
-            Returned::SingleKeys => self.held_bytes[Share::Writes as usize] > 0,
+            Returned::SingleKeys => self.held[Share::Writes as usize].bytes() > 0,
             Returned::Ranges => true,
         }
     }
@@ -881,8 +883,8 @@ impl Calls {
             || self.calls[slot as usize]
                 .method
                 .is_some_and(Method::is_urgent)
-                && self.edge.has_reserve(more)
-                && self.held_bytes[Share::Calls as usize] + more
+                && self.edge.budget.admits(Share::Calls, more, Urgency::High)
+                && self.held[Share::Calls as usize].bytes() as u64 + more
                     <= self.edge.connection_bytes_max(Share::Calls) + EDGE_URGENT_BYTES
     }
 
@@ -895,10 +897,8 @@ impl Calls {
     fn account(&mut self, slot: u32, share: Share, bytes: u64) {
         let held = &mut self.calls[slot as usize].held;
         let (share_before, before) = std::mem::replace(held, (share, bytes));
-        self.held_bytes[share_before as usize] -= before;
-        self.held_bytes[share as usize] += bytes;
-        self.edge.account(share_before, before, 0);
-        self.edge.account(share, 0, bytes);
+        self.held[share_before as usize].release(before as usize);
+        self.held[share as usize].add(bytes as usize);
     }
 }
 

@@ -65,7 +65,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket for S {}
 impl Link {
     pub(super) fn local(edge: &Rc<Edge>, client: &Client) -> Link {
         let pipe = Pipe::default();
-        let wire = Wire::new(pipe.clone(), Rc::clone(edge), false);
+        let wire = Wire::new(pipe.clone(), &edge.budget, false);
         let server = Http2::new(
             wire,
             Rc::clone(edge),
@@ -98,7 +98,7 @@ impl Link {
             .map_err(io::Error::other)??;
         let now = edge.clock.now();
         let remote = Remote {
-            wire: Wire::new(socket, Rc::clone(&edge), url.is_secure()),
+            wire: Wire::new(socket, &edge.budget, url.is_secure()),
             url,
             certificate,
             liveness: Liveness::new(now),

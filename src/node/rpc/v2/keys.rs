@@ -14,9 +14,10 @@ use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response, Writ
 use kontiki_etcd::api::v2::{self, Code, Failure, KeysCall, KeysRequest, Listing};
 
 use super::Call;
-use crate::rpc::edge::{Edge, Held, Share};
+use crate::rpc::edge::Edge;
 use crate::rpc::gateway::{CONVERTING, Pieces, RequestBody, convert};
 use crate::rpc::http::Page;
+use crate::rpc::memory::{Held, Share};
 use crate::rpc::pages::{PageRequest, Reply};
 use crate::rpc::room::Permit;
 
@@ -145,13 +146,13 @@ impl Call {
             if listing.is_done() {
                 return whole(&self.edge, page, Share::Listings).ok_or_else(busy);
             }
-            let mut sending = Sending {
+            let sending = Sending {
                 rest: Some(listing),
-                held: Held::new(&self.edge, Share::Listings),
+                held: self.edge.budget.hold(Share::Listings),
                 _permit: permit,
             };
             let first = std::mem::take(&mut page.body);
-            sending.held.force(first.len());
+            sending.held.set(first.len());
             let rest = stream::unfold(sending, async |mut sending| {
                 Some((sending.next().await?, sending))
             });
@@ -186,9 +187,9 @@ impl Call {
             Ok(_) => return Err(Failure::of_keys(Refusal::TimedOut)),
             Err(error) => return Err(Failure::of_store(&error, reply.index)),
         };
-        let mut held = Held::new(&self.edge, Share::Watches);
+        let held = self.edge.budget.hold(Share::Watches);
         let own_bytes = EDGE_CALL_BYTES as usize + 2 * read.path.len();
-        if !held.set(own_bytes) {
+        if !self.edge.try_hold(&held, own_bytes) {
             return Err(Failure::of_keys(Refusal::TooManyRequests));
         }
         WAITS.fetch_add(1, Ordering::Relaxed);
@@ -242,7 +243,7 @@ impl Sending {
         // Other connections get their turns between the pieces.
         yield_now().await;
         let piece = self.rest.as_mut()?.next()?;
-        self.held.force(piece.len());
+        self.held.set(piece.len());
         Some(piece.into())
     }
 }
@@ -267,7 +268,7 @@ struct Wait {
 impl Wait {
     /// Returns the next lines. `None` ends the response: the client asks again, and learns the reason then.
     async fn next(&mut self) -> Option<Bytes> {
-        self.held.force(self.own_bytes);
+        self.held.set(self.own_bytes);
         while !self.call.edge.is_stopping() {
             let request = ReadRequest::V2(Box::new(self.read.clone()));
             match self.call.ask(request.into()).await {
@@ -296,7 +297,11 @@ impl Wait {
     /// Returns `None` while there is no memory or no thread for these events.
     async fn encode(&mut self, events: Vec<Event>) -> Option<String> {
         let size_bytes = events.iter().map(Event::size_bytes).sum::<u64>() as usize;
-        if !self.held.set(self.own_bytes + size_bytes) {
+        if !self
+            .call
+            .edge
+            .try_hold(&self.held, self.own_bytes + size_bytes)
+        {
             return None;
         }
         let wall = self.call.edge.clock.wall();
@@ -308,7 +313,7 @@ impl Wait {
         };
         let lines: Option<String> = convert(size_bytes, lines).await.ok();
         self.held
-            .force(self.own_bytes + lines.as_ref().map_or(0, String::len));
+            .set(self.own_bytes + lines.as_ref().map_or(0, String::len));
         lines
     }
 }
@@ -330,8 +335,8 @@ fn whole(edge: &Rc<Edge>, mut page: Page, share: Share) -> Option<Reply> {
     if size_bytes as u64 <= EDGE_CALL_BYTES {
         return Some(page.into());
     }
-    let mut held = Held::new(edge, share);
-    if !held.set(size_bytes) {
+    let held = edge.budget.hold(share);
+    if !edge.try_hold(&held, size_bytes) {
         return None;
     }
     let mut rest = Bytes::from(std::mem::take(&mut page.body));

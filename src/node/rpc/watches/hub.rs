@@ -18,13 +18,12 @@ use kontiki_etcd::api::status;
 use kontiki_etcd::api::watch::{self, Frames, Wanted, WatchRefusal};
 
 use super::index::Index;
-use super::memory::Memory;
+use super::memory::{Memory, fits_share};
 use super::numbers::ByNumber;
 use super::stream::Stream;
 use crate::rpc::counters::EdgeCounters;
 use crate::rpc::edge::Edge;
 
-#[derive(Default)]
 pub(super) struct Hub {
     pub(super) streams: ByNumber<Stream>,
     /// Watches by number. They are boxed, because up to half of the table is empty.
@@ -140,7 +139,7 @@ impl Hub {
     /// Frees that memory.
     pub(super) fn release_reserved(&mut self, number: u32) {
         if let Some((stream, bytes)) = self.reserved.remove(&number) {
-            self.memory.release(bytes);
+            self.memory.held.release(bytes);
             if let Some(stream) = self.streams.get_mut(&stream) {
                 stream.awaits_much &= bytes < CHANGES_BYTES_MAX;
             }
@@ -250,7 +249,7 @@ impl Hub {
 
     /// Ends the streams of stalled clients while memory is short. Called once in each [`WATCH_LEADER_LOOK`].
     pub(super) fn end_stalled_streams(&mut self, edge: &Edge) {
-        let is_short = !self.starved.is_empty() || !self.memory.fits_share(edge, CHANGES_BYTES_MAX);
+        let is_short = !self.starved.is_empty() || !fits_share(edge, CHANGES_BYTES_MAX);
         for stream in self.streams.values_mut() {
             let readable = stream.unread.open_bytes().unwrap_or(stream.unread.bytes);
             if readable + stream.unread.taken_bytes == 0 {
@@ -315,7 +314,7 @@ impl Hub {
         } else {
             CHANGES_BYTES_MIN
         };
-        self.memory.add(bytes);
+        self.memory.held.add(bytes);
         self.reserved.insert(number, (watch.stream, bytes));
         true
     }

@@ -66,7 +66,7 @@ impl Watches {
         let hub = &mut *self.hub.borrow_mut();
         let stream = hub.streams.remove(&stream).expect("it can move");
         // As for a closed stream: each watch releases its part.
-        hub.memory.add(stream.watch_bytes as usize);
+        hub.memory.held.add(stream.watch_bytes as usize);
         let pack = |number: u32| {
             let live = hub.watches.get(&number).expect("it is live");
             self.demand.add(live.shard, live.wanted.with_previous);

@@ -13,10 +13,12 @@ use kontiki_engine::shard::watch::{Delivery, WatchCursor};
 use kontiki_etcd::api::status::Status;
 use kontiki_etcd::api::watch::{self, EncodedEvent, EncodedHeader, Frames, Wanted};
 
+use super::memory::fits_share;
 use super::progress::{LiveWatches, Progress};
 use super::unread::{Pieces, Unread};
 use super::{Inbox, Watch};
-use crate::rpc::edge::{Edge, Share};
+use crate::rpc::edge::Edge;
+use crate::rpc::memory::Share;
 use crate::rpc::observer::Source;
 
 /// Stream of one call.
@@ -86,9 +88,7 @@ impl Stream {
     }
 
     fn is_full_with(&self, edge: &Edge, bytes: usize) -> bool {
-        self.is_aborted
-            || bytes >= WATCH_STREAM_BYTES_MAX
-            || bytes > 0 && !self.unread.memory.fits_share(edge, 0)
+        self.is_aborted || bytes >= WATCH_STREAM_BYTES_MAX || bytes > 0 && !fits_share(edge, 0)
     }
 
     /// Lets a watch wait until the client has read more.
@@ -176,7 +176,7 @@ impl Stream {
             let mut ready = pieces.0.replace_kept(Vec::new());
             ready.extend_from_slice(events);
             // Fragments are as full as etcd's. No client can free what is kept, so that takes at most half of the share.
-            if !is_last && !edge.is_half_full(Share::Watches) {
+            if !is_last && !edge.budget.is_half_full(Share::Watches) {
                 let start = watch::last_fragment_start(&ready, split_above);
                 pieces.0.replace_kept(ready.split_off(start));
             }

@@ -60,7 +60,7 @@ impl Unread {
         let (joined, responses) = self.full.pop_front()?;
         self.bytes -= joined.len();
         self.responses -= responses;
-        self.memory.release(joined.len());
+        self.memory.held.release(joined.len());
         self.set_taken(joined.len());
         Some(joined.into())
     }
@@ -84,8 +84,8 @@ impl Unread {
                     .map(|event| event.bytes().len())
                     .sum::<usize>()
         };
-        self.memory.add(size(&events));
-        self.memory.release(size(&self.kept));
+        self.memory.held.add(size(&events));
+        self.memory.held.release(size(&self.kept));
         std::mem::replace(&mut self.kept, events)
     }
 
@@ -103,7 +103,7 @@ impl Unread {
     fn count(&mut self, size: usize) {
         self.bytes += size;
         self.responses += 1;
-        self.memory.add(size);
+        self.memory.held.add(size);
     }
 
     fn close_last(&mut self) {
@@ -117,7 +117,7 @@ impl Unread {
 
 impl Drop for Unread {
     fn drop(&mut self) {
-        self.memory.release(self.bytes);
+        self.memory.held.release(self.bytes);
         self.replace_kept(Vec::new());
         self.set_taken(0);
     }

@@ -14,7 +14,7 @@ use kontiki_etcd::api::status::{self, Code, Status};
 use super::Calls;
 use crate::rpc::backups::{BACKUP_HELD_BYTES, Confirmation, Output};
 use crate::rpc::call::{BackupCall, Body, State};
-use crate::rpc::edge::Share;
+use crate::rpc::memory::Share;
 
 /// Reason to refuse a call.
 const BACKUPS_FULL: &str = "too many concurrent Snapshot and Hash calls";

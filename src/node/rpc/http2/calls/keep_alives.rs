@@ -10,8 +10,8 @@ use kontiki_etcd::api::status;
 use super::{CALLS_FULL, Calls};
 use crate::rpc::call::{Body, KeepAlives, State};
 use crate::rpc::counters;
-use crate::rpc::edge::Share;
 use crate::rpc::grpc::Assembler;
+use crate::rpc::memory::Share;
 
 impl Calls {
     /// Makes a call a stream of renewals, with its first message.

@@ -10,8 +10,8 @@ use kontiki_etcd::api::status;
 
 use super::Calls;
 use crate::rpc::call::{Body, State};
-use crate::rpc::edge::Share;
 use crate::rpc::large::{LargeResponse, OwnTurns};
+use crate::rpc::memory::Share;
 use crate::rpc::room::Room;
 
 impl Calls {
@@ -19,7 +19,7 @@ impl Calls {
     pub(super) fn allow_cursors(&self, request: &mut Request) {
         let allow = |range: &mut RangeRequest| {
             range.whole_bytes_max = (!range.range.range_end.is_empty()).then(|| {
-                match self.edge.is_half_full(Share::Listings) {
+                match self.edge.budget.is_half_full(Share::Listings) {
                     true => READ_WHOLE_BYTES_SHORT,
                     false => READ_WHOLE_BYTES_MAX,
                 }

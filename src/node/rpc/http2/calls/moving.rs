@@ -61,7 +61,6 @@ impl Calls {
     /// Takes all calls from this core. [`Self::can_move_now`] must hold.
     pub(in crate::rpc) fn pack(&mut self) -> MovingCalls {
         let pack = |(_, call): (usize, Call)| {
-            self.edge.account(call.held.0, call.held.1, 0);
             call.map_state(|state| match state {
                 State::Receiving(assembler) => MovingState::Receiving(assembler),
                 State::Stream(stream) => {

@@ -10,9 +10,9 @@ use kontiki_http2::{Head, Reason};
 
 use super::{CALLS_FULL, Calls, LISTINGS_FULL};
 use crate::rpc::call::{Body, Call, State};
-use crate::rpc::edge::Share;
 use crate::rpc::gateway::RequestBody;
 use crate::rpc::grpc::{self, PageFields};
+use crate::rpc::memory::Share;
 use crate::rpc::pages::{PageRequest, Pages, Reply};
 
 impl Calls {

@@ -8,7 +8,7 @@ use kontiki_etcd::api::status;
 
 use super::{CALLS_FULL, Calls};
 use crate::rpc::call::{Body, RecipeCall, State};
-use crate::rpc::edge::Share;
+use crate::rpc::memory::Share;
 use crate::rpc::recipes::{CallPlace, Recipes};
 use crate::rpc::watches::Output;
 

@@ -12,16 +12,16 @@ use kontiki_http2::Connection;
 use super::{Calls, LISTINGS_FULL, WRITES_FULL};
 use crate::rpc::call::{Body, Sent, State};
 use crate::rpc::counters::count;
-use crate::rpc::edge::Share;
 use crate::rpc::grpc::{self, RequestFields};
+use crate::rpc::memory::{Share, Urgency};
 use crate::rpc::watches::Output;
 
 impl Calls {
     /// Counts a large response, or ends its call and returns false. The limits are soft: one response may exceed them.
     pub(super) fn hold_large(&mut self, slot: u32, bytes: u64) -> bool {
         let (share, has_room, reason) = if self.calls[slot as usize].is_write {
-            let has_room = self.edge.has_room_after_write(0)
-                && self.held_bytes[Share::Writes as usize]
+            let has_room = self.edge.budget.admits(Share::Writes, 0, Urgency::High)
+                && self.held[Share::Writes as usize].bytes() as u64
                     <= EDGE_WRITE_RESPONSES_FACTOR * EDGE_CONNECTION_HELD_BYTES_MAX;
             (Share::Writes, has_room, WRITES_FULL)
         } else {
@@ -66,7 +66,7 @@ impl Calls {
             }
         }
         // Unread responses leave half of the share to requests.
-        let fits = self.has_room(Share::Calls, 0) && !self.edge.is_half_full(Share::Calls);
+        let fits = self.has_room(Share::Calls, 0) && !self.edge.budget.is_half_full(Share::Calls);
         if is_small && (fits || size as u64 <= EDGE_CALL_BYTES) {
             self.hold(slot, Share::Calls, body.held_bytes());
         } else if !self.hold_large(slot, body.held_bytes()) {
