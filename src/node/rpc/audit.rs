@@ -17,7 +17,8 @@ use kontiki_engine::shard::event::{
     AlarmRequest, Answer, AuthQuery, LeaseRequest, LocalRequest, MembershipRequest, MigrationStep,
     ReadRequest, Refusal, Request, Response, WriteRequest,
 };
-use kontiki_etcd::api::status::Status;
+use kontiki_etcd::api::method::{Call, Method, Recipe};
+use kontiki_etcd::api::status::{Code, Status};
 use prometheus::IntCounter;
 
 use super::observer::{Action, Observed, Source, operations};
@@ -132,10 +133,103 @@ impl AuditLog {
 enum Kind {
     Write,
     Admin,
+    Login,
     /// Has a line if it is denied, or with `--audit-log-reads`.
     Read,
     /// Has a line only if it is denied.
     Renewal,
+}
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Kind::Write | Kind::Renewal => "write",
+            Kind::Admin => "admin",
+            Kind::Login => "login",
+            Kind::Read => "read",
+        }
+    }
+
+    fn has_line(self, is_denied: bool, has_reads: bool) -> bool {
+        is_denied || self != Kind::Renewal && (self != Kind::Read || has_reads)
+    }
+}
+
+/// Errors that deny a request, and those that deny a login.
+const DENIALS: [AuthError; 4] = [
+    AuthError::Denied,
+    AuthError::UserEmpty,
+    AuthError::InvalidToken,
+    AuthError::OldRevision,
+];
+const LOGIN_DENIALS: [AuthError; 2] = [AuthError::LoginFailed, AuthError::NoPassword];
+
+/// Line of a call that is passed to the source of a migration, until its outcome is known.
+pub(super) struct PassedLine(Kind, AuditLine);
+
+impl PassedLine {
+    /// `call` is the first message, unless this member finds it invalid.
+    pub(super) fn new(
+        source: &Source,
+        mut user: Option<Arc<str>>,
+        method: Method,
+        call: Option<Call>,
+    ) -> PassedLine {
+        let kind = match &call {
+            Some(Call::Ask(request)) => kind(request).unwrap_or(Kind::Login),
+            Some(Call::Recipe(Recipe::Authenticate(given))) => {
+                user = Some(cut(&given.user).into());
+                Kind::Login
+            }
+            _ if method.changes_users() => Kind::Admin,
+            Some(Call::Backup(_)) => Kind::Admin,
+            Some(Call::KeepAlive(_)) => Kind::Renewal,
+            Some(Call::Recipe(Recipe::Leader(_) | Recipe::Observe(_))) => Kind::Read,
+            // The source may have higher limits than this member.
+            Some(Call::Recipe(_)) | None => Kind::Write,
+            Some(_) => Kind::Read,
+        };
+        let mut text = Vec::with_capacity(FIELDS_BYTES);
+        let mut fields = Fields(&mut text);
+        fields.call(kind, source);
+        fields.number("passed", true);
+        match call {
+            // The source may choose another id for the lease.
+            Some(Call::Ask(request)) if method != Method::LeaseGrant => {
+                fields.keys(&request, None);
+                fields.subject(&request);
+            }
+            Some(Call::Recipe(Recipe::AddUser(given) | Recipe::SetPassword(given))) => {
+                fields.text("target_user", &given.user)
+            }
+            _ => {}
+        }
+        let (time, fields) = (Duration::ZERO, text);
+        PassedLine(kind, AuditLine { time, user, fields })
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        self.1.size_bytes()
+    }
+
+    /// Writes the line. `status` is `None` if the call has ended before its response.
+    pub(super) fn write(self, log: &AuditLog, time: Duration, status: Option<&Status>) {
+        let PassedLine(kind, mut line) = self;
+        let error = status.filter(|status| status.code != Code::Ok);
+        // The Lock and Election services keep only the text of an error.
+        let mut denials = DENIALS.into_iter().chain(LOGIN_DENIALS).map(Status::from);
+        let is_denied = error.is_some_and(|error| denials.any(|it| it.message == error.message));
+        let outcome = match status.map(|status| status.code) {
+            _ if is_denied => "denied",
+            Some(Code::Ok) => "ok",
+            None | Some(Code::Unavailable | Code::DeadlineExceeded | Code::Canceled) => "unknown",
+            Some(_) => "failed",
+        };
+        Fields(&mut line.fields).outcome(outcome, error);
+        if kind.has_line(is_denied, log.has_reads) {
+            log.send(AuditLine { time, ..line });
+        }
+    }
 }
 
 /// Returns the kind of a request, or `None` for a step of a login. A new request does not compile until it has a kind.
@@ -176,22 +270,8 @@ fn kind(request: &Request) -> Option<Kind> {
 /// Returns the fields of a request's line, or `None` if it gets no line.
 pub(super) fn fields(observed: &Observed, answer: &Answer, has_reads: bool) -> Option<Vec<u8>> {
     let request = observed.request.as_ref()?;
-    let is_denied = matches!(
-        answer.result,
-        Err(Refusal::Auth(
-            AuthError::Denied
-                | AuthError::UserEmpty
-                | AuthError::InvalidToken
-                | AuthError::OldRevision
-        ))
-    );
-    let kind = match kind(request)? {
-        Kind::Write => "write",
-        Kind::Admin => "admin",
-        Kind::Read if is_denied || has_reads => "read",
-        Kind::Renewal if is_denied => "write",
-        Kind::Read | Kind::Renewal => return None,
-    };
+    let is_denied = matches!(answer.result, Err(Refusal::Auth(error)) if DENIALS.contains(&error));
+    let kind = kind(request).filter(|kind| kind.has_line(is_denied, has_reads))?;
     let mut text = Vec::with_capacity(FIELDS_BYTES);
     let mut fields = Fields(&mut text);
     fields.call(kind, &observed.source);
@@ -203,18 +283,11 @@ pub(super) fn fields(observed: &Observed, answer: &Answer, has_reads: bool) -> O
     match answer.result {
         Ok(Response::V2(ref reply)) => {
             fields.number("index", reply.index);
-            fields.text(
-                "outcome",
-                if reply.outcome.is_ok() {
-                    "ok"
-                } else {
-                    "failed"
-                },
-            );
+            fields.outcome(reply.outcome.as_ref().map_or("failed", |_| "ok"), None);
         }
         Ok(_) => {
             fields.number("revision", answer.header.revision);
-            fields.text("outcome", "ok");
+            fields.outcome("ok", None);
         }
         Err(refusal) => {
             let outcome = match refusal {
@@ -222,8 +295,7 @@ pub(super) fn fields(observed: &Observed, answer: &Answer, has_reads: bool) -> O
                 Refusal::TimedOut | Refusal::TimedOutBy(_) => "unknown",
                 _ => "failed",
             };
-            fields.text("outcome", outcome);
-            fields.text("error", &Status::from(refusal).message);
+            fields.outcome(outcome, Some(&refusal.into()));
         }
     }
     Some(text)
@@ -232,15 +304,13 @@ pub(super) fn fields(observed: &Observed, answer: &Answer, has_reads: bool) -> O
 pub(super) fn login_fields(source: &Source, error: Option<&Status>) -> Vec<u8> {
     let mut text = Vec::with_capacity(FIELDS_BYTES);
     let mut fields = Fields(&mut text);
-    fields.call("login", source);
-    let Some(error) = error else {
-        fields.text("outcome", "ok");
-        return text;
+    fields.call(Kind::Login, source);
+    let outcome = match error {
+        None => "ok",
+        Some(error) if LOGIN_DENIALS.map(Status::from).contains(error) => "denied",
+        Some(_) => "failed",
     };
-    let denials = [AuthError::LoginFailed, AuthError::NoPassword].map(Status::from);
-    let is_denied = denials.contains(error);
-    fields.text("outcome", if is_denied { "denied" } else { "failed" });
-    fields.text("error", &error.message);
+    fields.outcome(outcome, error);
     text
 }
 
@@ -255,12 +325,19 @@ struct Fields<'a>(&'a mut Vec<u8>);
 const IN_MEMORY: &str = "a vector takes all bytes";
 
 impl Fields<'_> {
-    fn call(&mut self, kind: &str, source: &Source) {
+    fn call(&mut self, kind: Kind, source: &Source) {
         if let Some(address) = source.address {
             self.shown("address", address);
         }
-        self.text("kind", kind);
+        self.text("kind", kind.name());
         self.text("method", source.path);
+    }
+
+    fn outcome(&mut self, outcome: &str, error: Option<&Status>) {
+        self.text("outcome", outcome);
+        if let Some(error) = error {
+            self.text("error", &error.message);
+        }
     }
 
     fn keys(&mut self, request: &Request, response: Option<&Response>) {

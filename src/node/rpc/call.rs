@@ -1,7 +1,4 @@
-//! One call on an HTTP/2 connection, and what it waits for.
-
-use std::future::Future;
-use std::pin::Pin;
+//! One gRPC call, and what it waits for.
 
 use bytes::{Buf, Bytes};
 use kontiki_engine::base::{Instant, LeaseId, ShardId};
@@ -12,11 +9,9 @@ use kontiki_etcd::api::method::{Method, Recipe, Shape};
 
 use super::backups::{Output, Running};
 use super::callers::Token;
-use super::gateway::{Pieces, RequestBody};
-use super::grpc::{Assembler, PageFields};
+use super::grpc::Assembler;
 use super::large::LargeResponse;
 use super::memory::Share;
-use super::pages::{Pages, Reply};
 use super::recipes::Handle;
 use crate::io::mailbox::Receiver;
 
@@ -26,8 +21,7 @@ pub(super) struct Call<S = State> {
     pub(super) generation: u16,
     /// Stream of the connection.
     pub(super) stream: u32,
-    /// None for a page.
-    pub(super) method: Option<Method>,
+    pub(super) method: Method,
     pub(super) caller: Caller,
     /// Token of a watch stream. It may expire before a later watch is created.
     pub(super) token: Option<Token>,
@@ -54,28 +48,6 @@ pub(super) struct Call<S = State> {
 }
 
 impl Call {
-    /// Returns a call without a method, deadline or other wishes of its client.
-    pub(super) fn new(stream: u32, state: State, now: Instant) -> Call {
-        Call {
-            generation: 0,
-            stream,
-            method: None,
-            shard: ShardId::ROOT,
-            caller: Caller::Anonymous,
-            token: None,
-            state,
-            needs_leader: false,
-            is_write: false,
-            content_type: None,
-            has_begun: false,
-            deadline: None,
-            began: now,
-            touched: now,
-            held: (Share::Calls, 0),
-            in_line: false,
-        }
-    }
-
     pub(super) fn token_bytes(&self) -> u64 {
         self.token.as_ref().map_or(0, Token::size_bytes)
     }
@@ -83,7 +55,7 @@ impl Call {
     /// Returns whether this is a stream of watches or renewals whose first message has not begun. It has no time limit.
     pub(super) fn is_unused_stream(&self) -> bool {
         matches!(&self.state, State::Receiving(assembler) if assembler.held_bytes() == 0)
-            && self.method.map(Method::shape) == Some(Shape::BothStreams)
+            && self.method.shape() == Shape::BothStreams
     }
 }
 
@@ -113,12 +85,6 @@ impl<S> Call<S> {
 
 /// Condition that a call waits for.
 pub(super) enum State {
-    /// The shard's answers that a page needs.
-    Page(Pin<Box<dyn Future<Output = Reply>>>),
-    /// The rest of the body of a request to the JSON gateway.
-    PageBody(Box<(Pages, PageFields, RequestBody)>),
-    /// The next piece of a response of the JSON gateway, or windows for the present one.
-    Pieces(Box<(Pieces, Body)>),
     /// The rest of its message.
     Receiving(Assembler),
     /// The shard's response to a unary call.
@@ -137,6 +103,8 @@ pub(super) enum State {
     Recipe(Box<RecipeCall>),
     /// A checkpoint, and then the messages that a thread makes of it.
     Backup(Box<BackupCall>),
+    /// The source of a migration, through the relay.
+    Passed(Box<(Assembler, Body)>),
     /// The shard's response, after the client has cancelled the call.
     Cancelled,
 }

@@ -22,7 +22,7 @@ pub struct SignedTokens {
 /// Token in the fields of a call.
 #[derive(Clone, Debug)]
 pub(super) struct Token {
-    text: Arc<[u8]>,
+    pub(super) text: Arc<[u8]>,
     digest: TokenDigest,
 }
 

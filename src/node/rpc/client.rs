@@ -270,7 +270,7 @@ impl ResponseFields {
     }
 
     /// Checks the begin of a response. It may be the end too, or no response of gRPC.
-    fn check_begin(&self, end: bool) -> Result<(), ClientError> {
+    pub(super) fn check_begin(&self, end: bool) -> Result<(), ClientError> {
         if !self.is_grpc || !end && !self.is_ok {
             return Err(ClientError::NotGrpc {
                 status: self.http_status.clone(),

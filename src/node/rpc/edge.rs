@@ -13,18 +13,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kontiki_engine::base::limits::{
     EDGE_CONNECTION_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_CONNECTIONS_DEFAULT,
     EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_HTTP1_BYTES, EDGE_OVERLOAD_LOG_INTERVAL,
-    EDGE_SLOW_LOG_INTERVAL, EDGE_STREAMS_DEFAULT, EDGE_TLS_BYTES, GRPC_OVERHEAD_BYTES,
-    REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT,
+    EDGE_SLOW_LOG_INTERVAL, EDGE_STREAMS_DEFAULT, EDGE_STREAMS_MAX, EDGE_TLS_BYTES,
+    GRPC_OVERHEAD_BYTES, REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT,
 };
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::event::{ClientRequest, Header, Identity, Refusal};
 use kontiki_etcd::api::form::FormLimits;
-use kontiki_etcd::api::method::Method;
+use kontiki_etcd::api::method::{self, Method};
 use kontiki_etcd::api::status::{Code, Status};
 use slab::Slab;
 
@@ -209,6 +210,8 @@ pub struct Edge {
     pub(super) identity: Identity,
     pub(super) config: EdgeConfig,
     pub(super) form: FormLimits,
+    /// Open streams of one connection.
+    pub(super) streams_max: u32,
     pub(super) router: Rc<Router>,
     pub(super) clock: Rc<dyn Clock>,
     pub(super) budget: Rc<Budget>,
@@ -260,6 +263,7 @@ impl Edge {
                 config.prefixes.shard_count(),
                 seed,
             ),
+            streams_max: config.streams_per_connection_max.clamp(1, EDGE_STREAMS_MAX),
             recipes: Recipes::default(),
             observer: Observer::new(&config, &router, Rc::clone(&clock), seed),
             spread: Spread::default(),
@@ -317,10 +321,10 @@ impl Edge {
         Header { term, ..header }
     }
 
-    /// Returns the cluster that new connections pass their calls to, until this process has seen the promotion.
-    pub(super) fn migration_source(&self) -> Option<Arc<MigrationSource>> {
+    /// Returns the cluster that new calls are passed to, until this process has seen the promotion.
+    pub(super) fn migration_source(&self) -> Option<&Arc<MigrationSource>> {
         let source = self.config.migration_source.as_ref();
-        source.filter(|source| !source.is_promoted()).cloned()
+        source.filter(|source| !source.is_promoted())
     }
 
     /// Returns whether a new call that requires a leader is rejected.
@@ -373,6 +377,17 @@ impl Edge {
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.stopping.get()
+    }
+
+    /// Decodes and checks a message of a call.
+    pub(super) fn read(&self, method: Method, message: Bytes) -> Result<method::Call, Status> {
+        let context = method::Context {
+            limits: &self.form,
+            wall: &|| self.clock.wall(),
+            random: &|| self.random(),
+            stopping: self.is_stopping(),
+        };
+        method.read(message, &context)
     }
 
     /// Returns a number that no other call gets, with all likelihood.
@@ -589,7 +604,7 @@ impl Edge {
 
     /// Counts a new connection, unless there are too many or the core stops.
     pub(super) fn admit(self: &Rc<Self>, client: &Client) -> Option<Admission> {
-        let mut admission = self.reserve(client.address)?;
+        let admission = self.reserve(client.address)?;
         admission.count_memory(client);
         count(&self.counters.accepted);
         Some(admission)
@@ -628,20 +643,13 @@ impl Edge {
         count(&self.counters.connections);
         let all = &self.config.loads.connections;
         all.fetch_add(1, Ordering::Relaxed);
-        let mut admission = self.admit_in_memory();
-        admission.has_socket = true;
-        admission.count_memory(client);
-        admission
-    }
-
-    /// Takes a connection of the gateway. It has no descriptor, and its memory is counted.
-    pub(super) fn admit_in_memory(self: &Rc<Self>) -> Admission {
-        Admission {
+        let admission = Admission {
             edge: Rc::clone(self),
             slot: self.connections.borrow_mut().insert(None),
-            has_socket: false,
             held: self.budget.hold(Share::Connections),
-        }
+        };
+        admission.count_memory(client);
+        admission
     }
 }
 
@@ -682,23 +690,18 @@ impl RareLog {
 pub(super) struct Admission {
     edge: Rc<Edge>,
     slot: usize,
-    has_socket: bool,
     held: Held,
 }
 
 impl Admission {
     /// Counts the buffers that the HTTP/1.1 library keeps.
-    pub(super) fn count_http1(&mut self) {
+    pub(super) fn count_http1(&self) {
         self.held.add(EDGE_HTTP1_BYTES);
     }
 
-    fn count_memory(&mut self, client: &Client) {
+    fn count_memory(&self, client: &Client) {
         let tls_bytes = if client.has_tls { EDGE_TLS_BYTES } else { 0 };
         self.held.set(EDGE_CONNECTION_BYTES + tls_bytes);
-    }
-
-    pub(super) fn has_socket(&self) -> bool {
-        self.has_socket
     }
 
     /// Whether the core is stopping; if not, `waker` is woken when it does.
@@ -719,9 +722,9 @@ impl Drop for Admission {
     fn drop(&mut self) {
         self.edge.connections.borrow_mut().remove(self.slot);
         let open = &self.edge.counters.connections;
-        open.set(open.get() - u64::from(self.has_socket));
+        open.set(open.get() - 1);
         let all = &self.edge.config.loads.connections;
-        all.fetch_sub(self.has_socket.into(), Ordering::Relaxed);
+        all.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

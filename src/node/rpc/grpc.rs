@@ -39,7 +39,14 @@ pub(super) struct RequestFields {
     /// Minor version of the client, below 10; zero if it is unknown.
     pub(super) client_minor: u8,
     pub(super) token: Option<Token>,
+    /// Set if a migrating member is to serve the call itself.
+    pub(super) is_local: bool,
+    /// Set by [`RELAYED`].
+    pub(super) is_relayed: bool,
 }
+
+/// Marks a call that a member has passed through. A second member rejects it, so that no call goes round in a circle.
+pub(super) const RELAYED: &str = "kontiki-relayed";
 
 /// Fields of a request that may be for a page instead of a call.
 #[derive(Clone, Debug, Default)]
@@ -128,10 +135,19 @@ impl Fields for RequestFields {
                 }
             }
             b"token" => self.token = Some(Token::new(value)),
-            b"authorization" if self.token.is_none() => self.token = Some(Token::new(value)),
+            b"authorization"
+                if self
+                    .token
+                    .as_ref()
+                    .is_none_or(|token| token.text.is_empty()) =>
+            {
+                self.token = Some(Token::new(value))
+            }
             b"kontiki-shard" => {
                 self.shard = ShardId(String::from_utf8_lossy(value).parse().unwrap_or(u32::MAX))
             }
+            b"kontiki-local" => self.is_local = value == b"true",
+            b"kontiki-relayed" => self.is_relayed = true,
             b"hasleader" => self.needs_leader = value == b"true",
             b"client-api-version" => {
                 self.has_invalid_version = std::str::from_utf8(value).is_err();
@@ -151,7 +167,7 @@ fn shown(text: &[u8]) -> &[u8] {
 }
 
 /// Fields of a call that were checked.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) method: Method,
     /// Deadline of the client, counted from the arrival of the fields.
@@ -179,6 +195,14 @@ impl From<Status> for RefusedHead {
 }
 
 impl RequestFields {
+    /// Returns the fields of a call that has not come over HTTP/2.
+    pub(super) fn new(token: Option<&str>) -> RequestFields {
+        RequestFields {
+            token: token.map(|token| Token::new(token.as_bytes())),
+            ..RequestFields::default()
+        }
+    }
+
     /// Returns the fields of a request for a page, if it is one.
     pub(super) fn page(&self) -> Option<&PageFields> {
         let is_call = self.is_plain || self.content_type.as_deref().is_some_and(is_grpc);
@@ -264,26 +288,6 @@ pub(super) fn field<'a>(
         value: value.as_ref(),
         repeats,
     }
-}
-
-/// Returns the fields of a call that this program makes.
-pub(super) fn request_head<'a>(
-    method: Method,
-    is_secure: bool,
-    authority: &'a str,
-    token: Option<&'a str>,
-) -> Vec<Field<'a>> {
-    let scheme = if is_secure { "https" } else { "http" };
-    let fixed = [
-        (":method", "POST"),
-        (":scheme", scheme),
-        (":path", method.path()),
-        (":authority", authority),
-        ("content-type", "application/grpc"),
-        ("te", "trailers"),
-    ];
-    let all = fixed.into_iter().chain(token.map(|token| ("token", token)));
-    all.map(|(name, value)| field(name, value, false)).collect()
 }
 
 fn content_type_field(content_type: Option<&[u8]>) -> Field<'_> {
@@ -412,6 +416,11 @@ impl Assembler {
     /// Returns the size of the part of a message that has arrived.
     pub(super) fn received_bytes(&self) -> usize {
         self.partial.len()
+    }
+
+    /// Removes that part.
+    pub(super) fn take_partial(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.partial)
     }
 
     /// Takes a message off the front of `received`. Returns `None` if it is incomplete; `received` is empty then.

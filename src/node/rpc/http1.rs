@@ -54,12 +54,8 @@ struct Service {
 }
 
 /// Serves a connection that does not speak HTTP/2.
-pub(super) async fn serve<IO>(
-    wire: Wire<IO>,
-    edge: Rc<Edge>,
-    mut admission: Admission,
-    client: Client,
-) where
+pub(super) async fn serve<IO>(wire: Wire<IO>, edge: Rc<Edge>, admission: Admission, client: Client)
+where
     IO: AsyncRead + AsyncWrite + Unpin + 'static,
 {
     admission.count_http1();

@@ -4,7 +4,9 @@
 //! while others could go on, and never hold more than its budgets: a client that floods, stalls or breaks the protocol
 //! loses its connection or its call, and other clients do not notice.
 
-mod calls;
+pub(super) mod calls;
+mod pages;
+mod streams;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -20,12 +22,13 @@ use kontiki_engine::base::limits::{
 use kontiki_engine::base::{CoreId, Instant};
 use kontiki_http2::FRAME_BYTES_MAX;
 
-pub(super) use self::calls::server_settings;
 use self::calls::{Calls, MovingCalls};
+use self::pages::PageStreams;
+use self::streams::{Connection, server_settings};
 use super::Client;
 use super::edge::{Admission, Edge};
 use super::memory::Share;
-use super::wire::Wire;
+use super::wire::{Liveness, Wire, time};
 
 /// Longest time for which a connection reads nothing, so that its calls end and it can move to another core.
 const MOVE_WAIT_MAX: Duration = Duration::from_millis(50);
@@ -45,7 +48,8 @@ pub(super) struct Http2<IO> {
     edge: Rc<Edge>,
     admission: Admission,
     wire: Wire<IO>,
-    calls: Calls,
+    calls: Calls<Connection>,
+    pages: PageStreams,
     /// Set once all is said: the last bytes leave.
     closing: bool,
     /// Time of the next deadline, and its timer.
@@ -55,10 +59,7 @@ pub(super) struct Http2<IO> {
     last_ping: Instant,
     now: Instant,
     began: Instant,
-    /// Time at which the client was last heard, and the bytes that it had sent then.
-    heard: (Instant, u64),
-    /// Time of a ping without a response.
-    pinged: Option<Instant>,
+    liveness: Liveness,
     /// Time at which the socket last took bytes, and their number then.
     drained: (Instant, u64),
     /// Received and sent bytes that the counters of the core have.
@@ -84,7 +85,7 @@ struct HeldPong {
 pub struct Moving<IO> {
     to: CoreId,
     wire: (IO, Vec<u8>),
-    calls: MovingCalls,
+    calls: MovingCalls<Connection>,
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Moving<IO> {
@@ -112,7 +113,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Moving<IO> {
 type Sleep = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Reason why the server closes a connection: the client has violated the protocol, a limit or a timeout.
-struct Expelled(&'static str);
+struct Violation(&'static str);
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
     /// Takes over a wire on which the preface lies unread.
@@ -122,11 +123,18 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         admission: Admission,
         client: Client,
     ) -> Http2<IO> {
-        let calls = Calls::new(Rc::clone(&edge), client, edge.clock.now());
+        let now = edge.clock.now();
+        let connection = Connection::server(server_settings(&edge, &client), time(now));
+        let calls = Calls::new(Rc::clone(&edge), client, connection, now);
         Http2::with_calls(wire, edge, admission, calls)
     }
 
-    fn with_calls(wire: Wire<IO>, edge: Rc<Edge>, admission: Admission, calls: Calls) -> Self {
+    fn with_calls(
+        wire: Wire<IO>,
+        edge: Rc<Edge>,
+        admission: Admission,
+        calls: Calls<Connection>,
+    ) -> Self {
         let now = edge.clock.now();
         Http2 {
             round: edge.spread_round(now),
@@ -136,14 +144,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             edge,
             admission,
             wire,
+            pages: PageStreams::default(),
             closing: false,
             timer: None,
             pong: None,
             last_ping: Instant::default(),
             now,
             began: now,
-            heard: (now, 0),
-            pinged: None,
+            liveness: Liveness::heard_at(now),
             drained: (now, 0),
             drain_until: None,
             counted: (0, 0),
@@ -155,7 +163,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         (&mut *self).await;
         Some(Moving {
             to: self.leaving?.0,
-            calls: self.calls.pack(),
+            calls: self
+                .calls
+                .pack(Connection::server(Default::default(), Duration::ZERO)),
             wire: self.wire.into_parts(),
         })
     }
@@ -171,35 +181,35 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             self.stays_until = self.now + MOVE_RETRY;
         }
         let round = self.edge.spread_round(self.now);
-        if std::mem::replace(&mut self.round, round) == round || !self.admission.has_socket() {
+        if std::mem::replace(&mut self.round, round) == round {
             return;
         }
         let to = self.edge.spread.count_busy(|| {
             may_move
                 && self.leaving.is_none()
                 && self.stays_until <= self.now
-                && self.calls.connection.is_ready()
+                && self.calls.sink.is_ready()
+                && self.pages.is_empty()
                 && self.calls.can_move_soon()
         });
         self.leaving = self.leaving.or(to.map(|to| (to, self.now + MOVE_WAIT_MAX)));
     }
 
-    /// Returns whether a call of this connection may have changed the store.
-    pub(super) fn has_written(&self) -> bool {
-        self.calls.has_written
-    }
-
     /// Returns the number of written bytes that the socket has not taken.
     fn unsent_bytes(&mut self) -> usize {
-        self.wire.unsent_bytes() + self.calls.connection.output().len()
+        self.wire.unsent_bytes() + self.calls.sink.output().len()
     }
 
     fn begin_turn(&mut self, cx: &mut Context<'_>) {
         self.now = self.edge.clock.now();
         self.calls.begin_turn(self.now);
         self.wire.begin_turn();
+        if self.calls.sink.output().capacity() == 0 {
+            *self.calls.sink.output() = self.edge.budget.buffers.take_output();
+        }
         if self.admission.is_stopping(cx.waker()) && self.drain_until.is_none() {
             self.drain_until = Some(self.now + Duration::from_millis(EDGE_DRAIN_MS_MAX));
+            self.calls.sink.finish();
             self.calls.finish();
         }
         self.plan_move();
@@ -214,7 +224,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
     }
 
     /// Ready when the connection is over.
-    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Expelled>> {
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Violation>> {
         let output_bytes_max = self.calls.output_bytes_max;
         for _ in 0..EDGE_TURN_PASSES_MAX {
             if self.closing {
@@ -237,21 +247,29 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
                     Poll::Pending => {}
                 }
             }
-            if self.wire.read_total != self.heard.1 || self.calls.is_held_back() {
-                self.heard = (self.now, self.wire.read_total);
-                self.pinged = None;
+            if progressed || self.calls.is_held_back() {
+                self.liveness = Liveness::heard_at(self.now);
             }
-            let calls = &mut self.calls;
-            if let Err(closed) = self.wire.read_with(|input| calls.receive(input)) {
+            let (calls, pages) = (&mut self.calls, &mut self.pages);
+            let receive =
+                |input: &mut &[u8]| streams::receive(&self.edge, calls, pages, input, self.now);
+            if let Err(closed) = self.wire.read_with(receive) {
                 // The last frame tells the reason. The connection ends whether or not the socket takes it.
-                self.wire.append(self.calls.connection.output());
+                self.wire.append(self.calls.sink.output());
                 let _ = self.wire.poll_finish(cx);
                 self.wire.discard_input(cx);
-                return Poll::Ready(Err(Expelled(closed.text)));
+                return Poll::Ready(Err(Violation(closed.text)));
             }
             progressed |= self.calls.take_answers(cx);
-            if self.calls.is_sated() {
+            if self.calls.must_yield() {
                 break;
+            }
+            if !self.pages.is_empty() {
+                // The other half is for calls.
+                let room = output_bytes_max
+                    .saturating_sub(self.unsent_bytes())
+                    .div_ceil(2);
+                progressed |= self.pages.poll(&self.edge, &mut self.calls.sink, cx, room);
             }
             let room = output_bytes_max.saturating_sub(self.unsent_bytes());
             self.calls.send_waiting(room);
@@ -261,7 +279,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             self.pass_output(cx);
             match self.wire.poll_send(cx) {
                 Poll::Ready(Err(_)) => return Poll::Ready(Ok(())),
-                Poll::Ready(Ok(())) if self.calls.connection.is_finished() => self.closing = true,
+                Poll::Ready(Ok(())) if self.calls.sink.is_finished() => self.closing = true,
                 Poll::Ready(Ok(())) if progressed || self.calls.has_more() => {}
                 Poll::Ready(Ok(())) | Poll::Pending => return Poll::Pending,
             }
@@ -277,8 +295,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
 
     /// Moves the output to the wire, except for a response to a ping that can share the system call of a later response.
     fn pass_output(&mut self, cx: &mut Context<'_>) {
-        let is_pong = self.calls.connection.has_only_a_measuring_pong();
-        let output = self.calls.connection.output();
+        let is_pong = self.calls.sink.has_only_a_measuring_pong();
+        let output = self.calls.sink.output();
         let mut is_due = self.leaving.is_some() || self.drain_until.is_some();
         if is_pong {
             let gap = self
@@ -310,7 +328,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
     }
 
     /// Looks at the clock when it is time to.
-    fn poll_timer(&mut self, cx: &mut Context<'_>) -> Result<(), Expelled> {
+    fn poll_timer(&mut self, cx: &mut Context<'_>) -> Result<(), Violation> {
         loop {
             let at = self.next_look();
             let (_, sleep) = match &mut self.timer {
@@ -338,23 +356,25 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         if let Some((_, end)) = self.leaving.filter(|(_, end)| self.now < *end) {
             return end;
         }
-        if !self.calls.connection.is_ready() {
+        if !self.calls.sink.is_ready() {
             return self.began + Duration::from_millis(EDGE_FIRST_BYTES_MS_MAX);
         }
-        let busy = !self.calls.is_empty() || self.unsent_bytes() > 0 || self.drain_until.is_some();
+        let busy = !self.calls.is_empty()
+            || !self.pages.is_empty()
+            || self.unsent_bytes() > 0
+            || self.drain_until.is_some();
         if busy {
             return self.now + Duration::from_millis(EDGE_TICK_MS);
         }
-        match self.pinged {
-            Some(pinged) => pinged + self.edge.config.keepalive_timeout,
-            None => self.heard.0 + self.edge.config.keepalive_interval,
-        }
+        let config = &self.edge.config;
+        self.liveness
+            .due((config.keepalive_interval, config.keepalive_timeout))
     }
 
     /// Ends what has run out of time.
-    fn look(&mut self) -> Result<(), Expelled> {
-        if !self.calls.connection.is_ready() {
-            return Err(Expelled("the client sent no HTTP/2 settings"));
+    fn look(&mut self) -> Result<(), Violation> {
+        if !self.calls.sink.is_ready() {
+            return Err(Violation("the client sent no HTTP/2 settings"));
         }
         if self.unsent_bytes() == 0 || self.wire.sent_total != self.drained.1 {
             self.drained = (self.now, self.wire.sent_total);
@@ -364,22 +384,24 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             false => EDGE_STALL_MS_MAX,
         };
         if self.now.since(self.drained.0) >= Duration::from_millis(stall_ms) {
-            return Err(Expelled("the client stopped reading"));
+            return Err(Violation("the client stopped reading"));
         }
         if self.drain_until.is_some_and(|until| until <= self.now) {
-            return Err(Expelled("the shutdown timed out"));
+            return Err(Violation("the shutdown timed out"));
         }
         let config = &self.edge.config;
-        match self.pinged {
-            Some(pinged) if self.now.since(pinged) >= config.keepalive_timeout => {
-                return Err(Expelled("the keepalive ping timed out"));
-            }
-            None if self.now.since(self.heard.0) >= config.keepalive_interval => {
-                self.calls.connection.ping();
-                self.pinged = Some(self.now);
-            }
-            Some(_) | None => {}
+        let times = (config.keepalive_interval, config.keepalive_timeout);
+        if !self
+            .liveness
+            .check(self.now, times, || self.calls.sink.ping())
+        {
+            return Err(Violation("the keepalive ping timed out"));
         }
+        if self.calls.shrink() {
+            self.calls.sink.shrink();
+        }
+        self.pages
+            .end_late(&self.edge, &mut self.calls.sink, self.now);
         self.calls.end_late(self.now);
         Ok(())
     }
@@ -393,19 +415,22 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
         this.begin_turn(cx);
         let mut result = this.poll_turn(cx);
         if result.is_pending() {
-            let unsent = this.calls.connection.output().len();
+            let unsent = this.calls.sink.output().len();
             match this.poll_timer(cx) {
                 // Deadlines that have passed have written something, which leaves now.
-                Ok(()) if this.calls.connection.output().len() > unsent => {
+                Ok(()) if this.calls.sink.output().len() > unsent => {
                     result = this.poll_turn(cx);
                 }
                 Ok(()) => {}
-                Err(expelled) => result = Poll::Ready(Err(expelled)),
+                Err(violation) => result = Poll::Ready(Err(violation)),
             }
         }
-        this.calls.end_turn();
+        let output = this.calls.sink.output();
+        if output.is_empty() && output.capacity() > 0 {
+            this.edge.budget.buffers.give_output(std::mem::take(output));
+        }
         if result.is_pending() && !this.wire.end_turn() {
-            result = Poll::Ready(Err(Expelled(
+            result = Poll::Ready(Err(Violation(
                 "the unread responses and incomplete frames of all connections exceed their memory budget",
             )));
         }
@@ -414,13 +439,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
             && this.leaving.is_some()
             && !this.closing
             && this.unsent_bytes() == 0
+            && this.pages.is_empty()
             && this.calls.can_move_now()
         {
             return Poll::Ready(());
         }
         let result = ready!(result);
         this.leaving = None;
-        if let Err(Expelled(reason)) = result {
+        if let Err(Violation(reason)) = result {
             this.edge.note_expelled(this.calls.client.address, reason);
         }
         Poll::Ready(())

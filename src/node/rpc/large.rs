@@ -53,8 +53,8 @@ impl Turns {
 pub(super) struct OwnTurns {
     /// Half of the bytes for pages.
     pub(super) pages: Rc<Room>,
-    /// The gateway may stop its connection at any wait, so that must not hold up the pace of others.
-    pub(super) is_gateway: bool,
+    /// Set if the call may stop at any wait, so that it must not hold up the pace of others.
+    pub(super) may_pause: bool,
 }
 
 /// Messages of a response, as pieces of bytes.
@@ -273,7 +273,7 @@ impl Sender {
         if !is_needed {
             return None;
         }
-        let permit = match self.own_turns.is_gateway {
+        let permit = match self.own_turns.may_pause {
             true => None,
             false => Some(self.edge.turns.pace.take(1).await),
         };

@@ -39,7 +39,6 @@ mod memory;
 mod metrics;
 mod observer;
 mod pages;
-mod pipe;
 mod recipes;
 mod relay;
 mod room;

@@ -15,7 +15,6 @@ use super::counters::count;
 use super::edge::{Admission, Edge};
 use super::http1;
 use super::http2::{Http2, Moving};
-use super::relay::Relay;
 use super::wire::Wire;
 use crate::io::net::Accepted;
 
@@ -28,8 +27,6 @@ pub struct Client {
     pub offer: Offer,
     pub address: Option<SocketAddr>,
     pub has_tls: bool,
-    /// Set for a connection in memory, which runs only while the gateway's client reads.
-    pub is_gateway: bool,
     /// Name in the verified certificate of the client, if that counts as a user.
     pub common_name: Option<Arc<str>>,
 }
@@ -75,11 +72,6 @@ where
     match protocol {
         // Boxed, so that a connection has the memory of one protocol only.
         Some(Protocol::Http2) => {
-            let has_calls = matches!(client.offer, Offer::Everything | Offer::Calls);
-            if let Some(source) = edge.migration_source().filter(|_| has_calls) {
-                Box::new(Relay::new(wire, edge, admission, client, source)).await;
-                return None;
-            }
             return Box::new(Http2::new(wire, edge, admission, client))
                 .serve()
                 .await;

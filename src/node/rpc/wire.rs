@@ -8,8 +8,10 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
+use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{
     EDGE_OUTPUT_BYTES_MAX, EDGE_READ_BUFFER_BYTES, EDGE_TLS_UNSENT_BYTES, EDGE_TURN_READ_BYTES_MAX,
 };
@@ -279,5 +281,46 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
                 return;
             }
         }
+    }
+}
+
+/// Time as HTTP/2 takes it.
+pub(super) fn time(now: Instant) -> Duration {
+    Duration::from_nanos(now.0)
+}
+
+/// Pings for the other side of a connection.
+pub(super) struct Liveness {
+    /// Time at which it was last heard.
+    heard: Instant,
+    /// Time of a ping without a response.
+    pinged: Option<Instant>,
+}
+
+impl Liveness {
+    pub(super) fn heard_at(heard: Instant) -> Liveness {
+        Liveness {
+            heard,
+            pinged: None,
+        }
+    }
+
+    /// Returns the time of the next ping, or of the timeout of the last one.
+    pub(super) fn due(&self, (interval, timeout): (Duration, Duration)) -> Instant {
+        self.pinged.map_or(self.heard + interval, |at| at + timeout)
+    }
+
+    /// Calls `ping` if one is due. Returns false if the last one has timed out.
+    pub(super) fn check(
+        &mut self,
+        now: Instant,
+        times: (Duration, Duration),
+        ping: impl FnOnce(),
+    ) -> bool {
+        if now < self.due(times) {
+            return true;
+        }
+        ping();
+        self.pinged.replace(now).is_none()
     }
 }

@@ -62,7 +62,6 @@ impl Clients {
         spawn_local(Queue::Connections, catch_up).detach();
         let welcome = |accepted: Accepted| {
             let client = Client {
-                is_gateway: false,
                 offer,
                 address: Some(accepted.peer_addr()),
                 ..Client::default()

@@ -1,13 +1,13 @@
-//! The calls of one HTTP/2 connection: from received messages to questions, and from answers to frames.
+//! The gRPC calls of one client: from received messages to requests for the shards, and from their responses to a [`Sink`].
 //!
 //! A call moves through the states of `call::State`, and its bytes are counted at every step. Nothing here waits, and
-//! nothing here knows the socket.
+//! nothing here knows the socket or its protocol.
 
 mod backups;
 mod keep_alives;
 mod large;
 mod moving;
-mod pages;
+mod passed;
 mod recipes;
 mod sending;
 
@@ -18,8 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::{
-    EDGE_CALL_BYTES, EDGE_CONNECTION_WINDOW_BYTES, EDGE_HEADER_LIST_BYTES_MAX, EDGE_IDLE_CALLS_MAX,
-    EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAMS_MAX,
+    EDGE_CALL_BYTES, EDGE_IDLE_CALLS_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
     EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
 };
 use kontiki_engine::base::{Instant, ShardId};
@@ -29,14 +28,14 @@ use kontiki_engine::shard::event::{
 };
 use kontiki_etcd::api::form;
 use kontiki_etcd::api::large::{self as large_message, Returned};
-use kontiki_etcd::api::method::{self, Context as CallContext, Method, Shape};
+use kontiki_etcd::api::method::{self, Method, Shape};
 use kontiki_etcd::api::pb::etcdserverpb::WatchRequest;
 use kontiki_etcd::api::status::{self, Code, Status};
-use kontiki_http2::{Closed, Connection, Event, Head, Reason, Settings};
 use slab::Slab;
 
-pub(super) use self::moving::MovingCalls;
+pub(crate) use self::moving::MovingCalls;
 use crate::driver::router::Session;
+use crate::rpc::Client;
 use crate::rpc::call::{Body, Call, Question, State, Stream};
 use crate::rpc::counters::{Stages, count};
 use crate::rpc::edge::Edge;
@@ -44,18 +43,44 @@ use crate::rpc::grpc::{self, Assembler, RequestFields};
 use crate::rpc::memory::{Held, Share, Urgency};
 use crate::rpc::metrics::RARE;
 use crate::rpc::observer::Source;
+use crate::rpc::relay::Relay;
 use crate::rpc::room::Room;
 use crate::rpc::watches::Inbox;
-use crate::rpc::{Client, Offer};
 
-/// The calls of a connection, with the connection as HTTP/2 sees it.
-pub(super) struct Calls {
+/// Receiver of responses: an HTTP/2 connection, or the buffer of a call of the JSON gateway.
+pub(crate) trait Sink {
+    /// Set if the calls run only while their client reads.
+    const MAY_PAUSE: bool;
+
+    /// Notes the slot by which the inputs of a stream name its call.
+    fn bind(&mut self, _stream: u32, _slot: u32) {}
+    /// Begins a response that has messages.
+    fn head(&mut self, _stream: u32, _content_type: Option<&[u8]>) {}
+    /// Returns the number of bytes taken. If some are left, [`Sink::next_writable`] returns the call later.
+    fn data(&mut self, stream: u32, bytes: &[u8]) -> usize;
+    /// Ends a response that has begun.
+    fn finish(&mut self, stream: u32, status: &Status);
+    /// Sends a response that is only a status.
+    fn reject(&mut self, stream: u32, _content_type: Option<&[u8]>, status: &Status) {
+        self.finish(stream, status);
+    }
+    /// Ends a response without a status.
+    fn reset(&mut self, stream: u32);
+    fn unsent_bytes(&self) -> usize;
+    /// Returns the slot of a call that may send again.
+    fn next_writable(&mut self) -> Option<u32> {
+        None
+    }
+}
+
+pub(crate) struct Calls<S: Sink> {
     edge: Rc<Edge>,
-    pub(super) client: Client,
+    pub(crate) client: Client,
     session: Session,
-    pub(super) connection: Connection<RequestFields>,
+    pub(crate) sink: S,
     calls: Slab<Call>,
-    calls_max: usize,
+    /// Made for the first call that is passed to the source of a migration.
+    relay: Option<Box<Relay>>,
     generation: u16,
     /// Bytes counted for all calls, by [`Share`].
     held: [Held; Share::COUNT],
@@ -64,7 +89,7 @@ pub(super) struct Calls {
     /// Bytes of compressed messages that were unpacked in this turn.
     unpacked_bytes: usize,
     /// Unsent bytes above which nothing more is written, in this turn.
-    pub(super) output_bytes_max: usize,
+    pub(crate) output_bytes_max: usize,
     /// Calls with something to send that wait for room.
     waiting_for_room: VecDeque<u32>,
     /// Turns of its large responses for pages. Made for the first of them.
@@ -75,60 +100,24 @@ pub(super) struct Calls {
     renewal_streams: usize,
     /// Watch streams with something to send.
     inbox: Rc<Inbox>,
-    /// Requests for pages that are not ready, and large responses whose next piece is awaited.
-    pages: Vec<u32>,
+    /// Large responses and backups whose next piece is awaited.
+    awaited: Vec<u32>,
     /// Whether one of them was added since they were looked at.
-    has_new_page: bool,
-    /// Requests for pages, ready or not.
-    page_count: usize,
-    /// Backups whose next message is awaited.
-    backups: Vec<u32>,
-    /// Whether one of them was added since they were looked at.
-    has_new_backup: bool,
+    has_new_awaited: bool,
     /// Whether a call has submitted a write, or begun a recipe that may write.
-    pub(super) has_written: bool,
+    pub(crate) has_written: bool,
     answers: Vec<Answer>,
     now: Instant,
 }
 
-/// Time as HTTP/2 takes it.
-fn time(now: Instant) -> Duration {
-    Duration::from_nanos(now.0)
-}
-
-/// Returns the settings of a client's connection.
-pub(in crate::rpc) fn server_settings(edge: &Edge, client: &Client) -> Settings {
-    let streams_max = edge
-        .config
-        .streams_per_connection_max
-        .clamp(1, EDGE_STREAMS_MAX);
-    // etcd serves gRPC through its HTTP server on such a port, and that has no rule for pings.
-    let ping_interval_min = match client.has_tls && client.offer != Offer::Calls {
-        true => Duration::ZERO,
-        false => edge.config.keepalive_min_time,
-    };
-    Settings {
-        streams_max,
-        stream_window_bytes: EDGE_STREAM_WINDOW_BYTES,
-        connection_window_bytes: EDGE_CONNECTION_WINDOW_BYTES,
-        header_list_bytes_max: EDGE_HEADER_LIST_BYTES_MAX,
-        ping_interval_min,
-        seed: edge.clock.wall().as_nanos() as u64,
-        ..Settings::default()
-    }
-}
-
-impl Calls {
-    pub(super) fn new(edge: Rc<Edge>, client: Client, now: Instant) -> Calls {
-        let settings = server_settings(&edge, &client);
-        let streams_max = settings.streams_max;
+impl<S: Sink> Calls<S> {
+    pub(crate) fn new(edge: Rc<Edge>, client: Client, sink: S, now: Instant) -> Calls<S> {
         Calls {
             client,
             session: edge.router.open(),
-            connection: Connection::server(settings, time(now)),
+            sink,
             calls: Slab::new(),
-            // Cancelled calls stay until the shard's response, hence twice.
-            calls_max: 2 * streams_max as usize,
+            relay: None,
             generation: 0,
             held: Share::ALL.map(|(share, _)| edge.budget.hold(share)),
             room: 0,
@@ -139,11 +128,8 @@ impl Calls {
             renewing: Vec::new(),
             renewal_streams: 0,
             inbox: Rc::default(),
-            pages: Vec::new(),
-            has_new_page: false,
-            page_count: 0,
-            backups: Vec::new(),
-            has_new_backup: false,
+            awaited: Vec::new(),
+            has_new_awaited: false,
             has_written: false,
             answers: Vec::new(),
             now,
@@ -151,64 +137,49 @@ impl Calls {
         }
     }
 
-    pub(super) fn begin_turn(&mut self, now: Instant) {
+    pub(crate) fn begin_turn(&mut self, now: Instant) {
         self.now = now;
         self.unpacked_bytes = 0;
         self.output_bytes_max = self.edge.budget.output_bytes_max();
-        let output = self.connection.output();
-        let left = std::mem::replace(output, self.edge.budget.buffers.take_output());
-        output.extend_from_slice(&left);
     }
 
     /// Returns whether the rest of the input is for the next turn, because unpacking messages takes long.
-    pub(super) fn is_sated(&self) -> bool {
+    pub(crate) fn must_yield(&self) -> bool {
         self.unpacked_bytes >= EDGE_TURN_UNPACKED_BYTES_MAX
     }
 
     /// Returns whether the input has to wait for responses of the shard. Renewals must not wait, so only the budgets limit
     /// their connections.
-    pub(super) fn is_held_back(&self) -> bool {
+    pub(crate) fn is_held_back(&self) -> bool {
         self.renewal_streams == 0 && self.session.has_used_share()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.calls.is_empty()
     }
 
     /// Returns whether there may be more to send in the next pass.
-    pub(super) fn has_more(&self) -> bool {
-        self.room == 0 || self.has_new_backup || self.has_new_page
+    pub(crate) fn has_more(&self) -> bool {
+        self.room == 0
+            || self.has_new_awaited
+            || self.relay.as_ref().is_some_and(|relay| relay.is_due)
     }
 
-    /// Frees what a waiting connection does not need.
-    pub(super) fn end_turn(&mut self) {
-        let output = self.connection.output();
-        if output.capacity() > 0 {
-            // Output is left only while the connection closes.
-            let left = output.clone();
-            self.edge
-                .budget
-                .buffers
-                .give_output(std::mem::replace(output, left));
-        }
-    }
-
-    /// Frees the room that a burst of calls has left behind.
-    fn shrink(&mut self) {
-        if self.calls.is_empty() && self.calls.capacity() > EDGE_IDLE_CALLS_MAX {
+    /// Frees the room that a burst of calls has left behind. Returns whether there was one.
+    pub(crate) fn shrink(&mut self) -> bool {
+        let is_oversized = self.calls.is_empty() && self.calls.capacity() > EDGE_IDLE_CALLS_MAX;
+        if is_oversized {
             self.calls = Slab::new();
             self.answers = Vec::new();
             self.waiting_for_room = VecDeque::new();
-            self.pages = Vec::new();
+            self.awaited = Vec::new();
             self.session.shrink();
-            self.connection.shrink();
         }
+        is_oversized
     }
 
-    /// Begins the shutdown: no new calls, and those under way end.
-    pub(super) fn finish(&mut self) {
-        self.connection.finish();
-        // These end only here.
+    /// Ends the calls that would outlast a shutdown.
+    pub(crate) fn finish(&mut self) {
         let is_watch = |call: &Call| {
             let state = &call.state;
             matches!(
@@ -232,76 +203,28 @@ impl Calls {
         calls.map(|(slot, _)| slot_number(slot)).collect()
     }
 
-    /// Handles the frames that the client has sent.
-    pub(super) fn receive(&mut self, input: &mut &[u8]) -> Result<(), Closed> {
-        while !self.is_sated()
-            && !self.is_held_back()
-            && let Some(event) = self.connection.poll(input, time(self.now))?
-        {
-            match event {
-                Event::Head {
-                    stream,
-                    fields,
-                    end,
-                    ..
-                } => self.begin(stream, &fields, end),
-                Event::Data {
-                    stream,
-                    token,
-                    data,
-                    end,
-                } => {
-                    // The budgets count these bytes from here on.
-                    self.connection.release(stream, data.len());
-                    self.receive_message(token as u32, data, end);
-                }
-                Event::Trailers { token, .. } => self.receive_message(token as u32, &[], true),
-                Event::Reset { token, .. } => self.cancel(token as u32),
-            }
-        }
-        // One request for all messages of a stream that came together.
+    /// Ends a batch of inputs. The renewals of a stream that came together become one request.
+    pub(crate) fn end_input(&mut self) {
         while let Some(slot) = self.renewing.pop() {
             if self.calls.contains(slot as usize) {
                 self.renew(slot);
             }
         }
-        Ok(())
     }
 
-    /// Begins a call.
-    fn begin(&mut self, stream: u32, fields: &RequestFields, end: bool) {
-        count(&self.edge.counters().calls);
-        if 2 * self.connection.stream_count() >= self.calls_max && !self.client.is_gateway {
-            let streams_max = self.calls_max / 2;
-            self.edge
-                .note_stream_limit(self.client.address, streams_max);
-        }
-        if let Some(page) = fields.page() {
-            return self.begin_page(stream, page.clone(), end);
-        }
-        if matches!(self.client.offer, Offer::Http | Offer::Probes) {
-            return grpc::with_only_status("404", None, &status::NO_CALLS_HERE, |head| {
-                self.connection.send_head(stream, head, true);
-            });
-        }
-        let head = match fields.check() {
-            Ok(head) => head,
-            Err(refused) => {
-                let content_type = fields.response_content_type();
-                return grpc::with_only_status(
-                    refused.http_status,
-                    content_type.as_deref(),
-                    &refused.status,
-                    |head| self.connection.send_head(stream, head, true),
-                );
-            }
-        };
-        if self.calls.len() >= self.calls_max {
+    /// Begins a call. `end` is set if it has no message.
+    pub(crate) fn begin(
+        &mut self,
+        stream: u32,
+        head: grpc::Head,
+        fields: &RequestFields,
+        end: bool,
+    ) {
+        // Cancelled calls stay until the shard's response, hence twice.
+        if self.calls.len() >= 2 * self.edge.streams_max as usize {
             self.edge
                 .note_overload("too many cancelled calls on one connection", self.now);
-            return grpc::with_only_status("200", None, &status::TOO_MANY_REQUESTS, |head| {
-                self.connection.send_head(stream, head, true);
-            });
+            return self.sink.reject(stream, None, &status::TOO_MANY_REQUESTS);
         }
         count(&self.edge.counters().of(head.method).started);
         let by_minor =
@@ -320,14 +243,22 @@ impl Calls {
             _ => (None, 0),
         };
         let slot = self.insert(Call {
-            method: Some(head.method),
+            generation: 0,
+            stream,
+            method: head.method,
             shard: fields.shard,
             caller,
             token,
             needs_leader: head.needs_leader,
             content_type: fields.response_content_type(),
             deadline: head.timeout.map(|timeout| self.now + timeout),
-            ..Call::new(stream, State::Receiving(assembler), self.now)
+            state: State::Receiving(assembler),
+            is_write: false,
+            has_begun: false,
+            began: self.now,
+            touched: self.now,
+            held: (Share::Calls, 0),
+            in_line: false,
         });
         if !self.admits(slot, EDGE_CALL_BYTES + token_bytes) {
             return self.refuse(slot, CALLS_FULL);
@@ -342,6 +273,8 @@ impl Calls {
             self.end(slot, &status::NO_LEADER);
         } else if end {
             self.end(slot, &head.method.without_message());
+        } else if self.edge.config.migration_source.is_some() {
+            self.pass_through(slot, head, fields);
         }
     }
 
@@ -349,15 +282,15 @@ impl Calls {
     fn insert(&mut self, mut call: Call) -> u32 {
         self.generation = self.generation.wrapping_add(1);
         call.generation = self.generation;
-        self.renewal_streams += usize::from(call.method == Some(Method::LeaseKeepAlive));
+        self.renewal_streams += usize::from(call.method == Method::LeaseKeepAlive);
         let stream = call.stream;
         let slot = slot_number(self.calls.insert(call));
-        self.connection.set_token(stream, u64::from(slot));
+        self.sink.bind(stream, slot);
         slot
     }
 
     /// Takes part of a call's message. What follows the message of a unary call is ignored.
-    fn receive_message(&mut self, slot: u32, mut data: &[u8], end: bool) {
+    pub(crate) fn receive(&mut self, slot: u32, mut data: &[u8], end: bool) {
         let size_max = self.edge.message_size_bytes_max();
         let call = &mut self.calls[slot as usize];
         let assembler = match &mut call.state {
@@ -365,7 +298,7 @@ impl Calls {
                 call.touched = self.now;
                 assembler
             }
-            State::PageBody(_) => return self.receive_page_body(slot, data, end),
+            State::Passed(_) => return self.receive_passed(slot, data, end),
             State::Stream(_) => return self.receive_stream(slot, data),
             State::KeepAlives(_) => return self.receive_keep_alives(slot, data, end),
             _ => return,
@@ -377,14 +310,11 @@ impl Calls {
                 }
                 self.dispatch(slot, message);
                 if (end || !data.is_empty()) && self.calls.contains(slot as usize) {
-                    self.receive_message(slot, data, end);
+                    self.receive(slot, data, end);
                 }
             }
             Ok(None) if end => {
-                let empty = call
-                    .method
-                    .map_or(status::NO_MESSAGE, Method::without_message);
-                let status = assembler.end(empty);
+                let status = assembler.end(call.method.without_message());
                 self.end(slot, &status);
             }
             Ok(None) => {
@@ -468,18 +398,10 @@ impl Calls {
             return self.refuse(slot, CALLS_FULL);
         }
         self.hold(slot, Share::Calls, size);
-        let context = CallContext {
-            limits: &self.edge.form,
-            wall: &|| self.edge.clock.wall(),
-            random: &|| self.edge.random(),
-            stopping: self.edge.is_stopping(),
-        };
         let call = &mut self.calls[slot as usize];
-        let Some(method) = call.method else {
-            return;
-        };
+        let method = call.method;
         count(&self.edge.counters().of(method).messages_received);
-        let question = match method.read(message, &context) {
+        let question = match self.edge.read(method, message) {
             Ok(asked) if self.edge.is_learner() && !asked.suits_learner() => {
                 return self.end(slot, &status::NOT_FOR_LEARNERS);
             }
@@ -601,20 +523,30 @@ impl Calls {
     }
 
     fn source(&self, slot: u32) -> Source {
-        let path = self.calls[slot as usize].method.map_or("", Method::path);
+        let path = self.calls[slot as usize].method.path();
         Source::new(path, self.client.address)
     }
 
     /// Takes the responses of shards. Returns whether there were any.
-    pub(super) fn take_answers(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn take_answers(&mut self, cx: &mut Context<'_>) -> bool {
         let mut answers = std::mem::take(&mut self.answers);
-        let are_ready = self.session.poll_answers(cx, &mut answers).is_ready();
+        let mut are_ready = self.session.poll_answers(cx, &mut answers).is_ready();
         for answer in answers.drain(..) {
             self.take_answer(answer);
         }
         self.answers = answers;
-        self.take_pages(cx);
-        let are_ready = self.take_backups(cx) || are_ready;
+        self.has_new_awaited = false;
+        for slot in std::mem::take(&mut self.awaited) {
+            // The call may have ended, and its slot may have another one.
+            match self.calls.get(slot as usize).map(|call| &call.state) {
+                Some(State::Large(large)) if large.1.frame.is_empty() => self.take_piece(slot, cx),
+                Some(State::Backup(backup)) if backup.body.frame.is_empty() => {
+                    are_ready |= self.take_backup_message(slot, cx)
+                }
+                _ => {}
+            }
+        }
+        are_ready |= self.relay.is_some() && self.poll_relay(cx);
         let streams = self.inbox.take(cx);
         for slot in &streams {
             if self.calls.contains(*slot as usize) {
@@ -622,6 +554,14 @@ impl Calls {
             }
         }
         are_ready || !streams.is_empty()
+    }
+
+    /// Has the next pass look for the next piece of a call.
+    fn await_piece(&mut self, slot: u32) {
+        self.has_new_awaited = true;
+        if !self.awaited.contains(&slot) {
+            self.awaited.push(slot);
+        }
     }
 
     /// Takes a response to the call it belongs to, if that is still there.
@@ -641,20 +581,14 @@ impl Calls {
         let asked = std::mem::replace(&mut call.touched, self.now);
         match &mut call.state {
             State::Waiting => {
-                if let Some(method) = call.method {
-                    let begun = answer.begun.max(asked).min(self.now);
-                    let stages = Stages {
-                        receiving: asked.since(call.began),
-                        queued: begun.since(asked),
-                        executing: self.now.since(begun),
-                    };
-                    self.edge.note_stages(
-                        method,
-                        answer.result.is_ok(),
-                        stages,
-                        self.client.address,
-                    );
-                }
+                let begun = answer.begun.max(asked).min(self.now);
+                let stages = Stages {
+                    receiving: asked.since(call.began),
+                    queued: begun.since(asked),
+                    executing: self.now.since(begun),
+                };
+                let (is_ok, address) = (answer.result.is_ok(), self.client.address);
+                self.edge.note_stages(call.method, is_ok, stages, address);
                 let response = match answer.result {
                     Ok(response) => response,
                     Err(refusal) => return self.end(slot, &refusal.into()),
@@ -673,40 +607,25 @@ impl Calls {
             State::KeepAlives(_) => self.take_renewed(slot, answer),
             State::Backup(_) => self.take_checkpoint(slot, answer),
             State::Cancelled => drop(self.remove(slot)),
-            State::Page(_)
-            | State::Receiving(_)
-            | State::Large(_)
-            | State::PageBody(_)
-            | State::Pieces(_)
-            | State::Sending(_)
-            | State::Stream(_)
-            | State::Recipe(_)
-            | State::Watching(_) => {}
+            _ => {}
         }
     }
 
     /// Ends calls after their deadline, those with stalled clients, and streams that lack the leader that they require.
-    pub(super) fn end_late(&mut self, now: Instant) {
+    pub(crate) fn end_late(&mut self, now: Instant) {
         self.now = now;
-        self.shrink();
         let stall = Duration::from_millis(EDGE_STALL_MS_MAX);
         let is_leaderless = self.edge.ends_leaderless_streams(ShardId::ROOT, now);
         for slot in self.find(|_| true) {
             let call = &self.calls[slot as usize];
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);
             let is_stalled = now.since(call.touched) >= stall;
-            let is_in_the_way = !call.is_write
-                && (self.edge.has_waiting_readers()
-                    || self
-                        .page_turns
-                        .as_ref()
-                        .is_some_and(|own| own.is_contended()))
-                && now.since(call.touched) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
-            let lacks_leader = is_leaderless
-                && call.needs_leader
-                && call
-                    .method
-                    .is_some_and(|method| method.shape() != Shape::Unary);
+            let is_slow = now.since(call.touched) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
+            let is_contended = self.edge.has_waiting_readers()
+                || self.page_turns.as_deref().is_some_and(Room::is_contended);
+            let is_in_the_way = is_slow && is_contended && !call.is_write;
+            let lacks_leader =
+                is_leaderless && call.needs_leader && call.method.shape() != Shape::Unary;
             match &call.state {
                 // Watch streams end by the shards of their watches.
                 State::Receiving(_) | State::Watching(_) if lacks_leader => {
@@ -717,14 +636,21 @@ impl Calls {
                 }
                 State::Recipe(call) if lacks_leader => call.recipe.end(status::NO_LEADER),
                 // The shard has the deadline, and responds.
-                State::Page(_) | State::Waiting | State::Cancelled => {}
-                State::PageBody(_) if is_stalled => self.abandon(slot),
-                State::Pieces(rest)
-                    if !rest.1.frame.is_empty() && (is_stalled || is_in_the_way) =>
-                {
-                    self.abandon(slot);
+                State::Waiting | State::Cancelled => {}
+                // The relay has the deadline.
+                State::Passed(passed) => {
+                    let is_unread = !passed.1.frame.is_empty()
+                        && (is_late
+                            || is_slow && self.relay.as_ref().is_some_and(|relay| relay.is_full()));
+                    let is_unsent = is_stalled
+                        && self
+                            .relay
+                            .as_ref()
+                            .is_some_and(|relay| relay.lacks_message(slot));
+                    if is_unread || is_unsent {
+                        self.abandon(slot);
+                    }
                 }
-                State::PageBody(_) | State::Pieces(_) => {}
                 State::Large(large)
                     if !large.1.frame.is_empty() && (is_late || is_stalled || is_in_the_way) =>
                 {
@@ -791,30 +717,23 @@ impl Calls {
         if status.code != Code::Ok {
             RARE.note_error(status);
         }
-        if call.method.is_none() {
-            // The end of a page has no fields.
-            return match call.has_begun {
-                true => drop(self.connection.send_data(call.stream, &[], true)),
-                false => self.connection.reset(call.stream, Reason::REFUSED_STREAM),
-            };
-        }
-        let send = |head: &Head<'_>| self.connection.send_head(call.stream, head, true);
-        if call.has_begun {
-            grpc::with_end(status, send);
-        } else {
-            grpc::with_only_status("200", call.content_type.as_deref(), status, send);
+        match call.has_begun {
+            true => self.sink.finish(call.stream, status),
+            false => self
+                .sink
+                .reject(call.stream, call.content_type.as_deref(), status),
         }
     }
 
     /// Ends a call without a status, because the client does not read.
     fn abandon(&mut self, slot: u32) {
         let call = self.remove(slot);
-        self.connection.reset(call.stream, Reason::CANCEL);
+        self.sink.reset(call.stream);
     }
 
     /// Handles the client's end of a call. A call that the shard works on keeps its slot until the response: clients that
     /// cancel at once can have no more calls under way than others.
-    fn cancel(&mut self, slot: u32) {
+    pub(crate) fn cancel(&mut self, slot: u32) {
         let call = &mut self.calls[slot as usize];
         let is_asking = match &call.state {
             State::Recipe(_) => return self.cancel_recipe(slot),
@@ -838,25 +757,22 @@ impl Calls {
     fn remove_with(&mut self, slot: u32, code: Code) -> Call {
         self.account(slot, Share::Calls, 0);
         let call = self.calls.remove(slot as usize);
-        self.page_count -= usize::from(call.method.is_none());
-        self.renewal_streams -= usize::from(call.method == Some(Method::LeaseKeepAlive));
-        if let Some(method) = call.method {
-            let core = self.edge.counters();
-            core.latencies.observe(method, call.began, self.now);
-            let counters = core.of(method);
-            count(&counters.handled[code as usize]);
-            counters.durations[usize::from(code == Code::Ok)].observe(self.now.since(call.began));
-            // etcd counts an error as a message too.
-            if method.shape() == Shape::Unary {
-                count(&counters.messages_sent);
-            }
-            self.edge
-                .config
-                .metrics
-                .observe(method, self.now.since(call.began));
+        self.renewal_streams -= usize::from(call.method == Method::LeaseKeepAlive);
+        let (method, took) = (call.method, self.now.since(call.began));
+        let core = self.edge.counters();
+        core.latencies.observe(method, call.began, self.now);
+        let counters = core.of(method);
+        count(&counters.handled[code as usize]);
+        counters.durations[usize::from(code == Code::Ok)].observe(took);
+        // etcd counts an error as a message too.
+        if method.shape() == Shape::Unary {
+            count(&counters.messages_sent);
         }
-        if let State::Stream(stream) = &call.state {
-            self.edge.watches.close(stream.number);
+        self.edge.config.metrics.observe(method, took);
+        match &call.state {
+            State::Stream(stream) => self.edge.watches.close(stream.number),
+            State::Passed(_) => self.relay().close(slot),
+            _ => {}
         }
         call
     }
@@ -880,9 +796,7 @@ impl Calls {
     /// Returns whether a request may hold this many bytes more.
     fn admits(&self, slot: u32, more: u64) -> bool {
         self.has_room(Share::Calls, more)
-            || self.calls[slot as usize]
-                .method
-                .is_some_and(Method::is_urgent)
+            || self.calls[slot as usize].method.is_urgent()
                 && self.edge.budget.admits(Share::Calls, more, Urgency::High)
                 && self.held[Share::Calls as usize].bytes() as u64 + more
                     <= self.edge.connection_bytes_max(Share::Calls) + EDGE_URGENT_BYTES
@@ -902,7 +816,7 @@ impl Calls {
     }
 }
 
-impl Drop for Calls {
+impl<S: Sink> Drop for Calls<S> {
     fn drop(&mut self) {
         for slot in self.find(|_| true) {
             self.remove(slot);

@@ -1,4 +1,4 @@
-//! A connection on which the relay is the client: to a member of the source, or to this member's own server in memory.
+//! A connection of the relay to a member of the source.
 
 use std::io;
 use std::rc::Rc;
@@ -13,17 +13,16 @@ use kontiki_engine::base::url::Url;
 use kontiki_etcd::api::method::Method;
 use kontiki_http2::{Connection, Event, Head, Settings};
 
-use super::route::{self, Certificate, Headers};
-use super::{MigrationSource, probe, time};
+use super::call::Call;
+use super::route::{self, Certificate};
+use super::{MigrationSource, probe};
 use crate::io::dns::resolve;
 use crate::io::executor::timeout;
 use crate::io::net::TcpStream;
-use crate::rpc::Client;
+use crate::rpc::client::ResponseFields;
 use crate::rpc::edge::{Admission, Edge};
-use crate::rpc::http2::Http2;
 use crate::rpc::identity;
-use crate::rpc::pipe::Pipe;
-use crate::rpc::wire::Wire;
+use crate::rpc::wire::{Liveness, Wire, time};
 use crate::tls::Connector;
 
 /// Bytes of one response that may wait for the client.
@@ -37,19 +36,10 @@ const DIAL_TIME_MAX: Duration = Duration::from_secs(3);
 const PINGS: (Duration, Duration) = (Duration::from_secs(6), Duration::from_secs(4));
 
 pub(super) struct Link {
-    pub(super) connection: Connection<Headers>,
-    /// Place of the source's URL. `None` for the connection in memory.
-    pub(super) url: Option<usize>,
-    server: Server,
+    pub(super) connection: Connection<ResponseFields>,
+    /// Place of its URL among those of the source.
+    pub(super) place: usize,
     is_retired: bool,
-}
-
-enum Server {
-    Local(Box<Http2<Pipe>>, Pipe),
-    Source(Box<Remote>),
-}
-
-struct Remote {
     wire: Wire<Box<dyn Socket>>,
     url: Url,
     certificate: Certificate,
@@ -63,18 +53,6 @@ trait Socket: AsyncRead + AsyncWrite + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Unpin> Socket for S {}
 
 impl Link {
-    pub(super) fn local(edge: &Rc<Edge>, client: &Client) -> Link {
-        let pipe = Pipe::default();
-        let wire = Wire::new(pipe.clone(), &edge.budget, false);
-        let server = Http2::new(
-            wire,
-            Rc::clone(edge),
-            edge.admit_in_memory(),
-            client.clone(),
-        );
-        Link::new(edge, None, Server::Local(Box::new(server), pipe))
-    }
-
     /// Connects to a URL of the source, for a client with this verified name. Fails unless it reaches `cluster`.
     pub(super) async fn dial(
         edge: Rc<Edge>,
@@ -97,31 +75,24 @@ impl Link {
             .await
             .map_err(io::Error::other)??;
         let now = edge.clock.now();
-        let remote = Remote {
-            wire: Wire::new(socket, &edge.budget, url.is_secure()),
-            url,
-            certificate,
-            liveness: Liveness::new(now),
-            _admission: admission,
-        };
-        let mut link = Link::new(&edge, Some(place), Server::Source(Box::new(remote)));
-        let found = timeout(DIAL_TIME_MAX, probe::cluster_id(&mut link, &edge)).await;
-        identity::check(found.map_err(io::Error::other)??, cluster)?;
-        Ok(link)
-    }
-
-    fn new(edge: &Edge, url: Option<usize>, server: Server) -> Link {
         let settings = Settings {
             stream_window_bytes: STREAM_WINDOW_BYTES,
             connection_window_bytes: CONNECTION_WINDOW_BYTES,
             ..Settings::default()
         };
-        Link {
-            connection: Connection::client(settings, time(edge.clock.now())),
-            url,
-            server,
+        let mut link = Link {
+            connection: Connection::client(settings, time(now)),
+            place,
             is_retired: false,
-        }
+            wire: Wire::new(socket, &edge.budget, url.is_secure()),
+            url,
+            certificate,
+            liveness: Liveness::heard_at(now),
+            _admission: admission,
+        };
+        let found = timeout(DIAL_TIME_MAX, probe::cluster_id(&mut link, &edge)).await;
+        identity::check(found.map_err(io::Error::other)??, cluster)?;
+        Ok(link)
     }
 
     /// Makes new calls use another link.
@@ -138,26 +109,20 @@ impl Link {
     }
 
     /// Opens a stream. Returns it, and whether its call got a token that is never valid.
-    pub(super) fn open(&mut self, headers: &Headers, token: u32) -> Option<(u32, bool)> {
-        let (fields, is_masked) = match &self.server {
-            Server::Local(..) => (headers.fields(), false),
-            Server::Source(remote) => route::for_source(headers, &remote.url, remote.certificate),
-        };
-        let head = Head {
-            fields: &fields,
-            number: None,
-        };
-        Some((self.connection.open(&head, false, token.into())?, is_masked))
+    pub(super) fn open(&mut self, call: &Call, token: u32) -> Option<(u32, bool)> {
+        route::with_fields(call, &self.url, self.certificate, |fields, is_masked| {
+            let head = Head {
+                fields,
+                number: None,
+            };
+            Some((self.connection.open(&head, false, token.into())?, is_masked))
+        })
     }
 
     /// Opens a stream to the source for a call of this member. Returns `None` until the source speaks HTTP/2.
     pub(super) fn open_own(&mut self, method: Method) -> Option<u32> {
-        let Server::Source(remote) = &self.server else {
-            return None;
-        };
-        let headers = Headers::of_call(method);
         let head = Head {
-            fields: &route::for_source(&headers, &remote.url, Certificate::default()).0,
+            fields: &route::own_fields(method, &self.url),
             number: None,
         };
         let is_ready = self.connection.is_ready();
@@ -166,10 +131,7 @@ impl Link {
 
     /// Returns the bytes of a request that a stream may send now.
     pub(super) fn room(&self) -> usize {
-        let in_wire = match &self.server {
-            Server::Local(_, pipe) => pipe.unread_bytes(),
-            Server::Source(remote) => remote.wire.unsent_bytes(),
-        };
+        let in_wire = self.wire.unsent_bytes();
         let room = EDGE_OUTPUT_BYTES_MAX.saturating_sub(in_wire + self.connection.unsent_bytes());
         room.min(EDGE_STREAM_TURN_BYTES)
     }
@@ -180,10 +142,15 @@ impl Link {
         cx: &mut Context<'_>,
         now: Instant,
         may_read: bool,
-        mut take: impl FnMut(u32, u32, Event<'_, Headers>),
+        mut take: impl FnMut(u32, u32, Event<'_, ResponseFields>),
     ) -> io::Result<bool> {
-        let connection = &mut self.connection;
-        let mut receive = |connection: &mut Connection<Headers>, input: &mut &[u8]| {
+        let (connection, wire) = (&mut self.connection, &mut self.wire);
+        let before = (wire.read_total, wire.sent_total);
+        wire.begin_turn();
+        if may_read && wire.poll_more(cx)? == Poll::Ready(false) {
+            return Err(io::Error::other("the server has closed the connection"));
+        }
+        wire.read_with(|input| {
             while let Some(event) = connection
                 .poll(input, time(now))
                 .map_err(io::Error::other)?
@@ -195,63 +162,19 @@ impl Link {
                 take(token as u32, stream, event);
             }
             io::Result::Ok(())
-        };
-        match &mut self.server {
-            Server::Local(server, pipe) => {
-                pipe.send(connection.output());
-                let unread = pipe.unread_bytes();
-                let is_over = server.poll(cx).is_ready();
-                let received = if may_read || is_over {
-                    pipe.receive()
-                } else {
-                    Vec::new()
-                };
-                receive(connection, &mut &received[..])?;
-                match is_over {
-                    true => Err(io::ErrorKind::UnexpectedEof.into()),
-                    false => Ok(!received.is_empty() || pipe.unread_bytes() < unread),
-                }
-            }
-            Server::Source(remote) => {
-                let wire = &mut remote.wire;
-                let before = (wire.read_total, wire.sent_total);
-                wire.begin_turn();
-                if may_read && wire.poll_more(cx)? == Poll::Ready(false) {
-                    return Err(io::Error::other("the server has closed the connection"));
-                }
-                wire.read_with(|input| receive(connection, input))?;
-                remote.check(connection, now, may_read)?;
-                let wire = &mut remote.wire;
-                wire.append(connection.output());
-                let _is_blocked = wire.poll_send(cx)?.is_pending();
-                // The limits of `room` and of the read buffer bound this wire, so it is only counted.
-                wire.end_turn();
-                Ok((wire.read_total, wire.sent_total) != before)
-            }
-        }
-    }
-}
-
-impl Remote {
-    /// Fails if the source is silent for too long.
-    fn check(
-        &mut self,
-        connection: &mut Connection<Headers>,
-        now: Instant,
-        may_read: bool,
-    ) -> io::Result<()> {
-        if !may_read {
-            self.liveness = Liveness::new(now);
+        })?;
+        if !may_read || wire.read_total != before.0 {
+            self.liveness = Liveness::heard_at(now);
         }
         // etcd allows no pings without a stream.
-        let is_alive = connection.stream_count() == 0
-            || self
-                .liveness
-                .check(connection, self.wire.read_total, now, PINGS);
-        match is_alive {
-            true => Ok(()),
-            false => Err(io::Error::other("timed out waiting for the server")),
+        if connection.stream_count() > 0 && !self.liveness.check(now, PINGS, || connection.ping()) {
+            return Err(io::Error::other("timed out waiting for the server"));
         }
+        wire.append(connection.output());
+        let _is_blocked = wire.poll_send(cx)?.is_pending();
+        // The limits of `room` and of the read buffer bound this wire, so it is only counted.
+        wire.end_turn();
+        Ok((wire.read_total, wire.sent_total) != before)
     }
 }
 
@@ -271,38 +194,4 @@ async fn connect(url: &Url, tls: Option<&Connector>) -> io::Result<Box<dyn Socke
         }
     }
     Err(failure)
-}
-
-/// Pings for the other side of a connection.
-pub(super) struct Liveness {
-    /// Time at which it was last heard, and the bytes that it had sent then.
-    heard: (Instant, u64),
-    /// Time of a ping without a response.
-    pinged: Option<Instant>,
-}
-
-impl Liveness {
-    pub(super) fn new(now: Instant) -> Liveness {
-        Liveness {
-            heard: (now, 0),
-            pinged: None,
-        }
-    }
-
-    /// Pings after `interval` of silence. Returns false if a ping has had no response for `timeout`.
-    pub(super) fn check(
-        &mut self,
-        connection: &mut Connection<Headers>,
-        read_total: u64,
-        now: Instant,
-        (interval, timeout): (Duration, Duration),
-    ) -> bool {
-        if read_total != self.heard.1 {
-            (self.heard, self.pinged) = ((now, read_total), None);
-        } else if self.pinged.is_none() && now.since(self.heard.0) >= interval {
-            connection.ping();
-            self.pinged = Some(now);
-        }
-        self.pinged.is_none_or(|pinged| now.since(pinged) < timeout)
-    }
 }

@@ -9,7 +9,6 @@ use kontiki_etcd::api::method::Method;
 use kontiki_http2::{Event, Reason};
 
 use super::link::Link;
-use super::route::Headers;
 use crate::rpc::client::{ResponseFields, shown};
 use crate::rpc::edge::Edge;
 use crate::rpc::grpc::Assembler;
@@ -43,7 +42,7 @@ pub(super) async fn cluster_id(link: &mut Link, edge: &Edge) -> io::Result<u64> 
 }
 
 /// Returns `None` while the response is incomplete.
-fn take(assembler: &mut Assembler, event: Event<'_, Headers>) -> Option<io::Result<u64>> {
+fn take(assembler: &mut Assembler, event: Event<'_, ResponseFields>) -> Option<io::Result<u64>> {
     let reason = match event {
         Event::Head { end: false, .. } => return None,
         Event::Data { mut data, .. } => match assembler.take(&mut data, RESPONSE_BYTES_MAX) {
@@ -51,7 +50,7 @@ fn take(assembler: &mut Assembler, event: Event<'_, Headers>) -> Option<io::Resu
             Err(status) => status.message.into_owned(),
         },
         Event::Head { fields, .. } | Event::Trailers { fields, .. } => {
-            shown(&fields.parse::<ResponseFields>().status().message)
+            shown(&fields.status().message)
         }
         Event::Reset { reason, .. } => reason.to_string(),
     };

@@ -2,83 +2,19 @@
 
 use kontiki_engine::base::url::Url;
 use kontiki_etcd::api::method::Method;
-use kontiki_http2::{Field, Fields};
+use kontiki_http2::Field;
 
-use crate::rpc::grpc::{self, RequestFields};
+use super::call::Call;
+use crate::rpc::grpc::{self, RELAYED, RequestFields};
 
-/// Marks a call that a member has passed through. A second member rejects it, so that no call goes round in a circle.
-pub(super) const RELAYED: &str = "kontiki-relayed";
 /// Invalid as a simple token, which has one dot, and as a signed one, which has two. A server ignores the name in a
 /// certificate if the call has a token.
 const NO_TOKEN: &str = "anonymous";
 
-/// All fields of a request or response, in their order.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Headers(Vec<(Box<str>, Box<[u8]>)>);
-
-impl Fields for Headers {
-    fn add(&mut self, name: &[u8], value: &[u8]) {
-        self.0
-            .push((String::from_utf8_lossy(name).into(), value.into()));
-    }
-}
-
-impl Headers {
-    /// Returns the fields that each call has.
-    pub(super) fn of_call(method: Method) -> Headers {
-        let fields = [
-            (":method", "POST"),
-            (":path", method.path()),
-            ("content-type", "application/grpc"),
-            ("te", "trailers"),
-        ];
-        Headers(Vec::from(
-            fields.map(|(name, value)| (name.into(), value.as_bytes().into())),
-        ))
-    }
-
-    pub(super) fn value(&self, name: &str) -> Option<&[u8]> {
-        self.0
-            .iter()
-            .find(|field| &*field.0 == name)
-            .map(|field| &*field.1)
-    }
-
-    pub(super) fn size_bytes(&self) -> usize {
-        let sizes = self
-            .0
-            .iter()
-            .map(|field| size_of_val(field) + field.0.len() + field.1.len());
-        sizes.sum()
-    }
-
-    pub(super) fn fields(&self) -> Vec<Field<'_>> {
-        self.0
-            .iter()
-            .map(|(name, value)| grpc::field(name, &**value, false))
-            .collect()
-    }
-
-    /// Returns them as a part of the program reads them.
-    pub(super) fn parse<F: Fields>(&self) -> F {
-        let mut fields = F::default();
-        self.0
-            .iter()
-            .for_each(|(name, value)| fields.add(name.as_bytes(), value));
-        fields
-    }
-}
-
-/// Returns the head of a call that must pass the gate. `None` if this member serves or rejects the request.
-pub(super) fn gated(headers: &Headers) -> Option<grpc::Head> {
-    let fields: RequestFields = headers.parse();
-    if fields.page().is_some() || headers.value("kontiki-local") == Some(b"true") {
-        return None;
-    }
+/// Returns whether a call is passed to the source.
+pub(in crate::rpc) fn is_for_source(method: Method, fields: &RequestFields) -> bool {
     // A backup lists the shards before its snapshot, and only the source knows its token.
-    let needs_source = |method| method == Method::Shards && fields.token.is_some();
-    let head = fields.check().ok()?;
-    (!is_local(head.method) || needs_source(head.method)).then_some(head)
+    !fields.is_local && (!is_local(method) || method == Method::Shards && fields.token.is_some())
 }
 
 fn is_local(method: Method) -> bool {
@@ -114,44 +50,70 @@ pub(super) fn certificate(names: &[Option<&str>], client: Option<&str>) -> Certi
     }
 }
 
-/// Returns the fields of a call for the source, and whether it got [`NO_TOKEN`].
-pub(super) fn for_source<'a>(
-    headers: &'a Headers,
-    url: &'a Url,
-    certificate: Certificate,
-) -> (Vec<Field<'a>>, bool) {
-    let is_token = |field: &Field<'_>| matches!(field.name, "token" | "authorization");
+/// Returns the fields of a call of this member to the source.
+pub(super) fn own_fields(method: Method, url: &Url) -> Vec<Field<'_>> {
     let scheme = if url.is_secure() { "https" } else { "http" };
     let authority = url.as_str().split_once("://").map_or("", |parts| parts.1);
-    let mut fields = vec![
-        grpc::field(":scheme", scheme, true),
-        grpc::field(":authority", authority, true),
+    let fields = [
+        (":method", "POST"),
+        (":scheme", scheme),
+        (":path", method.path()),
+        (":authority", authority),
+        ("content-type", "application/grpc"),
+        ("te", "trailers"),
+        (RELAYED, "true"),
     ];
-    fields.extend(headers.fields().into_iter().filter(|field| {
-        // A server may take an empty token for none.
-        let is_empty_token = is_token(field) && field.value.trim_ascii().is_empty();
-        !is_empty_token && !matches!(field.name, ":scheme" | ":authority" | "host")
-    }));
-    fields.push(grpc::field(RELAYED, "true", true));
-    let is_masked = certificate.is_borrowed && !fields.iter().any(is_token);
-    fields.extend(is_masked.then(|| grpc::field("token", NO_TOKEN, true)));
-    (fields, is_masked)
+    Vec::from(fields.map(|(name, value)| grpc::field(name, value, true)))
+}
+
+/// Calls `open` with the fields of a client's call for the source, and with whether it got [`NO_TOKEN`].
+pub(super) fn with_fields<T>(
+    call: &Call,
+    url: &Url,
+    certificate: Certificate,
+    open: impl FnOnce(&[Field<'_>], bool) -> T,
+) -> T {
+    let is_masked = certificate.is_borrowed && call.token.is_none();
+    let token = call.token.as_ref().map(|token| &*token.text);
+    // The field has room for eight digits. The relay ends a call with a later deadline itself.
+    let millis = call.head.timeout.map(|timeout| timeout.as_millis() + 1);
+    let timeout = millis
+        .filter(|ms| *ms < 100_000_000)
+        .map(|ms| format!("{ms}m"));
+    let version = [b'3', b'.', b'0' + call.client_minor];
+    let mut fields = own_fields(call.head.method, url);
+    for (name, value) in [
+        ("token", token.or(is_masked.then_some(NO_TOKEN.as_bytes()))),
+        ("grpc-timeout", timeout.as_deref().map(str::as_bytes)),
+        ("hasleader", call.head.needs_leader.then_some(&b"true"[..])),
+        (
+            "client-api-version",
+            (call.client_minor > 0).then_some(&version[..]),
+        ),
+    ] {
+        fields.extend(value.map(|value| grpc::field(name, value, false)));
+    }
+    open(&fields, is_masked)
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
 
-    pub(in crate::rpc::relay) fn headers(fields: &[(&str, &str)]) -> Headers {
-        Headers(
-            fields
-                .iter()
-                .map(|(name, value)| ((*name).into(), value.as_bytes().into()))
-                .collect(),
-        )
+    pub(in crate::rpc::relay) fn call_with(method: Method, more: &[(&str, &str)]) -> Call {
+        let fields = request(method.path(), more);
+        Call::new(fields.check().unwrap(), &fields, Default::default())
     }
 
-    pub(in crate::rpc::relay) fn request(path: &str, more: &[(&str, &str)]) -> Headers {
+    fn headers(given: &[(&str, &str)]) -> RequestFields {
+        let mut fields = RequestFields::default();
+        for (name, value) in given {
+            kontiki_http2::Fields::add(&mut fields, name.as_bytes(), value.as_bytes());
+        }
+        fields
+    }
+
+    fn request(path: &str, more: &[(&str, &str)]) -> RequestFields {
         let fixed = [
             (":method", "POST"),
             (":path", path),
@@ -163,8 +125,11 @@ pub(super) mod tests {
     /// Goal: calls about data are gated, and all else stays at this member.
     #[test]
     fn routes() {
-        let check = |headers: Headers, is_gated| {
-            assert_eq!(gated(&headers).is_some(), is_gated, "{headers:?}")
+        let check = |fields: RequestFields, is_gated| {
+            let is_passed = fields
+                .check()
+                .is_ok_and(|head| is_for_source(head.method, &fields));
+            assert_eq!(is_passed, is_gated, "{fields:?}")
         };
         for method in [
             Method::Put,
@@ -222,22 +187,24 @@ pub(super) mod tests {
     fn tokens() {
         let url = Url::parse("https://source:2379").unwrap();
         let check = |given: &[(&str, &str)], is_borrowed, expected: &[(&str, &str)]| {
-            let headers = request(Method::Put.path(), given);
-            let (fields, _) = for_source(
-                &headers,
+            let certificate = Certificate {
+                place: 0,
+                is_borrowed,
+            };
+            with_fields(
+                &call_with(Method::Put, given),
                 &url,
-                Certificate {
-                    place: 0,
-                    is_borrowed,
+                certificate,
+                |fields, _| {
+                    let tokens = fields
+                        .iter()
+                        .filter(|field| matches!(field.name, "token" | "authorization"));
+                    let tokens: Vec<_> = tokens
+                        .map(|field| (field.name, str::from_utf8(field.value).unwrap()))
+                        .collect();
+                    assert_eq!(tokens, expected);
                 },
             );
-            let tokens = fields
-                .iter()
-                .filter(|field| matches!(field.name, "token" | "authorization"));
-            let tokens: Vec<_> = tokens
-                .map(|field| (field.name, str::from_utf8(field.value).unwrap()))
-                .collect();
-            assert_eq!(tokens, expected);
         };
         check(&[], false, &[]);
         check(&[], true, &[("token", NO_TOKEN)]);
@@ -250,7 +217,7 @@ pub(super) mod tests {
         check(
             &[("token", ""), ("authorization", "a.1")],
             true,
-            &[("authorization", "a.1")],
+            &[("token", "a.1")],
         );
     }
 }

@@ -2,7 +2,12 @@ package migrate
 
 import (
 	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -10,6 +15,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding/gzip"
 
 	"kontiki/tests/member"
 )
@@ -33,7 +39,7 @@ func TestLoginBeforePromotion(t *testing.T) {
 		await := sync.OnceFunc(func() {
 			loggedIn.Done()
 			<-promoted
-			// The member closes the connection at the next call. This call leaves the client's token as it is.
+			// The member sees the promotion at the next call. This call leaves the client's token as it is.
 			_, _ = client.Authenticate(m.ctx, "ann", "ann")
 		})
 		client = m.connect(m.target, "ann", grpc.WithChainStreamInterceptor(func(ctx context.Context, kind *grpc.StreamDesc,
@@ -53,6 +59,39 @@ func TestLoginBeforePromotion(t *testing.T) {
 	close(promoted)
 	done.Wait()
 	m.expect("finish", err, nil)
+}
+
+// TestPassedCallsAreObserved: calls for the source, also compressed ones, are in the member's metrics and its audit log.
+func TestPassedCallsAreObserved(t *testing.T) {
+	t.Parallel()
+	m := newMigration(t, member.Newest(t), 1, true)
+	m.start()
+	ann := m.dial(clientv3.Config{Endpoints: urls(m.target), TLS: m.certified("ann")})
+	member.Must(ann.Put(m.ctx, "ann/key", "secret"))
+	bob := m.connect(m.target, "bob", grpc.WithDefaultCallOptions(grpc.UseCompressor(gzip.Name)))
+	member.Must(bob.Put(m.ctx, "bob/key", "secret"))
+	if _, err := bob.Get(m.ctx, "ann/key"); err == nil {
+		t.Fatal("bob has read the key of ann")
+	}
+	page := member.Must(http.Get(m.target[0].URL() + "/metrics"))
+	defer page.Body.Close()
+	puts := regexp.MustCompile(`grpc_server_handled_total{grpc_code="OK",grpc_method="Put".* (\d+)`)
+	if found := puts.FindStringSubmatch(string(member.Must(io.ReadAll(page.Body)))); found == nil || found[1] != "2" {
+		t.Errorf("the metrics have %q, want 2 puts", found)
+	}
+	member.Await(t, func() error {
+		lines := string(member.Must(os.ReadFile(m.auditLog)))
+		for _, want := range []string{
+			`"user":"ann",.*"kind":"write",.*"passed":true,.*"key":"ann/key".*"outcome":"ok"`,
+			`"user":"bob",.*"kind":"login",.*"passed":true,"outcome":"ok"`,
+			`Z","address".*"kind":"read",.*"passed":true,.*"key":"ann/key".*"outcome":"denied"`,
+		} {
+			if !regexp.MustCompile(want).MatchString(lines) || strings.Contains(lines, "secret") {
+				return fmt.Errorf("want %s and no value in:\n%s", want, lines)
+			}
+		}
+		return nil
+	})
 }
 
 // TestBackupWhileFollowing: `kontiki backup` with a password works at a member that passes its clients through.

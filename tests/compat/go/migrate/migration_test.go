@@ -37,6 +37,8 @@ type migration struct {
 	flags []string
 	// finishFlags let a cut-over begin however slow the machine is.
 	finishFlags []string
+	// auditLog is that of a single new member with TLS.
+	auditLog string
 }
 
 // newMigration starts both clusters. If secure, members require certificates, and pass those of root and ann through.
@@ -56,6 +58,10 @@ func newMigration(t *testing.T, kind member.Kind, count int, secure bool, source
 		own = []string{"--migrate-trusted-ca-file", m.ca.CertFile,
 			"--migrate-cert-file", root.CertFile + "," + ann.CertFile, "--migrate-key-file", root.KeyFile + "," + ann.KeyFile}
 		m.flags = append(m.flags, "--cacert", m.ca.CertFile, "--cert", nameless.CertFile, "--key", nameless.KeyFile, "--user=root:root")
+	}
+	if secure && count == 1 {
+		m.auditLog = t.TempDir() + "/audit.log"
+		own = append(own, "--audit-log", m.auditLog)
 	}
 	cluster := func(kind member.Kind, flags ...string) []*member.Member {
 		return member.ClusterOf(t, kind, count, member.Options{AdvertiseOwnURL: true, Secure: secure, Flags: append(flags, both...)})

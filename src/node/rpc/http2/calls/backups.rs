@@ -11,7 +11,7 @@ use kontiki_engine::shard::event::{Answer, LocalRequest, ReadRequest, Response};
 use kontiki_etcd::api::maintenance::Backup;
 use kontiki_etcd::api::status::{self, Code, Status};
 
-use super::Calls;
+use super::{Calls, Sink};
 use crate::rpc::backups::{BACKUP_HELD_BYTES, Confirmation, Output};
 use crate::rpc::call::{BackupCall, Body, State};
 use crate::rpc::memory::Share;
@@ -21,7 +21,7 @@ const BACKUPS_FULL: &str = "too many concurrent Snapshot and Hash calls";
 /// Time for the read before a snapshot. Leaves most of the usual deadline of 5 s for the snapshot.
 const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
 
-impl Calls {
+impl<S: Sink> Calls<S> {
     /// Begins a backup: asks the shard for a read or a checkpoint.
     pub(super) fn begin_backup(&mut self, slot: u32, backup: Backup) {
         let running = self.edge.config.backups.begin();
@@ -81,7 +81,7 @@ impl Calls {
         match backups.start(running, shard, call.backup, index, identity, answer.header) {
             Ok(messages) => {
                 call.messages = Some(messages);
-                self.await_message(slot);
+                self.await_piece(slot);
             }
             Err(error) => {
                 let status = Status::new(
@@ -93,47 +93,28 @@ impl Calls {
         }
     }
 
-    /// Has the next turn look for the next message of a backup.
-    pub(super) fn await_message(&mut self, slot: u32) {
-        self.has_new_backup = true;
-        if !self.backups.contains(&slot) {
-            self.backups.push(slot);
-        }
-    }
-
-    /// Sends the messages of backups that are ready. Returns whether there were any.
-    pub(super) fn take_backups(&mut self, cx: &mut Context<'_>) -> bool {
-        self.has_new_backup = false;
-        let mut were_ready = false;
-        for slot in std::mem::take(&mut self.backups) {
-            // The call may have ended, and its slot may have another one.
-            let Some(call) = self.calls.get_mut(slot as usize) else {
-                continue;
-            };
-            let State::Backup(backup) = &mut call.state else {
-                continue;
-            };
-            let Some(messages) = &mut backup.messages else {
-                continue;
-            };
-            if !backup.body.frame.is_empty() {
-                continue;
+    /// Sends the next message of a backup. Returns whether it was ready.
+    pub(super) fn take_backup_message(&mut self, slot: u32, cx: &mut Context<'_>) -> bool {
+        let call = &mut self.calls[slot as usize];
+        let State::Backup(backup) = &mut call.state else {
+            return false;
+        };
+        let Some(messages) = &mut backup.messages else {
+            return false;
+        };
+        let Poll::Ready(output) = messages.poll_receive(cx) else {
+            self.awaited.push(slot);
+            return false;
+        };
+        match output {
+            Some(Output::Message(frame)) => {
+                backup.body = Body { frame };
+                call.touched = self.now;
+                self.advance(slot);
             }
-            let Poll::Ready(output) = messages.poll_receive(cx) else {
-                self.backups.push(slot);
-                continue;
-            };
-            were_ready = true;
-            match output {
-                Some(Output::Message(frame)) => {
-                    backup.body = Body { frame };
-                    call.touched = self.now;
-                    self.advance(slot);
-                }
-                Some(Output::End(status)) => self.end(slot, &status),
-                None => self.end(slot, &status::BACKUP_FAILED),
-            }
+            Some(Output::End(status)) => self.end(slot, &status),
+            None => self.end(slot, &status::BACKUP_FAILED),
         }
-        were_ready
+        true
     }
 }

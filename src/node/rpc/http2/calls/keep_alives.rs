@@ -7,13 +7,13 @@ use kontiki_etcd::api::lease;
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status;
 
-use super::{CALLS_FULL, Calls};
+use super::{CALLS_FULL, Calls, Sink};
 use crate::rpc::call::{Body, KeepAlives, State};
 use crate::rpc::counters;
 use crate::rpc::grpc::Assembler;
 use crate::rpc::memory::Share;
 
-impl Calls {
+impl<S: Sink> Calls<S> {
     /// Makes a call a stream of renewals, with its first message.
     pub(super) fn open_keep_alives(&mut self, slot: u32, first: LeaseId, assembler: Assembler) {
         let call = &mut self.calls[slot as usize];

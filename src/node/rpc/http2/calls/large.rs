@@ -8,13 +8,13 @@ use kontiki_engine::keyspace::request::{RangeRequest, RequestOp};
 use kontiki_engine::shard::event::{Header, ReadRequest, Request, Response};
 use kontiki_etcd::api::status;
 
-use super::Calls;
+use super::{Calls, Sink};
 use crate::rpc::call::{Body, State};
 use crate::rpc::large::{LargeResponse, OwnTurns};
 use crate::rpc::memory::Share;
 use crate::rpc::room::Room;
 
-impl Calls {
+impl<S: Sink> Calls<S> {
     /// Lets the shard respond to a read with cursors.
     pub(super) fn allow_cursors(&self, request: &mut Request) {
         let allow = |range: &mut RangeRequest| {
@@ -67,14 +67,14 @@ impl Calls {
         let new = || Room::new(self.edge.turns.pages.total().div_ceil(2));
         OwnTurns {
             pages: Rc::clone(self.page_turns.get_or_insert_with(new)),
-            is_gateway: self.client.is_gateway,
+            may_pause: S::MAY_PAUSE,
         }
     }
 
     fn await_first_piece(&mut self, slot: u32, large: LargeResponse) {
         if self.hold_large(slot, large.held_bytes()) {
             self.calls[slot as usize].state = State::Large(Box::new((large, Body::default())));
-            self.await_page(slot);
+            self.await_piece(slot);
         }
     }
 
@@ -89,7 +89,7 @@ impl Calls {
             Poll::Ready(Ok(Some(piece))) => (large.1.frame, call.touched) = (piece, self.now),
             Poll::Ready(Ok(None)) => return self.end(slot, &status::OK),
             Poll::Ready(Err(status)) => return self.drop_response(slot, &status),
-            Poll::Pending => self.pages.push(slot),
+            Poll::Pending => self.awaited.push(slot),
         }
         let share = call.held.0;
         self.hold(slot, share, held);

@@ -6,13 +6,12 @@
 use std::rc::Rc;
 
 use kontiki_engine::base::Instant;
-use kontiki_http2::Connection;
 
-use super::Calls;
+use super::{Calls, Sink};
 use crate::rpc::Client;
 use crate::rpc::call::{Body, Call, KeepAlives, State, Stream};
 use crate::rpc::edge::Edge;
-use crate::rpc::grpc::{Assembler, RequestFields};
+use crate::rpc::grpc::Assembler;
 use crate::rpc::watches::MovingStream;
 
 /// Watches of a connection that can move. Each may have to read the changes that it has missed, and thousands of them
@@ -20,9 +19,9 @@ use crate::rpc::watches::MovingStream;
 const WATCHES_MAX: usize = 256;
 
 /// Calls of a connection, without anything of a core.
-pub(in crate::rpc) struct MovingCalls {
+pub(crate) struct MovingCalls<S> {
     client: Client,
-    connection: Connection<RequestFields>,
+    sink: S,
     calls: Vec<Call<MovingState>>,
 }
 
@@ -32,10 +31,13 @@ enum MovingState {
     KeepAlives(Box<KeepAlives>),
 }
 
-impl Calls {
+impl<S: Sink> Calls<S> {
     /// Returns whether all calls can move, or will once the shard has responded.
-    pub(in crate::rpc) fn can_move_soon(&self) -> bool {
+    pub(crate) fn can_move_soon(&self) -> bool {
         let mut room = WATCHES_MAX;
+        if self.relay.is_some() {
+            return false;
+        }
         self.calls.iter().all(|(_, call)| match &call.state {
             State::Receiving(_) | State::Waiting | State::Cancelled => true,
             State::Stream(stream) => {
@@ -47,7 +49,7 @@ impl Calls {
         })
     }
 
-    pub(in crate::rpc) fn can_move_now(&self) -> bool {
+    pub(crate) fn can_move_now(&self) -> bool {
         let is_at_rest = |(_, call): (usize, &Call)| match &call.state {
             _ if call.in_line => false,
             State::Receiving(_) => true,
@@ -59,7 +61,7 @@ impl Calls {
     }
 
     /// Takes all calls from this core. [`Self::can_move_now`] must hold.
-    pub(in crate::rpc) fn pack(&mut self) -> MovingCalls {
+    pub(crate) fn pack(&mut self, unused: S) -> MovingCalls<S> {
         let pack = |(_, call): (usize, Call)| {
             call.map_state(|state| match state {
                 State::Receiving(assembler) => MovingState::Receiving(assembler),
@@ -70,21 +72,19 @@ impl Calls {
                 _ => unreachable!("the caller has checked that all calls can move"),
             })
         };
-        let unused = Connection::server(Default::default(), Default::default());
         MovingCalls {
             calls: std::mem::take(&mut self.calls)
                 .into_iter()
                 .map(pack)
                 .collect(),
             client: std::mem::take(&mut self.client),
-            connection: std::mem::replace(&mut self.connection, unused),
+            sink: std::mem::replace(&mut self.sink, unused),
         }
     }
 
     /// Continues the calls of another core.
-    pub(in crate::rpc) fn unpack(edge: Rc<Edge>, moving: MovingCalls, now: Instant) -> Calls {
-        let mut own = Calls::new(edge, moving.client, now);
-        own.connection = moving.connection;
+    pub(crate) fn unpack(edge: Rc<Edge>, moving: MovingCalls<S>, now: Instant) -> Calls<S> {
+        let mut own = Calls::new(edge, moving.client, moving.sink, now);
         for call in moving.calls {
             let slot = super::slot_number(own.calls.vacant_key());
             let mut call = call.map_state(|state| match state {

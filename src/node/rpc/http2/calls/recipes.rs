@@ -6,13 +6,13 @@ use kontiki_engine::base::limits::{EDGE_CALL_BYTES, RECIPE_BYTES};
 use kontiki_etcd::api::method::Recipe;
 use kontiki_etcd::api::status;
 
-use super::{CALLS_FULL, Calls};
+use super::{CALLS_FULL, Calls, Sink};
 use crate::rpc::call::{Body, RecipeCall, State};
 use crate::rpc::memory::Share;
 use crate::rpc::recipes::{CallPlace, Recipes};
 use crate::rpc::watches::Output;
 
-impl Calls {
+impl<S: Sink> Calls<S> {
     pub(super) fn begin_recipe(&mut self, slot: u32, recipe: Recipe) {
         self.has_written |= !matches!(
             recipe,

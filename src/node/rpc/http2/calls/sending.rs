@@ -5,18 +5,16 @@ use kontiki_engine::base::limits::{
     EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAM_TURN_BYTES,
     EDGE_WRITE_RESPONSES_FACTOR,
 };
-use kontiki_etcd::api::method::{Method, Shape};
+use kontiki_etcd::api::method::Shape;
 use kontiki_etcd::api::status::{self, Status};
-use kontiki_http2::Connection;
 
-use super::{Calls, LISTINGS_FULL, WRITES_FULL};
+use super::{Calls, LISTINGS_FULL, Sink, WRITES_FULL};
 use crate::rpc::call::{Body, Sent, State};
 use crate::rpc::counters::count;
-use crate::rpc::grpc::{self, RequestFields};
 use crate::rpc::memory::{Share, Urgency};
 use crate::rpc::watches::Output;
 
-impl Calls {
+impl<S: Sink> Calls<S> {
     /// Counts a large response, or ends its call and returns false. The limits are soft: one response may exceed them.
     pub(super) fn hold_large(&mut self, slot: u32, bytes: u64) -> bool {
         let (share, has_room, reason) = if self.calls[slot as usize].is_write {
@@ -53,14 +51,14 @@ impl Calls {
         let call = &mut self.calls[slot as usize];
         let size = frame.len();
         let mut body = Body { frame };
-        let output_bytes = self.connection.output().len();
+        let output_bytes = self.sink.unsent_bytes();
         let is_small = size <= EDGE_STREAM_TURN_BYTES;
         if is_small && output_bytes < self.output_bytes_max {
             // Small responses do not wait behind large ones.
             call.has_begun = true;
             let stream = call.stream;
-            begin_response(&mut self.connection, stream, call.content_type.as_deref());
-            let send = |data: &[u8]| self.connection.send_data(stream, data, false);
+            self.sink.head(stream, call.content_type.as_deref());
+            let send = |data: &[u8]| self.sink.data(stream, data);
             if body.send(&mut size.max(1), send) == Sent::Done {
                 return self.end(slot, &status::OK);
             }
@@ -81,13 +79,13 @@ impl Calls {
     }
 
     /// Sends what waits for windows or room.
-    pub(in crate::rpc::http2) fn send_waiting(&mut self, room: usize) {
+    pub(crate) fn send_waiting(&mut self, room: usize) {
         self.room = room;
         while self.room > 0
-            && let Some((_, token)) = self.connection.next_writable()
+            && let Some(slot) = self.sink.next_writable()
         {
-            if self.calls.contains(token as usize) {
-                self.advance(token as u32);
+            if self.calls.contains(slot as usize) {
+                self.advance(slot);
             }
         }
         while self.room > 0
@@ -109,9 +107,12 @@ impl Calls {
 
     /// Sends what a call has to send. Returns true if the call is a stream that may have a further message.
     fn send_message(&mut self, slot: u32) -> bool {
-        if let State::Recipe(_) = self.calls[slot as usize].state
-            && !self.take_recipe_message(slot)
-        {
+        let may_have_message = match self.calls[slot as usize].state {
+            State::Recipe(_) => self.take_recipe_message(slot),
+            State::Passed(_) => self.take_passed(slot),
+            _ => true,
+        };
+        if !may_have_message {
             return false;
         }
         let call = &mut self.calls[slot as usize];
@@ -119,7 +120,7 @@ impl Calls {
             State::Sending(body) | State::Watching(body) => body,
             State::Large(large) if !large.1.frame.is_empty() => &mut large.1,
             State::KeepAlives(stream) if !stream.body.frame.is_empty() => &mut stream.body,
-            State::Pieces(rest) if !rest.1.frame.is_empty() => &mut rest.1,
+            State::Passed(passed) => &mut passed.1,
             State::Backup(backup) if !backup.body.frame.is_empty() => &mut backup.body,
             State::Stream(stream) => {
                 if stream.body.frame.is_empty() {
@@ -141,41 +142,31 @@ impl Calls {
             _ => return false,
         };
         if !std::mem::replace(&mut call.has_begun, true) {
-            begin_response(
-                &mut self.connection,
-                call.stream,
-                call.content_type.as_deref(),
-            );
+            self.sink.head(call.stream, call.content_type.as_deref());
         }
         let share = self.room.min(EDGE_STREAM_TURN_BYTES);
         let mut room = share;
         let stream = call.stream;
-        let sent = body.send(&mut room, |data| {
-            self.connection.send_data(stream, data, false)
-        });
+        let sent = body.send(&mut room, |data| self.sink.data(stream, data));
         if room < share {
             call.touched = self.now;
             self.room -= share - room;
         }
+        let held = body.held_bytes();
+        // Responses that leave in pieces count their own messages.
         if sent == Sent::Done
             && room < share
-            && let Some(method) = call.method
-            && method.shape() == Shape::ServerStream
-            && method != Method::RangeStream
+            && call.method.shape() == Shape::ServerStream
+            && !matches!(call.state, State::Large(_) | State::Passed(_))
         {
-            count(&self.edge.counters().of(method).messages_sent);
+            count(&self.edge.counters().of(call.method).messages_sent);
         }
-        let held = body.held_bytes();
         match sent {
             Sent::NoRoom if !std::mem::replace(&mut call.in_line, true) => {
                 self.waiting_for_room.push_back(slot);
             }
             Sent::NoRoom | Sent::Blocked => {}
-            Sent::Done if matches!(call.state, State::Stream(_) | State::Recipe(_)) => return true,
-            Sent::Done => {
-                self.finish_message(slot);
-                return false;
-            }
+            Sent::Done => return self.finish_message(slot),
         }
         match self.calls[slot as usize].state {
             State::Stream(ref stream) => {
@@ -186,7 +177,7 @@ impl Calls {
             }
             State::Recipe(_) => self.hold_recipe(slot),
             // Counted from the beginning.
-            State::Backup(_) | State::Large(_) => {}
+            State::Backup(_) | State::Large(_) | State::Passed(_) => {}
             _ => {
                 let share = self.calls[slot as usize].held.0;
                 self.hold(slot, share, held);
@@ -195,26 +186,15 @@ impl Calls {
         false
     }
 
-    /// Goes on after a message was sent.
-    fn finish_message(&mut self, slot: u32) {
-        match &mut self.calls[slot as usize].state {
-            State::Watching(_) => return,
-            State::KeepAlives(_) => return self.renew(slot),
-            State::Pieces(_) | State::Large(_) => return self.await_page(slot),
-            State::Backup(_) => return self.await_message(slot),
-            _ => {}
+    /// Goes on after a message was sent. Returns true if the call may have a further one.
+    fn finish_message(&mut self, slot: u32) -> bool {
+        match self.calls[slot as usize].state {
+            State::Stream(_) | State::Recipe(_) | State::Passed(_) => return true,
+            State::Watching(_) => {}
+            State::KeepAlives(_) => self.renew(slot),
+            State::Large(_) | State::Backup(_) => self.await_piece(slot),
+            _ => self.end(slot, &status::OK),
         }
-        self.end(slot, &status::OK);
+        false
     }
-}
-
-/// Sends the begin of a response with messages.
-fn begin_response(
-    connection: &mut Connection<RequestFields>,
-    stream: u32,
-    content_type: Option<&[u8]>,
-) {
-    grpc::with_begin(content_type, |head| {
-        connection.send_head(stream, head, false)
-    });
 }

@@ -1,0 +1,273 @@
+//! Requests for pages, such as `/health` and the JSON gateway, among the streams of a connection.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use kontiki_engine::base::Instant;
+use kontiki_engine::base::limits::{
+    EDGE_CALL_BYTES, EDGE_PAGES_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
+    EDGE_STREAM_TURN_BYTES, GATEWAY_BODIES_BYTES_MAX,
+};
+use kontiki_http2::{Head, Reason};
+
+use super::streams::{Connection, PAGE};
+use crate::rpc::Client;
+use crate::rpc::edge::Edge;
+use crate::rpc::gateway::{Pieces, RequestBody};
+use crate::rpc::grpc::{self, PageFields};
+use crate::rpc::memory::{Held, Share, Urgency};
+use crate::rpc::pages::{PageRequest, Pages, Reply};
+
+/// Open requests, in the order in which they may send.
+#[derive(Default)]
+pub(super) struct PageStreams(VecDeque<PageStream>);
+
+struct PageStream {
+    stream: u32,
+    state: State,
+    /// Time of the last progress.
+    touched: Instant,
+    held: Held,
+}
+
+enum State {
+    Receiving(Box<(Pages, PageFields, RequestBody)>),
+    Waiting(Pin<Box<dyn Future<Output = Reply>>>),
+    /// The rest of a piece, and the further ones.
+    Sending(Bytes, Option<Pieces>),
+}
+
+impl PageStreams {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Begins a request. `end` is set if it has no body.
+    pub(super) fn begin(
+        &mut self,
+        edge: &Rc<Edge>,
+        client: &Client,
+        connection: &mut Connection,
+        stream: u32,
+        fields: PageFields,
+        end: bool,
+    ) {
+        let texts = [&fields.target, &fields.authority, &fields.content_type]
+            .into_iter()
+            .chain(&fields.origin)
+            .chain(&fields.token);
+        let size = EDGE_CALL_BYTES as usize + texts.map(String::len).sum::<usize>();
+        let others: usize = self.0.iter().map(|page| page.held.bytes()).sum();
+        let held = edge.budget.hold(Share::Calls);
+        if self.0.len() >= EDGE_PAGES_MAX
+            || others as u64 > edge.connection_bytes_max(Share::Calls)
+            || !held.try_set(size)
+        {
+            return refuse(edge, connection, stream);
+        }
+        let pages = Pages::new(Rc::clone(edge), client);
+        let state = match pages.body_for(&fields.verb, &fields.target) {
+            Some(body) if !end => State::Receiving(Box::new((pages, fields, body))),
+            body => State::Waiting(Box::pin(answer(pages, client.address, fields, body))),
+        };
+        connection.set_token(stream, PAGE);
+        self.0.push_back(PageStream {
+            stream,
+            state,
+            touched: edge.clock.now(),
+            held,
+        });
+    }
+
+    /// Takes a part of the body of a request, and begins the response after the last one.
+    pub(super) fn receive(
+        &mut self,
+        edge: &Edge,
+        client: &Client,
+        connection: &mut Connection,
+        stream: u32,
+        data: &[u8],
+        end: bool,
+    ) {
+        let place = self.0.iter().position(|page| page.stream == stream);
+        let Some(mut page) = place.and_then(|place| self.0.remove(place)) else {
+            return;
+        };
+        if let State::Receiving(mut request) = page.state {
+            let others = self.0.iter().map(|page| match &page.state {
+                State::Receiving(request) => request.2.size_bytes(),
+                _ => 0,
+            });
+            if others.sum::<usize>() > GATEWAY_BODIES_BYTES_MAX {
+                return refuse(edge, connection, stream);
+            }
+            page.touched = edge.clock.now();
+            page.state = if request.2.push(data) && !end {
+                State::Receiving(request)
+            } else {
+                let (pages, fields, body) = *request;
+                State::Waiting(Box::pin(answer(pages, client.address, fields, Some(body))))
+            };
+        }
+        self.0.push_back(page);
+    }
+
+    pub(super) fn cancel(&mut self, stream: u32) {
+        self.0.retain(|page| page.stream != stream);
+    }
+
+    /// Sends what is ready, with up to `room` bytes of bodies. Returns whether a request has made progress.
+    pub(super) fn poll(
+        &mut self,
+        edge: &Edge,
+        connection: &mut Connection,
+        cx: &mut Context<'_>,
+        mut room: usize,
+    ) -> bool {
+        let (mut progressed, mut served) = (false, 0);
+        self.0.retain_mut(|page| {
+            let has_room = room > 0;
+            let step = page.poll(edge, connection, cx, &mut room);
+            if step.is_ready() {
+                (progressed, page.touched) = (true, edge.clock.now());
+            }
+            let stays = step != Poll::Ready(false);
+            served += usize::from(stays && has_room);
+            stays
+        });
+        self.0.rotate_left(served);
+        if self.0.is_empty() {
+            self.0 = VecDeque::new();
+        }
+        // Without room, the connection has to come back once its output has left.
+        progressed || room == 0
+    }
+
+    /// Ends the requests whose client has stalled.
+    pub(super) fn end_late(&mut self, edge: &Edge, connection: &mut Connection, now: Instant) {
+        self.0.retain(|page| {
+            let stall_ms = match &page.state {
+                State::Waiting(_) => return true,
+                State::Sending(rest, _) if rest.is_empty() => return true,
+                State::Sending(_, Some(_)) if edge.has_waiting_readers() => EDGE_STALL_MS_SHORT,
+                State::Sending(..) | State::Receiving(_) => EDGE_STALL_MS_MAX,
+            };
+            let stays = now.since(page.touched) < Duration::from_millis(stall_ms);
+            if !stays {
+                connection.reset(page.stream, Reason::CANCEL);
+            }
+            stays
+        });
+    }
+}
+
+impl PageStream {
+    /// Makes one step. Ready with whether further ones follow.
+    fn poll(
+        &mut self,
+        edge: &Edge,
+        connection: &mut Connection,
+        cx: &mut Context<'_>,
+        room: &mut usize,
+    ) -> Poll<bool> {
+        match &mut self.state {
+            State::Receiving(_) => return Poll::Pending,
+            State::Waiting(reply) => {
+                let reply = ready!(reply.as_mut().poll(cx));
+                return Poll::Ready(self.send_head(edge, connection, reply));
+            }
+            State::Sending(rest, _) if !rest.is_empty() => {
+                let size = rest.len().min(*room).min(EDGE_STREAM_TURN_BYTES);
+                let sent = connection.send_data(self.stream, &rest[..size], false);
+                if sent == 0 {
+                    return Poll::Pending;
+                }
+                rest.advance(sent);
+                *room -= sent;
+            }
+            State::Sending(rest, pieces) => {
+                // An empty slice would keep its allocation.
+                *rest = Bytes::new();
+                let next = pieces
+                    .as_mut()
+                    .map(|pieces| pieces.stream.as_mut().poll_next(cx));
+                let Some(piece) = ready!(next.unwrap_or(Poll::Ready(None))) else {
+                    connection.send_data(self.stream, &[], true);
+                    return Poll::Ready(false);
+                };
+                *rest = piece;
+            }
+        }
+        Poll::Ready(true)
+    }
+
+    /// Returns whether a body follows.
+    fn send_head(
+        &mut self,
+        edge: &Edge,
+        connection: &mut Connection,
+        Reply { page, pieces }: Reply,
+    ) -> bool {
+        if page.body.len() as u64 > EDGE_CALL_BYTES {
+            if !edge.budget.admits(Share::Metrics, 0, Urgency::Normal) {
+                refuse(edge, connection, self.stream);
+                return false;
+            }
+            self.held = edge.budget.hold(Share::Metrics);
+        }
+        self.held.set(EDGE_CALL_BYTES as usize + page.body.len());
+        let status = page.status.to_string();
+        let mut fields = vec![grpc::field(":status", &status, false)];
+        fields.extend(
+            page.fields()
+                .map(|(name, value)| grpc::field(name, value, false)),
+        );
+        let head = Head {
+            fields: &fields,
+            number: None,
+        };
+        let has_body = !page.body.is_empty() || pieces.is_some();
+        connection.send_head(self.stream, &head, !has_body);
+        self.state = State::Sending(page.body.into(), pieces);
+        has_body
+    }
+}
+
+fn refuse(edge: &Edge, connection: &mut Connection, stream: u32) {
+    edge.note_overload("too many concurrent HTTP requests", edge.clock.now());
+    connection.reset(stream, Reason::REFUSED_STREAM);
+}
+
+async fn answer(
+    pages: Pages,
+    address: Option<SocketAddr>,
+    fields: PageFields,
+    body: Option<RequestBody>,
+) -> Reply {
+    let (path, query) = match fields.target.split_once('?') {
+        Some((path, query)) => (path, Some(query)),
+        None => (&*fields.target, None),
+    };
+    let request = PageRequest {
+        address,
+        verb: &fields.verb,
+        path,
+        query,
+        authority: &fields.authority,
+        origin: fields.origin.as_deref(),
+        token: fields.token.as_deref(),
+        needs_leader: fields.needs_leader,
+        content_type: &fields.content_type,
+        is_chunked: false,
+    };
+    let mut reply = pages.answer(&request, body).await;
+    if fields.verb == "HEAD" {
+        reply.page.body.clear();
+    }
+    reply
+}
