@@ -8,6 +8,7 @@
 pub mod backend;
 pub mod background;
 pub mod clock;
+pub mod core_clock;
 pub mod cpu_claims;
 pub mod cpu_idle;
 pub mod dns;

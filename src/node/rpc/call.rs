@@ -8,8 +8,8 @@ use kontiki_etcd::api::maintenance::Backup;
 use kontiki_etcd::api::method::{Method, Recipe, Shape};
 
 use super::backups::{Output, Running};
-use super::callers::Token;
 use super::grpc::Assembler;
+use super::grpc::Token;
 use super::large::LargeResponse;
 use super::memory::Share;
 use super::recipes::Handle;

@@ -11,33 +11,13 @@ use kontiki_engine::shard::event::Caller;
 use kontiki_etcd::api::jwt::{Claims, Jwt};
 
 use super::edge::Edge;
+use super::grpc::Token;
 
 /// Keys and lifetime of signed tokens.
 #[derive(Debug)]
 pub struct SignedTokens {
     pub jwt: Jwt,
     pub ttl: Duration,
-}
-
-/// Token in the fields of a call.
-#[derive(Clone, Debug)]
-pub(super) struct Token {
-    pub(super) text: Arc<[u8]>,
-    digest: TokenDigest,
-}
-
-impl Token {
-    pub(super) fn new(value: &[u8]) -> Token {
-        let text = value.strip_prefix(b"Bearer ").unwrap_or(value);
-        Token {
-            text: text.into(),
-            digest: TokenDigest::of(text),
-        }
-    }
-
-    pub(super) fn size_bytes(&self) -> u64 {
-        self.text.len() as u64
-    }
 }
 
 /// Time that a core spends on forged tokens in each [`FORGERY_PERIOD`]. Beyond it, it takes only tokens that it knows.

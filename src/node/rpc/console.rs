@@ -3,14 +3,8 @@
 //! The files hold no data. The state needs the permission of the call MemberList, and names no key: the browser gets
 //! keys from the JSON gateway, as any client does. Must never change state.
 
-mod latencies;
-mod sampler;
-mod state;
-
-use std::collections::VecDeque;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
 
 use kontiki_engine::base::ShardId;
 use kontiki_engine::shard::event::{LocalRequest, Refusal, Response};
@@ -18,16 +12,14 @@ use kontiki_etcd::api::json;
 use kontiki_etcd::api::method::Shape;
 use kontiki_etcd::api::status::{self, Status};
 
-pub(super) use self::latencies::Latencies;
-use self::sampler::{Sampler, Totals};
-use self::state::Gathered;
 use super::ask::ShardClient;
-use super::callers::Token;
+use super::console_state::{Console, Gathered};
 use super::edge::Edge;
+use super::grpc::Token;
 use super::http::{Check, Page};
 use super::observer::Source;
 use super::pages::{PageRequest, Pages, SCRAPES};
-use crate::driver::elections::Election;
+use super::sampler::Totals;
 
 const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -51,27 +43,6 @@ const FILES: [(&str, &str, &str); 11] = [
     ("usage.js", SCRIPT, include_str!("console/assets/usage.js")),
     ("keys.js", SCRIPT, include_str!("console/assets/keys.js")),
 ];
-
-/// State that all browsers share. Only background threads take its locks.
-#[derive(Debug)]
-pub struct Console {
-    /// `--election-timeout`.
-    election_timeout: Duration,
-    sampler: Mutex<Sampler>,
-    /// Newest first.
-    elections: Mutex<VecDeque<Election>>,
-}
-
-impl Console {
-    #[must_use]
-    pub fn new(election_timeout: Duration) -> Console {
-        Console {
-            election_timeout,
-            sampler: Mutex::default(),
-            elections: Mutex::default(),
-        }
-    }
-}
 
 pub(super) fn has_page(request: &PageRequest<'_>) -> bool {
     request.verb != "OPTIONS" && (request.path == "/ui" || request.path.starts_with("/ui/"))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status::Code;
 
-use super::console::Latencies;
+use super::latencies::Latencies;
 
 /// Number with a single writer, and so without locked instructions.
 #[derive(Debug, Default)]

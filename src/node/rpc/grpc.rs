@@ -4,18 +4,39 @@
 //! show and sometimes compare them.
 
 use std::io::Read;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use kontiki_engine::base::ShardId;
+use kontiki_engine::keyspace::auth::TokenDigest;
 use kontiki_etcd::api::convert::FRAME_PREFIX_BYTES;
 use kontiki_etcd::api::json;
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_http2::{Field, Fields, Head as Http2Head};
 
-use super::callers::Token;
+/// Token in the fields of a call.
+#[derive(Clone, Debug)]
+pub(super) struct Token {
+    pub(super) text: Arc<[u8]>,
+    pub(super) digest: TokenDigest,
+}
+
+impl Token {
+    pub(super) fn new(value: &[u8]) -> Token {
+        let text = value.strip_prefix(b"Bearer ").unwrap_or(value);
+        Token {
+            text: text.into(),
+            digest: TokenDigest::of(text),
+        }
+    }
+
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.text.len() as u64
+    }
+}
 
 /// Fields of a request, as far as the server looks at them. What is usual takes no allocation.
 #[derive(Clone, Debug, Default)]
@@ -95,9 +116,9 @@ impl Fields for RequestFields {
                 let method = Method::find(&path);
                 if method.is_err()
                     && self.page.is_none()
-                    && (json::method_path(&path).is_some() || super::v2::has_path(&path))
+                    && (json::method_path(&path).is_some() || is_v2_path(&path))
                 {
-                    let target = match super::v2::has_path(&path) {
+                    let target = match is_v2_path(&path) {
                         true => String::from_utf8_lossy(value),
                         false => path,
                     };
@@ -158,6 +179,10 @@ impl Fields for RequestFields {
             _ => {}
         }
     }
+}
+
+pub(super) fn is_v2_path(path: &str) -> bool {
+    path.starts_with("/v2/")
 }
 
 /// Cuts what an error repeats of a client's text.

@@ -9,7 +9,7 @@ use kontiki_engine::shard::event::{Alarm, AlarmKind, Status as ShardStatus};
 use kontiki_etcd::api::status::Status;
 use kontiki_etcd::api::version;
 
-use super::edge::Allowed;
+use super::config::Allowed;
 
 /// Resource of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -32,9 +32,10 @@ use kontiki_engine::base::limits::{
 use self::body::ResponseBody;
 use self::line::Line;
 use self::progress::{Phase, Progress, Serving};
-use super::Client;
+use super::connections::Admission;
+use super::connections::Client;
 use super::counters::count;
-use super::edge::{Admission, Edge};
+use super::edge::Edge;
 use super::gateway::{self, WebSocketCall};
 use super::http::{self as rules, Refusal};
 use super::memory::Share;
@@ -85,7 +86,7 @@ where
         .serve_connection(Line::new(wire, Rc::clone(&requests.progress)), service);
     let idle = Duration::from_millis(EDGE_HTTP1_IDLE_MS_MAX);
     let short = Duration::from_millis(EDGE_STALL_MS_SHORT);
-    let mut patience = edge.clock.sleep(short);
+    let mut timer = edge.clock.sleep(short);
     let (mut finished, mut quiet_since) = (0, edge.clock.now());
     let mut stopping = false;
     let ended = poll_fn(|cx| {
@@ -96,7 +97,7 @@ where
         if let Poll::Ready(ended) = Pin::new(&mut connection).poll(cx) {
             return Poll::Ready(Some(ended));
         }
-        while patience.as_mut().poll(cx).is_ready() {
+        while timer.as_mut().poll(cx).is_ready() {
             let (progress, now) = (&requests.progress, edge.clock.now());
             if progress.count() != finished || progress.waits_for_server() {
                 (finished, quiet_since) = (progress.count(), now);
@@ -106,7 +107,7 @@ where
             if now.since(quiet_since) >= if is_in_the_way { short } else { idle } {
                 return Poll::Ready(None);
             }
-            patience = edge.clock.sleep(short);
+            timer = edge.clock.sleep(short);
         }
         Poll::Pending
     })

@@ -25,8 +25,9 @@ use kontiki_http2::FRAME_BYTES_MAX;
 use self::calls::{Calls, MovingCalls};
 use self::pages::PageStreams;
 use self::streams::{Connection, server_settings};
-use super::Client;
-use super::edge::{Admission, Edge};
+use super::connections::Admission;
+use super::connections::Client;
+use super::edge::Edge;
 use super::memory::Share;
 use super::wire::{Liveness, Wire, time};
 
@@ -447,7 +448,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
         let result = ready!(result);
         this.leaving = None;
         if let Err(Violation(reason)) = result {
-            this.edge.note_expelled(this.calls.client.address, reason);
+            this.edge.notes.closed(this.calls.client.address, reason);
         }
         Poll::Ready(())
     }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::{
     EDGE_CURSOR_PAGES_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_PIECE_PAUSE, EDGE_SORT_RETRY,
+    V2_LISTINGS_BYTES_MAX,
 };
 use kontiki_engine::keyspace::cursor::Cursor;
 use kontiki_engine::keyspace::request::{KeyValue, RangeRequest, RangeResponse};
@@ -27,14 +28,16 @@ use super::counters::count;
 use super::edge::Edge;
 use super::memory::{Budget, Held, Share, Urgency};
 use super::observer::Source;
-use super::room::{Permit, Room};
+use super::room::{Permit, Semaphore};
 
 /// Turns of the large responses of one core.
 pub(super) struct Turns {
     /// Bytes for pages of cursors and of streamed reads.
-    pub(super) pages: Rc<Room>,
+    pub(super) pages: Rc<Semaphore>,
+    /// Bytes of the v2 directories that are being listed. A listing keeps its version of the tree alive.
+    pub(super) listings: Rc<Semaphore>,
     /// The right to work on one piece, after a pause. So other calls wait for one piece at most.
-    pace: Rc<Room>,
+    pace: Rc<Semaphore>,
 }
 
 impl Turns {
@@ -43,8 +46,9 @@ impl Turns {
         let bytes = budget.bytes_max(Share::Listings) / 2;
         let bytes = bytes / core_count.max(1) as u64;
         Turns {
-            pages: Room::new(bytes.clamp(1, EDGE_CURSOR_PAGES_BYTES_MAX) as usize),
-            pace: Room::new(1),
+            pages: Semaphore::new(bytes.clamp(1, EDGE_CURSOR_PAGES_BYTES_MAX) as usize),
+            listings: Semaphore::new(V2_LISTINGS_BYTES_MAX),
+            pace: Semaphore::new(1),
         }
     }
 }
@@ -52,7 +56,7 @@ impl Turns {
 /// A connection's part in the [`Turns`].
 pub(super) struct OwnTurns {
     /// Half of the bytes for pages.
-    pub(super) pages: Rc<Room>,
+    pub(super) pages: Rc<Semaphore>,
     /// Set if the call may stop at any wait, so that it must not hold up the pace of others.
     pub(super) may_pause: bool,
 }
@@ -212,7 +216,8 @@ impl Sender {
         if bytes as u64 <= bytes_max {
             return Ok(());
         }
-        edge.note_overload("a sorted read exceeds its memory budget", edge.clock.now());
+        edge.notes
+            .overload("a sorted read exceeds its memory budget");
         Err(Status::new(
             Code::ResourceExhausted,
             format!(

@@ -1,6 +1,6 @@
 //! Observer of the requests of one core: for the audit log, and for the samples of the busy lists.
 //!
-//! Every request passes [`Edge::submit`], whichever protocol it came with. An observed request gets a marked ticket, and
+//! Every request passes `Edge::submit`, whichever protocol it came with. An observed request gets a marked ticket, and
 //! the router shows its response to the observer. So a write has its line even if its client has disconnected meanwhile.
 //! Must never delay or fail a request.
 
@@ -9,8 +9,9 @@ mod operations;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::prng::Prng;
@@ -26,9 +27,9 @@ use slab::Slab;
 
 pub(super) use self::operations::{Action, operations};
 use super::audit::{self, AuditLine, AuditLog};
-use super::busy::{CoreSamples, EVENTS_PER_SAMPLE, REQUESTS_PER_SAMPLE, Sample};
-use super::edge::{Clock, Edge, EdgeConfig};
+use super::busy::{CoreSamples, EVENTS_PER_SAMPLE, REQUESTS_PER_SAMPLE, Sample, Samples};
 use crate::driver::router::{OBSERVED, Router};
+use crate::io::core_clock::Clock;
 
 /// Size of the cache from simple tokens to users.
 const TOKENS_MAX: usize = 4_096;
@@ -79,7 +80,10 @@ impl User {
     }
 }
 
-pub(super) struct Observer {
+pub(crate) struct Observer {
+    /// Weak, because the router owns this observer.
+    router: Weak<Router>,
+    request_timeout: Duration,
     audit: Option<Arc<AuditLog>>,
     samples: CoreSamples,
     clock: Rc<dyn Clock>,
@@ -111,15 +115,19 @@ pub(super) struct Observed {
 
 impl Observer {
     pub(super) fn new(
-        config: &EdgeConfig,
-        router: &Router,
+        audit: Option<Arc<AuditLog>>,
+        samples: &Samples,
+        request_timeout: Duration,
+        router: &Rc<Router>,
         clock: Rc<dyn Clock>,
         seed: u64,
     ) -> Rc<Observer> {
         let mut random = Prng::from_seed(seed);
         let observer = Rc::new(Observer {
-            audit: config.audit.clone(),
-            samples: config.samples.add_core(clock.now()),
+            audit,
+            request_timeout,
+            router: Rc::downgrade(router),
+            samples: samples.add_core(clock.now()),
             clock,
             requests_left: Cell::new(random.below(REQUESTS_PER_SAMPLE)),
             events_left: Cell::new(random.below(EVENTS_PER_SAMPLE)),
@@ -145,13 +153,7 @@ impl Observer {
     }
 
     /// Begins to observe a request, and marks its ticket.
-    pub(super) fn begin(
-        &self,
-        edge: &Edge,
-        shard: ShardId,
-        asked: &mut ClientRequest,
-        source: Source,
-    ) {
+    pub(super) fn begin(&self, shard: ShardId, asked: &mut ClientRequest, source: Source) {
         let left = self.requests_left.get().checked_sub(1);
         let is_sampled = left.is_none();
         self.requests_left
@@ -167,7 +169,7 @@ impl Observer {
             request => Some(request.clone()),
         };
         let observed = Observed {
-            source: edge.with_user(source, &asked.caller),
+            source: self.with_user(source, &asked.caller),
             shard,
             request,
             is_sampled,
@@ -277,39 +279,33 @@ impl Observer {
             log.send(AuditLine { user, ..line });
         }
     }
-}
 
-impl Edge {
     /// Returns whether the audit log has unwritten lines, or pending writes. Their clients may have disconnected.
-    #[must_use]
-    pub fn awaits_audited(&self) -> bool {
-        let observer = &self.observer;
+    pub(crate) fn awaits_audited(&self) -> bool {
         let is_write = |pending: &Pending| matches!(pending, Pending::Client(observed) if matches!(observed.request, Some(Request::Write(_))));
         let has_writes = || {
-            observer
-                .pending
+            self.pending
                 .borrow()
                 .iter()
                 .any(|(_, (_, pending))| is_write(pending))
         };
         let awaits = |log: &AuditLog| log.has_queued() || has_writes();
-        observer.audit.as_deref().is_some_and(awaits)
+        self.audit.as_deref().is_some_and(awaits)
     }
 
     /// Gives the requests without a response their lines, with an unknown outcome. For the end of a shutdown.
-    pub fn abandon_audited(&self) {
-        let pending = self.observer.pending.borrow();
+    pub(crate) fn abandon_audited(&self) {
+        let pending = self.pending.borrow();
         let tickets = pending.iter().map(|(key, (own, _))| marked(*own, key));
         let tickets: Vec<_> = tickets.collect();
         drop(pending);
         for ticket in tickets {
-            self.observer
-                .finish(&mut Answer::refused(ticket, Refusal::TimedOut));
+            self.finish(&mut Answer::refused(ticket, Refusal::TimedOut));
         }
         // Another core may have asked for their users.
-        for (user, line) in self.observer.unnamed.take() {
+        for (user, line) in self.unnamed.take() {
             user.0.get_or_init(|| None);
-            self.observer.write(Some(&user), line);
+            self.write(Some(&user), line);
         }
     }
 
@@ -326,7 +322,7 @@ impl Edge {
     /// Returns the user of a simple token. The request for a new one precedes that of the client, which may revoke the
     /// token.
     fn user_of(&self, token: TokenDigest) -> User {
-        let mut users = self.observer.users.borrow_mut();
+        let mut users = self.users.borrow_mut();
         // A token without a user is looked up again, because the root shard may have been busy.
         let is_usable = |user: &&User| user.is_awaited() || user.name().is_some();
         if let Some(user) = users.get(&token).filter(is_usable) {
@@ -338,17 +334,17 @@ impl Edge {
         let user = User(Arc::default());
         users.insert(token, user.clone());
         // Only the observer needs the response, so the session closes at once.
-        let session = self.router.open();
+        let session = self.router.upgrade().expect("the core runs").open();
         let mut ticket = session.ticket(0);
-        self.observer.mark(&mut ticket, Pending::User(user.clone()));
+        self.mark(&mut ticket, Pending::User(user.clone()));
         let request = ClientRequest {
             ticket,
-            deadline: self.clock.now() + self.config.request_timeout,
+            deadline: self.clock.now() + self.request_timeout,
             caller: Caller::Token(token),
             request: LocalRequest::User.into(),
         };
         if session.submit(ShardId::ROOT, request).is_err() {
-            self.observer.cancel(ticket);
+            self.cancel(ticket);
         }
         user
     }

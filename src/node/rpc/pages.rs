@@ -14,13 +14,15 @@ use kontiki_etcd::api::status::{self, Status as RpcStatus};
 use rustix::process::{Resource, getrlimit};
 
 use super::ask::ShardClient;
+use super::connections::{Client, Offer};
 use super::console;
 use super::counters::count;
 use super::edge::Edge;
 use super::gateway::{self, Pieces, RequestBody};
+use super::grpc::is_v2_path;
 use super::http::{self, Check, Page, Route};
 use super::metrics::RARE;
-use super::{Client, Offer, v2};
+use super::v2;
 use crate::io::pool::Pool;
 
 pub(super) static SCRAPES: Pool = Pool::new("metrics");
@@ -93,7 +95,7 @@ impl Pages {
     }
 
     fn is_for_v2(&self, verb: &str, path: &str) -> bool {
-        v2::has_path(path)
+        is_v2_path(path)
             && verb != "OPTIONS"
             && matches!(self.offer, Offer::Everything | Offer::Http)
     }

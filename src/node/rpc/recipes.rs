@@ -311,7 +311,7 @@ impl Run {
         ignored: &[FilterType],
     ) -> Result<Option<pb::WatchResponse>, Status> {
         let (caller, source) = (&self.shard.caller, self.shard.source.clone());
-        let client = (caller.clone(), self.edge.with_user(source, caller));
+        let client = (caller.clone(), self.edge.observer.with_user(source, caller));
         let watch = Watch::open(&self.edge, self.link.place.needs_leader, client);
         watch.create(pb::WatchCreateRequest {
             key: range.key,

@@ -36,8 +36,8 @@ use self::gate::Gate;
 use self::link::Link;
 pub(super) use self::route::is_for_source;
 pub use self::source::MigrationSource;
-use super::Client;
 use super::audit::PassedLine;
+use super::connections::Client;
 use super::edge::Edge;
 use super::grpc::{Head, RequestFields};
 use super::identity::OtherCluster;
@@ -340,7 +340,7 @@ impl Relay {
         self.source.avoid(url, self.now);
         let url = self.source.url(url).as_str();
         self.failure = format!("{url}: {error}");
-        self.edge.note_source_failure(url, error);
+        self.edge.notes.source_failure(url, error);
     }
 
     /// Writes to the links, and takes their responses.

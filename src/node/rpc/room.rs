@@ -8,7 +8,7 @@ use std::task::{Poll, Waker};
 
 /// Units that tasks get in the order of their requests. They get them without a poll, so a task that its owner does not poll
 /// holds up no other.
-pub(super) struct Room {
+pub(super) struct Semaphore {
     total: usize,
     free: Cell<usize>,
     /// Waiting tasks with the units that they want, by their place in the line.
@@ -18,14 +18,14 @@ pub(super) struct Room {
 
 /// A place in the line, and then units of the room. Both are given back on drop.
 pub(super) struct Permit {
-    room: Rc<Room>,
+    room: Rc<Semaphore>,
     place: u64,
     units: usize,
 }
 
-impl Room {
-    pub(super) fn new(total: usize) -> Rc<Room> {
-        Rc::new(Room {
+impl Semaphore {
+    pub(super) fn new(total: usize) -> Rc<Semaphore> {
+        Rc::new(Semaphore {
             total,
             free: Cell::new(total),
             line: RefCell::default(),
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn is_fair() {
         block_on(async {
-            let room = Room::new(10);
+            let room = Semaphore::new(10);
             let mut first = room.take(6).await;
             let [mut huge, mut large, mut small] =
                 [99, 5, 1].map(|units| Box::pin(room.take(units)));

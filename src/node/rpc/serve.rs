@@ -1,9 +1,7 @@
 //! One connection from its first byte to its last: finds out the protocol and hands over.
 
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -11,8 +9,10 @@ use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::limits::EDGE_FIRST_BYTES_MS_MAX;
 use kontiki_http2::PREFACE;
 
+use super::connections::Admission;
+use super::connections::Client;
 use super::counters::count;
-use super::edge::{Admission, Edge};
+use super::edge::Edge;
 use super::http1;
 use super::http2::{Http2, Moving};
 use super::wire::Wire;
@@ -20,29 +20,6 @@ use crate::io::net::Accepted;
 
 /// First byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;
-
-/// Facts about a connection that its listener and its handshake have decided.
-#[derive(Clone, Debug, Default)]
-pub struct Client {
-    pub offer: Offer,
-    pub address: Option<SocketAddr>,
-    pub has_tls: bool,
-    /// Name in the verified certificate of the client, if that counts as a user.
-    pub common_name: Option<Arc<str>>,
-}
-
-/// Requests that a listener accepts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Offer {
-    #[default]
-    Everything,
-    /// gRPC, while HTTP has listeners of its own.
-    Calls,
-    /// Pages and the JSON gateway.
-    Http,
-    /// Pages for probes, and no keys.
-    Probes,
-}
 
 /// Protocol of a client, by its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +44,7 @@ where
     let protocol = poll_fn(|cx| poll_protocol(&mut wire, cx));
     let protocol = first_bytes(&edge, &admission, protocol).await;
     if let Some(reason) = wrong_port(wire.unread()) {
-        edge.note_rejected(client.address, reason);
+        edge.notes.rejected(client.address, reason);
     }
     match protocol {
         // Boxed, so that a connection has the memory of one protocol only.
@@ -95,12 +72,12 @@ async fn first_bytes<T>(
     admission: &Admission,
     read: impl Future<Output = Option<T>>,
 ) -> Option<T> {
-    let mut patience = edge
+    let mut timer = edge
         .clock
         .sleep(Duration::from_millis(EDGE_FIRST_BYTES_MS_MAX));
     let over = poll_fn(|cx| match admission.is_stopping(cx.waker()) {
         true => Poll::Ready(None),
-        false => patience.as_mut().poll(cx).map(|()| None),
+        false => timer.as_mut().poll(cx).map(|()| None),
     });
     futures_lite::future::or(read, over).await
 }

@@ -61,7 +61,7 @@ use crate::driver::demand::Demand;
 use crate::driver::router::{Doorbell, Router, Session};
 
 /// Time that a question of a watch may take. There is always an answer before.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Streams of a connection that have something to send.
 #[derive(Default)]
@@ -429,7 +429,7 @@ impl Watches {
             };
         let request = ClientRequest {
             ticket: self.session.ticket(number),
-            deadline: edge.clock.now() + PATIENCE,
+            deadline: edge.clock.now() + REQUEST_TIME_MAX,
             caller,
             request: request.into(),
         };

@@ -199,7 +199,7 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
         line.doorbell.ring();
     }
     join_all(tasks).await;
-    edge.abandon_audited();
+    edge.observer.abandon_audited();
     clients.get_or_init(|| edge.counters().read());
 }
 
@@ -226,7 +226,7 @@ async fn drain_edge(edge: &Rc<Edge>) {
     edge.stop();
     let looks = CONNECTION_DRAIN_SECONDS_MAX * 1_000 / DRAIN_LOOK.as_millis() as u64;
     for _ in 0..looks {
-        if edge.connection_count() == 0 && !edge.awaits_audited() {
+        if edge.connection_count() == 0 && !edge.observer.awaits_audited() {
             break;
         }
         sleep(DRAIN_LOOK).await;

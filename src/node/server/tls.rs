@@ -40,7 +40,8 @@ impl Handshakes {
         let peer = accepted.peer_addr();
         // A handshake holds a descriptor, as a connection does.
         if !self.begin(peer.ip(), self.count_max.min(edge.connections_free())) {
-            edge.note_rejected(Some(peer), "too many connections or handshakes at a time");
+            edge.notes
+                .rejected(Some(peer), "too many connections or handshakes at a time");
             return None;
         }
         let outcome = timeout(HANDSHAKE_TIME_MAX, tls.accept(accepted.into_stream())).await;
@@ -49,8 +50,10 @@ impl Handshakes {
             Ok(Ok(stream)) => return Some(Box::new(stream)),
             // Load balancers connect and close, every few seconds.
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {}
-            Ok(Err(error)) => edge.note_rejected(Some(peer), &error.to_string()),
-            Err(_) => edge.note_rejected(Some(peer), "the TLS handshake timed out"),
+            Ok(Err(error)) => edge.notes.rejected(Some(peer), &error.to_string()),
+            Err(_) => edge
+                .notes
+                .rejected(Some(peer), "the TLS handshake timed out"),
         }
         None
     }

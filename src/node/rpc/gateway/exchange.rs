@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures_lite::FutureExt;
 use kontiki_engine::base::limits::{
     EDGE_PIECE_PAUSE, EDGE_TICK_MS, GATEWAY_CALL_BYTES, GATEWAY_PIECE_BYTES,
@@ -18,7 +18,7 @@ use kontiki_engine::base::limits::{
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Code, Status};
 
-use crate::rpc::Client;
+use crate::rpc::connections::Client;
 use crate::rpc::edge::Edge;
 use crate::rpc::grpc::{self, Assembler, RequestFields};
 use crate::rpc::http2::calls::{Calls, Sink};

@@ -17,7 +17,8 @@ use kontiki_etcd::api::status;
 use super::exchange::Exchange;
 use super::socket::{End, Socket};
 use super::{convert, find_method, next_text};
-use crate::rpc::edge::{Admission, Edge};
+use crate::rpc::connections::Admission;
+use crate::rpc::edge::Edge;
 use crate::rpc::wire::Wire;
 
 /// Time for the last messages of a call during a shutdown.

@@ -5,7 +5,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use crate::rpc::edge::Allowed;
+use crate::rpc::config::Allowed;
 use crate::rpc::gateway::WebSocketCall;
 use crate::rpc::http::Page;
 use crate::rpc::pages::PageRequest;

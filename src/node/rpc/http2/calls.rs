@@ -35,8 +35,8 @@ use slab::Slab;
 
 pub(crate) use self::moving::MovingCalls;
 use crate::driver::router::Session;
-use crate::rpc::Client;
 use crate::rpc::call::{Body, Call, Question, State, Stream};
+use crate::rpc::connections::Client;
 use crate::rpc::counters::{Stages, count};
 use crate::rpc::edge::Edge;
 use crate::rpc::grpc::{self, Assembler, RequestFields};
@@ -44,7 +44,7 @@ use crate::rpc::memory::{Held, Share, Urgency};
 use crate::rpc::metrics::RARE;
 use crate::rpc::observer::Source;
 use crate::rpc::relay::Relay;
-use crate::rpc::room::Room;
+use crate::rpc::room::Semaphore;
 use crate::rpc::watches::Inbox;
 
 /// Receiver of responses: an HTTP/2 connection, or the buffer of a call of the JSON gateway.
@@ -93,7 +93,7 @@ pub(crate) struct Calls<S: Sink> {
     /// Calls with something to send that wait for room.
     waiting_for_room: VecDeque<u32>,
     /// Turns of its large responses for pages. Made for the first of them.
-    page_turns: Option<Rc<Room>>,
+    page_turns: Option<Rc<Semaphore>>,
     /// Streams of renewals with new messages in the input at hand.
     renewing: Vec<u32>,
     /// Open streams of renewals.
@@ -223,7 +223,8 @@ impl<S: Sink> Calls<S> {
         // Cancelled calls stay until the shard's response, hence twice.
         if self.calls.len() >= 2 * self.edge.streams_max as usize {
             self.edge
-                .note_overload("too many cancelled calls on one connection", self.now);
+                .notes
+                .overload("too many cancelled calls on one connection");
             return self.sink.reject(stream, None, &status::TOO_MANY_REQUESTS);
         }
         count(&self.edge.counters().of(head.method).started);
@@ -379,7 +380,7 @@ impl<S: Sink> Calls<S> {
         let source = Source::new(Method::Watch.path(), self.client.address);
         let client = (
             call.caller.clone(),
-            self.edge.with_user(source, &call.caller),
+            self.edge.observer.with_user(source, &call.caller),
         );
         let number = watches.open(&self.inbox, slot, call.needs_leader, client);
         call.state = State::Stream(Box::new(Stream {
@@ -588,7 +589,7 @@ impl<S: Sink> Calls<S> {
                     executing: self.now.since(begun),
                 };
                 let (is_ok, address) = (answer.result.is_ok(), self.client.address);
-                self.edge.note_stages(call.method, is_ok, stages, address);
+                self.edge.notes.stages(call.method, is_ok, stages, address);
                 let response = match answer.result {
                     Ok(response) => response,
                     Err(refusal) => return self.end(slot, &refusal.into()),
@@ -622,7 +623,10 @@ impl<S: Sink> Calls<S> {
             let is_stalled = now.since(call.touched) >= stall;
             let is_slow = now.since(call.touched) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
             let is_contended = self.edge.has_waiting_readers()
-                || self.page_turns.as_deref().is_some_and(Room::is_contended);
+                || self
+                    .page_turns
+                    .as_deref()
+                    .is_some_and(Semaphore::is_contended);
             let is_in_the_way = is_slow && is_contended && !call.is_write;
             let lacks_leader =
                 is_leaderless && call.needs_leader && call.method.shape() != Shape::Unary;
@@ -707,7 +711,7 @@ impl<S: Sink> Calls<S> {
 
     /// Ends a call for want of room.
     fn refuse(&mut self, slot: u32, reason: &'static str) {
-        self.edge.note_overload(reason, self.now);
+        self.edge.notes.overload(reason);
         self.end(slot, &status::TOO_MANY_REQUESTS);
     }
 

@@ -16,7 +16,7 @@ use kontiki_engine::base::limits::{
 use kontiki_http2::{Head, Reason};
 
 use super::streams::{Connection, PAGE};
-use crate::rpc::Client;
+use crate::rpc::connections::Client;
 use crate::rpc::edge::Edge;
 use crate::rpc::gateway::{Pieces, RequestBody};
 use crate::rpc::grpc::{self, PageFields};
@@ -239,7 +239,7 @@ impl PageStream {
 }
 
 fn refuse(edge: &Edge, connection: &mut Connection, stream: u32) {
-    edge.note_overload("too many concurrent HTTP requests", edge.clock.now());
+    edge.notes.overload("too many concurrent HTTP requests");
     connection.reset(stream, Reason::REFUSED_STREAM);
 }
 

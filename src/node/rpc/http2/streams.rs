@@ -12,11 +12,11 @@ use kontiki_http2::{Closed, Event, Head, Reason, Settings};
 
 use super::calls::{Calls, Sink};
 use super::pages::PageStreams;
+use crate::rpc::connections::{Client, Offer};
 use crate::rpc::counters::count;
 use crate::rpc::edge::Edge;
 use crate::rpc::grpc::{self, RequestFields};
 use crate::rpc::wire::time;
-use crate::rpc::{Client, Offer};
 
 pub(super) type Connection = kontiki_http2::Connection<RequestFields>;
 
@@ -62,7 +62,8 @@ pub(super) fn receive(
             } => {
                 count(&edge.counters().calls);
                 if calls.sink.stream_count() >= edge.streams_max as usize {
-                    edge.note_stream_limit(calls.client.address, edge.streams_max as usize);
+                    edge.notes
+                        .stream_limit(calls.client.address, edge.streams_max as usize);
                 }
                 match fields.page().cloned() {
                     Some(page) => {

@@ -40,7 +40,7 @@ impl Run {
         for _ in 0..LOGIN_ATTEMPTS_MAX {
             let compared = self.compare_password(&user, password.clone()).await?;
             let Some((header, revision)) = compared else {
-                self.edge.note_failed_login(&user);
+                self.edge.notes.failed_login(&user);
                 return Err(AuthError::LoginFailed.into());
             };
             if let Some(token) = self.issue_token(user.clone(), revision).await? {
@@ -146,10 +146,9 @@ impl Run {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
         let busy = |_| {
-            self.edge.note_overload(
-                "too many passwords wait to be hashed",
-                self.edge.clock.now(),
-            );
+            self.edge
+                .notes
+                .overload("too many passwords wait to be hashed");
             status::TOO_MANY_REQUESTS
         };
         self.until_ended(async { HASHING.run(work).await.map_err(busy) })

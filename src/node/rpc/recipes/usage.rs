@@ -37,9 +37,7 @@ impl Run {
         let (mut header, _) = self.shard.ask(LocalRequest::RequireRoot.into()).await?;
         let running = Rc::clone(&self.edge.recipes.usage_calls);
         if Rc::strong_count(&running) > CALLS_MAX + 1 {
-            let now = self.edge.clock.now();
-            self.edge
-                .note_overload("too many concurrent Usage calls", now);
+            self.edge.notes.overload("too many concurrent Usage calls");
             return Err(status::TOO_MANY_REQUESTS);
         }
         let (samples, now) = (Arc::clone(&self.edge.config.samples), self.edge.clock.now());

@@ -15,8 +15,8 @@ use super::link::Link;
 use super::source::PassedStream;
 use super::unavailable;
 use crate::rpc::audit::PassedLine;
-use crate::rpc::callers::Token;
 use crate::rpc::client::ResponseFields;
+use crate::rpc::grpc::Token;
 use crate::rpc::grpc::{self, RequestFields};
 
 /// Times that the source may refuse the stream of a call, as it does after its GOAWAY.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_lite::{AsyncRead, AsyncWrite, FutureExt};
+use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
 use kontiki_engine::base::url::Url;
@@ -20,7 +20,8 @@ use crate::io::dns::resolve;
 use crate::io::executor::timeout;
 use crate::io::net::TcpStream;
 use crate::rpc::client::ResponseFields;
-use crate::rpc::edge::{Admission, Edge};
+use crate::rpc::connections::Admission;
+use crate::rpc::edge::Edge;
 use crate::rpc::identity;
 use crate::rpc::wire::{Liveness, Wire, time};
 use crate::tls::Connector;

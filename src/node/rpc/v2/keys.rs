@@ -166,7 +166,7 @@ impl Call {
     }
 
     async fn await_listing(&self, size_bytes: u64) -> Result<Permit, Failure> {
-        let room = &self.edge.v2.listings;
+        let room = &self.edge.turns.listings;
         let late = async {
             self.edge
                 .clock

@@ -1,7 +1,5 @@
 //! Basic credentials: each request brings a password, and a core remembers those that it has compared.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -17,10 +15,6 @@ use crate::rpc::ask::ShardClient;
 use crate::rpc::observer::{Source, UNOBSERVED};
 use crate::rpc::recipes::{HASHING, is_password};
 
-/// Users by the digest of their credentials. The shard rejects a user whose password has changed since.
-#[derive(Default)]
-pub(super) struct Logins(RefCell<BTreeMap<TokenDigest, Principal>>);
-
 impl Call {
     /// Asks the root shard as the client's user. Credentials count before a certificate.
     pub(super) async fn ask(&mut self, request: Request) -> Result<(Header, Response), Refusal> {
@@ -28,7 +22,7 @@ impl Call {
             return self.shard.ask(request).await;
         };
         let digest = TokenDigest::of(credentials.as_bytes());
-        let known = self.edge.v2.logins.0.borrow().get(&digest).cloned();
+        let known = self.edge.logins.borrow().get(&digest).cloned();
         if let Some(user) = known {
             self.shard.caller = Caller::User(user);
             match self.shard.ask(request.clone()).await {
@@ -36,12 +30,16 @@ impl Call {
                 Err(Refusal::Auth(AuthError::InvalidToken)) => {}
                 answer => return answer,
             }
-            self.edge.v2.logins.0.borrow_mut().remove(&digest);
+            self.edge.logins.borrow_mut().remove(&digest);
         }
         self.shard.caller = Caller::Anonymous;
         if self.needs_user().await? {
             let user = self.log_in(&credentials).await?;
-            self.edge.v2.logins.remember(digest, user.clone());
+            let mut logins = self.edge.logins.borrow_mut();
+            if logins.len() >= V2_LOGINS_MAX {
+                logins.pop_first();
+            }
+            logins.insert(digest, user.clone());
             self.shard.caller = Caller::User(user);
         }
         self.shard.ask(request).await
@@ -61,7 +59,7 @@ impl Call {
         let (user, password) = parse(credentials).unwrap_or_default();
         let revision = self.compare(&user, password).await;
         if revision == Err(AuthError::LoginFailed.into()) {
-            self.edge.note_failed_login(&user);
+            self.edge.notes.failed_login(&user);
         }
         let error = revision.err().map(Status::from);
         self.edge
@@ -87,16 +85,6 @@ impl Call {
             Ok(false) => Err(AuthError::LoginFailed.into()),
             Err(_) => Err(Refusal::TooManyRequests),
         }
-    }
-}
-
-impl Logins {
-    fn remember(&self, digest: TokenDigest, user: Principal) {
-        let mut logins = self.0.borrow_mut();
-        if logins.len() >= V2_LOGINS_MAX {
-            logins.pop_first();
-        }
-        logins.insert(digest, user);
     }
 }
 

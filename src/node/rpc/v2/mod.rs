@@ -9,18 +9,15 @@ mod login;
 use std::rc::Rc;
 use std::sync::{Arc, Once};
 
-use kontiki_engine::base::limits::V2_LISTINGS_BYTES_MAX;
 use kontiki_engine::shard::event::Caller;
 use kontiki_etcd::api::v2::{self, Failure};
 
-use self::login::Logins;
 use super::ask::ShardClient;
 use super::edge::Edge;
 use super::gateway::RequestBody;
 use super::http::Page;
 use super::observer::Source;
 use super::pages::{PageRequest, Reply};
-use super::room::Room;
 
 /// Names of the routes in the audit log.
 const ROUTES: [&str; 5] = [
@@ -31,32 +28,12 @@ const ROUTES: [&str; 5] = [
     "/v2/auth",
 ];
 
-/// State that the v2 requests of one core share.
-pub(super) struct Shared {
-    /// Bytes of the directories that are being listed. A listing keeps its version of the tree alive.
-    pub(super) listings: Rc<Room>,
-    logins: Logins,
-}
-
-impl Default for Shared {
-    fn default() -> Shared {
-        Shared {
-            listings: Room::new(V2_LISTINGS_BYTES_MAX),
-            logins: Logins::default(),
-        }
-    }
-}
-
 /// One request, with its way to the shard.
 struct Call {
     edge: Rc<Edge>,
     shard: ShardClient,
     /// Value of `Authorization`.
     credentials: Option<String>,
-}
-
-pub(super) fn has_path(path: &str) -> bool {
-    path.starts_with("/v2/")
 }
 
 /// Returns the response of a member without the flag.

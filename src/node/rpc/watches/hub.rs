@@ -257,7 +257,8 @@ impl Hub {
             }
             stream.stalled += WATCH_LEADER_LOOK;
             if is_short && stream.stalled > WATCH_STALL_MAX {
-                edge.note_overload("a watch client does not read its events", edge.clock.now());
+                edge.notes
+                    .overload("a watch client does not read its events");
                 stream.abort(watch::STALLED);
             }
         }

@@ -12,7 +12,7 @@ use super::{Calls, Sink};
 use crate::rpc::call::{Body, State};
 use crate::rpc::large::{LargeResponse, OwnTurns};
 use crate::rpc::memory::Share;
-use crate::rpc::room::Room;
+use crate::rpc::room::Semaphore;
 
 impl<S: Sink> Calls<S> {
     /// Lets the shard respond to a read with cursors.
@@ -45,7 +45,9 @@ impl<S: Sink> Calls<S> {
             &self.edge,
             turns,
             call.shard,
-            self.edge.with_user(self.source(slot), &call.caller),
+            self.edge
+                .observer
+                .with_user(self.source(slot), &call.caller),
             (header, response),
             call.is_write,
         );
@@ -64,7 +66,7 @@ impl<S: Sink> Calls<S> {
     }
 
     fn page_turns(&mut self) -> OwnTurns {
-        let new = || Room::new(self.edge.turns.pages.total().div_ceil(2));
+        let new = || Semaphore::new(self.edge.turns.pages.total().div_ceil(2));
         OwnTurns {
             pages: Rc::clone(self.page_turns.get_or_insert_with(new)),
             may_pause: S::MAY_PAUSE,

@@ -8,8 +8,8 @@ use std::rc::Rc;
 use kontiki_engine::base::Instant;
 
 use super::{Calls, Sink};
-use crate::rpc::Client;
 use crate::rpc::call::{Body, Call, KeepAlives, State, Stream};
+use crate::rpc::connections::Client;
 use crate::rpc::edge::Edge;
 use crate::rpc::grpc::Assembler;
 use crate::rpc::watches::MovingStream;

@@ -32,7 +32,7 @@ impl<S: Sink> Calls<S> {
         if has_room {
             self.hold(slot, share, bytes);
         } else {
-            self.edge.note_overload(reason, self.now);
+            self.edge.notes.overload(reason);
             self.drop_response(slot, &status::TOO_MANY_REQUESTS);
         }
         has_room

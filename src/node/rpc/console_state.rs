@@ -1,6 +1,8 @@
 //! The JSON of `/ui/state`. Runs on a background thread. `assets/api.js` has its type for the browser.
 
-use std::sync::PoisonError;
+use std::collections::VecDeque;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::shard::event::{Identity, Member};
@@ -9,9 +11,8 @@ use kontiki_etcd::api::pb::etcdserverpb::ResponseHeader;
 use kontiki_etcd::api::{cluster, maintenance};
 use serde_json::{Value, json};
 
-use super::Console;
-use super::sampler::Totals;
-use crate::driver::elections::{ELECTIONS_MAX, UNREAD};
+use super::sampler::{Sampler, Totals};
+use crate::driver::elections::{ELECTIONS_MAX, Election, UNREAD};
 use crate::rpc::advice::findings::Facts;
 use crate::rpc::advice::histogram::Histogram;
 use crate::rpc::advice::metrics::Metrics as Series;
@@ -29,7 +30,26 @@ pub(super) struct Gathered {
     pub(super) prefixes: Vec<String>,
 }
 
+/// State that all browsers share. Only background threads take its locks.
+#[derive(Debug)]
+pub struct Console {
+    /// `--election-timeout`.
+    election_timeout: Duration,
+    sampler: Mutex<Sampler>,
+    /// Newest first.
+    elections: Mutex<VecDeque<Election>>,
+}
+
 impl Console {
+    #[must_use]
+    pub fn new(election_timeout: Duration) -> Console {
+        Console {
+            election_timeout,
+            sampler: Mutex::default(),
+            elections: Mutex::default(),
+        }
+    }
+
     /// Returns `None` if the root shard was too busy to give its figures.
     pub(super) fn state(&self, gathered: Gathered, metrics: &Metrics) -> Option<Value> {
         let (own, figures) = (gathered.identity.member, &gathered.figures);
