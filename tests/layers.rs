@@ -23,10 +23,12 @@ const LEVELS: &[(&str, &[&[&str]])] = &[
         "node",
         &[
             &["io"],
-            &["datadir"],
-            &["driver", "tls"],
-            &["config", "rpc", "transport"],
-            &["logging"],
+            &["budget", "datadir"],
+            &["driver", "tls", "wire"],
+            &["client", "config", "observe", "transport"],
+            &["calls", "logging", "offline"],
+            &["web"],
+            &["rpc"],
             &["server"],
         ],
     ),
@@ -58,7 +60,11 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ("node", "glommio", &["io/scheduler.rs"]),
     ("node", "io_uring", &["io/reactor/ring.rs", "io/backend.rs"]),
     ("node", "hyper", &["rpc/"]),
-    ("node", "kontiki_http2", &["rpc/"]),
+    (
+        "node",
+        "kontiki_http2",
+        &["rpc/", "wire/", "client/", "calls/relay/"],
+    ),
 ];
 
 /// Returns the violations in `source`, the file at `path` below `src`.
@@ -172,9 +178,9 @@ fn each_rule_can_fail() {
     );
     check("engine/new.rs", "", &["new has no level"]);
     check(
-        "node/rpc/edge.rs",
-        "use crate::config::Config;",
-        &["crate::config"],
+        "node/calls/edge.rs",
+        "use crate::web::pages::Pages;",
+        &["crate::web"],
     );
     check("etcd/api/kv.rs", "use std::fs;", &["std::fs"]);
     check("sim/lib.rs", "async fn f() {}", &["async"]);

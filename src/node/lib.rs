@@ -4,25 +4,35 @@
 //! Start reading at [`server::run`].
 //!
 //! ```text
-//! server                     starts and stops everything, in order
-//! logging                    log lines as etcd writes them
-//! config   rpc   transport   flags | connections of clients | connections of members
-//! driver   tls               turns of a shard on its core | certificates and handshakes
-//! datadir                    identity, log and checkpoints as files
-//! io                         pinned cores, mailboxes, sockets, clock
+//! server                                 starts and stops everything, in order
+//! rpc                                    connections of clients
+//! web                                    HTTP paths
+//! calls     offline     logging          gRPC calls | data of a stopped member | log lines
+//! observe   client   config   transport  metrics and audit | blocking client | flags | connections of members
+//! driver    tls      wire                turns of a shard | certificates | buffered sockets and gRPC's framing
+//! datadir   budget                       identity, log and checkpoints as files | memory of clients
+//! io                                     pinned cores, mailboxes, sockets, clock
 //! ```
 
 pub mod server;
 
+pub mod rpc;
+
+mod web;
+
+mod calls;
 pub mod logging;
 
+pub mod client;
 pub mod config;
-pub mod rpc;
+pub mod observe;
 pub mod transport;
 
 pub mod driver;
 pub mod tls;
+mod wire;
 
+mod budget;
 pub mod datadir;
 
 pub mod io;

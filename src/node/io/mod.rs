@@ -30,6 +30,7 @@ mod reactor;
 pub mod retransmission;
 mod scheduler;
 pub mod signals;
+pub mod spread;
 pub mod stats;
 pub mod systemd;
 mod watchdog;

@@ -15,7 +15,7 @@ use crate::config::{LogOutput, LogSettings};
 use crate::datadir::directory::permission;
 use crate::io::background::spawn_background;
 use crate::io::clock;
-use crate::rpc::{AuditEntry, AuditLog};
+use crate::observe::audit::{AuditEntry, AuditLog};
 
 /// Size above which a batch is written.
 const BATCH_BYTES: usize = 64 << 10;

@@ -9,14 +9,14 @@ use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::limits::EDGE_FIRST_BYTES_MS_MAX;
 use kontiki_http2::PREFACE;
 
-use super::connections::Admission;
-use super::connections::Client;
-use super::counters::count;
-use super::edge::Edge;
 use super::http1;
 use super::http2::{Http2, Moving};
-use super::wire::Wire;
+use crate::calls::connections::Admission;
+use crate::calls::connections::Client;
+use crate::calls::edge::Edge;
 use crate::io::net::Accepted;
+use crate::observe::counters::count;
+use crate::wire::Wire;
 
 /// First byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;

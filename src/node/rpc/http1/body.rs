@@ -10,8 +10,8 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use kontiki_engine::base::limits::EDGE_HTTP1_BODY_BYTES_MAX;
 
 use super::progress::Serving;
-use crate::rpc::gateway::{Pieces, RequestBody};
-use crate::rpc::http::Refusal;
+use crate::web::gateway::{Pieces, RequestBody};
+use crate::web::http::Refusal;
 
 /// The body of a response.
 pub(super) enum ResponseBody {

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use futures_lite::{AsyncRead, AsyncWrite};
 
 use super::progress::{Phase, Progress};
-use crate::rpc::wire::Wire;
+use crate::wire::Wire;
 
 /// The wire of one HTTP/1.1 connection: a flush is a flush.
 ///

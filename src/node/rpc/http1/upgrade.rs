@@ -5,10 +5,10 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use crate::rpc::config::Allowed;
-use crate::rpc::gateway::WebSocketCall;
-use crate::rpc::http::Page;
-use crate::rpc::pages::PageRequest;
+use crate::calls::config::Allowed;
+use crate::web::gateway::WebSocketCall;
+use crate::web::http::Page;
+use crate::web::pages::PageRequest;
 
 /// Text that the protocol appends to the client's key.
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";

@@ -16,12 +16,12 @@ use kontiki_engine::base::limits::{
 use kontiki_http2::{Head, Reason};
 
 use super::streams::{Connection, PAGE};
-use crate::rpc::connections::Client;
-use crate::rpc::edge::Edge;
-use crate::rpc::gateway::{Pieces, RequestBody};
-use crate::rpc::grpc::{self, PageFields};
-use crate::rpc::memory::{Held, Share, Urgency};
-use crate::rpc::pages::{PageRequest, Pages, Reply};
+use crate::budget::{Held, Share, Urgency};
+use crate::calls::connections::Client;
+use crate::calls::edge::Edge;
+use crate::web::gateway::{Pieces, RequestBody};
+use crate::web::pages::{PageRequest, Pages, Reply};
+use crate::wire::grpc::{self, PageFields};
 
 /// Open requests, in the order in which they may send.
 #[derive(Default)]

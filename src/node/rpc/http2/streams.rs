@@ -10,13 +10,13 @@ use kontiki_engine::base::limits::{
 use kontiki_etcd::api::status::{self, Status};
 use kontiki_http2::{Closed, Event, Head, Reason, Settings};
 
-use super::calls::{Calls, Sink};
 use super::pages::PageStreams;
-use crate::rpc::connections::{Client, Offer};
-use crate::rpc::counters::count;
-use crate::rpc::edge::Edge;
-use crate::rpc::grpc::{self, RequestFields};
-use crate::rpc::wire::time;
+use crate::calls::connections::{Client, Offer};
+use crate::calls::edge::Edge;
+use crate::calls::table::{Calls, Sink};
+use crate::observe::counters::count;
+use crate::wire::grpc::{self, RequestFields};
+use crate::wire::time;
 
 pub(super) type Connection = kontiki_http2::Connection<RequestFields>;
 

@@ -1,0 +1,312 @@
+//! Memory that clients make a member hold: its shares, their counts, and idle buffers.
+//!
+//! All cores draw on one budget. Each core counts exactly, and tells the others in steps, so that a small call touches no
+//! shared cache line for writing. [`Budget::admits`] is the only test for room, and [`Held`] the only way to book bytes.
+
+pub(crate) mod semaphore;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kontiki_engine::base::CoreId;
+use kontiki_engine::base::limits::{
+    EDGE_BUFFERS_SHORT_DIVISOR, EDGE_CONNECTIONS_BYTES_MIN, EDGE_HELD_STEP_BYTES,
+    EDGE_IDLE_BUFFERS_MAX, EDGE_OUTPUT_BYTES_MAX, EDGE_OUTPUT_BYTES_SHORT, EDGE_READ_BUFFER_BYTES,
+    EDGE_SPARE_FACTOR, EDGE_URGENT_BYTES, EDGE_WRITE_RESPONSES_FACTOR,
+};
+
+use crate::io::spread::Loads;
+
+/// Share of the memory of clients. Each kind of use has its own, so that clients that read slowly leave room for all
+/// other calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Share {
+    /// Requests and small responses.
+    Calls,
+    /// Watches and their unread events, and calls that wait for locks and elections.
+    Watches,
+    /// Pages of metrics, which every client of a port for probes may ask for.
+    Metrics,
+    /// Large responses to reads.
+    Listings,
+    /// Large responses to writes.
+    Writes,
+    /// Keys of large reads that are sorted by another field.
+    Sorts,
+    /// State of connections, with that of TLS.
+    Connections,
+    /// Bytes that connections have read and not handled, or written and not sent.
+    Buffers,
+}
+
+impl Share {
+    pub(crate) const COUNT: usize = Share::Buffers as usize + 1;
+
+    /// Names in the metrics.
+    pub(crate) const ALL: [(Share, &str); Share::COUNT] = [
+        (Share::Calls, "calls"),
+        (Share::Watches, "watches"),
+        (Share::Metrics, "metrics"),
+        (Share::Listings, "reads"),
+        (Share::Writes, "writes"),
+        (Share::Sorts, "sorts"),
+        (Share::Connections, "connections"),
+        (Share::Buffers, "buffers"),
+    ];
+}
+
+/// Claim of a use to memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// It can wait, or has not begun. The sum of all shares limits it too.
+    Low,
+    Normal,
+    /// It may take the reserve of its share: a renewal, a probe, the response to an applied write, or a client that reads.
+    High,
+}
+
+/// Bytes that the clients of all cores hold.
+#[derive(Debug, Default)]
+pub struct ClientMemory([AtomicU64; Share::COUNT]);
+
+impl ClientMemory {
+    /// Returns the bytes of all shares.
+    #[must_use]
+    pub fn held_bytes(&self) -> u64 {
+        self.0
+            .iter()
+            .map(|bytes| bytes.load(Ordering::Relaxed))
+            .sum()
+    }
+
+    pub(crate) fn share_bytes(&self, share: Share) -> u64 {
+        self.0[share as usize].load(Ordering::Relaxed)
+    }
+}
+
+/// One core's part of the [`ClientMemory`].
+pub(crate) struct Budget {
+    all: Arc<ClientMemory>,
+    /// Memory for the clients of all cores, of which the limits of the shares are parts.
+    pub(crate) held_bytes_max: u64,
+    held: [Cell<u64>; Share::COUNT],
+    /// Part of `held` that `all` contains.
+    told: [Cell<u64>; Share::COUNT],
+    /// The memory of a core counts as its load.
+    loads: Arc<Loads>,
+    core: CoreId,
+    pub(crate) buffers: Buffers,
+}
+
+impl Budget {
+    pub(crate) fn new(
+        all: Arc<ClientMemory>,
+        held_bytes_max: u64,
+        core: CoreId,
+        loads: Arc<Loads>,
+    ) -> Rc<Budget> {
+        Rc::new(Budget {
+            all,
+            held_bytes_max,
+            held: Default::default(),
+            told: Default::default(),
+            loads,
+            core,
+            buffers: Buffers::default(),
+        })
+    }
+
+    /// Returns an empty booking in a share.
+    pub(crate) fn hold(self: &Rc<Self>, share: Share) -> Held {
+        Held {
+            budget: Rc::clone(self),
+            share,
+            bytes: Cell::new(0),
+        }
+    }
+
+    /// Returns whether the clients of all cores may hold `more` bytes in a share.
+    pub(crate) fn admits(&self, share: Share, more: u64, urgency: Urgency) -> bool {
+        let bytes_max = self.bytes_max(share);
+        let bytes_max = match (urgency, share) {
+            (Urgency::High, Share::Calls) => bytes_max + EDGE_URGENT_BYTES,
+            (Urgency::High, Share::Writes) => EDGE_WRITE_RESPONSES_FACTOR * bytes_max,
+            (Urgency::High, Share::Buffers) => bytes_max + bytes_max / EDGE_BUFFERS_SHORT_DIVISOR,
+            _ => bytes_max,
+        };
+        self.bytes(share) + more <= bytes_max
+            && (!matches!(urgency, Urgency::Low)
+                || self.total_bytes() + more
+                    <= EDGE_SPARE_FACTOR * self.bytes_max(Share::Connections))
+    }
+
+    pub(crate) fn is_half_full(&self, share: Share) -> bool {
+        self.bytes(share) > self.bytes_max(share) / 2
+    }
+
+    /// Returns the unsent bytes of a connection above which it writes no more. They are few while buffers are scarce.
+    pub(crate) fn output_bytes_max(&self) -> usize {
+        let plenty = self.bytes_max(Share::Buffers) / EDGE_BUFFERS_SHORT_DIVISOR;
+        match self.bytes(Share::Buffers) <= plenty {
+            true => EDGE_OUTPUT_BYTES_MAX,
+            false => EDGE_OUTPUT_BYTES_SHORT,
+        }
+    }
+
+    pub(crate) fn bytes_max(&self, share: Share) -> u64 {
+        match share {
+            Share::Metrics => self.held_bytes_max / 32,
+            Share::Calls | Share::Watches => self.held_bytes_max / 4,
+            Share::Listings | Share::Writes => self.held_bytes_max / 2,
+            Share::Sorts => self.held_bytes_max,
+            Share::Connections => self.held_bytes_max.max(EDGE_CONNECTIONS_BYTES_MIN),
+            Share::Buffers => self.bytes_max(Share::Connections) / 2,
+        }
+    }
+
+    /// Returns the bytes of this core.
+    pub(crate) fn own_bytes(&self, share: Share) -> u64 {
+        self.held[share as usize].get()
+    }
+
+    /// Returns the bytes of all cores and shares.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        Share::ALL.iter().map(|(share, _)| self.bytes(*share)).sum()
+    }
+
+    /// Returns the bytes of all cores.
+    fn bytes(&self, share: Share) -> u64 {
+        self.all.share_bytes(share) - self.told[share as usize].get() + self.own_bytes(share)
+    }
+
+    /// Counts `now` bytes in place of `before`.
+    fn account(&self, share: Share, before: u64, now: u64) {
+        let (held, told) = (&self.held[share as usize], &self.told[share as usize]);
+        held.set(held.get() - before + now);
+        // Rounded down, so that nothing stays behind when the core holds nothing.
+        let step = held.get() - held.get() % EDGE_HELD_STEP_BYTES;
+        let change = step.wrapping_sub(told.replace(step));
+        if change != 0 {
+            self.all.0[share as usize].fetch_add(change, Ordering::Relaxed);
+            let cores = self.loads.core_count() as u64;
+            let percent =
+                |share| 100 * cores * self.own_bytes(share) / self.bytes_max(share).max(1);
+            let bursty = [Share::Watches, Share::Listings, Share::Writes].map(percent);
+            self.loads
+                .set_memory(self.core, bursty.into_iter().fold(0, u64::max));
+        }
+    }
+}
+
+/// Bytes that count towards a share until this is dropped.
+pub(crate) struct Held {
+    budget: Rc<Budget>,
+    share: Share,
+    bytes: Cell<usize>,
+}
+
+impl Held {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.get()
+    }
+
+    /// Counts `bytes` from now on. Returns false, and changes nothing, if the share has no room for them.
+    pub(crate) fn try_set(&self, bytes: usize) -> bool {
+        // A write has been applied before its response is counted.
+        let urgency = match self.share {
+            Share::Writes => Urgency::High,
+            _ => Urgency::Normal,
+        };
+        let more = bytes.saturating_sub(self.bytes()) as u64;
+        let fits = more == 0 || self.budget.admits(self.share, more, urgency);
+        if fits {
+            self.set(bytes);
+        }
+        fits
+    }
+
+    /// Counts `bytes` from now on, with or without room.
+    pub(crate) fn set(&self, bytes: usize) {
+        let before = self.bytes.replace(bytes);
+        if before != bytes {
+            self.budget.account(self.share, before as u64, bytes as u64);
+        }
+    }
+
+    pub(crate) fn add(&self, bytes: usize) {
+        self.set(self.bytes() + bytes);
+    }
+
+    pub(crate) fn release(&self, bytes: usize) {
+        self.set(self.bytes() - bytes);
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// Buffers that idle connections have given back.
+#[derive(Default)]
+pub(crate) struct Buffers {
+    /// All of `EDGE_READ_BUFFER_BYTES`, with leftovers in them.
+    inputs: RefCell<Vec<Box<[u8]>>>,
+    /// Empty, with the capacity of their last use.
+    outputs: RefCell<Vec<Vec<u8>>>,
+}
+
+impl Buffers {
+    /// A buffer to read into.
+    pub(crate) fn take_input(&self) -> Box<[u8]> {
+        let idle = self.inputs.borrow_mut().pop();
+        idle.unwrap_or_else(|| vec![0; EDGE_READ_BUFFER_BYTES].into_boxed_slice())
+    }
+
+    /// Gives it back; freed when enough are kept.
+    pub(crate) fn give_input(&self, buffer: Box<[u8]>) {
+        let mut idle = self.inputs.borrow_mut();
+        if idle.len() < EDGE_IDLE_BUFFERS_MAX && buffer.len() == EDGE_READ_BUFFER_BYTES {
+            idle.push(buffer);
+        }
+    }
+
+    /// An empty buffer to append to.
+    pub(crate) fn take_output(&self) -> Vec<u8> {
+        self.outputs.borrow_mut().pop().unwrap_or_default()
+    }
+
+    /// Gives it back; freed when enough are kept, or when it has grown unusually large.
+    pub(crate) fn give_output(&self, mut buffer: Vec<u8>) {
+        buffer.clear();
+        let mut idle = self.outputs.borrow_mut();
+        if idle.len() < EDGE_IDLE_BUFFERS_MAX && buffer.capacity() <= 2 * EDGE_OUTPUT_BYTES_MAX {
+            idle.push(buffer);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a core sees its own bytes exactly, and those of other cores within a step.
+    #[test]
+    fn cores_share_one_count() {
+        let all = Arc::new(ClientMemory::default());
+        let [one, other] =
+            [(); 2].map(|()| Budget::new(Arc::clone(&all), 0, CoreId(0), Arc::default()));
+        let large = 3 * EDGE_HELD_STEP_BYTES;
+        one.account(Share::Watches, 0, large + 5);
+        other.account(Share::Watches, 0, 7);
+        assert_eq!(
+            [one.bytes(Share::Watches), other.total_bytes()],
+            [large + 5, large + 7]
+        );
+        one.account(Share::Watches, large + 5, 0);
+        assert_eq!([all.held_bytes(), other.bytes(Share::Watches)], [0, 7]);
+    }
+}

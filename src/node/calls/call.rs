@@ -1,0 +1,208 @@
+//! One gRPC call, and what it waits for.
+
+use bytes::{Buf, Bytes};
+use kontiki_engine::base::{Instant, LeaseId, ShardId};
+use kontiki_engine::keyspace::request::RangeRequest;
+use kontiki_engine::shard::event::{Caller, Request};
+use kontiki_etcd::api::maintenance::Backup;
+use kontiki_etcd::api::method::{Method, Recipe, Shape};
+
+use super::backups::{Output, Running};
+use super::large::LargeResponse;
+use super::recipes::Handle;
+use crate::budget::Share;
+use crate::io::mailbox::Receiver;
+use crate::wire::grpc::Assembler;
+use crate::wire::grpc::Token;
+
+/// Call from the head of its request to the end of its response.
+pub(super) struct Call<S = State> {
+    /// Tells successive calls in one slot apart.
+    pub(super) generation: u16,
+    /// Stream of the connection.
+    pub(super) stream: u32,
+    pub(super) method: Method,
+    pub(super) caller: Caller,
+    /// Token of a watch stream. It may expire before a later watch is created.
+    pub(super) token: Option<Token>,
+    pub(super) state: S,
+    /// Shard that was asked. Before that, the one that the client names for a snapshot, a hash or a compaction.
+    pub(super) shard: ShardId,
+    /// Set if the call is to fail while there is no leader.
+    pub(super) needs_leader: bool,
+    /// Set once a write was submitted. From then on, no error of the connection may say that it was rejected.
+    pub(super) is_write: bool,
+    /// Content type of the response, if it is not the plain one.
+    pub(super) content_type: Option<Box<[u8]>>,
+    /// Set once the response has begun.
+    pub(super) has_begun: bool,
+    /// Deadline of the client, if it has sent one.
+    pub(super) deadline: Option<Instant>,
+    pub(super) began: Instant,
+    /// Time of the last progress.
+    pub(super) touched: Instant,
+    /// Bytes counted for it, and their share.
+    pub(super) held: (Share, u64),
+    /// Set while the call waits in a queue for its share of a turn.
+    pub(super) in_line: bool,
+}
+
+impl Call {
+    pub(super) fn token_bytes(&self) -> u64 {
+        self.token.as_ref().map_or(0, Token::size_bytes)
+    }
+
+    /// Returns whether this is a stream of watches or renewals whose first message has not begun. It has no time limit.
+    pub(super) fn is_unused_stream(&self) -> bool {
+        matches!(&self.state, State::Receiving(assembler) if assembler.held_bytes() == 0)
+            && self.method.shape() == Shape::BothStreams
+    }
+}
+
+impl<S> Call<S> {
+    /// Returns the same call with another form of its state.
+    pub(super) fn map_state<T>(self, map: impl FnOnce(S) -> T) -> Call<T> {
+        Call {
+            generation: self.generation,
+            stream: self.stream,
+            method: self.method,
+            shard: self.shard,
+            caller: self.caller,
+            token: self.token,
+            state: map(self.state),
+            needs_leader: self.needs_leader,
+            is_write: self.is_write,
+            content_type: self.content_type,
+            has_begun: self.has_begun,
+            deadline: self.deadline,
+            began: self.began,
+            touched: self.touched,
+            held: self.held,
+            in_line: self.in_line,
+        }
+    }
+}
+
+/// Condition that a call waits for.
+pub(super) enum State {
+    /// The rest of its message.
+    Receiving(Assembler),
+    /// The shard's response to a unary call.
+    Waiting,
+    /// The next piece of a large response or a streamed read, or windows for the present one.
+    Large(Box<(LargeResponse, Body)>),
+    /// Windows for the rest of its only message.
+    Sending(Body),
+    /// The end of the server, or of the client's interest.
+    Watching(Body),
+    /// Messages in both directions.
+    Stream(Box<Stream>),
+    /// Renewals of leases, in both directions.
+    KeepAlives(Box<KeepAlives>),
+    /// The end of a recipe. It may send messages before.
+    Recipe(Box<RecipeCall>),
+    /// A checkpoint, and then the messages that a thread makes of it.
+    Backup(Box<BackupCall>),
+    /// The source of a migration, through the relay.
+    Passed(Box<(Assembler, Body)>),
+    /// The shard's response, after the client has cancelled the call.
+    Cancelled,
+}
+
+/// Request for a shard.
+pub(super) enum Question {
+    /// With one response.
+    Unary(Request),
+    /// For a streamed read.
+    Pages(RangeRequest),
+    /// For a lock or an election.
+    Recipe(Recipe),
+    /// For a snapshot or a hash.
+    Backup(Backup),
+}
+
+/// Stream of watches.
+pub(super) struct Stream {
+    /// Number among the watch streams of the core.
+    pub(super) number: u32,
+    /// Further messages of the client.
+    pub(super) assembler: Assembler,
+    pub(super) body: Body,
+}
+
+/// Stream of renewals.
+pub(super) struct KeepAlives {
+    pub(super) assembler: Assembler,
+    /// Leases to renew, in the order of their messages.
+    pub(super) waiting: Vec<LeaseId>,
+    /// Set while the shard was asked.
+    pub(super) is_asking: bool,
+    /// Responses that the client has not got.
+    pub(super) body: Body,
+    /// Set once the client sends no further message.
+    pub(super) has_ended: bool,
+}
+
+/// Call for a lock or an election.
+pub(super) struct RecipeCall {
+    pub(super) recipe: Handle,
+    pub(super) body: Body,
+    /// Bytes counted for the recipe itself, and their share.
+    pub(super) recipe_held: (Share, u64),
+    /// Set once the client has cancelled the call, while the recipe cleans up.
+    pub(super) is_cancelled: bool,
+}
+
+/// Snapshot or hash.
+pub(super) struct BackupCall {
+    pub(super) backup: Backup,
+    /// Its place among the backups of the member, until the thread has it.
+    pub(super) running: Option<Running>,
+    /// Messages of the thread. None while the shard was asked for a checkpoint.
+    pub(super) messages: Option<Receiver<Output>>,
+    /// Message that the client has not got.
+    pub(super) body: Body,
+}
+
+/// Rest of a response's message.
+#[derive(Default)]
+pub(super) struct Body {
+    pub(super) frame: Bytes,
+}
+
+/// Progress of a body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sent {
+    /// All of it was sent.
+    Done,
+    /// The client's windows are full. HTTP/2 reports when they open.
+    Blocked,
+    /// This turn's share is used up.
+    NoRoom,
+}
+
+impl Body {
+    /// Returns the memory that is freed once the body has left.
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.frame.len() as u64
+    }
+
+    /// Sends through `send`, which returns the number of bytes that the windows allowed. `room` shrinks by what was sent.
+    pub(super) fn send(&mut self, room: &mut usize, mut send: impl FnMut(&[u8]) -> usize) -> Sent {
+        while !self.frame.is_empty() {
+            let part = self.frame.len().min(*room);
+            if part == 0 {
+                return Sent::NoRoom;
+            }
+            let sent = send(&self.frame[..part]);
+            self.frame.advance(sent);
+            *room -= sent;
+            if sent < part {
+                return Sent::Blocked;
+            }
+        }
+        // An empty slice would keep its allocation.
+        self.frame = Bytes::new();
+        Sent::Done
+    }
+}

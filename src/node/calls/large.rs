@@ -1,0 +1,310 @@
+//! Large responses on their way to a client: fetched from the shard and encoded as fast as the client reads.
+//!
+//! Each is a future that its connection polls when the last piece has left. It must never hold more than one page of a
+//! cursor, and it waits for the memory of that page in a fair line. So many readers take longer, but no more memory.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::{
+    EDGE_CURSOR_PAGES_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_PIECE_PAUSE, EDGE_SORT_RETRY,
+    V2_LISTINGS_BYTES_MAX,
+};
+use kontiki_engine::keyspace::cursor::Cursor;
+use kontiki_engine::keyspace::request::{KeyValue, RangeRequest, RangeResponse};
+use kontiki_engine::shard::event::{Caller, Header, ReadRequest, Request, Response};
+use kontiki_etcd::api::large::{self, Large};
+use kontiki_etcd::api::method::Method;
+use kontiki_etcd::api::range_stream::{Pager, Step};
+use kontiki_etcd::api::status::{self, Code, Status};
+
+use super::ask::ShardClient;
+use super::edge::Edge;
+use crate::budget::semaphore::{Permit, Semaphore};
+use crate::budget::{Budget, Held, Share, Urgency};
+use crate::observe::counters::count;
+use crate::observe::observer::Source;
+
+/// Turns of the large responses of one core.
+pub(crate) struct Turns {
+    /// Bytes for pages of cursors and of streamed reads.
+    pub(crate) pages: Rc<Semaphore>,
+    /// Bytes of the v2 directories that are being listed. A listing keeps its version of the tree alive.
+    pub(crate) listings: Rc<Semaphore>,
+    /// The right to work on one piece, after a pause. So other calls wait for one piece at most.
+    pace: Rc<Semaphore>,
+}
+
+impl Turns {
+    pub(crate) fn new(budget: &Budget, core_count: usize) -> Turns {
+        // The other half is for whole responses, which cannot wait.
+        let bytes = budget.bytes_max(Share::Listings) / 2;
+        let bytes = bytes / core_count.max(1) as u64;
+        Turns {
+            pages: Semaphore::new(bytes.clamp(1, EDGE_CURSOR_PAGES_BYTES_MAX) as usize),
+            listings: Semaphore::new(V2_LISTINGS_BYTES_MAX),
+            pace: Semaphore::new(1),
+        }
+    }
+}
+
+/// A connection's part in the [`Turns`].
+pub(crate) struct OwnTurns {
+    /// Half of the bytes for pages.
+    pub(crate) pages: Rc<Semaphore>,
+    /// Set if the call may stop at any wait, so that it must not hold up the pace of others.
+    pub(crate) may_pause: bool,
+}
+
+/// Messages of a response, as pieces of bytes.
+pub(crate) struct LargeResponse {
+    outlet: Rc<Outlet>,
+    task: Pin<Box<dyn Future<Output = Result<(), Status>>>>,
+}
+
+/// What the task of a response shows to its connection.
+#[derive(Default)]
+struct Outlet {
+    piece: Cell<Option<Bytes>>,
+    held_bytes: Cell<usize>,
+}
+
+impl LargeResponse {
+    /// Begins the only message of a call.
+    pub(crate) fn unary(
+        edge: &Rc<Edge>,
+        own_turns: OwnTurns,
+        shard: ShardId,
+        source: Source,
+        (header, response): (Header, Response),
+        is_write: bool,
+    ) -> LargeResponse {
+        let sender = Sender::new(edge, own_turns, shard, source, Caller::Member);
+        let outlet = Rc::clone(&sender.outlet);
+        outlet.held_bytes.set(large::held_bytes_min(&response));
+        let task = Box::pin(sender.send_unary(header, response, is_write));
+        LargeResponse { outlet, task }
+    }
+
+    /// Begins a streamed read.
+    pub(crate) fn stream(
+        edge: &Rc<Edge>,
+        own_turns: OwnTurns,
+        shard: ShardId,
+        source: Source,
+        caller: Caller,
+        range: RangeRequest,
+    ) -> LargeResponse {
+        let sender = Sender::new(edge, own_turns, shard, source, caller);
+        let outlet = Rc::clone(&sender.outlet);
+        let task = Box::pin(sender.send_stream(range));
+        LargeResponse { outlet, task }
+    }
+
+    /// Returns the next piece, or `None` at the good end. The caller has sent the last piece, and has dropped it.
+    pub(crate) fn poll_piece(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Bytes>, Status>> {
+        match (self.task.as_mut().poll(cx), self.outlet.piece.take()) {
+            (Poll::Ready(end), _) => Poll::Ready(end.map(|()| None)),
+            (Poll::Pending, Some(piece)) => Poll::Ready(Ok(Some(piece))),
+            (Poll::Pending, None) => Poll::Pending,
+        }
+    }
+
+    /// Returns the memory of the response, with its last piece.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        (EDGE_LARGE_BYTES + self.outlet.held_bytes.get()) as u64
+    }
+}
+
+/// Task of a response.
+struct Sender {
+    edge: Rc<Edge>,
+    client: ShardClient,
+    shard: ShardId,
+    own_turns: OwnTurns,
+    /// Turns of the connection and of the core, from the question for a page until that page has left.
+    turn: Option<[Permit; 2]>,
+    outlet: Rc<Outlet>,
+}
+
+impl Sender {
+    fn new(
+        edge: &Rc<Edge>,
+        own_turns: OwnTurns,
+        shard: ShardId,
+        source: Source,
+        caller: Caller,
+    ) -> Sender {
+        Sender {
+            edge: Rc::clone(edge),
+            client: ShardClient::new(Rc::clone(edge), caller).serving(source),
+            shard,
+            own_turns,
+            turn: None,
+            outlet: Rc::default(),
+        }
+    }
+
+    async fn send_unary(
+        mut self,
+        header: Header,
+        mut response: Response,
+        is_write: bool,
+    ) -> Result<(), Status> {
+        let (mut sort_bytes, mut certain_bytes) = (0, 0);
+        for cursor in large::ranges(&mut response).filter_map(|range| range.rest.as_ref()) {
+            sort_bytes += cursor.sort_bytes();
+            certain_bytes += cursor.sort_bytes_min();
+        }
+        self.check_sort(certain_bytes)?;
+        let _sorting = self.hold_sort(sort_bytes).await;
+        let mut sorted_bytes = 0;
+        for range in large::ranges(&mut response) {
+            let before = sorted_bytes;
+            while let Some(cursor) = range.rest.take_if(|cursor| cursor.size_bytes().is_none()) {
+                sorted_bytes = sorted_bytes.max(before + cursor.sort_bytes_min());
+                self.check_sort(sorted_bytes)?;
+                *range = self.ask_leg(cursor).await?;
+            }
+        }
+        self.turn = None;
+        let mut large = Large::new(&self.edge.identity, &header, response);
+        if is_write {
+            large.own_values();
+        }
+        self.send_message(large).await
+    }
+
+    async fn send_stream(mut self, range: RangeRequest) -> Result<(), Status> {
+        let mut pager = Pager::new(range, self.edge.config.request_size_bytes_max);
+        let mut question = Some(pager.ask());
+        while let Some(range) = question.take() {
+            let (header, page) = self.ask(range.into(), pager.page_bytes_max()).await?;
+            for permit in self.turn.iter_mut().flatten() {
+                permit.shrink_to(page.kvs.iter().map(KeyValue::held_bytes).sum());
+            }
+            let piece = match pager.answer(&self.edge.identity, header, page) {
+                Step::Ask(next) => {
+                    question = Some(next);
+                    continue;
+                }
+                Step::Piece(piece, next) => {
+                    question = Some(next);
+                    piece
+                }
+                Step::Last(piece) => piece,
+            };
+            self.send_message(piece).await?;
+            let counters = self.edge.counters();
+            count(&counters.of(Method::RangeStream).messages_sent);
+        }
+        Ok(())
+    }
+
+    /// Rejects a read whose sorted keys take more than their whole share.
+    fn check_sort(&self, bytes: usize) -> Result<(), Status> {
+        let edge = &self.edge;
+        let bytes_max = edge.budget.bytes_max(Share::Sorts);
+        if bytes as u64 <= bytes_max {
+            return Ok(());
+        }
+        edge.notes
+            .overload("a sorted read exceeds its memory budget");
+        Err(Status::new(
+            Code::ResourceExhausted,
+            format!(
+                "kontiki: sorting these keys takes {bytes} bytes, and the memory budget allows {bytes_max}: set a \
+                 limit, sort by key, or raise --memory-budget-bytes"
+            ),
+        ))
+    }
+
+    /// Waits for the memory of sorted keys. Other cores free it too, and wake no task of this one.
+    async fn hold_sort(&self, bytes: usize) -> Held {
+        let edge = &self.edge;
+        let bytes = edge.budget.bytes_max(Share::Sorts).min(bytes as u64);
+        while bytes > 0 && !edge.budget.admits(Share::Sorts, bytes, Urgency::Low) {
+            edge.clock.sleep(EDGE_SORT_RETRY).await;
+        }
+        let held = edge.budget.hold(Share::Sorts);
+        held.set(bytes as usize);
+        held
+    }
+
+    async fn send_message(&mut self, mut large: Large) -> Result<(), Status> {
+        // Most pieces of a streamed read are small, and need no pause.
+        let mut is_paced = false;
+        loop {
+            let _pace = self.pace(is_paced).await;
+            let is_measured = large.measure()?;
+            self.outlet.held_bytes.set(large.held_bytes());
+            if is_measured {
+                break;
+            }
+            is_paced = true;
+        }
+        is_paced |= large.has_several_pieces();
+        while large.left_bytes() > 0 {
+            if let Some(cursor) = large.take_cursor() {
+                large.add_page(self.ask_leg(cursor).await?);
+                continue;
+            }
+            let pace = self.pace(is_paced).await;
+            let piece = large.next_piece();
+            drop(pace);
+            self.outlet.held_bytes.set(large.held_bytes() + piece.len());
+            self.outlet.piece.set(Some(piece));
+            let mut is_taken = false;
+            // The connection polls again when the piece has left.
+            poll_fn(|_| match std::mem::replace(&mut is_taken, true) {
+                true => Poll::Ready(()),
+                false => Poll::Pending,
+            })
+            .await;
+            self.outlet.held_bytes.set(large.held_bytes());
+        }
+        Ok(())
+    }
+
+    async fn pace(&self, is_needed: bool) -> Option<Permit> {
+        if !is_needed {
+            return None;
+        }
+        let permit = match self.own_turns.may_pause {
+            true => None,
+            false => Some(self.edge.turns.pace.take(1).await),
+        };
+        self.edge.clock.sleep(EDGE_PIECE_PAUSE).await;
+        permit
+    }
+
+    async fn ask_leg(&mut self, cursor: Box<Cursor>) -> Result<RangeResponse, Status> {
+        // The page, and then its encoded form.
+        let bytes = 2 * cursor.page_bytes_max();
+        let (_, page) = self.ask(ReadRequest::Cursor(cursor).into(), bytes).await?;
+        Ok(page)
+    }
+
+    /// Asks for a page when there is room for `bytes`. Ends the turn of the last page.
+    async fn ask(
+        &mut self,
+        request: Request,
+        bytes: usize,
+    ) -> Result<(Header, RangeResponse), Status> {
+        self.turn = None;
+        let own = self.own_turns.pages.take(bytes).await;
+        self.turn = Some([own, self.edge.turns.pages.take(bytes).await]);
+        match self.client.ask_shard(self.shard, request).await? {
+            (header, Response::Range(page)) => Ok((header, page)),
+            _ => Err(status::WRONG_ANSWER),
+        }
+    }
+}

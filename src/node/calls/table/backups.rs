@@ -1,0 +1,120 @@
+//! Snapshots and hashes among the calls of a connection: a checkpoint of the shard, then the messages of a thread.
+//!
+//! A linearizable read precedes a snapshot, so that a lagging member catches up first. Without a leader the read fails,
+//! and the snapshot is made with a warning: it may be the last copy of the data.
+
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use kontiki_engine::base::limits::BACKUP_CHECKPOINT_TIME_MAX;
+use kontiki_engine::shard::event::{Answer, LocalRequest, ReadRequest, Response};
+use kontiki_etcd::api::maintenance::Backup;
+use kontiki_etcd::api::status::{self, Code, Status};
+
+use super::{Calls, Sink};
+use crate::budget::Share;
+use crate::calls::backups::{BACKUP_HELD_BYTES, Confirmation, Output};
+use crate::calls::call::{BackupCall, Body, State};
+
+/// Reason to refuse a call.
+const BACKUPS_FULL: &str = "too many concurrent Snapshot and Hash calls";
+/// Time for the read before a snapshot. Leaves most of the usual deadline of 5 s for the snapshot.
+const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
+
+impl<S: Sink> Calls<S> {
+    /// Begins a backup: asks the shard for a read or a checkpoint.
+    pub(super) fn begin_backup(&mut self, slot: u32, backup: Backup) {
+        let running = self.edge.config.backups.begin();
+        let Some(mut running) =
+            running.filter(|_| self.has_room(Share::Listings, BACKUP_HELD_BYTES))
+        else {
+            return self.refuse(slot, BACKUPS_FULL);
+        };
+        let is_snapshot = matches!(backup, Backup::Snapshot { .. });
+        running.confirmation = is_snapshot.then_some(Confirmation::Pending);
+        self.hold(slot, Share::Listings, BACKUP_HELD_BYTES);
+        self.calls[slot as usize].state = State::Backup(Box::new(BackupCall {
+            backup,
+            running: Some(running),
+            messages: None,
+            body: Body::default(),
+        }));
+        if !is_snapshot {
+            return self.ask_for_checkpoint(slot);
+        }
+        let call = &self.calls[slot as usize];
+        let (shard, caller) = (call.shard, call.caller.clone());
+        let read = ReadRequest::MemberList.into();
+        self.submit(slot, shard, CONFIRMATION_TIME_MAX, caller, read);
+    }
+
+    fn ask_for_checkpoint(&mut self, slot: u32) {
+        let request = LocalRequest::Checkpoint.into();
+        self.ask_shard_within(slot, BACKUP_CHECKPOINT_TIME_MAX, request);
+    }
+
+    /// Takes the shard's response to the read or to the request for a checkpoint.
+    pub(super) fn take_checkpoint(&mut self, slot: u32, answer: Answer) {
+        let shard = self.calls[slot as usize].shard;
+        let State::Backup(call) = &mut self.calls[slot as usize].state else {
+            return;
+        };
+        if let Some(running) = &mut call.running
+            && running.confirmation == Some(Confirmation::Pending)
+        {
+            // A caller without permission gets its error from the next request.
+            running.confirmation = Some(match answer.result {
+                Ok(_) => Confirmation::Succeeded,
+                Err(_) => Confirmation::Failed,
+            });
+            return self.ask_for_checkpoint(slot);
+        }
+        let index = match answer.result {
+            Ok(Response::Checkpoint(index)) => index,
+            Ok(_) => return self.end(slot, &status::WRONG_ANSWER),
+            Err(refusal) => return self.end(slot, &refusal.into()),
+        };
+        let Some(running) = call.running.take() else {
+            return;
+        };
+        let (backups, identity) = (&self.edge.config.backups, self.edge.identity);
+        match backups.start(running, shard, call.backup, index, identity, answer.header) {
+            Ok(messages) => {
+                call.messages = Some(messages);
+                self.await_piece(slot);
+            }
+            Err(error) => {
+                let status = Status::new(
+                    Code::Unknown,
+                    format!("cannot start the thread for a snapshot or hash: {error}"),
+                );
+                self.end(slot, &status);
+            }
+        }
+    }
+
+    /// Sends the next message of a backup. Returns whether it was ready.
+    pub(super) fn take_backup_message(&mut self, slot: u32, cx: &mut Context<'_>) -> bool {
+        let call = &mut self.calls[slot as usize];
+        let State::Backup(backup) = &mut call.state else {
+            return false;
+        };
+        let Some(messages) = &mut backup.messages else {
+            return false;
+        };
+        let Poll::Ready(output) = messages.poll_receive(cx) else {
+            self.awaited.push(slot);
+            return false;
+        };
+        match output {
+            Some(Output::Message(frame)) => {
+                backup.body = Body { frame };
+                call.touched = self.now;
+                self.advance(slot);
+            }
+            Some(Output::End(status)) => self.end(slot, &status),
+            None => self.end(slot, &status::BACKUP_FAILED),
+        }
+        true
+    }
+}

@@ -1,0 +1,843 @@
+//! The gRPC calls of one client: from received messages to requests for the shards, and from their responses to a [`Sink`].
+//!
+//! A call moves through the states of `call::State`, and its bytes are counted at every step. Nothing here waits, and
+//! nothing here knows the socket or its protocol.
+
+mod backups;
+mod keep_alives;
+mod large;
+mod moving;
+mod passed;
+mod recipes;
+mod sending;
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::task::Context;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_engine::base::limits::{
+    EDGE_CALL_BYTES, EDGE_IDLE_CALLS_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
+    EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
+};
+use kontiki_engine::base::{Instant, ShardId};
+use kontiki_engine::shard::event::{
+    Answer, Caller, ClientRequest, LeaseResponse, LocalRequest, Refusal, Request, Response,
+    WriteRequest,
+};
+use kontiki_etcd::api::form;
+use kontiki_etcd::api::large::{self as large_message, Returned};
+use kontiki_etcd::api::method::{self, Method, Shape};
+use kontiki_etcd::api::pb::etcdserverpb::WatchRequest;
+use kontiki_etcd::api::status::{self, Code, Status};
+use slab::Slab;
+
+pub(crate) use self::moving::MovingCalls;
+use super::call::{Body, Call, Question, State, Stream};
+use super::connections::Client;
+use super::edge::Edge;
+use super::relay::Relay;
+use super::watches::Inbox;
+use crate::budget::semaphore::Semaphore;
+use crate::budget::{Held, Share, Urgency};
+use crate::driver::router::Session;
+use crate::observe::counters::{Stages, count};
+use crate::observe::metrics::RARE;
+use crate::observe::observer::Source;
+use crate::wire::grpc::{self, Assembler, RequestFields};
+
+/// Receiver of responses: an HTTP/2 connection, or the buffer of a call of the JSON gateway.
+pub(crate) trait Sink {
+    /// Set if the calls run only while their client reads.
+    const MAY_PAUSE: bool;
+
+    /// Notes the slot by which the inputs of a stream name its call.
+    fn bind(&mut self, _stream: u32, _slot: u32) {}
+    /// Begins a response that has messages.
+    fn head(&mut self, _stream: u32, _content_type: Option<&[u8]>) {}
+    /// Returns the number of bytes taken. If some are left, [`Sink::next_writable`] returns the call later.
+    fn data(&mut self, stream: u32, bytes: &[u8]) -> usize;
+    /// Ends a response that has begun.
+    fn finish(&mut self, stream: u32, status: &Status);
+    /// Sends a response that is only a status.
+    fn reject(&mut self, stream: u32, _content_type: Option<&[u8]>, status: &Status) {
+        self.finish(stream, status);
+    }
+    /// Ends a response without a status.
+    fn reset(&mut self, stream: u32);
+    fn unsent_bytes(&self) -> usize;
+    /// Returns the slot of a call that may send again.
+    fn next_writable(&mut self) -> Option<u32> {
+        None
+    }
+}
+
+pub(crate) struct Calls<S: Sink> {
+    edge: Rc<Edge>,
+    pub(crate) client: Client,
+    session: Session,
+    pub(crate) sink: S,
+    calls: Slab<Call>,
+    /// Made for the first call that is passed to the source of a migration.
+    relay: Option<Box<Relay>>,
+    generation: u16,
+    /// Bytes counted for all calls, by [`Share`].
+    held: [Held; Share::COUNT],
+    /// Bytes of large messages that may still be sent in this pass.
+    room: usize,
+    /// Bytes of compressed messages that were unpacked in this turn.
+    unpacked_bytes: usize,
+    /// Unsent bytes above which nothing more is written, in this turn.
+    pub(crate) output_bytes_max: usize,
+    /// Calls with something to send that wait for room.
+    waiting_for_room: VecDeque<u32>,
+    /// Turns of its large responses for pages. Made for the first of them.
+    page_turns: Option<Rc<Semaphore>>,
+    /// Streams of renewals with new messages in the input at hand.
+    renewing: Vec<u32>,
+    /// Open streams of renewals.
+    renewal_streams: usize,
+    /// Watch streams with something to send.
+    inbox: Rc<Inbox>,
+    /// Large responses and backups whose next piece is awaited.
+    awaited: Vec<u32>,
+    /// Whether one of them was added since they were looked at.
+    has_new_awaited: bool,
+    /// Whether a call has submitted a write, or begun a recipe that may write.
+    pub(crate) has_written: bool,
+    answers: Vec<Answer>,
+    now: Instant,
+}
+
+impl<S: Sink> Calls<S> {
+    pub(crate) fn new(edge: Rc<Edge>, client: Client, sink: S, now: Instant) -> Calls<S> {
+        Calls {
+            client,
+            session: edge.router.open(),
+            sink,
+            calls: Slab::new(),
+            relay: None,
+            generation: 0,
+            held: Share::ALL.map(|(share, _)| edge.budget.hold(share)),
+            room: 0,
+            unpacked_bytes: 0,
+            output_bytes_max: 0,
+            waiting_for_room: VecDeque::new(),
+            page_turns: None,
+            renewing: Vec::new(),
+            renewal_streams: 0,
+            inbox: Rc::default(),
+            awaited: Vec::new(),
+            has_new_awaited: false,
+            has_written: false,
+            answers: Vec::new(),
+            now,
+            edge,
+        }
+    }
+
+    pub(crate) fn begin_turn(&mut self, now: Instant) {
+        self.now = now;
+        self.unpacked_bytes = 0;
+        self.output_bytes_max = self.edge.budget.output_bytes_max();
+    }
+
+    /// Returns whether the rest of the input is for the next turn, because unpacking messages takes long.
+    pub(crate) fn must_yield(&self) -> bool {
+        self.unpacked_bytes >= EDGE_TURN_UNPACKED_BYTES_MAX
+    }
+
+    /// Returns whether the input has to wait for responses of the shard. Renewals must not wait, so only the budgets limit
+    /// their connections.
+    pub(crate) fn is_held_back(&self) -> bool {
+        self.renewal_streams == 0 && self.session.has_used_share()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.calls.is_empty()
+    }
+
+    /// Returns whether there may be more to send in the next pass.
+    pub(crate) fn has_more(&self) -> bool {
+        self.room == 0
+            || self.has_new_awaited
+            || self.relay.as_ref().is_some_and(|relay| relay.is_due)
+    }
+
+    /// Frees the room that a burst of calls has left behind. Returns whether there was one.
+    pub(crate) fn shrink(&mut self) -> bool {
+        let is_oversized = self.calls.is_empty() && self.calls.capacity() > EDGE_IDLE_CALLS_MAX;
+        if is_oversized {
+            self.calls = Slab::new();
+            self.answers = Vec::new();
+            self.waiting_for_room = VecDeque::new();
+            self.awaited = Vec::new();
+            self.session.shrink();
+        }
+        is_oversized
+    }
+
+    /// Ends the calls that would outlast a shutdown.
+    pub(crate) fn finish(&mut self) {
+        let is_watch = |call: &Call| {
+            let state = &call.state;
+            matches!(
+                state,
+                State::Watching(_) | State::Stream(_) | State::KeepAlives(_)
+            ) || call.is_unused_stream()
+        };
+        for slot in self.find(is_watch) {
+            self.end(slot, &status::STOPPED);
+        }
+        for (_, call) in &self.calls {
+            if let State::Recipe(call) = &call.state {
+                call.recipe.end(status::STOPPED);
+            }
+        }
+    }
+
+    /// Returns the slots of some calls.
+    fn find(&self, wanted: impl Fn(&Call) -> bool) -> Vec<u32> {
+        let calls = self.calls.iter().filter(|(_, call)| wanted(call));
+        calls.map(|(slot, _)| slot_number(slot)).collect()
+    }
+
+    /// Ends a batch of inputs. The renewals of a stream that came together become one request.
+    pub(crate) fn end_input(&mut self) {
+        while let Some(slot) = self.renewing.pop() {
+            if self.calls.contains(slot as usize) {
+                self.renew(slot);
+            }
+        }
+    }
+
+    /// Begins a call. `end` is set if it has no message.
+    pub(crate) fn begin(
+        &mut self,
+        stream: u32,
+        head: grpc::Head,
+        fields: &RequestFields,
+        end: bool,
+    ) {
+        // Cancelled calls stay until the shard's response, hence twice.
+        if self.calls.len() >= 2 * self.edge.streams_max as usize {
+            self.edge
+                .notes
+                .overload("too many cancelled calls on one connection");
+            return self.sink.reject(stream, None, &status::TOO_MANY_REQUESTS);
+        }
+        count(&self.edge.counters().of(head.method).started);
+        let by_minor =
+            &self.edge.counters().by_client[usize::from(head.method.shape() != Shape::Unary)];
+        count(&by_minor[usize::from(fields.client_minor)]);
+        let assembler = Assembler::new(head.is_gzip);
+        let caller = match head.method {
+            // Clients send their old token when they ask for a new one.
+            Method::Authenticate => Caller::Anonymous,
+            _ => self
+                .edge
+                .caller(fields.token.as_ref(), self.client.common_name.as_ref()),
+        };
+        let (token, token_bytes) = match (head.method, &fields.token) {
+            (Method::Watch, Some(token)) => (Some(token.clone()), token.size_bytes()),
+            _ => (None, 0),
+        };
+        let slot = self.insert(Call {
+            generation: 0,
+            stream,
+            method: head.method,
+            shard: fields.shard,
+            caller,
+            token,
+            needs_leader: head.needs_leader,
+            content_type: fields.response_content_type(),
+            deadline: head.timeout.map(|timeout| self.now + timeout),
+            state: State::Receiving(assembler),
+            is_write: false,
+            has_begun: false,
+            began: self.now,
+            touched: self.now,
+            held: (Share::Calls, 0),
+            in_line: false,
+        });
+        if !self.admits(slot, EDGE_CALL_BYTES + token_bytes) {
+            return self.refuse(slot, CALLS_FULL);
+        }
+        self.hold(slot, Share::Calls, token_bytes);
+        if fields.shard.place() >= self.edge.config.prefixes.shard_count() {
+            self.end(slot, &status::NO_SUCH_SHARD);
+        } else if head.needs_leader
+            && head.method.shape() != Shape::Unary
+            && self.edge.lacks_leader(ShardId::ROOT, self.now)
+        {
+            self.end(slot, &status::NO_LEADER);
+        } else if end {
+            self.end(slot, &head.method.without_message());
+        } else if self.edge.config.migration_source.is_some() {
+            self.pass_through(slot, head, fields);
+        }
+    }
+
+    /// Gives a call its slot, and has the events of its stream name it.
+    fn insert(&mut self, mut call: Call) -> u32 {
+        self.generation = self.generation.wrapping_add(1);
+        call.generation = self.generation;
+        self.renewal_streams += usize::from(call.method == Method::LeaseKeepAlive);
+        let stream = call.stream;
+        let slot = slot_number(self.calls.insert(call));
+        self.sink.bind(stream, slot);
+        slot
+    }
+
+    /// Takes part of a call's message. What follows the message of a unary call is ignored.
+    pub(crate) fn receive(&mut self, slot: u32, mut data: &[u8], end: bool) {
+        let size_max = self.edge.message_size_bytes_max();
+        let call = &mut self.calls[slot as usize];
+        let assembler = match &mut call.state {
+            State::Receiving(assembler) => {
+                call.touched = self.now;
+                assembler
+            }
+            State::Passed(_) => return self.receive_passed(slot, data, end),
+            State::Stream(_) => return self.receive_stream(slot, data),
+            State::KeepAlives(_) => return self.receive_keep_alives(slot, data, end),
+            _ => return,
+        };
+        match assembler.take(&mut data, size_max) {
+            Ok(Some(message)) => {
+                if assembler.is_gzip() {
+                    self.unpacked_bytes += message.len();
+                }
+                self.dispatch(slot, message);
+                if (end || !data.is_empty()) && self.calls.contains(slot as usize) {
+                    self.receive(slot, data, end);
+                }
+            }
+            Ok(None) if end => {
+                let status = assembler.end(call.method.without_message());
+                self.end(slot, &status);
+            }
+            Ok(None) => {
+                let held = assembler.held_bytes() as u64 + call.token_bytes();
+                let more = held.saturating_sub(call.held.1);
+                if self.admits(slot, more) {
+                    self.hold(slot, Share::Calls, held);
+                } else {
+                    self.refuse(slot, CALLS_FULL);
+                }
+            }
+            Err(status) => self.end(slot, &status),
+        }
+    }
+
+    /// Takes messages of a watch stream. Its watches go on after the last one.
+    fn receive_stream(&mut self, slot: u32, mut data: &[u8]) {
+        let size_max = self.edge.message_size_bytes_max();
+        let call = &self.calls[slot as usize];
+        if let (State::Stream(stream), Some(token)) = (&call.state, &call.token) {
+            let caller = self.edge.caller(Some(token), None);
+            self.edge.watches.set_caller(stream.number, caller);
+        }
+        while !data.is_empty() {
+            let State::Stream(stream) = &mut self.calls[slot as usize].state else {
+                return;
+            };
+            let request = match stream.assembler.take(&mut data, size_max) {
+                Ok(Some(message)) => form::decode(message),
+                Ok(None) => break,
+                Err(status) => Err(status),
+            };
+            count(&self.edge.counters().of(Method::Watch).messages_received);
+            match request {
+                Ok(request) => self
+                    .edge
+                    .watches
+                    .receive(&self.edge, stream.number, request),
+                Err(status) => return self.end(slot, &status),
+            }
+        }
+        self.hold_stream(slot);
+    }
+
+    /// Counts what a watch stream holds. Without room its watches wait, so that is no reason to end it.
+    fn hold_stream(&mut self, slot: u32) {
+        let call = &self.calls[slot as usize];
+        if let State::Stream(stream) = &call.state {
+            let watches = self.edge.watches.held_bytes(stream.number) + call.token_bytes();
+            let held = watches + stream.body.held_bytes() + stream.assembler.held_bytes() as u64;
+            self.hold(slot, Share::Watches, held);
+        }
+    }
+
+    /// Opens a watch stream with its first message.
+    fn open_stream(&mut self, slot: u32, request: WatchRequest, assembler: Assembler) {
+        let call = &mut self.calls[slot as usize];
+        if let Some(token) = &call.token {
+            call.caller = self.edge.caller(Some(token), None);
+        }
+        let watches = &self.edge.watches;
+        let source = Source::new(Method::Watch.path(), self.client.address);
+        let client = (
+            call.caller.clone(),
+            self.edge.observer.with_user(source, &call.caller),
+        );
+        let number = watches.open(&self.inbox, slot, call.needs_leader, client);
+        call.state = State::Stream(Box::new(Stream {
+            number,
+            assembler,
+            body: Body::default(),
+        }));
+        watches.receive(&self.edge, number, request);
+        self.hold_stream(slot);
+    }
+
+    /// Acts on a complete message.
+    fn dispatch(&mut self, slot: u32, message: Bytes) {
+        let size = message.len() as u64;
+        if !self.admits(slot, size) {
+            return self.refuse(slot, CALLS_FULL);
+        }
+        self.hold(slot, Share::Calls, size);
+        let call = &mut self.calls[slot as usize];
+        let method = call.method;
+        count(&self.edge.counters().of(method).messages_received);
+        let question = match self.edge.read(method, message) {
+            Ok(asked) if self.edge.is_learner() && !asked.suits_learner() => {
+                return self.end(slot, &status::NOT_FOR_LEARNERS);
+            }
+            Ok(method::Call::Ask(request)) => Question::Unary(request),
+            Ok(method::Call::Pages(range)) => Question::Pages(range),
+            Ok(method::Call::Backup(backup)) => Question::Backup(backup),
+            Ok(method::Call::Respond(frame)) => return self.respond(slot, frame),
+            Ok(
+                method::Call::KeepAlive(_) | method::Call::WatchStream(_) | method::Call::Recipe(_),
+            ) if self.edge.is_stopping() => {
+                return self.end(slot, &status::STOPPED);
+            }
+            Ok(method::Call::Recipe(recipe)) => Question::Recipe(recipe),
+            Ok(method::Call::KeepAlive(lease)) => {
+                let state = std::mem::replace(&mut call.state, State::Waiting);
+                if let State::Receiving(assembler) = state {
+                    self.open_keep_alives(slot, lease, assembler);
+                }
+                return;
+            }
+            Ok(method::Call::WatchStream(request)) => {
+                let state = std::mem::replace(&mut call.state, State::Waiting);
+                if let State::Receiving(assembler) = state {
+                    self.open_stream(slot, request, assembler);
+                }
+                return;
+            }
+            Ok(method::Call::Watch(frame)) => {
+                call.state = State::Watching(Body { frame });
+                return self.advance(slot);
+            }
+            Err(status) => return self.end(slot, &status),
+        };
+        if call.needs_leader && !self.has_leader(slot, &question) {
+            self.end(slot, &status::NO_LEADER);
+        } else {
+            self.ask(slot, question);
+        }
+    }
+
+    fn ask(&mut self, slot: u32, question: Question) {
+        if let Question::Unary(Request::Write(write)) = &question {
+            // The last point at which a write can be rejected for the memory of its response.
+            if !self.has_room(Share::Writes, 0) && self.needs_room(write) {
+                return self.refuse(slot, WRITES_FULL);
+            }
+            self.calls[slot as usize].is_write = true;
+            self.has_written = true;
+        }
+        match question {
+            Question::Unary(mut request) => {
+                self.calls[slot as usize].state = State::Waiting;
+                self.allow_cursors(&mut request);
+                self.ask_shard(slot, request);
+            }
+            Question::Recipe(recipe) => self.begin_recipe(slot, recipe),
+            Question::Backup(backup) => self.begin_backup(slot, backup),
+            Question::Pages(range) => self.begin_range_stream(slot, range),
+        }
+    }
+
+    /// Submits a request of a call to the shard. Ends the call if the shard's queue is full.
+    fn ask_shard(&mut self, slot: u32, request: Request) {
+        self.ask_shard_within(slot, self.edge.config.request_timeout, request);
+    }
+
+    /// Submits a request that the shard may take this long for.
+    fn ask_shard_within(&mut self, slot: u32, time_max: Duration, request: Request) {
+        match self.shard_of(slot, &request) {
+            Ok(shard) => self.submit(
+                slot,
+                shard,
+                time_max,
+                self.calls[slot as usize].caller.clone(),
+                request,
+            ),
+            Err(refusal) => self.end(slot, &self.edge.explain(refusal)),
+        }
+    }
+
+    fn shard_of(&self, slot: u32, request: &Request) -> Result<ShardId, Refusal> {
+        match request {
+            Request::Local(LocalRequest::Checkpoint)
+            | Request::Write(WriteRequest::Compact { .. }) => Ok(self.calls[slot as usize].shard),
+            _ => self.edge.config.prefixes.shard_of(request),
+        }
+    }
+
+    /// Returns whether the shard of a question has a leader.
+    fn has_leader(&self, slot: u32, question: &Question) -> bool {
+        let shard = match question {
+            Question::Unary(request) => self.shard_of(slot, request).unwrap_or(ShardId::ROOT),
+            _ => ShardId::ROOT,
+        };
+        !self.edge.lacks_leader(shard, self.edge.clock.now())
+    }
+
+    fn submit(
+        &mut self,
+        slot: u32,
+        shard: ShardId,
+        time_max: Duration,
+        caller: Caller,
+        request: Request,
+    ) {
+        let call = &mut self.calls[slot as usize];
+        call.shard = shard;
+        let own = self.now + time_max;
+        let request = ClientRequest {
+            ticket: self.session.ticket(u32::from(call.generation) << 16 | slot),
+            deadline: call.deadline.map_or(own, |deadline| deadline.min(own)),
+            caller,
+            request,
+        };
+        let source = || self.source(slot);
+        if !self.edge.submit(&self.session, shard, request, source) {
+            self.refuse(slot, "the shard's request queue is full");
+        }
+    }
+
+    fn source(&self, slot: u32) -> Source {
+        let path = self.calls[slot as usize].method.path();
+        Source::new(path, self.client.address)
+    }
+
+    /// Takes the responses of shards. Returns whether there were any.
+    pub(crate) fn take_answers(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut answers = std::mem::take(&mut self.answers);
+        let mut are_ready = self.session.poll_answers(cx, &mut answers).is_ready();
+        for answer in answers.drain(..) {
+            self.take_answer(answer);
+        }
+        self.answers = answers;
+        self.has_new_awaited = false;
+        for slot in std::mem::take(&mut self.awaited) {
+            // The call may have ended, and its slot may have another one.
+            match self.calls.get(slot as usize).map(|call| &call.state) {
+                Some(State::Large(large)) if large.1.frame.is_empty() => self.take_piece(slot, cx),
+                Some(State::Backup(backup)) if backup.body.frame.is_empty() => {
+                    are_ready |= self.take_backup_message(slot, cx)
+                }
+                _ => {}
+            }
+        }
+        are_ready |= self.relay.is_some() && self.poll_relay(cx);
+        let streams = self.inbox.take(cx);
+        for slot in &streams {
+            if self.calls.contains(*slot as usize) {
+                self.advance(*slot);
+            }
+        }
+        are_ready || !streams.is_empty()
+    }
+
+    /// Has the next pass look for the next piece of a call.
+    fn await_piece(&mut self, slot: u32) {
+        self.has_new_awaited = true;
+        if !self.awaited.contains(&slot) {
+            self.awaited.push(slot);
+        }
+    }
+
+    /// Takes a response to the call it belongs to, if that is still there.
+    fn take_answer(&mut self, mut answer: Answer) {
+        // A fresh response of the only shard has the right term.
+        if !self.edge.config.prefixes.is_empty() {
+            answer.header = self.edge.public_header(answer.header);
+        }
+        let slot = answer.ticket.request & 0xffff;
+        let generation = answer.ticket.request >> 16;
+        let Some(call) = self.calls.get_mut(slot as usize) else {
+            return;
+        };
+        if u32::from(call.generation) != generation {
+            return;
+        }
+        let asked = std::mem::replace(&mut call.touched, self.now);
+        match &mut call.state {
+            State::Waiting => {
+                let begun = answer.begun.max(asked).min(self.now);
+                let stages = Stages {
+                    receiving: asked.since(call.began),
+                    queued: begun.since(asked),
+                    executing: self.now.since(begun),
+                };
+                let (is_ok, address) = (answer.result.is_ok(), self.client.address);
+                self.edge.notes.stages(call.method, is_ok, stages, address);
+                let response = match answer.result {
+                    Ok(response) => response,
+                    Err(refusal) => return self.end(slot, &refusal.into()),
+                };
+                if let Response::Lease(LeaseResponse::Granted { ttl_seconds, .. }) = response {
+                    RARE.lease_seconds.observe(ttl_seconds as f64);
+                }
+                if large_message::is_large(&response) {
+                    return self.begin_large(slot, answer.header, response);
+                }
+                match method::encode(&self.edge.identity, &answer.header, response) {
+                    Ok(frame) => self.respond(slot, frame),
+                    Err(status) => self.drop_response(slot, &status),
+                }
+            }
+            State::KeepAlives(_) => self.take_renewed(slot, answer),
+            State::Backup(_) => self.take_checkpoint(slot, answer),
+            State::Cancelled => drop(self.remove(slot)),
+            _ => {}
+        }
+    }
+
+    /// Ends calls after their deadline, those with stalled clients, and streams that lack the leader that they require.
+    pub(crate) fn end_late(&mut self, now: Instant) {
+        self.now = now;
+        let stall = Duration::from_millis(EDGE_STALL_MS_MAX);
+        let is_leaderless = self.edge.ends_leaderless_streams(ShardId::ROOT, now);
+        for slot in self.find(|_| true) {
+            let call = &self.calls[slot as usize];
+            let is_late = call.deadline.is_some_and(|deadline| deadline <= now);
+            let is_stalled = now.since(call.touched) >= stall;
+            let is_slow = now.since(call.touched) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
+            let is_contended = self.edge.has_waiting_readers()
+                || self
+                    .page_turns
+                    .as_deref()
+                    .is_some_and(Semaphore::is_contended);
+            let is_in_the_way = is_slow && is_contended && !call.is_write;
+            let lacks_leader =
+                is_leaderless && call.needs_leader && call.method.shape() != Shape::Unary;
+            match &call.state {
+                // Watch streams end by the shards of their watches.
+                State::Receiving(_) | State::Watching(_) if lacks_leader => {
+                    self.end(slot, &status::NO_LEADER);
+                }
+                State::KeepAlives(stream) if lacks_leader && stream.body.frame.is_empty() => {
+                    self.end(slot, &status::NO_LEADER);
+                }
+                State::Recipe(call) if lacks_leader => call.recipe.end(status::NO_LEADER),
+                // The shard has the deadline, and responds.
+                State::Waiting | State::Cancelled => {}
+                // The relay has the deadline.
+                State::Passed(passed) => {
+                    let is_unread = !passed.1.frame.is_empty()
+                        && (is_late
+                            || is_slow && self.relay.as_ref().is_some_and(|relay| relay.is_full()));
+                    let is_unsent = is_stalled
+                        && self
+                            .relay
+                            .as_ref()
+                            .is_some_and(|relay| relay.lacks_message(slot));
+                    if is_unread || is_unsent {
+                        self.abandon(slot);
+                    }
+                }
+                State::Large(large)
+                    if !large.1.frame.is_empty() && (is_late || is_stalled || is_in_the_way) =>
+                {
+                    self.abandon(slot);
+                }
+                State::Large(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
+                State::Large(_) => {}
+                State::Stream(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
+                // The watches decide when a client that reads nothing holds too much.
+                State::Stream(stream) => {
+                    if let Some(status) = self.edge.watches.aborted(stream.number) {
+                        self.end(slot, &status);
+                    }
+                }
+                State::KeepAlives(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
+                State::KeepAlives(stream) if !stream.body.frame.is_empty() && is_stalled => {
+                    self.abandon(slot);
+                }
+                State::KeepAlives(_) => {}
+                State::Recipe(call) if is_late => call.recipe.end(status::DEADLINE_EXCEEDED),
+                State::Recipe(_) => {}
+                // The shard has the deadline.
+                State::Backup(backup) if backup.messages.is_none() => {}
+                State::Backup(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
+                State::Backup(backup) if !backup.body.frame.is_empty() && is_stalled => {
+                    self.abandon(slot);
+                }
+                State::Backup(_) => {}
+                State::Sending(_) if is_late || is_stalled => self.abandon(slot),
+                State::Receiving(_) if !is_late && is_stalled => self.park_or_abandon(slot),
+                State::Receiving(_) | State::Watching(_) if is_late => {
+                    self.end(slot, &status::DEADLINE_EXCEEDED);
+                }
+                State::Receiving(_) | State::Watching(_) | State::Sending(_) => {}
+            }
+        }
+    }
+
+    /// Ends a call whose message does not come. An unused stream stays, but leaves the budget of requests.
+    fn park_or_abandon(&mut self, slot: u32) {
+        let call = &self.calls[slot as usize];
+        let is_parked = matches!(call.held.0, Share::Watches);
+        if !call.is_unused_stream() {
+            self.abandon(slot);
+        } else if is_parked || self.has_room(Share::Watches, call.held.1) {
+            self.account(slot, Share::Watches, call.held.1);
+        } else {
+            self.refuse(
+                slot,
+                "watches and unused streams exceed their memory budget",
+            );
+        }
+    }
+
+    /// Ends a call for want of room.
+    fn refuse(&mut self, slot: u32, reason: &'static str) {
+        self.edge.notes.overload(reason);
+        self.end(slot, &status::TOO_MANY_REQUESTS);
+    }
+
+    /// Ends a call with a status.
+    fn end(&mut self, slot: u32, status: &Status) {
+        let call = self.remove_with(slot, status.code);
+        if status.code != Code::Ok {
+            RARE.note_error(status);
+        }
+        match call.has_begun {
+            true => self.sink.finish(call.stream, status),
+            false => self
+                .sink
+                .reject(call.stream, call.content_type.as_deref(), status),
+        }
+    }
+
+    /// Ends a call without a status, because the client does not read.
+    fn abandon(&mut self, slot: u32) {
+        let call = self.remove(slot);
+        self.sink.reset(call.stream);
+    }
+
+    /// Handles the client's end of a call. A call that the shard works on keeps its slot until the response: clients that
+    /// cancel at once can have no more calls under way than others.
+    pub(crate) fn cancel(&mut self, slot: u32) {
+        let call = &mut self.calls[slot as usize];
+        let is_asking = match &call.state {
+            State::Recipe(_) => return self.cancel_recipe(slot),
+            State::Waiting => true,
+            State::KeepAlives(stream) => stream.is_asking,
+            State::Backup(backup) => backup.messages.is_none(),
+            _ => false,
+        };
+        if is_asking {
+            call.state = State::Cancelled;
+        } else {
+            self.remove(slot);
+        }
+    }
+
+    /// Removes a call that gets no status.
+    fn remove(&mut self, slot: u32) -> Call {
+        self.remove_with(slot, Code::Canceled)
+    }
+
+    fn remove_with(&mut self, slot: u32, code: Code) -> Call {
+        self.account(slot, Share::Calls, 0);
+        let call = self.calls.remove(slot as usize);
+        self.renewal_streams -= usize::from(call.method == Method::LeaseKeepAlive);
+        let (method, took) = (call.method, self.now.since(call.began));
+        let core = self.edge.counters();
+        core.latencies.observe(method, call.began, self.now);
+        let counters = core.of(method);
+        count(&counters.handled[code as usize]);
+        counters.durations[usize::from(code == Code::Ok)].observe(took);
+        // etcd counts an error as a message too.
+        if method.shape() == Shape::Unary {
+            count(&counters.messages_sent);
+        }
+        self.edge.config.metrics.observe(method, took);
+        match &call.state {
+            State::Stream(stream) => self.edge.watches.close(stream.number),
+            State::Passed(_) => self.relay().close(slot),
+            _ => {}
+        }
+        call
+    }
+
+    /// Returns whether the connection and the core may hold this many bytes more.
+    fn has_room(&self, share: Share, more: u64) -> bool {
+        self.held[share as usize].bytes() as u64 + more <= self.edge.connection_bytes_max(share)
+            && self.edge.budget.admits(share, more, Urgency::Normal)
+    }
+
+    /// Returns whether a write is rejected while the responses to writes fill their budget. Unread responses of another
+    /// connection do not stop writes of single keys, which is what Kubernetes sends.
+    fn needs_room(&self, write: &WriteRequest) -> bool {
+        match Returned::by(write) {
+            Returned::Nothing => false,
+            Returned::SingleKeys => self.held[Share::Writes as usize].bytes() > 0,
+            Returned::Ranges => true,
+        }
+    }
+
+    /// Returns whether a request may hold this many bytes more.
+    fn admits(&self, slot: u32, more: u64) -> bool {
+        self.has_room(Share::Calls, more)
+            || self.calls[slot as usize].method.is_urgent()
+                && self.edge.budget.admits(Share::Calls, more, Urgency::High)
+                && self.held[Share::Calls as usize].bytes() as u64 + more
+                    <= self.edge.connection_bytes_max(Share::Calls) + EDGE_URGENT_BYTES
+    }
+
+    /// Sets what a call holds, beside what every call costs.
+    fn hold(&mut self, slot: u32, share: Share, bytes: u64) {
+        self.account(slot, share, EDGE_CALL_BYTES + bytes);
+    }
+
+    /// Sets what is counted for a call.
+    fn account(&mut self, slot: u32, share: Share, bytes: u64) {
+        let held = &mut self.calls[slot as usize].held;
+        let (share_before, before) = std::mem::replace(held, (share, bytes));
+        self.held[share_before as usize].release(before as usize);
+        self.held[share as usize].add(bytes as usize);
+    }
+}
+
+impl<S: Sink> Drop for Calls<S> {
+    fn drop(&mut self) {
+        for slot in self.find(|_| true) {
+            self.remove(slot);
+        }
+    }
+}
+
+/// Reason to refuse a call.
+const CALLS_FULL: &str = "requests and responses exceed their memory budget";
+
+/// Reason to refuse a large response.
+const LISTINGS_FULL: &str = "unread responses to reads exceed their memory budget";
+
+/// Reason to refuse a write that returns values.
+const WRITES_FULL: &str = "unread responses to writes exceed their memory budget";
+
+/// Returns a slot as tickets have it. Streams are limited, and calls with them.
+fn slot_number(slot: usize) -> u32 {
+    u32::from(u16::try_from(slot).expect("calls are limited to 2^16"))
+}

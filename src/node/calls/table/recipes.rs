@@ -1,0 +1,97 @@
+//! Calls for locks and elections. The core runs their recipes; here their messages are sent, and their memory is counted.
+
+use std::rc::Rc;
+
+use kontiki_engine::base::limits::{EDGE_CALL_BYTES, RECIPE_BYTES};
+use kontiki_etcd::api::method::Recipe;
+use kontiki_etcd::api::status;
+
+use super::{CALLS_FULL, Calls, Sink};
+use crate::budget::Share;
+use crate::calls::call::{Body, RecipeCall, State};
+use crate::calls::recipes::{CallPlace, Recipes};
+use crate::calls::watches::Output;
+
+impl<S: Sink> Calls<S> {
+    pub(super) fn begin_recipe(&mut self, slot: u32, recipe: Recipe) {
+        self.has_written |= !matches!(
+            recipe,
+            Recipe::Leader(_) | Recipe::Observe(_) | Recipe::Usage(_)
+        );
+        let call = &self.calls[slot as usize];
+        // The keys of the recipe repeat the name from the message.
+        let recipe_bytes = RECIPE_BYTES + 4 * (call.held.1 - EDGE_CALL_BYTES);
+        let place = CallPlace {
+            inbox: Rc::clone(&self.inbox),
+            slot,
+            needs_leader: call.needs_leader,
+            source: self.source(slot),
+        };
+        // Those that wait leave room for those that release.
+        let share = if recipe.may_wait() {
+            Share::Watches
+        } else {
+            Share::Calls
+        };
+        if !self.has_room(share, recipe_bytes) {
+            return self.refuse(slot, CALLS_FULL);
+        }
+        let Some(recipe) = Recipes::begin(&self.edge, place, call.caller.clone(), recipe) else {
+            return self.refuse(slot, "too many calls wait for locks and elections");
+        };
+        self.calls[slot as usize].state = State::Recipe(Box::new(RecipeCall {
+            recipe,
+            body: Body::default(),
+            recipe_held: (share, recipe_bytes),
+            is_cancelled: false,
+        }));
+        self.hold_recipe(slot);
+    }
+
+    /// Gets a message of a recipe ready to be sent. Returns false if there is none, or if the call has ended.
+    pub(super) fn take_recipe_message(&mut self, slot: u32) -> bool {
+        let State::Recipe(call) = &mut self.calls[slot as usize].state else {
+            return false;
+        };
+        if call.is_cancelled {
+            if call.recipe.has_ended() {
+                self.remove(slot);
+            }
+            return false;
+        }
+        if !call.body.frame.is_empty() {
+            return true;
+        }
+        match call.recipe.take() {
+            Output::Frame(frame) => {
+                call.body.frame = frame;
+                return true;
+            }
+            Output::End(status) => self.end(slot, &status),
+            Output::Nothing => self.hold_recipe(slot),
+        }
+        false
+    }
+
+    /// Handles the client's end of a call. The call keeps its slot until its recipe has cleaned up.
+    pub(super) fn cancel_recipe(&mut self, slot: u32) {
+        let State::Recipe(call) = &mut self.calls[slot as usize].state else {
+            return;
+        };
+        if call.recipe.has_ended() {
+            self.remove(slot);
+        } else {
+            call.is_cancelled = true;
+            call.recipe.end(status::STOPPED);
+        }
+    }
+
+    /// Counts what a recipe holds.
+    pub(super) fn hold_recipe(&mut self, slot: u32) {
+        if let State::Recipe(call) = &self.calls[slot as usize].state {
+            let unsent = call.recipe.held_bytes() + call.body.held_bytes();
+            let (share, recipe_bytes) = call.recipe_held;
+            self.hold(slot, share, recipe_bytes + unsent);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Rounds: whole revisions of a batch go to the live watches that want them, in slices.
+//!
+//! The live watches share a position, which moves at the end of a round. A watch that becomes live meanwhile has
+//! the changes of the round already.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use kontiki_engine::base::limits::{
+    CHANGES_BYTES_MIN, WATCH_ROUND_EVENTS_MAX, WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX,
+};
+use kontiki_engine::shard::feed::Batch;
+use kontiki_engine::shard::watch::Delivery;
+
+use super::Watches;
+use super::hub::Hub;
+use super::stream::Encoded;
+use crate::calls::edge::Edge;
+
+/// Batches that were taken from the router.
+#[derive(Default)]
+pub(super) struct Batches {
+    pub(super) queue: VecDeque<Arc<Batch>>,
+    /// Place in the first batch at which the next round begins.
+    place: usize,
+    round: Option<Round>,
+}
+
+/// Work since the task of the watches last yielded.
+#[derive(Default)]
+pub(super) struct Slice {
+    /// Changes that were looked up, and events and watches that were visited.
+    steps: usize,
+    pub(super) has_sent: bool,
+}
+
+impl Slice {
+    pub(super) fn is_spent(&self) -> bool {
+        self.steps >= WATCH_SLICE_EVENTS_MAX
+    }
+}
+
+struct Round {
+    /// Watches, each with the place of one of its changes. In their order.
+    found: Vec<(u32, usize)>,
+    /// Number of elements of `found` that are handled.
+    done: usize,
+    /// Revision after the round.
+    end: i64,
+    /// Set if the watches get no changes here, and read them from the shard.
+    is_gap: bool,
+}
+
+impl Round {
+    fn gap(hub: &Hub, end: i64) -> Round {
+        Round::new(
+            hub.watches.keys().map(|watch| (*watch, 0)).collect(),
+            end,
+            true,
+        )
+    }
+
+    fn new(mut found: Vec<(u32, usize)>, end: i64, is_gap: bool) -> Round {
+        // A stable order by watch keeps the order of its events.
+        found.sort_by_key(|(watch, _)| *watch);
+        Round {
+            found,
+            done: 0,
+            end,
+            is_gap,
+        }
+    }
+
+    /// Finds the watches of the changes from `place` on, up to the end of a revision, and moves `place` behind them.
+    fn find(hub: &Hub, batch: &Batch, place: &mut usize, slice: &mut Slice) -> Round {
+        let mut found = Vec::new();
+        let mut last = None;
+        for event in &batch.events[*place..] {
+            let main = event.revision.main;
+            let is_next = last.replace(main).is_some_and(|last| last != main);
+            if is_next && slice.steps + found.len() >= WATCH_SLICE_EVENTS_MAX {
+                return Round::new(found, main, false);
+            }
+            if found.len() > WATCH_ROUND_EVENTS_MAX {
+                *place = batch.events.len();
+                return Round::gap(hub, batch.next);
+            }
+            hub.index
+                .find(&event.kv.key, |watch| found.push((watch, *place)));
+            *place += 1;
+            slice.steps += 1;
+        }
+        Round::new(found, batch.next, false)
+    }
+}
+
+impl Watches {
+    /// Works on one round of the first batch.
+    pub(super) fn distribute(&self, edge: &Edge, batches: &mut Batches, slice: &mut Slice) {
+        let Some(batch) = batches.queue.front() else {
+            return;
+        };
+        let hub = &mut *self.hub.borrow_mut();
+        hub.note_header(batch.shard, batch.header);
+        let position = hub.sources[batch.shard.place()].position;
+        let round = batches
+            .round
+            .get_or_insert_with(|| match batch.from > position {
+                // A batch was lost, or this is the first one.
+                true => Round::gap(hub, batch.from),
+                false => Round::find(hub, batch, &mut batches.place, slice),
+            });
+        let end = position.max(round.end);
+        hub.sources[batch.shard.place()].round_end = end;
+        let mut encoded = Encoded::new(&batch.events);
+        let watches = round.found[round.done..].chunk_by(|one, other| one.0 == other.0);
+        for events in watches.take(WATCH_SLICE_WATCHES_MAX) {
+            if round.is_gap {
+                self.skip(edge, hub, events[0].0, batch, round.end);
+            } else {
+                self.deliver(edge, hub, batch, events, &mut encoded);
+                slice.has_sent = true;
+            }
+            round.done += events.len();
+            slice.steps += events.len();
+        }
+        if round.done < round.found.len() {
+            return;
+        }
+        hub.sources[batch.shard.place()].position = end;
+        if round.end == batch.next {
+            batches.queue.pop_front();
+            batches.place = 0;
+        }
+        batches.round = None;
+        for stream in std::mem::take(&mut hub.owed) {
+            hub.report_owed_progress(edge, stream);
+        }
+    }
+
+    /// Lets a live watch read the changes below revision `end` from the shard, if it misses some.
+    fn skip(&self, edge: &Edge, hub: &mut Hub, number: u32, batch: &Batch, end: i64) {
+        let position = hub.sources[batch.shard.place()].position;
+        let watch = hub.watches.get(&number);
+        if watch
+            .is_some_and(|watch| watch.shard == batch.shard && watch.cursor.misses(end, position))
+        {
+            hub.pause(number, position);
+            self.read(edge, hub, number);
+        }
+    }
+
+    /// Sends a live watch its events of a round. If there is no room for them, the watch reads them later.
+    fn deliver(
+        &self,
+        edge: &Edge,
+        hub: &mut Hub,
+        batch: &Batch,
+        events: &[(u32, usize)],
+        encoded: &mut Encoded<'_>,
+    ) {
+        let number = events[0].0;
+        let watch = hub.watches.get_mut(&number);
+        // The range of a watch that has selected its shard also covers keys of other shards.
+        let Some(watch) = watch.filter(|watch| watch.shard == batch.shard) else {
+            return;
+        };
+        let Some(stream) = hub.streams.get_mut(&watch.stream) else {
+            return;
+        };
+        let takes = |place: &usize| watch.cursor.takes(batch.events[*place].revision.main);
+        let places = events.iter().map(|(_, place)| *place).filter(takes);
+        let has_room = |size| size <= CHANGES_BYTES_MIN || hub.memory.has_room(edge, size);
+        let lacks_previous = watch.wanted.with_previous && !batch.has_previous;
+        let source = &hub.sources[watch.shard.place()];
+        if lacks_previous
+            || stream.is_full(edge)
+            || !has_room(encoded.choose(&watch.wanted, places))
+        {
+            hub.pause(number, source.position);
+            // It reads on as soon as its stream is not full.
+            return self.go_on(edge, hub, number, i64::MAX);
+        }
+        if let Err(status) =
+            stream.send_events(edge, &source.header, watch, encoded, Delivery::Whole)
+        {
+            self.cancel_because(edge, hub, number, status.message.into_owned());
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! The stream of one Watch call: events become responses, which wait for the client.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
+
+use foldhash::fast::FixedState;
+use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::WATCH_STREAM_BYTES_MAX;
+use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::shard::event::{Caller, Header};
+use kontiki_engine::shard::watch::{Delivery, WatchCursor};
+use kontiki_etcd::api::status::Status;
+use kontiki_etcd::api::watch::{self, EncodedEvent, EncodedHeader, Frames, Wanted};
+
+use super::memory::fits_share;
+use super::progress::{LiveWatches, Progress};
+use super::unread::{Pieces, Unread};
+use super::{Inbox, Watch};
+use crate::budget::Share;
+use crate::calls::edge::Edge;
+use crate::observe::observer::Source;
+
+/// Stream of one call.
+pub(super) struct Stream {
+    /// Watches by the ids that the client knows.
+    pub(super) watches: BTreeMap<i64, u32>,
+    /// Memory of its watches, also of those that are about to be refused.
+    pub(super) watch_bytes: u64,
+    pub(super) live: LiveWatches,
+    pub(super) next_id: i64,
+    /// Shard and number of the new watches that have been allowed to ask for the current revision.
+    pub(super) beginning: (ShardId, u32),
+    /// New watches that wait for those of another shard, because clients expect responses in the order of their requests.
+    pub(super) deferred: VecDeque<(ShardId, u32)>,
+    pub(super) unread: Unread,
+    /// Time since the client took any byte, while there are unread responses.
+    pub(super) stalled: Duration,
+    /// Set while one of its watches awaits a full-sized response of a shard. The others ask for small ones.
+    pub(super) awaits_much: bool,
+    /// Watches that go on once the client has read enough. A watch in the middle of a large response comes first.
+    pub(super) behind: VecDeque<u32>,
+    pub(super) inbox: Rc<Inbox>,
+    /// Slot of the call on its connection.
+    pub(super) slot: u32,
+    /// Set while the inbox knows of the stream.
+    pub(super) is_noted: bool,
+    pub(super) needs_leader: bool,
+    pub(super) caller: Caller,
+    pub(super) source: Source,
+    pub(super) end: Option<Status>,
+    /// Set if responses were dropped. Nothing may follow them but the end.
+    pub(super) is_aborted: bool,
+    pub(super) progress: Progress,
+}
+
+impl Stream {
+    /// Returns the next id that no watch has.
+    pub(super) fn free_id(&mut self) -> i64 {
+        while self.watches.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        self.next_id += 1;
+        self.next_id - 1
+    }
+
+    /// Returns whether a new watch of this shard may begin, and counts it if so.
+    pub(super) fn admit(&mut self, shard: ShardId) -> bool {
+        let (present, count) = self.beginning;
+        let is_admitted = count == 0 || present == shard;
+        if is_admitted {
+            self.beginning = (shard, count + 1);
+        }
+        is_admitted
+    }
+
+    /// Returns whether the client has to read before its watches go on.
+    pub(super) fn is_full(&self, edge: &Edge) -> bool {
+        self.unread.open_bytes().is_some() || self.is_full_with(edge, self.unread.bytes)
+    }
+
+    /// Returns whether the client has to read before this watch goes on.
+    pub(super) fn holds_back(&self, edge: &Edge, cursor: &WatchCursor) -> bool {
+        match self.unread.open_bytes() {
+            Some(bytes) if cursor.is_sending() => self.is_full_with(edge, bytes),
+            _ => self.is_full(edge),
+        }
+    }
+
+    fn is_full_with(&self, edge: &Edge, bytes: usize) -> bool {
+        self.is_aborted || bytes >= WATCH_STREAM_BYTES_MAX || bytes > 0 && !fits_share(edge, 0)
+    }
+
+    /// Lets a watch wait until the client has read more.
+    pub(super) fn park(&mut self, number: u32, cursor: &mut WatchCursor) {
+        cursor.wait();
+        if cursor.is_sending() {
+            self.behind.push_front(number);
+        } else {
+            self.behind.push_back(number);
+        }
+    }
+
+    /// Drops the unread responses, and ends the stream.
+    pub(super) fn abort(&mut self, status: Status) {
+        self.unread.clear();
+        self.is_aborted = true;
+        self.end = Some(status);
+        self.note();
+    }
+
+    /// Sends the events that `encoded` has chosen.
+    ///
+    /// # Errors
+    /// They are too large for a response. The caller ends the watch, so that its client knows of the gap.
+    pub(super) fn send_events(
+        &mut self,
+        edge: &Edge,
+        newest: &Header,
+        watch: &mut Watch,
+        encoded: &mut Encoded<'_>,
+        delivery: Delivery,
+    ) -> Result<(), Status> {
+        let events = &encoded.chosen;
+        let last = match events.last() {
+            Some(last) => last.revision,
+            None if delivery == Delivery::Whole => return Ok(()),
+            None => watch.cursor.next(),
+        };
+        watch.has_events = true;
+        edge.counters().watch_events.add(events.len());
+        let event = |index: usize| &encoded.events[encoded.places[index]];
+        edge.observer.note_events(&self.source, events.len(), event);
+        let revision = watch.cursor.header_revision(last);
+        let header = encoded.headers.entry(revision).or_insert_with(|| {
+            EncodedHeader::new(
+                &edge.identity,
+                &Header {
+                    revision,
+                    ..edge.public_header(*newest)
+                },
+            )
+        });
+        let fragments = watch.wanted.fragments;
+        let split_above = fragments.then(|| edge.message_size_bytes_max() as usize);
+        if delivery == Delivery::Whole {
+            watch::events(
+                header,
+                watch.id,
+                events,
+                split_above,
+                false,
+                &mut self.unread,
+            )?;
+        } else {
+            self.send_piece(edge, header, watch.id, events, split_above, delivery)?;
+        }
+        self.note();
+        Ok(())
+    }
+
+    /// Sends a part of one revision: as fragments if the client takes them, otherwise as a part of one response.
+    fn send_piece(
+        &mut self,
+        edge: &Edge,
+        header: &EncodedHeader,
+        watch_id: i64,
+        events: &[EncodedEvent],
+        split_above: Option<usize>,
+        delivery: Delivery,
+    ) -> Result<(), Status> {
+        let is_last = delivery == Delivery::Further { is_last: true };
+        let mut pieces = Pieces(&mut self.unread);
+        if split_above.is_some() {
+            pieces.open();
+            let mut ready = pieces.0.replace_kept(Vec::new());
+            ready.extend_from_slice(events);
+            // Fragments are as full as etcd's. No client can free what is kept, so that takes at most half of the share.
+            if !is_last && !edge.budget.is_half_full(Share::Watches) {
+                let start = watch::last_fragment_start(&ready, split_above);
+                pieces.0.replace_kept(ready.split_off(start));
+            }
+            watch::events(header, watch_id, &ready, split_above, !is_last, &mut pieces)?;
+        } else {
+            if let Delivery::First { size_bytes } = delivery {
+                watch::begin_events(header, watch_id, false, size_bytes, |size| {
+                    pieces.next(size)
+                })?;
+            }
+            if !events.is_empty() {
+                let piece = pieces.next(events.iter().map(|event| event.bytes().len()).sum());
+                for event in events {
+                    piece.extend_from_slice(event.bytes());
+                }
+            }
+        }
+        if is_last {
+            self.unread.end_pieces();
+        }
+        Ok(())
+    }
+
+    /// Has the connection look at this stream.
+    pub(super) fn note(&mut self) {
+        if !std::mem::replace(&mut self.is_noted, true) {
+            self.inbox.push(self.slot);
+        }
+    }
+}
+
+/// Events of a batch, each encoded at most once in each form.
+pub(super) struct Encoded<'a> {
+    events: &'a [Event],
+    plain: Vec<Option<EncodedEvent>>,
+    with_previous: Vec<Option<EncodedEvent>>,
+    /// Events for the watch at hand.
+    chosen: Vec<EncodedEvent>,
+    /// Their places in `events`.
+    places: Vec<usize>,
+    /// Headers by their revision.
+    headers: HashMap<i64, EncodedHeader, FixedState>,
+}
+
+impl Encoded<'_> {
+    pub(super) fn new(events: &[Event]) -> Encoded<'_> {
+        Encoded {
+            events,
+            plain: vec![None; events.len()],
+            with_previous: vec![None; events.len()],
+            chosen: Vec::new(),
+            places: Vec::new(),
+            headers: HashMap::default(),
+        }
+    }
+
+    /// Chooses the events at some places, as far as their kind is wanted. Returns their encoded size.
+    pub(super) fn choose(&mut self, wanted: &Wanted, places: impl Iterator<Item = usize>) -> usize {
+        let events = self.events;
+        let known = if wanted.with_previous {
+            &mut self.with_previous
+        } else {
+            &mut self.plain
+        };
+        self.chosen.clear();
+        self.places.clear();
+        let mut size = 0;
+        for place in places.filter(|place| wanted.reports(&events[*place])) {
+            let encode = || EncodedEvent::new(&events[place], wanted.with_previous);
+            let event = known[place].get_or_insert_with(encode);
+            size += event.bytes().len();
+            self.chosen.push(event.clone());
+            self.places.push(place);
+        }
+        size
+    }
+}

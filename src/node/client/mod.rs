@@ -1,0 +1,401 @@
+//! Calls to a member, for commands of operators and for discovery. They block their thread, so no core may make them.
+//!
+//! [`Remote`] connects for each call. A [`Channel`] keeps its connection, and has streams. Both speak the same HTTP/2 as
+//! the server side, without a runtime.
+
+mod channel;
+pub mod identity;
+mod line;
+
+use std::io;
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use http::StatusCode;
+use kontiki_engine::base::limits::{CLIENT_ANSWER_BYTES_MAX, CLIENT_REASON_CHARS_MAX};
+use kontiki_engine::base::url::Url;
+use kontiki_engine::keyspace::auth::AuthError;
+use kontiki_engine::raft::ReadMode;
+use kontiki_etcd::api::admin;
+use kontiki_etcd::api::form;
+use kontiki_etcd::api::method::Method;
+use kontiki_etcd::api::pb::Message;
+use kontiki_etcd::api::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use kontiki_etcd::api::pb::kontiki as pb;
+use kontiki_etcd::api::status::{self, Code, Status};
+use kontiki_http2::{Closed, Fields};
+use rustls::ClientConfig;
+
+pub use self::channel::{Channel, ChannelSettings, KeepAlive};
+use self::line::{Line, time_left};
+use crate::datadir::directory::permission;
+use crate::io::clock::Clock;
+use crate::tls::TlsError;
+use crate::tls::access::ClientAccess;
+use crate::wire::grpc;
+
+/// Largest HTTP response, such as that of `/metrics`.
+const PAGE_BYTES_MAX: usize = 16 << 20;
+
+/// Why there is no response.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    #[error("{}", tls_error_text(.0))]
+    Tls(#[from] Box<TlsError>),
+    /// The name has no address, no program listens there, or the connection broke.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// Another program than a member listens there.
+    #[error("{0}")]
+    Http2(#[from] Closed),
+    #[error(
+        "the server responds with HTTP {status} and no gRPC; check that the endpoint is the client port of a member"
+    )]
+    NotGrpc { status: String },
+    #[error("the server does not implement this call: it is an older Kontiki, or another server")]
+    Unknown,
+    /// The member responded with an error. The message is escaped for a terminal.
+    #[error("{message} (code {code})")]
+    Refused { code: u32, message: String },
+    #[error("the connection was closed before a response")]
+    Closed,
+    /// The deadline passed. The request may have been applied.
+    #[error("timed out waiting for a response")]
+    Late,
+    #[error("the response is invalid")]
+    Nonsense,
+}
+
+/// Returns a member's current mode of linearizable reads.
+pub fn read_mode(member: &Url, access: &ClientAccess) -> Result<ReadMode, ClientError> {
+    mode(Remote::open(member, access)?.call(Method::ReadMode, &pb::ReadModeRequest {})?)
+}
+
+/// Changes that mode for the whole cluster. A retry is safe.
+pub fn set_read_mode(
+    member: &Url,
+    access: &ClientAccess,
+    wanted: ReadMode,
+) -> Result<ReadMode, ClientError> {
+    let request = pb::SetReadModeRequest {
+        mode: admin::number(wanted),
+    };
+    mode(Remote::open(member, access)?.call(Method::SetReadMode, &request)?)
+}
+
+fn mode(answer: pb::ReadModeResponse) -> Result<ReadMode, ClientError> {
+    admin::mode(answer.mode).ok_or(ClientError::Nonsense)
+}
+
+/// Member that this program calls.
+pub struct Remote<'a> {
+    url: &'a Url,
+    access: &'a ClientAccess,
+    settings: ChannelSettings,
+    token: Option<String>,
+}
+
+impl<'a> Remote<'a> {
+    /// Reads the certificates, and logs in if there is a user.
+    pub fn open(url: &'a Url, access: &'a ClientAccess) -> Result<Remote<'a>, ClientError> {
+        let tls = url.is_secure().then(|| load_tls(access, b"h2"));
+        let mut remote = Remote {
+            url,
+            access,
+            settings: ChannelSettings {
+                tls: tls.transpose()?,
+                connect_time: access.connect_time,
+                response_bytes_max: CLIENT_ANSWER_BYTES_MAX as u64,
+                keep_alive: None,
+            },
+            token: None,
+        };
+        if let Some(login) = access.login.clone() {
+            let request = AuthenticateRequest {
+                name: login.user,
+                password: login.password,
+            };
+            remote.token = match remote.call::<AuthenticateResponse>(Method::Authenticate, &request)
+            {
+                Err(ClientError::Refused { message, .. })
+                    if message == Status::from(AuthError::NotEnabled).message =>
+                {
+                    None
+                }
+                response => Some(response?.token),
+            };
+        }
+        Ok(remote)
+    }
+
+    /// Makes a unary call.
+    pub fn call<R: Message + Default>(
+        &self,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<R, ClientError> {
+        let due = Clock::new().now() + self.access.call_time;
+        let mut channel = Channel::connect(self.url, &self.settings, due)?;
+        let token = self.token.as_deref().map(|token| ("token", token));
+        channel.begin(method.path(), token.as_slice())?;
+        channel.send(request, true)?;
+        match channel.finish(due) {
+            Err(ClientError::Refused { code, .. }) if code == Code::Unimplemented as u32 => {
+                Err(ClientError::Unknown)
+            }
+            response => form::decode(response?).map_err(|_| ClientError::Nonsense),
+        }
+    }
+}
+
+/// Fetches a page such as `/readyz`. Returns its status and its body.
+pub fn page(
+    url: &Url,
+    access: &ClientAccess,
+    path: &str,
+) -> Result<(StatusCode, String), ClientError> {
+    exchange(url, access, &format!("GET {path}"), "\r\n", PAGE_BYTES_MAX)
+}
+
+/// Sends a form, with the login as Basic credentials. Returns the status and the body of the response.
+pub fn form(
+    url: &Url,
+    access: &ClientAccess,
+    (verb, path, form): (&str, &str, &str),
+    size_bytes_max: usize,
+) -> Result<(StatusCode, String), ClientError> {
+    let credentials = access.login.as_ref().map_or_else(String::new, |login| {
+        let encoded = BASE64_STANDARD.encode(format!("{}:{}", login.user, login.password));
+        format!("Authorization: Basic {encoded}\r\n")
+    });
+    let rest = format!(
+        "{credentials}Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
+        form.len()
+    );
+    exchange(
+        url,
+        access,
+        &format!("{verb} {path}"),
+        &rest,
+        size_bytes_max,
+    )
+}
+
+/// Makes one HTTP request. `rest` follows its field `Host`.
+fn exchange(
+    url: &Url,
+    access: &ClientAccess,
+    verb_and_path: &str,
+    rest: &str,
+    size_bytes_max: usize,
+) -> Result<(StatusCode, String), ClientError> {
+    let due = Clock::new().now() + access.call_time;
+    let tls = url.is_secure().then(|| load_tls(access, b"http/1.1"));
+    let mut line = Line::connect(url, tls.transpose()?.as_ref(), access.connect_time, due)?;
+    // With version 1.0 the body has no chunks, and ends with the connection.
+    let mut request = format!(
+        "{verb_and_path} HTTP/1.0\r\nHost: {}\r\n{rest}",
+        authority(url)
+    )
+    .into_bytes();
+    let mut response = Vec::new();
+    while line.exchange(&mut request, &mut response, time_left(due)?)? {
+        if response.len() > size_bytes_max {
+            return Err(ClientError::Nonsense);
+        }
+    }
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response.split_once("\r\n\r\n").ok_or(ClientError::Closed)?;
+    let status = head
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok());
+    Ok((status.ok_or(ClientError::Nonsense)?, body.to_owned()))
+}
+
+/// Reads the certificates of a client that speaks `protocol`.
+pub fn load_tls(access: &ClientAccess, protocol: &[u8]) -> Result<Arc<ClientConfig>, ClientError> {
+    Ok(access.files.load(protocol).map_err(Box::new)?)
+}
+
+/// Returns the text of an error. If a key or certificate is not readable, adds its owner and the remedy.
+pub(crate) fn tls_error_text(error: &TlsError) -> String {
+    if let TlsError::File { path, .. } = error
+        && let Err(denied) = std::fs::File::open(path)
+        && denied.kind() == io::ErrorKind::PermissionDenied
+    {
+        return format!("{}: {}", path.display(), permission::explain(path, denied));
+    }
+    error.to_string()
+}
+
+/// Fields of a response.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ResponseFields {
+    /// HTTP status, with its name.
+    http_status: String,
+    is_ok: bool,
+    is_grpc: bool,
+    code: Option<Vec<u8>>,
+    message: Vec<u8>,
+}
+
+impl Fields for ResponseFields {
+    fn add(&mut self, name: &[u8], value: &[u8]) {
+        match name {
+            b":status" => {
+                self.is_ok = value == b"200";
+                self.http_status = match StatusCode::from_bytes(value) {
+                    Ok(status) => status.to_string(),
+                    Err(_) => shown(&String::from_utf8_lossy(value)),
+                };
+            }
+            b"content-type" => self.is_grpc = grpc::is_grpc(value),
+            b"grpc-status" => self.code = Some(value.to_vec()),
+            b"grpc-message" => self.message = value.to_vec(),
+            _ => {}
+        }
+    }
+}
+
+impl ResponseFields {
+    /// Returns the status that ends a call.
+    pub(crate) fn status(&self) -> Status {
+        let code = Code::ALL
+            .into_iter()
+            .find(|code| self.code.as_deref() == Some(code.header().as_bytes()));
+        Status::new(
+            code.unwrap_or(Code::Unknown),
+            status::message_text(&self.message),
+        )
+    }
+
+    /// Checks the begin of a response. It may be the end too, or no response of gRPC.
+    pub(crate) fn check_begin(&self, end: bool) -> Result<(), ClientError> {
+        if !self.is_grpc || !end && !self.is_ok {
+            return Err(ClientError::NotGrpc {
+                status: self.http_status.clone(),
+            });
+        }
+        if end { self.check_end() } else { Ok(()) }
+    }
+
+    /// Checks the status that ends a call. A missing or invalid one is an error.
+    fn check_end(&self) -> Result<(), ClientError> {
+        let code = self.code.as_deref().unwrap_or_default();
+        let code: u32 = std::str::from_utf8(code)
+            .ok()
+            .and_then(|code| code.parse().ok())
+            .ok_or(ClientError::Nonsense)?;
+        if code == Code::Ok as u32 {
+            return Ok(());
+        }
+        Err(ClientError::Refused {
+            code,
+            message: shown(&status::message_text(&self.message)),
+        })
+    }
+}
+
+/// Host and port as a request names them.
+fn authority(member: &Url) -> String {
+    let (host, port) = (member.host(), member.port());
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
+
+/// Makes a text of the peer fit for a terminal: of limited length, and without control characters.
+pub fn shown(text: &str) -> String {
+    let visible = |letter: char| match letter {
+        // What turns the direction of the text around it.
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            char::REPLACEMENT_CHARACTER
+        }
+        letter if letter.is_control() => char::REPLACEMENT_CHARACTER,
+        letter => letter,
+    };
+    text.chars()
+        .take(CLIENT_REASON_CHARS_MAX)
+        .map(visible)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::TcpListener;
+    use std::time::Duration;
+
+    use super::*;
+
+    /// No connection on loopback takes so long.
+    const PATIENCE: Duration = Duration::from_secs(3);
+
+    /// Goal: a member is named as HTTP wants it, however its URL is spelt.
+    #[test]
+    fn authorities() {
+        let check = |url: &str, expected: &str| {
+            let url = Url::parse(url).expect("a URL");
+            assert_eq!(authority(&url), expected);
+        };
+        check("http://member:2379", "member:2379");
+        check("HTTP://Member:2379", "Member:2379");
+        check("http://10.0.0.1:1", "10.0.0.1:1");
+        check("http://[::1]:2379", "[::1]:2379");
+    }
+
+    /// Goal: what is shown of a text has an end and moves no cursor.
+    #[test]
+    fn shown_texts() {
+        assert_eq!(shown("no \u{e9} is left"), "no \u{e9} is left");
+        assert_eq!(shown("\u{1b}[2J\n"), "\u{fffd}[2J\u{fffd}");
+        assert_eq!(shown("\u{202e}a\u{2069}"), "\u{fffd}a\u{fffd}");
+        let long = "\u{e9}".repeat(CLIENT_REASON_CHARS_MAX + 1);
+        assert_eq!(shown(&long).chars().count(), CLIENT_REASON_CHARS_MAX);
+    }
+
+    /// Goal: peers that are silent, or say nothing without end, are left.
+    #[test]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a peer on a thread of its own, which blocks, and whose port is any"
+    )]
+    fn endless_peers() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        let member = Url::parse(&format!("http://{address}")).expect("a URL");
+        let ask = |call_time| {
+            let access = ClientAccess {
+                call_time,
+                ..ClientAccess::default()
+            };
+            read_mode(&member, &access)
+        };
+        let talk = |noise: Vec<u8>| {
+            let listener = listener.try_clone().expect("another handle");
+            std::thread::spawn(move || {
+                let (mut peer, _) = listener.accept().expect("it connects");
+                let _ = peer.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]);
+                while !noise.is_empty() && peer.write_all(&noise).is_ok() {}
+                // Until the client leaves.
+                let _ = peer.read_to_end(&mut Vec::new());
+            })
+        };
+        let call = |noise| {
+            let talking = talk(noise);
+            let answer = ask(PATIENCE / 10);
+            talking.join().expect("its peer has gone");
+            answer
+        };
+        let answer = call(Vec::new());
+        assert!(matches!(answer, Err(ClientError::Late)), "{answer:?}");
+        let unknown_frames = [0, 0, 0, 0xfa, 0, 0, 0, 0, 0].repeat(8 << 10);
+        let answer = call(unknown_frames);
+        assert!(matches!(answer, Err(ClientError::Http2(_))), "{answer:?}");
+        let answer = ask(Duration::ZERO);
+        assert!(matches!(answer, Err(ClientError::Late)), "{answer:?}");
+    }
+}

@@ -1,0 +1,20 @@
+//! What operators see of the clients. Must never delay or fail a request.
+//!
+//! ```text
+//! counters, notes    what a core counts, and logs at a limited rate
+//! observer           requests with their responses       -> audit, busy
+//! metrics            the page /metrics
+//! console            the state that the console shows    -> sampler, latencies
+//! advice             findings and timeouts, from metrics
+//! ```
+
+pub mod advice;
+pub(crate) mod audit;
+pub(crate) mod busy;
+pub(crate) mod console;
+pub(crate) mod counters;
+mod latencies;
+pub(crate) mod metrics;
+pub(crate) mod notes;
+pub(crate) mod observer;
+pub(crate) mod sampler;

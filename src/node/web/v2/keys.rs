@@ -1,0 +1,367 @@
+//! `/v2/keys`: writes, listings that leave as fast as their client reads, and waits.
+
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use futures_lite::future::{or, yield_now};
+use futures_lite::{Stream, StreamExt, stream};
+use kontiki_engine::base::limits::{EDGE_CALL_BYTES, V2_PIECE_BYTES, V2_WAIT_PAUSE};
+use kontiki_engine::keyspace::v2::{
+    self as store, Action, Event, Found, Read, ReadKind, Verb, Write,
+};
+use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response, WriteRequest};
+use kontiki_etcd::api::v2::{self, Code, Failure, KeysCall, KeysRequest, Listing};
+
+use super::Call;
+use crate::budget::semaphore::Permit;
+use crate::budget::{Held, Share};
+use crate::calls::edge::Edge;
+use crate::web::gateway::{CONVERTING, Pieces, RequestBody, convert};
+use crate::web::http::Page;
+use crate::web::pages::{PageRequest, Reply};
+
+/// Kinds of requests, as `/v2/stats/store` names them.
+pub(super) const KINDS: [&str; 7] = [
+    "gets",
+    "sets",
+    "create",
+    "update",
+    "compareAndSwap",
+    "delete",
+    "compareAndDelete",
+];
+/// Requests of this member's clients by kind: those that have failed in the store, and those that have succeeded.
+pub(super) static COUNTS: [[AtomicU64; 2]; KINDS.len()] =
+    [const { [const { AtomicU64::new(0) }; 2] }; KINDS.len()];
+/// Open waits.
+pub(super) static WAITS: AtomicU64 = AtomicU64::new(0);
+
+impl Call {
+    pub(super) async fn keys(
+        mut self,
+        request: &PageRequest<'_>,
+        path: &[u8],
+        body: Option<RequestBody>,
+    ) -> Result<Reply, Failure> {
+        let (verb, is_head) = match request.verb {
+            "GET" => (None, false),
+            "HEAD" => (None, true),
+            "PUT" => (Some(Verb::Put), false),
+            "POST" => (Some(Verb::Post), false),
+            "DELETE" => (Some(Verb::Delete), false),
+            _ => return Ok(Page::not_allowed("HEAD,GET,PUT,POST,DELETE").into()),
+        };
+        // The memory of the body counts until the response is there.
+        let (form, _held) = body.map(RequestBody::into_parts).unzip();
+        let form = form.transpose();
+        let form = form.map_err(|status| Code::FormInvalid.because(&status.message))?;
+        let form = form
+            .filter(|_| v2::is_form(request.content_type))
+            .unwrap_or_default();
+        let (path, query) = (path.to_vec(), request.query.unwrap_or_default().to_owned());
+        let (wall, size_bytes_max) = (
+            self.edge.clock.wall(),
+            self.edge.config.request_size_bytes_max,
+        );
+        let parsed = convert(form.len(), move || {
+            let request = KeysRequest {
+                verb,
+                is_head,
+                path: &path,
+                query: query.as_bytes(),
+                form: &form,
+            };
+            Ok(v2::keys_request(&request, wall, size_bytes_max))
+        });
+        match parsed
+            .await
+            .map_err(|_| Failure::of_keys(Refusal::TooManyRequests))??
+        {
+            KeysCall::Write { write, omits_nodes } => self.write(write, omits_nodes).await,
+            KeysCall::Read { read, is_stream } => match read.kind {
+                ReadKind::BeginWait(_) => self.wait(read, is_stream).await,
+                _ => self.get(read, is_head).await,
+            },
+        }
+    }
+
+    async fn write(&mut self, write: Write, omits_nodes: bool) -> Result<Reply, Failure> {
+        let kind = match write.action() {
+            Action::Set => 1,
+            Action::Create => 2,
+            Action::Update => 3,
+            Action::CompareAndSwap => 4,
+            Action::Delete | Action::Expire => 5,
+            Action::CompareAndDelete => 6,
+        };
+        let (mut page, reply) = self
+            .ask_store(WriteRequest::V2(Box::new(write)).into())
+            .await?;
+        count(kind, &reply);
+        (page.status, page.body) = match &reply.outcome {
+            Ok(Found::Changed(event)) => (
+                v2::write_status(event),
+                v2::event_line(event, omits_nodes, self.edge.clock.wall()),
+            ),
+            Ok(_) => return Err(Failure::of_keys(Refusal::TimedOut)),
+            Err(error) => {
+                let Failure { status, body, .. } = Failure::of_store(error, reply.index);
+                page.more_fields.truncate(1);
+                (status, body)
+            }
+        };
+        whole(&self.edge, page, Share::Writes).ok_or_else(|| {
+            Code::Internal.because(
+                "kontiki: the write was evaluated, but its response exceeds the memory of clients: read the key",
+            )
+        })
+    }
+
+    async fn get(&mut self, read: Read, is_head: bool) -> Result<Reply, Failure> {
+        let mut permit = None;
+        loop {
+            let (mut page, reply) = self.read(&read).await?;
+            let node = match &reply.outcome {
+                Ok(Found::Node(node)) => Ok(node.clone()),
+                Ok(_) => Err(Failure::of_keys(Refusal::TimedOut)),
+                Err(error) => Err(Failure::of_store(error, reply.index)),
+            };
+            let node = node.inspect_err(|_| count(0, &reply))?;
+            let size_bytes = node.item.size_bytes() + node.content_bytes();
+            if is_head {
+                count(0, &reply);
+                return Ok(page.into());
+            }
+            if size_bytes > V2_PIECE_BYTES && permit.is_none() {
+                // Without the node, so that a request in the line keeps no version of the tree alive.
+                drop((node, reply));
+                permit = Some(self.await_listing(size_bytes).await?);
+                continue;
+            }
+            count(0, &reply);
+            let mut listing = Listing::new(node, read.is_recursive, self.edge.clock.wall());
+            page.body = listing.next().unwrap_or_default();
+            let busy = || Failure::of_keys(Refusal::TooManyRequests);
+            if listing.is_done() {
+                return whole(&self.edge, page, Share::Listings).ok_or_else(busy);
+            }
+            let sending = Sending {
+                rest: Some(listing),
+                held: self.edge.budget.hold(Share::Listings),
+                _permit: permit,
+            };
+            let first = std::mem::take(&mut page.body);
+            sending.held.set(first.len());
+            let rest = stream::unfold(sending, async |mut sending| {
+                Some((sending.next().await?, sending))
+            });
+            return Ok(streamed(
+                page,
+                stream::once(first.into()).chain(rest),
+                None,
+                false,
+            ));
+        }
+    }
+
+    async fn await_listing(&self, size_bytes: u64) -> Result<Permit, Failure> {
+        let room = &self.edge.turns.listings;
+        let late = async {
+            self.edge
+                .clock
+                .sleep(self.edge.config.request_timeout)
+                .await;
+            Err(Failure::of_keys(Refusal::TooManyRequests))
+        };
+        let units = (room.total() / 4).min(size_bytes as usize);
+        or(async { Ok(room.take(units).await) }, late).await
+    }
+
+    /// Sends the headers at once, and then one event or all of them.
+    async fn wait(mut self, read: Read, is_stream: bool) -> Result<Reply, Failure> {
+        let (page, reply) = self.read(&read).await?;
+        let from = match reply.outcome {
+            // These events are read again when there is memory for them.
+            Ok(Found::Events { events, next }) => events.first().map_or(next, Event::index),
+            Ok(_) => return Err(Failure::of_keys(Refusal::TimedOut)),
+            Err(error) => return Err(Failure::of_store(&error, reply.index)),
+        };
+        let held = self.edge.budget.hold(Share::Watches);
+        let own_bytes = EDGE_CALL_BYTES as usize + 2 * read.path.len();
+        if !self.edge.try_hold(&held, own_bytes) {
+            return Err(Failure::of_keys(Refusal::TooManyRequests));
+        }
+        WAITS.fetch_add(1, Ordering::Relaxed);
+        self.edge.router.count_parked(true);
+        let wait = Wait {
+            call: self,
+            read: Read {
+                kind: ReadKind::Wait(from),
+                ..read
+            },
+            is_stream,
+            held,
+            own_bytes,
+        };
+        let lines = stream::unfold(wait, async |mut wait| Some((wait.next().await?, wait)));
+        let count = if is_stream { usize::MAX } else { 1 };
+        Ok(streamed(page, lines.take(count), None, true))
+    }
+
+    async fn read(&mut self, read: &Read) -> Result<(Page, store::Reply), Failure> {
+        self.ask_store(ReadRequest::V2(Box::new(read.clone())).into())
+            .await
+    }
+
+    /// Returns the response of the store, and a page with its fields. `X-Etcd-Index` is the first.
+    async fn ask_store(&mut self, request: Request) -> Result<(Page, store::Reply), Failure> {
+        let (header, Response::V2(reply)) = self.ask(request).await.map_err(Failure::of_keys)?
+        else {
+            return Err(Failure::of_keys(Refusal::TimedOut));
+        };
+        let mut page = Page::json(200, String::new());
+        page.more_fields = vec![
+            ("x-etcd-index", reply.index.to_string()),
+            ("x-raft-index", reply.log_index.to_string()),
+            ("x-raft-term", header.term.0.to_string()),
+        ];
+        Ok((page, *reply))
+    }
+}
+
+/// Body of a listing, after its headers were sent.
+struct Sending {
+    rest: Option<Listing>,
+    /// Memory of the last piece.
+    held: Held,
+    _permit: Option<Permit>,
+}
+
+impl Sending {
+    async fn next(&mut self) -> Option<Bytes> {
+        // Other connections get their turns between the pieces.
+        yield_now().await;
+        let piece = self.rest.as_mut()?.next()?;
+        self.held.set(piece.len());
+        Some(piece.into())
+    }
+}
+
+impl Drop for Sending {
+    /// The listing may hold the last copy of a removed directory.
+    fn drop(&mut self) {
+        CONVERTING.free(self.rest.take());
+    }
+}
+
+/// Body of a wait, after its headers were sent.
+struct Wait {
+    call: Call,
+    read: Read,
+    is_stream: bool,
+    held: Held,
+    /// Memory without events.
+    own_bytes: usize,
+}
+
+impl Wait {
+    /// Returns the next lines. `None` ends the response: the client asks again, and learns the reason then.
+    async fn next(&mut self) -> Option<Bytes> {
+        self.held.set(self.own_bytes);
+        while !self.call.edge.is_stopping() {
+            let request = ReadRequest::V2(Box::new(self.read.clone()));
+            match self.call.ask(request.into()).await {
+                Ok((_, Response::V2(reply))) => {
+                    let Ok(Found::Events { mut events, next }) = reply.outcome else {
+                        return None;
+                    };
+                    events.truncate(if self.is_stream { usize::MAX } else { 1 });
+                    if events.is_empty() {
+                        self.read.kind = ReadKind::Wait(next);
+                        continue;
+                    }
+                    if let Some(lines) = self.encode(events).await {
+                        self.read.kind = ReadKind::Wait(next);
+                        return Some(lines.into());
+                    }
+                }
+                Err(Refusal::TooManyRequests | Refusal::TimedOut) => {}
+                _ => return None,
+            }
+            self.call.edge.clock.sleep(V2_WAIT_PAUSE).await;
+        }
+        None
+    }
+
+    /// Returns `None` while there is no memory or no thread for these events.
+    async fn encode(&mut self, events: Vec<Event>) -> Option<String> {
+        let size_bytes = events.iter().map(Event::size_bytes).sum::<u64>() as usize;
+        if !self
+            .call
+            .edge
+            .try_hold(&self.held, self.own_bytes + size_bytes)
+        {
+            return None;
+        }
+        let wall = self.call.edge.clock.wall();
+        let lines = move || {
+            Ok(events
+                .iter()
+                .map(|event| v2::event_line(event, false, wall))
+                .collect())
+        };
+        let lines: Option<String> = convert(size_bytes, lines).await.ok();
+        self.held
+            .set(self.own_bytes + lines.as_ref().map_or(0, String::len));
+        lines
+    }
+}
+
+impl Drop for Wait {
+    fn drop(&mut self) {
+        self.call.edge.router.count_parked(false);
+        WAITS.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+fn count(kind: usize, reply: &store::Reply) {
+    COUNTS[kind][usize::from(reply.outcome.is_ok())].fetch_add(1, Ordering::Relaxed);
+}
+
+/// Returns a page whose memory counts until its client has read it. `None` if there is no room.
+fn whole(edge: &Rc<Edge>, mut page: Page, share: Share) -> Option<Reply> {
+    let size_bytes = page.body.len();
+    if size_bytes as u64 <= EDGE_CALL_BYTES {
+        return Some(page.into());
+    }
+    let held = edge.budget.hold(share);
+    if !edge.try_hold(&held, size_bytes) {
+        return None;
+    }
+    let mut rest = Bytes::from(std::mem::take(&mut page.body));
+    let pieces = std::iter::from_fn(move || {
+        let _held = &held;
+        (!rest.is_empty()).then(|| rest.split_to(rest.len().min(V2_PIECE_BYTES as usize)))
+    });
+    Some(streamed(
+        page,
+        stream::iter(pieces),
+        Some(size_bytes as u64),
+        false,
+    ))
+}
+
+fn streamed(
+    page: Page,
+    pieces: impl Stream<Item = Bytes> + 'static,
+    size_bytes: Option<u64>,
+    may_last: bool,
+) -> Reply {
+    let pieces = Some(Pieces {
+        stream: Box::pin(pieces),
+        size_bytes,
+        may_last,
+    });
+    Reply { page, pieces }
+}
