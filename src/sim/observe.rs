@@ -70,6 +70,9 @@ impl Cluster {
         seen.leads = leads;
         let committed = keyspace.committed_index();
         let applied = keyspace.applied_index();
+        if raft.commit() > applied {
+            self.history.applying = self.history.applying.max(keyspace.head_revision() + 1);
+        }
         let mut truncated = None;
         let kept = keyspace.digest(seen.applied).map(|digest| digest.0);
         if seen.applied > Index(0) && (applied < seen.applied || kept != Some(seen.applied_digest))

@@ -95,6 +95,7 @@ enum Active {
     None,
     Range(Box<Scan>),
     DeleteRange(Box<Deletion>),
+    EndLease(LeaseId),
 }
 
 #[derive(Debug)]
@@ -194,6 +195,18 @@ impl ApplyJob {
                 return None;
             }
         }
+    }
+
+    /// Returns the revision that this apply makes, once it has changed a key.
+    #[must_use]
+    pub fn new_revision(&self) -> Option<i64> {
+        (self.sub > 0).then(|| self.revision())
+    }
+
+    /// Returns whether this apply is deleting the keys of a lease, which ends with the last one.
+    #[must_use]
+    pub fn ends(&self, lease: LeaseId) -> bool {
+        matches!(self.active, Active::EndLease(id) if id == lease)
     }
 
     /// Does the next step, or as much of it as the slice allows; whether it is complete.
@@ -359,6 +372,7 @@ impl ApplyJob {
                 let id = LeaseId(id.to_native());
                 while let Some(key) = keyspace.leases.first_key(id).cloned() {
                     if !steps.take_many(DELETE_STEPS + keyspace.reclaim.charge()) {
+                        self.active = Active::EndLease(id);
                         return false;
                     }
                     self.delete_leased(keyspace, &key, id);

@@ -69,6 +69,10 @@ impl KeyIndex {
         self.branches.count_in(span)
     }
 
+    pub(super) fn live_count(&self) -> usize {
+        self.branches.count().live
+    }
+
     /// Visits the keys of `span` in either direction, until `visit` breaks with the bound that its key has in the rest.
     /// Then takes the visited part from `span`, and returns true.
     pub(super) fn walk(

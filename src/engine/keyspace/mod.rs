@@ -70,6 +70,10 @@ use crate::base::{Index, LeaseId};
 pub const KEY_OVERHEAD_BYTES: u64 = 48;
 /// Memory of a version beside its value: its header, its place in the history, rounding.
 pub const VERSION_OVERHEAD_BYTES: u64 = 56;
+/// Memory of a tombstone above a key's only version, with the list that keeps that version.
+const TOMBSTONE_BYTES: u64 = 96;
+/// Further memory of a version whose sub revision does not fit into its header.
+const WIDE_STAMP_BYTES: u64 = 48;
 
 /// The keyspace right after an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -236,6 +240,13 @@ impl Keyspace {
     #[must_use]
     pub fn tally(&self) -> Tally {
         self.tally
+    }
+
+    /// Returns the memory that a deletion of all keys would add until the next compaction.
+    #[must_use]
+    pub fn deletion_bytes(&self) -> u64 {
+        let live = self.keys.live_count() as u64;
+        live * TOMBSTONE_BYTES + live.saturating_sub(1 << record::SUB_BITS) * WIDE_STAMP_BYTES
     }
 
     /// Returns the number of live keys at the head.

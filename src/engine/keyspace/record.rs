@@ -98,7 +98,7 @@ const SHAPE_LEASED: u64 = 1;
 const SHAPE_WIDE: u64 = 2;
 
 const SHAPE_BITS: u32 = 2;
-const SUB_BITS: u32 = 22;
+pub(super) const SUB_BITS: u32 = 22;
 const MAIN_BITS: u32 = u64::BITS - SUB_BITS - SHAPE_BITS;
 
 const LEASED_PREFIX_BYTES: usize = 8;

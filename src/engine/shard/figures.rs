@@ -86,7 +86,10 @@ impl Shard {
             delays: self.delays.figures(&self.raft),
             timeouts: self.timeout_status(),
             retransmission_ms: self.settings.retransmission_ms,
-            memory_used_bytes: self.storage.memory.used_bytes(keyspace),
+            memory_used_bytes: self
+                .storage
+                .memory
+                .used_bytes(keyspace, self.settings.memory_budget_bytes),
             memory_budget_bytes: self.settings.memory_budget_bytes,
             members: cluster
                 .members_at_head()

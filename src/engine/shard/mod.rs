@@ -59,8 +59,8 @@ use self::storage::Storage;
 pub use self::storage::checkpoints;
 use self::storage::checkpoints::CheckpointLimits;
 use crate::base::limits::{
-    RECLAIM_UNPAID_CHANGES_MAX, SLICE_AWAITED_CHECKPOINT_STEPS, SLICE_CHECKPOINT_STEPS,
-    SLICE_READS_STEPS, SLICE_RECLAIM_STEPS,
+    RECLAIM_UNPAID_CHANGES_MAX, SHARD_QUEUE_REQUESTS_MAX, SLICE_AWAITED_CHECKPOINT_STEPS,
+    SLICE_CHECKPOINT_STEPS, SLICE_READS_STEPS, SLICE_RECLAIM_STEPS,
 };
 use crate::base::planted::{Defect, Planted};
 use crate::base::{Feature, FeatureLevel, Incarnation, Index, Instant, ShardId, Term};
@@ -358,6 +358,7 @@ impl Shard {
                 self.watch_sync(now);
                 self.watch_disk_space(now);
                 self.tick_membership();
+                self.take_early_writes();
                 self.adapt_timeouts(now);
                 self.tick_priority(now);
                 self.end_reads_without_quorum();
@@ -428,6 +429,13 @@ impl Shard {
             Request::Read(request) => self.take_read(origin, deadline, caller, request),
             Request::Write(mut request) => {
                 if let Err(refusal) = self.prepare(&origin, &mut request) {
+                    if self.awaits_first_level()
+                        && matches!(origin, Origin::Client(_))
+                        && self.requests.early_writes.len() < SHARD_QUEUE_REQUESTS_MAX
+                    {
+                        let key = self.requests.add(origin, deadline, Awaits::Evaluation);
+                        return self.requests.early_writes.push((key, caller, request));
+                    }
                     return self.refuse(origin, refusal);
                 }
                 if !self.requests.writes.has_room(&origin, &request) {
@@ -637,6 +645,14 @@ impl Shard {
         };
         self.requests
             .release(committed, reclaimed, raft.term(), has);
+        while let Some(waiter) = self.requests.waiters.pop_renewal(self.raft.commit()) {
+            if let Some(request) = self.requests.pending.remove(waiter.key) {
+                let mut response = waiter.into_outgoing(&request, self.raft.term());
+                // Nor does a follower wait for its own apply.
+                response.index = Index(0);
+                self.requests.outgoing.push(response);
+            }
+        }
         // A checkpoint that came in this turn may hold the index that some of these wait for.
         self.release_forwards();
     }

@@ -48,6 +48,8 @@ pub struct History {
     operations: Vec<Operation>,
     /// Newest revision in any response.
     seen: i64,
+    /// Revision of a committed entry that a member is still applying. Only a renewal may show it.
+    pub applying: i64,
     /// Highest acknowledged compaction.
     floor_acknowledged: i64,
     /// Highest requested compaction.
@@ -266,7 +268,8 @@ impl History {
             .request
             .as_ref()
             .expect("kept until it is answered");
-        if revision > committed {
+        let is_renewal = matches!(response, Response::Lease(LeaseResponse::KeptAlive(_)));
+        if revision > committed && !(is_renewal && revision == self.applying) {
             return Err(broken(
                 Promise::NothingUncommitted,
                 format_args!(
@@ -280,9 +283,7 @@ impl History {
             self.floor_acknowledged = self.floor_acknowledged.max(*revision);
             return Ok(());
         }
-        if matches!(response, Response::Lease(LeaseResponse::KeptAlive(_)))
-            && revision < operation.seen
-        {
+        if is_renewal && revision < operation.seen {
             return Err(broken(
                 Promise::LeaseTime,
                 format_args!(

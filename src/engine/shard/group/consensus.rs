@@ -49,6 +49,7 @@ impl Shard {
                         self.step_down();
                     }
                     Output::ReadReady { round, index } => {
+                        self.requests.waiters.ended = self.requests.waiters.ended.max(round);
                         let term = self.raft.term();
                         self.requests
                             .reads

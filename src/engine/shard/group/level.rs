@@ -30,6 +30,31 @@ impl Shard {
         self.state.cluster.feature_level_at_head() >= feature.level()
     }
 
+    /// Returns whether this member has yet to learn the level of a new cluster, and knows of no older build.
+    pub(crate) fn awaits_first_level(&self) -> bool {
+        let mut levels = self
+            .group
+            .announced
+            .0
+            .values()
+            .chain([&self.settings.level]);
+        self.state.cluster.feature_level_at_head() == FeatureLevel::default()
+            && self.state.keyspace.head_revision() == 1
+            && levels.all(|level| *level >= FeatureLevel::NEWEST)
+    }
+
+    /// Takes the writes that have waited for the first level, once it is known.
+    pub(crate) fn take_early_writes(&mut self) {
+        if self.awaits_first_level() && !self.stopping {
+            return;
+        }
+        for (key, caller, write) in std::mem::take(&mut self.requests.early_writes) {
+            if let Some(pending) = self.requests.pending.remove(key) {
+                self.take(pending.origin, pending.deadline, caller, write.into());
+            }
+        }
+    }
+
     /// Notes what a member's connection announces. Connections of other directories than the member's do not count.
     pub(crate) fn note_level(
         &mut self,

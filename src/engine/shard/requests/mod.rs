@@ -34,7 +34,7 @@ use self::v2::V2Requests;
 use self::waiters::{Teller, Waiter, Waiters};
 use self::writes::{QueuedWrite, Writes};
 use super::activity::{Kind, Work};
-use super::event::Caller;
+use super::event::{Caller, WriteRequest};
 use super::state::evaluate::WriteJob;
 use crate::base::{Index, Instant, MemberId, Term};
 
@@ -43,6 +43,8 @@ pub(crate) struct Requests {
     pub(crate) pending: Pending,
     /// Requests whose token is not known yet.
     pub(crate) unidentified: VecDeque<Unidentified>,
+    /// Writes that need a feature level, before a new cluster has one.
+    pub(crate) early_writes: Vec<(RequestKey, Caller, WriteRequest)>,
     pub(crate) checks: Checks,
     /// Writes that wait for evaluation, here or at the leader.
     pub(crate) writes: Writes,
@@ -73,6 +75,7 @@ impl Requests {
         Requests {
             pending: Pending::default(),
             unidentified: VecDeque::new(),
+            early_writes: Vec::new(),
             checks: Checks::default(),
             writes: Writes::default(),
             announcement: Announcement::default(),
@@ -124,6 +127,7 @@ impl Requests {
             self.writes.retain(|write| is_pending(write.key));
             self.members.retain(is_pending);
             self.unidentified.retain(|waiting| is_pending(waiting.key));
+            self.early_writes.retain(|(key, ..)| is_pending(*key));
             self.reads.retain(is_pending);
             self.waiters.retain(is_pending);
             self.physical.retain(|(_, waiter)| is_pending(waiter.key));

@@ -3,8 +3,10 @@
 //! The response to a write with an entry waits until that entry is committed. A response without an entry is a read at
 //! the head of its evaluation. It waits until that head is committed, so that nothing it saw can vanish, and until a round
 //! that began after the evaluation has confirmed that this member still led, so that no other leader had committed
-//! something unseen. Indexes and rounds only grow along the two queues, so both are released from the front. Waiters
+//! something unseen. Indexes and rounds only grow along the queues, so they are released from the front. Waiters
 //! outlive leadership: another leader may still commit an entry that stays in the log.
+//!
+//! A successful renewal shows no key. It needs the same commit and round, but waits for no apply, which may take seconds.
 
 use std::collections::VecDeque;
 
@@ -13,7 +15,7 @@ use super::pending::{PendingRequest, RequestKey};
 use super::size::answer_bytes;
 use crate::base::{Index, MemberId, Term};
 use crate::raft::Round;
-use crate::shard::event::{Header, Refusal, Response};
+use crate::shard::event::{Header, LeaseResponse, Refusal, Response};
 
 /// Response and the commit that it waits for.
 #[derive(Debug)]
@@ -46,11 +48,14 @@ pub(crate) struct Waiters {
     /// Responses whose request has an entry.
     logged: VecDeque<Waiter>,
     unlogged: VecDeque<(Round, Waiter)>,
+    renewals: VecDeque<(Round, Waiter)>,
+    /// Newest round that a majority has confirmed, whether or not its index is applied.
+    pub(crate) ended: Round,
     /// Responses whose entry was cut. They do not count towards the limits, so that a later term can begin.
     cut: Vec<Waiter>,
     /// Commit index with which all of those were compared.
     cut_compared: Option<Index>,
-    /// Size of the responses in both queues.
+    /// Size of the responses in the queues.
     size_bytes: u64,
 }
 
@@ -71,6 +76,21 @@ impl Waiters {
     pub(crate) fn push_unlogged(&mut self, round: Round, waiter: Waiter) {
         self.size_bytes += answer_bytes(&waiter.result);
         self.unlogged.push_back((round, waiter));
+    }
+
+    pub(crate) fn push_renewal(&mut self, round: Round, waiter: Waiter) {
+        self.size_bytes += answer_bytes(&waiter.result);
+        self.renewals.push_back((round, waiter));
+    }
+
+    /// Takes out the next renewal whose round has ended, and whose index is at or below the log's commit index.
+    pub(crate) fn pop_renewal(&mut self, commit: Index) -> Option<Waiter> {
+        let ended = self.ended;
+        let (_, waiter) = self
+            .renewals
+            .pop_front_if(|(round, waiter)| *round <= ended && waiter.index <= commit)?;
+        self.size_bytes -= answer_bytes(&waiter.result);
+        Some(waiter)
     }
 
     /// Hands out every response whose index is at or below `committed` and whose round is at or below `confirmed`,
@@ -128,7 +148,7 @@ impl Waiters {
 
     /// Removes the responses that only this member's leadership could confirm, and returns their names.
     pub(crate) fn step_down(&mut self) -> Vec<RequestKey> {
-        let unlogged = self.unlogged.drain(..);
+        let unlogged = self.unlogged.drain(..).chain(self.renewals.drain(..));
         let keys = unlogged.map(|(_, waiter)| waiter.key).collect();
         self.measure();
         keys
@@ -138,11 +158,16 @@ impl Waiters {
         self.logged.retain(|waiter| keep(waiter.key));
         self.cut.retain(|waiter| keep(waiter.key));
         self.unlogged.retain(|(_, waiter)| keep(waiter.key));
+        self.renewals.retain(|(_, waiter)| keep(waiter.key));
         self.measure();
     }
 
     fn measure(&mut self) {
-        let unlogged = self.unlogged.iter().map(|(_, waiter)| waiter);
+        let unlogged = self
+            .unlogged
+            .iter()
+            .chain(&self.renewals)
+            .map(|(_, waiter)| waiter);
         let waiters = self.logged.iter().chain(unlogged);
         self.size_bytes = waiters.map(|waiter| answer_bytes(&waiter.result)).sum();
     }
@@ -152,8 +177,13 @@ impl Waiters {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.logged.len() + self.unlogged.len()
+        self.logged.len() + self.unlogged.len() + self.renewals.len()
     }
+}
+
+/// Returns whether a response says that all its leases were renewed.
+pub(crate) fn keeps_all_alive(result: &Result<Response, Refusal>) -> bool {
+    matches!(result, Ok(Response::Lease(LeaseResponse::KeptAlive(leases))) if leases.iter().all(|(_, ttl)| *ttl > 0))
 }
 
 impl Waiter {

@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, VecDeque};
 use super::origin::Origin;
 use super::pending::RequestKey;
 use super::size::request_cost_bytes;
+use crate::base::LeaseId;
 use crate::base::limits::{
     SHARD_MEMBERS_WRITES_BYTES_MAX, SHARD_OVERTAKEN_WRITES_MIN, SHARD_QUEUE_REQUESTS_MAX,
     URGENT_REQUESTS_MAX,
 };
 use crate::keyspace::Keyspace;
 use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
-use crate::shard::event::{Caller, WriteRequest};
+use crate::shard::event::{Caller, LeaseRequest, WriteRequest};
 use crate::shard::state::entry::ForwardId;
 
 /// Write and the name of its pending request.
@@ -136,6 +137,31 @@ impl Writes {
         };
         self.members_bytes -= write.member_bytes;
         Some(write)
+    }
+
+    /// Takes out the first renewal that `wanted` accepts. A renewal is never far back in a queue of other writes.
+    pub(crate) fn take_renewal(
+        &mut self,
+        wanted: impl Fn(&[LeaseId]) -> bool,
+    ) -> Option<QueuedWrite> {
+        let is_wanted = |write: &QueuedWrite| matches!(&write.request, WriteRequest::Lease(LeaseRequest::KeepAlive(ids)) if wanted(ids));
+        let write = [&mut self.overtaking, &mut self.waiting]
+            .into_iter()
+            .find_map(|queue| {
+                let place = queue
+                    .iter()
+                    .take(SHARD_OVERTAKEN_WRITES_MIN)
+                    .position(is_wanted)?;
+                queue.remove(place)
+            })?;
+        self.members_bytes -= write.member_bytes;
+        Some(write)
+    }
+
+    /// Puts a renewal of [`Self::take_renewal`] back.
+    pub(crate) fn return_renewal(&mut self, write: QueuedWrite) {
+        self.members_bytes += write.member_bytes;
+        self.overtaking.push_front(write);
     }
 
     /// Removes the writes that other members forwarded, and returns their names.

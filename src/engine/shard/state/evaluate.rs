@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A plan, an apply or a read that does not finish in its slice becomes the shard's [`WriteJob`]; the next
-//! write begins when it is done, so the order of the log is the order of evaluation.
+//! write begins when it is done, so the order of the log is the order of evaluation. Only renewals do not wait for it.
 
 use bytes::Bytes;
 
@@ -34,7 +34,7 @@ use crate::shard::event::{
 };
 use crate::shard::requests::needs;
 use crate::shard::requests::pending::RequestKey;
-use crate::shard::requests::waiters::{Teller, Waiter};
+use crate::shard::requests::waiters::{Teller, Waiter, keeps_all_alive};
 use crate::shard::requests::writes::QueuedWrite;
 
 /// What etcd counts a new lease at.
@@ -48,6 +48,16 @@ const WRITE_STEPS: usize = 2;
 pub(crate) struct WriteJob {
     recipient: Recipient,
     stage: Stage,
+}
+
+impl WriteJob {
+    /// Returns its apply, once its entry is in the log.
+    pub(super) fn apply(&self) -> Option<&ApplyJob> {
+        match &self.stage {
+            Stage::Apply { apply, .. } => Some(apply),
+            Stage::Plan(_) | Stage::Read(_) => None,
+        }
+    }
 }
 
 /// Request that a response is for.
@@ -134,6 +144,9 @@ impl Shard {
 
     /// Applies what the log holds, and evaluates writes in order behind it, for what `steps` allow.
     pub(in crate::shard) fn evaluate_writes(&mut self, steps: &mut Steps) {
+        if self.requests.job.is_some() {
+            self.renew_beside_job(steps);
+        }
         if let Some(job) = self.requests.job.take() {
             // What was appended since it began stands before the entry that it may make.
             let applies = matches!(job.stage, Stage::Apply { .. });
@@ -478,7 +491,10 @@ impl Shard {
         recipient: Recipient,
         result: Result<Response, Refusal>,
     ) {
-        let revision = self.state.keyspace.head_revision();
+        // A renewal beside an apply is ordered after that entry.
+        let applying = self.requests.job.as_ref().and_then(WriteJob::apply);
+        let revision = applying.and_then(ApplyJob::new_revision);
+        let revision = revision.unwrap_or_else(|| self.state.keyspace.head_revision());
         let is_renewal = matches!(result, Ok(Response::Lease(LeaseResponse::KeptAlive(_))));
         let waiter = waiter(recipient, self.raft.last_index(), revision, result);
         if self
@@ -494,7 +510,11 @@ impl Shard {
             return self.requests.waiters.push(waiter);
         }
         let round = self.raft.read();
-        self.requests.waiters.push_unlogged(round, waiter);
+        // An ended lease must not hold up the others of its stream for a long write.
+        match keeps_all_alive(&waiter.result) || is_renewal && self.requests.job.is_some() {
+            true => self.requests.waiters.push_renewal(round, waiter),
+            false => self.requests.waiters.push_unlogged(round, waiter),
+        }
     }
 
     pub(in crate::shard) fn wait(

@@ -13,9 +13,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::evaluate::Recipient;
+use super::evaluate::{Recipient, WriteJob};
 use crate::base::limits::{
     LEASE_GAP_MAX, LEASE_RETRY_MS, LEASE_SLOT_MS, LEASES_DUE_MAX, LEASES_ENDED_EARLY_MAX,
+    SHARD_UNCOMMITTED_ENTRIES_MAX,
 };
 use crate::base::planted::{Defect, Planted};
 use crate::base::{Feature, Instant, LeaseId, Term};
@@ -28,6 +29,7 @@ use crate::shard::Shard;
 use crate::shard::event::{
     LeaseRequest, LeaseResponse, PeerMessage, Refusal, Response, WriteRequest,
 };
+use crate::shard::requests::pending::Awaits;
 
 /// Steps to look up a lease and to set its timer.
 const LEASE_STEPS: usize = 2;
@@ -52,6 +54,8 @@ pub(crate) struct LeaseTimers {
     term: Option<(Term, u64)>,
     /// Time at which it last lost a leader.
     lost_ms: u64,
+    /// Time at which the queue last had no renewal to evaluate beside a long write.
+    searched_ms: u64,
 }
 
 /// Time that passes while the process runs.
@@ -481,6 +485,42 @@ impl Shard {
         Ok(())
     }
 
+    /// Evaluates renewals with half of a slice while a long write is under way. Those that need an entry wait for its end.
+    pub(in crate::shard) fn renew_beside_job(&mut self, steps: &mut Steps) {
+        let now_ms = self.leases.clock.now_ms();
+        let apply = self.requests.job.as_ref().and_then(WriteJob::apply);
+        if self.leases.searched_ms == now_ms
+            || apply.is_some_and(|apply| apply.new_revision().is_none())
+            || self.raft.next_position().is_none()
+            || self.state.applier.has_work()
+        {
+            return;
+        }
+        let mut half = steps.half();
+        while !half.spent() && self.requests.waiters.len() < SHARD_UNCOMMITTED_ENTRIES_MAX {
+            let may_pass = |id: &LeaseId| {
+                let lease = self.state.keyspace.lease(*id);
+                lease.is_none_or(|lease| lease.remaining_seconds == 0)
+            };
+            let Some(write) = self
+                .requests
+                .writes
+                .take_renewal(|ids| ids.iter().all(may_pass))
+            else {
+                self.leases.searched_ms = now_ms;
+                break;
+            };
+            if !self.prepare_check(self.auth_at_head(), &write.caller, &mut half) {
+                self.requests.writes.return_renewal(write);
+                break;
+            }
+            half.take_many(LEASE_STEPS);
+            self.requests.pending.set_awaits(write.key, Awaits::Outcome);
+            self.start_write(write, &mut half);
+        }
+        steps.put_back(half);
+    }
+
     /// Begins the time of a lease that was granted just now.
     pub(in crate::shard) fn begin_lease(&mut self, id: LeaseId) {
         self.leases.granted(&mut self.state.keyspace, id);
@@ -508,7 +548,11 @@ impl Shard {
                 steps.take_many(ids.len() * LEASE_STEPS);
                 let ids = ids.into_iter();
                 let planted = self.settings.planted;
+                let apply = self.requests.job.as_ref().and_then(WriteJob::apply);
                 let mut renew = |id: LeaseId| {
+                    if apply.is_some_and(|apply| apply.ends(id)) {
+                        return 0;
+                    }
                     if planted.has(Defect::LeaseNotRenewed) {
                         return keyspace.lease(id).map_or(0, |lease| lease.ttl_seconds);
                     }

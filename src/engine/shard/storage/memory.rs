@@ -20,6 +20,9 @@ const REPORT_INTERVAL: Duration = Duration::from_mins(1);
 /// Shortest time for which the alarm shows a rejected write, so that a probe sees it.
 const ALARM_TIME: Duration = Duration::from_secs(10);
 
+/// Divisor for the part of the budget by which a deletion may exceed it. The default budget leaves twice that free.
+const DELETION_HEADROOM_DIVISOR: u64 = 6;
+
 /// Memory of the process, and the writes that were rejected for it.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
@@ -36,9 +39,13 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Returns the memory that counts towards the budget. It follows the keyspace between two measurements.
-    pub(in crate::shard) fn used_bytes(&self, keyspace: &Keyspace) -> u64 {
-        (self.measured_bytes + keyspace.size_bytes()).saturating_sub(self.keyspace_bytes)
+    /// Returns the memory that counts towards `budget`. It follows the keyspace between two measurements, and includes room
+    /// for deleting all keys: that is the way out of a full member.
+    pub(in crate::shard) fn used_bytes(&self, keyspace: &Keyspace, budget: u64) -> u64 {
+        let reserved = keyspace
+            .deletion_bytes()
+            .saturating_sub(budget / DELETION_HEADROOM_DIVISOR);
+        (self.measured_bytes + keyspace.size_bytes()).saturating_sub(self.keyspace_bytes) + reserved
     }
 
     /// Returns whether writes are rejected for the budget, although no alarm is in the log.
@@ -55,7 +62,7 @@ impl Shard {
             (memory.measured_bytes, memory.keyspace_bytes) = (used_bytes, keyspace.size_bytes());
         }
         let (used, budget) = (
-            memory.used_bytes(keyspace),
+            memory.used_bytes(keyspace, self.settings.memory_budget_bytes),
             self.settings.memory_budget_bytes,
         );
         let has_room = used < budget - budget / RECLAIM_HEADROOM_DIVISOR;
@@ -77,7 +84,9 @@ impl Shard {
         };
         let (size, used) = (
             keyspace.size_bytes(),
-            self.storage.memory.used_bytes(keyspace),
+            self.storage
+                .memory
+                .used_bytes(keyspace, self.settings.memory_budget_bytes),
         );
         let budget = self.settings.memory_budget_bytes;
         let is_above_quota = self
@@ -122,7 +131,8 @@ impl Shard {
         }
         let size = keyspace.size_bytes();
         let is_full = self.settings.quota_bytes.is_some_and(|quota| size >= quota)
-            || size.max(memory.used_bytes(keyspace)) >= self.settings.memory_budget_bytes;
+            || size.max(memory.used_bytes(keyspace, self.settings.memory_budget_bytes))
+                >= self.settings.memory_budget_bytes;
         if is_full && keyspace.end_compacted_cursors() && is_due(&mut memory.ended_at, now) {
             self.notices.push(Notice::CursorsEnded);
         }

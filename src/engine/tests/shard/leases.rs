@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::{FeatureLevel, LeaseId, MemberId};
-use kontiki_engine::keyspace::request::{KeyspaceError, PutRequest};
+use kontiki_engine::keyspace::request::{DeleteRangeRequest, KeyspaceError, PutRequest};
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{
     LeaseRequest, LeaseResponse, LocalRequest, ReadRequest, Refusal, Request, Response,
     WriteRequest,
 };
 
-use crate::driver::{Disk, Driver, put, settings};
+use crate::driver::{Disk, Driver, everything, put, settings};
 use crate::group::{Group, settings_of};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -334,4 +334,75 @@ fn outage_extends_the_remaining_time() {
     group.cut_off.clear();
     group.run(8 * SECOND);
     assert_eq!(group.renew(first, 7), TTL_SECONDS);
+}
+
+/// Goal: renewals through each member get their response while a deletion or a revocation is being applied. That of the
+/// lease that is ending reports its end.
+#[test]
+fn renewals_pass_long_writes() {
+    let deletion = WriteRequest::DeleteRange(DeleteRangeRequest {
+        range: everything(),
+        prev_kv: false,
+    });
+    for (write, last_ttl) in [
+        (deletion, TTL_SECONDS),
+        (WriteRequest::Lease(LeaseRequest::Revoke(LeaseId(8))), 0),
+    ] {
+        let mut group = Group::start(3, 1 << 20);
+        let (leader, follower) = (group.leader(), group.followers()[0]);
+        group.grant_with_key(leader, 7, "a");
+        group.grant_with_key(leader, 8, "b");
+        for batch in 0..40 {
+            group.member(leader).ask(
+                (0..1_000)
+                    .map(|key| put_leased(&format!("{batch}/{key}"), 8))
+                    .collect(),
+            );
+            group.settle();
+        }
+        let before = group.member(leader).shard.keyspace().head_revision();
+        group.ask(leader, write.into());
+        let mut renew = |at, id| group.ask(at, LeaseRequest::KeepAlive(vec![LeaseId(id)]).into());
+        let (of_keys, renewals) = (
+            renew(leader, 8),
+            [leader, follower].map(|at| (at, renew(at, 7))),
+        );
+        for from in (1..=3).map(MemberId).cycle().take(18) {
+            let driver = group.member(from);
+            driver.now = driver.now + Duration::from_millis(1);
+            driver.tick();
+            while driver.perform_one() {}
+            for (to, message) in std::mem::take(&mut driver.messages) {
+                group.deliver(from, to, message);
+            }
+        }
+        let renewed = |driver: &mut Driver, number| match driver.take(number) {
+            Some((revision, Ok(Response::Lease(LeaseResponse::KeptAlive(leases))))) => {
+                (revision, leases[0].1)
+            }
+            other => panic!("no renewal: {other:?}"),
+        };
+        for (at, number) in renewals {
+            assert_eq!(group.member(at).shard.keyspace().head_revision(), before);
+            assert_eq!(renewed(group.member(at), number), (before + 1, TTL_SECONDS));
+        }
+        assert_eq!(
+            renewed(group.member(leader), of_keys),
+            (before + 1, last_ttl)
+        );
+    }
+}
+
+/// Goal: a grant before the first election waits for the cluster's feature level.
+#[test]
+fn unknown_level_is_not_an_old_one() {
+    let start = |id| Driver::recover(Disk::default(), settings_of(id, 3, 1 << 20));
+    let mut group = Group {
+        members: (1..=3).map(|id| (MemberId(id), start(id))).collect(),
+        cut_off: BTreeSet::new(),
+    };
+    let number = group.ask(MemberId(1), grant(7));
+    group.run(4 * SECOND);
+    let answer = group.member(MemberId(1)).take(number);
+    assert!(matches!(answer, Some((_, Ok(_)))), "{answer:?}");
 }

@@ -98,3 +98,15 @@ fn rejections_are_visible() {
     assert!(driver.shard.status().alarms.is_empty());
     assert!(driver.call(put("a", "1")).1.is_ok());
 }
+
+/// Goal: a member that is full of small keys has the memory to delete them all.
+#[test]
+fn full_member_has_room_for_tombstones() {
+    let mut driver = limited();
+    let count = (0..)
+        .take_while(|key| driver.call(put(&format!("{key}"), "v")).1.is_ok())
+        .count();
+    let keyspace = driver.shard.keyspace();
+    assert!(count > 5_000, "{count}");
+    assert!(keyspace.size_bytes() + keyspace.deletion_bytes() <= BUDGET_BYTES * 7 / 6);
+}

@@ -64,7 +64,11 @@ impl Shard {
         if old < limit / SMALL_STATE_DIVISOR {
             return u64::MAX;
         }
-        let used = self.storage.memory.used_bytes(&self.state.keyspace);
+        // The old keys are dropped without tombstones.
+        let used = self
+            .storage
+            .memory
+            .used_bytes(&self.state.keyspace, u64::MAX);
         limit.saturating_sub(old.max(used))
     }
 
