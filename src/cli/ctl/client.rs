@@ -444,15 +444,15 @@ impl Client {
     }
 }
 
-/// Runs `work` for all clients at once. Returns the results in their order.
-pub(crate) fn in_parallel<T: Send>(
-    clients: &mut [Client],
-    work: impl Fn(&mut Client) -> T + Sync,
+/// Runs `work` for all members at once. Returns the results in their order.
+pub(crate) fn in_parallel<M: Send, T: Send>(
+    members: &mut [M],
+    work: impl Fn(&mut M) -> T + Sync,
 ) -> Vec<T> {
     std::thread::scope(|scope| {
-        let threads: Vec<_> = clients
+        let threads: Vec<_> = members
             .iter_mut()
-            .map(|client| scope.spawn(|| work(client)))
+            .map(|member| scope.spawn(|| work(member)))
             .collect();
         threads
             .into_iter()

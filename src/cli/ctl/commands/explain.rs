@@ -1,13 +1,13 @@
 //! `explain`: why a member is not ready, and what to do.
 //!
 //! Asks only for facts that a member knows without a majority. So the alarms come from its status and its pages, and
-//! its peers from its metrics.
+//! its peers from its metrics and from a connection to each.
 
 use std::io::ErrorKind;
 
 use clap::Args;
 use kontiki_engine::keyspace::auth::AuthError;
-use kontiki_etcd::api::pb::etcdserverpb::{MemberListRequest, StatusRequest};
+use kontiki_etcd::api::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest};
 use kontiki_node::rpc::advice::findings::{Facts, Finding, finding};
 use kontiki_node::rpc::client::{ClientError, shown};
 use serde_json::{Value, json};
@@ -56,7 +56,11 @@ impl Explain {
 impl Report {
     fn of(member: &mut Client) -> Report {
         let (problems, warnings) = match gather(member) {
-            Ok(facts) => (facts.problems(), facts.warnings()),
+            Ok(facts) => {
+                let mut warnings = facts.warnings();
+                warnings.extend(silent_peers(member, &facts));
+                (facts.problems(), warnings)
+            }
             Err(error) => (vec![no_connection(&error)], Vec::new()),
         };
         Report {
@@ -121,6 +125,28 @@ fn gather(member: &mut Client) -> Result<Facts, ClientError> {
         facts.complaints.push(format!("a read fails: {failure}"));
     }
     Ok(facts)
+}
+
+/// Finds the peers that are frozen. Their kernel keeps their connections open, so the member counts them as connected.
+///
+/// Any other error proves nothing, because the client URLs may be for another network.
+fn silent_peers(member: &Client, facts: &Facts) -> Vec<Finding> {
+    let header = facts.status.as_ref().ok().and_then(|status| status.header);
+    let own = header.unwrap_or_default().member_id;
+    let mut peers = Vec::from_iter(facts.members.iter().filter(|peer| peer.id != own));
+    let check = |peer: &mut &Member| {
+        let mut client = Client::new(member.settings.clone(), peer.client_ur_ls.get(..1)?).ok()?;
+        let is_silent = matches!(client.connect(client.deadline()), Err(ClientError::Late));
+        let (name, url) = (&peer.name, client.endpoint());
+        is_silent.then(|| finding(
+            format!("member {name} at {url} accepts connections but does not respond"),
+            "It is frozen, overloaded or starting. Read its log, and stop no other member until it is ready.",
+        ))
+    };
+    in_parallel(&mut peers, check)
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Returns the reason why a page reports no success.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
-use kontiki_node::rpc::client::shown;
+use kontiki_node::rpc::client::{ClientError, shown};
 use serde_json::{Value, json};
 
 use super::endpoint::{is_leader, probe};
@@ -126,9 +126,15 @@ fn show(rows: &[Row], out: Printer) -> Outcome {
 
 impl Reading {
     fn take(member: &mut Client) -> Reading {
+        let status = probe(member);
+        let metrics = match status {
+            // The page would take another timeout.
+            Err(Failure::Call(ClientError::Late)) => Metrics(String::new()),
+            _ => member.metrics(),
+        };
         Reading {
-            status: probe(member),
-            metrics: member.metrics(),
+            status,
+            metrics,
             time: now(),
         }
     }

@@ -70,45 +70,60 @@ impl Usage {
             Order::Bytes => BusyOrder::Bytes,
             Order::WatchEvents => BusyOrder::WatchEvents,
         });
-        let mut members = match self.cluster {
-            true => client.split(true)?,
-            false => Vec::new(),
-        };
+        let mut members = client.split(self.cluster)?;
         if !self.skip_scan && flags.command_timeout.is_none() {
             // An unreachable endpoint fails within the usual time.
             client.call(&StatusRequest {})?;
             client.settings.access.call_time = SCAN_TIME_DEFAULT;
         }
         let mut response = client.call(&request)?;
-        let (place, gathered) = match self.cluster {
-            true => (
-                "in the cluster".to_owned(),
-                gather(&mut members, request, &mut response),
-            ),
-            false => (format!("at {}", client.endpoint()), Ok(())),
+        let missing = match self.cluster || members.len() > 1 {
+            true => gather(&mut members, request, &mut response),
+            false => Vec::new(),
+        };
+        let place = match members.len() {
+            _ if self.cluster => "in the cluster".to_owned(),
+            1 => format!("at {}", client.endpoint()),
+            count => format!("at {} of {count} endpoints", count - missing.len()),
         };
         match out.format {
             Format::Table => print(report(&response, &place, Table::with_frame)),
             _ => out.show(&response, report(&response, &place, Table::bare)),
         }?;
-        gathered
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let gap = format!(
+            "the busy lists lack the clients of {}: see `kontiki ctl explain --cluster`",
+            missing.join(", ")
+        );
+        if self.cluster {
+            return Err(Failure::error(gap));
+        }
+        // Scripts name several endpoints so that one may fail.
+        eprintln!("Warning: {gap}");
+        Ok(())
     }
 }
 
-/// Replaces the busy lists by the sums of all members. Fails if a member is missing from them.
-fn gather(members: &mut [Client], request: UsageRequest, whole: &mut UsageResponse) -> Outcome {
+/// Replaces the busy lists by the sums of all members. Returns the endpoints that are missing from them.
+fn gather(members: &mut [Client], request: UsageRequest, whole: &mut UsageResponse) -> Vec<String> {
     let (order, rows_max) = (request.order(), request.limit as usize);
     let request = UsageRequest {
         limit: ROWS_MAX,
         skip_scan: true,
         ..request
     };
-    let responses = in_parallel(members, |member| member.call(&request));
+    let responses = in_parallel(members, |member| {
+        // Does not wait for a member that is down.
+        member.connect(member.deadline())?;
+        member.call(&request)
+    });
     let (mut parts, mut missing) = (Vec::new(), Vec::new());
     for (member, response) in members.iter().zip(responses) {
         match response {
             Ok(part) => parts.push(part),
-            Err(_) => missing.push(member.endpoint()),
+            Err(_) => missing.push(member.endpoint().to_owned()),
         }
     }
     // A member may have several client URLs.
@@ -133,13 +148,7 @@ fn gather(members: &mut [Client], request: UsageRequest, whole: &mut UsageRespon
     whole.busy_prefixes = sum(|part| &part.busy_prefixes);
     whole.busy_keys = sum(|part| &part.busy_keys);
     whole.busy_clients = sum(|part| &part.busy_clients);
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::error(format!(
-            "the busy lists lack the clients of {}: see `kontiki ctl explain --cluster`",
-            missing.join(", ")
-        ))),
-    }
+    missing
 }
 
 fn report(response: &UsageResponse, place: &str, draw: fn(&Table) -> String) -> String {

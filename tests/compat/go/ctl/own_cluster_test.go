@@ -119,6 +119,24 @@ func TestCtlUnlocksPastFrozenMember(t *testing.T) {
 	}
 }
 
+// TestCtlReportsFrozenMember: explain, top and usage name a frozen member, and do not wait for --command-timeout.
+func TestCtlReportsFrozenMember(t *testing.T) {
+	members := member.Cluster(t, subject(t), 3)
+	first := "--endpoints=" + members[0].Address
+	all := fmt.Sprintf("%s,%s,%s", first, members[1].Address, members[2].Address)
+	awaitOutput(t, members[2].URL()+" is ready", first, "explain", "--cluster")
+	awaitOutput(t, "at 3 of 3 endpoints", all, "usage")
+
+	_ = syscall.Kill(members[2].Pid(), syscall.SIGSTOP)
+	defer members[2].Kill(t)
+	const endless = "--command-timeout=1h"
+	awaitOutput(t, "m2 at "+members[2].URL()+" accepts connections but does not respond", first, endless, "explain")
+	contains(t, awaitOutput(t, " leader ", all, endless, "top", "-n1", "--interval=1ms"), members[2].Address+": context deadline exceeded")
+	awaitOutput(t, "at 2 of 3 endpoints", all, endless, "usage")
+	contains(t, ctl(t, "", all, patient, "usage"), "Warning: the busy lists lack", members[2].Address)
+	ctl(t, "Error: the busy lists lack", first, patient, "usage", "--cluster")
+}
+
 // TestCtlLock: a lock has one holder, which ends when it loses its lease.
 func TestCtlLock(t *testing.T) {
 	at := "--endpoints=" + member.Start(t, subject(t), member.Options{}).Address
