@@ -75,10 +75,10 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     }
     print_in_force(&pages);
     print_table(&delays);
-    say!(
-        "A commit takes up to {:.1} ms at the median.",
-        delays.commit_ms()
-    );
+    match delays.commit_ms() {
+        ms if ms.is_finite() => say!("A commit takes up to {ms:.1} ms at the median."),
+        _ => say!("The median commit takes longer than the metrics can measure."),
+    }
     if let Some(recent) = &delays.recent {
         say!("\n{recent}");
     }
@@ -145,11 +145,21 @@ fn print_in_force(pages: &[(String, Metrics)]) {
 
 fn print_table(delays: &Delays) {
     say!("\nSince the members started:\n   samples     p50     p99  p99.99  (upper bounds in ms)");
+    let mut has_overflow = false;
     for (name, histogram) in delays.rows() {
-        let [median, usual, tail] = SHARES.map(|share| histogram.quantile_ms(share));
+        let [median, usual, tail] = SHARES.map(|share| match histogram.quantile_ms(share) {
+            ms if ms.is_finite() => format!("{ms:.1}"),
+            _ => {
+                has_overflow = true;
+                "over".to_owned()
+            }
+        });
         say!(
-            "{:10}{median:8.1}{usual:8.1}{tail:8.1}  {name}",
+            "{:10}{median:>8}{usual:>8}{tail:>8}  {name}",
             histogram.count()
         );
+    }
+    if has_overflow {
+        say!("over: longer than the histogram's highest bucket, as after a freeze.");
     }
 }

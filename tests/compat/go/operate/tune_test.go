@@ -2,6 +2,8 @@ package operate
 
 import (
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"regexp"
 	"strings"
 	"testing"
@@ -30,6 +32,20 @@ func TestTune(t *testing.T) {
 	lone := member.Start(t, kind, member.Options{Flags: flags})
 	if out, err := output(t, kind.Binary, "tune", "--endpoints", lone.Address); err == nil || !strings.Contains(out, "lone member") {
 		t.Errorf("%v:\n%s", err, out)
+	}
+}
+
+// TestTuneAboveBuckets: delays above the highest bucket are explained, and not printed as infinite.
+func TestTuneAboveBuckets(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintln(w, `etcd_disk_wal_fsync_duration_seconds_bucket{le="+Inf"} 1`)
+		fmt.Fprintln(w, `etcd_network_peer_round_trip_time_seconds_bucket{To="a",le="+Inf"} 1`)
+	}))
+	defer server.Close()
+	out, _ := output(t, member.Subject(t).Binary, "tune", "--endpoints", server.URL)
+	if strings.Contains(out, "inf") || !strings.Contains(out, "highest bucket") {
+		t.Error(out)
 	}
 }
 
