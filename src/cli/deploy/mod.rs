@@ -153,7 +153,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     }
     deploy(&mut deployment, &arguments, patience)?;
     if arguments.apply {
-        say!("The cluster serves. For etcdctl, kontiki ctl and kontiki tune:");
+        say!("The cluster serves. For etcdctl, kontiki ctl, kontiki tune and kontiki-load:");
         print_variables(&inventory, &client);
     }
     Ok(())
