@@ -24,6 +24,12 @@ pub(crate) fn print(text: &str) -> ExitCode {
     ExitCode::SUCCESS
 }
 
+/// Prints a line to standard error. Ignores errors: a full or closed log must not end a backup or a cut-over.
+pub(crate) fn print_error(line: impl Display) {
+    let _hidden = progress::hide();
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
 /// Reports an error on standard error and to systemd.
 pub(crate) fn exit(code: u8, error: impl Display) -> ExitCode {
     let text = error.to_string();

@@ -24,13 +24,11 @@ use kontiki_etcd::api::status::Code;
 use kontiki_etcd::api::watch::SHARD_WATCH_ID_FIRST;
 use kontiki_etcd::backup::bbolt;
 use kontiki_node::datadir::checkpoint::PacedFile;
-use kontiki_node::rpc::client::{ClientError, shown};
+use kontiki_node::rpc::client::{Client, ClientError, Request as _, TICK, now, shown};
 use sha2::{Digest as _, Sha256};
 
 use self::leases::KnownLeases;
 pub(super) use self::leases::look_up_leases;
-use super::calls::Request as _;
-use super::client::{Client, TICK, now};
 use super::failure::{Failure, Outcome};
 use crate::changes::{Lease, Position, Revision, wall_ms};
 
@@ -115,9 +113,7 @@ pub(super) fn take_snapshot(
 ) -> Outcome<Snapshot> {
     let client = &mut client.fork();
     let prefixes = match client.call(&ShardsRequest {}) {
-        Err(Failure::Call(ClientError::Refused { code, .. }))
-            if code == Code::Unimplemented as u32 =>
-        {
+        Err(error) if error.cause().has_code(Code::Unimplemented) => {
             vec![String::new()]
         }
         response => Vec::from_iter(response?.shards.into_iter().map(|shard| shard.prefix)),
@@ -294,8 +290,9 @@ impl ChangeStream {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         self.watcher
-            .stream(WatchRequest::PATH, &[("hasleader", "true")])?;
-        self.watcher.send(&request, false).map_err(Failure::Call)?;
+            .stream(WatchRequest::PATH, &[("hasleader", "true")])
+            .map_err(Failure::from)?;
+        self.watcher.send(&request, false).map_err(Failure::from)?;
         self.probe_due = now();
         Ok(Watch {
             is_verified: !has_overlap,
@@ -336,7 +333,7 @@ impl ChangeStream {
         {
             Ok(read) => read,
             Err(ClientError::Late) => return self.note_silence(watch).map(|()| true),
-            Err(error) => return Err(Failure::Call(error).into()),
+            Err(error) => return Err(Failure::from(error).into()),
         };
         if response.compact_revision > self.position.revision.saturating_add(1) {
             let (first, last) = (self.position.revision + 1, response.compact_revision - 1);
@@ -361,7 +358,7 @@ impl ChangeStream {
             watch.is_fragment = response.fragment;
         }
         for event in response.events {
-            let mut change = event.kv.ok_or(Failure::Call(ClientError::Nonsense))?;
+            let mut change = event.kv.ok_or(Failure::from(ClientError::Nonsense))?;
             // Copies, because a part of the response would keep its whole buffer in memory.
             change.key = Bytes::copy_from_slice(&change.key);
             change.value = Bytes::copy_from_slice(&change.value);
@@ -397,12 +394,12 @@ impl ChangeStream {
                 return Err(Break::Silent(self.position.revision).into());
             }
         }
-        Err(Failure::Call(ClientError::Late).into())
+        Err(Failure::from(ClientError::Late).into())
     }
 
     fn cancellation(&self, reason: &str) -> Failure {
         if self.watcher.needs_login(reason) {
-            return Failure::Call(ClientError::Closed);
+            return Failure::from(ClientError::Closed);
         }
         Failure::error(format!(
             "the source has cancelled the watch of all keys: {}",
@@ -508,7 +505,7 @@ fn identify(client: &mut Client, known_surplus: i64) -> Outcome<(u64, i64, i64)>
     let header = read_header(client, "")?;
     let surplus = |index: u64| index.cast_signed().saturating_sub(header.revision);
     let after = repeat_until_current(
-        || client.call(&pb::StatusRequest {}),
+        || Ok(client.call(&pb::StatusRequest {})?),
         |status| {
             is_from(status.header.as_ref(), header.member_id)
                 || surplus(status.raft_index) >= known_surplus

@@ -1,10 +1,10 @@
-//! Errors of commands, with the exit codes of etcdctl. Errors of members are worded as etcd's Go client words them.
+//! Errors of commands, with the exit codes of etcdctl.
 
 use std::fmt::Display;
 
 use clap::error::{ContextKind, ErrorKind};
 use kontiki_etcd::api::status::{Code, Status};
-use kontiki_node::rpc::client::ClientError;
+use kontiki_node::rpc::client::{CallError, ClientError};
 
 pub(super) const EXIT_ERROR: u8 = 1;
 pub(super) const EXIT_CONNECTION: u8 = 2;
@@ -17,10 +17,8 @@ pub(super) type Outcome<T = ()> = Result<T, Failure>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    #[error("{}", call_text(.0))]
-    Call(#[from] ClientError),
-    #[error("{}", call_text(.0))]
-    Login(ClientError),
+    #[error(transparent)]
+    Client(#[from] CallError),
     /// Exit code and last line of the program.
     #[error("{1}")]
     Exit(u8, String),
@@ -48,19 +46,32 @@ impl Failure {
 
     pub(super) fn exit_code(&self) -> u8 {
         match self {
-            Failure::Call(_) => EXIT_ERROR,
-            Failure::Login(_) => EXIT_CONNECTION,
+            Failure::Client(CallError::Login(_)) => EXIT_CONNECTION,
+            Failure::Client(CallError::Call(cause)) => match cause {
+                ClientError::Endpoint { .. } | ClientError::Tls(_) => EXIT_ARGUMENTS,
+                _ => EXIT_ERROR,
+            },
             Failure::Exit(code, _) | Failure::Silent(code) => *code,
         }
     }
 
     /// Returns whether the member has responded with this error.
     pub(super) fn is(&self, status: impl Into<Status>) -> bool {
-        matches!(self, Failure::Call(error) if has_status(error, status))
+        matches!(self, Failure::Client(error) if error.is(status))
     }
 
     pub(super) fn is_transient(&self) -> bool {
-        matches!(self, Failure::Call(error) | Failure::Login(error) if is_transient(error))
+        matches!(self, Failure::Client(error) if error.cause().is_transient())
+    }
+
+    pub(super) fn has_code(&self, code: Code) -> bool {
+        matches!(self, Failure::Client(error) if error.cause().has_code(code))
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Failure {
+        Failure::Client(error.into())
     }
 }
 
@@ -76,35 +87,5 @@ impl From<clap::Error> for Failure {
             _ => EXIT_ARGUMENTS,
         };
         Failure::new(exit_code, crate::syntax::error_text(&error))
-    }
-}
-
-pub(super) fn has_status(error: &ClientError, status: impl Into<Status>) -> bool {
-    matches!(error, ClientError::Refused { message, .. } if *message == status.into().message)
-}
-
-/// Returns whether the same call may succeed later, or at another member.
-pub(super) fn is_transient(error: &ClientError) -> bool {
-    match error {
-        ClientError::Refused { code, .. } => *code == Code::Unavailable as u32,
-        ClientError::Io(_) | ClientError::Closed | ClientError::Late => true,
-        _ => false,
-    }
-}
-
-fn call_text(error: &ClientError) -> String {
-    match error {
-        ClientError::Late => "context deadline exceeded".to_owned(),
-        ClientError::Refused { message, .. } if message.starts_with("etcdserver: ") => {
-            message.clone()
-        }
-        ClientError::Refused { code, message } => {
-            let code = Code::ALL
-                .into_iter()
-                .find(|known| *known as u32 == *code)
-                .unwrap_or(Code::Unknown);
-            format!("rpc error: code = {code:?} desc = {message}")
-        }
-        other => other.to_string(),
     }
 }

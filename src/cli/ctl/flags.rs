@@ -7,13 +7,13 @@ use std::time::Duration;
 use clap::{Arg, Args, Command, Parser};
 use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError, tidy_list};
 use kontiki_node::io::dns::Resolver;
-use kontiki_node::rpc::client::KeepAlive;
+use kontiki_node::rpc::client::{Client, KeepAlive, Settings};
 use kontiki_node::tls::ClientFiles;
 
-use super::client::{Client, Settings};
 use super::failure::{Failure, Outcome};
 use super::output::{Format, Printer};
 use super::terminal;
+use crate::output::print_error;
 use crate::syntax::with_go_values;
 
 const COMMAND_TIME_DEFAULT: Duration = Duration::from_secs(5);
@@ -144,20 +144,13 @@ impl Flags {
             request_bytes_max: size_or(self.max_request_bytes, REQUEST_BYTES_DEFAULT),
             response_bytes_max: size_or(self.max_recv_bytes, RESPONSE_BYTES_DEFAULT),
             token: self.auth_jwt_token.clone(),
+            retries: true,
+            log: Some(log),
             logs_calls: self.debug,
             shard: self.shard,
             is_local: self.local,
         };
-        match self.discovery_srv.as_deref() {
-            None | Some("") => {
-                let listed = tidy_list(&self.endpoints.join(","));
-                Client::new(
-                    settings,
-                    &Vec::from_iter(listed.split(',').map(str::to_owned)),
-                )
-            }
-            Some(domain) => Client::new(settings, &self.discover(domain)?),
-        }
+        Ok(Client::new(settings, &self.members()?)?)
     }
 
     /// Returns a client that asks for no password, for the pages that need none.
@@ -171,10 +164,7 @@ impl Flags {
 
     /// Passes endpoints and credentials to a child process as variables, which other users cannot read.
     pub(crate) fn export(&self, command: &mut std::process::Command) -> Outcome {
-        let endpoints = match self.discovery_srv.as_deref() {
-            None | Some("") => tidy_list(&self.endpoints.join(",")),
-            Some(domain) => self.discover(domain)?.join(","),
-        };
+        let endpoints = self.members()?.join(",");
         let (user, password) = self
             .login()?
             .map(|login| (login.user, login.password))
@@ -199,6 +189,15 @@ impl Flags {
             files.map(|(name, file)| (format!("ETCDCTL_{name}"), file.clone().unwrap_or_default())),
         );
         Ok(())
+    }
+
+    /// Returns the endpoints of `--discovery-srv`, or else of `--endpoints`.
+    fn members(&self) -> Outcome<Vec<String>> {
+        let listed = tidy_list(&self.endpoints.join(","));
+        match self.discovery_srv.as_deref() {
+            None | Some("") => Ok(listed.split(',').map(str::to_owned).collect()),
+            Some(domain) => self.discover(domain),
+        }
     }
 
     fn login(&self) -> Outcome<Option<Login>> {
@@ -243,6 +242,11 @@ impl Flags {
         }
         Ok(endpoints)
     }
+}
+
+/// Writes a line of JSON, as etcdctl does, so that the same filters remove it.
+fn log(level: &str, endpoint: &str, text: &str) {
+    print_error(serde_json::json!({"level": level, "endpoint": endpoint, "msg": text}));
 }
 
 /// Parses the words of a line of input.

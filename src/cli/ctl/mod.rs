@@ -4,7 +4,6 @@
 //!
 //! ```text
 //! commands -> flags      global flags and their variables
-//!          -> client     endpoints, logins, retries       -> calls   table of requests
 //!          -> watches    watches that outlive a member
 //!          -> output     simple, table, fields, json, protobuf
 //! ```
@@ -16,9 +15,7 @@ mod follow;
 mod migrate;
 pub(crate) mod timeouts;
 
-mod calls;
 mod change_stream;
-pub(crate) mod client;
 mod watches;
 
 pub(crate) mod failure;

@@ -7,9 +7,9 @@ use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy, TimeoutSource
 use kontiki_engine::shard::event::Refusal;
 use kontiki_etcd::api::pb::kontiki::{TimeoutsRequest, TimeoutsResponse};
 use kontiki_etcd::api::timeouts;
+use kontiki_node::rpc::client::{Client, in_parallel};
 use serde_json::{Value, json};
 
-use super::client::{Client, in_parallel};
 use super::failure::{EXIT_ERROR, Failure, Outcome};
 use super::flags::Flags;
 use super::output::{Format, Table};
@@ -164,7 +164,7 @@ fn ask_each(
     let ask = |client: &mut Client| {
         (
             client.endpoint().to_owned(),
-            client.call(&TimeoutsRequest {}),
+            client.call(&TimeoutsRequest {}).map_err(Failure::from),
         )
     };
     Ok(in_parallel(&mut client.split(whole_cluster)?, ask))

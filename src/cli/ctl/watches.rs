@@ -6,10 +6,8 @@ use kontiki_etcd::api::pb::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use kontiki_etcd::api::status;
-use kontiki_node::rpc::client::ClientError;
+use kontiki_node::rpc::client::{CallError, Client, ClientError, Request, TICK, now, pause};
 
-use super::calls::Request;
-use super::client::{Client, TICK, now, pause};
 use super::failure::{Failure, Outcome};
 
 /// Id in a response for all watches of its stream.
@@ -64,7 +62,8 @@ impl Watches {
             Ok(None) => return Ok(Vec::new()),
             Ok(Some(response)) if self.client.needs_login(&response.cancel_reason) => {}
             Ok(Some(response)) => return Ok(self.deliver(&response)),
-            Err(Failure::Call(error)) if self.client.should_skip_learner(&error) => {}
+            Err(Failure::Client(CallError::Call(error)))
+                if self.client.should_skip_learner(&error) => {}
             Err(failure) if failure.is_transient() => {}
             Err(failure) => return Err(failure),
         }

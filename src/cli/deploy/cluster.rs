@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use kontiki_etcd::api::method::Method;
-use kontiki_etcd::api::pb::Message;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, Member};
 use kontiki_etcd::api::status::Code;
 use kontiki_node::config::{ClientAccess, Url};
 use kontiki_node::io::clock::Clock;
-use kontiki_node::rpc::client::{ClientError, Remote, page, shown};
+use kontiki_node::rpc::client::{Client, ClientError, Request, page, shown};
 use kontiki_node::tls::ClientFiles;
 
 use super::error::Error;
@@ -61,11 +59,11 @@ impl<'a> Cluster<'a> {
             count_only: true,
             ..Default::default()
         };
-        self.call(host, Method::Range, &request)
+        self.call(host, &request).map(drop)
     }
 
     pub(super) fn status(&self, host: &Host) -> Result<pb::StatusResponse, ClientError> {
-        self.call(host, Method::Status, &pb::StatusRequest {})
+        self.call(host, &pb::StatusRequest {})
     }
 
     /// Grants and revokes a lease. That passes the quota and the log as a put does, but changes no key and no revision.
@@ -79,7 +77,7 @@ impl<'a> Cluster<'a> {
             ttl: PROBE_TTL_SECONDS,
             id: 0,
         };
-        let lease: pb::LeaseGrantResponse = match self.call(host, Method::LeaseGrant, &grant) {
+        let lease = match self.call(host, &grant) {
             Err(ClientError::Refused { code, message })
                 if code == Code::FailedPrecondition as u32
                     || message.contains("space exceeded") =>
@@ -88,12 +86,8 @@ impl<'a> Cluster<'a> {
             }
             response => response?,
         };
-        self.call(
-            host,
-            Method::LeaseRevoke,
-            &pb::LeaseRevokeRequest { id: lease.id },
-        )
-        .map(|()| Writes::Commit)
+        self.call(host, &pb::LeaseRevokeRequest { id: lease.id })
+            .map(|_| Writes::Commit)
     }
 
     /// Waits until a write through this member commits.
@@ -106,7 +100,7 @@ impl<'a> Cluster<'a> {
 
     pub(super) fn members(&self) -> Result<Vec<Member>, ClientError> {
         let request = pb::MemberListRequest { linearizable: true };
-        let response: pb::MemberListResponse = self.call_any(Method::MemberList, &request)?;
+        let response = self.call_any(&request)?;
         Ok(response.members)
     }
 
@@ -142,28 +136,24 @@ impl<'a> Cluster<'a> {
         };
         self.retry(host, |members| match member_at(&members, host) {
             Some(_) => Ok(members),
-            None => self
-                .call_any(Method::MemberAdd, &request)
-                .map(|added: pb::MemberAddResponse| added.members),
+            None => self.call_any(&request).map(|added| added.members),
         })
     }
 
     pub(super) fn promote(&self, host: &Host) -> Result<(), Error> {
         self.retry(host, |members| match member_at(&members, host) {
-            Some(member) if member.is_learner => self.call_any(
-                Method::MemberPromote,
-                &pb::MemberPromoteRequest { id: member.id },
-            ),
+            Some(member) if member.is_learner => self
+                .call_any(&pb::MemberPromoteRequest { id: member.id })
+                .map(drop),
             _ => Ok(()),
         })
     }
 
     pub(super) fn remove(&self, host: &Host) -> Result<(), Error> {
         self.retry(host, |members| match member_at(&members, host) {
-            Some(member) => self.call_any(
-                Method::MemberRemove,
-                &pb::MemberRemoveRequest { id: member.id },
-            ),
+            Some(member) => self
+                .call_any(&pb::MemberRemoveRequest { id: member.id })
+                .map(drop),
             None => Ok(()),
         })
     }
@@ -185,29 +175,20 @@ impl<'a> Cluster<'a> {
     }
 
     /// Calls the first member that serves. Retired hosts come last, because they may be dead.
-    fn call_any<R: Message + Default>(
-        &self,
-        method: Method,
-        request: &impl Message,
-    ) -> Result<R, ClientError> {
+    fn call_any<R: Request>(&self, request: &R) -> Result<R::Response, ClientError> {
         let retired = self.inventory.hosts.iter().filter(|host| host.retired);
         let mut first_error = None;
         for host in self.inventory.members().chain(retired) {
             match self.probe(host) {
-                Ok(()) => return self.call(host, method, request),
+                Ok(()) => return self.call(host, request),
                 Err(error) => first_error = first_error.or(Some(error)),
             }
         }
         Err(first_error.expect("an inventory has a member"))
     }
 
-    fn call<R: Message + Default>(
-        &self,
-        host: &Host,
-        method: Method,
-        request: &impl Message,
-    ) -> Result<R, ClientError> {
-        Remote::open(&url_of(host), &self.access)?.call(method, request)
+    fn call<R: Request>(&self, host: &Host, request: &R) -> Result<R::Response, ClientError> {
+        Ok(Client::without_retries(&url_of(host), &self.access)?.call(request)?)
     }
 }
 

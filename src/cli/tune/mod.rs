@@ -10,8 +10,8 @@ use std::process::ExitStatus;
 use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy};
 use kontiki_node::rpc::advice::metrics::Metrics;
 use kontiki_node::rpc::advice::timeouts::{Delays, SHARES};
+use kontiki_node::rpc::client::{Client, in_parallel};
 
-use crate::ctl::client::{Client, in_parallel};
 use crate::ctl::failure::Failure;
 use crate::ctl::flags::Flags;
 use crate::ctl::timeouts;
@@ -108,10 +108,11 @@ fn scrape(flags: &Flags) -> Result<Vec<(String, Metrics)>, Error> {
                 endpoint,
                 Failure::Exit(1, "the HTTP status is an error".to_owned()),
             )),
-            Err(failure) => Err(Error::Scrape(endpoint, failure)),
+            Err(failure) => Err(Error::Scrape(endpoint, failure.into())),
         }
     };
-    let results = in_parallel(&mut flags.anonymous_client()?.split(false)?, read);
+    let members = flags.anonymous_client()?.split(false);
+    let results = in_parallel(&mut members.map_err(Failure::from)?, read);
     if 2 * results.iter().flatten().count() <= results.len() {
         return results.into_iter().collect();
     }

@@ -1,9 +1,12 @@
 //! Calls to a member, for commands of operators and for discovery. They block their thread, so no core may make them.
 //!
-//! [`Remote`] connects for each call. A [`Channel`] keeps its connection, and has streams. Both speak the same HTTP/2 as
-//! the server side, without a runtime.
+//! A [`Client`] has the endpoints and the login. Its [`Channel`] speaks the same HTTP/2 as the server side, without a
+//! runtime.
 
+mod calls;
 mod channel;
+mod cluster;
+mod error;
 pub mod identity;
 mod line;
 
@@ -12,21 +15,19 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::StatusCode;
-use kontiki_engine::base::limits::{CLIENT_ANSWER_BYTES_MAX, CLIENT_REASON_CHARS_MAX};
+use kontiki_engine::base::limits::CLIENT_REASON_CHARS_MAX;
 use kontiki_engine::base::url::Url;
-use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::raft::ReadMode;
 use kontiki_etcd::api::admin;
-use kontiki_etcd::api::form;
-use kontiki_etcd::api::method::Method;
-use kontiki_etcd::api::pb::Message;
-use kontiki_etcd::api::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use kontiki_etcd::api::pb::kontiki as pb;
 use kontiki_etcd::api::status::{self, Code, Status};
-use kontiki_http2::{Closed, Fields};
+use kontiki_http2::Fields;
 use rustls::ClientConfig;
 
+pub use self::calls::{Request, Response};
 pub use self::channel::{Channel, ChannelSettings, KeepAlive};
+pub use self::cluster::{Client, NEVER, Settings, TICK, in_parallel, now, pause};
+pub use self::error::{CallError, ClientError};
 use self::line::{Line, time_left};
 use crate::datadir::directory::permission;
 use crate::io::clock::Clock;
@@ -37,38 +38,9 @@ use crate::wire::grpc;
 /// Largest HTTP response, such as that of `/metrics`.
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
-/// Why there is no response.
-#[derive(Debug, thiserror::Error)]
-pub enum ClientError {
-    #[error("{}", tls_error_text(.0))]
-    Tls(#[from] Box<TlsError>),
-    /// The name has no address, no program listens there, or the connection broke.
-    #[error("{0}")]
-    Io(#[from] io::Error),
-    /// Another program than a member listens there.
-    #[error("{0}")]
-    Http2(#[from] Closed),
-    #[error(
-        "the server responds with HTTP {status} and no gRPC; check that the endpoint is the client port of a member"
-    )]
-    NotGrpc { status: String },
-    #[error("the server does not implement this call: it is an older Kontiki, or another server")]
-    Unknown,
-    /// The member responded with an error. The message is escaped for a terminal.
-    #[error("{message} (code {code})")]
-    Refused { code: u32, message: String },
-    #[error("the connection was closed before a response")]
-    Closed,
-    /// The deadline passed. The request may have been applied.
-    #[error("timed out waiting for a response")]
-    Late,
-    #[error("the response is invalid")]
-    Nonsense,
-}
-
 /// Returns a member's current mode of linearizable reads.
 pub fn read_mode(member: &Url, access: &ClientAccess) -> Result<ReadMode, ClientError> {
-    mode(Remote::open(member, access)?.call(Method::ReadMode, &pb::ReadModeRequest {})?)
+    mode(Client::without_retries(member, access)?.call(&pb::ReadModeRequest {})?)
 }
 
 /// Changes that mode for the whole cluster. A retry is safe.
@@ -80,72 +52,11 @@ pub fn set_read_mode(
     let request = pb::SetReadModeRequest {
         mode: admin::number(wanted),
     };
-    mode(Remote::open(member, access)?.call(Method::SetReadMode, &request)?)
+    mode(Client::without_retries(member, access)?.call(&request)?)
 }
 
 fn mode(answer: pb::ReadModeResponse) -> Result<ReadMode, ClientError> {
     admin::mode(answer.mode).ok_or(ClientError::Nonsense)
-}
-
-/// Member that this program calls.
-pub struct Remote<'a> {
-    url: &'a Url,
-    access: &'a ClientAccess,
-    settings: ChannelSettings,
-    token: Option<String>,
-}
-
-impl<'a> Remote<'a> {
-    /// Reads the certificates, and logs in if there is a user.
-    pub fn open(url: &'a Url, access: &'a ClientAccess) -> Result<Remote<'a>, ClientError> {
-        let tls = url.is_secure().then(|| load_tls(access, b"h2"));
-        let mut remote = Remote {
-            url,
-            access,
-            settings: ChannelSettings {
-                tls: tls.transpose()?,
-                connect_time: access.connect_time,
-                response_bytes_max: CLIENT_ANSWER_BYTES_MAX as u64,
-                keep_alive: None,
-            },
-            token: None,
-        };
-        if let Some(login) = access.login.clone() {
-            let request = AuthenticateRequest {
-                name: login.user,
-                password: login.password,
-            };
-            remote.token = match remote.call::<AuthenticateResponse>(Method::Authenticate, &request)
-            {
-                Err(ClientError::Refused { message, .. })
-                    if message == Status::from(AuthError::NotEnabled).message =>
-                {
-                    None
-                }
-                response => Some(response?.token),
-            };
-        }
-        Ok(remote)
-    }
-
-    /// Makes a unary call.
-    pub fn call<R: Message + Default>(
-        &self,
-        method: Method,
-        request: &impl Message,
-    ) -> Result<R, ClientError> {
-        let due = Clock::new().now() + self.access.call_time;
-        let mut channel = Channel::connect(self.url, &self.settings, due)?;
-        let token = self.token.as_deref().map(|token| ("token", token));
-        channel.begin(method.path(), token.as_slice())?;
-        channel.send(request, true)?;
-        match channel.finish(due) {
-            Err(ClientError::Refused { code, .. }) if code == Code::Unimplemented as u32 => {
-                Err(ClientError::Unknown)
-            }
-            response => form::decode(response?).map_err(|_| ClientError::Nonsense),
-        }
-    }
 }
 
 /// Fetches a page such as `/readyz`. Returns its status and its body.

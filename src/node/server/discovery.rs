@@ -9,15 +9,14 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use kontiki_engine::base::limits::RAFT_MEMBERS_MAX;
-use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
-use kontiki_etcd::api::pb::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use kontiki_etcd::api::pb::etcdserverpb::{PutRequest, RangeRequest};
 use kontiki_etcd::api::status::Code;
 
 use super::birth::texts;
 use crate::config::{self, ClientAccess, Config, ConfigError, Discovery, Founding, Url};
 use crate::io::dns::{Resolver, is_refusal};
-use crate::rpc::client::{ClientError, Remote};
+use crate::rpc::client::{CallError, Client, ClientError};
 
 /// Pause between two looks at the registered members.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
@@ -185,23 +184,17 @@ fn register(
     access: &ClientAccess,
     config: &Config,
 ) -> Result<String, DiscoveryError> {
-    let failed = |source| DiscoveryError::Service {
+    let failed = |error: CallError| DiscoveryError::Service {
         endpoint: endpoint.clone(),
-        source,
+        source: error.into(),
     };
-    let service = Remote::open(endpoint, access).map_err(failed)?;
-    let get = |request: &RangeRequest| {
-        service
-            .call::<RangeResponse>(Method::Range, request)
-            .map_err(failed)
-    };
+    let mut service = Client::without_retries(endpoint, access).map_err(failed)?;
     let key = format!("/_etcd/registry/{token}/_config/size");
-    let size = get(&RangeRequest {
+    let request = RangeRequest {
         key: key.clone().into(),
         ..RangeRequest::default()
-    })?
-    .kvs
-    .pop();
+    };
+    let size = service.call(&request).map_err(failed)?.kvs.pop();
     let size = size.and_then(|size| str::from_utf8(&size.value).ok()?.trim().parse().ok());
     let size = size
         .filter(|size| (1..=RAFT_MEMBERS_MAX).contains(size))
@@ -232,7 +225,7 @@ fn register(
     };
     let mut logged = 0;
     loop {
-        let members = get(&earliest)?.kvs;
+        let members = service.call(&earliest).map_err(failed)?.kvs;
         match (
             members.iter().any(|member| member.key == own.key),
             members.len() >= size,
@@ -246,9 +239,7 @@ fn register(
             }
             (false, true) => return Err(DiscoveryError::Full { prefix, size }),
             (false, false) => {
-                service
-                    .call::<PutResponse>(Method::Put, &own)
-                    .map_err(failed)?;
+                service.call(&own).map_err(failed)?;
             }
             (true, false) if logged == members.len() => {}
             (true, false) => {

@@ -8,9 +8,9 @@ use std::time::Duration;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::LeaseTimeToLiveRequest;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
+use kontiki_node::rpc::client::{Client, now};
 
 use crate::changes::{Lease, Revision};
-use crate::ctl::client::{Client, now};
 use crate::ctl::failure::Outcome;
 
 /// Remembered TTLs, and their age. A lease id may be granted again, with another TTL.

@@ -10,13 +10,14 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use kontiki_engine::base::limits::MIB;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_node::rpc::client::{CallError, Client, in_parallel, now, pause};
 
-use crate::ctl::client::{Client, in_parallel, now, pause};
 use crate::ctl::failure::{EXIT_ERROR, EXIT_INPUT, EXIT_INTERRUPTED, Failure, Outcome};
 use crate::ctl::flags::duration;
 use crate::ctl::keys::prefix_range;
 use crate::ctl::quoting::quote;
 use crate::ctl::terminal::{Interrupt, print_line};
+use crate::metrics::Metrics;
 
 /// Share of the offered rate that a cluster must exceed.
 const THROUGHPUT_SHARE_MIN: f64 = 0.9;
@@ -174,8 +175,7 @@ fn datascale(client: &mut Client, options: &Options, prefix: &str) -> Outcome<bo
     };
     let first = client.fork();
     let memory = || {
-        first
-            .metrics()
+        Metrics(first.metrics())
             .sum("process_resident_memory_bytes")
             .ok_or_else(|| {
                 Failure::error(format!(
@@ -306,7 +306,7 @@ impl Load<'_> {
 }
 
 impl Tally {
-    fn add(&mut self, latency: Outcome<Duration>) {
+    fn add(&mut self, latency: Result<Duration, CallError>) {
         match latency.map(|latency| latency.as_secs_f64()) {
             Ok(seconds) => {
                 self.count += 1.0;

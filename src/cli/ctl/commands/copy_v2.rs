@@ -2,11 +2,11 @@
 
 use clap::Args;
 use kontiki_engine::base::Instant;
+use kontiki_node::rpc::client::{Client, now};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
 use super::mirror::DestinationFlags;
-use crate::ctl::client::{Client, now};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::flags::Flags;
 use crate::ctl::terminal::print_line;
@@ -62,8 +62,12 @@ impl CopyV2 {
         };
         for path in &self.path {
             let path = format!("/{}", path.trim_start_matches('/'));
-            let (status, body) =
-                source.form("GET", &(target(&path) + "?recursive=true&quorum=true"), "")?;
+            let (status, body) = request(
+                &source,
+                "GET",
+                &(target(&path) + "?recursive=true&quorum=true"),
+                "",
+            )?;
             let listing = serde_json::from_str::<Listing>(&body)
                 .ok()
                 .filter(|_| status == 200);
@@ -117,7 +121,7 @@ impl Copy {
             ttl.map(|ttl| ttl.to_string()).unwrap_or_default(),
             self.index,
         );
-        let put = |form: &str| self.destination.form("PUT", &target(&node.key), form);
+        let put = |form: &str| request(&self.destination, "PUT", &target(&node.key), form);
         let (status, body) = match put(&form)? {
             // The directory exists already.
             (403, _) if node.dir => put(&(form + "&prevExist=true"))?,
@@ -155,4 +159,9 @@ fn failure(client: &Client, verb: &str, path: &str, status: u16, body: &str) -> 
         "cannot {verb} {path:?} at {}: {reason}",
         client.endpoint()
     ))
+}
+
+fn request(client: &Client, verb: &str, path: &str, form: &str) -> Outcome<(u16, String)> {
+    let failed = |error| Failure::error(format!("no response from {}: {error}", client.endpoint()));
+    client.form(verb, path, form).map_err(failed)
 }

@@ -3,11 +3,10 @@
 use clap::{Args, Subcommand};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_node::rpc::client::{CallError, Client, Request, in_parallel, now};
 
-use crate::ctl::calls::{Request, Response as _};
-use crate::ctl::client::{Client, in_parallel, now};
 use crate::ctl::failure::{Failure, Outcome};
-use crate::ctl::output::{Format, Printer, Table, fields, json, size, span};
+use crate::ctl::output::{Format, Printer, Table, fields, json, reflect, size, span};
 use crate::ctl::quoting::quote;
 use crate::ctl::terminal::print_line;
 
@@ -85,7 +84,7 @@ impl Endpoint {
 }
 
 /// Returns the status of a member. Does not wait for a member that is down.
-pub(super) fn probe(member: &mut Client) -> Outcome<pb::StatusResponse> {
+pub(super) fn probe(member: &mut Client) -> Result<pb::StatusResponse, CallError> {
     member.connect(member.deadline())?;
     member.call(&pb::StatusRequest {})
 }
@@ -97,7 +96,7 @@ pub(super) fn read_with_majority(member: &mut Client) -> Outcome {
         ..Default::default()
     };
     match member.call(&request) {
-        Err(failure) if !failure.is(AuthError::Denied) => Err(failure),
+        Err(failure) if !failure.is(AuthError::Denied) => Err(failure.into()),
         _ => Ok(()),
     }
 }
@@ -115,7 +114,7 @@ impl<R: Request> Survey<R> {
             match response {
                 Ok(response) => {
                     rows.push([vec![endpoint.to_owned()], (self.cells)(&response)].concat());
-                    let message = response.reflect();
+                    let message = reflect(&response);
                     lines.extend(fields::response(&message, out.is_hex, endpoint));
                     objects.push(json::object([
                         ("Endpoint", json::string(endpoint)),
@@ -127,7 +126,7 @@ impl<R: Request> Survey<R> {
                         "Failed to get the {} of endpoint {endpoint} ({failure})",
                         self.noun
                     );
-                    outcome = Err(Failure::Silent(failure.exit_code()));
+                    outcome = Err(Failure::Silent(Failure::from(failure).exit_code()));
                 }
             }
         }

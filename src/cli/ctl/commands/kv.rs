@@ -8,9 +8,9 @@ use clap::{Args, Parser, ValueEnum};
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, request_op::Request};
+use kontiki_node::rpc::client::{Client, pause};
 
 use super::lease::lease_id;
-use crate::ctl::client::{Client, pause};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::{Keys, bytes};
 use crate::ctl::output::{Format, Printer};

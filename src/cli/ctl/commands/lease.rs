@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Subcommand;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::status;
+use kontiki_node::rpc::client::{CallError, Client, TICK, now, pause};
 
-use crate::ctl::client::{Client, TICK, now, pause};
 use crate::ctl::failure::{EXIT_CONNECTION, Failure, Outcome};
 use crate::ctl::output::{Format, Printer};
 use crate::ctl::terminal::print_line;
@@ -54,11 +54,9 @@ impl Lease {
                 ),
             )
         };
-        let failed = |verb, failure: Failure| {
-            Failure::new(
-                failure.exit_code(),
-                format!("failed to {verb} lease ({failure})"),
-            )
+        let failed = |verb, error: CallError| {
+            let text = format!("failed to {verb} lease ({error})");
+            Failure::new(Failure::from(error).exit_code(), text)
         };
         let disconnected = |failure| Failure::new(EXIT_CONNECTION, failure);
         match self {
@@ -148,7 +146,7 @@ pub(super) fn keep_alive(
                 *call_time = interval.min(*call_time);
                 pause((sent + interval).since(now()));
             }
-            Err(failure) if failure.is_transient() && now() < expiry => pause(TICK),
+            Err(failure) if failure.cause().is_transient() && now() < expiry => pause(TICK),
             Err(failure) => return Err(Failure::new(EXIT_CONNECTION, failure)),
         }
     }

@@ -14,10 +14,9 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kontiki_etcd::api::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use kontiki_etcd::api::status;
-use kontiki_node::rpc::client::ClientError;
+use kontiki_node::rpc::client::{Client, ClientError, TICK, now, pause};
 
 use super::lease::keep_alive;
-use crate::ctl::client::{Client, TICK, now, pause};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::{bytes, prefix_range};
 use crate::ctl::output::Printer;
@@ -143,7 +142,9 @@ impl Session {
         }
         session.client.disconnect();
         match session.client.call(&pb::LeaseRevokeRequest { id: lease }) {
-            Err(failure) if !failure.is(status::LEASE_NOT_FOUND) => outcome.and(Err(failure)),
+            Err(failure) if !failure.is(status::LEASE_NOT_FOUND) => {
+                outcome.and(Err(failure.into()))
+            }
             _ => outcome,
         }
     }

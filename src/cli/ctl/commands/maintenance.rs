@@ -7,8 +7,8 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::alarm_request::AlarmAction;
 use kontiki_etcd::api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use kontiki_node::datadir::{directory, identity};
+use kontiki_node::rpc::client::{Client, now};
 
-use crate::ctl::client::{Client, now};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::{Printer, span};
 use crate::ctl::terminal::print_line;
@@ -86,7 +86,7 @@ impl Defrag {
                 Ok(_) => print_line(format!("Finished defragmenting {subject}"))?,
                 Err(failure) => {
                     eprintln!("Failed to defragment {subject}. ({failure})");
-                    outcome = Err(Failure::Silent(failure.exit_code()));
+                    outcome = Err(Failure::Silent(Failure::from(failure).exit_code()));
                 }
             }
         }

@@ -3,9 +3,9 @@
 use clap::{Args, Subcommand};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_node::config::Url;
+use kontiki_node::rpc::client::Client;
 
 use super::endpoint::{is_leader, probe};
-use crate::ctl::client::Client;
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::{Format, Printer, Table};
 use crate::ctl::quoting::quote;
@@ -118,7 +118,7 @@ impl MoveLeader {
                     );
                 }
                 Ok(_) => {}
-                Err(error) => failure = error,
+                Err(error) => failure = error.into(),
             }
         }
         Err(failure)

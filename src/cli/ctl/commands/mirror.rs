@@ -10,9 +10,9 @@ use clap::Args;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, request_op::Request};
 use kontiki_etcd::api::pb::mvccpb::{Event, KeyValue, event::EventType};
+use kontiki_node::rpc::client::{Client, now};
 
 use super::kv::operation;
-use crate::ctl::client::{Client, now};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::flags::Flags;
 use crate::ctl::keys::prefix_range;

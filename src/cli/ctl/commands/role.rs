@@ -6,8 +6,8 @@ use bytes::Bytes;
 use clap::Subcommand;
 use kontiki_etcd::api::pb::authpb::{Permission, permission::Type};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_node::rpc::client::Client;
 
-use crate::ctl::client::Client;
 use crate::ctl::failure::Outcome;
 use crate::ctl::keys::{Keys, ZERO, prefix_range};
 use crate::ctl::output::Printer;

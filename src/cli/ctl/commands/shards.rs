@@ -13,11 +13,10 @@ use kontiki_etcd::api::status::Code;
 use kontiki_node::config::{self, Invocation};
 use kontiki_node::datadir::directory::DataDirectory;
 use kontiki_node::datadir::identity;
-use kontiki_node::rpc::client::ClientError;
+use kontiki_node::rpc::client::{Client, NEVER, now};
 use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
 use super::snapshot::{download, file_error, publish, require_single_endpoint};
-use crate::ctl::client::{Client, NEVER, now};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::flags::Flags;
 use crate::ctl::output::{Printer, Table, size};
@@ -140,9 +139,7 @@ fn save_running(mut client: Client, directory: &Path, due: Instant) -> Outcome<M
     let mut shards = Vec::new();
     let listed = match client.call(&ShardsRequest {}) {
         // An etcd, as behind a member that passes its clients through.
-        Err(Failure::Call(ClientError::Refused { code, .. }))
-            if code == Code::Unimplemented as u32 =>
-        {
+        Err(error) if error.cause().has_code(Code::Unimplemented) => {
             vec![Shard::default()]
         }
         response => response?.shards,

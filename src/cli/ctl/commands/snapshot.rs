@@ -14,11 +14,10 @@ use kontiki_etcd::api::pb::etcdserverpb::{self as pb, SnapshotResponse};
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
 use kontiki_etcd::backup::part::Part;
 use kontiki_node::datadir::directory::permission;
+use kontiki_node::rpc::client::{Client, NEVER, Request as _, now};
 use sha2::{Digest as _, Sha256};
 
 use super::snapshot_file;
-use crate::ctl::calls::Request as _;
-use crate::ctl::client::{Client, NEVER, now};
 use crate::ctl::failure::{EXIT_INTERRUPTED, Failure, Outcome};
 use crate::ctl::flags::Flags;
 use crate::ctl::terminal::{print, print_line};

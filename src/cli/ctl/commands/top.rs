@@ -6,11 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
-use kontiki_node::rpc::client::{ClientError, shown};
+use kontiki_node::rpc::client::{CallError, Client, ClientError, in_parallel, now, pause, shown};
 use serde_json::{Value, json};
 
 use super::endpoint::{is_leader, probe};
-use crate::ctl::client::{Client, in_parallel, now, pause};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::flags::duration;
 use crate::ctl::output::{Format, Printer, Table, size};
@@ -58,7 +57,7 @@ const COLUMNS: [Column; 13] = [
 ];
 
 struct Reading {
-    status: Outcome<StatusResponse>,
+    status: Result<StatusResponse, CallError>,
     metrics: Metrics,
     time: Instant,
 }
@@ -129,8 +128,8 @@ impl Reading {
         let status = probe(member);
         let metrics = match status {
             // The page would take another timeout.
-            Err(Failure::Call(ClientError::Late)) => Metrics(String::new()),
-            _ => member.metrics(),
+            Err(CallError::Call(ClientError::Late)) => Metrics(String::new()),
+            _ => Metrics(member.metrics()),
         };
         Reading {
             status,

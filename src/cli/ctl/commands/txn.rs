@@ -3,10 +3,10 @@
 use clap::Args;
 use kontiki_etcd::api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, response_op::Response};
+use kontiki_node::rpc::client::Client;
 
 use super::kv::{Operation, del_text, put_text};
 use super::lease::lease_id;
-use crate::ctl::client::Client;
 use crate::ctl::failure::{EXIT_INPUT, Failure, Outcome};
 use crate::ctl::flags;
 use crate::ctl::output::Printer;

@@ -7,8 +7,8 @@ use clap::{Args, ValueEnum, value_parser};
 use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_etcd::api::pb::kontiki::{Busy, BusyOrder, PrefixUsage, UsageRequest, UsageResponse};
 use kontiki_etcd::api::usage::{ROWS_DEFAULT, ROWS_MAX, busiest};
+use kontiki_node::rpc::client::{Client, in_parallel};
 
-use crate::ctl::client::{Client, in_parallel};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::flags::Flags;
 use crate::ctl::keys::bytes;

@@ -4,9 +4,9 @@ use clap::{Args, Subcommand};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::authpb::UserAddOptions;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_node::rpc::client::{CallError, Client};
 
 use super::role::{ROOT, name_lines, show_role};
-use crate::ctl::client::Client;
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::Printer;
 use crate::ctl::quoting::visible;
@@ -177,7 +177,7 @@ impl PasswordInput {
     }
 }
 
-fn enable(client: &mut Client) -> Outcome<pb::AuthEnableResponse> {
+fn enable(client: &mut Client) -> Result<pb::AuthEnableResponse, CallError> {
     match client.call(&pb::AuthEnableRequest {}) {
         Err(failure) if failure.is(AuthError::NoRootRole) => {
             client.call(&pb::AuthRoleAddRequest { name: ROOT.into() })?;

@@ -7,8 +7,8 @@ use std::sync::mpsc;
 use clap::Parser;
 use kontiki_etcd::api::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kontiki_etcd::api::pb::mvccpb::Event;
+use kontiki_node::rpc::client::Client;
 
-use crate::ctl::client::Client;
 use crate::ctl::failure::{EXIT_INTERRUPTED, Failure, Outcome};
 use crate::ctl::flags::{self, variable};
 use crate::ctl::keys::{bytes, prefix_range};

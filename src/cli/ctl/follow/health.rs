@@ -4,11 +4,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
+use kontiki_node::rpc::client::now;
 
 use super::lane::lock;
 use super::{Follower, Timeline, Warnings, wait};
 use crate::archive::{ArchiveError, Check};
-use crate::ctl::client::now;
 
 /// Time between two checks, in segment intervals, and its limits.
 const CHECK_INTERVAL_FACTOR: u32 = 10;

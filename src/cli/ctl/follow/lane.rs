@@ -7,12 +7,13 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kontiki_node::rpc::client::now;
+
 use super::source::Source;
 use super::{Follower, RETRY_INTERVAL, Timeline, UNSTORED, Warnings, wait};
 use crate::archive::Archive;
 use crate::changes::{Position, Revision, wall_ms};
 use crate::ctl::change_stream::{ChangeStream, StreamError};
-use crate::ctl::client::now;
 
 /// Memory of the queues of all shards. Each queue may exceed its share by one revision.
 const QUEUES_BYTES_MAX: usize = 64 << 20;

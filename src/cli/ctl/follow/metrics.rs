@@ -8,10 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kontiki_node::rpc::client::{TICK, now, pause};
+
 use super::lane::lock;
 use super::milliseconds;
 use crate::changes::{Position, wall_ms};
-use crate::ctl::client::{TICK, now, pause};
 use crate::ctl::failure::{Failure, Outcome};
 
 /// Limits of one request. The thread serves one connection at a time.

@@ -22,6 +22,7 @@ use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
+use kontiki_node::rpc::client::{TICK, now, pause};
 use sd_notify::NotifyState;
 
 use self::health::Proof;
@@ -31,7 +32,6 @@ use self::snapshots::Checked;
 use self::source::Source;
 use self::users::UserWatch;
 use super::change_stream::Break;
-use super::client::{TICK, now, pause};
 use super::failure::{Failure, Outcome};
 use super::flags::{Flags, duration};
 use super::terminal::Interrupt;
@@ -171,7 +171,7 @@ impl FollowFlags {
 impl Follower<'_> {
     /// Runs one timeline after the other. Returns when the command has to end.
     fn follow(&self, source: &Source) -> Option<()> {
-        let checked = source.client.fork().check_one_cluster();
+        let checked = source.check_one_cluster();
         checked.map_err(|error| self.fail(error)).ok()?;
         let catalog = with_retries(|| Catalog::load(self.archive));
         let catalog = catalog.map_err(|error| self.fail(error)).ok()?;

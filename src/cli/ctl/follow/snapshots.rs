@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kontiki_etcd::backup::check::check;
 use kontiki_node::datadir::checkpoint::PacedFile;
+use kontiki_node::rpc::client::now;
 
 use super::health::Proof;
 use super::lane::lock;
@@ -16,7 +17,6 @@ use super::{
 use crate::archive::{Manifest, Name, Users, open_snapshot, revisions_text};
 use crate::changes::wall_ms;
 use crate::ctl::change_stream::{Snapshot, take_snapshot};
-use crate::ctl::client::now;
 use crate::ctl::failure::{Failure, Outcome};
 
 /// Pause before a snapshot for changed users, as a multiple of the time that the last snapshot took.
@@ -123,7 +123,7 @@ impl Follower<'_> {
         while !is_over() {
             source.reload();
             // A fail-over to a foreign endpoint must not pass for a replaced source.
-            let taken = source.client.check_one_cluster().and_then(|()| {
+            let taken = source.check_one_cluster().and_then(|()| {
                 take_snapshot(&source.client, || self.archive.scratch_file(), &is_over)
             });
             match taken.and_then(Checked::new) {

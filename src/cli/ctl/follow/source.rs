@@ -2,10 +2,12 @@
 //!
 //! Certificates are read again. A password or a token comes from the command line, so its rejection ends the follower.
 
-use kontiki_engine::keyspace::auth::AuthError;
+use std::collections::BTreeMap;
 
-use crate::ctl::client::Client;
-use crate::ctl::failure::{Failure, has_status};
+use kontiki_engine::keyspace::auth::AuthError;
+use kontiki_node::rpc::client::{Client, in_parallel};
+
+use crate::ctl::failure::{Failure, Outcome};
 
 /// Errors that say that the source does not accept the follower's credentials.
 const REJECTIONS: [AuthError; 6] = [
@@ -50,13 +52,34 @@ impl Source {
         renewed.is_ok()
     }
 
+    /// Fails if two endpoints that respond in time belong to different clusters.
+    pub(super) fn check_one_cluster(&self) -> Outcome {
+        if self.client.endpoint_count() == 1 {
+            return Ok(());
+        }
+        let found = in_parallel(&mut self.client.fork().split(false)?, |one| {
+            Some((one.identify().ok()?, one.endpoint().to_owned()))
+        });
+        let clusters = BTreeMap::from_iter(found.into_iter().flatten());
+        if clusters.len() <= 1 {
+            return Ok(());
+        }
+        let texts = clusters
+            .iter()
+            .map(|(cluster, name)| format!("{name} to {cluster:x}"));
+        Err(Failure::error(format!(
+            "the endpoints belong to different clusters ({}): correct --endpoints",
+            Vec::from_iter(texts).join(", ")
+        )))
+    }
+
     /// Returns whether neither a retry nor a new login cures this error.
     pub(super) fn rejects(&self, failure: &Failure) -> bool {
-        let (Failure::Call(error) | Failure::Login(error)) = failure else {
+        let Failure::Client(error) = failure else {
             return false;
         };
         let mut rejections = REJECTIONS.into_iter();
-        rejections.any(|rejection| has_status(error, rejection))
+        rejections.any(|rejection| error.cause().is(rejection))
             && !self.client.needs_login(&failure.to_string())
     }
 }

@@ -76,7 +76,7 @@ impl UserWatch {
                     }
                 }
                 Err(failure) => {
-                    let action = "cannot check the users";
+                    let (action, failure) = ("cannot check the users", failure.into());
                     if source.rejects(&failure) {
                         follower.note_failure(&mut warnings, action, &source, &failure);
                     } else {

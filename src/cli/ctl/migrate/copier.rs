@@ -13,6 +13,7 @@ use kontiki_engine::shard::event::{MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::backup::{auth, import};
 use kontiki_node::datadir::checkpoint::PacedFile;
+use kontiki_node::rpc::client::{Client, Request, now, pause};
 
 use super::history::{self, Sample};
 use super::load::{Database, load};
@@ -20,9 +21,7 @@ use super::note;
 use super::patience::Patience;
 use super::target::{Setback, Target};
 use crate::archive::scratch_file;
-use crate::ctl::calls::Request;
 use crate::ctl::change_stream::{Break, ChangeStream, StreamError, read_header, take_snapshot};
-use crate::ctl::client::{Client, now, pause};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;
 use crate::progress;
@@ -145,7 +144,7 @@ impl Copier {
 
     /// Makes a call of the source, and retries after errors that may pass.
     pub(super) fn call<R: Request>(&mut self, request: &R) -> Outcome<R::Response> {
-        self.retry(|source| source.call(request))
+        self.retry(|source| Ok(source.call(request)?))
     }
 
     fn retry<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Outcome<T>) -> Outcome<T> {

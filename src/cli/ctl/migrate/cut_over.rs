@@ -8,13 +8,13 @@ use kontiki_etcd::api::pb::etcdserverpb::alarm_request::AlarmAction;
 use kontiki_etcd::api::pb::etcdserverpb::{AlarmRequest, AlarmType};
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
 use kontiki_node::io::random::random_u64;
+use kontiki_node::rpc::client::{Client, now};
 
 use super::copier::Copier;
 use super::members::{self, Passage};
 use super::target::Target;
 use super::{history, note};
 use crate::ctl::change_stream::read_header;
-use crate::ctl::client::{Client, now};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::terminal::{print, print_line, read_line};
 

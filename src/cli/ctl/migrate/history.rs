@@ -14,13 +14,12 @@ use kontiki_etcd::api::pb::etcdserverpb::{AuthStatusRequest, RangeRequest};
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 use kontiki_etcd::backup::import;
-use kontiki_node::rpc::client::ClientError;
+use kontiki_node::rpc::client::{Client, ClientError, in_parallel};
 use kontiki_node::rpc::identity::OtherCluster;
 
 use super::load::Database;
 use super::target::{Setback, Target};
 use crate::ctl::change_stream::read_header;
-use crate::ctl::client::{Client, in_parallel};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;
 
@@ -259,9 +258,9 @@ fn count(revision: i64) -> RangeRequest {
 }
 
 /// Returns `None` if the member has compacted the revision, or does not have it yet.
-pub(super) fn retained<T>(response: Outcome<T>) -> Outcome<Option<T>> {
+pub(super) fn retained<T>(response: Result<T, impl Into<Failure>>) -> Outcome<Option<T>> {
     let kinds = [KeyspaceError::Compacted, KeyspaceError::FutureRevision];
-    match response {
+    match response.map_err(Into::into) {
         Err(error) if kinds.iter().any(|kind| error.is(Refusal::Keyspace(*kind))) => Ok(None),
         response => response.map(Some),
     }

@@ -7,13 +7,13 @@ use kontiki_engine::shard::event::MigrationRefusal;
 use kontiki_etcd::api::pb::etcdserverpb::{LeaseKeepAliveRequest, ResponseHeader};
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
 use kontiki_etcd::api::status::NOT_FOR_LEARNERS;
+use kontiki_node::rpc::client::{Client, TICK, in_parallel, pause};
 use kontiki_node::rpc::identity;
 
 use super::history::unreadable;
 use super::{note, refusal};
 use crate::ctl::change_stream::read_header;
-use crate::ctl::client::{Client, TICK, in_parallel, pause};
-use crate::ctl::failure::{Failure, Outcome, has_status};
+use crate::ctl::failure::{Failure, Outcome};
 use crate::metrics::Metrics;
 
 /// Readings of the metrics that must all show streams of clients at the source.
@@ -98,14 +98,10 @@ fn passage(member: &mut Client, state: &MigrationResponse) -> Passage {
         true => renew_nothing(member),
         false => read_header(member, ""),
     };
-    let foreign_count = member.metrics().sum("kontiki_migration_foreign_urls");
+    let foreign_count = Metrics(member.metrics()).sum("kontiki_migration_foreign_urls");
     match header {
         Err(error) if error.is(refusal(MigrationRefusal::IsCopy)) => Passage::Rejected,
-        Err(Failure::Call(error) | Failure::Login(error))
-            if has_status(&error, NOT_FOR_LEARNERS) =>
-        {
-            Passage::Rejected
-        }
+        Err(Failure::Client(error)) if error.cause().is(NOT_FOR_LEARNERS) => Passage::Rejected,
         // The member has no certificate with this command's name, so the source has rejected the call.
         Err(error) if error.is(AuthError::UserEmpty) => Passage::Source(None),
         Err(error) if !error.is_transient() => Passage::Elsewhere(error.to_string()),
@@ -155,7 +151,7 @@ pub(super) fn warn_of_clients(source: &mut Client, target: &mut Client) {
 /// Adds up a number from the metrics of each member. Drops the URLs that have none, because they may be slow to fail.
 fn sum(members: &mut Vec<Client>, count: fn(&Metrics) -> f64) -> f64 {
     let counts = in_parallel(members, |member| {
-        let page = member.metrics();
+        let page = Metrics(member.metrics());
         let (id, _) = page.series("etcd_server_id").next()?;
         Some((id.to_owned(), count(&page)))
     });

@@ -25,12 +25,12 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use kontiki_engine::shard::event::MigrationRefusal;
 use kontiki_etcd::api::pb::kontiki::MigrationPhase;
+use kontiki_node::rpc::client::Client;
 
 use self::copier::Copier;
 use self::patience::Patience;
 use self::target::Target;
 use super::change_stream::read_header;
-use super::client::Client;
 use super::failure::{Failure, Outcome};
 use super::flags::{Flags, duration};
 use super::terminal::print_line;

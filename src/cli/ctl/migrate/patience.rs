@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
+use kontiki_node::rpc::client::{Client, TICK, now, pause};
 
 use super::note;
-use crate::ctl::client::{Client, TICK, now, pause};
 use crate::ctl::failure::{Failure, Outcome};
 
 /// Time of errors after which a command that an operator waits for fails.

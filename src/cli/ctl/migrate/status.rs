@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
+use kontiki_node::rpc::client::{Client, TICK, now, pause};
 
 use super::cut_over;
 use super::history::{self, Sample};
 use super::members::{self, Passage};
 use super::target::Target;
 use crate::ctl::change_stream::read_header;
-use crate::ctl::client::{Client, TICK, now, pause};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::Format;
 use crate::ctl::terminal::print_line;

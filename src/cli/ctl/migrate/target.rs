@@ -10,12 +10,10 @@ use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
 use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrationRequest, MigrationResponse};
 use kontiki_etcd::api::status::Code;
-use kontiki_node::rpc::client::ClientError;
+use kontiki_node::rpc::client::{Client, Request, TICK, pause};
 
 use super::patience::Patience;
 use super::refusal;
-use crate::ctl::calls::Request;
-use crate::ctl::client::{Client, TICK, pause};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;
 
@@ -74,7 +72,7 @@ impl Target {
 
     pub(super) fn call<R: Request>(&mut self, request: &R) -> Outcome<R::Response> {
         loop {
-            match self.client.call(request) {
+            match self.client.call(request).map_err(Failure::from) {
                 Err(error) if error.is_transient() || error.is(Refusal::TooManyRequests) => {
                     self.patience
                         .endure("the new cluster", &mut self.client, &error)?;
@@ -89,7 +87,7 @@ impl Target {
 
     pub(super) fn state(&mut self) -> Outcome<MigrationResponse> {
         self.call(&MigrationRequest {}).map_err(|error| {
-            if !has_code(&error, Code::Unimplemented) {
+            if !error.has_code(Code::Unimplemented) {
                 return error;
             }
             Failure::error(format!(
@@ -219,7 +217,7 @@ impl Target {
     /// Sends a batch that ends with the revision `last`, as far as the cluster lacks it.
     fn send_batch(&mut self, mut batch: Batch, last: i64) -> Result<(), Setback> {
         while let Err(error) = self.copy(batch.clone()) {
-            if has_code(&error, Code::ResourceExhausted) && batch.size_bytes() > BATCH_BYTES_MAX
+            if error.has_code(Code::ResourceExhausted) && batch.size_bytes() > BATCH_BYTES_MAX
                 || error.is(Refusal::TooLarge)
             {
                 return Err(Failure::error(format!(
@@ -276,7 +274,7 @@ impl Target {
         loop {
             let page = match self.call(&request) {
                 // The revision is compacted, or this member does not have it yet.
-                Err(error) if has_code(&error, Code::OutOfRange) => return Err(Setback::Overtaken),
+                Err(error) if error.has_code(Code::OutOfRange) => return Err(Setback::Overtaken),
                 page => page?,
             };
             let next = page.kvs.last().map(|last| [&last.key[..], &[0]].concat());
@@ -302,8 +300,4 @@ fn size_bytes<'a>(versions: impl IntoIterator<Item = &'a Version>) -> usize {
 /// Returns whether the deletions of a revision alone exceed a batch.
 pub(super) fn has_many_deletions(versions: &[Version]) -> bool {
     size_bytes(versions.iter().filter(|version| version.create == 0)) > BATCH_BYTES_MAX
-}
-
-fn has_code(error: &Failure, wanted: Code) -> bool {
-    matches!(error, Failure::Call(ClientError::Refused { code, .. }) if *code == wanted as u32)
 }

@@ -7,11 +7,13 @@ mod table;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use kontiki_etcd::api::json::DESCRIPTORS;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 pub(super) use kontiki_node::rpc::advice::findings::size;
+use kontiki_node::rpc::client::Response;
+use prost_reflect::DynamicMessage;
 
 pub(crate) use self::table::Table;
-use super::calls::Response;
 use super::failure::{Failure, Outcome};
 use super::terminal::{print, print_line};
 
@@ -35,10 +37,10 @@ impl Printer {
     pub(super) fn show(self, response: &impl Response, simple: impl AsRef<[u8]>) -> Outcome {
         match self.format {
             Format::Simple => print(simple),
-            Format::Json => print_line(json::response(&response.reflect(), self.is_hex)),
+            Format::Json => print_line(json::response(&reflect(response), self.is_hex)),
             Format::Protobuf => print(response.encode_to_vec()),
             Format::Fields => print(
-                fields::response(&response.reflect(), self.is_hex, "")
+                fields::response(&reflect(response), self.is_hex, "")
                     .ok_or_else(|| self.unsupported())?,
             ),
             Format::Table => Err(self.unsupported()),
@@ -91,4 +93,14 @@ impl Printer {
 /// Returns a span of time that Go can parse: `1.25ms`.
 pub(super) fn span(span: Duration) -> String {
     format!("{span:?}")
+}
+
+/// Returns the response with the names of its fields.
+pub(super) fn reflect<R: Response>(response: &R) -> DynamicMessage {
+    let descriptor = DESCRIPTORS
+        .all_messages()
+        .find(|message| message.name().eq_ignore_ascii_case(R::NAME));
+    let descriptor = descriptor.expect("the types are generated from these descriptors");
+    DynamicMessage::decode(descriptor, &response.encode_to_vec()[..])
+        .expect("this program has encoded the message")
 }

@@ -20,7 +20,7 @@ impl Copier {
             // etcd lists what the member has applied. Another member could return an older list.
             let member = read_header(source, "")?.member_id;
             repeat_until_current(
-                || source.call(&pb::LeaseLeasesRequest {}),
+                || Ok(source.call(&pb::LeaseLeasesRequest {})?),
                 |list| is_from(list.header.as_ref(), member),
             )
         })?);

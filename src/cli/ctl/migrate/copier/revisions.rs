@@ -5,11 +5,11 @@ use std::time::Duration;
 use kontiki_engine::base::Instant;
 use kontiki_engine::keyspace::copy::Version;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
+use kontiki_node::rpc::client::now;
 
 use super::{Copier, ENDED_LEASE_SECONDS};
 use crate::changes::Revision;
 use crate::ctl::change_stream::ChangeStream;
-use crate::ctl::client::now;
 use crate::ctl::migrate::target::Setback;
 
 /// Time for which revisions are collected before they are sent.

@@ -1,19 +1,17 @@
 //! Table of requests: the path of each, its response, and whether it may be sent twice.
 
-use kontiki_etcd::api::json::DESCRIPTORS;
 use kontiki_etcd::api::pb::{Message, etcdserverpb, kontiki};
-use prost_reflect::DynamicMessage;
 
-pub(super) trait Request: Message {
+pub trait Request: Message {
     type Response: Response;
     const PATH: &str;
     /// Whether a retry does no harm if the first attempt has taken effect.
     const IS_REPEATABLE: bool;
 }
 
-pub(super) trait Response: Message + Default {
-    /// Returns the message with the names of its fields.
-    fn reflect(&self) -> DynamicMessage;
+pub trait Response: Message + Default {
+    /// Name of the message, without its package.
+    const NAME: &str;
 }
 
 macro_rules! calls {
@@ -25,9 +23,7 @@ macro_rules! calls {
         }
 
         impl Response for $package::$response {
-            fn reflect(&self) -> DynamicMessage {
-                reflect(stringify!($response), &self.encode_to_vec())
-            }
+            const NAME: &str = stringify!($response);
         }
     )+};
 }
@@ -78,6 +74,7 @@ calls! {
 
 calls! {
     kontiki;
+    Admin ReadMode ReadModeRequest ReadModeResponse true;
     Admin Shards ShardsRequest ShardsResponse true;
     Admin Timeouts TimeoutsRequest TimeoutsResponse true;
     Admin SetTimeouts SetTimeoutsRequest SetTimeoutsResponse true;
@@ -86,13 +83,9 @@ calls! {
     Admin Migrate MigrateRequest MigrateResponse true;
 }
 
-fn reflect(name: &str, encoded: &[u8]) -> DynamicMessage {
-    let descriptor = DESCRIPTORS
-        .all_messages()
-        .find(|message| message.name().eq_ignore_ascii_case(name));
-    DynamicMessage::decode(
-        descriptor.expect("the types are generated from these descriptors"),
-        encoded,
-    )
-    .expect("this program has encoded the message")
+// The table cannot name a response twice.
+impl Request for kontiki::SetReadModeRequest {
+    type Response = kontiki::ReadModeResponse;
+    const PATH: &str = "/kontiki.Admin/SetReadMode";
+    const IS_REPEATABLE: bool = true;
 }

@@ -2,51 +2,53 @@
 //!
 //! Must never send a write again that a member may have received.
 
-use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::Instant;
+use kontiki_engine::base::limits::CLIENT_ANSWER_BYTES_MAX;
+use kontiki_engine::base::url::Url;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::Message;
 use kontiki_etcd::api::pb::etcdserverpb::{AuthenticateRequest, MemberListRequest};
 use kontiki_etcd::api::status::{self, Code};
-use kontiki_node::config::{ClientAccess, Url};
-use kontiki_node::io::clock::Clock;
-use kontiki_node::rpc::client::{self, Channel, ChannelSettings, ClientError, KeepAlive};
-use kontiki_node::rpc::identity;
 
-use super::calls::Request;
-use super::failure::{Failure, Outcome, has_status, is_transient};
-use crate::metrics::Metrics;
-use crate::progress;
+use super::{CallError, Channel, ChannelSettings, ClientError, KeepAlive, Request};
+use crate::io::clock::Clock;
+use crate::rpc::identity;
+use crate::tls::access::ClientAccess;
+
+type Outcome<T = ()> = Result<T, CallError>;
 
 /// Pause before the next attempt, and between two looks at signals and input.
-pub(super) const TICK: Duration = Duration::from_millis(100);
+pub const TICK: Duration = Duration::from_millis(100);
 /// Deadline that is never reached.
-pub(super) const NEVER: Instant = Instant(u64::MAX);
+pub const NEVER: Instant = Instant(u64::MAX);
 /// Calls of [`Client::call_each`] in flight. With a round trip of 20 ms, that allows 6,400 calls a second.
 const CALLS_IN_FLIGHT_MAX: usize = 128;
 
-#[derive(Clone)]
-pub(super) struct Settings {
-    pub(super) access: ClientAccess,
+#[derive(Clone, Default)]
+pub struct Settings {
+    pub access: ClientAccess,
     /// Whether endpoints without a scheme, and those with `unix`, use TLS.
-    pub(super) prefers_tls: bool,
-    pub(super) keep_alive: Option<KeepAlive>,
-    pub(super) request_bytes_max: u64,
-    pub(super) response_bytes_max: u64,
+    pub prefers_tls: bool,
+    pub keep_alive: Option<KeepAlive>,
+    pub request_bytes_max: u64,
+    pub response_bytes_max: u64,
     /// Token of the command line or of the last login. Empty if the cluster needs none.
-    pub(super) token: Option<String>,
-    pub(super) logs_calls: bool,
-    pub(super) shard: Option<u32>,
+    pub token: Option<String>,
+    /// If false, a call makes one attempt, and returns its error.
+    pub retries: bool,
+    /// Reports a failed connection, and with `logs_calls` each call.
+    pub log: Option<fn(level: &str, endpoint: &str, text: &str)>,
+    pub logs_calls: bool,
+    pub shard: Option<u32>,
     /// Whether calls are for the member itself, and not for the source of its migration.
-    pub(super) is_local: bool,
+    pub is_local: bool,
 }
 
-pub(crate) struct Client {
-    pub(super) settings: Settings,
+pub struct Client {
+    pub settings: Settings,
     channel_settings: ChannelSettings,
     /// Endpoints as typed, with their URLs. The first is in use.
     endpoints: Vec<(String, Url)>,
@@ -56,7 +58,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(settings: Settings, names: &[String]) -> Outcome<Client> {
+    pub fn new(settings: Settings, names: &[String]) -> Outcome<Client> {
         assert!(!names.is_empty(), "a client has an endpoint");
         let endpoints = names
             .iter()
@@ -65,9 +67,8 @@ impl Client {
         let needs_tls = endpoints.iter().any(|(_, url)| url.is_secure());
         let channel_settings = ChannelSettings {
             tls: needs_tls
-                .then(|| client::load_tls(&settings.access, b"h2"))
-                .transpose()
-                .map_err(Failure::arguments)?,
+                .then(|| super::load_tls(&settings.access, b"h2"))
+                .transpose()?,
             connect_time: settings.access.connect_time,
             response_bytes_max: settings.response_bytes_max,
             keep_alive: settings.keep_alive,
@@ -81,8 +82,19 @@ impl Client {
         })
     }
 
+    /// Returns a client of one member, for a caller that decides itself what follows an error.
+    pub fn without_retries(member: &Url, access: &ClientAccess) -> Outcome<Client> {
+        let settings = Settings {
+            access: access.clone(),
+            request_bytes_max: u64::MAX,
+            response_bytes_max: CLIENT_ANSWER_BYTES_MAX as u64,
+            ..Settings::default()
+        };
+        Client::new(settings, &[member.to_string()])
+    }
+
     /// Returns a client with the same endpoints and a connection of its own.
-    pub(super) fn fork(&self) -> Client {
+    pub fn fork(&self) -> Client {
         Client {
             settings: self.settings.clone(),
             channel_settings: self.channel_settings.clone(),
@@ -93,37 +105,19 @@ impl Client {
     }
 
     /// Makes this client and its forks skip each endpoint of another cluster, before they send anything else to it.
-    pub(super) fn require_cluster(&mut self, cluster: u64) {
+    pub fn require_cluster(&mut self, cluster: u64) {
         self.cluster = Some(cluster);
     }
 
-    /// Fails if two endpoints that respond in time belong to different clusters.
-    pub(super) fn check_one_cluster(&mut self) -> Outcome {
-        if self.endpoint_count() == 1 {
-            return Ok(());
-        }
+    /// Returns the cluster of the endpoint in use, from a single attempt at a connection of its own.
+    pub fn identify(&self) -> Result<u64, ClientError> {
         let due = now() + self.channel_settings.connect_time;
-        let found = in_parallel(&mut self.split(false)?, |one| {
-            let mut channel =
-                Channel::connect(&one.endpoints[0].1, &one.channel_settings, due).ok()?;
-            let cluster = identity::read(&mut channel, one.settings.is_local, due).ok()?;
-            Some((cluster, one.endpoint().to_owned()))
-        });
-        let clusters = BTreeMap::from_iter(found.into_iter().flatten());
-        if clusters.len() <= 1 {
-            return Ok(());
-        }
-        let texts = clusters
-            .iter()
-            .map(|(cluster, name)| format!("{name} to {cluster:x}"));
-        Err(Failure::error(format!(
-            "the endpoints belong to different clusters ({}): correct --endpoints",
-            Vec::from_iter(texts).join(", ")
-        )))
+        let mut channel = Channel::connect(&self.endpoints[0].1, &self.channel_settings, due)?;
+        identity::read(&mut channel, self.settings.is_local, due)
     }
 
     /// Returns a client for each endpoint, or for each client URL of the whole cluster.
-    pub(crate) fn split(&mut self, whole_cluster: bool) -> Outcome<Vec<Client>> {
+    pub fn split(&mut self, whole_cluster: bool) -> Outcome<Vec<Client>> {
         let names: Vec<String> = if whole_cluster {
             // Not linearizable: operators need the list most when there is no majority.
             let members = self
@@ -148,23 +142,23 @@ impl Client {
     }
 
     /// Returns the endpoint in use, as it was typed.
-    pub(crate) fn endpoint(&self) -> &str {
+    pub fn endpoint(&self) -> &str {
         &self.endpoints[0].0
     }
 
     /// Returns the deadline of a request that begins now.
-    pub(super) fn deadline(&self) -> Instant {
+    pub fn deadline(&self) -> Instant {
         now() + self.settings.access.call_time
     }
 
     /// Makes a unary call.
-    pub(super) fn call<R: Request>(&mut self, request: &R) -> Outcome<R::Response> {
+    pub fn call<R: Request>(&mut self, request: &R) -> Outcome<R::Response> {
         let (size, size_max) = (
             request.encoded_len() as u64,
             self.settings.request_bytes_max,
         );
         if size > size_max {
-            return Err(Failure::Call(ClientError::Refused {
+            return Err(CallError::Call(ClientError::Refused {
                 code: Code::ResourceExhausted as u32,
                 message: format!("trying to send message larger than max ({size} vs. {size_max})"),
             }));
@@ -182,7 +176,7 @@ impl Client {
     }
 
     /// Makes small unary calls, many in one round trip. Returns their responses in the order of the requests.
-    pub(super) fn call_each<R: Request>(&mut self, requests: &[R]) -> Outcome<Vec<R::Response>> {
+    pub fn call_each<R: Request>(&mut self, requests: &[R]) -> Outcome<Vec<R::Response>> {
         const { assert!(R::IS_REPEATABLE) };
         let mut responses = Vec::with_capacity(requests.len());
         while responses.len() < requests.len() {
@@ -198,21 +192,17 @@ impl Client {
     }
 
     /// Begins a streaming call, with a fresh token.
-    pub(super) fn stream(&mut self, path: &str, metadata: &[(&'static str, &str)]) -> Outcome {
+    pub fn stream(&mut self, path: &str, metadata: &[(&'static str, &str)]) -> Outcome {
         self.log_in()?;
         Ok(self.begin(path, metadata, self.deadline())?)
     }
 
-    pub(super) fn send(
-        &mut self,
-        request: &impl Message,
-        is_last: bool,
-    ) -> Result<(), ClientError> {
+    pub fn send(&mut self, request: &impl Message, is_last: bool) -> Result<(), ClientError> {
         self.channel()?.send(request, is_last)
     }
 
     /// Returns the next message of the stream, or `None` at its end.
-    pub(super) fn receive<M: Message + Default>(
+    pub fn receive<M: Message + Default>(
         &mut self,
         due: Instant,
     ) -> Result<Option<M>, ClientError> {
@@ -220,7 +210,7 @@ impl Client {
     }
 
     /// Returns whether [`Client::receive`] has a message without waiting.
-    pub(super) fn has_response(&mut self) -> bool {
+    pub fn has_response(&mut self) -> bool {
         // After an error, `receive` finds the connection closed.
         let has_response = self.channel().and_then(Channel::has_response);
         has_response
@@ -229,33 +219,32 @@ impl Client {
     }
 
     /// Fetches a page of the endpoint in use. Returns whether its status is a success, and its body.
-    pub(crate) fn page(&self, path: &str) -> Outcome<(bool, String)> {
-        let (status, body) = client::page(&self.endpoints[0].1, &self.settings.access, path)?;
+    pub fn page(&self, path: &str) -> Outcome<(bool, String)> {
+        let (status, body) = super::page(&self.endpoints[0].1, &self.settings.access, path)?;
         Ok((status.is_success(), body))
     }
 
     /// Makes a request of the v2 API at the endpoint in use. Returns the status and the body of the response.
-    pub(super) fn form(&self, verb: &str, path: &str, form: &str) -> Outcome<(u16, String)> {
+    pub fn form(&self, verb: &str, path: &str, form: &str) -> Result<(u16, String), ClientError> {
         let (url, access) = (&self.endpoints[0].1, &self.settings.access);
         let size_bytes_max =
             usize::try_from(self.settings.response_bytes_max).unwrap_or(usize::MAX);
-        match client::form(url, access, (verb, path, form), size_bytes_max) {
-            Ok((status, body)) => Ok((status.as_u16(), body)),
-            Err(error) => Err(Failure::error(format!(
-                "no response from {}: {error}",
-                self.endpoint()
-            ))),
-        }
+        let (status, body) = super::form(url, access, (verb, path, form), size_bytes_max)?;
+        Ok((status.as_u16(), body))
     }
 
     /// Fetches the metrics of the endpoint in use. They are empty if it has none.
-    pub(super) fn metrics(&self) -> Metrics {
-        Metrics(self.page("/metrics").unwrap_or_default().1)
+    pub fn metrics(&self) -> String {
+        self.page("/metrics").unwrap_or_default().1
     }
 
     /// Makes a single attempt at a new connection to the endpoint in use.
-    pub(super) fn connect(&mut self, due: Instant) -> Result<(), ClientError> {
-        let due = due.min(now() + self.channel_settings.connect_time);
+    pub fn connect(&mut self, due: Instant) -> Result<(), ClientError> {
+        // Leaves time for further attempts.
+        let due = match self.settings.retries {
+            true => due.min(now() + self.channel_settings.connect_time),
+            false => due,
+        };
         let mut channel = Channel::connect(&self.endpoints[0].1, &self.channel_settings, due)?;
         if let Some(expected) = self.cluster {
             let found = identity::read(&mut channel, self.settings.is_local, due)?;
@@ -266,22 +255,22 @@ impl Client {
     }
 
     /// Closes the connection after a long pause. If its member stands still by now, the next call skips it.
-    pub(super) fn disconnect(&mut self) {
+    pub fn disconnect(&mut self) {
         self.channel = None;
     }
 
     /// Closes the connection, and makes the next endpoint the one in use.
-    pub(super) fn fail_over(&mut self) {
+    pub fn fail_over(&mut self) {
         self.channel = None;
         self.endpoints.rotate_left(1);
     }
 
-    pub(super) fn endpoint_count(&self) -> usize {
+    pub fn endpoint_count(&self) -> usize {
         self.endpoints.len()
     }
 
     /// Returns whether a new login cures the error with this text.
-    pub(super) fn needs_login(&self, text: &str) -> bool {
+    pub fn needs_login(&self, text: &str) -> bool {
         let errors = [
             AuthError::InvalidToken,
             AuthError::OldRevision,
@@ -294,8 +283,8 @@ impl Client {
     }
 
     /// Returns whether the member is a learner that has rejected the call, and another endpoint is left to try.
-    pub(super) fn should_skip_learner(&self, error: &ClientError) -> bool {
-        self.endpoints.len() > 1 && has_status(error, status::NOT_FOR_LEARNERS)
+    pub fn should_skip_learner(&self, error: &ClientError) -> bool {
+        self.endpoints.len() > 1 && error.is(status::NOT_FOR_LEARNERS)
     }
 
     fn log_in(&mut self) -> Outcome {
@@ -308,8 +297,8 @@ impl Client {
             password: login.password,
         };
         self.settings.token = Some(match self.call_any(&request) {
-            Err(error) if has_status(&error, AuthError::NotEnabled) => String::new(),
-            response => response.map_err(Failure::Login)?.token,
+            Err(error) if error.is(AuthError::NotEnabled) => String::new(),
+            response => response.map_err(CallError::Login)?.token,
         });
         Ok(())
     }
@@ -354,9 +343,9 @@ impl Client {
         due: Instant,
     ) -> Result<(), ClientError> {
         let is_learner = self.should_skip_learner(&error);
-        if is_learner || is_transient(&error) {
+        if is_learner || error.is_transient() {
             self.fail_over();
-            if (is_learner || is_repeatable) && now() + TICK < due {
+            if self.settings.retries && (is_learner || is_repeatable) && now() + TICK < due {
                 pause(TICK);
                 return Ok(());
             }
@@ -377,6 +366,9 @@ impl Client {
         }
         let mut failures = 0;
         while let Err(error) = self.connect(due).and_then(|()| begin(self)) {
+            if !self.settings.retries {
+                return Err(error);
+            }
             failures += 1;
             if failures <= self.endpoints.len() {
                 self.log("warn", &format!("cannot connect: {error}"));
@@ -428,24 +420,19 @@ impl Client {
         Ok(())
     }
 
-    fn channel(&mut self) -> Result<&mut Channel, ClientError> {
-        self.channel.as_mut().ok_or(ClientError::Closed)
+    fn log(&self, level: &str, text: &str) {
+        if let Some(log) = self.settings.log {
+            log(level, self.endpoint(), text);
+        }
     }
 
-    /// Writes a line of JSON, as etcdctl does, so that the same filters remove it.
-    fn log(&self, level: &str, text: &str) {
-        let _hidden = progress::hide();
-        // Ignore errors: a full or closed log must not end a backup.
-        let _ = writeln!(
-            std::io::stderr(),
-            "{}",
-            serde_json::json!({"level": level, "endpoint": self.endpoint(), "msg": text})
-        );
+    fn channel(&mut self) -> Result<&mut Channel, ClientError> {
+        self.channel.as_mut().ok_or(ClientError::Closed)
     }
 }
 
 /// Runs `work` for all members at once. Returns the results in their order.
-pub(crate) fn in_parallel<M: Send, T: Send>(
+pub fn in_parallel<M: Send, T: Send>(
     members: &mut [M],
     work: impl Fn(&mut M) -> T + Sync,
 ) -> Vec<T> {
@@ -461,11 +448,11 @@ pub(crate) fn in_parallel<M: Send, T: Send>(
     })
 }
 
-pub(super) fn now() -> Instant {
+pub fn now() -> Instant {
     Clock::new().now()
 }
 
-pub(super) fn pause(span: Duration) {
+pub fn pause(span: Duration) {
     let end = now() + span;
     while now() < end {
         std::thread::park_timeout(end.since(now()));
@@ -488,6 +475,9 @@ fn endpoint(name: &str, prefers_tls: bool) -> Outcome<(String, Url)> {
         Some(("", port)) => Url::parse_endpoint(&format!("localhost:{port}"), prefers_tls),
         _ => Url::parse_endpoint(name.trim_end_matches('/'), prefers_tls),
     };
-    let url = url.map_err(|fault| Failure::arguments(format!("endpoint {name:?}: {fault}")))?;
-    Ok((name.to_owned(), url))
+    let name = name.to_owned();
+    match url {
+        Ok(url) => Ok((name, url)),
+        Err(fault) => Err(ClientError::Endpoint { name, fault }.into()),
+    }
 }
