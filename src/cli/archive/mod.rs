@@ -29,10 +29,12 @@ use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::import::ImportError;
 use kontiki_node::datadir::checkpoint::PacedFile;
+use kontiki_node::rpc::client::Retry;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -306,15 +308,8 @@ pub(crate) fn revisions_text(positions: &[Position]) -> String {
 
 /// Repeats a request after a transient error, so that one lost connection does not end a command.
 pub(crate) fn with_retries<T>(request: impl Fn() -> Result<T>) -> Result<T> {
-    for pause_ms in [100, 1_000] {
-        match request() {
-            Err(error) if error.is_transient() => {
-                std::thread::park_timeout(std::time::Duration::from_millis(pause_ms));
-            }
-            result => return result,
-        }
-    }
-    request()
+    let retry = Retry::every(Duration::from_millis(100)).growing(10, Duration::from_secs(1));
+    retry.times(2).run(ArchiveError::is_transient, request)
 }
 
 fn file_error(path: &Path) -> impl Fn(io::Error) -> ArchiveError {

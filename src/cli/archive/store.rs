@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kontiki_engine::base::checksum::Crc32c;
 use kontiki_node::datadir::directory::{DirectoryError, lock_file};
-use kontiki_node::io::clock::Clock;
 use kontiki_node::io::random::random_u64;
+use kontiki_node::rpc::client::{Retry, now};
 use rustix::fs::FlockOperation;
 
 use super::bucket::{Bucket, BucketFlags};
@@ -140,10 +140,8 @@ impl Store {
         if let Some(other) = read()? {
             let seconds = CLAIM_TIME.as_secs();
             say!("the archive is claimed: waiting {seconds} s to see whether that follower runs");
-            let clock = Clock::new();
-            let due = clock.now() + CLAIM_TIME;
-            while clock.now() < due {
-                std::thread::park_timeout(CLAIM_LOOK_INTERVAL);
+            let mut retry = Retry::every(CLAIM_LOOK_INTERVAL).until(now() + CLAIM_TIME);
+            while retry.wait() {
                 match read()? {
                     _ if is_cancelled() => return Ok(None),
                     Some(renewed) if renewed != other => return Err(ArchiveError::Taken),

@@ -5,8 +5,7 @@ use std::time::Duration;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, Member};
 use kontiki_etcd::api::status::Code;
 use kontiki_node::config::{ClientAccess, Url};
-use kontiki_node::io::clock::Clock;
-use kontiki_node::rpc::client::{Client, ClientError, Request, page, shown};
+use kontiki_node::rpc::client::{Client, ClientError, Request, Retry, now, page, shown};
 use kontiki_node::tls::ClientFiles;
 
 use super::error::Error;
@@ -164,14 +163,9 @@ impl<'a> Cluster<'a> {
         host: &Host,
         attempt: impl Fn(Vec<Member>) -> Result<T, ClientError>,
     ) -> Result<T, Error> {
-        let clock = Clock::new();
-        let deadline = clock.now() + self.patience;
-        loop {
-            match self.members().and_then(&attempt) {
-                Err(_) if clock.now() < deadline => std::thread::park_timeout(RETRY_PAUSE),
-                result => return result.map_err(|error| Error::Late(host.name.clone(), error)),
-            }
-        }
+        let retry = Retry::every(RETRY_PAUSE).until(now() + self.patience);
+        let result = retry.run(|_| true, || self.members().and_then(&attempt));
+        result.map_err(|error| Error::Late(host.name.clone(), error))
     }
 
     /// Calls the first member that serves. Retired hosts come last, because they may be dead.

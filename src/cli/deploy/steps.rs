@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_node::io::clock::Clock;
+use kontiki_node::rpc::client::{Retry, now};
 
 use super::certificates::Certificates;
 use super::checks;
@@ -151,8 +151,7 @@ impl Deployment<'_> {
         let Some(host) = members.find(|host| self.inventory.follower_on(host).is_some()) else {
             return Ok(());
         };
-        let clock = Clock::new();
-        let deadline = clock.now() + patience;
+        let mut retry = Retry::every(FOLLOWER_PAUSE).until(now() + patience);
         let status = || format!("waiting for the continuous backup on {}", host.name);
         progress::show(status, || {
             loop {
@@ -160,10 +159,9 @@ impl Deployment<'_> {
                 if report.lines().next() == Some(READY_STATUS) {
                     return Ok(());
                 }
-                if clock.now() >= deadline {
+                if !retry.wait() {
                     return Err(Error::Follower(host.name.clone(), report.trim().into()));
                 }
-                std::thread::park_timeout(FOLLOWER_PAUSE);
             }
         })?;
         say!("The continuous backup runs on {}.", host.name);

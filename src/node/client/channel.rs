@@ -17,8 +17,7 @@ use kontiki_http2::{Connection, Event, Head, Reason, Settings};
 use rustls::ClientConfig;
 
 use super::line::{Line, time_left};
-use super::{ClientError, ResponseFields, authority};
-use crate::io::clock::Clock;
+use super::{ClientError, ResponseFields, authority, now};
 use crate::wire::grpc::{Assembler, field};
 
 /// Bytes that a member may send ahead of the caller.
@@ -87,7 +86,7 @@ impl Channel {
             connection_window_bytes: WINDOW_BYTES,
             ..Settings::default()
         };
-        let now = Clock::new().now();
+        let now = now();
         let mut channel = Channel {
             url: url.clone(),
             settings: settings.clone(),
@@ -162,7 +161,7 @@ impl Channel {
             stream,
             ..Call::default()
         });
-        self.silent_since = Clock::new().now();
+        self.silent_since = now();
         Ok(())
     }
 
@@ -206,7 +205,7 @@ impl Channel {
                     return Err(ClientError::Closed);
                 }
                 self.connection.ping();
-                (self.silent_since, self.awaits_ping) = (Clock::new().now(), true);
+                (self.silent_since, self.awaits_ping) = (now(), true);
             }
         }
     }
@@ -230,7 +229,7 @@ impl Channel {
             } else {
                 rule.interval
             };
-            (self.silent_since + allowed).since(Clock::new().now())
+            (self.silent_since + allowed).since(now())
         })
     }
 
@@ -254,7 +253,7 @@ impl Channel {
         {
             return Err(ClientError::Closed);
         }
-        let now = Clock::new().now();
+        let now = now();
         if received.len() > size_before {
             (self.silent_since, self.awaits_ping) = (now, false);
         }

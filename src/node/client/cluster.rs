@@ -2,8 +2,6 @@
 //!
 //! Must never send a write again that a member may have received.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::CLIENT_ANSWER_BYTES_MAX;
@@ -13,17 +11,14 @@ use kontiki_etcd::api::pb::Message;
 use kontiki_etcd::api::pb::etcdserverpb::{AuthenticateRequest, MemberListRequest};
 use kontiki_etcd::api::status::{self, Code};
 
-use super::{CallError, Channel, ChannelSettings, ClientError, KeepAlive, Request};
-use crate::io::clock::Clock;
-use crate::rpc::identity;
+use super::identity;
+use super::{
+    CallError, Channel, ChannelSettings, ClientError, KeepAlive, Request, Retry, TICK, now, pause,
+};
 use crate::tls::access::ClientAccess;
 
 type Outcome<T = ()> = Result<T, CallError>;
 
-/// Pause before the next attempt, and between two looks at signals and input.
-pub const TICK: Duration = Duration::from_millis(100);
-/// Deadline that is never reached.
-pub const NEVER: Instant = Instant(u64::MAX);
 /// Calls of [`Client::call_each`] in flight. With a round trip of 20 ms, that allows 6,400 calls a second.
 const CALLS_IN_FLIGHT_MAX: usize = 128;
 
@@ -305,12 +300,25 @@ impl Client {
 
     fn call_any<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {
         let due = self.deadline();
+        // The last pause ends before the deadline.
+        let time = self.settings.access.call_time.saturating_sub(TICK);
+        let mut retry = Retry::every(TICK).until(now() + time);
         loop {
             self.begin(R::PATH, &[], due)?;
             self.send(request, true)?;
-            match self.channel()?.finish(due) {
+            let error = match self.channel()?.finish(due) {
                 Ok(response) => return decode(response),
-                Err(error) => self.prepare_retry(error, R::IS_REPEATABLE, due)?,
+                Err(error) => error,
+            };
+            let is_learner = self.should_skip_learner(&error);
+            if !is_learner && !error.is_transient() {
+                return Err(error);
+            }
+            self.fail_over();
+            // A learner has not applied the request. Any other member may have.
+            let is_safe = is_learner || R::IS_REPEATABLE;
+            if !(is_safe && self.settings.retries && retry.wait()) {
+                return Err(error);
             }
         }
     }
@@ -333,24 +341,6 @@ impl Client {
             responses.push(decode(self.channel()?.finish(due)?)?);
         }
         Ok(())
-    }
-
-    /// Leaves a member that has failed. Returns the error if the call must not be made again.
-    fn prepare_retry(
-        &mut self,
-        error: ClientError,
-        is_repeatable: bool,
-        due: Instant,
-    ) -> Result<(), ClientError> {
-        let is_learner = self.should_skip_learner(&error);
-        if is_learner || error.is_transient() {
-            self.fail_over();
-            if self.settings.retries && (is_learner || is_repeatable) && now() + TICK < due {
-                pause(TICK);
-                return Ok(());
-            }
-        }
-        Err(error)
     }
 
     /// Begins a call at the first endpoint that accepts a connection. Tries them in turn until the deadline.
@@ -448,17 +438,6 @@ pub fn in_parallel<M: Send, T: Send>(
     })
 }
 
-pub fn now() -> Instant {
-    Clock::new().now()
-}
-
-pub fn pause(span: Duration) {
-    let end = now() + span;
-    while now() < end {
-        std::thread::park_timeout(end.since(now()));
-    }
-}
-
 fn decode<M: Message + Default>(message: Bytes) -> Result<M, ClientError> {
     M::decode(message).map_err(|_| ClientError::Nonsense)
 }
@@ -479,5 +458,20 @@ fn endpoint(name: &str, prefers_tls: bool) -> Outcome<(String, Url)> {
     match url {
         Ok(url) => Ok((name, url)),
         Err(fault) => Err(ClientError::Endpoint { name, fault }.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a client of one member takes each form of URL that the flags accept.
+    #[test]
+    fn urls_of_members() {
+        for text in ["HTTP://Member:1", "http://[::1]:1", "unix://member:1"] {
+            let url = Url::parse_for_clients(text).expect(text);
+            let client = Client::without_retries(&url, &ClientAccess::default()).expect(text);
+            assert_eq!(client.endpoints[0].1, url);
+        }
     }
 }

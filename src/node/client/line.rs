@@ -11,8 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustls::{ClientConfig, ClientConnection};
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use super::ClientError;
-use crate::io::clock::Clock;
+use super::{ClientError, now};
 use crate::tls::explain;
 
 /// Bytes of one read.
@@ -113,7 +112,7 @@ impl Line {
 
 /// Returns the time until a deadline that has not passed.
 pub(super) fn time_left(due: Instant) -> Result<Duration, ClientError> {
-    Some(due.since(Clock::new().now()))
+    Some(due.since(now()))
         .filter(|left| !left.is_zero())
         .ok_or(ClientError::Late)
 }

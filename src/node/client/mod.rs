@@ -9,6 +9,7 @@ mod cluster;
 mod error;
 pub mod identity;
 mod line;
+mod retry;
 
 use std::io;
 use std::sync::Arc;
@@ -26,11 +27,11 @@ use rustls::ClientConfig;
 
 pub use self::calls::{Request, Response};
 pub use self::channel::{Channel, ChannelSettings, KeepAlive};
-pub use self::cluster::{Client, NEVER, Settings, TICK, in_parallel, now, pause};
+pub use self::cluster::{Client, Settings, in_parallel};
 pub use self::error::{CallError, ClientError};
 use self::line::{Line, time_left};
+pub use self::retry::{NEVER, Retry, TICK, now, pause, wait};
 use crate::datadir::directory::permission;
-use crate::io::clock::Clock;
 use crate::tls::TlsError;
 use crate::tls::access::ClientAccess;
 use crate::wire::grpc;
@@ -100,7 +101,7 @@ fn exchange(
     rest: &str,
     size_bytes_max: usize,
 ) -> Result<(StatusCode, String), ClientError> {
-    let due = Clock::new().now() + access.call_time;
+    let due = now() + access.call_time;
     let tls = url.is_secure().then(|| load_tls(access, b"http/1.1"));
     let mut line = Line::connect(url, tls.transpose()?.as_ref(), access.connect_time, due)?;
     // With version 1.0 the body has no chunks, and ends with the connection.

@@ -16,14 +16,12 @@ use kontiki_etcd::api::status::Code;
 use super::birth::texts;
 use crate::config::{self, ClientAccess, Config, ConfigError, Discovery, Founding, Url};
 use crate::io::dns::{Resolver, is_refusal};
-use crate::rpc::client::{CallError, Client, ClientError};
+use crate::rpc::client::{CallError, Client, ClientError, Retry};
 
 /// Pause between two looks at the registered members.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
-/// Pause after a call that failed.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Calls to the discovery service that may fail before the start does.
-const FAILURES_MAX: usize = 60;
+/// Retries at the discovery service before the start fails.
+const RETRY: Retry = Retry::every(Duration::from_secs(1)).times(60);
 
 /// The first members were not found.
 #[derive(Debug, thiserror::Error)]
@@ -146,35 +144,25 @@ fn by_service(
     access: &ClientAccess,
     config: &Config,
 ) -> Result<String, DiscoveryError> {
-    let mut failures = 0;
-    loop {
-        let outcome = register(
-            token,
-            &endpoints[failures % endpoints.len()],
-            access,
-            config,
-        );
-        match &outcome {
-            Err(error @ DiscoveryError::Service { source, .. })
-                if may_pass(source) && failures < FAILURES_MAX =>
-            {
-                tracing::warn!("{error}; trying again")
-            }
-            _ => return outcome,
+    let should_retry = |error: &DiscoveryError| match error {
+        DiscoveryError::Service { source, .. } if !is_fault_of_flags(source) => {
+            tracing::warn!("{error}; trying again");
+            true
         }
-        failures += 1;
-        std::thread::park_timeout(RETRY_PAUSE);
-    }
+        _ => false,
+    };
+    let mut endpoints = endpoints.iter().cycle();
+    RETRY.run(should_retry, || {
+        let endpoint = endpoints.next().expect("the service has an endpoint");
+        register(token, endpoint, access, config)
+    })
 }
 
-fn may_pass(error: &ClientError) -> bool {
-    match error {
-        ClientError::Refused { code, .. } => {
-            ![Code::InvalidArgument as u32, Code::PermissionDenied as u32].contains(code)
-        }
-        ClientError::Tls(_) => false,
-        _ => true,
-    }
+/// Any other error may come from a service, or a proxy in front of it, that is still starting.
+fn is_fault_of_flags(error: &ClientError) -> bool {
+    matches!(error, ClientError::Tls(_))
+        || error.has_code(Code::InvalidArgument)
+        || error.has_code(Code::PermissionDenied)
 }
 
 /// Registers this member, and waits until the cluster has its size. Doing so twice does no harm.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::status;
-use kontiki_node::rpc::client::{CallError, Client, TICK, now, pause};
+use kontiki_node::rpc::client::{CallError, Client, Retry, TICK, now, pause};
 
 use crate::ctl::failure::{EXIT_CONNECTION, Failure, Outcome};
 use crate::ctl::output::{Format, Printer};
@@ -134,21 +134,24 @@ pub(super) fn keep_alive(
 ) -> Outcome {
     let mut expiry = client.deadline();
     loop {
-        let sent = now();
-        match client.call(&pb::LeaseKeepAliveRequest { id }) {
-            Ok(response) if response.ttl <= 0 => return Ok(()),
-            Ok(response) => {
-                renewed(&response)?;
-                let ttl = Duration::from_secs(response.ttl.unsigned_abs());
-                let interval = ttl / RENEWALS_PER_TTL;
-                expiry = sent + ttl;
-                let call_time = &mut client.settings.access.call_time;
-                *call_time = interval.min(*call_time);
-                pause((sent + interval).since(now()));
-            }
-            Err(failure) if failure.cause().is_transient() && now() < expiry => pause(TICK),
-            Err(failure) => return Err(Failure::new(EXIT_CONNECTION, failure)),
+        let mut sent = now();
+        let renew = || {
+            sent = now();
+            client.call(&pb::LeaseKeepAliveRequest { id })
+        };
+        let retry = Retry::every(TICK).until(expiry);
+        let response = retry.run(|error: &CallError| error.cause().is_transient(), renew);
+        let response = response.map_err(|error| Failure::new(EXIT_CONNECTION, error))?;
+        if response.ttl <= 0 {
+            return Ok(());
         }
+        renewed(&response)?;
+        let ttl = Duration::from_secs(response.ttl.unsigned_abs());
+        let interval = ttl / RENEWALS_PER_TTL;
+        expiry = sent + ttl;
+        let call_time = &mut client.settings.access.call_time;
+        *call_time = interval.min(*call_time);
+        pause((sent + interval).since(now()));
     }
 }
 

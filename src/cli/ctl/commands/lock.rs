@@ -14,7 +14,7 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kontiki_etcd::api::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use kontiki_etcd::api::status;
-use kontiki_node::rpc::client::{Client, ClientError, TICK, now, pause};
+use kontiki_node::rpc::client::{Client, ClientError, Retry, TICK, now, pause};
 
 use super::lease::keep_alive;
 use crate::ctl::failure::{Failure, Outcome};
@@ -75,14 +75,13 @@ impl Elect {
         }
         let interrupt = Interrupt::catch()?;
         let mut shown = pb::RangeResponse::default();
-        while !interrupt.is_raised() {
-            match self.observe(&mut client, &interrupt, &mut shown, out) {
-                Err(failure) if failure.is_transient() => client.fail_over(),
-                outcome => return outcome,
+        Retry::every(TICK).run(Failure::is_transient, || {
+            if interrupt.is_raised() {
+                return Ok(());
             }
-            pause(TICK);
-        }
-        Ok(())
+            let observed = self.observe(&mut client, &interrupt, &mut shown, out);
+            observed.inspect_err(|_| client.fail_over())
+        })
     }
 
     /// Prints the leaders that one member reports. `shown` is the last output, which is not repeated.

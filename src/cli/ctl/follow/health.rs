@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_node::rpc::client::now;
+use kontiki_node::rpc::client::{now, wait};
 
 use super::lane::lock;
-use super::{Follower, Timeline, Warnings, wait};
+use super::{Follower, Timeline, Warnings};
 use crate::archive::{ArchiveError, Check};
 
 /// Time between two checks, in segment intervals, and its limits.

@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kontiki_node::rpc::client::now;
+use kontiki_node::rpc::client::{now, wait};
 
 use super::source::Source;
-use super::{Follower, RETRY_INTERVAL, Timeline, UNSTORED, Warnings, wait};
+use super::{Follower, RETRY_INTERVAL, Timeline, UNSTORED, Warnings};
 use crate::archive::Archive;
 use crate::changes::{Position, Revision, wall_ms};
 use crate::ctl::change_stream::{ChangeStream, StreamError};

@@ -22,7 +22,7 @@ use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_node::rpc::client::{TICK, now, pause};
+use kontiki_node::rpc::client::{Retry, now, wait};
 use sd_notify::NotifyState;
 
 use self::health::Proof;
@@ -48,6 +48,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Least time between two warnings of one activity.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause after a failed snapshot or a short timeline. It doubles, so that the source is not flooded with snapshots.
+const SNAPSHOT_RETRY: Retry = Retry::every(SNAPSHOT_PAUSE_MIN).growing(2, SNAPSHOT_PAUSE_MAX);
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_mins(1);
 /// Time for which changed users may delay the stop: for their snapshot, or for their record in the index.
@@ -196,7 +197,7 @@ impl Follower<'_> {
             Err(error) if error.is_transient() => self.fail(error),
             Err(fault) => warn(&format!("{fault}; starting a new timeline")),
         }
-        let mut delay = SNAPSHOT_PAUSE_MIN;
+        let mut retry = SNAPSHOT_RETRY;
         loop {
             let first = self.take_snapshot(source, || self.is_stopping())?;
             let begun = now();
@@ -212,10 +213,9 @@ impl Follower<'_> {
             self.metrics.timeline_count.fetch_add(1, Relaxed);
             self.run_timeline(source, &Timeline::start(id_max, &first), Some(first));
             if now().since(begun) > SNAPSHOT_PAUSE_MAX {
-                delay = SNAPSHOT_PAUSE_MIN;
+                retry = SNAPSHOT_RETRY;
             }
-            wait(delay, || self.is_stopping());
-            delay = SNAPSHOT_PAUSE_MAX.min(delay * 2);
+            retry.wait_unless(|| self.is_stopping());
         }
     }
 
@@ -300,14 +300,14 @@ impl Follower<'_> {
         is_over: impl Fn() -> bool,
         write: impl Fn() -> Result<T, ArchiveError>,
     ) -> Option<T> {
-        let mut warnings = Warnings::default();
+        let (mut warnings, mut retry) = (Warnings::default(), Retry::every(RETRY_INTERVAL));
         loop {
             match write() {
                 Ok(value) => return Some(value),
                 Err(error) => warnings.note(self.metrics, action, error),
             }
             self.needs_room.store(true, Relaxed);
-            wait(RETRY_INTERVAL, &is_over).then_some(())?;
+            retry.wait_unless(&is_over).then_some(())?;
         }
     }
 
@@ -413,19 +413,6 @@ impl Warnings {
             warn(&format!("{action}, will retry: {error}"));
         }
     }
-}
-
-/// Waits for `span`. Returns false as soon as `is_over` returns true.
-fn wait(span: Duration, is_over: impl Fn() -> bool) -> bool {
-    let begun = now();
-    while !is_over() {
-        let left = span.saturating_sub(now().since(begun));
-        if left.is_zero() {
-            return true;
-        }
-        pause(left.min(TICK / 5));
-    }
-    false
 }
 
 fn log(text: &str) {

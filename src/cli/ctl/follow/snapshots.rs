@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use kontiki_etcd::backup::check::check;
 use kontiki_node::datadir::checkpoint::PacedFile;
-use kontiki_node::rpc::client::now;
+use kontiki_node::rpc::client::{now, wait};
 
 use super::health::Proof;
 use super::lane::lock;
 use super::source::Source;
 use super::{
-    Follower, SNAPSHOT_PAUSE_MAX, SNAPSHOT_PAUSE_MIN, Timeline, Warnings, log, milliseconds, wait,
-    warn,
+    Follower, SNAPSHOT_PAUSE_MIN, SNAPSHOT_RETRY, Timeline, Warnings, log, milliseconds, warn,
 };
 use crate::archive::{Manifest, Name, Users, open_snapshot, revisions_text};
 use crate::changes::wall_ms;
@@ -118,7 +117,7 @@ impl Follower<'_> {
         source: &Source,
         is_over: impl Fn() -> bool,
     ) -> Option<Checked> {
-        let (mut warnings, mut delay) = (Warnings::default(), SNAPSHOT_PAUSE_MIN);
+        let (mut warnings, mut retry) = (Warnings::default(), SNAPSHOT_RETRY);
         let mut source = source.fork();
         while !is_over() {
             source.reload();
@@ -134,12 +133,12 @@ impl Follower<'_> {
                     // A source that is down suffers no load, and needs a snapshot soon after its return.
                     if !failure.is_transient() {
                         self.needs_room.store(true, Relaxed);
-                        delay = SNAPSHOT_PAUSE_MAX.min(delay * 2);
+                        retry.advance();
                     }
                 }
             }
             source.client.fail_over();
-            wait(delay, self.making_room(None, &is_over));
+            wait(retry.pause, self.making_room(None, &is_over));
         }
         None
     }

@@ -9,10 +9,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kontiki_etcd::api::pb::etcdserverpb::AuthStatusRequest;
+use kontiki_node::rpc::client::wait;
 
 use super::lane::lock;
 use super::source::Source;
-use super::{Follower, Timeline, Warnings, log, wait, warn};
+use super::{Follower, Timeline, Warnings, log, warn};
 use crate::archive::{UserChange, Users};
 use crate::changes::wall_ms;
 

@@ -13,12 +13,12 @@ use kontiki_engine::shard::event::{MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::backup::{auth, import};
 use kontiki_node::datadir::checkpoint::PacedFile;
-use kontiki_node::rpc::client::{Client, Request, now, pause};
+use kontiki_node::rpc::client::{Client, Request, Retry, now};
 
 use super::history::{self, Sample};
 use super::load::{Database, load};
 use super::note;
-use super::patience::Patience;
+use super::retries::Retries;
 use super::target::{Setback, Target};
 use crate::archive::scratch_file;
 use crate::ctl::change_stream::{Break, ChangeStream, StreamError, read_header, take_snapshot};
@@ -39,6 +39,7 @@ const HELD_STALL_MAX: Duration = Duration::from_secs(3);
 /// Breaks of the change stream that a cut-over tolerates. Each costs a snapshot while clients wait.
 const HELD_BREAKS_MAX: usize = 3;
 /// Pause before a snapshot that follows another one. It doubles, so that the source is not flooded with snapshots.
+const SNAPSHOT_RETRY: Retry = Retry::every(SNAPSHOT_PAUSE_MIN).growing(2, SNAPSHOT_PAUSE_MAX);
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(100);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_mins(1);
 /// Timeout of a hash, which reads the whole store.
@@ -51,8 +52,8 @@ const ENDED_LEASE_SECONDS: i64 = 1;
 pub(super) struct Copier {
     source: Client,
     pub(super) target: Target,
-    /// Patience with the source.
-    patience: Patience,
+    /// Retries at the source.
+    retries: Retries,
     /// Whether the next snapshot may start the migration.
     starts: bool,
     /// `None` while a snapshot is needed.
@@ -61,7 +62,8 @@ pub(super) struct Copier {
     users: (u64, bool),
     users_due: Instant,
     snapshot_at: Instant,
-    snapshot_pause: Duration,
+    /// `None` before the first snapshot.
+    snapshot_retry: Option<Retry>,
     /// Whether a snapshot has continued an earlier copy, and no hash has confirmed that they have the same history.
     is_unverified: bool,
     /// Time at which the collected revisions are sent.
@@ -76,14 +78,14 @@ impl Copier {
     pub(super) fn new(source: Client, target: Target, starts: bool) -> Copier {
         Copier {
             source,
-            patience: target.patience.clone(),
+            retries: target.retries.clone(),
             target,
             starts,
             stream: None,
             users: (0, false),
             users_due: now(),
             snapshot_at: now(),
-            snapshot_pause: Duration::ZERO,
+            snapshot_retry: None,
             is_unverified: false,
             batch_due: None,
             is_hurried: false,
@@ -128,9 +130,9 @@ impl Copier {
 
     /// Prepares for the time in which clients wait.
     pub(super) fn hurry(&mut self) {
-        self.patience.shorten(&mut self.source, HELD_CALL_TIME);
+        self.retries.shorten(&mut self.source, HELD_CALL_TIME);
         let target = &mut self.target;
-        target.patience.shorten(&mut target.client, HELD_CALL_TIME);
+        target.retries.shorten(&mut target.client, HELD_CALL_TIME);
         self.is_hurried = true;
         self.limit_stalls();
     }
@@ -149,24 +151,20 @@ impl Copier {
 
     fn retry<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Outcome<T>) -> Outcome<T> {
         loop {
-            match attempt(&mut self.source) {
-                Err(error) if error.is_transient() || error.is(Refusal::TooManyRequests) => {
-                    self.endure(&error)?;
-                }
-                outcome => {
-                    self.patience.succeed();
-                    return outcome;
-                }
+            let outcome = attempt(&mut self.source);
+            match self.retries.transient(&outcome) {
+                Some(error) => self.back_off(error)?,
+                None => return outcome,
             }
         }
     }
 
-    fn endure(&mut self, error: &Failure) -> Outcome {
+    fn back_off(&mut self, error: &Failure) -> Outcome {
         // Fails if the migration has ended meanwhile.
         if !self.starts {
             self.flush()?;
         }
-        self.patience.endure(SOURCE, &mut self.source, error)?;
+        self.retries.back_off(SOURCE, &mut self.source, error)?;
         self.limit_stalls();
         Ok(())
     }
@@ -182,11 +180,11 @@ impl Copier {
             Some(Ok(revision)) => {
                 // A new connection alone is no success: its watch may fail again.
                 if revision.is_some() {
-                    self.patience.succeed();
+                    self.retries.succeed();
                 }
                 self.collect(revision, goal)
             }
-            Some(Err(StreamError::Source(error))) => return self.endure(&error),
+            Some(Err(StreamError::Source(error))) => return self.back_off(&error),
             // Each connection has reached the source at first, so a balancer has sent this call elsewhere.
             Some(Err(StreamError::Broken(reason @ Break::OtherCluster(_)))) => {
                 return Err(Failure::error(format!("{reason}; check --from")));
@@ -231,12 +229,12 @@ impl Copier {
     }
 
     fn load_snapshot(&mut self) -> Result<(), Setback> {
-        if now().since(self.snapshot_at) > 2 * SNAPSHOT_PAUSE_MAX {
-            self.snapshot_pause = Duration::ZERO;
+        match &mut self.snapshot_retry {
+            Some(retry) if now().since(self.snapshot_at) <= 2 * SNAPSHOT_PAUSE_MAX => {
+                retry.wait();
+            }
+            _ => self.snapshot_retry = Some(SNAPSHOT_RETRY),
         }
-        pause(self.snapshot_pause);
-        self.snapshot_pause =
-            (2 * self.snapshot_pause).clamp(SNAPSHOT_PAUSE_MIN, SNAPSHOT_PAUSE_MAX);
         let state = self.target.rewind()?;
         if let Some(sample) = Sample::read(&mut self.target, &state)?
             && let Some(reason) = self.retry(|source| sample.compare(source))?
@@ -294,12 +292,8 @@ impl Copier {
         &mut self,
         work: impl Fn(&mut Target) -> Result<T, Setback>,
     ) -> Result<T, Setback> {
-        loop {
-            match work(&mut self.target) {
-                Err(Setback::Overtaken) => pause(SNAPSHOT_PAUSE_MIN),
-                outcome => return outcome,
-            }
-        }
+        let is_overtaken = |setback: &Setback| matches!(setback, Setback::Overtaken);
+        Retry::every(SNAPSHOT_PAUSE_MIN).run(is_overtaken, || work(&mut self.target))
     }
 
     /// Finds the source's compacted revision by bisection, because no cheap call reports it.

@@ -15,7 +15,7 @@ mod cut_over;
 mod history;
 mod load;
 mod members;
-mod patience;
+mod retries;
 mod status;
 mod target;
 
@@ -28,7 +28,7 @@ use kontiki_etcd::api::pb::kontiki::MigrationPhase;
 use kontiki_node::rpc::client::Client;
 
 use self::copier::Copier;
-use self::patience::Patience;
+use self::retries::Retries;
 use self::target::Target;
 use super::change_stream::read_header;
 use super::failure::{Failure, Outcome};
@@ -185,7 +185,7 @@ fn start(mut target: Target, mut source: Client, without_v2: bool, checks_hashes
         ));
     }
     cut_over::clear_alarm(&mut source, &state)?;
-    target.patience = Patience::endless();
+    target.retries = Retries::endless();
     // An abort during the download of the snapshot must stay in force.
     let starts = matches!(
         state.phase(),

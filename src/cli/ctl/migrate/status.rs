@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
-use kontiki_node::rpc::client::{Client, TICK, now, pause};
+use kontiki_node::rpc::client::{Client, Retry, TICK, now};
 
 use super::cut_over;
 use super::history::{self, Sample};
@@ -137,17 +137,16 @@ impl Findings {
 /// Fails if a following copy is below the revision `goal`, and does not advance.
 fn check_progress(target: &mut Target, state: &MigrationResponse, goal: i64) -> Outcome {
     let revision = |state: &MigrationResponse| state.header.unwrap_or_default().revision;
-    let (first, due) = (revision(state), now() + STALL_MAX);
+    let (first, mut retry) = (revision(state), Retry::every(TICK).until(now() + STALL_MAX));
     if state.phase() != MigrationPhase::Following || first >= goal {
         return Ok(());
     }
     while revision(&target.state()?) == first {
-        if now() >= due {
+        if !retry.wait() {
             return Err(Failure::error(format!(
                 "the copy stays at revision {first} of {goal}: check that `kontiki migrate start` runs, and read its output"
             )));
         }
-        pause(TICK);
     }
     Ok(())
 }

@@ -10,10 +10,10 @@ use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
 use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrationRequest, MigrationResponse};
 use kontiki_etcd::api::status::Code;
-use kontiki_node::rpc::client::{Client, Request, TICK, pause};
+use kontiki_node::rpc::client::{Client, Request, Retry, TICK};
 
-use super::patience::Patience;
 use super::refusal;
+use super::retries::Retries;
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;
 
@@ -41,7 +41,7 @@ pub(super) enum Setback {
 
 pub(super) struct Target {
     pub(super) client: Client,
-    pub(super) patience: Patience,
+    pub(super) retries: Retries,
     /// Last revision that the cluster is known to have.
     pub(super) revision: i64,
     /// Compacted revision of the source, as far as it is known.
@@ -60,7 +60,7 @@ impl Target {
         client.settings.request_bytes_max = u64::MAX;
         Target {
             client,
-            patience: Patience::default(),
+            retries: Retries::default(),
             revision: 0,
             source_floor: 0,
             alarm_id: 0,
@@ -72,16 +72,12 @@ impl Target {
 
     pub(super) fn call<R: Request>(&mut self, request: &R) -> Outcome<R::Response> {
         loop {
-            match self.client.call(request).map_err(Failure::from) {
-                Err(error) if error.is_transient() || error.is(Refusal::TooManyRequests) => {
-                    self.patience
-                        .endure("the new cluster", &mut self.client, &error)?;
-                }
-                outcome => {
-                    self.patience.succeed();
-                    return outcome;
-                }
-            }
+            let outcome = self.client.call(request).map_err(Failure::from);
+            let Some(error) = self.retries.transient(&outcome) else {
+                return outcome;
+            };
+            self.retries
+                .back_off("the new cluster", &mut self.client, error)?;
         }
     }
 
@@ -105,18 +101,10 @@ impl Target {
     fn copy(&mut self, batch: Batch) -> Outcome {
         let alarm_id = self.alarm_id;
         let step = MigrationStep::Copy { batch, alarm_id };
-        loop {
-            match self.step(&step) {
-                // `start` waits for the end of another command's cut-over.
-                Err(error)
-                    if self.patience.is_endless
-                        && error.is(refusal(MigrationRefusal::OtherAlarm)) =>
-                {
-                    pause(TICK);
-                }
-                outcome => return outcome,
-            }
-        }
+        // `start` waits for the end of another command's cut-over.
+        let waits = self.retries.is_endless;
+        let is_held = |error: &Failure| waits && error.is(refusal(MigrationRefusal::OtherAlarm));
+        Retry::every(TICK).run(is_held, || self.step(&step))
     }
 
     /// Returns false if the last revision lacks so many compacted changes that their placeholders would make it large.

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_node::rpc::client::{Client, TICK, now, pause};
+use kontiki_engine::shard::event::Refusal;
+use kontiki_node::rpc::client::{Client, NEVER, Retry, TICK, now};
 
 use super::note;
 use crate::ctl::failure::{Failure, Outcome};
@@ -16,20 +17,20 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(8);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Default)]
-pub(super) struct Patience {
+pub(super) struct Retries {
     pub(super) is_endless: bool,
-    /// Time of the first error since the last success.
-    failing_since: Option<Instant>,
+    /// Schedule that began with the first error since the last success.
+    retry: Option<Retry>,
     warning_due: Instant,
-    /// Timeout that the client had before [`Patience::shorten`].
+    /// Timeout that the client had before [`Retries::shorten`].
     call_time_before: Duration,
 }
 
-impl Patience {
-    pub(super) fn endless() -> Patience {
-        Patience {
+impl Retries {
+    pub(super) fn endless() -> Retries {
+        Retries {
             is_endless: true,
-            ..Patience::default()
+            ..Retries::default()
         }
     }
 
@@ -39,24 +40,38 @@ impl Patience {
     }
 
     /// Pauses before the next attempt at `side`. Returns the error if errors have lasted too long.
-    pub(super) fn endure(&mut self, side: &str, client: &mut Client, error: &Failure) -> Outcome {
+    pub(super) fn back_off(&mut self, side: &str, client: &mut Client, error: &Failure) -> Outcome {
         // The call may only be slow.
         let call_time = &mut client.settings.access.call_time;
         *call_time = self.grown(*call_time);
-        let since = *self.failing_since.get_or_insert_with(now);
-        if !self.is_endless && now().since(since) > self.errors_time_max() {
+        let deadline = match self.is_endless {
+            true => NEVER,
+            false => now() + self.errors_time_max(),
+        };
+        let retry = self.retry.get_or_insert(Retry::every(TICK).until(deadline));
+        if !retry.wait() {
             return Err(Failure::error(format!("{side} keeps failing: {error}")));
         }
         if now() >= self.warning_due {
             self.warning_due = now() + WARNING_INTERVAL;
             note(&format!("Warning: {side} has failed, will retry: {error}"));
         }
-        pause(TICK);
         Ok(())
     }
 
+    /// Returns the error if it calls for another attempt. Any other outcome ends a series of errors.
+    pub(super) fn transient<'a, T>(&mut self, outcome: &'a Outcome<T>) -> Option<&'a Failure> {
+        match outcome {
+            Err(error) if error.is_transient() || error.is(Refusal::TooManyRequests) => Some(error),
+            _ => {
+                self.succeed();
+                None
+            }
+        }
+    }
+
     pub(super) fn succeed(&mut self) {
-        self.failing_since = None;
+        self.retry = None;
     }
 
     fn grown(&self, call_time: Duration) -> Duration {
@@ -77,16 +92,16 @@ mod tests {
     /// Goal: after a shortened timeout, a slow call gets the whole `--command-timeout` before the command gives up.
     #[test]
     fn timeout_grows_back() {
-        let patience = Patience {
+        let retries = Retries {
             call_time_before: Duration::from_mins(1),
-            ..Patience::default()
+            ..Retries::default()
         };
         let (mut call_time, mut failing) = (Duration::from_secs(1), Duration::ZERO);
-        while call_time < patience.call_time_before {
+        while call_time < retries.call_time_before {
             failing += call_time;
-            assert!(failing <= patience.errors_time_max(), "at {call_time:?}");
-            call_time = patience.grown(call_time);
+            assert!(failing <= retries.errors_time_max(), "at {call_time:?}");
+            call_time = retries.grown(call_time);
         }
-        assert_eq!(patience.grown(call_time), patience.call_time_before);
+        assert_eq!(retries.grown(call_time), retries.call_time_before);
     }
 }
