@@ -4,13 +4,13 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::part::Part;
 use kontiki_node::config::{self, ConfigError, Given, Place, Url};
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::server::{self, RestoreCommand, RestoreError};
 
 use crate::archive::PointFlags;
+use crate::changes::snapshot::open_database;
 use crate::etcd_names::Program;
 use crate::output::{fail, report};
 use crate::progress;
@@ -81,8 +81,7 @@ pub(crate) fn restore(command: &RestoreCommand) -> Result<String, RestoreError> 
 /// Returns the mark of a snapshot with only one shard. A directory has all shards, and cannot be read as a snapshot.
 fn part_of(path: &Path) -> Option<Part> {
     let file = PacedFile(File::open(path).ok()?);
-    let database = bbolt::File::open(&file, file.0.metadata().ok()?.len()).ok()?;
-    Part::of(&database).ok()?
+    Part::of(&open_database(&file).ok()?).ok()?
 }
 
 impl Restore {

@@ -46,8 +46,9 @@ pub(crate) use self::index::{UserChange, Users};
 pub(crate) use self::name::{Name, Span};
 pub(crate) use self::restore::PointFlags;
 use self::segment::Segment;
+pub(crate) use self::store::RENEWAL_INTERVAL;
 use self::store::Store;
-pub(crate) use self::store::{RENEWAL_INTERVAL, scratch_file};
+use crate::changes::snapshot::scratch_file;
 use crate::changes::{Position, Revision, numbers_text, time_text};
 
 /// Bytes of a snapshot in one object.

@@ -1,5 +1,7 @@
 //! Replay of a shard's segments up to a goal. Must never pass a missing, damaged or foreign segment.
 
+use kontiki_node::rpc::client::in_parallel;
+
 use super::segment::Segment;
 use super::state::State;
 use super::{Archive, ArchiveError, Catalog, Name, Result, Span, with_retries};
@@ -64,12 +66,7 @@ impl Replay<'_> {
 
     fn read_all(&self, shard: u32, spans: &[Span]) -> Vec<Result<Segment>> {
         let read = |span| with_retries(|| self.archive.read_segment(self.timeline, shard, span));
-        std::thread::scope(|scope| {
-            let threads = spans.iter().map(|span| scope.spawn(move || read(*span)));
-            let threads: Vec<_> = threads.collect();
-            let results = threads.into_iter().map(std::thread::ScopedJoinHandle::join);
-            results.map(|read| read.expect("no read panics")).collect()
-        })
+        in_parallel(spans.iter().copied(), read)
     }
 }
 

@@ -1,7 +1,7 @@
 //! `kontiki restore` of an archive: chooses a point, and saves it as a directory like that of `kontiki backup`.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufWriter, Write as _};
+use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::ShardId;
@@ -13,13 +13,13 @@ use super::listing::{self, intact_snapshots, ranges};
 use super::replay::{Goal, Replay};
 use super::staging::Staging;
 use super::state::State;
-use super::store::private_file;
 use super::{
     Archive, ArchiveError, BucketFlags, Catalog, Manifest, file_error, open_snapshot,
     revisions_text, with_retries,
 };
+use crate::changes::snapshot::private_file;
 use crate::changes::{Position, numbers_text, time_text};
-use crate::output::say;
+use crate::output::{print_error, say};
 use crate::progress;
 
 /// Uncertainty of a point in time above which the user is warned.
@@ -398,9 +398,7 @@ fn warn_of_snapshot(fault: &ArchiveError) {
 }
 
 fn warn(text: &str) {
-    let _hidden = progress::hide();
-    // Ignore errors: the restore matters more than its log.
-    let _ = writeln!(io::stderr(), "Warning: {text}");
+    print_error(format!("Warning: {text}"));
 }
 
 fn parse_time(text: &str) -> Result<i64, &'static str> {

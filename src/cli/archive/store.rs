@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use rustix::fs::FlockOperation;
 
 use super::bucket::{Bucket, BucketFlags};
 use super::{ArchiveError, Name, Result, file_error, with_retries};
+use crate::changes::snapshot::private_file;
 use crate::output::say;
 
 /// Largest object: a segment that ends with the largest revision.
@@ -262,19 +263,4 @@ fn renew_lock(directory: &Path, device: u64, lock: &mut Option<File>) -> Result<
     }
     *lock = Some(lock_directory(directory)?);
     Ok(())
-}
-
-/// Returns a new file in `directory` that has no name, so that a kill leaves nothing behind.
-pub(crate) fn scratch_file(directory: &Path) -> io::Result<File> {
-    let path = directory.join(format!("kontiki-{:016x}{TEMPORARY}", random_u64()?));
-    let file = private_file().create_new(true).open(&path)?;
-    fs::remove_file(path)?;
-    Ok(file)
-}
-
-/// Options of a file that only its owner can read, because it gets values and the hashes of passwords.
-pub(super) fn private_file() -> fs::OpenOptions {
-    let mut options = File::options();
-    options.read(true).write(true).mode(0o600);
-    options
 }

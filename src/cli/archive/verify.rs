@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_etcd::backup::check::check;
+use kontiki_node::rpc::client::in_parallel;
 
 use super::listing::intact_snapshots;
 use super::replay::{Goal, READ_AHEAD_COUNT, Replay};
@@ -48,12 +49,7 @@ pub(super) fn verify(
     };
     let left = Vec::from_iter(catalog.names.iter().copied().filter(is_left));
     for names in left.chunks(READ_AHEAD_COUNT) {
-        let results = std::thread::scope(|scope| {
-            let spawn = |&name| scope.spawn(move || with_retries(|| archive.read_object(name)));
-            let threads = Vec::from_iter(names.iter().map(spawn)).into_iter();
-            Vec::from_iter(threads.map(|thread| thread.join().expect("no read panics")))
-        });
-        for result in results {
+        for result in in_parallel(names, |name| with_retries(|| archive.read_object(*name))) {
             match result {
                 Err(error) if error.is_transient() => return Err(error),
                 result => faults.extend(result.err()),

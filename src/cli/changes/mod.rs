@@ -1,9 +1,10 @@
 //! The values of a change stream: a snapshot of a cluster, and then each later revision exactly as it happened.
 //!
-//! `ctl::change_stream` reads them from a cluster. Has no connection and no file of its own.
+//! `ctl::change_stream` reads them from a cluster.
 
 mod position;
 mod revision;
+pub(crate) mod snapshot;
 
 pub(crate) use self::position::{Position, read_records};
 pub(crate) use self::revision::{Lease, Revision};

@@ -18,18 +18,15 @@ use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::pb::Message as _;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, WatchRequest, WatchResponse};
-use kontiki_etcd::api::pb::kontiki::ShardsRequest;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
-use kontiki_etcd::api::status::Code;
 use kontiki_etcd::api::watch::SHARD_WATCH_ID_FIRST;
-use kontiki_etcd::backup::bbolt;
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::rpc::client::{Client, ClientError, Request as _, TICK, now, shown};
-use sha2::{Digest as _, Sha256};
 
 use self::leases::KnownLeases;
 pub(super) use self::leases::look_up_leases;
 use super::failure::{Failure, Outcome};
+use crate::changes::snapshot::{list_shards, open_database, receive_snapshot};
 use crate::changes::{Lease, Position, Revision, wall_ms};
 
 /// Time between two reads of the source's current revision.
@@ -112,12 +109,7 @@ pub(super) fn take_snapshot(
     is_cancelled: impl Fn() -> bool,
 ) -> Outcome<Snapshot> {
     let client = &mut client.fork();
-    let prefixes = match client.call(&ShardsRequest {}) {
-        Err(error) if error.cause().has_code(Code::Unimplemented) => {
-            vec![String::new()]
-        }
-        response => Vec::from_iter(response?.shards.into_iter().map(|shard| shard.prefix)),
-    };
+    let prefixes = list_shards(client)?.into_iter().map(|shard| shard.prefix);
     let (mut positions, mut files) = (Vec::<Position>::new(), Vec::new());
     for (shard, prefix) in (0..).zip(prefixes) {
         client.settings.shard = None;
@@ -128,7 +120,13 @@ pub(super) fn take_snapshot(
         }
         client.settings.shard = Some(shard);
         let file = PacedFile(create().map_err(scratch_error)?);
-        let size_bytes = download(client, &file.0, &is_cancelled)?;
+        let request = SnapshotRequest {
+            is_of_all_shards: true,
+        };
+        let is_late = |silence| is_cancelled() || silence >= SNAPSHOT_SILENCE_MAX;
+        receive_snapshot(client, request, is_late, |message| {
+            (&file.0).write_all(&message.blob).map_err(scratch_error)
+        })?;
         let mut position = Position {
             cluster,
             shard,
@@ -138,7 +136,7 @@ pub(super) fn take_snapshot(
             seen_ms: wall_ms(),
             ..Position::default()
         };
-        let database = bbolt::File::open(&file, size_bytes).map_err(Failure::error)?;
+        let database = open_database(&file).map_err(Failure::error)?;
         position.read_snapshot(&database).map_err(Failure::error)?;
         positions.push(position);
         files.push(file.0);
@@ -546,34 +544,6 @@ pub(super) fn read_header(client: &mut Client, prefix: &str) -> Outcome<pb::Resp
     };
     let header = client.call(&request)?.header;
     Ok(header.ok_or(ClientError::Nonsense)?)
-}
-
-/// Writes a snapshot without its last message, which is the digest of the earlier ones. Returns the size.
-fn download(client: &mut Client, mut file: &File, is_cancelled: impl Fn() -> bool) -> Outcome<u64> {
-    let request = SnapshotRequest {
-        is_of_all_shards: true,
-    };
-    client.stream(pb::SnapshotRequest::PATH, &[])?;
-    client.send(&request, true)?;
-    let (mut digest, mut last, mut size_bytes) = (Sha256::new(), Bytes::new(), 0);
-    let mut due = now() + SNAPSHOT_SILENCE_MAX;
-    loop {
-        if is_cancelled() || now() >= due {
-            return Err(ClientError::Late.into());
-        }
-        match client.receive::<pb::SnapshotResponse>(now() + TICK) {
-            Ok(Some(message)) => {
-                file.write_all(&last).map_err(scratch_error)?;
-                digest.update(&last);
-                size_bytes += last.len() as u64;
-                (last, due) = (message.blob, now() + SNAPSHOT_SILENCE_MAX);
-            }
-            Ok(None) if digest.clone().finalize()[..] == last[..] => return Ok(size_bytes),
-            Ok(None) => return Err(Failure::error("snapshot checksum mismatch")),
-            Err(ClientError::Late) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
 }
 
 fn scratch_error(error: impl Display) -> Failure {

@@ -6,14 +6,14 @@ use clap::error::{ContextKind, ErrorKind};
 use kontiki_etcd::api::status::{Code, Status};
 use kontiki_node::rpc::client::{CallError, ClientError};
 
-pub(super) const EXIT_ERROR: u8 = 1;
-pub(super) const EXIT_CONNECTION: u8 = 2;
-pub(super) const EXIT_INPUT: u8 = 3;
-pub(super) const EXIT_UNSUPPORTED: u8 = 4;
-pub(super) const EXIT_INTERRUPTED: u8 = 5;
-pub(super) const EXIT_ARGUMENTS: u8 = 128;
+pub(crate) const EXIT_ERROR: u8 = 1;
+pub(crate) const EXIT_CONNECTION: u8 = 2;
+pub(crate) const EXIT_INPUT: u8 = 3;
+pub(crate) const EXIT_UNSUPPORTED: u8 = 4;
+pub(crate) const EXIT_INTERRUPTED: u8 = 5;
+pub(crate) const EXIT_ARGUMENTS: u8 = 128;
 
-pub(super) type Outcome<T = ()> = Result<T, Failure>;
+pub(crate) type Outcome<T = ()> = Result<T, Failure>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -28,23 +28,23 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    pub(super) fn new(exit_code: u8, text: impl Display) -> Failure {
+    pub(crate) fn new(exit_code: u8, text: impl Display) -> Failure {
         Failure::Exit(exit_code, text.to_string())
     }
 
-    pub(super) fn error(text: impl Display) -> Failure {
+    pub(crate) fn error(text: impl Display) -> Failure {
         Failure::new(EXIT_ERROR, text)
     }
 
-    pub(super) fn arguments(text: impl Display) -> Failure {
+    pub(crate) fn arguments(text: impl Display) -> Failure {
         Failure::new(EXIT_ARGUMENTS, text)
     }
 
-    pub(super) fn unsupported(text: impl Display) -> Failure {
+    pub(crate) fn unsupported(text: impl Display) -> Failure {
         Failure::new(EXIT_UNSUPPORTED, text)
     }
 
-    pub(super) fn exit_code(&self) -> u8 {
+    pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Failure::Client(CallError::Login(_)) => EXIT_CONNECTION,
             Failure::Client(CallError::Call(cause)) => match cause {
@@ -56,15 +56,15 @@ impl Failure {
     }
 
     /// Returns whether the member has responded with this error.
-    pub(super) fn is(&self, status: impl Into<Status>) -> bool {
+    pub(crate) fn is(&self, status: impl Into<Status>) -> bool {
         matches!(self, Failure::Client(error) if error.is(status))
     }
 
-    pub(super) fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Failure::Client(error) if error.cause().is_transient())
     }
 
-    pub(super) fn has_code(&self, code: Code) -> bool {
+    pub(crate) fn has_code(&self, code: Code) -> bool {
         matches!(self, Failure::Client(error) if error.cause().has_code(code))
     }
 }

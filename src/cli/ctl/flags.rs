@@ -32,7 +32,7 @@ pub(crate) struct Flags {
         value_delimiter = ',',
         default_value = "127.0.0.1:2379"
     )]
-    pub(super) endpoints: Vec<String>,
+    pub(crate) endpoints: Vec<String>,
     /// Output format
     #[arg(long, short, global = true, default_value = "simple")]
     write_out: Format,
@@ -44,7 +44,7 @@ pub(crate) struct Flags {
     dial_timeout: Duration,
     /// Timeout for one request; 5s by default, and unlimited for a snapshot
     #[arg(long, global = true, value_parser = duration)]
-    pub(super) command_timeout: Option<Duration>,
+    pub(crate) command_timeout: Option<Duration>,
     /// Idle time before a ping, at least 10s; 0 for no pings
     #[arg(long, global = true, value_parser = duration, default_value = "10s")]
     keepalive_time: Duration,
@@ -59,31 +59,31 @@ pub(crate) struct Flags {
     max_recv_bytes: u64,
     /// File with the CAs of the members, instead of those of the system
     #[arg(long, global = true)]
-    pub(super) cacert: Option<PathBuf>,
+    pub(crate) cacert: Option<PathBuf>,
     /// File with the certificate of this client
     #[arg(long, global = true)]
-    pub(super) cert: Option<PathBuf>,
+    pub(crate) cert: Option<PathBuf>,
     /// File with the key of that certificate
     #[arg(long = "key", global = true)]
-    pub(super) key_file: Option<PathBuf>,
+    pub(crate) key_file: Option<PathBuf>,
     /// If false, endpoints without a scheme use TLS even without these files
     #[arg(long, global = true, default_value = "true")]
-    pub(super) insecure_transport: bool,
+    pub(crate) insecure_transport: bool,
     /// Do not verify the members' certificates
     #[arg(long, global = true)]
-    pub(super) insecure_skip_tls_verify: bool,
+    pub(crate) insecure_skip_tls_verify: bool,
     /// User, or user:password; prompts for a missing password
     #[arg(long = "user", global = true)]
-    pub(super) login: Option<String>,
+    pub(crate) login: Option<String>,
     /// Password of the user
     #[arg(long, global = true)]
-    pub(super) password: Option<String>,
+    pub(crate) password: Option<String>,
     /// Token to send instead of logging in
     #[arg(long, global = true)]
-    pub(super) auth_jwt_token: Option<String>,
+    pub(crate) auth_jwt_token: Option<String>,
     /// Domain whose SRV records name the endpoints
     #[arg(long, short, global = true)]
-    pub(super) discovery_srv: Option<String>,
+    pub(crate) discovery_srv: Option<String>,
     /// Suffix of the service in those records
     #[arg(long, global = true)]
     discovery_srv_name: Option<String>,
@@ -99,7 +99,7 @@ pub(crate) struct Flags {
     #[arg(long, global = true)]
     debug: bool,
     #[arg(long, global = true, hide = true)]
-    pub(super) timeout: Option<String>,
+    pub(crate) timeout: Option<String>,
 }
 
 impl Flags {
@@ -111,7 +111,7 @@ impl Flags {
     }
 
     /// Returns a client, which connects at its first call.
-    pub(super) fn client(&self) -> Outcome<Client> {
+    pub(crate) fn client(&self) -> Outcome<Client> {
         if self.cert.is_some() != self.key_file.is_some() {
             return Err(Failure::arguments(
                 "a certificate and its key must be given together",
@@ -250,7 +250,7 @@ fn log(level: &str, endpoint: &str, text: &str) {
 }
 
 /// Parses the words of a line of input.
-pub(super) fn parse<P: Parser>(
+pub(crate) fn parse<P: Parser>(
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<P, clap::Error> {
     let command = with_etcdctl_rules(P::command().no_binary_name(true));
@@ -258,7 +258,7 @@ pub(super) fn parse<P: Parser>(
 }
 
 /// Parses a span of time as Go writes it.
-pub(super) fn duration(text: &str) -> Result<Duration, ValueError> {
+pub(crate) fn duration(text: &str) -> Result<Duration, ValueError> {
     match Value::parse(Kind::Duration, text)? {
         Value::Duration(nanos @ 0..) => Ok(Duration::from_nanos(nanos.unsigned_abs())),
         _ => Err(ValueError::OutOfRange),
@@ -266,7 +266,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, ValueError> {
 }
 
 /// Returns a variable of the environment. An empty variable counts as missing.
-pub(super) fn variable(name: &str) -> Option<OsString> {
+pub(crate) fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
@@ -276,7 +276,7 @@ pub(crate) fn with_etcdctl_rules(command: Command) -> Command {
 }
 
 /// Adds abbreviated commands, repeated flags and Go's values.
-pub(super) fn with_cobra_rules(command: Command) -> Command {
+pub(crate) fn with_cobra_rules(command: Command) -> Command {
     command
         .infer_subcommands(true)
         .args_override_self(true)

@@ -15,10 +15,10 @@ const INPUT_BYTES_MAX: u64 = 1 << 30;
 const EXIT_BROKEN_PIPE: u8 = 141;
 
 /// Record of SIGINT and SIGTERM, for commands that clean up before they end.
-pub(super) struct Interrupt(Arc<AtomicBool>);
+pub(crate) struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    pub(super) fn catch() -> Outcome<Interrupt> {
+    pub(crate) fn catch() -> Outcome<Interrupt> {
         let flag = Arc::default();
         for signal in [SIGINT, SIGTERM] {
             signal_hook::flag::register(signal, Arc::clone(&flag)).map_err(Failure::error)?;
@@ -26,12 +26,12 @@ impl Interrupt {
         Ok(Interrupt(flag))
     }
 
-    pub(super) fn is_raised(&self) -> bool {
+    pub(crate) fn is_raised(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-pub(super) fn print(text: impl AsRef<[u8]>) -> Outcome {
+pub(crate) fn print(text: impl AsRef<[u8]>) -> Outcome {
     let mut out = io::stdout().lock();
     out.write_all(text.as_ref())
         .and_then(|()| out.flush())
@@ -41,11 +41,11 @@ pub(super) fn print(text: impl AsRef<[u8]>) -> Outcome {
         })
 }
 
-pub(super) fn print_line(text: impl AsRef<[u8]>) -> Outcome {
+pub(crate) fn print_line(text: impl AsRef<[u8]>) -> Outcome {
     print([text.as_ref(), b"\n"].concat())
 }
 
-pub(super) fn read_all() -> Outcome<Vec<u8>> {
+pub(crate) fn read_all() -> Outcome<Vec<u8>> {
     let mut input = Vec::new();
     io::stdin()
         .take(INPUT_BYTES_MAX + 1)
@@ -60,7 +60,7 @@ pub(super) fn read_all() -> Outcome<Vec<u8>> {
 }
 
 /// Returns a whole line without the blanks around it. The end of the input is an error.
-pub(super) fn read_line() -> Outcome<String> {
+pub(crate) fn read_line() -> Outcome<String> {
     let line = read_until_newline()?;
     if !line.ends_with('\n') {
         return Err(Failure::new(EXIT_INPUT, "EOF"));
@@ -68,7 +68,7 @@ pub(super) fn read_line() -> Outcome<String> {
     Ok(line.trim().to_owned())
 }
 
-pub(super) fn ask_password(prompt: &str) -> Outcome<String> {
+pub(crate) fn ask_password(prompt: &str) -> Outcome<String> {
     set_echo(false)?;
     let line = print(prompt).and_then(|()| read_until_newline());
     set_echo(true)?;
@@ -77,7 +77,7 @@ pub(super) fn ask_password(prompt: &str) -> Outcome<String> {
 }
 
 /// Returns a line with its line break, or the rest of the input.
-pub(super) fn read_until_newline() -> Outcome<String> {
+pub(crate) fn read_until_newline() -> Outcome<String> {
     let mut line = String::new();
     io::stdin()
         .lock()

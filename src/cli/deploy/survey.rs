@@ -1,6 +1,7 @@
 //! The survey of all hosts, and the status table that shows it.
 
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
+use kontiki_node::rpc::client::in_parallel;
 
 use super::cluster::Writes;
 use super::differences;
@@ -40,16 +41,8 @@ impl<'a> Deployment<'a> {
     /// Reads the state of all hosts at once. Fails for a host of another cluster, so no step ever touches that.
     pub(super) fn survey(&self) -> Result<Vec<State<'a>>, Error> {
         let survey = || {
-            std::thread::scope(|scope| {
-                let hosts = self.inventory.hosts.iter();
-                let threads: Vec<_> = hosts
-                    .map(|host| scope.spawn(|| self.survey_host(host)))
-                    .collect();
-                threads
-                    .into_iter()
-                    .map(|thread| thread.join().expect("a survey does not panic"))
-                    .collect()
-            })
+            let states = in_parallel(&self.inventory.hosts, |host| self.survey_host(host));
+            states.into_iter().collect()
         };
         progress::show(|| "surveying the hosts".into(), survey)
     }

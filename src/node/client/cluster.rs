@@ -421,19 +421,19 @@ impl Client {
     }
 }
 
-/// Runs `work` for all members at once. Returns the results in their order.
+/// Runs `work` for all items at once. Returns the results in their order.
 pub fn in_parallel<M: Send, T: Send>(
-    members: &mut [M],
-    work: impl Fn(&mut M) -> T + Sync,
+    items: impl IntoIterator<Item = M>,
+    work: impl Fn(M) -> T + Sync,
 ) -> Vec<T> {
     std::thread::scope(|scope| {
-        let threads: Vec<_> = members
-            .iter_mut()
-            .map(|member| scope.spawn(|| work(member)))
+        let threads: Vec<_> = items
+            .into_iter()
+            .map(|item| scope.spawn(|| work(item)))
             .collect();
         threads
             .into_iter()
-            .map(|thread| thread.join().expect("no command panics"))
+            .map(|thread| thread.join().expect("no work panics"))
             .collect()
     })
 }

@@ -107,7 +107,7 @@ pub(super) fn is_leader(status: &pb::StatusResponse) -> bool {
 
 impl<R: Request> Survey<R> {
     fn run(&self, members: &mut [Client], request: &R, out: Printer) -> Outcome {
-        let responses = in_parallel(members, |member| member.call(request));
+        let responses = in_parallel(members.iter_mut(), |member| member.call(request));
         let (mut rows, mut lines, mut objects) = (Vec::new(), String::new(), Vec::new());
         let mut outcome = Ok(());
         for (endpoint, response) in members.iter().map(Client::endpoint).zip(responses) {

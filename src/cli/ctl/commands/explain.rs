@@ -133,8 +133,8 @@ fn gather(member: &mut Client) -> Result<Facts, ClientError> {
 fn silent_peers(member: &Client, facts: &Facts) -> Vec<Finding> {
     let header = facts.status.as_ref().ok().and_then(|status| status.header);
     let own = header.unwrap_or_default().member_id;
-    let mut peers = Vec::from_iter(facts.members.iter().filter(|peer| peer.id != own));
-    let check = |peer: &mut &Member| {
+    let peers = facts.members.iter().filter(|peer| peer.id != own);
+    let check = |peer: &Member| {
         let mut client = Client::new(member.settings.clone(), peer.client_ur_ls.get(..1)?).ok()?;
         let is_silent = matches!(client.connect(client.deadline()), Err(ClientError::Late));
         let (name, url) = (&peer.name, client.endpoint());
@@ -143,10 +143,7 @@ fn silent_peers(member: &Client, facts: &Facts) -> Vec<Finding> {
             "It is frozen, overloaded or starting. Read its log, and stop no other member until it is ready.",
         ))
     };
-    in_parallel(&mut peers, check)
-        .into_iter()
-        .flatten()
-        .collect()
+    in_parallel(peers, check).into_iter().flatten().collect()
 }
 
 /// Returns the reason why a page reports no success.

@@ -9,7 +9,6 @@ use kontiki_engine::base::{ClusterId, Instant, ShardId};
 use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
-use kontiki_etcd::api::status::Code;
 use kontiki_node::config::{self, Invocation};
 use kontiki_node::datadir::directory::DataDirectory;
 use kontiki_node::datadir::identity;
@@ -17,6 +16,7 @@ use kontiki_node::rpc::client::{Client, NEVER, now};
 use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
 use super::snapshot::{download, file_error, publish, require_single_endpoint};
+use crate::changes::snapshot::list_shards;
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::flags::Flags;
 use crate::ctl::output::{Printer, Table, size};
@@ -137,14 +137,7 @@ fn back_up(directory: &Path, save: impl FnOnce(&Path) -> Outcome<Manifest>) -> O
 
 fn save_running(mut client: Client, directory: &Path, due: Instant) -> Outcome<Manifest> {
     let mut shards = Vec::new();
-    let listed = match client.call(&ShardsRequest {}) {
-        // An etcd, as behind a member that passes its clients through.
-        Err(error) if error.cause().has_code(Code::Unimplemented) => {
-            vec![Shard::default()]
-        }
-        response => response?.shards,
-    };
-    for Shard { id, prefix, .. } in listed {
+    for Shard { id, prefix, .. } in list_shards(&mut client)? {
         client.settings.shard = (ShardId(id) != ShardId::ROOT).then_some(id);
         let path = Manifest::snapshot_path(directory, ShardId(id));
         let request = SnapshotRequest {
@@ -178,15 +171,7 @@ fn cluster_of_stopped(data_dir: &str) -> Outcome<Option<ClusterId>> {
 
 /// Returns the prefix shard with the keys that begin with `prefix`, if the cluster has such a shard.
 pub(super) fn shard_of(client: &mut Client, prefix: &[u8]) -> Option<u32> {
-    let mut shards = client
-        .call(&ShardsRequest {})
-        .ok()?
-        .shards
-        .into_iter()
-        .skip(1);
-    Some(
-        shards
-            .find(|shard| prefix.starts_with(shard.prefix.as_bytes()))?
-            .id,
-    )
+    let mut shards = list_shards(client).ok()?.into_iter().skip(1);
+    let shard = shards.find(|shard| prefix.starts_with(shard.prefix.as_bytes()))?;
+    Some(shard.id)
 }

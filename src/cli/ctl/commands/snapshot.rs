@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,10 +13,10 @@ use kontiki_etcd::api::pb::etcdserverpb::{self as pb, SnapshotResponse};
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
 use kontiki_etcd::backup::part::Part;
 use kontiki_node::datadir::directory::permission;
-use kontiki_node::rpc::client::{Client, NEVER, Request as _, now};
-use sha2::{Digest as _, Sha256};
+use kontiki_node::rpc::client::{Client, NEVER, now};
 
 use super::snapshot_file;
+use crate::changes::snapshot::{private_file, receive_snapshot};
 use crate::ctl::failure::{EXIT_INTERRUPTED, Failure, Outcome};
 use crate::ctl::flags::Flags;
 use crate::ctl::terminal::{print, print_line};
@@ -117,40 +116,28 @@ pub(super) fn download(
     path: &Path,
     due: Instant,
 ) -> Outcome<(String, String)> {
-    let mut file = File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(file_error(path))?;
-    let (mut digest, mut last) = (Sha256::new(), SnapshotResponse::default());
+    let file = private_file().create(true).truncate(true).open(path);
+    let mut file = file.map_err(file_error(path))?;
     let (received, remaining) = (AtomicU64::new(0), AtomicU64::new(0));
     let status = || {
         let [received, remaining] = [&received, &remaining].map(|bytes| bytes.load(Relaxed));
         let (received, total) = (received >> 20, received.saturating_add(remaining) >> 20);
         format!("saving a snapshot: {received} of {total} MiB")
     };
-    let had_no_leader = progress::show(status, || -> Outcome<bool> {
+    let (last, had_no_leader) = progress::show(status, || -> Outcome<_> {
         let had_no_leader = is_without_leader(client)?;
-        client.stream(pb::SnapshotRequest::PATH, &[])?;
-        client.send(&request, true)?;
-        while let Some(message) = client.receive::<SnapshotResponse>(due)? {
-            file.write_all(&message.blob).map_err(file_error(path))?;
+        let write = |message: &SnapshotResponse| {
             received.fetch_add(message.blob.len() as u64, Relaxed);
             remaining.store(message.remaining_bytes, Relaxed);
-            digest.update(&last.blob);
-            last = message;
-        }
+            file.write_all(&message.blob).map_err(file_error(path))
+        };
+        let last = receive_snapshot(client, request, |_| now() >= due, write)?;
+        file.write_all(&last.blob).map_err(file_error(path))?;
         file.sync_all().map_err(file_error(path))?;
         // An isolated member notices the loss of its leader only after an election timeout.
-        Ok(had_no_leader || matches!(is_without_leader(client), Ok(true)))
+        let has_lost_leader = !had_no_leader && matches!(is_without_leader(client), Ok(true));
+        Ok((last, had_no_leader || has_lost_leader))
     })?;
-    if digest.finalize()[..] != last.blob[..] {
-        return Err(Failure::error(
-            "snapshot checksum mismatch: the download is incomplete or corrupt",
-        ));
-    }
     if had_no_leader {
         eprintln!(
             "Warning: the snapshot may lack acknowledged writes: {} has no leader. If another member has a leader, \

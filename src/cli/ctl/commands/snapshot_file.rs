@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use kontiki_engine::base::checksum::Crc32c;
-use kontiki_etcd::backup::bbolt::{self, FileError};
+use kontiki_etcd::backup::bbolt::FileError;
 use kontiki_etcd::backup::part::Part;
 use kontiki_etcd::backup::records::{Record, RecordKey};
 use kontiki_node::datadir::checkpoint::PacedFile;
 
+use crate::changes::snapshot::{Database, open_database};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::{Printer, Table, fields, json, size};
 
@@ -37,8 +38,6 @@ pub(crate) struct HashKv {
     rev: i64,
 }
 
-type Database<'a> = bbolt::File<'a, PacedFile>;
-
 /// State of a file at one revision.
 struct Index {
     /// Newest version of each key that exists.
@@ -52,7 +51,7 @@ struct Index {
 
 pub(super) fn status(path: &Path, out: Printer) -> Outcome {
     let file = open(path)?;
-    let database = database(&file)?;
+    let database = open_database(&file)?;
     let Index {
         live,
         last_revision,
@@ -99,7 +98,7 @@ pub(super) fn status(path: &Path, out: Printer) -> Outcome {
 impl HashKv {
     pub(super) fn run(self, out: Printer) -> Outcome {
         let file = open(&self.file)?;
-        let database = database(&file)?;
+        let database = open_database(&file)?;
         let wanted = Some(self.rev).filter(|revision| *revision > 0);
         let index = Index::read(&database, wanted.unwrap_or(i64::MAX))?;
         let newest = index.last_revision.max(index.compacted).max(1);
@@ -224,13 +223,6 @@ fn open(path: &Path) -> Outcome<PacedFile> {
     File::open(path)
         .map(PacedFile)
         .map_err(super::snapshot::file_error(path))
-}
-
-fn database(file: &PacedFile) -> Outcome<Database<'_>> {
-    Ok(Database::open(
-        file,
-        file.0.metadata().map_err(FileError::Io)?.len(),
-    )?)
 }
 
 fn damaged() -> Failure {

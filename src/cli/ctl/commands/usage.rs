@@ -114,7 +114,7 @@ fn gather(members: &mut [Client], request: UsageRequest, whole: &mut UsageRespon
         skip_scan: true,
         ..request
     };
-    let responses = in_parallel(members, |member| {
+    let responses = in_parallel(members.iter_mut(), |member| {
         // Does not wait for a member that is down.
         member.connect(member.deadline())?;
         member.call(&request)

@@ -40,7 +40,7 @@ use crate::archive::{
     with_retries,
 };
 use crate::changes::{Position, time_text, wall_ms};
-use crate::output::say;
+use crate::output::{print_error, say};
 
 /// Status for systemd, once the archive can be restored and a stream has caught up. `kontiki deploy` waits for it.
 pub(crate) const READY_STATUS: &str = "following";
@@ -420,13 +420,7 @@ fn log(text: &str) {
 }
 
 fn warn(text: &str) {
-    use std::io::Write as _;
-    // Ignore errors: the backup matters more than its log.
-    let _ = writeln!(
-        std::io::stderr(),
-        "{} Warning: {text}",
-        time_text(wall_ms())
-    );
+    print_error(format!("{} Warning: {text}", time_text(wall_ms())));
 }
 
 fn milliseconds(span: Duration) -> i64 {

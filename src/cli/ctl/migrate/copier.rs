@@ -16,11 +16,11 @@ use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::rpc::client::{Client, Request, Retry, now};
 
 use super::history::{self, Sample};
-use super::load::{Database, load};
+use super::load::load;
 use super::note;
 use super::retries::Retries;
 use super::target::{Setback, Target};
-use crate::archive::scratch_file;
+use crate::changes::snapshot::{open_database, scratch_file};
 use crate::ctl::change_stream::{Break, ChangeStream, StreamError, read_header, take_snapshot};
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;
@@ -254,9 +254,8 @@ impl Copier {
             return Err(Failure::error(text).into());
         }
         let (position, file) = (snapshot.positions.remove(0), snapshot.files.remove(0));
-        let size_bytes = file.metadata().map_err(Failure::error)?.len();
         let file = PacedFile(file);
-        let database = Database::open(&file, size_bytes).map_err(Failure::error)?;
+        let database = open_database(&file).map_err(Failure::error)?;
         let (floor, users) = (import::compacted(&database)?, auth::import(&database)?);
         let last = position.revision;
         let compare =

@@ -17,8 +17,8 @@ use kontiki_etcd::backup::import;
 use kontiki_node::rpc::client::{Client, ClientError, in_parallel};
 use kontiki_node::rpc::identity::OtherCluster;
 
-use super::load::Database;
 use super::target::{Setback, Target};
+use crate::changes::snapshot::Database;
 use crate::ctl::change_stream::read_header;
 use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::keys::ZERO;

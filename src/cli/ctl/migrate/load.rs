@@ -8,18 +8,15 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kontiki_engine::keyspace::copy::Version;
-use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::import::{self, ImportError};
 use kontiki_etcd::backup::records::{Record, RecordKey};
-use kontiki_node::datadir::checkpoint::PacedFile;
 
 use super::target::{Setback, Target, has_many_deletions, mark_incomplete};
+use crate::changes::snapshot::Database;
 use crate::ctl::failure::Failure;
 
 /// Ranges of stale keys in one batch, unless the revisions are too few for that.
 const RANGES_MIN: usize = 128;
-
-pub(super) type Database<'a> = bbolt::File<'a, PacedFile>;
 
 impl From<ImportError> for Setback {
     fn from(error: ImportError) -> Setback {

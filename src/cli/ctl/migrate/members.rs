@@ -150,7 +150,7 @@ pub(super) fn warn_of_clients(source: &mut Client, target: &mut Client) {
 
 /// Adds up a number from the metrics of each member. Drops the URLs that have none, because they may be slow to fail.
 fn sum(members: &mut Vec<Client>, count: fn(&Metrics) -> f64) -> f64 {
-    let counts = in_parallel(members, |member| {
+    let counts = in_parallel(members.iter_mut(), |member| {
         let page = Metrics(member.metrics());
         let (id, _) = page.series("etcd_server_id").next()?;
         Some((id.to_owned(), count(&page)))

@@ -34,6 +34,8 @@ use super::change_stream::read_header;
 use super::failure::{Failure, Outcome};
 use super::flags::{Flags, duration};
 use super::terminal::print_line;
+use crate::changes::{time_text, wall_ms};
+use crate::output::print_error;
 
 const HEADING: &str = "Source";
 
@@ -218,9 +220,5 @@ fn refusal(refusal: impl Into<MigrationRefusal>) -> kontiki_engine::shard::event
 
 /// Reports a step on standard error.
 fn note(text: &str) {
-    use std::io::Write as _;
-    let time = crate::changes::time_text(crate::changes::wall_ms());
-    let _hidden = crate::progress::hide();
-    // Ignore errors: a closed log must not interrupt a cut-over.
-    let _ = writeln!(std::io::stderr(), "{time} {text}");
+    print_error(format!("{} {text}", time_text(wall_ms())));
 }

@@ -1,0 +1,79 @@
+//! The download of a snapshot, and the files that hold it.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use kontiki_etcd::api::maintenance::SnapshotRequest;
+use kontiki_etcd::api::pb::etcdserverpb::{self as pb, SnapshotResponse};
+use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
+use kontiki_etcd::api::status::Code;
+use kontiki_etcd::backup::bbolt::{self, FileError};
+use kontiki_node::datadir::checkpoint::PacedFile;
+use kontiki_node::io::random::random_u64;
+use kontiki_node::rpc::client::{Client, ClientError, Request as _, TICK, now};
+use sha2::{Digest as _, Sha256};
+
+use crate::ctl::failure::{Failure, Outcome};
+
+pub(crate) type Database<'a> = bbolt::File<'a, PacedFile>;
+
+pub(crate) fn open_database(file: &PacedFile) -> Result<Database<'_>, FileError> {
+    Database::open(file, file.0.metadata()?.len())
+}
+
+/// Returns the shards of a cluster. An etcd has one, also behind a member that passes its clients through.
+pub(crate) fn list_shards(client: &mut Client) -> Outcome<Vec<Shard>> {
+    match client.call(&ShardsRequest {}) {
+        Err(error) if error.cause().has_code(Code::Unimplemented) => Ok(vec![Shard::default()]),
+        response => Ok(response?.shards),
+    }
+}
+
+/// Passes each message of a snapshot to `write`, except the last. Returns that one, which has the verified digest.
+///
+/// Fails soon after `is_late` returns true. It gets the time since the last message.
+pub(crate) fn receive_snapshot(
+    client: &mut Client,
+    request: SnapshotRequest,
+    is_late: impl Fn(Duration) -> bool,
+    mut write: impl FnMut(&SnapshotResponse) -> Outcome,
+) -> Outcome<SnapshotResponse> {
+    client.stream(pb::SnapshotRequest::PATH, &[])?;
+    client.send(&request, true)?;
+    let (mut digest, mut last, mut last_at) = (Sha256::new(), SnapshotResponse::default(), now());
+    while !is_late(now().since(last_at)) {
+        match client.receive(now() + TICK) {
+            Ok(Some(message)) => {
+                write(&last)?;
+                digest.update(&last.blob);
+                (last, last_at) = (message, now());
+            }
+            Ok(None) if digest.clone().finalize()[..] == last.blob[..] => return Ok(last),
+            Ok(None) => {
+                let text = "snapshot checksum mismatch: the download is incomplete or corrupt";
+                return Err(Failure::error(text));
+            }
+            Err(ClientError::Late) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(ClientError::Late.into())
+}
+
+/// Returns a new file in `directory` that has no name, so that a kill leaves nothing behind.
+pub(crate) fn scratch_file(directory: &Path) -> io::Result<File> {
+    let path = directory.join(format!("kontiki-{:016x}.tmp", random_u64()?));
+    let file = private_file().create_new(true).open(&path)?;
+    fs::remove_file(path)?;
+    Ok(file)
+}
+
+/// Options of a file that only its owner can read, because it gets values and the hashes of passwords.
+pub(crate) fn private_file() -> fs::OpenOptions {
+    let mut options = File::options();
+    options.read(true).write(true).mode(0o600);
+    options
+}
