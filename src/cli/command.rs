@@ -5,11 +5,13 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
-use kontiki_node::config::{self, ConfigError, EXIT_SETTINGS, EXIT_USAGE};
+use kontiki_node::config::{
+    self, Config, ConfigError, EXIT_SETTINGS, EXIT_USAGE, Invocation, Notice,
+};
 
 use crate::etcd_names::Program;
 use crate::help::{self, Shell};
-use crate::output::{exit, finish, print};
+use crate::output::{exit, fail, finish, print};
 use crate::{
     ctl, deploy, local_cluster, member, offline, preflight, read_mode, restore, syntax, tune,
 };
@@ -119,7 +121,7 @@ pub(crate) fn tree() -> clap::Command {
 pub(crate) fn run(program: Program, words: Vec<OsString>) -> ExitCode {
     // Keys and values need not be UTF-8, and the exit codes are those of etcdctl.
     match (program, words.first().and_then(|word| word.to_str())) {
-        (Program::Etcdctl, _) => return ctl::run_as_etcdctl(words),
+        (Program::Etcdctl, _) => return ctl::run_as_etcdctl(&tree(), words, ctl_usage),
         (Program::Etcdutl, _) => return ctl::run_as_etcdutl(words),
         (Program::Kontiki, Some("ctl" | "backup" | "migrate" | "timeouts")) => {
             return parse(words).map_or_else(ctl::reject, |command| command.run(&[]));
@@ -143,7 +145,7 @@ pub(crate) fn run(program: Program, words: Vec<OsString>) -> ExitCode {
     let is_command =
         |word: &&String| program == Program::Kontiki && word.starts_with(char::is_alphanumeric);
     let Some(name) = words.first().filter(is_command) else {
-        return member::run(&words);
+        return with_configuration(None, &words, member::serve);
     };
     let (own, member_flags) = match name.as_str() {
         "local-cluster" | "read-mode" | "restore" => (syntax::normalize(&words), Vec::new()),
@@ -157,6 +159,10 @@ pub(crate) fn run(program: Program, words: Vec<OsString>) -> ExitCode {
         Ok(command) => command.run(&member_flags),
         Err(error) => reject(name, &error),
     }
+}
+
+fn ctl_usage() -> String {
+    help::usage_of(Some("ctl"))
 }
 
 fn parse(words: Vec<OsString>) -> Result<Command, clap::Error> {
@@ -179,10 +185,37 @@ fn reject(name: &str, error: &clap::Error) -> ExitCode {
     exit(code, syntax::error_text(error))
 }
 
+/// Calls `work` with the configuration of a member, unless `flags` are invalid or request the help or the version.
+/// `command` is the name of the command that has these flags.
+fn with_configuration(
+    command: Option<&str>,
+    flags: &[String],
+    work: impl FnOnce(Config, Vec<Notice>) -> ExitCode,
+) -> ExitCode {
+    match member::read_configuration(flags) {
+        Ok(Invocation::Run(config, notices)) => work(*config, notices),
+        Ok(Invocation::Help) => print(&help::usage_of(command)),
+        Ok(Invocation::Print(text)) => print(&text),
+        Err(errors) => {
+            let code = exit(errors.exit_code(), &errors);
+            for hint in errors.as_slice().iter().filter_map(help::hint) {
+                eprintln!("{hint}");
+            }
+            eprintln!("kontiki --help lists all flags");
+            code
+        }
+    }
+}
+
 impl Command {
     fn run(self, member_flags: &[String]) -> ExitCode {
+        let inspect = |name, on_loss| {
+            with_configuration(Some(name), member_flags, |config, _| {
+                offline::inspect(&config, on_loss)
+            })
+        };
         match self {
-            Command::Ctl(line) => line.run(),
+            Command::Ctl(line) => line.run(ctl_usage),
             Command::LocalCluster(cluster) => finish(local_cluster::run(&cluster)),
             Command::Preflight(arguments) => finish(preflight::run(arguments)),
             Command::Deploy(arguments) => finish(deploy::run(arguments)),
@@ -192,9 +225,14 @@ impl Command {
             Command::Backup(backup) => backup.run(),
             Command::Migrate(migrate) => migrate.run(),
             Command::Restore(arguments) => arguments.run(),
-            Command::Inspect => offline::inspect("inspect", member_flags, ExitCode::SUCCESS),
-            Command::Verify => offline::inspect("verify", member_flags, ExitCode::FAILURE),
-            Command::Recover(recover) => recover.run(member_flags),
+            Command::Inspect => inspect("inspect", ExitCode::SUCCESS),
+            Command::Verify => inspect("verify", ExitCode::FAILURE),
+            Command::Recover(recover) => match recover.check(member_flags) {
+                Ok(()) => with_configuration(Some("recover"), member_flags, |config, _| {
+                    recover.run(&config)
+                }),
+                Err(text) => fail(text),
+            },
             Command::Completion { shell } => print(&help::completion(shell)),
             Command::Manual => print(&help::manual()),
             Command::Version => print(&config::version()),

@@ -15,37 +15,11 @@ use kontiki_node::logging::{self, LoggingError};
 use kontiki_node::server;
 
 use crate::etcd_names::{self, Program};
-use crate::output::{exit, fail, finish, print};
-use crate::{help, limits};
+use crate::limits;
+use crate::output::{fail, finish};
 
-/// Runs a member with these flags until it is told to stop.
-pub(crate) fn run(flags: &[String]) -> ExitCode {
-    with_configuration(None, flags, serve)
-}
-
-/// Calls `work` with the configuration of a member, unless `flags` are invalid or request the help or the version.
-/// `command` is the name of the command that has these flags.
-pub(crate) fn with_configuration(
-    command: Option<&str>,
-    flags: &[String],
-    work: impl FnOnce(Config, Vec<Notice>) -> ExitCode,
-) -> ExitCode {
-    match read_configuration(flags) {
-        Ok(Invocation::Run(config, notices)) => work(*config, notices),
-        Ok(Invocation::Help) => print(&help::usage_of(command)),
-        Ok(Invocation::Print(text)) => print(&text),
-        Err(errors) => {
-            let code = exit(errors.exit_code(), &errors);
-            for hint in errors.as_slice().iter().filter_map(help::hint) {
-                eprintln!("{hint}");
-            }
-            eprintln!("kontiki --help lists all flags");
-            code
-        }
-    }
-}
-
-fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
+/// Runs a member until it is told to stop.
+pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
     kontiki_node::io::heap::begin_small();
     let logging = match logging::start(&config.log) {
         Ok(logging) => logging,

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use kontiki_node::config::Invocation;
+use kontiki_node::config::{Config, Invocation};
 use kontiki_node::server;
 
-use crate::output::{fail, print, report};
+use crate::output::{print, report};
 use crate::{member, progress};
 
 #[derive(clap::Args)]
@@ -19,21 +19,20 @@ pub(crate) struct Recover {
     accept_cut: bool,
 }
 
-/// Runs the command `name`, which prints the contents of a data directory and exits with `on_loss` if data is lost.
-pub(crate) fn inspect(name: &str, flags: &[String], on_loss: ExitCode) -> ExitCode {
-    member::with_configuration(Some(name), flags, |config, _| {
-        match progress::show_io("checking", || server::inspect(&config)) {
-            Ok(found) if found.is_damaged => {
-                print(&found.text);
-                on_loss
-            }
-            outcome => report(outcome.map(|found| found.text)),
+/// Prints the contents of a data directory, and exits with `on_loss` if data is lost.
+pub(crate) fn inspect(config: &Config, on_loss: ExitCode) -> ExitCode {
+    match progress::show_io("checking", || server::inspect(config)) {
+        Ok(found) if found.is_damaged => {
+            print(&found.text);
+            on_loss
         }
-    })
+        outcome => report(outcome.map(|found| found.text)),
+    }
 }
 
 impl Recover {
-    pub(crate) fn run(self, flags: &[String]) -> ExitCode {
+    /// Requires exactly one action, unless the member's flags request the help or the version.
+    pub(crate) fn check(&self, flags: &[String]) -> Result<(), &'static str> {
         let target = self.salvage.as_deref();
         let is_path = |path: &str| !path.is_empty() && !path.starts_with('-');
         if (self.accept_cut == target.is_some() || !target.is_none_or(is_path))
@@ -42,18 +41,22 @@ impl Recover {
                 Ok(Invocation::Help | Invocation::Print(_))
             )
         {
-            return fail(
+            return Err(
                 "recover needs one of two flags. --salvage DIRECTORY copies the intact data into a new directory. \
                  --accept-cut permanently discards the damaged end of the log, with all writes in it",
             );
         }
-        member::with_configuration(Some("recover"), flags, |config, _| match target {
+        Ok(())
+    }
+
+    pub(crate) fn run(&self, config: &Config) -> ExitCode {
+        match &self.salvage {
             Some(target) => report(progress::show_io("salvaging", || {
-                server::salvage(&config, Path::new(target))
+                server::salvage(config, Path::new(target))
             })),
             None => report(progress::show_io("truncating", || {
-                server::accept_cut(&config)
+                server::accept_cut(config)
             })),
-        })
+        }
     }
 }

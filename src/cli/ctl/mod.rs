@@ -59,8 +59,9 @@ pub(crate) struct Backup {
 }
 
 impl CommandLine {
-    pub(crate) fn run(self) -> ExitCode {
-        finish(self.command.run(&self.flags))
+    /// `usage` returns the help of `ctl`.
+    pub(crate) fn run(self, usage: fn() -> String) -> ExitCode {
+        finish(self.command.run(&self.flags, usage))
     }
 }
 
@@ -69,15 +70,20 @@ impl Backup {
         if self.follow.follow {
             return finish(self.follow.run(&self.backup.directory, &self.flags));
         }
-        finish(commands::Command::Backup(self.backup).run(&self.flags))
+        commands::warn_of_timeout(&self.flags);
+        finish(self.backup.run(&self.flags))
     }
 }
 
 /// Runs the command line of the program under the name `etcdctl`.
-pub(crate) fn run_as_etcdctl(words: Vec<OsString>) -> ExitCode {
-    let tree = crate::command::tree();
+pub(crate) fn run_as_etcdctl(
+    tree: &clap::Command,
+    words: Vec<OsString>,
+    usage: fn() -> String,
+) -> ExitCode {
     let ctl = tree.find_subcommand("ctl").expect("a known command");
-    parse(ctl.clone().bin_name("etcdctl"), words).map_or_else(reject, CommandLine::run)
+    parse(ctl.clone().bin_name("etcdctl"), words)
+        .map_or_else(reject, |line: CommandLine| line.run(usage))
 }
 
 /// Runs the command line of the program under the name `etcdutl`.

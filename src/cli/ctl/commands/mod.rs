@@ -117,10 +117,8 @@ pub(super) struct Ignored {
 }
 
 impl Command {
-    pub(super) fn run(self, flags: &Flags) -> Outcome {
-        if flags.timeout.is_some() {
-            eprintln!("{TIMEOUT_WARNING}");
-        }
+    pub(super) fn run(self, flags: &Flags, usage: fn() -> String) -> Outcome {
+        warn_of_timeout(flags);
         let out = flags.printer();
         match self {
             Command::Kv(command) => command.run(flags.client()?, out),
@@ -150,10 +148,16 @@ impl Command {
             Command::Usage(command) => command.run(flags),
             Command::Explain(command) => command.run(flags.client()?, out),
             Command::Version => print_version("etcdctl"),
-            Command::Options => print(crate::help::usage_of(Some("ctl"))),
+            Command::Options => print(usage()),
             Command::Migrate(_) => Err(no_migration()),
             Command::Completion(_) => Err(no_completion()),
         }
+    }
+}
+
+pub(super) fn warn_of_timeout(flags: &Flags) {
+    if flags.timeout.is_some() {
+        eprintln!("{TIMEOUT_WARNING}");
     }
 }
 

@@ -58,7 +58,7 @@ pub(super) fn show(mut client: Client, out: Printer) -> Outcome {
 }
 
 impl Backup {
-    pub(super) fn run(self, flags: &Flags) -> Outcome {
+    pub(crate) fn run(self, flags: &Flags) -> Outcome {
         let series = &self.directory;
         if series.starts_with("s3:") {
             return Err(Failure::arguments(
