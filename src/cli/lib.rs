@@ -2,29 +2,30 @@
 //!
 //! Owns arguments, terminal output and exit codes. Start reading at `command`, which lists all commands. clap parses
 //! them. A member's flags follow Go's rules, so `kontiki_node::config` parses those.
+//!
+//! A module uses only those in the groups below its own.
 
 mod command;
-mod etcd_names;
-pub mod help;
-mod syntax;
 
-mod archive;
-mod changes;
-mod ctl;
 mod deploy;
-pub mod local_cluster;
-mod member;
-mod offline;
-mod preflight;
-pub mod read_mode;
-mod restore;
 mod tune;
 
-mod limits;
-mod output;
-mod progress;
+mod ctl;
 
-use kontiki_node::rpc::advice::metrics;
+mod backup;
+mod member;
+mod migrate;
+mod preflight;
+pub mod read_mode;
+
+mod changes;
+mod connect;
+
+mod etcd_names;
+mod terminal;
+
+pub use self::command::help;
+pub use self::member::local_cluster;
 
 /// Runs the command that the arguments of this process name.
 pub fn run() -> std::process::ExitCode {

@@ -7,7 +7,7 @@ use kontiki_engine::raft::ReadMode;
 use kontiki_node::config::{ClientAccess, ConfigError, Given, Login, Place, Url, tidy_list};
 use kontiki_node::rpc::client::{self, ClientError};
 
-use crate::output::say;
+use crate::terminal::output::say;
 
 /// Upper bound of `--endpoints`; no cluster has more members.
 const ENDPOINTS_MAX: usize = 64;

@@ -1,10 +1,11 @@
-//! The values of a change stream: a snapshot of a cluster, and then each later revision exactly as it happened.
+//! The change stream: a snapshot of a cluster, and then each later revision exactly as it happened.
 //!
-//! `ctl::change_stream` reads them from a cluster.
+//! `stream` reads it from a cluster. `position` and `revision` are its values, and have no connection and no file.
 
 mod position;
 mod revision;
 pub(crate) mod snapshot;
+pub(crate) mod stream;
 
 pub(crate) use self::position::{Position, read_records};
 pub(crate) use self::revision::{Lease, Revision};

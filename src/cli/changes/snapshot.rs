@@ -16,7 +16,7 @@ use kontiki_node::io::random::random_u64;
 use kontiki_node::rpc::client::{Client, ClientError, Request as _, TICK, now};
 use sha2::{Digest as _, Sha256};
 
-use crate::ctl::failure::{Failure, Outcome};
+use crate::terminal::failure::{Failure, Outcome};
 
 pub(crate) type Database<'a> = bbolt::File<'a, PacedFile>;
 

@@ -1,28 +1,13 @@
 //! `kontiki ctl`: the commands of etcdctl and etcdutl, with their flags, output and exit codes, and some of our own.
 //!
-//! Blocks its threads, and starts no server.
-//!
-//! ```text
-//! commands -> flags      global flags and their variables
-//!          -> watches    watches that outlive a member
-//!          -> output     simple, table, fields, json, protobuf
-//! ```
+//! Blocks its threads, and starts no server. `commands` makes the calls, and `output` has the formats.
 
 mod commands;
 mod examples;
-pub(crate) mod flags;
-mod follow;
-mod migrate;
 pub(crate) mod timeouts;
 
-mod change_stream;
-mod watches;
-
-pub(crate) mod failure;
-mod keys;
 mod output;
 mod quoting;
-mod terminal;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -32,11 +17,11 @@ use clap::{Args, CommandFactory as _, FromArgMatches};
 
 use self::commands::Etcdutl;
 pub(crate) use self::examples::with_examples;
-use self::failure::{Failure, Outcome};
-pub(crate) use self::flags::with_etcdctl_rules;
-pub(crate) use self::follow::READY_STATUS;
-pub(crate) use self::migrate::Migrate;
 pub(crate) use self::output::Table;
+use crate::backup::follow;
+use crate::connect::flags;
+use crate::terminal;
+use crate::terminal::failure::finish;
 
 #[derive(Args)]
 pub(crate) struct CommandLine {
@@ -107,14 +92,4 @@ pub(crate) fn reject(error: clap::Error) -> ExitCode {
         }
         _ => Err(error.into()),
     })
-}
-
-fn finish(outcome: Outcome) -> ExitCode {
-    let Err(failure) = outcome else {
-        return ExitCode::SUCCESS;
-    };
-    if !matches!(failure, Failure::Silent(_)) {
-        eprintln!("Error: {failure}");
-    }
-    ExitCode::from(failure.exit_code())
 }

@@ -10,10 +10,10 @@ use kontiki_etcd::api::timeouts;
 use kontiki_node::rpc::client::{Client, in_parallel};
 use serde_json::{Value, json};
 
-use super::failure::{EXIT_ERROR, Failure, Outcome};
-use super::flags::Flags;
 use super::output::{Format, Table};
-use super::terminal::{print, print_line};
+use crate::connect::flags::Flags;
+use crate::terminal::failure::{EXIT_ERROR, Failure, Outcome, finish};
+use crate::terminal::{print, print_line};
 
 #[derive(Args)]
 pub(crate) struct Timeouts {
@@ -60,7 +60,7 @@ enum Command {
 impl Timeouts {
     pub(crate) fn run(self) -> ExitCode {
         let flags = &self.flags;
-        super::finish(match self.command {
+        finish(match self.command {
             Command::Show { cluster } => show(flags, cluster),
             Command::Set {
                 heartbeat_interval,

@@ -12,7 +12,7 @@ use super::error::Error;
 use super::follower::CREDENTIALS_PATH;
 use super::inventory::{Backup, Host, Inventory};
 use super::ssh::quote;
-use crate::archive::default_profile;
+use crate::backup::archive::default_profile;
 
 /// Path of the unit with the flags of the member.
 pub(super) const DROP_IN_PATH: &str = "/etc/systemd/system/kontiki.service.d/deploy.conf";

@@ -7,7 +7,7 @@ use clap::Args as _;
 use serde::Deserialize;
 
 use super::inventory::{Fault, Inventory, check_line, check_name};
-use crate::archive::{BucketError, locate};
+use crate::backup::archive::{BucketError, locate};
 
 /// Path of the S3 credentials on the host.
 pub(super) const CREDENTIALS_PATH: &str = "/etc/kontiki/s3-credentials";
@@ -71,7 +71,7 @@ impl Follower {
         let command = crate::ctl::Backup::augment_args(clap::Command::new("backup"));
         let command = command
             .disable_help_flag(true)
-            .mut_args(crate::syntax::with_go_values);
+            .mut_args(crate::connect::flags::with_go_values);
         match command.try_get_matches_from(self.arguments(inventory)) {
             Ok(_) => Ok(()),
             Err(error) => {

@@ -11,7 +11,7 @@ use super::authority::store;
 use super::certificates::Certificates;
 use super::error::Error;
 use super::inventory::Inventory;
-use crate::output::say;
+use crate::terminal::output::say;
 
 /// Longest common name in X.509.
 const USER_BYTES_MAX: usize = 64;

@@ -40,7 +40,7 @@ use rounds::{converge, replace_cluster, rotate};
 use steps::Deployment;
 use survey::Health;
 
-use crate::output::say;
+use crate::terminal::output::say;
 
 #[derive(clap::Parser)]
 pub(crate) struct Arguments {

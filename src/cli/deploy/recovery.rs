@@ -20,7 +20,7 @@ use super::ssh::quote;
 use super::steps::Deployment;
 use super::survey::State;
 use super::{checks, files};
-use crate::output::say;
+use crate::terminal::output::say;
 
 /// Least rise of the revision, so that clients never see two states of one revision.
 const REVISION_BUMP: i64 = 1_000_000_000;

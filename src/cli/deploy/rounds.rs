@@ -8,8 +8,8 @@ use super::rotation::Stage;
 use super::steps::Deployment;
 use super::survey::{self, Health, State};
 use super::{Arguments, checks};
-use crate::output::say;
-use crate::progress;
+use crate::terminal::output::say;
+use crate::terminal::progress;
 
 /// A round that brings a majority back, and a round for the rest.
 const ROUNDS_MAX: usize = 2;

@@ -15,9 +15,9 @@ use super::plan::Step;
 use super::recovery::Backup;
 use super::ssh::{Ssh, quote};
 use super::survey::{Health, State};
-use crate::ctl::READY_STATUS;
-use crate::output::say;
-use crate::progress;
+use crate::backup::follow::READY_STATUS;
+use crate::terminal::output::say;
+use crate::terminal::progress;
 
 /// Interval between status checks of the continuous backup.
 const FOLLOWER_PAUSE: Duration = Duration::from_secs(1);

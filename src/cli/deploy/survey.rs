@@ -13,8 +13,8 @@ use super::report::{Report, expiry, unit_settings};
 use super::ssh::quote;
 use super::steps::Deployment;
 use crate::ctl::Table;
-use crate::output::{print, say};
-use crate::progress;
+use crate::terminal::output::{print, say};
+use crate::terminal::progress;
 
 /// Result of the survey of one host.
 pub(super) struct State<'a> {

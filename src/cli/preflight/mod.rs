@@ -21,7 +21,7 @@ use finding::{Finding, Verdict};
 use kontiki_node::datadir::directory::permission;
 use machine::Machine;
 
-use crate::output::say;
+use crate::terminal::output::say;
 
 /// Longest measurement.
 const SECONDS_MAX: u64 = 3_600;

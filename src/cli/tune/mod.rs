@@ -12,10 +12,10 @@ use kontiki_node::rpc::advice::metrics::Metrics;
 use kontiki_node::rpc::advice::timeouts::{Delays, SHARES};
 use kontiki_node::rpc::client::{Client, in_parallel};
 
-use crate::ctl::failure::Failure;
-use crate::ctl::flags::Flags;
+use crate::connect::flags::Flags;
 use crate::ctl::timeouts;
-use crate::output::say;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::say;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {

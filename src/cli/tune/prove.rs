@@ -9,8 +9,8 @@ use std::process::Command;
 use kontiki_engine::base::advice::{Advice, ELECTION_MS_MAX};
 
 use super::Error;
-use crate::ctl::flags::Flags;
-use crate::output::say;
+use crate::connect::flags::Flags;
+use crate::terminal::output::say;
 
 const LOAD_TOOL: &str = "kontiki-load";
 const ELECTION_MS_DEFAULT: u64 = 1_000;

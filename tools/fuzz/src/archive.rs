@@ -3,10 +3,10 @@
 #[path = "../../../src/cli/changes/revision.rs"]
 #[expect(dead_code, reason = "only the messages are used here")]
 pub(crate) mod changes;
-#[path = "../../../src/cli/archive/name.rs"]
+#[path = "../../../src/cli/backup/archive/name.rs"]
 #[expect(dead_code, reason = "only the parser is used here")]
 mod name;
-#[path = "../../../src/cli/archive/segment.rs"]
+#[path = "../../../src/cli/backup/archive/segment.rs"]
 mod segment;
 
 use kontiki_etcd::api::pb::mvccpb::KeyValue;

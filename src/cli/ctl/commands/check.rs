@@ -10,14 +10,14 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use kontiki_engine::base::limits::MIB;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_node::rpc::advice::metrics::Metrics;
 use kontiki_node::rpc::client::{CallError, Client, in_parallel, now, pause};
 
-use crate::ctl::failure::{EXIT_ERROR, EXIT_INPUT, EXIT_INTERRUPTED, Failure, Outcome};
-use crate::ctl::flags::duration;
-use crate::ctl::keys::prefix_range;
+use crate::connect::flags::duration;
+use crate::connect::keys::prefix_range;
 use crate::ctl::quoting::quote;
-use crate::ctl::terminal::{Interrupt, print_line};
-use crate::metrics::Metrics;
+use crate::terminal::failure::{EXIT_ERROR, EXIT_INPUT, EXIT_INTERRUPTED, Failure, Outcome};
+use crate::terminal::{Interrupt, print_line};
 
 /// Share of the offered rate that a cluster must exceed.
 const THROUGHPUT_SHARE_MIN: f64 = 0.9;

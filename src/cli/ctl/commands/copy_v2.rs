@@ -7,9 +7,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
 use super::mirror::DestinationFlags;
-use crate::ctl::failure::{Failure, Outcome};
-use crate::ctl::flags::Flags;
-use crate::ctl::terminal::print_line;
+use crate::connect::flags::Flags;
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::print_line;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/');
 

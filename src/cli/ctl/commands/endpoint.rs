@@ -5,10 +5,10 @@ use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_node::rpc::client::{CallError, Client, Request, in_parallel, now};
 
-use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::{Format, Printer, Table, fields, json, reflect, size, span};
 use crate::ctl::quoting::quote;
-use crate::ctl::terminal::print_line;
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::print_line;
 
 #[derive(Args)]
 pub(crate) struct Endpoint {

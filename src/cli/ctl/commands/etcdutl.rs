@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::{Ignored, maintenance, no_migration, print_version, snapshot, snapshot_file};
-use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::{Format, Printer};
+use crate::terminal::failure::{Failure, Outcome};
 
 /// Works on snapshots and data directories. This is Kontiki under the name of etcd's tool
 #[derive(Parser)]

@@ -9,14 +9,14 @@ use clap::Args;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest};
 use kontiki_node::rpc::advice::findings::{Facts, Finding, finding};
+use kontiki_node::rpc::advice::metrics::Metrics;
 use kontiki_node::rpc::client::{Client, ClientError, in_parallel, shown};
 use serde_json::{Value, json};
 
 use super::endpoint::read_with_majority;
-use crate::ctl::failure::{EXIT_ERROR, Failure, Outcome};
 use crate::ctl::output::{Format, Printer};
-use crate::ctl::terminal::{print, print_line};
-use crate::metrics::Metrics;
+use crate::terminal::failure::{EXIT_ERROR, Failure, Outcome};
+use crate::terminal::{print, print_line};
 
 #[derive(Args)]
 pub(crate) struct Explain {

@@ -11,11 +11,11 @@ use kontiki_etcd::api::pb::etcdserverpb::{self as pb, request_op::Request};
 use kontiki_node::rpc::client::{Client, pause};
 
 use super::lease::lease_id;
-use crate::ctl::failure::{Failure, Outcome};
-use crate::ctl::keys::{Keys, bytes};
+use crate::connect::keys::{Keys, bytes};
 use crate::ctl::output::{Format, Printer};
 use crate::ctl::quoting::quote;
-use crate::ctl::terminal::{self, print_line};
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::{self, print_line};
 
 /// Time to interrupt `del a b`, which may have been meant for two keys.
 const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);

@@ -7,9 +7,9 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::status;
 use kontiki_node::rpc::client::{CallError, Client, Retry, TICK, now, pause};
 
-use crate::ctl::failure::{EXIT_CONNECTION, Failure, Outcome};
 use crate::ctl::output::{Format, Printer};
-use crate::ctl::terminal::print_line;
+use crate::terminal::failure::{EXIT_CONNECTION, Failure, Outcome};
+use crate::terminal::print_line;
 
 /// Renewals within the time of a lease. After a failed renewal, time is left for another member.
 const RENEWALS_PER_TTL: u32 = 3;

@@ -17,11 +17,11 @@ use kontiki_etcd::api::status;
 use kontiki_node::rpc::client::{Client, ClientError, Retry, TICK, now, pause};
 
 use super::lease::keep_alive;
-use crate::ctl::failure::{Failure, Outcome};
-use crate::ctl::keys::{bytes, prefix_range};
+use crate::connect::keys::{bytes, prefix_range};
+use crate::connect::watches::Watches;
 use crate::ctl::output::Printer;
-use crate::ctl::terminal::Interrupt;
-use crate::ctl::watches::Watches;
+use crate::terminal::Interrupt;
+use crate::terminal::failure::{Failure, Outcome};
 
 /// Time of the lease of a candidate, and of a lock with `--ttl 0`.
 const SESSION_TTL_SECONDS: i64 = 60;

@@ -9,9 +9,9 @@ use kontiki_etcd::api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use kontiki_node::datadir::{directory, identity};
 use kontiki_node::rpc::client::{Client, now};
 
-use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::{Printer, span};
-use crate::ctl::terminal::print_line;
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::print_line;
 
 #[derive(Subcommand)]
 pub(crate) enum Alarm {

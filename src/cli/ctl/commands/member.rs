@@ -6,10 +6,10 @@ use kontiki_node::config::Url;
 use kontiki_node::rpc::client::Client;
 
 use super::endpoint::{is_leader, probe};
-use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::{Format, Printer, Table};
 use crate::ctl::quoting::quote;
-use crate::ctl::terminal::print;
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::print;
 
 #[derive(Subcommand)]
 pub(crate) enum Member {

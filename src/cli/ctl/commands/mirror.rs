@@ -13,11 +13,11 @@ use kontiki_etcd::api::pb::mvccpb::{Event, KeyValue, event::EventType};
 use kontiki_node::rpc::client::{Client, now};
 
 use super::kv::operation;
-use crate::ctl::failure::{Failure, Outcome};
-use crate::ctl::flags::Flags;
-use crate::ctl::keys::prefix_range;
-use crate::ctl::terminal::print_line;
-use crate::ctl::watches::{Watches, cancel_reason};
+use crate::connect::flags::Flags;
+use crate::connect::keys::prefix_range;
+use crate::connect::watches::{Watches, cancel_reason};
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::print_line;
 
 /// Keys of one read of the first copy.
 const PAGE_KEYS_MAX: i64 = 1_000;

@@ -31,9 +31,9 @@ use kontiki_node::config::{ETCD_VERSION, KONTIKI_VERSION};
 
 pub(super) use self::etcdutl::Etcdutl;
 pub(super) use self::shards::Backup;
-use super::failure::{Failure, Outcome};
-use super::flags::Flags;
-use super::terminal::print;
+use crate::connect::flags::Flags;
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::print;
 
 const TIMEOUT_WARNING: &str = "Warning: --timeout has no effect: snapshots are read without a lock";
 

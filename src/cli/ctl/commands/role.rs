@@ -8,10 +8,10 @@ use kontiki_etcd::api::pb::authpb::{Permission, permission::Type};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_node::rpc::client::Client;
 
-use crate::ctl::failure::Outcome;
-use crate::ctl::keys::{Keys, ZERO, prefix_range};
+use crate::connect::keys::{Keys, ZERO, prefix_range};
 use crate::ctl::output::Printer;
 use crate::ctl::quoting::{visible, visible_bytes};
+use crate::terminal::failure::Outcome;
 
 /// Name of the user and of the role with all permissions.
 pub(super) const ROOT: &str = "root";

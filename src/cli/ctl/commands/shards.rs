@@ -17,11 +17,10 @@ use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
 use super::snapshot::{download, file_error, publish, require_single_endpoint};
 use crate::changes::snapshot::list_shards;
-use crate::ctl::failure::{Failure, Outcome};
-use crate::ctl::flags::Flags;
+use crate::connect::flags::Flags;
 use crate::ctl::output::{Printer, Table, size};
-use crate::ctl::terminal::print_line;
-use crate::progress;
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::{print_line, progress};
 
 #[derive(Args)]
 pub(crate) struct Backup {

@@ -16,11 +16,11 @@ use kontiki_node::datadir::directory::permission;
 use kontiki_node::rpc::client::{Client, NEVER, now};
 
 use super::snapshot_file;
+use crate::backup::restore;
 use crate::changes::snapshot::{private_file, receive_snapshot};
-use crate::ctl::failure::{EXIT_INTERRUPTED, Failure, Outcome};
-use crate::ctl::flags::Flags;
-use crate::ctl::terminal::{print, print_line};
-use crate::{progress, restore};
+use crate::connect::flags::Flags;
+use crate::terminal::failure::{EXIT_INTERRUPTED, Failure, Outcome};
+use crate::terminal::{print, print_line, progress};
 
 #[derive(Subcommand)]
 pub(crate) enum Snapshot {

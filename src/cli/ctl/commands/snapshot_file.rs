@@ -13,8 +13,8 @@ use kontiki_etcd::backup::records::{Record, RecordKey};
 use kontiki_node::datadir::checkpoint::PacedFile;
 
 use crate::changes::snapshot::{Database, open_database};
-use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::{Printer, Table, fields, json, size};
+use crate::terminal::failure::{Failure, Outcome};
 
 /// Buckets of etcd, in the order of a file.
 const BUCKETS: [&str; 10] = [

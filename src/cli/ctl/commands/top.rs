@@ -6,15 +6,15 @@ use std::time::Duration;
 use clap::Args;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
+use kontiki_node::rpc::advice::metrics::Metrics;
 use kontiki_node::rpc::client::{CallError, Client, ClientError, in_parallel, now, pause, shown};
 use serde_json::{Value, json};
 
 use super::endpoint::{is_leader, probe};
-use crate::ctl::failure::{Failure, Outcome};
-use crate::ctl::flags::duration;
+use crate::connect::flags::duration;
 use crate::ctl::output::{Format, Printer, Table, size};
-use crate::ctl::terminal::{print, print_line};
-use crate::metrics::Metrics;
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::{print, print_line};
 
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 

@@ -7,11 +7,11 @@ use kontiki_node::rpc::client::Client;
 
 use super::kv::{Operation, del_text, put_text};
 use super::lease::lease_id;
-use crate::ctl::failure::{EXIT_INPUT, Failure, Outcome};
-use crate::ctl::flags;
+use crate::connect::flags;
 use crate::ctl::output::Printer;
 use crate::ctl::quoting::{unquote, words};
-use crate::ctl::terminal::{print_line, read_line};
+use crate::terminal::failure::{EXIT_INPUT, Failure, Outcome};
+use crate::terminal::{print_line, read_line};
 
 #[derive(Args)]
 pub(crate) struct Txn {

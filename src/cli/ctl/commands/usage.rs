@@ -9,12 +9,12 @@ use kontiki_etcd::api::pb::kontiki::{Busy, BusyOrder, PrefixUsage, UsageRequest,
 use kontiki_etcd::api::usage::{ROWS_DEFAULT, ROWS_MAX, busiest};
 use kontiki_node::rpc::client::{Client, in_parallel};
 
-use crate::ctl::failure::{Failure, Outcome};
-use crate::ctl::flags::Flags;
-use crate::ctl::keys::bytes;
+use crate::connect::flags::Flags;
+use crate::connect::keys::bytes;
 use crate::ctl::output::{Format, Table, size};
 use crate::ctl::quoting::quote;
-use crate::ctl::terminal::print;
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::print;
 
 /// Time for a scan, unless `--command-timeout` is given.
 const SCAN_TIME_DEFAULT: Duration = Duration::from_mins(10);

@@ -7,10 +7,10 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_node::rpc::client::{CallError, Client};
 
 use super::role::{ROOT, name_lines, show_role};
-use crate::ctl::failure::{Failure, Outcome};
 use crate::ctl::output::Printer;
 use crate::ctl::quoting::visible;
-use crate::ctl::terminal::{ask_password, print_line, read_until_newline};
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::{ask_password, print_line, read_until_newline};
 
 #[derive(Subcommand)]
 pub(crate) enum Auth {

@@ -9,13 +9,13 @@ use kontiki_etcd::api::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kontiki_etcd::api::pb::mvccpb::Event;
 use kontiki_node::rpc::client::Client;
 
-use crate::ctl::failure::{EXIT_INTERRUPTED, Failure, Outcome};
-use crate::ctl::flags::{self, variable};
-use crate::ctl::keys::{bytes, prefix_range};
+use crate::connect::flags::{self, variable};
+use crate::connect::keys::{bytes, prefix_range};
+use crate::connect::watches::{Watches, cancel_reason};
 use crate::ctl::output::Printer;
 use crate::ctl::quoting::{quote, words};
-use crate::ctl::terminal::{print_line, read_line};
-use crate::ctl::watches::{Watches, cancel_reason};
+use crate::terminal::failure::{EXIT_INTERRUPTED, Failure, Outcome};
+use crate::terminal::{print_line, read_line};
 
 /// Lines that are read ahead.
 const INPUT_LINES_MAX: usize = 64;

@@ -6,7 +6,6 @@ mod table;
 
 use std::time::Duration;
 
-use clap::ValueEnum;
 use kontiki_etcd::api::json::DESCRIPTORS;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 pub(super) use kontiki_node::rpc::advice::findings::size;
@@ -14,22 +13,24 @@ use kontiki_node::rpc::client::Response;
 use prost_reflect::DynamicMessage;
 
 pub(crate) use self::table::Table;
-use super::failure::{Failure, Outcome};
-use super::terminal::{print, print_line};
-
-#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
-pub(super) enum Format {
-    Simple,
-    Table,
-    Fields,
-    Json,
-    Protobuf,
-}
+use crate::connect::flags::Flags;
+pub(super) use crate::connect::flags::Format;
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::{print, print_line};
 
 #[derive(Clone, Copy)]
 pub(super) struct Printer {
     pub(super) format: Format,
     pub(super) is_hex: bool,
+}
+
+impl Flags {
+    pub(super) fn printer(&self) -> Printer {
+        Printer {
+            format: self.write_out,
+            is_hex: self.hex,
+        }
+    }
 }
 
 impl Printer {

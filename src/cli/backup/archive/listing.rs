@@ -1,0 +1,157 @@
+//! `kontiki restore --list`: the points that an archive can restore, and the faults of its objects.
+
+use std::collections::BTreeSet;
+
+use super::verify::verify;
+use super::{Archive, ArchiveError, Catalog, Manifest, Result, with_retries};
+use crate::changes::{numbers_text, time_text};
+use crate::terminal::output::say;
+
+/// Passes over an archive whose snapshots expire meanwhile.
+const PASS_COUNT_MAX: usize = 5;
+
+/// Points of one shard without a gap between them. Each pair is the first and the last one.
+pub(super) struct Range {
+    pub(super) revisions: (i64, i64),
+    times_ms: (i64, i64),
+}
+
+/// Prints the listing, and returns the number of faults. With `verifies`, reads every object.
+pub(super) fn print(archive: &Archive, mut catalog: Catalog, verifies: bool) -> Result<usize> {
+    let mut pass_count = 1;
+    loop {
+        let (snapshots, mut lines) = (catalog.snapshots(), Vec::new());
+        let fault_count = describe(archive, catalog, verifies, &mut lines)?;
+        if fault_count > 0 && pass_count < PASS_COUNT_MAX {
+            // The index keeps a lost snapshot, and drops an expired one.
+            catalog = with_retries(|| Catalog::load(archive))?;
+            let left = catalog.snapshots();
+            if !left.is_empty() && snapshots.iter().any(|one| left.binary_search(one).is_err()) {
+                pass_count += 1;
+                continue;
+            }
+        }
+        for line in lines {
+            say!("{line}");
+        }
+        return Ok(fault_count);
+    }
+}
+
+/// Adds the listing to `lines`, and returns the number of faults.
+fn describe(
+    archive: &Archive,
+    mut catalog: Catalog,
+    verifies: bool,
+    lines: &mut Vec<String>,
+) -> Result<usize> {
+    let timelines = BTreeSet::from_iter(catalog.snapshots().iter().map(|snapshot| snapshot.0));
+    let mut fault_count = 0;
+    if let Some(fault) = catalog.index_fault() {
+        lines.push(format!("fault: {fault}"));
+        fault_count += 1;
+    }
+    for &timeline in &timelines {
+        let mut faults = Vec::new();
+        if verifies {
+            faults = verify(archive, &mut catalog, timeline)?;
+        }
+        let snapshots = intact_snapshots(archive, &catalog, timeline, &mut faults)?;
+        let shards = snapshots.first().map_or(&[][..], |first| &first.1.shards);
+        let root = shards.first().map(|(root, _)| root);
+        let root = root.or(catalog.head(timeline, 0));
+        let cluster = root.map_or(0, |root| root.cluster);
+        lines.push(format!("timeline {timeline}, cluster {cluster:x}"));
+        for (taken_ms, manifest) in &snapshots {
+            let revisions = numbers_text(manifest.positions().map(|shard| shard.revision));
+            lines.push(format!(
+                "  snapshot of {} at revision {revisions}",
+                time_text(*taken_ms)
+            ));
+        }
+        for shard in shards.iter().map(|(position, _)| position.shard) {
+            faults.extend(catalog.head_fault(timeline, shard));
+            for range in ranges(&catalog, timeline, shard, &snapshots, &mut faults) {
+                let (first, last) = range.revisions;
+                let (begin, end) = (time_text(range.times_ms.0), time_text(range.times_ms.1));
+                lines.push(format!(
+                    "  shard {shard}: revisions {first} to {last}, times {begin} to {end}"
+                ));
+            }
+        }
+        if let Some((_, newest)) = snapshots.last()
+            && timelines.last() == Some(&timeline)
+        {
+            let change = catalog.index.user_change_after(timeline, newest);
+            faults.extend(change.map(ArchiveError::OlderUsers));
+        }
+        for fault in &faults {
+            lines.push(format!("  fault: {fault}"));
+        }
+        fault_count += faults.len();
+    }
+    Ok(fault_count)
+}
+
+/// Returns a timeline's snapshots that lack no object, each with its time.
+pub(super) fn intact_snapshots(
+    archive: &Archive,
+    catalog: &Catalog,
+    timeline: i64,
+    faults: &mut Vec<ArchiveError>,
+) -> Result<Vec<(i64, Manifest)>> {
+    let mut intact = Vec::new();
+    for (_, taken_ms) in catalog
+        .snapshots()
+        .into_iter()
+        .filter(|one| one.0 == timeline)
+    {
+        let manifest = with_retries(|| archive.read_manifest(timeline, taken_ms));
+        let checked = manifest.and_then(|manifest| {
+            catalog.require(&manifest.all_parts(timeline, taken_ms))?;
+            Ok(manifest)
+        });
+        match checked {
+            Ok(manifest) => intact.push((taken_ms, manifest)),
+            Err(error) if error.is_transient() => return Err(error),
+            Err(fault) => faults.push(fault),
+        }
+    }
+    Ok(intact)
+}
+
+pub(super) fn ranges(
+    catalog: &Catalog,
+    timeline: i64,
+    shard: u32,
+    snapshots: &[(i64, Manifest)],
+    faults: &mut Vec<ArchiveError>,
+) -> Vec<Range> {
+    let mut ranges: Vec<Range> = Vec::new();
+    for (taken_ms, manifest) in snapshots {
+        let Some(first) = manifest
+            .positions()
+            .nth(shard as usize)
+            .map(|at| at.revision)
+        else {
+            continue;
+        };
+        if let Some(range) = ranges.last_mut().filter(|range| first <= range.revisions.1) {
+            range.times_ms.1 = range.times_ms.1.max(*taken_ms);
+            continue;
+        }
+        let (chain, gap) = catalog.chain(timeline, shard, first);
+        let (last, seen_ms) = chain
+            .last()
+            .map_or((first, 0), |span| (span.last, span.seen_ms));
+        let head = catalog.head(timeline, shard);
+        let head = head.filter(|head| head.revision <= last);
+        let end_ms = seen_ms.max(head.map_or(0, |head| head.current_ms));
+        ranges.push(Range {
+            revisions: (first, last),
+            times_ms: (*taken_ms, end_ms.max(*taken_ms)),
+        });
+        faults.extend(gap);
+    }
+    ranges
+}

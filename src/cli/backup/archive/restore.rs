@@ -1,0 +1,409 @@
+//! `kontiki restore` of an archive: chooses a point, and saves it as a directory like that of `kontiki backup`.
+
+use std::collections::BTreeSet;
+use std::io::{self, BufWriter};
+use std::path::{Path, PathBuf};
+
+use kontiki_engine::base::ShardId;
+use kontiki_node::datadir::checkpoint::PacedFile;
+use kontiki_node::datadir::directory::DirectoryError;
+use kontiki_node::server::{self, RestoreCommand, RestoreError, SavedShard};
+
+use super::listing::{self, intact_snapshots, ranges};
+use super::replay::{Goal, Replay};
+use super::staging::Staging;
+use super::state::State;
+use super::{
+    Archive, ArchiveError, BucketFlags, Catalog, Manifest, file_error, open_snapshot,
+    revisions_text, with_retries,
+};
+use crate::changes::snapshot::private_file;
+use crate::changes::{Position, numbers_text, time_text};
+use crate::terminal::output::{print_error, say};
+use crate::terminal::progress;
+
+/// Uncertainty of a point in time above which the user is warned.
+const UNCERTAINTY_MS_MAX: i64 = 2_000;
+const HEADING: &str = "Archive of `kontiki backup --follow`";
+
+#[derive(clap::Args)]
+pub(crate) struct PointFlags {
+    /// Restore this revision; with shards, one revision for each, comma-separated
+    #[arg(long, value_name = "REVISION", value_delimiter = ',', help_heading = HEADING)]
+    to_revision: Vec<i64>,
+    /// Restore the state at this time, such as 2027-01-31T14:05:00Z
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "to_revision", help_heading = HEADING)]
+    to_time: Option<i64>,
+    /// Timeline of the point, if the archive has several
+    #[arg(long, value_name = "ID", help_heading = HEADING)]
+    timeline: Option<i64>,
+    /// Save the point as snapshots in this new directory, and create no data directory
+    #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["data_dir", "bump_revision"], help_heading = HEADING)]
+    save: Option<PathBuf>,
+    /// Only list the revisions and times that can be restored; exit 1 if objects are missing
+    #[arg(long, conflicts_with_all = ["to_revision", "to_time", "timeline", "save"], help_heading = HEADING)]
+    list: bool,
+    /// Like --list, and also read and replay every object; exit 1 on any fault
+    #[arg(long, conflicts_with_all = ["to_revision", "to_time", "timeline", "save"], help_heading = HEADING)]
+    verify: bool,
+    #[command(flatten)]
+    bucket: BucketFlags,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PointError {
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error("{0}. `kontiki restore --verify` lists the points that can still be restored")]
+    Replay(ArchiveError),
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    #[error("{} has no snapshot of `kontiki backup --follow`: check the directory or the prefix", .0.display())]
+    Empty(PathBuf),
+    #[error(
+        "the archive does not have this point: `kontiki restore --list` shows the points that it has"
+    )]
+    NoPoint,
+    #[error(
+        "the archive does not have this point: shard {shard} of timeline {timeline} ends with revision {revision}, at {}",
+        time_text(*time_ms)
+    )]
+    Beyond {
+        timeline: i64,
+        shard: u32,
+        revision: i64,
+        time_ms: i64,
+    },
+    #[error(
+        "the timelines {0} all qualify: choose one with --timeline. `kontiki restore --list` shows them"
+    )]
+    Ambiguous(String),
+    #[error(
+        "the cluster has {0} shards, each with its own revisions: pass one revision for each, or use --to-time"
+    )]
+    ShardCount(usize),
+    #[error("{} exists: choose a new directory, or remove it unless another restore is running", .0.display())]
+    Exists(PathBuf),
+    #[error(
+        "timeline {0} has no usable snapshot for this point. `kontiki restore --verify` lists the points that can still \
+         be restored; choose another timeline with --timeline"
+    )]
+    NoSnapshot(i64),
+    #[error(
+        "the newest point may lack changes: {doubt}. To restore it all the same, pass --timeline {timeline} --to-revision {revisions}"
+    )]
+    Unproved {
+        doubt: Box<ArchiveError>,
+        timeline: i64,
+        revisions: String,
+    },
+    #[error("the archive has {0} faults")]
+    Faults(usize),
+}
+
+impl PointFlags {
+    /// Returns whether the flags, or the source itself, call for an archive.
+    pub(crate) fn apply_to(&self, source: &Path) -> bool {
+        let has_objects = || {
+            let archive = Archive::new(source, &self.bucket);
+            let catalog = archive.and_then(|archive| Catalog::list(&archive));
+            catalog.is_ok_and(|catalog| !catalog.names.is_empty())
+        };
+        self.list
+            || self.verify
+            || !self.to_revision.is_empty()
+            || self.to_time.or(self.timeline).is_some()
+            || self.save.is_some()
+            || source.to_string_lossy().contains("://")
+            || has_objects()
+    }
+
+    /// Returns a line about the result.
+    pub(crate) fn run(&self, command: &RestoreCommand) -> Result<String, PointError> {
+        let archive = Archive::new(&command.file, &self.bucket)?;
+        let catalog = with_retries(|| Catalog::load(&archive))?;
+        if catalog.snapshots().is_empty() {
+            return Err(PointError::Empty(command.file.clone()));
+        }
+        if self.list || self.verify {
+            return match listing::print(&archive, catalog, self.verify)? {
+                0 => Ok(String::new()),
+                count => Err(PointError::Faults(count)),
+            };
+        }
+        let (timeline, snapshots) = self.choose_timeline(&archive, &catalog)?;
+        let replay = Replay {
+            archive: &archive,
+            catalog: &catalog,
+            timeline,
+        };
+        let staging = Staging::create(self.save.as_ref().unwrap_or(&command.data_dir))?;
+        let file = staging.path.clone();
+        progress::show_io("replaying", || self.save_point(&replay, &snapshots, &file))?;
+        let Some(directory) = &self.save else {
+            let command = command.clone();
+            return Ok(crate::backup::restore::restore(&RestoreCommand {
+                file,
+                ..command
+            })?);
+        };
+        progress::show_io("reading back", || server::check_backup(&file))?;
+        staging.publish()?;
+        Ok(format!("saved the point at {}\n", directory.display()))
+    }
+
+    /// Returns the timeline of the point, and those of its snapshots that are not later than the point.
+    fn choose_timeline(
+        &self,
+        archive: &Archive,
+        catalog: &Catalog,
+    ) -> Result<(i64, Vec<(i64, Manifest)>), PointError> {
+        let is_early = |taken_ms: i64| self.to_time.is_none_or(|time_ms| taken_ms <= time_ms);
+        let early = catalog
+            .snapshots()
+            .into_iter()
+            .filter(|one| is_early(one.1));
+        let mut timelines: BTreeSet<i64> = early.map(|(timeline, _)| timeline).collect();
+        timelines.retain(|timeline| self.timeline.is_none_or(|chosen| chosen == *timeline));
+        if self.to_revision.is_empty() {
+            let cluster = |timeline: &i64| catalog.head(*timeline, 0).map(|head| head.cluster);
+            let is_mixed = BTreeSet::from_iter(timelines.iter().map(cluster)).len() > 1;
+            if is_mixed || self.to_time.is_none() && timelines.len() > 1 {
+                warn_of_timelines(catalog, &timelines);
+            }
+            timelines = timelines.pop_last().into_iter().collect();
+        }
+        let (mut candidates, mut shard_counts) = (Vec::new(), Vec::new());
+        for timeline in timelines {
+            let mut faults = Vec::new();
+            let mut snapshots = intact_snapshots(archive, catalog, timeline, &mut faults)?;
+            faults.iter().for_each(warn_of_snapshot);
+            shard_counts.extend(snapshots.first().map(|first| first.1.shards.len()));
+            let mut reaches = (0..).zip(&self.to_revision).map(|(shard, revision)| {
+                let mut gaps = Vec::new();
+                let ranges = ranges(catalog, timeline, shard, &snapshots, &mut gaps);
+                !gaps.is_empty() || ranges.iter().any(|range| *revision <= range.revisions.1)
+            });
+            let reaches = reaches.all(|reaches| reaches);
+            snapshots.retain(|(taken_ms, manifest)| is_early(*taken_ms) && self.follows(manifest));
+            // A damaged timeline still counts, so that its neighbour is not taken for it.
+            if reaches && !snapshots.is_empty() || !faults.is_empty() {
+                candidates.push((timeline, snapshots));
+            }
+        }
+        let count = self.to_revision.len();
+        match (candidates.len(), shard_counts.last()) {
+            (0, Some(&shards)) if count > 0 && !shard_counts.contains(&count) => {
+                Err(PointError::ShardCount(shards))
+            }
+            (0 | 1, _) => candidates.pop().ok_or(PointError::NoPoint),
+            _ => {
+                let ids = candidates.iter().map(|(timeline, _)| *timeline);
+                Err(PointError::Ambiguous(numbers_text(ids)))
+            }
+        }
+    }
+
+    /// Returns whether the wanted revisions, if any, are not before a snapshot.
+    fn follows(&self, manifest: &Manifest) -> bool {
+        let mut pairs = manifest.positions().zip(&self.to_revision);
+        self.to_revision.is_empty()
+            || self.to_revision.len() == manifest.shards.len()
+                && pairs.all(|(position, wanted)| position.revision <= *wanted)
+    }
+
+    /// Starts from the newest of `snapshots` that is not damaged.
+    fn save_point(
+        &self,
+        replay: &Replay<'_>,
+        snapshots: &[(i64, Manifest)],
+        directory: &Path,
+    ) -> Result<(), PointError> {
+        for (taken_ms, manifest) in snapshots.iter().rev() {
+            let download = |position: &Position| {
+                let parts = manifest.parts(replay.timeline, *taken_ms, position.shard);
+                replay.archive.download(&parts, directory)
+            };
+            let files = manifest.positions().map(download);
+            let files = match files.collect::<Result<Vec<_>, _>>() {
+                Err(fault) if !fault.is_transient() => {
+                    warn_of_snapshot(&fault);
+                    continue;
+                }
+                files => files?,
+            };
+            let (mut shards, mut ends) = (Vec::new(), Vec::new());
+            for (position, file) in manifest.positions().zip(&files) {
+                let mut position = Position {
+                    seen_ms: *taken_ms,
+                    ..position.clone()
+                };
+                shards.push(self.save_shard(replay, &mut position, file, directory)?);
+                ends.push(position);
+            }
+            self.check_point(replay, *taken_ms, manifest, &ends)?;
+            server::Manifest { shards }.store(directory)?;
+            say!(
+                "the point is revision {} of timeline {}; users and roles are those of {}",
+                revisions_text(&ends),
+                replay.timeline,
+                time_text(*taken_ms)
+            );
+            return Ok(());
+        }
+        Err(PointError::NoSnapshot(replay.timeline))
+    }
+
+    /// Fails if the newest point is wanted and cannot be proved. Warns if a point may have older users.
+    fn check_point(
+        &self,
+        replay: &Replay<'_>,
+        taken_ms: i64,
+        manifest: &Manifest,
+        ends: &[Position],
+    ) -> Result<(), PointError> {
+        let timeline = replay.timeline;
+        let is_newest = self.to_revision.is_empty() && self.to_time.is_none();
+        if is_newest && let Some(doubt) = doubt_of_newest(replay, taken_ms, manifest) {
+            return Err(PointError::Unproved {
+                doubt: Box::new(doubt),
+                timeline,
+                revisions: revisions_text(ends),
+            });
+        }
+        let end_ms = |end: &Position| {
+            if is_newest {
+                end.current_ms.max(end.seen_ms)
+            } else {
+                end.seen_ms
+            }
+        };
+        let time_ms = self.to_time.or(ends.iter().map(end_ms).max());
+        let change = replay.catalog.index.user_change_after(timeline, manifest);
+        let checked_ms = replay.catalog.users_checked_ms(timeline, manifest);
+        let is_open = manifest.users.is_some_and(|users| !users.is_enabled);
+        let open = if is_open {
+            ": authentication is off"
+        } else {
+            ""
+        };
+        if let Some(change) = change.filter(|change| Some(change.after_ms) < time_ms) {
+            warn(&format!(
+                "users or roles have changed between {} and {}, and this point has the earlier ones{open}. Check them \
+                 before clients connect",
+                time_text(change.after_ms),
+                time_text(change.seen_ms),
+            ));
+        } else if Some(checked_ms.max(taken_ms)) < time_ms {
+            warn(&format!(
+                "the archive has no check of users and roles after {}, so this point may have outdated ones{open}. \
+                 Check them before clients connect",
+                time_text(checked_ms),
+            ));
+        }
+        if let Some(fault) = replay.catalog.index_fault() {
+            warn(&format!("{fault}, so lost snapshots cannot be detected"));
+        }
+        Ok(())
+    }
+
+    fn save_shard(
+        &self,
+        replay: &Replay<'_>,
+        position: &mut Position,
+        file: &PacedFile,
+        directory: &Path,
+    ) -> Result<SavedShard, PointError> {
+        let shard = position.shard;
+        let path = server::Manifest::snapshot_path(directory, ShardId(shard));
+        let base = open_snapshot(file)?;
+        let mut state = State::load(&base).map_err(ArchiveError::from)?;
+        let goal = match (self.to_revision.get(shard as usize), self.to_time) {
+            (Some(revision), _) => Goal::Revision(*revision),
+            (None, Some(time_ms)) => Goal::Time(time_ms),
+            (None, None) => Goal::Newest,
+        };
+        if !replay
+            .run(goal, &mut state, position)
+            .map_err(PointError::Replay)?
+        {
+            return Err(PointError::Beyond {
+                timeline: replay.timeline,
+                shard,
+                revision: position.revision,
+                time_ms: position.current_ms.max(position.seen_ms),
+            });
+        }
+        if let Goal::Time(time_ms) = goal
+            && time_ms.saturating_sub(position.current_ms) > UNCERTAINTY_MS_MAX
+        {
+            warn(&format!(
+                "the follower was behind at that time, so shard {shard} may lack the writes since {}. Use \
+                 --to-revision for a later point",
+                time_text(position.current_ms)
+            ));
+        }
+        let write = || -> io::Result<String> {
+            let mut out = BufWriter::new(private_file().create_new(true).open(&path)?);
+            let sha256 = state.write(&base, position.revision, &mut out)?;
+            out.into_inner()?.sync_all()?;
+            Ok(sha256)
+        };
+        Ok(SavedShard {
+            sha256: write().map_err(file_error(&path))?,
+            prefix: position.prefix.clone(),
+        })
+    }
+}
+
+/// Returns the reason why the end of a timeline, reached from a snapshot, may not be the newest state that was stored.
+fn doubt_of_newest(
+    replay: &Replay<'_>,
+    taken_ms: i64,
+    manifest: &Manifest,
+) -> Option<ArchiveError> {
+    let (catalog, timeline) = (replay.catalog, replay.timeline);
+    let mut shards = manifest.positions();
+    let head = shards.find_map(|position| catalog.head_fault(timeline, position.shard));
+    let users = catalog.index.user_change_after(timeline, manifest);
+    // Without a record of the changes, a later snapshot may have had other users.
+    let mut snapshots = catalog.snapshots().into_iter();
+    let skipped = snapshots.rfind(|later| later.0 == timeline && later.1 > taken_ms);
+    let skipped = skipped.filter(|_| manifest.users.is_none());
+    head.or(catalog.index_fault())
+        .or(users.map(ArchiveError::OlderUsers))
+        .or(skipped.map(|(_, taken_ms)| ArchiveError::Unusable(taken_ms)))
+}
+
+/// Names the cluster of the newest timeline, and the timelines of other clusters.
+fn warn_of_timelines(catalog: &Catalog, timelines: &BTreeSet<i64>) {
+    let cluster = |timeline: &i64| match catalog.head(*timeline, 0) {
+        Some(head) => format!("the cluster {:x}", head.cluster),
+        None => "an unknown cluster".to_owned(),
+    };
+    let taken = timelines.last().map(cluster).unwrap_or_default();
+    let others = timelines.iter().filter(|id| cluster(id) != taken);
+    let others = others.map(|id| format!("Timeline {id} belongs to {}. ", cluster(id)));
+    warn(&format!(
+        "the archive has the timelines {}: using the newest, of {taken}. {}Choose another with --timeline",
+        numbers_text(timelines.iter().copied()),
+        String::from_iter(others)
+    ));
+}
+
+fn warn_of_snapshot(fault: &ArchiveError) {
+    warn(&format!("{fault}; its snapshot is not used"));
+}
+
+fn warn(text: &str) {
+    print_error(format!("Warning: {text}"));
+}
+
+fn parse_time(text: &str) -> Result<i64, &'static str> {
+    let time = text.trim().parse::<jiff::Timestamp>();
+    time.map(jiff::Timestamp::as_millisecond).map_err(
+        |_| "write a date, a time and its zone, such as 2027-01-31T14:05:00Z or 2027-01-31T15:05:00+01:00",
+    )
+}

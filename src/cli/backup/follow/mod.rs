@@ -1,0 +1,433 @@
+//! `kontiki backup --follow`: copies the change stream of a cluster into an archive, until a signal ends it.
+//!
+//! Each shard has a [`Lane`] with two threads. The main thread saves the snapshots, one thread watches the users, and one
+//! checks the archive. When the stream of any shard breaks, or the archive loses an object, the timeline ends for all
+//! shards. A new snapshot starts the next one. Once it has started, the follower retries after every error, except
+//! rejected credentials.
+
+mod health;
+mod lane;
+mod metrics;
+mod snapshots;
+mod source;
+mod users;
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI64};
+use std::sync::{Mutex, Once, OnceLock};
+use std::thread::ScopedJoinHandle;
+use std::time::Duration;
+
+use kontiki_engine::base::Instant;
+use kontiki_node::rpc::client::{Retry, now, wait};
+use sd_notify::NotifyState;
+
+use self::health::Proof;
+use self::lane::Lane;
+use self::metrics::Metrics;
+use self::snapshots::Checked;
+use self::source::Source;
+use self::users::UserWatch;
+use crate::backup::archive::{
+    Archive, ArchiveError, BucketFlags, Catalog, Head, RENEWAL_INTERVAL, Tail, revisions_text,
+    with_retries,
+};
+use crate::changes::stream::Break;
+use crate::changes::{Position, time_text, wall_ms};
+use crate::connect::flags::{Flags, duration};
+use crate::terminal::Interrupt;
+use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::output::{print_error, say};
+
+/// Status for systemd, once the archive can be restored and a stream has caught up. `kontiki deploy` waits for it.
+pub(crate) const READY_STATUS: &str = "following";
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Least time between two warnings of one activity.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// Pause after a failed snapshot or a short timeline. It doubles, so that the source is not flooded with snapshots.
+const SNAPSHOT_RETRY: Retry = Retry::every(SNAPSHOT_PAUSE_MIN).growing(2, SNAPSHOT_PAUSE_MAX);
+const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(500);
+const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_mins(1);
+/// Time for which changed users may delay the stop: for their snapshot, or for their record in the index.
+const STOP_DELAY_MAX: Duration = Duration::from_secs(10);
+const UNSTORED: &str =
+    "stopped before the last changes were stored; the next start reads them again";
+const NO_SNAPSHOT: &str = "stopped before the newest timeline had a usable snapshot";
+const HEADING: &str = "Continuous backup";
+
+#[derive(clap::Args)]
+pub(crate) struct FollowFlags {
+    /// Keep running, and save every revision in the archive DIRECTORY or s3://BUCKET/PREFIX
+    #[arg(long, conflicts_with_all = ["keep", "data_dir"], help_heading = HEADING)]
+    pub(crate) follow: bool,
+    /// Time between two snapshots
+    #[arg(long, value_name = "DURATION", value_parser = positive, default_value = "6h", requires = "follow", help_heading = HEADING)]
+    snapshot_interval: Duration,
+    /// Time for which changes are collected before they are stored
+    #[arg(long, value_name = "DURATION", value_parser = positive, default_value = "1s", requires = "follow", help_heading = HEADING)]
+    segment_interval: Duration,
+    /// Time for which every point stays restorable
+    #[arg(long, value_name = "DURATION", value_parser = positive, default_value = "72h", requires = "follow", help_heading = HEADING)]
+    retention: Duration,
+    /// IP address and port that serve /metrics and /health
+    #[arg(long, value_name = "ADDRESS", requires = "follow", help_heading = HEADING)]
+    listen_metrics: Option<SocketAddr>,
+    #[command(flatten)]
+    bucket: BucketFlags,
+}
+
+/// State that all threads share.
+struct Follower<'a> {
+    flags: &'a FollowFlags,
+    archive: &'a Archive,
+    metrics: &'a Metrics,
+    interrupt: Interrupt,
+    /// Whether the main thread may still have to save changed users, and the end of its time after a signal.
+    delays_stop: AtomicBool,
+    stop_due: OnceLock<Instant>,
+    /// Whether the source has rejected the credentials.
+    is_rejected: AtomicBool,
+    /// Whether a stream has caught up once. Until then, an error of the settings ends the command.
+    has_started: AtomicBool,
+    /// Completed once [`READY_STATUS`] was sent.
+    ready: Once,
+    /// Whether a write has failed since the last removal of expired objects, and the earliest time of the next one.
+    needs_room: AtomicBool,
+    prune_due: Mutex<Instant>,
+    /// Error that ends the command.
+    fatal: OnceLock<String>,
+}
+
+struct Timeline {
+    id: i64,
+    cluster: u64,
+    lanes: Vec<Lane>,
+    users: UserWatch,
+    /// Time of the newest stored snapshot. While it is zero, no point of the timeline can be restored.
+    snapshot_ms: AtomicI64,
+    proof: Mutex<Proof>,
+    /// Whether a stream has found that the source continues this timeline.
+    is_verified: AtomicBool,
+    /// Whether a snapshot waits for the streams to pass it.
+    awaits_streams: AtomicBool,
+    /// Reason why the timeline has ended.
+    end: OnceLock<String>,
+}
+
+impl FollowFlags {
+    pub(crate) fn run(&self, target: &Path, flags: &Flags) -> Outcome {
+        // Returns the memory of an outage to the system. Ignore errors: the follower also works without that.
+        let _ = tikv_jemalloc_ctl::background_thread::write(true);
+        let mut client = flags.client()?;
+        client.settings.shard = None;
+        let source = Source::new(client);
+        let archive = Archive::new(target, &self.bucket).map_err(Failure::arguments)?;
+        let metrics = Metrics::start(self.listen_metrics, self.segment_interval)?;
+        let follower = Follower {
+            flags: self,
+            archive: &archive,
+            metrics: &metrics,
+            interrupt: Interrupt::catch()?,
+            delays_stop: AtomicBool::new(false),
+            stop_due: OnceLock::new(),
+            is_rejected: AtomicBool::new(false),
+            has_started: AtomicBool::new(false),
+            ready: Once::new(),
+            needs_room: AtomicBool::new(false),
+            prune_due: Mutex::default(),
+            fatal: OnceLock::new(),
+        };
+        let claim = archive.claim(|| follower.is_stopping());
+        let Some(mut claim) = claim.map_err(Failure::error)? else {
+            return Ok(());
+        };
+        let is_done = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut warnings = Warnings::default();
+                while wait(RENEWAL_INTERVAL, || is_done.load(Relaxed)) {
+                    match claim.renew() {
+                        Err(error) if !error.is_transient() => return follower.fail(error),
+                        Err(error) => warnings.note(&metrics, "cannot renew the claim", error),
+                        Ok(()) => {}
+                    }
+                }
+            });
+            follower.follow(&source);
+            is_done.store(true, Relaxed);
+        });
+        if !metrics.has_snapshot() {
+            follower.fail(NO_SNAPSHOT);
+        }
+        // Ignore errors: the claim then expires.
+        drop(claim.release());
+        let fatal = follower.fatal.into_inner();
+        fatal.map_or(Ok(()), |text| Err(Failure::error(text)))
+    }
+}
+
+impl Follower<'_> {
+    /// Runs one timeline after the other. Returns when the command has to end.
+    fn follow(&self, source: &Source) -> Option<()> {
+        let checked = source.check_one_cluster();
+        checked.map_err(|error| self.fail(error)).ok()?;
+        let catalog = with_retries(|| Catalog::load(self.archive));
+        let catalog = catalog.map_err(|error| self.fail(error)).ok()?;
+        let cluster = with_retries(|| catalog.cluster(self.archive));
+        let mut cluster = cluster.map_err(|error| self.fail(error)).ok()?;
+        if let Some(fault) = catalog.index_fault() {
+            warn(&format!("{fault}; writing it again"));
+        }
+        let mut id_max = catalog.timeline_max();
+        let tail = with_retries(|| catalog.tail(self.archive));
+        drop(catalog);
+        self.prune(None);
+        match tail {
+            Ok(Some(tail)) => {
+                let (id, revisions) = (tail.timeline, revisions_text(&tail.positions));
+                log(&format!(
+                    "resuming timeline {id} after revision {revisions}"
+                ));
+                self.run_timeline(source, &Timeline::resume(&tail), None);
+            }
+            Ok(None) => {}
+            Err(error) if error.is_transient() => self.fail(error),
+            Err(fault) => warn(&format!("{fault}; starting a new timeline")),
+        }
+        let mut retry = SNAPSHOT_RETRY;
+        loop {
+            let first = self.take_snapshot(source, || self.is_stopping())?;
+            let begun = now();
+            id_max = first.snapshot.taken_ms.max(id_max + 1);
+            let new = first.snapshot.positions[0].cluster;
+            if let Some(old) = cluster.replace(new).filter(|old| *old != new) {
+                warn(&format!(
+                    "the source is now the cluster {new:x}, and the last timeline belongs to the cluster {old:x}. If \
+                     the source was not replaced, correct --endpoints. The timelines of {old:x} stay until you remove them"
+                ));
+            }
+            log(&format!("starting timeline {id_max}"));
+            self.metrics.timeline_count.fetch_add(1, Relaxed);
+            self.run_timeline(source, &Timeline::start(id_max, &first), Some(first));
+            if now().since(begun) > SNAPSHOT_PAUSE_MAX {
+                retry = SNAPSHOT_RETRY;
+            }
+            retry.wait_unless(|| self.is_stopping());
+        }
+    }
+
+    /// `first` is the snapshot of a new timeline. The streams run while it is stored, ahead of the source's compactions.
+    fn run_timeline(&self, source: &Source, timeline: &Timeline, first: Option<Checked>) {
+        let (is_fresh, is_done) = (first.is_some(), AtomicBool::new(false));
+        self.delays_stop.store(true, SeqCst);
+        std::thread::scope(|scope| {
+            for lane in &timeline.lanes {
+                let source = source.fork();
+                scope.spawn(move || lane.read(self, timeline, source, is_fresh));
+            }
+            if self.open_timeline(timeline).is_none() {
+                self.delays_stop.store(false, SeqCst);
+                return self.fail(UNSTORED);
+            }
+            let spawn = |lane| scope.spawn(move || Lane::write(lane, self, timeline));
+            let writers = Vec::from_iter(timeline.lanes.iter().map(spawn));
+            let (own, is_done) = (source.fork(), &is_done);
+            scope.spawn(move || {
+                timeline
+                    .users
+                    .run(self, timeline, own, || is_done.load(SeqCst))
+            });
+            scope.spawn(move || self.check_archive(timeline, || is_done.load(SeqCst)));
+            self.save_snapshots(source, timeline, first);
+            self.delays_stop.store(false, SeqCst);
+            let is_stored = || writers.iter().all(ScopedJoinHandle::is_finished);
+            wait(Duration::MAX, self.making_room(None, is_stored));
+            is_done.store(true, SeqCst);
+        });
+        self.set_proof(timeline, Proof::None);
+        if self.is_rejected.load(SeqCst) && timeline.is_verified.load(SeqCst) {
+            // The source has accepted these credentials before.
+            timeline.users.store_change(self, timeline.id);
+        }
+        if !timeline.has_snapshot() {
+            self.fail(NO_SNAPSHOT);
+        }
+        if let Some(reason) = timeline.end.get() {
+            let (id, revisions) = (timeline.id, revisions_text(&timeline.stored()));
+            warn(&format!(
+                "timeline {id} ends with revision {revisions}: {reason}. The points from there to the next snapshot \
+                 cannot be restored"
+            ));
+        } else if timeline.users.saved_ms().is_none() {
+            self.fail("stopped before a snapshot had the changed users; the next start takes it");
+        }
+    }
+
+    /// Stores the index and the heads. They come first, so that other objects without them prove a loss.
+    fn open_timeline(&self, timeline: &Timeline) -> Option<()> {
+        let taken_ms = timeline.snapshot_ms.load(SeqCst);
+        let resumed = timeline.has_snapshot().then_some((timeline.id, taken_ms));
+        let write = || {
+            self.archive
+                .update_index(|index| index.snapshots.extend(resumed))?;
+            let starts = timeline.stored();
+            let mut starts = starts.iter();
+            starts.try_for_each(|start| self.write_head(timeline, start))
+        };
+        let is_over = self.making_room(None, || self.is_stopping());
+        self.retry("cannot store the head", is_over, write)?;
+        if resumed.is_some() {
+            self.set_proof(timeline, Proof::Intact);
+        }
+        Some(())
+    }
+
+    fn write_head(&self, timeline: &Timeline, position: &Position) -> Result<(), ArchiveError> {
+        let head = Head {
+            position: position.clone(),
+            users_checked_ms: timeline.users.checked_ms(),
+        };
+        self.archive.write_head(timeline.id, &head)
+    }
+
+    /// Repeats a write until it succeeds. Returns `None` after a failure if `is_over` returns true.
+    fn retry<T>(
+        &self,
+        action: &str,
+        is_over: impl Fn() -> bool,
+        write: impl Fn() -> Result<T, ArchiveError>,
+    ) -> Option<T> {
+        let (mut warnings, mut retry) = (Warnings::default(), Retry::every(RETRY_INTERVAL));
+        loop {
+            match write() {
+                Ok(value) => return Some(value),
+                Err(error) => warnings.note(self.metrics, action, error),
+            }
+            self.needs_room.store(true, Relaxed);
+            retry.wait_unless(&is_over).then_some(())?;
+        }
+    }
+
+    fn report_if_ready(&self, timeline: &Timeline) {
+        if timeline.has_snapshot() && self.has_started.load(SeqCst) {
+            let states = [NotifyState::Ready, NotifyState::Status(READY_STATUS)];
+            // Ignores errors: the backup works without its supervisor.
+            self.ready.call_once(|| drop(sd_notify::notify(&states)));
+        }
+    }
+
+    fn note_failure(
+        &self,
+        warnings: &mut Warnings,
+        action: &str,
+        source: &Source,
+        failure: &Failure,
+    ) {
+        if source.rejects(failure) {
+            self.is_rejected.store(true, SeqCst);
+            self.fail(format!(
+                "{action}: {failure}. Start the follower with the current credentials of a user with the role root"
+            ));
+        } else if failure.is_transient() || self.has_started.load(Relaxed) {
+            warnings.note(self.metrics, action, failure);
+        } else {
+            self.fail(format!("{action}: {failure}"));
+        }
+    }
+
+    fn fail(&self, error: impl Display) {
+        self.fatal.get_or_init(|| error.to_string());
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.fatal.get().is_some()
+            || self.interrupt.is_raised() && (!self.delays_stop.load(SeqCst) || self.is_late())
+    }
+
+    /// Returns whether [`STOP_DELAY_MAX`] has passed since the first call.
+    fn is_late(&self) -> bool {
+        now() >= *self.stop_due.get_or_init(|| now() + STOP_DELAY_MAX)
+    }
+}
+
+impl Timeline {
+    fn start(id: i64, first: &Checked) -> Timeline {
+        let starts = &first.snapshot.positions;
+        let users = UserWatch::new(Some(first.users), starts[0].current_ms, None);
+        Timeline::new(id, starts, users, 0)
+    }
+
+    fn resume(tail: &Tail) -> Timeline {
+        let unsaved_ms = tail.user_change.map(|change| change.seen_ms);
+        let users = UserWatch::new(tail.manifest.users, tail.users_checked_ms, unsaved_ms);
+        Timeline::new(tail.timeline, &tail.positions, users, tail.taken_ms)
+    }
+
+    fn new(id: i64, starts: &[Position], users: UserWatch, snapshot_ms: i64) -> Timeline {
+        let lane = |start: &Position| Lane::new(start.clone(), starts.len());
+        Timeline {
+            id,
+            cluster: starts[0].cluster,
+            lanes: starts.iter().map(lane).collect(),
+            users,
+            snapshot_ms: AtomicI64::new(snapshot_ms),
+            proof: Mutex::new(Proof::None),
+            is_verified: AtomicBool::new(false),
+            awaits_streams: AtomicBool::new(false),
+            end: OnceLock::new(),
+        }
+    }
+
+    /// Returns whether the timeline belongs to this cluster. Otherwise ends it.
+    fn accepts(&self, cluster: u64) -> bool {
+        if cluster != self.cluster {
+            self.end
+                .get_or_init(|| Break::OtherCluster(cluster).to_string());
+        }
+        cluster == self.cluster
+    }
+
+    fn has_snapshot(&self) -> bool {
+        self.snapshot_ms.load(SeqCst) > 0
+    }
+
+    fn stored(&self) -> Vec<Position> {
+        self.lanes.iter().map(Lane::stored).collect()
+    }
+}
+
+/// Errors of one activity: counts all, and prints few.
+#[derive(Default)]
+struct Warnings {
+    next: Instant,
+}
+
+impl Warnings {
+    fn note(&mut self, metrics: &Metrics, action: &str, error: impl Display) {
+        metrics.error_count.fetch_add(1, Relaxed);
+        if now() >= self.next {
+            self.next = now() + WARNING_INTERVAL;
+            warn(&format!("{action}, will retry: {error}"));
+        }
+    }
+}
+
+fn log(text: &str) {
+    say!("{} {text}", time_text(wall_ms()));
+}
+
+fn warn(text: &str) {
+    print_error(format!("{} Warning: {text}", time_text(wall_ms())));
+}
+
+fn milliseconds(span: Duration) -> i64 {
+    i64::try_from(span.as_millis()).unwrap_or(i64::MAX)
+}
+
+fn positive(text: &str) -> Result<Duration, &'static str> {
+    let span = duration(text).ok().filter(|span| span.as_millis() > 0);
+    span.ok_or("write a positive duration such as 500ms, 30m or 72h")
+}

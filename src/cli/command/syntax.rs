@@ -1,0 +1,66 @@
+//! Adapts clap to the syntax of Go programs: `-name` for `--name`.
+
+use clap::{Arg, ArgAction};
+
+use crate::command::tree;
+
+/// Gives each flag of the command `words[0]` two dashes. Values, and all words after `--`, stay as typed.
+pub(crate) fn normalize(words: &[String]) -> Vec<String> {
+    let tree = tree();
+    let command = tree.find_subcommand(&words[0]).expect("a known command");
+    let is_switch = |flag: &Arg| matches!(flag.get_action(), ArgAction::SetTrue);
+    let mut normal = Vec::new();
+    let mut rest = words.iter().cloned();
+    while let Some(word) = rest.next() {
+        match word.strip_prefix("--").or(word.strip_prefix('-')) {
+            None => normal.push(word),
+            Some("") => normal.extend([word].into_iter().chain(&mut rest)),
+            Some(flag) if matches!(flag.split('=').next(), Some("h" | "help")) => {
+                normal.push("--help".to_owned());
+            }
+            Some(flag) => {
+                normal.push(format!("--{flag}"));
+                let mut known = command.get_arguments();
+                if known.any(|known| known.get_long() == Some(flag) && !is_switch(known)) {
+                    normal.extend(rest.next());
+                }
+            }
+        }
+    }
+    normal
+}
+
+/// Splits a command line into the command with the flags of `recover`, and the flags of a member.
+pub(crate) fn split_member_flags(words: &[String]) -> (Vec<String>, Vec<String>) {
+    let (mut own, mut member_flags) = (words[..1].to_vec(), Vec::new());
+    let mut rest = words[1..].iter().cloned();
+    while let Some(word) = rest.next() {
+        match word.as_str() {
+            "--salvage" => own.push(format!("{word}={}", rest.next().unwrap_or_default())),
+            _ if word == "--accept-cut" || word.starts_with("--salvage=") => own.push(word),
+            _ => member_flags.push(word),
+        }
+    }
+    (own, member_flags)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: only flags get a second dash, and never their values or the flags of members.
+    #[test]
+    fn normalizes_flags_only() {
+        let check = |line: &str, expected: &str| {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            assert_eq!(normalize(&words).join(" "), expected);
+        };
+        check("restore -name=a f -h", "restore --name=a f --help");
+        check("restore -name -h f", "restore --name -h f");
+        check("restore -name -- -nmae", "restore --name -- --nmae");
+        check(
+            "local-cluster -tls -port 1 -- -debug",
+            "local-cluster --tls --port 1 -- -debug",
+        );
+    }
+}

@@ -1,0 +1,127 @@
+//! Runs a member: reads its flags, variables and configuration file, starts logging, and plans its memory.
+
+mod limits;
+pub mod local_cluster;
+pub(crate) mod offline;
+
+use std::io::Read as _;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
+use kontiki_node::config::{
+    self, Config, ConfigError, ConfigErrors, ConfigFile, FixedMemory, Invocation, MemoryPlan,
+    Notice,
+};
+use kontiki_node::datadir::directory::permission;
+use kontiki_node::logging::{self, LoggingError};
+use kontiki_node::server;
+
+use crate::etcd_names::{self, Program};
+use crate::terminal::output::{fail, finish};
+
+/// Runs a member until it is told to stop.
+pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
+    kontiki_node::io::heap::begin_small();
+    let logging = match logging::start(&config.log) {
+        Ok(logging) => logging,
+        Err(LoggingError::Open { path, source }) => {
+            let source = permission::explain(path.as_ref(), source);
+            return fail(LoggingError::Open { path, source });
+        }
+        Err(error) => return fail(error),
+    };
+    logging::log_notices(&notices);
+    // Otherwise freed memory returns to the kernel only when more is asked for.
+    if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
+        tracing::warn!("cannot start the thread that returns freed memory to the kernel: {error}");
+    }
+    if !config.placement.busy_poll.is_zero() && limits::has_cpu_quota() {
+        // Spinning would use up the quota, and the kernel would then pause the member.
+        config.placement.busy_poll = Duration::ZERO;
+        tracing::warn!(
+            "--busy-poll has no effect under a CPU quota; remove the CPU limit of the container or service"
+        );
+    }
+    let memory = plan_memory(&config);
+    let memory_budget_bytes = memory.budget_bytes;
+    config.memory_budget_bytes = Some(memory_budget_bytes);
+    tracing::info!(
+        name = %config.name,
+        data_dir = %config.data_dir.display(),
+        version = config::KONTIKI_VERSION,
+        etcd_version = config::ETCD_VERSION,
+        memory_budget_bytes,
+        "starting a member"
+    );
+    if let Some(shortage) = memory.shortage {
+        tracing::warn!("{shortage}");
+    }
+    let outcome = server::run(config);
+    if let Err(error) = &outcome {
+        tracing::error!("{error}");
+    }
+    // Flushes the buffered lines.
+    drop(logging);
+    finish(outcome)
+}
+
+/// Parses command line, environment and configuration file.
+pub(crate) fn read_configuration(words: &[String]) -> Result<Invocation, ConfigErrors> {
+    // The lossy form of a variable that is not UTF-8 is no valid value, and shows the fault in the message.
+    let environment: Vec<(String, String)> = std::env::vars_os()
+        .map(|(name, value)| {
+            (
+                name.to_string_lossy().into_owned(),
+                value.to_string_lossy().into_owned(),
+            )
+        })
+        .filter(|(name, _)| name.starts_with("ETCD_") || name.starts_with("KONTIKI_"))
+        .collect();
+    let path = config::config_file(words, &environment);
+    let bytes = path.as_deref().map(read_file).transpose()?;
+    let file = path.as_deref().zip(bytes.as_deref());
+    let file = file.map(|(path, bytes)| ConfigFile { path, bytes });
+    let mut invocation = config::parse(words, &environment, file.as_ref())?;
+    match (Program::current(), &mut invocation) {
+        (Program::Etcd, Invocation::Print(text)) => {
+            *text = etcd_names::with_etcd_version_first(text);
+        }
+        (program, Invocation::Run(config, _))
+            if program == Program::Etcd || config.imports_etcd_data =>
+        {
+            etcd_names::use_default_of_etcd(config);
+        }
+        _ => {}
+    }
+    Ok(invocation)
+}
+
+fn read_file(path: &str) -> Result<Vec<u8>, ConfigErrors> {
+    let unreadable = |reason: String| ConfigError::FileUnreadable {
+        path: path.to_owned(),
+        reason,
+    };
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)
+        .and_then(|file| {
+            file.take(CONFIG_FILE_SIZE_BYTES_MAX + 1)
+                .read_to_end(&mut bytes)
+        })
+        .map_err(|error| unreadable(permission::explain(path.as_ref(), error).to_string()))?;
+    if bytes.len() as u64 > CONFIG_FILE_SIZE_BYTES_MAX {
+        let reason = format!("it is larger than {CONFIG_FILE_SIZE_BYTES_MAX} bytes");
+        return Err(unreadable(reason).into());
+    }
+    Ok(bytes)
+}
+
+/// Computes the memory budget from the limits of this machine and of this process's control groups.
+fn plan_memory(config: &Config) -> MemoryPlan {
+    let limit = limits::memory_bytes(Path::new("/"));
+    let core_count = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
+    let fixed =
+        FixedMemory::new(core_count).with_prefixes(server::prefixes_of(config).texts().len());
+    MemoryPlan::new(limit, fixed, config.memory_budget_bytes)
+}

@@ -1,0 +1,107 @@
+//! Standard input and output, passwords without echo, and the signals that end a command.
+
+pub(crate) mod failure;
+pub(crate) mod output;
+pub(crate) mod progress;
+
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+use self::failure::{EXIT_INPUT, Failure, Outcome};
+
+/// Longest value or line of the standard input.
+const INPUT_BYTES_MAX: u64 = 1 << 30;
+/// Exit code that shells show after SIGPIPE.
+const EXIT_BROKEN_PIPE: u8 = 141;
+
+/// Record of SIGINT and SIGTERM, for commands that clean up before they end.
+pub(crate) struct Interrupt(Arc<AtomicBool>);
+
+impl Interrupt {
+    pub(crate) fn catch() -> Outcome<Interrupt> {
+        let flag = Arc::default();
+        for signal in [SIGINT, SIGTERM] {
+            signal_hook::flag::register(signal, Arc::clone(&flag)).map_err(Failure::error)?;
+        }
+        Ok(Interrupt(flag))
+    }
+
+    pub(crate) fn is_raised(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+pub(crate) fn print(text: impl AsRef<[u8]>) -> Outcome {
+    let mut out = io::stdout().lock();
+    out.write_all(text.as_ref())
+        .and_then(|()| out.flush())
+        .map_err(|error| match error.kind() {
+            io::ErrorKind::BrokenPipe => Failure::Silent(EXIT_BROKEN_PIPE),
+            _ => Failure::error(format!("cannot write the output: {error}")),
+        })
+}
+
+pub(crate) fn print_line(text: impl AsRef<[u8]>) -> Outcome {
+    print([text.as_ref(), b"\n"].concat())
+}
+
+pub(crate) fn read_all() -> Outcome<Vec<u8>> {
+    let mut input = Vec::new();
+    io::stdin()
+        .take(INPUT_BYTES_MAX + 1)
+        .read_to_end(&mut input)
+        .map_err(Failure::error)?;
+    if input.len() as u64 > INPUT_BYTES_MAX {
+        return Err(Failure::error(format!(
+            "the input is larger than {INPUT_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(input)
+}
+
+/// Returns a whole line without the blanks around it. The end of the input is an error.
+pub(crate) fn read_line() -> Outcome<String> {
+    let line = read_until_newline()?;
+    if !line.ends_with('\n') {
+        return Err(Failure::new(EXIT_INPUT, "EOF"));
+    }
+    Ok(line.trim().to_owned())
+}
+
+pub(crate) fn ask_password(prompt: &str) -> Outcome<String> {
+    set_echo(false)?;
+    let line = print(prompt).and_then(|()| read_until_newline());
+    set_echo(true)?;
+    print("\n")?;
+    Ok(line?.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// Returns a line with its line break, or the rest of the input.
+pub(crate) fn read_until_newline() -> Outcome<String> {
+    let mut line = String::new();
+    io::stdin()
+        .lock()
+        .take(INPUT_BYTES_MAX)
+        .read_line(&mut line)
+        .map_err(|error| Failure::new(EXIT_INPUT, error))?;
+    Ok(line)
+}
+
+fn set_echo(is_on: bool) -> Outcome {
+    let setting = if is_on { "echo" } else { "-echo" };
+    if io::stdin().is_terminal()
+        && !Command::new("stty")
+            .arg(setting)
+            .status()
+            .is_ok_and(|status| status.success())
+    {
+        return Err(Failure::error(
+            "cannot hide the password, because stty has failed: give it by a flag or a pipe",
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,53 @@
+//! Standard output, error messages and exit codes of all commands but `ctl`, which follows etcdctl.
+
+use std::fmt::Display;
+use std::io::{self, Write as _};
+use std::process::ExitCode;
+
+use kontiki_node::config::EXIT_SETTINGS;
+use kontiki_node::io::systemd;
+
+use crate::terminal::progress;
+
+/// Prints a line.
+macro_rules! say {
+    ($($format:tt)*) => {{
+        $crate::terminal::output::print(&(format!($($format)*) + "\n"));
+    }};
+}
+pub(crate) use say;
+
+/// Prints to standard output. Ignores errors, because a reader such as `head` may close early.
+pub(crate) fn print(text: &str) -> ExitCode {
+    let _hidden = progress::hide();
+    let _ = io::stdout().write_all(text.as_bytes());
+    ExitCode::SUCCESS
+}
+
+/// Prints a line to standard error. Ignores errors: a full or closed log must not end a backup or a cut-over.
+pub(crate) fn print_error(line: impl Display) {
+    let _hidden = progress::hide();
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
+/// Reports an error on standard error and to systemd.
+pub(crate) fn exit(code: u8, error: impl Display) -> ExitCode {
+    let text = error.to_string();
+    eprintln!("kontiki: {text}");
+    systemd::report_failure(&text);
+    ExitCode::from(code)
+}
+
+/// Reports an error of a well-formed command.
+pub(crate) fn fail(error: impl Display) -> ExitCode {
+    exit(EXIT_SETTINGS, error)
+}
+
+pub(crate) fn finish(outcome: Result<(), impl Display>) -> ExitCode {
+    outcome.map_or_else(fail, |()| ExitCode::SUCCESS)
+}
+
+/// Prints the report of a command, or its error.
+pub(crate) fn report(outcome: Result<String, impl Display>) -> ExitCode {
+    outcome.map_or_else(fail, |text| print(&text))
+}
