@@ -9,6 +9,17 @@ use std::path::{Path, PathBuf};
 /// Modules of a crate, from the bottom up. A module may name those of lower levels only.
 const LEVELS: &[(&str, &[&[&str]])] = &[
     (
+        "cli",
+        &[
+            &["etcd_names", "terminal"],
+            &["changes", "connect"],
+            &["backup", "member", "migrate", "preflight", "read_mode"],
+            &["ctl"],
+            &["deploy", "tune"],
+            &["command"],
+        ],
+    ),
+    (
         "engine",
         &[
             &["base"],
@@ -77,7 +88,8 @@ fn violations(path: &str, source: &str) -> Vec<String> {
     let code: Vec<_> = lines
         .filter(|line| !line.trim().starts_with("//"))
         .collect();
-    let code = code.join("\n");
+    // An indented import belongs to an inline module, which is one level deeper than its file.
+    let code = code.join("\n").replace("    use super::", "use ");
     let mut banned: Vec<String> = Vec::new();
     if let Some((_, levels)) = LEVELS.iter().find(|(name, _)| *name == package)
         && file != "lib.rs"
@@ -89,8 +101,11 @@ fn violations(path: &str, source: &str) -> Vec<String> {
         let others = levels[level..].iter().copied().flatten();
         let others = others.filter(|other| **other != module);
         banned.extend(others.map(|other| format!("crate::{other}")));
-        // A group would hide its members from this search.
-        banned.push("crate::{".to_owned());
+        // These forms would hide a module from this search. The top module may name all others.
+        if levels[level..] != [[module]] {
+            let depth = file.trim_end_matches("/mod.rs").split('/').count();
+            banned.extend(["crate::{".to_owned(), "super::".repeat(depth)]);
+        }
     }
     if PURE.contains(&package) {
         banned.extend(IMPURE.iter().map(ToString::to_string));
@@ -176,6 +191,15 @@ fn each_rule_can_fail() {
         "use crate::{base, raft};",
         &["crate::{"],
     );
+    check("cli/migrate/mod.rs", "use crate::ctl::X;", &["crate::ctl"]);
+    check("cli/ctl/mod.rs", "super::command::tree()", &["super::"]);
+    check("cli/read_mode.rs", "use super::ctl;", &["super::"]);
+    check(
+        "cli/backup/follow/mod.rs",
+        "use super::super::ctl;",
+        &["super::super::"],
+    );
+    check("cli/backup/follow/mod.rs", "use super::archive;", &[]);
     check("engine/new.rs", "", &["new has no level"]);
     check(
         "node/calls/edge.rs",
