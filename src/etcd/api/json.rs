@@ -27,14 +27,18 @@ pub fn method_path(path: &str) -> Option<&str> {
         .or_else(|| path.strip_prefix("/v3beta/"))
 }
 
+/// Objects and fields of a compare, and of one operation in each branch.
+const VALUES_PER_OPERATION: usize = 16;
+
 /// Turns the body of a request into gRPC messages. Only a stream takes more than the first object.
-pub fn requests(method: Method, body: &[u8]) -> Result<Bytes, Status> {
+/// `operations_max` is `--max-txn-ops`.
+pub fn requests(method: Method, body: &[u8], operations_max: usize) -> Result<Bytes, Status> {
     // A value takes two bytes here and some hundred in memory.
     if body
         .iter()
         .filter(|byte| matches!(byte, b'{' | b'[' | b','))
         .count()
-        > GATEWAY_VALUES_MAX
+        > GATEWAY_VALUES_MAX.max(operations_max.saturating_mul(VALUES_PER_OPERATION))
     {
         return Err(status::REQUEST_TOO_LARGE);
     }
@@ -162,9 +166,12 @@ mod tests {
         let deep = r#"{"success":[{"request_txn":"#.repeat(10_000);
         let nest = "[".repeat(100) + &"]".repeat(100) + ",";
         let lists = format!(r#"{{"x":[{}0]}}"#, nest.repeat(GATEWAY_VALUES_MAX / 100));
+        assert!(requests(Method::Txn, wide.as_bytes(), 100_000).is_ok());
         for body in [wide, deep, lists] {
             assert_eq!(
-                requests(Method::Txn, body.as_bytes()).unwrap_err().code,
+                requests(Method::Txn, body.as_bytes(), 128)
+                    .unwrap_err()
+                    .code,
                 Code::InvalidArgument
             );
         }

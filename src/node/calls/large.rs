@@ -47,7 +47,7 @@ impl Turns {
         let bytes = bytes / core_count.max(1) as u64;
         Turns {
             pages: Semaphore::new(bytes.clamp(1, EDGE_CURSOR_PAGES_BYTES_MAX) as usize),
-            listings: Semaphore::new(V2_LISTINGS_BYTES_MAX),
+            listings: Semaphore::new((bytes as usize).clamp(4, V2_LISTINGS_BYTES_MAX)),
             pace: Semaphore::new(1),
         }
     }

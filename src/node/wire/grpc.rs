@@ -182,7 +182,7 @@ impl Fields for RequestFields {
 }
 
 pub(crate) fn is_v2_path(path: &str) -> bool {
-    path.starts_with("/v2/")
+    path.trim_start_matches('/').starts_with("v2/")
 }
 
 /// Cuts what an error repeats of a client's text.

@@ -46,7 +46,7 @@ pub(crate) fn check(data: &[u8]) {
         stopping: false,
     };
     let method = Method::ALL[usize::from(method) % Method::ALL.len()];
-    std::hint::black_box(json::requests(method, &message).is_ok());
+    std::hint::black_box(json::requests(method, &message, 0).is_ok());
     std::hint::black_box(method.read(message, &context).is_ok());
 }
 

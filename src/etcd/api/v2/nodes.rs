@@ -97,6 +97,8 @@ impl Iterator for Listing {
             }
             piece += if next_depth == 0 { "}\n" } else { "," };
         }
+        // The memory of clients counts its length.
+        piece.shrink_to_fit();
         (!piece.is_empty()).then_some(piece)
     }
 }

@@ -45,9 +45,18 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Read for Line<IO> {
         cx: &mut Context<'_>,
         mut into: hyper::rt::ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
+        let is_idle = self.progress.phase.get() == Phase::Idle;
         let wire = &mut self.wire;
         wire.begin_turn();
         ready!(wire.poll_unread(cx))?;
+        if is_idle
+            && let Some((size, line)) = escape_v2_target(wire.unread())
+            && line.len() <= into.remaining()
+        {
+            into.put_slice(&line);
+            wire.consume(size);
+            return Poll::Ready(Ok(()));
+        }
         let count = wire.unread().len().min(into.remaining());
         into.put_slice(&wire.unread()[..count]);
         wire.consume(count);
@@ -103,4 +112,23 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Write for Line<IO> {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_flush(cx)
     }
+}
+
+/// Escapes the bytes in the target of a v2 request that etcd accepts and the library rejects, as in `?value={"a":1}`.
+/// Returns the size of the request line up to the end of its target, and its replacement.
+fn escape_v2_target(head: &[u8]) -> Option<(usize, Vec<u8>)> {
+    let mut words = head.split(u8::is_ascii_whitespace);
+    let (verb, target) = (words.next()?, words.next()?);
+    if head[verb.len()] != b' ' || !target.starts_with(b"/v2/") {
+        return None;
+    }
+    let size = verb.len() + 1 + target.len();
+    let mut line = head[..=verb.len()].to_vec();
+    for byte in target {
+        match byte {
+            b'"' | b'<' | b'>' | b'`' => line.extend(format!("%{byte:02X}").bytes()),
+            _ => line.push(*byte),
+        }
+    }
+    (line.len() > size).then_some((size, line))
 }

@@ -70,7 +70,9 @@ where
     });
     let service = service_fn(|request| {
         let requests = Rc::clone(&requests);
-        async move { requests.serve(request).await }
+        // Before the library reads the body.
+        let serving = Serving::begin(&requests.progress);
+        async move { requests.serve(request, serving).await }
     });
     let mut connection = Builder::new()
         .header_read_timeout(None)
@@ -196,6 +198,7 @@ impl Service {
     async fn serve(
         &self,
         request: http::Request<Incoming>,
+        serving: Serving,
     ) -> Result<http::Response<ResponseBody>, Refusal> {
         let (head, body) = request.into_parts();
         let hosts = head.headers.get_all(header::HOST).iter();
@@ -208,7 +211,6 @@ impl Service {
                 .headers
                 .get(header::EXPECT)
                 .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-        let serving = Serving::begin(&self.progress);
         let mut kept = self.pages.body_for(head.method.as_str(), head.uri.path());
         if kept.is_some() && body.is_end_stream() && upgrade::is_wanted(&head) {
             return Ok(self.upgrade(&head, serving));

@@ -192,8 +192,7 @@ async fn open(
             "Method Not Allowed".into(),
         ));
     }
-    let text = body.bytes?;
-    let frames = convert(text.len(), move || json::requests(method, &text)).await?;
+    let frames = requests(edge, method, body.bytes?.into()).await?;
     let mut exchange = Exchange::open(
         edge,
         method,
@@ -204,6 +203,11 @@ async fn open(
     .ok_or(status::TOO_MANY_REQUESTS)?;
     exchange.send(frames, true);
     Ok(Box::new(exchange))
+}
+
+async fn requests(edge: &Edge, method: Method, text: Bytes) -> Result<Bytes, Status> {
+    let limit = edge.config.transaction_operations_max;
+    convert(text.len(), move || json::requests(method, &text, limit)).await
 }
 
 /// Text that the client has not got, and the call unless it has failed.

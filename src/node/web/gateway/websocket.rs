@@ -16,7 +16,7 @@ use kontiki_etcd::api::status;
 
 use super::exchange::Exchange;
 use super::socket::{End, Socket};
-use super::{convert, find_method, next_text};
+use super::{find_method, next_text, requests};
 use crate::calls::connections::Admission;
 use crate::calls::edge::Edge;
 use crate::wire::Wire;
@@ -85,7 +85,7 @@ impl WebSocketCall {
                 Err(status::NO_MESSAGE.into())
             };
             let text = or(poll_fn(|cx| socket.poll_receive(cx)), late).await?;
-            exchange.send(requests(method, text).await?, true);
+            exchange.send(requests(edge, method, text).await?, true);
         }
         loop {
             // Back-pressure: the next request waits in the socket until the call has taken the last one.
@@ -100,7 +100,7 @@ impl WebSocketCall {
             if let Some(text) = or(received, advanced).await?
                 && takes_many
             {
-                exchange.send(requests(method, text).await?, false);
+                exchange.send(requests(edge, method, text).await?, false);
             }
             if exchange.has_response() {
                 match next_text(&mut exchange).await? {
@@ -111,8 +111,4 @@ impl WebSocketCall {
             yield_now().await;
         }
     }
-}
-
-async fn requests(method: Method, text: Bytes) -> Result<Bytes, End> {
-    Ok(convert(text.len(), move || json::requests(method, &text)).await?)
 }

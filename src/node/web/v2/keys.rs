@@ -8,7 +8,7 @@ use futures_lite::future::{or, yield_now};
 use futures_lite::{Stream, StreamExt, stream};
 use kontiki_engine::base::limits::{EDGE_CALL_BYTES, V2_PIECE_BYTES, V2_WAIT_PAUSE};
 use kontiki_engine::keyspace::v2::{
-    self as store, Action, Event, Found, Read, ReadKind, Verb, Write,
+    self as store, Action, Event, Found, Node, Read, ReadKind, Scope, Verb, Write,
 };
 use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response, WriteRequest};
 use kontiki_etcd::api::v2::{self, Code, Failure, KeysCall, KeysRequest, Listing};
@@ -111,7 +111,7 @@ impl Call {
                 (status, body)
             }
         };
-        whole(&self.edge, page, Share::Writes).ok_or_else(|| {
+        whole(&self.edge, page, Share::Writes, None).ok_or_else(|| {
             Code::Internal.because(
                 "kontiki: the write was evaluated, but its response exceeds the memory of clients: read the key",
             )
@@ -128,7 +128,7 @@ impl Call {
                 Err(error) => Err(Failure::of_store(error, reply.index)),
             };
             let node = node.inspect_err(|_| count(0, &reply))?;
-            let size_bytes = node.item.size_bytes() + node.content_bytes();
+            let size_bytes = listed_bytes(&node, read.is_recursive);
             if is_head {
                 count(0, &reply);
                 return Ok(page.into());
@@ -144,7 +144,7 @@ impl Call {
             page.body = listing.next().unwrap_or_default();
             let busy = || Failure::of_keys(Refusal::TooManyRequests);
             if listing.is_done() {
-                return whole(&self.edge, page, Share::Listings).ok_or_else(busy);
+                return whole(&self.edge, page, Share::Listings, permit).ok_or_else(busy);
             }
             let sending = Sending {
                 rest: Some(listing),
@@ -228,6 +228,20 @@ impl Call {
         ];
         Ok((page, *reply))
     }
+}
+
+/// Returns the size of a listing, or that of the whole subtree if the listing exceeds one piece.
+fn listed_bytes(node: &Node, is_recursive: bool) -> u64 {
+    let whole = node.item.size_bytes() + node.content_bytes();
+    if is_recursive || whole <= V2_PIECE_BYTES {
+        return whole;
+    }
+    let mut sizes = node
+        .clone()
+        .walk(Scope::Children)
+        .map(|(_, item)| item.size_bytes());
+    let add = |sum, size| Some(sum + size).filter(|sum| *sum <= V2_PIECE_BYTES);
+    sizes.try_fold(0, add).unwrap_or(whole)
 }
 
 /// Body of a listing, after its headers were sent.
@@ -330,7 +344,7 @@ fn count(kind: usize, reply: &store::Reply) {
 }
 
 /// Returns a page whose memory counts until its client has read it. `None` if there is no room.
-fn whole(edge: &Rc<Edge>, mut page: Page, share: Share) -> Option<Reply> {
+fn whole(edge: &Rc<Edge>, mut page: Page, share: Share, permit: Option<Permit>) -> Option<Reply> {
     let size_bytes = page.body.len();
     if size_bytes as u64 <= EDGE_CALL_BYTES {
         return Some(page.into());
@@ -339,10 +353,13 @@ fn whole(edge: &Rc<Edge>, mut page: Page, share: Share) -> Option<Reply> {
     if !edge.try_hold(&held, size_bytes) {
         return None;
     }
+    page.body.shrink_to_fit();
     let mut rest = Bytes::from(std::mem::take(&mut page.body));
     let pieces = std::iter::from_fn(move || {
-        let _held = &held;
-        (!rest.is_empty()).then(|| rest.split_to(rest.len().min(V2_PIECE_BYTES as usize)))
+        let _held = (&held, &permit);
+        // A slice would keep the whole body after its count has ended.
+        let piece = rest.split_to(rest.len().min(V2_PIECE_BYTES as usize));
+        (!piece.is_empty()).then(|| Bytes::copy_from_slice(&piece))
     });
     Some(streamed(
         page,

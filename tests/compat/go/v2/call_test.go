@@ -58,7 +58,7 @@ func (r response) index() uint64 {
 // open begins the request "VERB TARGET [BODY]". A target without /v2/ is a key.
 func open(with *http.Client, url, line string) (*http.Response, error) {
 	parts := append(strings.SplitN(line, " ", 3), "")
-	if !strings.HasPrefix(parts[1], "/v2/") {
+	if !strings.Contains(parts[1], "/v2/") {
 		parts[1] = "/v2/keys" + parts[1]
 	}
 	request := member.Must(http.NewRequest(parts[0], url+parts[1], strings.NewReader(parts[2])))

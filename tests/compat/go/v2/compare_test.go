@@ -134,6 +134,7 @@ func TestForms(t *testing.T) {
 		"GET /v2/keys", "GET /", "PUT /", "PUT /?prevExist=true", "PUT /?prevValue=a", "DELETE /?recursive=true", "DELETE /?prevValue=a",
 		"POST / value=ordered", "PUT /a?value=query value=body", "PUT /a?value=first&value=second", "PUT /a {value=json",
 		"PUT /a%20b/%C3%A4%3F value=%3C%22%26%0A%00+%FF%E2%82", "PUT /%FF value=", "PUT /a ttl=&value", "GET /?recursive=T", "GET /",
+		"GET //v2/keys/g", `PUT /json?value={"a":["<b>"]}`,
 		"GET //a", "GET /a/../b?x=1", "GET /a/./", "PATCH /a", "GET /v2/nothing", "DELETE /a?refresh=true&ttl=1",
 		"PUT /a prevValue=", "PUT /a ttl=x", "PUT /a ttl=-1", "PUT /a ttl=%2B1", "PUT /a prevIndex=x", "PUT /a prevIndex=", "GET /a?waitIndex=-1",
 		"PUT /a prevIndex=18446744073709551616", "GET /a?recursive=yes", "GET /a?sorted=", "GET /a?wait=2", "PUT /a dir=x", "GET /a?quorum=x",

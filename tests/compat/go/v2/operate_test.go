@@ -94,6 +94,31 @@ func TestLimits(t *testing.T) {
 	expect(t, 200, url, "DELETE /fill?recursive=true")
 }
 
+// TestManyListings: clients that list a large value at once take turns, and stay within the memory of clients.
+func TestManyListings(t *testing.T) {
+	t.Parallel()
+	m := member.Start(t, member.Subject(t), member.Options{Flags: []string{"--enable-v2", "--memory-budget-bytes=130000000", "--election-timeout=30000"}})
+	expect(t, 201, m.URL(), "PUT /list/large value=%s", strings.Repeat("v", 1_000_000))
+	expect(t, 201, m.URL(), "PUT /list/small value=v")
+	peakMiB := func() int {
+		status := member.Must(os.ReadFile(fmt.Sprintf("/proc/%d/status", m.Pid())))
+		return member.Must(strconv.Atoi(string(regexp.MustCompile(`VmHWM:\s*(\d+)`).FindSubmatch(status)[1]))) >> 10
+	}
+	before := peakMiB()
+	var readers sync.WaitGroup
+	for range 100 {
+		readers.Go(func() {
+			if r, err := try(client, m.URL(), "GET /list"); err != nil || r.status != 200 || len(r.Node.Nodes) != 2 {
+				t.Errorf("%v: %.200s", err, r.body)
+			}
+		})
+	}
+	readers.Wait()
+	if grown := peakMiB() - before; grown > 48 {
+		t.Errorf("the member has grown by %d MiB", grown)
+	}
+}
+
 // TestKills: while each member is killed in turn, a counter loses no acknowledged swap, and a waiter that resumes by index gets
 // every value. Then etcdctl works, and each member starts from a checkpoint with the tree.
 func TestKills(t *testing.T) {
