@@ -4,10 +4,21 @@
 //! modules; ARCHITECTURE.md has the map.
 
 pub use kontiki_cli::{local_cluster, read_mode};
-pub use kontiki_engine::{base, checkpoint, frame, keyspace, raft, shard, wal};
+pub use kontiki_engine::{checkpoint, frame, keyspace, raft, shard, wal};
 pub use kontiki_etcd::{api, backup};
 pub use kontiki_node::{logging, rpc, server, transport};
 pub use kontiki_sim as sim;
+
+/// The engine's basic types.
+pub mod base {
+    pub use kontiki_engine::base::*;
+
+    /// The limits of the engine and of the node.
+    pub mod limits {
+        pub use kontiki_engine::base::limits::*;
+        pub use kontiki_node::limits::*;
+    }
+}
 
 /// The node's configuration, with the settings and help texts of the commands.
 pub mod config {

@@ -33,6 +33,7 @@ const LEVELS: &[(&str, &[&[&str]])] = &[
     (
         "node",
         &[
+            &["limits"],
             &["io"],
             &["budget", "datadir"],
             &["driver", "tls", "wire"],

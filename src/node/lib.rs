@@ -36,3 +36,5 @@ mod budget;
 pub mod datadir;
 
 pub mod io;
+
+pub mod limits;

@@ -1,4 +1,4 @@
-//! Every bound of the product in one place, tied together at compile time.
+//! Limits of the engine and of the files and peers of a member, tied together at compile time.
 
 mod clients;
 mod v2;

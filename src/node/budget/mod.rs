@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_engine::base::CoreId;
-use kontiki_engine::base::limits::{
+
+use crate::io::spread::Loads;
+use crate::limits::{
     EDGE_BUFFERS_SHORT_DIVISOR, EDGE_CONNECTIONS_BYTES_MIN, EDGE_HELD_STEP_BYTES,
     EDGE_IDLE_BUFFERS_MAX, EDGE_OUTPUT_BYTES_MAX, EDGE_OUTPUT_BYTES_SHORT, EDGE_READ_BUFFER_BYTES,
     EDGE_SPARE_FACTOR, EDGE_URGENT_BYTES, EDGE_WRITE_RESPONSES_FACTOR,
 };
-
-use crate::io::spread::Loads;
 
 /// Share of the memory of clients. Each kind of use has its own, so that clients that read slowly leave room for all
 /// other calls.

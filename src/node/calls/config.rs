@@ -4,10 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{
-    EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_STREAMS_DEFAULT,
-    REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT,
-};
+use kontiki_engine::base::limits::{REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT};
 use kontiki_engine::shard::Prefixes;
 
 use super::backups::Backups;
@@ -17,6 +14,7 @@ use crate::budget::ClientMemory;
 use crate::driver::demand::Demand;
 use crate::driver::leaders::Leaders;
 use crate::io::spread::Loads;
+use crate::limits::{EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_STREAMS_DEFAULT};
 use crate::observe::audit::AuditLog;
 use crate::observe::busy::Samples;
 use crate::observe::console::Console;

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-use kontiki_engine::base::limits::{EDGE_CONNECTION_BYTES, EDGE_HTTP1_BYTES, EDGE_TLS_BYTES};
-
 use super::edge::Edge;
 use crate::budget::{Held, Share, Urgency};
+use crate::limits::{EDGE_CONNECTION_BYTES, EDGE_HTTP1_BYTES, EDGE_TLS_BYTES};
 use crate::observe::counters::count;
 
 /// Facts about a connection that its listener and its handshake have decided.

@@ -11,9 +11,7 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::{
-    EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAMS_MAX, GRPC_OVERHEAD_BYTES,
-};
+use kontiki_engine::base::limits::GRPC_OVERHEAD_BYTES;
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::auth::{Principal, TokenDigest};
@@ -33,6 +31,7 @@ use crate::budget::{Budget, Held, Share};
 use crate::driver::router::{Router, Session};
 use crate::io::core_clock::Clock;
 use crate::io::spread::Spread;
+use crate::limits::{EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAMS_MAX};
 use crate::observe::counters::EdgeCounters;
 use crate::observe::notes::Notes;
 use crate::observe::observer::{Observer, Source};

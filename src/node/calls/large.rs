@@ -11,10 +11,6 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::{
-    EDGE_CURSOR_PAGES_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_PIECE_PAUSE, EDGE_SORT_RETRY,
-    V2_LISTINGS_BYTES_MAX,
-};
 use kontiki_engine::keyspace::cursor::Cursor;
 use kontiki_engine::keyspace::request::{KeyValue, RangeRequest, RangeResponse};
 use kontiki_engine::shard::event::{Caller, Header, ReadRequest, Request, Response};
@@ -27,6 +23,10 @@ use super::ask::ShardClient;
 use super::edge::Edge;
 use crate::budget::semaphore::{Permit, Semaphore};
 use crate::budget::{Budget, Held, Share, Urgency};
+use crate::limits::{
+    EDGE_CURSOR_PAGES_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_PIECE_PAUSE, EDGE_SORT_RETRY,
+    V2_LISTINGS_BYTES_MAX,
+};
 use crate::observe::counters::count;
 use crate::observe::observer::Source;
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{FEED_STEPS, MEMORY_MEASURE_IDLE, SEAL_IDLE, STOP_SECONDS_MAX};
+use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, SEAL_IDLE, STOP_SECONDS_MAX};
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::Shard;
@@ -45,6 +45,7 @@ use crate::io::mailbox::{Receiver, SendError, Sender};
 use crate::io::random::random_u64;
 use crate::io::signals::Signal;
 use crate::io::stats::CoreStats;
+use crate::limits::FEED_STEPS;
 
 /// Pause of background work during a commit. The log's thread shares the core's CPU, and may have no better priority.
 const COMMIT_PAUSE: Duration = Duration::from_micros(100);

@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use kontiki_engine::base::limits::{
-    EDGE_CONGESTED_REQUESTS, EDGE_FAIR_REQUESTS_MIN, FEED_BATCHES_MAX, SHARD_QUEUE_REQUESTS_MAX,
-    URGENT_REQUESTS_MAX,
+    FEED_BATCHES_MAX, SHARD_QUEUE_REQUESTS_MAX, URGENT_REQUESTS_MAX,
 };
 use kontiki_engine::base::{CoreId, ShardId};
 use kontiki_engine::shard::event::{Answer, ClientRequest, Ticket};
 use kontiki_engine::shard::feed::Batch;
 use slab::Slab;
+
+use crate::limits::{EDGE_CONGESTED_REQUESTS, EDGE_FAIR_REQUESTS_MIN};
 
 pub use crate::io::doorbell::Doorbell;
 

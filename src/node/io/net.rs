@@ -12,9 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use kontiki_engine::base::limits::{
-    ACCEPTS_PER_TURN_MAX, EDGE_OVERLOAD_LOG_INTERVAL, LISTEN_BACKLOG,
-};
+use kontiki_engine::base::limits::{ACCEPTS_PER_TURN_MAX, LISTEN_BACKLOG};
 use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, SendFlags, SocketFlags};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -22,6 +20,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use super::clock::Clock;
 use super::executor;
 use super::reactor::{Direction, Watched};
+use crate::limits::EDGE_OVERLOAD_LOG_INTERVAL;
 
 /// Pause before a core accepts again after the kernel had no descriptor or memory.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);

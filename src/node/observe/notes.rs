@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{EDGE_OVERLOAD_LOG_INTERVAL, EDGE_SLOW_LOG_INTERVAL};
 use kontiki_etcd::api::method::Method;
 
 use super::counters::{EdgeCounters, Stages, count};
 use crate::budget::Budget;
 use crate::io::core_clock::Clock;
+use crate::limits::{EDGE_OVERLOAD_LOG_INTERVAL, EDGE_SLOW_LOG_INTERVAL};
 
 /// Executions above which etcd's metrics call a write or a read slow.
 const SLOW_WRITE: Duration = Duration::from_millis(100);

@@ -6,7 +6,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
-use kontiki_engine::base::limits::EDGE_FIRST_BYTES_MS_MAX;
 use kontiki_http2::PREFACE;
 
 use super::http1;
@@ -15,6 +14,7 @@ use crate::calls::connections::Admission;
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::io::net::Accepted;
+use crate::limits::EDGE_FIRST_BYTES_MS_MAX;
 use crate::observe::counters::count;
 use crate::wire::Wire;
 

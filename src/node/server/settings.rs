@@ -7,9 +7,7 @@ use std::time::Duration;
 use kontiki_engine::base::FeatureLevel;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::{
-    DESCRIPTORS_RESERVED, EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT,
-    EDGE_HELD_BUDGET_DIVISOR, EDGE_STREAMS_DEFAULT, LEASE_CHECKPOINT_INTERVAL,
-    RECENT_ENTRIES_BYTES_MAX,
+    DESCRIPTORS_RESERVED, LEASE_CHECKPOINT_INTERVAL, RECENT_ENTRIES_BYTES_MAX,
 };
 use kontiki_engine::base::planted::Planted;
 use kontiki_engine::raft::Windows;
@@ -26,6 +24,10 @@ use crate::config::{AllowList, Config, JwtSettings};
 use crate::datadir::directory::permission;
 use crate::datadir::identity::Identity;
 use crate::io::clock;
+use crate::limits::{
+    EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_HELD_BUDGET_DIVISOR,
+    EDGE_STREAMS_DEFAULT,
+};
 use crate::rpc::{
     Allowed, AuditLog, Backups, EdgeConfig, Loads, Metrics, MigrationSource, SignedTokens,
 };

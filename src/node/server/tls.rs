@@ -6,10 +6,10 @@ use std::io;
 use std::net::IpAddr;
 
 use futures_rustls::TlsStream;
-use kontiki_engine::base::limits::{HANDSHAKE_SOURCES_MIN, HANDSHAKE_TIME_MAX, HANDSHAKES_MAX};
 
 use crate::io::executor::timeout;
 use crate::io::net::{Accepted, TcpStream};
+use crate::limits::{HANDSHAKE_SOURCES_MIN, HANDSHAKE_TIME_MAX, HANDSHAKES_MAX};
 use crate::rpc::Edge;
 use crate::tls::Tls;
 

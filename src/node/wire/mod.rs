@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{
-    EDGE_OUTPUT_BYTES_MAX, EDGE_READ_BUFFER_BYTES, EDGE_TLS_UNSENT_BYTES, EDGE_TURN_READ_BYTES_MAX,
-};
 use kontiki_http2::FRAME_BYTES_MAX;
 
 use crate::budget::{Budget, Held, Share, Urgency};
+use crate::limits::{
+    EDGE_OUTPUT_BYTES_MAX, EDGE_READ_BUFFER_BYTES, EDGE_TLS_UNSENT_BYTES, EDGE_TURN_READ_BYTES_MAX,
+};
 
 const _: () = assert!(EDGE_READ_BUFFER_BYTES > 2 * FRAME_BYTES_MAX);
 

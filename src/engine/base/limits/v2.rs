@@ -18,11 +18,5 @@ pub const V2_HISTORY_BYTES_MAX: u64 = 32 * MIB;
 pub const V2_WAITERS_MAX: usize = 32_768;
 /// Longest time for which the shard holds a wait. Its connection then asks again, unless the client has gone.
 pub const V2_WAIT_ROUND: Duration = Duration::from_secs(2);
-/// Pause before a wait asks again after an overload.
-pub const V2_WAIT_PAUSE: Duration = Duration::from_millis(100);
 /// Size of a batch of events and of a piece of a listing, soft by one item. Smaller listings leave whole.
 pub const V2_PIECE_BYTES: u64 = 64 * KIB;
-/// Size of the directories that a core lists at one time. A single listing counts for a quarter of it at most.
-pub const V2_LISTINGS_BYTES_MAX: usize = 64 * MIB as usize;
-/// Basic credentials for which a core remembers the check of the password.
-pub const V2_LOGINS_MAX: usize = 1_024;

@@ -20,7 +20,6 @@ use bytes::Bytes;
 use futures_lite::Stream as _;
 use futures_lite::future::or;
 use futures_util::stream::FuturesUnordered;
-use kontiki_engine::base::limits::{RECIPE_PAUSE, RECIPES_MAX};
 use kontiki_engine::keyspace::auth::Proof;
 use kontiki_engine::keyspace::request::{KeyRange, TxnRequest, TxnResponse};
 use kontiki_engine::shard::event::{
@@ -39,6 +38,7 @@ use super::ask::ShardClient;
 use super::edge::Edge;
 use super::watches::{Inbox, Output};
 use crate::driver::router::Doorbell;
+use crate::limits::{RECIPE_PAUSE, RECIPES_MAX};
 use crate::observe::observer::Source;
 
 /// The recipes of a core.

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use futures_lite::future::or;
 use kontiki_engine::base::LeaseId;
-use kontiki_engine::base::limits::{RECIPE_LEASE_SECONDS, RECIPE_LEAVE_TIME_MAX, RECIPE_RENEWAL};
 use kontiki_engine::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, KeyValue, PutRequest,
     RangeRequest, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
@@ -15,6 +14,7 @@ use kontiki_etcd::api::status::{self, Status};
 
 use super::{Run, transaction_response};
 use crate::calls::ask::ShardClient;
+use crate::limits::{RECIPE_LEASE_SECONDS, RECIPE_LEAVE_TIME_MAX, RECIPE_RENEWAL};
 
 /// Place in a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::EDGE_PIECE_PAUSE;
 use kontiki_engine::keyspace::usage::{Sizes, UsageScan};
 use kontiki_engine::shard::event::{Caller, Header, LocalRequest, ReadRequest, Response};
 use kontiki_etcd::api::convert;
@@ -18,6 +17,7 @@ use kontiki_etcd::api::usage::{LargestRows, UsageQuery};
 use super::Run;
 use crate::calls::ask::ShardClient;
 use crate::io::pool::Pool;
+use crate::limits::EDGE_PIECE_PAUSE;
 
 /// Calls that run on one core at a time.
 const CALLS_MAX: usize = 8;

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
 use kontiki_engine::base::url::Url;
 use kontiki_etcd::api::method::Method;
 use kontiki_http2::{Connection, Event, Head, Settings};
@@ -23,6 +22,7 @@ use crate::client::identity;
 use crate::io::dns::resolve;
 use crate::io::executor::timeout;
 use crate::io::net::TcpStream;
+use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
 use crate::tls::Connector;
 use crate::wire::{Liveness, Wire, time};
 

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use kontiki_engine::base::limits::{READ_WHOLE_BYTES_MAX, READ_WHOLE_BYTES_SHORT};
+use kontiki_engine::base::limits::READ_WHOLE_BYTES_MAX;
 use kontiki_engine::keyspace::request::{RangeRequest, RequestOp};
 use kontiki_engine::shard::event::{Header, ReadRequest, Request, Response};
 use kontiki_etcd::api::status;
@@ -13,6 +13,7 @@ use crate::budget::Share;
 use crate::budget::semaphore::Semaphore;
 use crate::calls::call::{Body, State};
 use crate::calls::large::{LargeResponse, OwnTurns};
+use crate::limits::READ_WHOLE_BYTES_SHORT;
 
 impl<S: Sink> Calls<S> {
     /// Lets the shard respond to a read with cursors.

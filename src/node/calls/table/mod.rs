@@ -17,10 +17,6 @@ use std::task::Context;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::{
-    EDGE_CALL_BYTES, EDGE_IDLE_CALLS_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
-    EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
-};
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::event::{
     Answer, Caller, ClientRequest, LeaseResponse, LocalRequest, Refusal, Request, Response,
@@ -42,6 +38,10 @@ use super::watches::Inbox;
 use crate::budget::semaphore::Semaphore;
 use crate::budget::{Held, Share, Urgency};
 use crate::driver::router::Session;
+use crate::limits::{
+    EDGE_CALL_BYTES, EDGE_IDLE_CALLS_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
+    EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
+};
 use crate::observe::counters::{Stages, count};
 use crate::observe::metrics::RARE;
 use crate::observe::observer::Source;

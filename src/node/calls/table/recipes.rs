@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 
-use kontiki_engine::base::limits::{EDGE_CALL_BYTES, RECIPE_BYTES};
 use kontiki_etcd::api::method::Recipe;
 use kontiki_etcd::api::status;
 
@@ -11,6 +10,7 @@ use crate::budget::Share;
 use crate::calls::call::{Body, RecipeCall, State};
 use crate::calls::recipes::{CallPlace, Recipes};
 use crate::calls::watches::Output;
+use crate::limits::{EDGE_CALL_BYTES, RECIPE_BYTES};
 
 impl<S: Sink> Calls<S> {
     pub(super) fn begin_recipe(&mut self, slot: u32, recipe: Recipe) {

@@ -1,10 +1,6 @@
 //! Responses on their way out: sent as the windows of the client and the room of a turn allow.
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::{
-    EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAM_TURN_BYTES,
-    EDGE_WRITE_RESPONSES_FACTOR,
-};
 use kontiki_etcd::api::method::Shape;
 use kontiki_etcd::api::status::{self, Status};
 
@@ -12,6 +8,10 @@ use super::{Calls, LISTINGS_FULL, Sink, WRITES_FULL};
 use crate::budget::{Share, Urgency};
 use crate::calls::call::{Body, Sent, State};
 use crate::calls::watches::Output;
+use crate::limits::{
+    EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAM_TURN_BYTES,
+    EDGE_WRITE_RESPONSES_FACTOR,
+};
 use crate::observe::counters::count;
 
 impl<S: Sink> Calls<S> {

@@ -7,12 +7,12 @@
 use std::cell::Cell;
 
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{WATCH_BACKLOG_GRACE, WATCH_FAN_OUT_MIN, WATCH_WRITE_DELAY_MAX};
 use kontiki_engine::keyspace::request::{RequestOp, TxnRequest};
 use kontiki_engine::shard::event::WriteRequest;
 
 use super::hub::Hub;
 use crate::calls::edge::Edge;
+use crate::limits::{WATCH_BACKLOG_GRACE, WATCH_FAN_OUT_MIN, WATCH_WRITE_DELAY_MAX};
 
 /// Events that the core has yet to send to clients with room for them.
 #[derive(Default)]

@@ -5,10 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::{
-    CHANGES_BYTES_MAX, CHANGES_BYTES_MIN, WATCH_BYTES, WATCH_LEADER_LOOK, WATCH_STALL_MAX,
-    WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX, WATCHES_READING_MAX,
-};
+use kontiki_engine::base::limits::CHANGES_BYTES_MAX;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::shard::event::Header;
@@ -22,6 +19,10 @@ use super::memory::{Memory, fits_share};
 use super::numbers::ByNumber;
 use super::stream::Stream;
 use crate::calls::edge::Edge;
+use crate::limits::{
+    CHANGES_BYTES_MIN, WATCH_BYTES, WATCH_LEADER_LOOK, WATCH_STALL_MAX, WATCH_STREAM_BYTES_MAX,
+    WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX, WATCHES_READING_MAX,
+};
 use crate::observe::counters::EdgeCounters;
 
 pub(super) struct Hub {

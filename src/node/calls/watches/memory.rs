@@ -2,10 +2,9 @@
 
 use std::cell::Cell;
 
-use kontiki_engine::base::limits::{WATCH_CORE_BYTES_MIN, WATCH_RESERVE_DIVISOR};
-
 use crate::budget::{Held, Share, Urgency};
 use crate::calls::edge::Edge;
+use crate::limits::{WATCH_CORE_BYTES_MIN, WATCH_RESERVE_DIVISOR};
 
 pub(super) struct Memory {
     /// Unread responses, room for awaited responses of the shards, and watches of closed streams.

@@ -29,9 +29,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::{
-    WATCH_SLICE_WATCHES_MAX, WATCHES_PER_STREAM_MAX, WATCHES_READING_MAX,
-};
 use kontiki_engine::base::planted::Planted;
 use kontiki_engine::keyspace::events::EventsCompacted;
 use kontiki_engine::shard::event::{
@@ -58,6 +55,7 @@ use super::edge::Edge;
 use crate::budget::{Budget, Share, Urgency};
 use crate::driver::demand::Demand;
 use crate::driver::router::{Doorbell, Router, Session};
+use crate::limits::{WATCH_SLICE_WATCHES_MAX, WATCHES_PER_STREAM_MAX, WATCHES_READING_MAX};
 use crate::observe::observer;
 
 /// Time that a question of a watch may take. There is always an answer before.

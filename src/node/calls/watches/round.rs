@@ -6,9 +6,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kontiki_engine::base::limits::{
-    CHANGES_BYTES_MIN, WATCH_ROUND_EVENTS_MAX, WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX,
-};
 use kontiki_engine::shard::feed::Batch;
 use kontiki_engine::shard::watch::Delivery;
 
@@ -16,6 +13,9 @@ use super::Watches;
 use super::hub::Hub;
 use super::stream::Encoded;
 use crate::calls::edge::Edge;
+use crate::limits::{
+    CHANGES_BYTES_MIN, WATCH_ROUND_EVENTS_MAX, WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX,
+};
 
 /// Batches that were taken from the router.
 #[derive(Default)]

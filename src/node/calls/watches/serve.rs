@@ -5,11 +5,11 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 
-use kontiki_engine::base::limits::{EDGE_PIECE_PAUSE, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE};
 use kontiki_engine::shard::event::Answer;
 
 use super::round::{Batches, Slice};
 use crate::calls::edge::Edge;
+use crate::limits::{EDGE_PIECE_PAUSE, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE};
 
 /// Serves the watches of a core, as long as the core lives.
 pub async fn serve_watches(edge: Rc<Edge>) {

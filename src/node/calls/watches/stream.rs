@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::WATCH_STREAM_BYTES_MAX;
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::shard::event::{Caller, Header};
 use kontiki_engine::shard::watch::{Delivery, WatchCursor};
@@ -19,6 +18,7 @@ use super::unread::{Pieces, Unread};
 use super::{Inbox, Watch};
 use crate::budget::Share;
 use crate::calls::edge::Edge;
+use crate::limits::WATCH_STREAM_BYTES_MAX;
 use crate::observe::observer::Source;
 
 /// Stream of one call.

@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::WATCH_JOINED_BYTES_MAX;
 use kontiki_etcd::api::watch::{EncodedEvent, Frames};
 
 use super::memory::Memory;
+use crate::limits::WATCH_JOINED_BYTES_MAX;
 
 pub(super) struct Unread {
     /// Joined responses and pieces, with their number.

@@ -7,9 +7,9 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use kontiki_engine::base::limits::EDGE_HTTP1_BODY_BYTES_MAX;
 
 use super::progress::Serving;
+use crate::limits::EDGE_HTTP1_BODY_BYTES_MAX;
 use crate::web::gateway::{Pieces, RequestBody};
 use crate::web::http::Refusal;
 

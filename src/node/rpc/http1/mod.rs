@@ -24,10 +24,6 @@ use http::{HeaderName, HeaderValue, Method, StatusCode, Version, header};
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
-use kontiki_engine::base::limits::{
-    EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX, EDGE_HTTP1_IDLE_MS_MAX,
-    EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX, EDGE_STALL_MS_SHORT,
-};
 
 use self::body::ResponseBody;
 use self::line::Line;
@@ -36,6 +32,10 @@ use crate::budget::Share;
 use crate::calls::connections::Admission;
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
+use crate::limits::{
+    EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX, EDGE_HTTP1_IDLE_MS_MAX,
+    EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX, EDGE_STALL_MS_SHORT,
+};
 use crate::observe::counters::count;
 use crate::web::gateway::{self, WebSocketCall};
 use crate::web::http::{self as rules, Refusal};

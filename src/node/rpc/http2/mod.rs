@@ -14,10 +14,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
-use kontiki_engine::base::limits::{
-    EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
-    EDGE_TICK_MS, EDGE_TURN_PASSES_MAX,
-};
 use kontiki_engine::base::{CoreId, Instant};
 use kontiki_http2::FRAME_BYTES_MAX;
 
@@ -28,6 +24,10 @@ use crate::calls::connections::Admission;
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::calls::table::{Calls, MovingCalls};
+use crate::limits::{
+    EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
+    EDGE_TICK_MS, EDGE_TURN_PASSES_MAX,
+};
 use crate::wire::{Liveness, Wire, time};
 
 /// Longest time for which a connection reads nothing, so that its calls end and it can move to another core.

@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{
-    EDGE_CALL_BYTES, EDGE_PAGES_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
-    EDGE_STREAM_TURN_BYTES, GATEWAY_BODIES_BYTES_MAX,
-};
 use kontiki_http2::{Head, Reason};
 
 use super::streams::{Connection, PAGE};
 use crate::budget::{Held, Share, Urgency};
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
+use crate::limits::{
+    EDGE_CALL_BYTES, EDGE_PAGES_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
+    EDGE_STREAM_TURN_BYTES, GATEWAY_BODIES_BYTES_MAX,
+};
 use crate::web::gateway::{Pieces, RequestBody};
 use crate::web::pages::{PageRequest, Pages, Reply};
 use crate::wire::grpc::{self, PageFields};

@@ -4,9 +4,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{
-    EDGE_CONNECTION_WINDOW_BYTES, EDGE_HEADER_LIST_BYTES_MAX, EDGE_STREAM_WINDOW_BYTES,
-};
 use kontiki_etcd::api::status::{self, Status};
 use kontiki_http2::{Closed, Event, Head, Reason, Settings};
 
@@ -14,6 +11,9 @@ use super::pages::PageStreams;
 use crate::calls::connections::{Client, Offer};
 use crate::calls::edge::Edge;
 use crate::calls::table::{Calls, Sink};
+use crate::limits::{
+    EDGE_CONNECTION_WINDOW_BYTES, EDGE_HEADER_LIST_BYTES_MAX, EDGE_STREAM_WINDOW_BYTES,
+};
 use crate::observe::counters::count;
 use crate::wire::grpc::{self, RequestFields};
 use crate::wire::time;

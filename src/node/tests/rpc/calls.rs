@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::EDGE_PIECE_PAUSE;
 use kontiki_engine::base::{Instant, LeaseId, MemberId, ShardId, Term};
 use kontiki_engine::keyspace::request::{
     KeyValue, KeyspaceError, PutResponse, RangeResponse, ResponseOp, TxnResponse,
@@ -16,6 +15,7 @@ use kontiki_engine::shard::event::{
 };
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::health;
+use kontiki_node::limits::EDGE_PIECE_PAUSE;
 use kontiki_node::rpc::EdgeConfig;
 use prost::Message;
 

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::EDGE_STALL_MS_SHORT;
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::apply::{ApplyJob, ApplyResponse};
 use kontiki_engine::keyspace::cursor::CursorJob;
@@ -16,6 +15,7 @@ use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::txn::PlanJob;
 use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_node::limits::EDGE_STALL_MS_SHORT;
 use kontiki_node::rpc::EdgeConfig;
 
 use crate::support::{Core, call, finish, frame, head, run, settle, with_time};

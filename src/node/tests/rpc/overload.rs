@@ -1,8 +1,8 @@
 //! More load than the shard takes.
 
-use kontiki_engine::base::limits::{EDGE_CONGESTED_REQUESTS, EDGE_STREAMS_MAX};
 use kontiki_engine::shard::event::{LeaseResponse, Request, Response, WriteRequest};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_node::limits::{EDGE_CONGESTED_REQUESTS, EDGE_STREAMS_MAX};
 use kontiki_node::rpc::EdgeConfig;
 
 use crate::support::{Core, call, run, settle};

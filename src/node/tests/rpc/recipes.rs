@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use h2::client::ResponseFuture;
-use kontiki_engine::base::limits::{RECIPE_PAUSE, RECIPE_RENEWAL};
 use kontiki_engine::keyspace::request::{
     KeyValue, PutResponse, RangeResponse, ResponseOp, TxnResponse,
 };
@@ -16,6 +15,7 @@ use kontiki_engine::shard::event::{
 use kontiki_etcd::api::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use kontiki_etcd::api::pb::v3lockpb::{LockRequest, LockResponse};
 use kontiki_node::driver::demand::Demand;
+use kontiki_node::limits::{RECIPE_PAUSE, RECIPE_RENEWAL};
 use kontiki_node::rpc::{EdgeConfig, serve_recipes, serve_watches};
 use prost::Message;
 

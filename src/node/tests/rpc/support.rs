@@ -12,12 +12,12 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
 use http::HeaderMap;
-use kontiki_engine::base::limits::EDGE_PIECE_PAUSE;
 use kontiki_engine::base::{ClusterId, CoreId, Instant, MemberId, Term};
 use kontiki_engine::shard::event::{
     Answer, ClientRequest, Header, Identity, Refusal, Request, Response,
 };
 use kontiki_node::driver::router::{Doorbell, Outbound, Router};
+use kontiki_node::limits::EDGE_PIECE_PAUSE;
 use kontiki_node::rpc::{Clock, Edge, EdgeConfig, serve_connection};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};

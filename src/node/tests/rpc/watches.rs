@@ -7,11 +7,6 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use kontiki_engine::base::Term;
-use kontiki_engine::base::limits::{
-    EDGE_PIECE_PAUSE, WATCH_BACKLOG_GRACE, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE,
-    WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX, WATCH_STALL_MAX, WATCH_STREAM_BYTES_MAX,
-    WATCH_WRITE_DELAY_MAX, WATCHES_READING_MAX,
-};
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::keyspace::request::KeyValue;
 use kontiki_engine::keyspace::revision::Revision;
@@ -20,6 +15,11 @@ use kontiki_engine::shard::feed::Batch;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_node::driver::demand::Demand;
+use kontiki_node::limits::{
+    EDGE_PIECE_PAUSE, WATCH_BACKLOG_GRACE, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE,
+    WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX, WATCH_STALL_MAX, WATCH_STREAM_BYTES_MAX,
+    WATCH_WRITE_DELAY_MAX, WATCHES_READING_MAX,
+};
 use kontiki_node::rpc::{EdgeConfig, serve_watches};
 use prost::Message;
 use tokio::task::JoinHandle;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_lite::future::or;
-use kontiki_engine::base::limits::EDGE_STALL_MS_MAX;
 use kontiki_engine::shard::event::{Caller, Changes, Response};
+use kontiki_node::limits::EDGE_STALL_MS_MAX;
 use kontiki_node::rpc::{Allowed, EdgeConfig, serve_watches};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 

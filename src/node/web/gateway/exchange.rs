@@ -11,10 +11,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::FutureExt;
-use kontiki_engine::base::limits::{
-    EDGE_PIECE_PAUSE, EDGE_TICK_MS, GATEWAY_CALL_BYTES, GATEWAY_PIECE_BYTES,
-    GATEWAY_RESPONSE_FACTOR, GATEWAY_STEPS_PER_TURN,
-};
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Code, Status};
 
@@ -22,6 +18,10 @@ use crate::budget::{Held, Share};
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::calls::table::{Calls, Sink};
+use crate::limits::{
+    EDGE_PIECE_PAUSE, EDGE_TICK_MS, GATEWAY_CALL_BYTES, GATEWAY_PIECE_BYTES,
+    GATEWAY_RESPONSE_FACTOR, GATEWAY_STEPS_PER_TURN,
+};
 use crate::wire::grpc::{self, Assembler, RequestFields};
 
 /// Response that the caller has not taken. Each step adds about one piece.

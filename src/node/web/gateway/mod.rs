@@ -12,7 +12,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_lite::{Stream, StreamExt, stream};
-use kontiki_engine::base::limits::{GATEWAY_INLINE_BYTES_MAX, GATEWAY_PIECE_BYTES};
 use kontiki_etcd::api::convert;
 use kontiki_etcd::api::json::{self, Converter};
 use kontiki_etcd::api::method::{Method, Shape};
@@ -25,6 +24,7 @@ use super::pages::{PageRequest, Reply};
 use crate::budget::{Held, Share};
 use crate::calls::edge::Edge;
 use crate::io::pool::Pool;
+use crate::limits::{GATEWAY_INLINE_BYTES_MAX, GATEWAY_PIECE_BYTES};
 
 pub(crate) static CONVERTING: Pool = Pool::new("json");
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::{or, yield_now};
 use futures_lite::{AsyncRead, AsyncWrite};
-use kontiki_engine::base::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STALL_MS_MAX};
 use kontiki_etcd::api::status::{self, Code, Status};
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
@@ -19,6 +18,7 @@ use tungstenite::{Error, Message};
 use super::body_size_bytes_max;
 use crate::budget::{Held, Share};
 use crate::calls::edge::Edge;
+use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STALL_MS_MAX};
 use crate::wire::Wire;
 
 /// Size of the library's read buffer, until a message needs more.

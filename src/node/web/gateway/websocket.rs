@@ -6,10 +6,8 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_lite::future::{or, yield_now};
 use futures_lite::{AsyncRead, AsyncWrite};
-use kontiki_engine::base::limits::EDGE_HTTP1_IDLE_MS_MAX;
 use kontiki_etcd::api::json;
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status;
@@ -19,6 +17,7 @@ use super::socket::{End, Socket};
 use super::{find_method, next_text, requests};
 use crate::calls::connections::Admission;
 use crate::calls::edge::Edge;
+use crate::limits::EDGE_HTTP1_IDLE_MS_MAX;
 use crate::wire::Wire;
 
 /// Time for the last messages of a call during a shutdown.

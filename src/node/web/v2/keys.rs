@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures_lite::future::{or, yield_now};
 use futures_lite::{Stream, StreamExt, stream};
-use kontiki_engine::base::limits::{EDGE_CALL_BYTES, V2_PIECE_BYTES, V2_WAIT_PAUSE};
+use kontiki_engine::base::limits::V2_PIECE_BYTES;
 use kontiki_engine::keyspace::v2::{
     self as store, Action, Event, Found, Node, Read, ReadKind, Scope, Verb, Write,
 };
@@ -17,6 +17,7 @@ use super::Call;
 use crate::budget::semaphore::Permit;
 use crate::budget::{Held, Share};
 use crate::calls::edge::Edge;
+use crate::limits::{EDGE_CALL_BYTES, V2_WAIT_PAUSE};
 use crate::web::gateway::{CONVERTING, Pieces, RequestBody, convert};
 use crate::web::http::Page;
 use crate::web::pages::{PageRequest, Reply};

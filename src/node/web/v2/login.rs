@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use kontiki_engine::base::limits::V2_LOGINS_MAX;
 use kontiki_engine::keyspace::auth::{AuthError, Principal, Proof, TokenDigest};
 use kontiki_engine::shard::event::{
     AuthQuery, AuthResponse, Caller, Header, LocalRequest, Refusal, Request, Response,
@@ -13,6 +12,7 @@ use kontiki_etcd::api::status::Status;
 use super::Call;
 use crate::calls::ask::ShardClient;
 use crate::calls::recipes::{HASHING, is_password};
+use crate::limits::V2_LOGINS_MAX;
 use crate::observe::observer::{Source, UNOBSERVED};
 
 impl Call {
