@@ -43,7 +43,7 @@ func TestLinks(t *testing.T) {
 		})
 		t.Run(roundTrip.String()+"/adaptive", func(t *testing.T) {
 			t.Parallel()
-			// Each failover doubles the timeout for a while, so only the first counts.
+			// A failover raises the timeout for a while, so only the first counts.
 			start(t, "--adaptive-timeouts").judge("--adaptive-timeouts", 1)
 		})
 	}
