@@ -33,6 +33,7 @@ const VALUES_PER_OPERATION: usize = 16;
 /// Turns the body of a request into gRPC messages. Only a stream takes more than the first object.
 /// `operations_max` is `--max-txn-ops`.
 pub fn requests(method: Method, body: &[u8], operations_max: usize) -> Result<Bytes, Status> {
+    let operations_max = operations_max * usize::from(method == Method::Txn);
     // A value takes two bytes here and some hundred in memory.
     if body
         .iter()

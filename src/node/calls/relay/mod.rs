@@ -26,7 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::event::MigrationPhase;
-use kontiki_etcd::api::method::Shape;
+use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Code, Status};
 use slab::Slab;
 
@@ -154,7 +154,10 @@ impl Relay {
                 .add(messages);
         }
         if let Some(Output::Returned { .. }) = output {
-            self.calls.remove(&slot);
+            // Of the calls that return, only a lock or a campaign may have written at the source.
+            call.line
+                .take_if(|_| !matches!(call.head.method, Method::Lock | Method::Campaign));
+            self.close(slot);
         }
         self.is_due = true;
         output

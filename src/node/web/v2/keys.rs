@@ -35,6 +35,8 @@ pub(super) const KINDS: [&str; 7] = [
 /// Requests of this member's clients by kind: those that have failed in the store, and those that have succeeded.
 pub(super) static COUNTS: [[AtomicU64; 2]; KINDS.len()] =
     [const { [const { AtomicU64::new(0) }; 2] }; KINDS.len()];
+/// Size of the longest escape of a byte in JSON.
+const ESCAPED_BYTES_MAX: u64 = 6;
 /// Open waits.
 pub(super) static WAITS: AtomicU64 = AtomicU64::new(0);
 
@@ -231,7 +233,7 @@ impl Call {
     }
 }
 
-/// Returns the size of a listing, or that of the whole subtree if the listing exceeds one piece.
+/// Returns the size of a listing, or that of the whole subtree if the listing may exceed one piece.
 fn listed_bytes(node: &Node, is_recursive: bool) -> u64 {
     let whole = node.item.size_bytes() + node.content_bytes();
     if is_recursive || whole <= V2_PIECE_BYTES {
@@ -241,7 +243,7 @@ fn listed_bytes(node: &Node, is_recursive: bool) -> u64 {
         .clone()
         .walk(Scope::Children)
         .map(|(_, item)| item.size_bytes());
-    let add = |sum, size| Some(sum + size).filter(|sum| *sum <= V2_PIECE_BYTES);
+    let add = |sum, size| Some(sum + size).filter(|sum| ESCAPED_BYTES_MAX * sum <= V2_PIECE_BYTES);
     sizes.try_fold(0, add).unwrap_or(whole)
 }
 
