@@ -30,7 +30,9 @@ pub use self::load::{FileError, Loaded, Unusable, checkpoints_in, load_newest};
 use self::reserve::UNFINISHED;
 use self::shared::lock_to_reuse;
 pub use self::shared::{PacedFile, open_shared};
-use super::directory::{DirectoryError, is_out_of_space, may_exist, sync_directory};
+use super::directory::{
+    DirectoryError, is_out_of_space, may_exist, rename_durably, sync_directory,
+};
 use super::{bulk, pace};
 use crate::io::background::{NotTaken, RequestThread};
 use crate::io::{heap, mailbox};
@@ -123,8 +125,7 @@ pub fn store_received(
     }
     writing.finish()?;
     let name = CheckpointId::file_name(index, Source::Member);
-    std::fs::rename(unfinished, directory.join(name))?;
-    File::open(directory)?.sync_all()
+    rename_durably(&unfinished, &directory.join(name))
 }
 
 struct Worker {
@@ -271,9 +272,7 @@ impl Worker {
     /// Renames a received checkpoint. After a failure it keeps a name that promises less about the log.
     fn settle(&self, id: CheckpointId) {
         let received = self.named(id.index, Source::Member);
-        let settled = std::fs::rename(received, self.named(id.index, Source::Log))
-            .and_then(|()| File::open(&self.directory)?.sync_all());
-        if let Err(error) = settled {
+        if let Err(error) = rename_durably(&received, &self.named(id.index, Source::Log)) {
             let directory = self.directory.display();
             tracing::debug!(%error, index = %id.index, "{directory}: cannot rename a checkpoint");
         }

@@ -15,7 +15,7 @@ use kontiki_engine::base::limits::{CUT_RECORDS_MAX, PAGE_SIZE_BYTES};
 use kontiki_engine::wal::{Cut, Geometry, SegmentSequence};
 
 use super::damaged::set_aside;
-use super::directory::{DirectoryError, explain, may_exist, replace_file};
+use super::directory::{DirectoryError, explain, may_exist, read_file, replace_file};
 use super::survey::segment_files;
 use crate::io::clock::wall;
 
@@ -90,12 +90,8 @@ pub fn was_ever_cut(log_directory: &Path) -> bool {
 /// [`CutError`].
 pub fn record_cut(log_directory: &Path, what: &str) -> Result<(), CutError> {
     let path = log_directory.join(RECORDS);
-    let before = match std::fs::read_to_string(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        // Nothing depends on this file, so damage in it must not stop a repair.
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => String::new(),
-        read => read.map_err(|source| explain(&path, "read the file", source))?,
-    };
+    // Nothing depends on this file, so damage in it must not stop a repair.
+    let before = String::from_utf8(read_file(&path)?.unwrap_or_default()).unwrap_or_default();
     let seconds = wall().as_secs();
     let kept = before.lines().count().saturating_sub(CUT_RECORDS_MAX - 1);
     let mut text: String = before

@@ -5,10 +5,9 @@
 //! of the old one. Blocks: call it on background threads only.
 
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 
-use super::directory::{DirectoryError, exists, explain, make_directory, sync_directory};
+use super::directory::{self, DirectoryError, exists, explain, make_directory, sync_directory};
 
 const DIRECTORY: &str = "damaged";
 
@@ -22,20 +21,16 @@ pub(super) fn set_aside(
         return Ok(());
     }
     let aside = make_next(directory)?;
-    let target = |path: &Path| aside.join(path.file_name().unwrap_or_default());
     if let Some(path) = copied {
-        let copy = fs::copy(path, target(path)).and_then(|_| File::open(target(path))?.sync_all());
+        let target = aside.join(path.file_name().unwrap_or_default());
+        let copy = fs::copy(path, &target).and_then(|_| File::open(&target)?.sync_all());
         copy.map_err(|source| {
             // Each further attempt would leave another part. The original is unchanged.
             let _ = fs::remove_dir_all(&aside);
             explain(path, "keep a copy of the damaged file", source)
         })?;
     }
-    for path in moved {
-        fs::rename(path, target(path)).map_err(|source| explain(path, "move the file", source))?;
-    }
-    sync_directory(&aside)?;
-    sync_directory(directory)?;
+    directory::set_aside(directory, moved, &aside)?;
     tracing::warn!(
         "{}: the damaged files are kept here, and only a completed rebuild removes them. Remove them yourself once the \
          data is safe elsewhere",
@@ -49,11 +44,7 @@ pub(super) fn set_aside(
 /// # Errors
 /// [`DirectoryError`].
 pub fn discard(directory: &Path) -> Result<(), DirectoryError> {
-    let path = directory.join(DIRECTORY);
-    match fs::remove_dir_all(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(|source| explain(&path, "remove the directory", source)),
-    }
+    directory::remove_directory(&directory.join(DIRECTORY))
 }
 
 fn make_next(directory: &Path) -> Result<PathBuf, DirectoryError> {

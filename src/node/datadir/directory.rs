@@ -200,7 +200,7 @@ fn refuse_etcd(path: &Path) -> Result<(), DirectoryError> {
     }
 }
 
-pub(super) fn make_directory(path: &Path) -> Result<(), DirectoryError> {
+pub(crate) fn make_directory(path: &Path) -> Result<(), DirectoryError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     match made {
         Ok(()) => Ok(()),
@@ -229,10 +229,50 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), DirectoryError> {
         let mut file = File::create(&temporary)?;
         io::Write::write_all(&mut file, bytes)?;
         file.sync_all()?;
-        std::fs::rename(&temporary, path)
+        rename_durably(&temporary, path)
     };
-    write().map_err(|source| explain_in(directory, &temporary, "replace the file", source))?;
+    write().map_err(|source| explain_in(directory, &temporary, "replace the file", source))
+}
+
+/// Reads a small file. Returns `None` only if the file is known to be absent.
+pub fn read_file(path: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
+    let read = exists(path)?.then(|| std::fs::read(path)).transpose();
+    read.map_err(|source| failed(path, "read the file", source))
+}
+
+/// Renames a file or a directory, and syncs the directories of both names. The caller has synced the content.
+pub fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::rename(from, to)?;
+    File::open(to.with_file_name("."))?.sync_all()?;
+    if from.parent() != to.parent() {
+        File::open(from.with_file_name("."))?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Moves entries of `directory` into `aside`, in their order and durably. Creates `aside`, and skips absent entries.
+pub(crate) fn set_aside(
+    directory: &Path,
+    paths: &[PathBuf],
+    aside: &Path,
+) -> Result<(), DirectoryError> {
+    make_directory(aside)?;
+    for path in paths {
+        match std::fs::rename(path, aside.join(path.file_name().unwrap_or_default())) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !exists(path)? => {}
+            moved => moved.map_err(|source| explain(path, "move the file", source))?,
+        }
+    }
+    sync_directory(aside)?;
     sync_directory(directory)
+}
+
+/// Removes a directory with its content, if it exists.
+pub(crate) fn remove_directory(path: &Path) -> Result<(), DirectoryError> {
+    match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(|source| explain(path, "remove the directory", source)),
+    }
 }
 
 /// Returns the paths of the regular files in `directory`, sorted.
@@ -260,7 +300,17 @@ pub(super) fn is_out_of_space(error: &io::Error) -> bool {
     )
 }
 
-pub(super) fn explain(path: &Path, action: &'static str, source: io::Error) -> DirectoryError {
+/// Returns the error of a call on a file. It does not blame the directory for a missing permission.
+pub(crate) fn failed(path: &Path, action: &'static str, source: io::Error) -> DirectoryError {
+    DirectoryError::Io {
+        path: path.to_owned(),
+        action,
+        source: permission::explain(path, source),
+    }
+}
+
+/// Returns the error of a change in the data directory.
+pub(crate) fn explain(path: &Path, action: &'static str, source: io::Error) -> DirectoryError {
     explain_in(path, path, action, source)
 }
 

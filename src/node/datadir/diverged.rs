@@ -9,14 +9,11 @@ use kontiki_engine::checkpoint::CheckpointId;
 use kontiki_engine::shard::event::{DivergenceOutcome, EndReason, KnownMembers};
 use kontiki_engine::wal::SegmentSequence;
 
-use super::begun;
-use super::directory::{
-    exists, explain, files_in, make_directory, may_exist, replace_file, sync_directory,
-};
+use super::directory::{self, files_in, may_exist};
 use super::known::{self, KnownError};
+use super::marks::Mark;
 use crate::io::fatal::fatal;
 
-const FILE: &str = "diverged";
 /// Directory of the old files, within that of the log and that of the checkpoints.
 const ASIDE: &str = "set-aside";
 
@@ -34,7 +31,9 @@ pub(crate) fn end(log_directory: &Path, reason: EndReason, outcome: DivergenceOu
              set-aside to allow another rebuild"
         }
         DivergenceOutcome::Outvoted => {
-            replace_file(&log_directory.join(FILE), b"").unwrap_or_else(|error| fatal(error));
+            Mark::DIVERGED
+                .set(log_directory)
+                .unwrap_or_else(|error| fatal(error));
             "A majority follows that leader. Start this member again: it will set its data aside and be rebuilt"
         }
     };
@@ -46,11 +45,10 @@ pub(crate) fn end(log_directory: &Path, reason: EndReason, outcome: DivergenceOu
 
 /// Sets the state aside if it is marked.
 pub fn set_aside(log_directory: &Path, checkpoints: &Path) -> Result<(), KnownError> {
-    let mark = log_directory.join(FILE);
-    if !exists(&mark)? {
+    if !Mark::DIVERGED.is_set(log_directory)? {
         return Ok(());
     }
-    begun::mark(log_directory)?;
+    Mark::BEGUN.set(log_directory)?;
     match known::load(log_directory) {
         // Otherwise the empty log would pass for the result of an earlier cut, and the member would vote.
         Ok(Some(known)) => known::store(
@@ -65,23 +63,17 @@ pub fn set_aside(log_directory: &Path, checkpoints: &Path) -> Result<(), KnownEr
     }
     for directory in [log_directory, checkpoints] {
         let aside = directory.join(ASIDE);
-        make_directory(&aside)?;
-        for path in files_in(directory)? {
+        let mut files = files_in(directory)?;
+        files.retain(|path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            if SegmentSequence::from_file_name(&name).is_some()
+            SegmentSequence::from_file_name(&name).is_some()
                 || CheckpointId::from_file_name(&name).is_some()
-            {
-                std::fs::rename(&path, aside.join(&*name))
-                    .map_err(|source| explain(&path, "move the file", source))?;
-            }
-        }
-        sync_directory(&aside)?;
-        sync_directory(directory)?;
+        });
+        directory::set_aside(directory, &files, &aside)?;
         tracing::warn!(
             "{}: the diverged data was moved here; remove this directory once the cause is known",
             aside.display()
         );
     }
-    std::fs::remove_file(&mark).map_err(|source| explain(&mark, "remove the file", source))?;
-    Ok(sync_directory(log_directory)?)
+    Ok(Mark::DIVERGED.remove(log_directory)?)
 }

@@ -14,8 +14,7 @@ use kontiki_engine::shard::held::{Fingerprint, Held};
 use serde::{Deserialize, Serialize};
 
 use super::checked;
-use super::directory::{DirectoryError, explain, sync_directory};
-use super::read::failed;
+use super::directory::{DirectoryError, explain, read_file, sync_directory};
 
 const FILE: &str = "held";
 const FORMAT_VERSION: u32 = 1;
@@ -53,9 +52,8 @@ impl HeldFile {
     /// # Errors
     /// The file cannot be read.
     pub fn load(&self) -> Result<Held, DirectoryError> {
-        let bytes = match std::fs::read(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Held::default()),
-            read => read.map_err(|source| failed(&self.path, "read the file", source))?,
+        let Some(bytes) = read_file(&self.path)? else {
+            return Ok(Held::default());
         };
         Ok(self.parse(&bytes).unwrap_or_else(|| {
             tracing::warn!(

@@ -13,14 +13,18 @@ use std::path::{Path, PathBuf};
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use kontiki_engine::base::{ClusterId, Incarnation, MemberId};
 use kontiki_engine::shard::Prefixes;
-use kontiki_engine::wal::{SegmentHeader, SegmentSequence};
+use kontiki_engine::wal::SegmentHeader;
 use serde::{Deserialize, Serialize};
 
 use super::checked::{self, CheckedError};
-use super::directory::{
-    DataDirectory, DirectoryError, files_in, may_exist, permission, replace_file,
-};
+use super::directory::{DataDirectory, DirectoryError, failed, may_exist, read_file, replace_file};
+use super::marks::Mark;
+use super::survey::segment_files;
 pub use crate::io::random::{random_u64, random_u128};
+
+pub(crate) const FILE: &str = "identity";
+/// Second file with the identity, beside the first.
+pub(crate) const COPY: &str = "identity.copy";
 
 /// Newest format that this version reads. Format 1 had no first members.
 const FORMAT_VERSION: u32 = 6;
@@ -127,15 +131,7 @@ pub enum IdentityError {
         /// The log directory.
         path: PathBuf,
     },
-    /// The file cannot be read.
-    #[error("{}: cannot read the identity file: {source}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The kernel's error.
-        source: io::Error,
-    },
-    /// The file cannot be written.
+    /// A file cannot be read or written.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
 }
@@ -173,18 +169,12 @@ pub fn load(directory: &DataDirectory) -> Result<Option<Identity>, IdentityError
 
 /// Returns the prefixes of a data directory that is not locked, if its identity can be read.
 pub fn peek_prefixes(directory: &Path) -> Option<Prefixes> {
-    Some(read(directory.join("identity")).ok()??.prefixes)
+    Some(read(directory.join(FILE)).ok()??.prefixes)
 }
 
 fn read(path: PathBuf) -> Result<Option<Identity>, IdentityError> {
-    match std::fs::read(&path) {
-        Ok(bytes) => parse(&path, &bytes).map(Some),
-        Err(source) if source.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(IdentityError::Io {
-            source: permission::explain(&path, source),
-            path,
-        }),
-    }
+    let bytes = read_file(&path)?;
+    bytes.map(|bytes| parse(&path, &bytes)).transpose()
 }
 
 /// Writes the identity of a new member, durably and as a whole.
@@ -195,12 +185,9 @@ pub fn store(directory: &DataDirectory, identity: &Identity) -> Result<(), Ident
     Ok(replace_file(&file_path(directory), &render(identity))?)
 }
 
-/// Second file with the identity, beside the first.
-const COPY: &str = "identity.copy";
-
 /// Returns whether a data directory has an identity file or its copy, or cannot be read.
 pub fn exists(directory: &Path) -> bool {
-    ["identity", COPY]
+    [FILE, COPY]
         .iter()
         .any(|name| may_exist(&directory.join(name)))
 }
@@ -210,8 +197,13 @@ pub fn restore_from_copy(
     directory: &DataDirectory,
     log_directory: &Path,
 ) -> Result<(), IdentityError> {
-    let Ok(Some(copy)) = read(directory.path().join(COPY)) else {
-        return Ok(());
+    let copy = match read(directory.path().join(COPY)) {
+        Ok(Some(copy)) => copy,
+        // Otherwise the directory could pass for a new one.
+        Err(error @ IdentityError::Directory(_)) if load(directory)?.is_none() => {
+            return Err(error);
+        }
+        Ok(None) | Err(_) => return Ok(()),
     };
     let is_own = |identity: &Identity| has_segment_of(log_directory, identity.incarnation);
     let is_lost = match load(directory) {
@@ -219,14 +211,11 @@ pub fn restore_from_copy(
         Ok(None) | Err(IdentityError::Damaged { .. }) => true,
         Err(error) => return Err(error),
     };
-    let is_named = |incarnation| {
-        std::fs::read(log_directory.join(OWNER)).is_ok_and(|text| names(&text, incarnation))
-    };
     // A restored directory has no segment before its first start.
-    if is_lost && (is_own(&copy)? || is_named(copy.incarnation)) {
+    if is_lost && (is_own(&copy)? || is_owner(log_directory, copy.incarnation)?) {
         // No single fault replaces both the identity and the owner of the log.
         if let Ok(Some(identity)) = load(directory)
-            && is_named(identity.incarnation)
+            && is_owner(log_directory, identity.incarnation)?
         {
             let path = log_directory.to_owned();
             return Err(IdentityError::Mixed { path });
@@ -249,17 +238,13 @@ pub fn keep_copy(directory: &DataDirectory, identity: &Identity) -> Result<(), D
     replace_file(&path, &render(identity))
 }
 
-/// File in a log's directory with the incarnation of the log's member. It exists before the log does.
-pub(super) const OWNER: &str = "owner";
-
 /// Marks `log_directory` as that of the member with this incarnation, durably. Called before [`store`], so that a
 /// member with an identity and no mark has lost its log.
 ///
 /// # Errors
 /// [`IdentityError::Directory`].
 pub fn store_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(), IdentityError> {
-    let text = format!("{incarnation}\n");
-    Ok(replace_file(&log_directory.join(OWNER), text.as_bytes())?)
+    Ok(Mark::OWNER.write(log_directory, format!("{incarnation}\n"))?)
 }
 
 /// Checks that `log_directory` belongs to the member with this incarnation. If its file `owner` is damaged or gone, the
@@ -268,17 +253,8 @@ pub fn store_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(),
 /// # Errors
 /// [`IdentityError::LogMissing`] for the directory of another member, or an emptied one.
 pub fn check_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(), IdentityError> {
-    let path = log_directory.join(OWNER);
-    match std::fs::read(&path) {
-        Ok(text) if names(&text, incarnation) => return Ok(()),
-        Ok(_) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(source) => {
-            return Err(IdentityError::Io {
-                source: permission::explain(&path, source),
-                path,
-            });
-        }
+    if is_owner(log_directory, incarnation)? {
+        return Ok(());
     }
     if !has_segment_of(log_directory, incarnation)? {
         return Err(IdentityError::LogMissing {
@@ -287,36 +263,43 @@ pub fn check_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(),
     }
     tracing::warn!(
         "{}: the file was damaged or missing; recreating it, because the log in this directory belongs to this member",
-        path.display()
+        Mark::OWNER.path(log_directory).display()
     );
     store_owner(log_directory, incarnation)
 }
 
-fn names(owner: &[u8], incarnation: Incarnation) -> bool {
-    owner.trim_ascii_end() == incarnation.to_string().as_bytes()
+fn is_owner(log_directory: &Path, incarnation: Incarnation) -> Result<bool, DirectoryError> {
+    let owner = Mark::OWNER.read(log_directory)?.unwrap_or_default();
+    Ok(owner.trim_ascii_end() == incarnation.to_string().as_bytes())
 }
 
-/// Returns whether a directory has a segment whose header names this incarnation.
+/// Returns whether a directory has a segment whose header names this incarnation. An unreadable segment is an error,
+/// unless another segment does.
 pub(super) fn has_segment_of(
     log_directory: &Path,
     incarnation: Incarnation,
 ) -> Result<bool, IdentityError> {
-    let is_owned = |path: &PathBuf| {
-        let name = path.file_name().and_then(|name| name.to_str());
-        let is_segment = name.is_some_and(|name| SegmentSequence::from_file_name(name).is_some());
+    let mut found = Ok(false);
+    if !super::directory::exists(log_directory)? {
+        return found;
+    }
+    for segment in segment_files(log_directory)? {
+        let path = log_directory.join(segment.sequence.file_name());
         let mut page = vec![0; PAGE_SIZE_BYTES as usize];
-        let read = is_segment
-            && File::open(path)
-                .and_then(|mut file| file.read_exact(&mut page))
-                .is_ok();
-        let header = SegmentHeader::parse(&page);
-        read && header.is_ok_and(|header| header.identity.incarnation == incarnation)
-    };
-    Ok(super::directory::exists(log_directory)? && files_in(log_directory)?.iter().any(is_owned))
+        let read = File::open(&path).and_then(|mut file| file.read_exact(&mut page));
+        match read.map(|()| SegmentHeader::parse(&page)) {
+            Ok(Ok(header)) if header.identity.incarnation == incarnation => return Ok(true),
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
+                found = Err(failed(&path, "read the file", error).into());
+            }
+            _ => {}
+        }
+    }
+    found
 }
 
 fn file_path(directory: &DataDirectory) -> PathBuf {
-    directory.path().join("identity")
+    directory.path().join(FILE)
 }
 
 fn render(identity: &Identity) -> Vec<u8> {
@@ -490,6 +473,24 @@ mod tests {
         let identity = identity();
         store(&directory, &identity).expect("stored");
         assert_eq!(load(&directory).expect("readable"), Some(identity));
+    }
+
+    /// Goal: without an identity file, an unreadable copy or owner does not make a directory look new.
+    #[test]
+    fn an_error_is_no_absence() {
+        let identity = identity();
+        for name in [COPY, "owner"] {
+            let root = tempfile::tempdir().expect("a directory");
+            let directory = DataDirectory::open(root.path()).expect("opened");
+            if name != COPY {
+                keep_copy(&directory, &identity).expect("written");
+            }
+            std::os::unix::fs::symlink(name, root.path().join(name)).expect("a loop");
+            let error = restore_from_copy(&directory, root.path()).expect_err(name);
+            assert!(error.to_string().contains(name), "{error}");
+            store(&directory, &identity).expect("written");
+            restore_from_copy(&directory, root.path()).expect("the file is not needed");
+        }
     }
 
     /// Goal: a file with any wrong byte, a cut one and one of a newer format are refused.

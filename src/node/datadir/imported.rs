@@ -10,15 +10,15 @@ use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 
-use super::directory::{DirectoryError, check_readable, exists, explain, replace_file};
+use super::directory::{DirectoryError, check_readable, exists, explain};
 use super::identity;
+use super::marks::Mark;
 
 /// Directory of etcd's files.
 pub const ETCD_FILES: &str = "member";
 pub const ETCD_DATABASE: &str = "member/snap/db";
 pub const ETCD_WAL: &str = "member/wal";
 
-const FILE: &str = "imported-from-etcd";
 /// Content of the file while the converted files are written.
 const UNFINISHED: &[u8] = b"unfinished\n";
 /// Two of bbolt's largest pages.
@@ -39,9 +39,7 @@ pub enum EtcdData {
 
 /// Examines a data directory, which need not exist.
 pub fn examine(directory: &Path) -> Result<EtcdData, DirectoryError> {
-    let path = directory.join(FILE);
-    let mark = exists(&path)?.then(|| std::fs::read(&path)).transpose();
-    let mark = mark.map_err(|source| explain(&path, "read the file", source))?;
+    let mark = Mark::IMPORTED.read(directory)?;
     if mark.as_deref() == Some(UNFINISHED) {
         return Ok(EtcdData::Unfinished);
     }
@@ -62,12 +60,12 @@ pub fn examine(directory: &Path) -> Result<EtcdData, DirectoryError> {
 
 /// Records that the files of a conversion are about to be written.
 pub fn begin(directory: &Path) -> Result<(), DirectoryError> {
-    replace_file(&directory.join(FILE), UNFINISHED)
+    Mark::IMPORTED.write(directory, UNFINISHED)
 }
 
 /// Records that the conversion is durable. The caller still holds the lock of etcd's database.
 pub fn finish(directory: &Path) -> Result<(), DirectoryError> {
-    replace_file(&directory.join(FILE), &hash(directory)?)
+    Mark::IMPORTED.write(directory, hash(directory)?)
 }
 
 fn hash(directory: &Path) -> Result<Vec<u8>, DirectoryError> {

@@ -12,7 +12,6 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::{Incarnation, Index, MemberId, Term};
@@ -21,7 +20,7 @@ use kontiki_engine::shard::event::KnownMembers;
 use serde::{Deserialize, Serialize};
 
 use super::checked::{self, CheckedError};
-use super::directory::{DirectoryError, permission, replace_file};
+use super::directory::{DirectoryError, read_file, replace_file};
 
 /// Newest format that this version reads and writes.
 const FORMAT_VERSION: u32 = 1;
@@ -54,15 +53,7 @@ pub enum KnownError {
         /// Format of the file.
         version: u32,
     },
-    /// The file cannot be read.
-    #[error("{}: cannot read the file: {source}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The kernel's error.
-        source: io::Error,
-    },
-    /// The file cannot be written.
+    /// The file cannot be read or written.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
 }
@@ -91,14 +82,8 @@ struct RebuildLine {
 /// [`KnownError`]. A damaged file is never taken for a missing one.
 pub fn load(log_directory: &Path) -> Result<Option<KnownMembers>, KnownError> {
     let path = log_directory.join(FILE);
-    match std::fs::read(&path) {
-        Ok(bytes) => parse(&path, &bytes).map(Some),
-        Err(source) if source.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(KnownError::Io {
-            source: permission::explain(&path, source),
-            path,
-        }),
-    }
+    let bytes = read_file(&path)?;
+    bytes.map(|bytes| parse(&path, &bytes)).transpose()
 }
 
 /// Replaces the file in `log_directory` as a whole, durably.

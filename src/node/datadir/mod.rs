@@ -1,22 +1,21 @@
 //! Files of a member: the data directory, the identity, the log and the checkpoints.
 //!
-//! Calls that may block (creating, locking, mapping) run at the start or on background threads. A core only submits I/O
-//! through its ring. An error at the start has a type, with the file and the remedy. A failure of the log at run time
-//! ends the process through [`crate::io::fatal`].
+//! Calls that may block run at the start or on background threads. A core only hands commits to the log's thread. An
+//! error at the start has a type, with the file and the remedy. A failure of the log at run time ends the process
+//! through [`crate::io::fatal`].
 //!
 //! ```text
 //! <data-dir>/            0700, one process at a time
 //!   lock                 held with flock while the member runs
-//!   identity             cluster, member and incarnation; written once, never changed
-//!   imported-from-etcd   only after an import; etcd's own files stay in member/
+//!   identity             cluster, member and incarnation; written once, and repeated in identity.copy
+//!   member/              only after an import: etcd's own files
 //!   shard-0/held         the state that the shard's files must hold at least
-//!   shard-0/wal/         segments of the shard's log, and small files: the incarnation of its member (owner), known
-//!                        members (members), a list of cuts (cuts), marks that the log has begun (begun) and that the
-//!                        member was removed (removed)
+//!   shard-0/wal/         segments of the shard's log, the known members (members) and a list of cuts (cuts)
 //!   shard-0/checkpoints/ the newest checkpoint, for a moment the one before, and room for the next
 //! ```
+//!
+//! [`marks`] lists the marker files. [`damaged`], [`diverged`] and [`restored`] set old files aside in subdirectories.
 
-pub mod begun;
 mod bulk;
 mod checked;
 pub mod checkpoint;
@@ -31,6 +30,7 @@ pub mod imported;
 pub mod known;
 pub mod log;
 mod log_file;
+pub mod marks;
 mod pace;
 pub mod read;
 mod recycled;

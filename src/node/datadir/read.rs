@@ -13,7 +13,7 @@ use kontiki_engine::base::limits::{MIB, PAGE_SIZE_BYTES};
 use kontiki_engine::frame::PageBuffer;
 use rustix::fs::{Advice, fadvise};
 
-use super::directory::{DirectoryError, permission};
+use super::directory::{DirectoryError, failed};
 use super::pace;
 use crate::io::background::spawn_background;
 use crate::io::mmap;
@@ -23,15 +23,6 @@ const READ_BYTES: usize = MIB as usize;
 
 /// Pieces that are read ahead of their use.
 const PIECES_AHEAD_MAX: usize = 4;
-
-/// Returns the error of a call on a file. It does not blame the directory for a missing permission.
-pub(crate) fn failed(path: &Path, action: &'static str, source: io::Error) -> DirectoryError {
-    DirectoryError::Io {
-        path: path.to_owned(),
-        action,
-        source: permission::explain(path, source),
-    }
-}
 
 /// Reads the whole file from the disk into `buffer`, which is cleared first.
 ///

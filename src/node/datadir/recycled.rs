@@ -19,7 +19,7 @@ use kontiki_engine::base::limits::{
 use rustix::fs::statvfs;
 
 use super::bulk;
-use super::directory::{files_in, is_out_of_space};
+use super::directory::{files_in, is_out_of_space, may_exist};
 
 /// Last part of the name of a recycled file.
 const EXTENSION: &str = "free";
@@ -87,7 +87,7 @@ impl Recycled {
             }
             self.has_warned = false;
             self.leaving.pop_front();
-            if !path.exists() {
+            if !may_exist(&path) {
                 continue;
             }
             // A log that began anew may repeat a name of an earlier run.

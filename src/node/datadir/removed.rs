@@ -7,22 +7,12 @@ use std::path::Path;
 
 use kontiki_engine::shard::event::EndReason;
 
-use super::directory::{DirectoryError, exists, replace_file};
+use super::marks::Mark;
 use crate::io::fatal::{EXIT_CODE_REMOVED, fatal_with};
-
-const FILE: &str = "removed";
-
-/// Returns whether the member with its log in `log_directory` was removed.
-///
-/// # Errors
-/// [`DirectoryError`].
-pub fn is_marked(log_directory: &Path) -> Result<bool, DirectoryError> {
-    exists(&log_directory.join(FILE))
-}
 
 /// Marks the member as removed, and ends the process with the exit code that tells supervisors not to restart it.
 pub fn end(log_directory: &Path) -> ! {
-    if let Err(error) = replace_file(&log_directory.join(FILE), b"") {
+    if let Err(error) = Mark::REMOVED.set(log_directory) {
         tracing::warn!("{error}");
     }
     fatal_with(
@@ -34,18 +24,4 @@ pub fn end(log_directory: &Path) -> ! {
             EndReason::Removed
         ),
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Goal: only a directory with the file is that of a removed member.
-    #[test]
-    fn marked() {
-        let root = tempfile::tempdir().expect("a directory");
-        assert!(!is_marked(root.path()).expect("readable"));
-        std::fs::write(root.path().join(FILE), b"").expect("written");
-        assert!(is_marked(root.path()).expect("readable"));
-    }
 }

@@ -18,10 +18,10 @@ use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fstatvfs};
 use rustix::param::page_size;
 use rustix::process::geteuid;
 
-use super::begun;
 use super::bulk;
-use super::directory::{DirectoryError, exists, explain, sync_directory};
+use super::directory::{DirectoryError, exists, explain, rename_durably};
 use super::log::WriteMode;
+use super::marks::Mark;
 use super::pace;
 use super::recycled::Recycled;
 use crate::io::background::{NotTaken, RequestThread};
@@ -225,7 +225,7 @@ impl Worker {
             self.create(path)?;
         }
         // Before the first commit, as the mark requires.
-        begun::mark(&self.settings.directory)?;
+        Mark::BEGUN.set(&self.settings.directory)?;
         let metadata = path
             .metadata()
             .map_err(|source| explain(path, "open the log segment", source))?;
@@ -245,26 +245,26 @@ impl Worker {
     }
 
     /// Renames a recycled file to `path`. Returns false if a segment has to be made.
-    fn reuse(&mut self, path: &Path) -> Result<bool, SegmentError> {
+    fn reuse(&mut self, path: &Path) -> Result<bool, DirectoryError> {
         let Some(kept) = self.recycled.take(Clock::new().now()) else {
             return Ok(false);
         };
         let unfinished = self.settings.directory.join(UNFINISHED);
         let target = if kept.needs_zeros { &unfinished } else { path };
-        match std::fs::rename(&kept.path, target) {
-            Ok(()) => {}
+        match rename_durably(&kept.path, target) {
+            Ok(()) => Ok(!kept.needs_zeros),
             // An operator may remove these files.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            Err(source) => {
-                return Err(explain(&kept.path, "rename the recycled log segment", source).into());
-            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(explain(
+                &kept.path,
+                "rename the recycled log segment",
+                error,
+            )),
         }
-        sync_directory(&self.settings.directory)?;
-        Ok(!kept.needs_zeros)
     }
 
     /// Makes a segment, and writes all of it: a commit then changes no metadata.
-    fn create(&self, path: &Path) -> Result<(), SegmentError> {
+    fn create(&self, path: &Path) -> Result<(), DirectoryError> {
         let unfinished = self.settings.directory.join(UNFINISHED);
         let fill = || -> io::Result<()> {
             // It may be a recycled file, which keeps its blocks.
@@ -281,14 +281,13 @@ impl Worker {
             drop_cached_pages(&file);
             write_zeros(&file, size, self.settings.mode)?;
             file.sync_all()?;
-            std::fs::rename(&unfinished, path)
+            rename_durably(&unfinished, path)
         };
         fill().map_err(|source| {
             // Frees the space, and leaves nothing for the next attempt.
             let _ = std::fs::remove_file(&unfinished);
             explain(path, "create the log segment", source)
-        })?;
-        Ok(sync_directory(&self.settings.directory)?)
+        })
     }
 }
 

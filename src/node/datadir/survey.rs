@@ -11,9 +11,9 @@ use kontiki_engine::wal::{
     Checkpoint, Geometry, LogIdentity, Recovered, Recovery, Refusal, SegmentFile, SegmentSequence,
 };
 
-use crate::datadir::begun;
-use crate::datadir::directory::{DirectoryError, files_in};
-use crate::datadir::read::{failed, read_from_disk};
+use crate::datadir::directory::{DirectoryError, failed, files_in};
+use crate::datadir::marks::Mark;
+use crate::datadir::read::read_from_disk;
 
 /// Reason why a log cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +39,7 @@ pub fn log_files(
         geometry,
         identity,
         segments: segment_files(directory)?,
-        has_begun: begun::is_marked(directory)?,
+        has_begun: Mark::BEGUN.is_set(directory)?,
     })
 }
 

@@ -25,10 +25,10 @@ use kontiki_engine::wal::{
 
 use crate::datadir::checkpoint::{Loaded, Unusable, load_newest};
 use crate::datadir::cut::{cut_log, record_cut, set_checkpoints_aside, was_ever_cut};
-use crate::datadir::directory::DirectoryError;
+use crate::datadir::directory::{DirectoryError, failed};
 use crate::datadir::held::HeldFile;
 use crate::datadir::known::{self, KnownError};
-use crate::datadir::read::{failed, read_from_disk, sync_files};
+use crate::datadir::read::{read_from_disk, sync_files};
 use crate::datadir::survey::{SurveyError, log_files, read_segments};
 use crate::io::background::{run_background, spawn_background};
 use crate::io::clock::Clock;

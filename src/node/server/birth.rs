@@ -9,18 +9,18 @@ use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::event::{KnownMembers, Member};
 use kontiki_engine::shard::held::Held;
-use kontiki_engine::wal::SegmentSequence;
 
 use super::discovery::discover;
 use super::join::{Place, cluster_of_others, find_place};
 use super::{JoinFailure, POINT_DIRECTORY, ServerError};
 use crate::config::{self, ClusterState, Config, Founding, Url};
-use crate::datadir::begun;
 use crate::datadir::directory::{DataDirectory, exists, files_in};
 use crate::datadir::held::HeldFile;
 use crate::datadir::identity::{self, FirstMember, Identity};
 use crate::datadir::known::{self, KnownError};
+use crate::datadir::marks::Mark;
 use crate::datadir::restored;
+use crate::datadir::survey::segment_files;
 use crate::tls::Tls;
 use crate::transport::join::ListedMember;
 
@@ -74,11 +74,7 @@ pub(super) fn has_log(log_directory: &Path) -> Result<bool, ServerError> {
     if !exists(log_directory)? {
         return Ok(false);
     }
-    let has_segments = files_in(log_directory)?.iter().any(|file| {
-        let name = file.file_name().and_then(|name| name.to_str());
-        name.and_then(SegmentSequence::from_file_name).is_some()
-    });
-    Ok(has_segments || begun::is_marked(log_directory)?)
+    Ok(!segment_files(log_directory)?.is_empty() || Mark::BEGUN.is_set(log_directory)?)
 }
 
 /// Returns whether a directory has a checkpoint, a part of one, or the point of an archive that was to become one.
@@ -169,7 +165,7 @@ fn create(
             .store(&stored.held)?;
     }
     if has_checkpoint {
-        restored::mark(directory, identity.incarnation)?;
+        Mark::RESTORED.write(directory.path(), identity.incarnation.to_string())?;
     }
     // Last: a directory with an identity has everything else.
     identity::store(directory, &identity)?;

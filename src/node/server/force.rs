@@ -9,9 +9,8 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use kontiki_engine::base::limits::SHARDS_MAX;
 use kontiki_engine::checkpoint::CheckpointId;
@@ -20,18 +19,17 @@ use super::offline::{Member, OfflineError};
 use super::restore::{FirstState, NewMember, RestoreError};
 use crate::config::{Config, Founding};
 use crate::datadir::directory::{
-    DataDirectory, DirectoryError, exists, replace_file, sync_directory,
+    DataDirectory, DirectoryError, exists, explain, remove_directory, rename_durably,
 };
 use crate::datadir::identity::{self, IdentityError};
+use crate::datadir::marks::Mark;
 
 /// Directory of a new cluster that is decided and not in place yet.
 pub(super) const DECIDED: &str = "new-cluster";
 /// Directory of the new parts inside it.
 const NEW: &str = "new";
-/// File that exists from a start with the flag until a start without it.
-const MARK: &str = "forced";
 
-/// The new cluster was not made.  No data is lost.
+/// The new cluster was not made. No data is lost.
 #[derive(Debug, thiserror::Error)]
 pub enum ForceError {
     #[error(transparent)]
@@ -48,20 +46,13 @@ pub enum ForceError {
          `kontiki restore`"
     )]
     LogApart,
-    #[error("--force-new-cluster: {}: {source}", path.display())]
-    Exchange { path: PathBuf, source: io::Error },
     #[error("cannot read random bytes: {0}")]
     Random(io::Error),
 }
 
-/// Returns whether the previous start had the flag too.
-pub(super) fn is_marked(config: &Config) -> Result<bool, DirectoryError> {
-    exists(&config.data_dir.join(MARK))
-}
-
 /// Decides that the member of `config` becomes the only one of a new cluster, unless it is alone already or has no data.
 pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
-    if is_marked(config)? {
+    if Mark::FORCED.is_set(&config.data_dir)? {
         // The cluster may have grown since, and its other members would go on without this one.
         tracing::warn!(
             "--force-new-cluster is ignored, because the previous start had it too: remove it. To force again, start once without it"
@@ -115,20 +106,20 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
 
 /// Puts a decided cluster in place, and notes whether this start has the flag. Every start calls it.
 pub(super) fn complete(directory: &DataDirectory, has_flag: bool) -> Result<(), ForceError> {
-    let (home, mark) = (directory.path(), directory.path().join(MARK));
-    match (has_flag, exists(&mark)?) {
-        (true, false) => replace_file(&mark, b"")?,
-        (false, true) => fs::remove_file(&mark).map_err(failed(&mark))?,
-        _ => {}
+    let home = directory.path();
+    if has_flag {
+        Mark::FORCED.set(home)?;
+    } else {
+        Mark::FORCED.remove(home)?;
     }
     let decided = home.join(DECIDED);
     if !exists(&decided)? {
         // An attempt may have ended before its decision.
-        return remove_directory(&decided.with_extension("tmp"));
+        return Ok(remove_directory(&decided.with_extension("tmp"))?);
     }
     for part in (0..SHARDS_MAX)
         .map(|shard| format!("shard-{shard}"))
-        .chain(["identity".to_owned()])
+        .chain([identity::FILE.to_owned()])
     {
         let (new, old) = (decided.join(NEW).join(&part), decided.join(&part));
         if !exists(&new)? {
@@ -153,25 +144,7 @@ pub(super) fn complete(directory: &DataDirectory, has_flag: bool) -> Result<(), 
     Ok(())
 }
 
-/// Renames durably.
 fn rename(from: &Path, to: &Path) -> Result<(), ForceError> {
-    fs::rename(from, to).map_err(failed(from))?;
-    Ok([to, from]
-        .into_iter()
-        .filter_map(Path::parent)
-        .try_for_each(sync_directory)?)
-}
-
-fn remove_directory(path: &Path) -> Result<(), ForceError> {
-    if exists(path)? {
-        fs::remove_dir_all(path).map_err(failed(path))?;
-    }
-    Ok(())
-}
-
-fn failed(path: &Path) -> impl Fn(io::Error) -> ForceError {
-    |source| ForceError::Exchange {
-        path: path.to_owned(),
-        source,
-    }
+    let action = "move the data for --force-new-cluster";
+    Ok(rename_durably(from, to).map_err(|source| explain(from, action, source))?)
 }

@@ -6,7 +6,7 @@
 //! lock -> read and convert in memory -> mark "unfinished" -> checkpoint, identity -> mark with the hash of etcd's database
 //! ```
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
@@ -21,10 +21,11 @@ use super::restore::{NewMember, RestoreError};
 use crate::config::{Config, Founding};
 use crate::datadir::checkpoint::PacedFile;
 use crate::datadir::directory::{
-    DataDirectory, DirectoryError, exists, files_in, lock_file, permission,
+    DataDirectory, DirectoryError, exists, files_in, lock_file, permission, remove_directory,
 };
+use crate::datadir::identity;
 use crate::datadir::imported::{self, ETCD_DATABASE, ETCD_FILES, ETCD_WAL, EtcdData};
-use crate::datadir::{begun, identity, restored};
+use crate::datadir::marks::Mark;
 
 /// etcd's data was not imported. Its files are unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -111,7 +112,7 @@ pub(super) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
         prefixes: Prefixes::default(),
     }
     .make_in(&directory, logs, vec![state])?;
-    restored::unmark(&directory)?;
+    Mark::RESTORED.remove(home)?;
     imported::finish(home)?;
     if config.has_v2 {
         tracing::warn!(
@@ -206,12 +207,11 @@ fn remove_unfinished(
     found: EtcdData,
 ) -> Result<(), ImportError> {
     let log = logs.log_path(ShardId::ROOT);
-    if begun::is_marked(&log)? || found != EtcdData::Unfinished && exists(&log)? {
+    if Mark::BEGUN.is_set(&log)? || found != EtcdData::Unfinished && exists(&log)? {
         return Err(ImportError::OtherLog(log));
     }
     if found == EtcdData::Unfinished {
-        let checkpoints = directory.checkpoint_directory(ShardId::ROOT)?;
-        fs::remove_dir_all(&checkpoints).map_err(failed(&checkpoints))?;
+        remove_directory(&directory.checkpoint_path(ShardId::ROOT))?;
     }
     Ok(())
 }

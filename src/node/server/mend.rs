@@ -10,16 +10,12 @@ use kontiki_engine::base::ShardId;
 
 use super::ServerError;
 use super::birth::is_alone;
-use crate::datadir::begun;
-use crate::datadir::directory::{DataDirectory, DirectoryError, exists, replace_file};
+use crate::datadir::directory::{DataDirectory, DirectoryError, exists};
 use crate::datadir::identity::{self, Identity};
-use crate::datadir::read::failed;
+use crate::datadir::marks::Mark;
 
-/// File in the data directory that says where the log was at the last start.
-const LOG_PLACE: &str = "log-place";
+/// Content of [`Mark::LOG_PLACE`] for a log in the data directory.
 const INSIDE: &[u8] = b"inside\n";
-/// File in a log directory that has taken the place of a lost one.
-const REPLACEMENT: &str = "replacement";
 
 /// Returns the directory of the log, in which recovery will notice a loss.
 pub(super) fn log_directory(
@@ -29,7 +25,7 @@ pub(super) fn log_directory(
 ) -> Result<PathBuf, ServerError> {
     let inside = directory.log_path(shard);
     if let Some(apart) = apart
-        && exists(&inside.join(REPLACEMENT))?
+        && Mark::REPLACEMENT.is_set(&inside)?
     {
         return Err(ServerError::TwoLogs {
             inside,
@@ -47,8 +43,8 @@ pub(super) fn log_directory(
             "{}: the log is missing; rebuilding it from the other members",
             log.display()
         );
-        begun::mark(&log)?;
-        replace_file(&log.join(REPLACEMENT), b"")?;
+        Mark::BEGUN.set(&log)?;
+        Mark::REPLACEMENT.set(&log)?;
         // Last: without it the member does not start.
         identity::store_owner(&log, identity.incarnation)?;
     }
@@ -70,11 +66,10 @@ pub(super) fn prepare(
             && log == directory.log_path(shard)
             && device(&log) == device(directory.path())
     });
-    let path = directory.path().join(LOG_PLACE);
     let mut stored = identity::keep_copy(directory, identity);
     match (was_inside(directory)?, is_inside) {
-        (true, false) => replace_file(&path, b"apart\n")?,
-        (false, true) => stored = stored.and(replace_file(&path, INSIDE)),
+        (true, false) => Mark::LOG_PLACE.write(directory.path(), b"apart\n")?,
+        (false, true) => stored = stored.and(Mark::LOG_PLACE.write(directory.path(), INSIDE)),
         _ => {}
     }
     if let Err(error) = stored {
@@ -84,9 +79,7 @@ pub(super) fn prepare(
 }
 
 fn was_inside(directory: &DataDirectory) -> Result<bool, DirectoryError> {
-    let path = directory.path().join(LOG_PLACE);
-    let read = || std::fs::read(&path).map_err(|source| failed(&path, "read the file", source));
-    Ok(exists(&path)? && read()? == INSIDE)
+    Ok(Mark::LOG_PLACE.read(directory.path())?.as_deref() == Some(INSIDE))
 }
 
 fn device(path: &Path) -> Option<u64> {

@@ -46,6 +46,7 @@ use crate::datadir::directory::{DataDirectory, DirectoryError};
 use crate::datadir::identity::{self, IdentityError};
 use crate::datadir::known::KnownError;
 use crate::datadir::log::WriteMode;
+use crate::datadir::marks::Mark;
 use crate::datadir::removed;
 use crate::driver::core::Mail;
 use crate::io::backend::{self, Backend, RingRefused};
@@ -193,7 +194,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         import::import_etcd_data(&config).map_err(Box::new)?;
     }
     let has_force = config.force_new_cluster
-        && (force::is_marked(&config)? || stateful_set::may_force(&config)?);
+        && (Mark::FORCED.is_set(&config.data_dir)? || stateful_set::may_force(&config)?);
     if has_force {
         force::force_new_cluster(&config).map_err(Box::new)?;
     }
@@ -210,7 +211,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     let logs = apart.as_ref().unwrap_or(&directory);
     let (identity, contacts) =
         birth::load_or_create_identity(&config, &directory, logs, peer_tls.as_deref())?;
-    if removed::is_marked(&log_directory)? {
+    if Mark::REMOVED.is_set(&log_directory)? {
         removed::end(&log_directory);
     }
     settings::warn_of_quotas(&config, &identity.prefixes);

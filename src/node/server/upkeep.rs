@@ -43,7 +43,7 @@ pub(super) fn start(
     shared: &Arc<Shared>,
 ) -> Result<Option<Relay>, ServerError> {
     let mut password = RootPassword::new(config, shared);
-    let mut scaler = Scaler::new(config, directory, identity, shared.peer_tls.as_ref());
+    let mut scaler = Scaler::new(config, directory, identity, shared.peer_tls.as_ref())?;
     if password.is_none() && scaler.is_none() {
         return Ok(None);
     }

@@ -9,8 +9,8 @@ use kontiki_engine::checkpoint::{CheckpointError, CheckpointId, Reader, Restored
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::restart::Checkpoints;
 
-use crate::datadir::directory::{DirectoryError, files_in};
-use crate::datadir::read::{failed, read_ahead};
+use crate::datadir::directory::{DirectoryError, failed, files_in};
+use crate::datadir::read::read_ahead;
 
 /// Returns the checkpoints of a directory, the newest first. Of two at one index, the received one comes first, because
 /// it promises less about the log.

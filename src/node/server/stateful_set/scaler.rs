@@ -18,7 +18,7 @@ use super::plan::{self, Leader, Listed, Own, Pod, Role, Step};
 use super::survey::Survey;
 use super::volume;
 use crate::config::{Config, REPLICAS_MAX, StatefulSet};
-use crate::datadir::directory::DataDirectory;
+use crate::datadir::directory::{DataDirectory, DirectoryError};
 use crate::datadir::identity::Identity;
 use crate::datadir::removed;
 use crate::io::random::random_u64;
@@ -57,15 +57,18 @@ impl Scaler {
         directory: &DataDirectory,
         identity: &Identity,
         tls: Option<&Arc<Tls>>,
-    ) -> Option<Scaler> {
-        Some(Scaler {
-            set: config.initial.stateful_set.clone()?,
-            tls: Arc::clone(tls?),
-            own: volume::own(directory, identity),
+    ) -> Result<Option<Scaler>, DirectoryError> {
+        let Some((set, tls)) = config.initial.stateful_set.clone().zip(tls.cloned()) else {
+            return Ok(None);
+        };
+        Ok(Some(Scaler {
+            set,
+            tls,
+            own: volume::own(directory, identity)?,
             log_directory: directory.log_path(ShardId::ROOT),
             earlier: Vec::new(),
             warning: Warning::default(),
-        })
+        }))
     }
 
     /// Runs one round. Returns the time until the next one.

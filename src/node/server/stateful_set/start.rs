@@ -15,7 +15,8 @@ use super::survey::Survey;
 use super::volume;
 use crate::config::{self, ClusterState, Config, REPLICAS_MAX, StatefulSet};
 use crate::datadir::directory::DataDirectory;
-use crate::datadir::{identity, removed};
+use crate::datadir::identity;
+use crate::datadir::marks::Mark;
 use crate::io::executor::{self, sleep};
 use crate::io::random::random_u128;
 use crate::server::join::Place;
@@ -110,12 +111,12 @@ impl Pod<'_> {
                 || birth::has_checkpoint(self.directory)?;
             return Ok((!has_data).then_some(ClusterId(0)));
         };
-        if !removed::is_marked(&log)? {
+        if !Mark::REMOVED.is_set(&log)? {
             // A member with data must start even if the file is invalid.
             let count = setting_file::replicas(&self.set.replicas_file).unwrap_or(REPLICAS_MAX);
             let survey = executor::run(Survey::take(self.set, self.tls, count));
             let pods = survey.map_err(JoinFailure::from)?.pods;
-            if !plan::is_removed(volume::own(self.directory, &identity), &pods) {
+            if !plan::is_removed(volume::own(self.directory, &identity)?, &pods) {
                 return Ok(None);
             }
         }

@@ -5,31 +5,27 @@
 //! from here on every start completes the rest
 //! ```
 
-use std::fs;
-use std::io;
-use std::path::Path;
-
 use kontiki_engine::base::MemberId;
 use kontiki_engine::base::limits::SHARDS_MAX;
 
 use super::plan::{History, Own};
-use crate::datadir::directory::{DataDirectory, DirectoryError, replace_file, sync_directory};
-use crate::datadir::identity::Identity;
+use crate::datadir::directory::{self, DataDirectory, DirectoryError, exists, explain};
+use crate::datadir::identity::{self, Identity};
+use crate::datadir::marks::Mark;
 use crate::io::clock;
 
-/// File with the id of a member that joined, and the index of the list in which it found itself.
-const JOINED: &str = "joined";
 const PART: &str = "removed.part";
 
 /// Returns the member in a data directory.
-pub(super) fn own(directory: &DataDirectory, identity: &Identity) -> Own {
+pub(super) fn own(directory: &DataDirectory, identity: &Identity) -> Result<Own, DirectoryError> {
+    let joined = Mark::JOINED.read(directory.path())?;
     let joined_at = || {
-        let text = fs::read_to_string(directory.path().join(JOINED)).ok()?;
+        let text = String::from_utf8(joined?).ok()?;
         let (member, index) = text.strip_suffix('\n')?.split_once(' ')?;
         let index = index.parse().ok();
         index.filter(|_| member == identity.member.to_string())
     };
-    Own {
+    Ok(Own {
         history: History {
             cluster: identity.cluster,
             restored_from: identity.restored_from,
@@ -40,7 +36,7 @@ pub(super) fn own(directory: &DataDirectory, identity: &Identity) -> Own {
         } else {
             Some(0)
         },
-    }
+    })
 }
 
 pub(super) fn store_joined(
@@ -48,40 +44,30 @@ pub(super) fn store_joined(
     member: MemberId,
     index: u64,
 ) -> Result<(), DirectoryError> {
-    let text = format!("{member} {index}\n");
-    replace_file(&directory.path().join(JOINED), text.as_bytes())
+    Mark::JOINED.write(directory.path(), format!("{member} {index}\n"))
 }
 
 /// Moves the member's files into a new subdirectory, which is a data directory of its own.
 pub(super) fn set_aside(directory: &DataDirectory) -> Result<(), DirectoryError> {
-    let part = directory.path().join(PART);
-    fs::create_dir(&part).map_err(failed(&part))?;
-    sync_directory(directory.path())?;
+    directory::make_directory(&directory.path().join(PART))?;
+    directory::sync_directory(directory.path())?;
     complete(directory)
 }
 
 /// Completes [`set_aside`], if it has begun.
 pub(super) fn complete(directory: &DataDirectory) -> Result<(), DirectoryError> {
     let (home, part) = (directory.path(), directory.path().join(PART));
-    if !part.try_exists().map_err(failed(&part))? {
+    if !exists(&part)? {
         return Ok(());
     }
-    let files = ["identity", "identity.copy", "log-place", "restored", JOINED].map(str::to_owned);
-    for name in (0..SHARDS_MAX)
-        .map(|shard| format!("shard-{shard}"))
-        .chain(files)
-    {
-        let path = home.join(&name);
-        match fs::rename(&path, part.join(&name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            moved => moved.map_err(failed(&path))?,
-        }
-    }
-    sync_directory(&part)?;
-    sync_directory(home)?;
+    let paths = (0..SHARDS_MAX)
+        .map(|shard| home.join(format!("shard-{shard}")))
+        .chain([identity::FILE, identity::COPY].map(|name| home.join(name)))
+        .chain(Mark::OF_MEMBER.map(|mark| mark.path(home)));
+    directory::set_aside(home, &Vec::from_iter(paths), &part)?;
     let kept = home.join(format!("removed-{}", clock::wall().as_millis()));
-    fs::rename(&part, &kept).map_err(failed(&part))?;
-    sync_directory(home)?;
+    directory::rename_durably(&part, &kept)
+        .map_err(|source| explain(&part, "set the data of a removed member aside", source))?;
     tracing::warn!(
         "{}: the data of a removed member was moved here; remove this directory when you no longer need it",
         kept.display()
@@ -89,16 +75,10 @@ pub(super) fn complete(directory: &DataDirectory) -> Result<(), DirectoryError> 
     Ok(())
 }
 
-fn failed(path: &Path) -> impl Fn(io::Error) -> DirectoryError {
-    |source| DirectoryError::Io {
-        path: path.to_owned(),
-        action: "set the data of a removed member aside",
-        source,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     /// Goal: a start after a crash at any file moves the rest, and loses nothing.
