@@ -73,6 +73,8 @@ pub struct DataDirectory {
     path: PathBuf,
     /// The lock. The kernel releases it when the process ends in any way.
     _lock: File,
+    /// Directory of the logs, if it is another one.
+    wal: Option<Box<DataDirectory>>,
 }
 
 impl DataDirectory {
@@ -106,7 +108,18 @@ impl DataDirectory {
         Ok(DataDirectory {
             path: path.to_owned(),
             _lock: lock,
+            wal: None,
         })
+    }
+
+    /// Opens and locks the directory of `--wal-dir`, if there is one. From then on, all logs are there.
+    pub fn with_wal_dir(mut self, path: Option<&Path>) -> Result<DataDirectory, DirectoryError> {
+        self.wal = path.map(DataDirectory::open).transpose()?.map(Box::new);
+        Ok(self)
+    }
+
+    pub fn wal_dir(&self) -> Option<&Path> {
+        self.wal.as_deref().map(DataDirectory::path)
     }
 
     /// Returns the path of the directory.
@@ -117,11 +130,17 @@ impl DataDirectory {
 
     /// Returns the directory of a shard's log, and creates it durably if it is missing.
     pub fn log_directory(&self, shard: ShardId) -> Result<PathBuf, DirectoryError> {
-        self.make_part(self.log_path(shard))
+        let logs = self.wal.as_deref().unwrap_or(self);
+        logs.make_part(self.log_path(shard))
     }
 
     /// Returns the directory of a shard's log, which need not exist.
     pub fn log_path(&self, shard: ShardId) -> PathBuf {
+        self.wal.as_deref().unwrap_or(self).default_log_path(shard)
+    }
+
+    /// Returns the directory that a shard's log has without `--wal-dir`.
+    pub fn default_log_path(&self, shard: ShardId) -> PathBuf {
         self.path.join(format!("shard-{shard}/wal"))
     }
 
@@ -132,7 +151,7 @@ impl DataDirectory {
 
     /// Returns the directory of a shard's checkpoints, which need not exist.
     pub fn checkpoint_path(&self, shard: ShardId) -> PathBuf {
-        self.log_path(shard).with_file_name("checkpoints")
+        self.default_log_path(shard).with_file_name("checkpoints")
     }
 
     fn make_part(&self, part_path: PathBuf) -> Result<PathBuf, DirectoryError> {

@@ -6,6 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
+use kontiki_engine::base::ShardId;
 use kontiki_engine::checkpoint::{CheckpointId, Source};
 use kontiki_engine::shard::FirstState;
 
@@ -18,17 +19,14 @@ use super::marks::Mark;
 const ASIDE: &str = "before-restore-";
 
 /// Returns whether the directory is marked, and has the log of an older member.
-pub fn has_leftovers(
-    directory: &DataDirectory,
-    log_directory: &Path,
-) -> Result<bool, DirectoryError> {
-    Ok(Mark::RESTORED.is_set(directory.path())? && Mark::BEGUN.is_set(log_directory)?)
+pub fn has_leftovers(directory: &DataDirectory) -> Result<bool, DirectoryError> {
+    let log = directory.log_path(ShardId::ROOT);
+    Ok(Mark::RESTORED.is_set(directory.path())? && Mark::BEGUN.is_set(&log)?)
 }
 
 /// Sets the files of an older member aside, if the directory is marked.
 pub fn set_leftovers_aside(
     directory: &DataDirectory,
-    logs: &DataDirectory,
     identity: &Identity,
 ) -> Result<(), IdentityError> {
     let Some(marked) = Mark::RESTORED.read(directory.path())? else {
@@ -36,7 +34,11 @@ pub fn set_leftovers_aside(
     };
     // `--force-new-cluster` may have replaced the restored member.
     if marked == identity.incarnation.to_string().as_bytes() {
-        for log in identity.prefixes.shards().map(|shard| logs.log_path(shard)) {
+        for log in identity
+            .prefixes
+            .shards()
+            .map(|shard| directory.log_path(shard))
+        {
             identity::check_owner(&log, identity.incarnation)?;
             if identity::has_segment_of(&log, identity.incarnation)? {
                 return Err(IdentityError::RestoredTwice { path: log });
@@ -45,7 +47,7 @@ pub fn set_leftovers_aside(
         let aside = format!("{ASIDE}{}", identity.incarnation);
         let checkpoint = CheckpointId::file_name(FirstState::POSITION.index, Source::Member);
         for shard in identity.prefixes.shards() {
-            let log = logs.log_path(shard);
+            let log = directory.log_path(shard);
             let kept = [Mark::OWNER.path(&log), log.join(known::FILE)];
             keep_only(&log, &kept, &aside)?;
             let checkpoints = directory.checkpoint_directory(shard)?;

@@ -29,13 +29,12 @@ use crate::transport::join::ListedMember;
 pub(super) fn load_or_create_identity(
     config: &Config,
     directory: &DataDirectory,
-    logs: &DataDirectory,
     peer_tls: Option<&Tls>,
 ) -> Result<(Identity, Vec<Member>), ServerError> {
-    let log_directory = &logs.log_path(ShardId::ROOT);
+    let log_directory = &directory.log_path(ShardId::ROOT);
     if let Some(identity) = identity::load(directory)? {
         identity::check_owner(log_directory, identity.incarnation)?;
-        restored::set_leftovers_aside(directory, logs, &identity)?;
+        restored::set_leftovers_aside(directory, &identity)?;
         check_cluster_to_join(config, directory, &identity, peer_tls)?;
         check_prefixes(config, &identity.prefixes)?;
         warn_of_other_flags(config, &identity);
@@ -66,7 +65,7 @@ pub(super) fn load_or_create_identity(
         ),
         ClusterState::Existing => join(find_place(config, &founding, peer_tls)?)?,
     };
-    Ok((create_identity(place, config, directory, logs)?, contacts))
+    Ok((create_identity(place, config, directory)?, contacts))
 }
 
 /// Returns whether a member has begun a log in this directory.
@@ -89,10 +88,9 @@ pub(super) fn create_identity(
     place: Origin,
     config: &Config,
     directory: &DataDirectory,
-    logs: &DataDirectory,
 ) -> Result<Identity, ServerError> {
     check_prefixes(config, &place.prefixes)?;
-    let identity = create(place, &config.name, directory, logs, &[])?;
+    let identity = create(place, &config.name, directory, &[])?;
     tracing::info!(
         cluster_id = %identity.cluster,
         member_id = %identity.member,
@@ -120,20 +118,18 @@ pub(super) fn restored(
     (restored_from, checkpoints): (u64, &[Stored]),
     name: &str,
     directory: &DataDirectory,
-    logs: &DataDirectory,
 ) -> Result<Identity, ServerError> {
     let place = Origin {
         restored_from,
         ..found(founding, prefixes)
     };
-    create(place, name, directory, logs, checkpoints)
+    create(place, name, directory, checkpoints)
 }
 
 fn create(
     place: Origin,
     name: &str,
     directory: &DataDirectory,
-    logs: &DataDirectory,
     checkpoints: &[Stored],
 ) -> Result<Identity, ServerError> {
     let has_checkpoint = !checkpoints.is_empty();
@@ -156,7 +152,7 @@ fn create(
         ..new_known_members(&identity)
     };
     for shard in identity.prefixes.shards() {
-        let log_directory = logs.log_directory(shard)?;
+        let log_directory = directory.log_directory(shard)?;
         identity::store_owner(&log_directory, identity.incarnation)?;
         known::store(&log_directory, &known)?;
     }

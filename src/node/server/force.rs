@@ -94,13 +94,11 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
         }
     });
     NewMember {
-        data_dir: &path.join(NEW),
-        wal_dir: None,
         name: &config.name,
         prefixes,
         founding: Founding::alone(cluster, id, config),
     }
-    .make(states.collect())?;
+    .make(&DataDirectory::open(&path.join(NEW))?, states.collect())?;
     rename(&path, &config.data_dir.join(DECIDED))
 }
 

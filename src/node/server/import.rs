@@ -99,19 +99,15 @@ pub(super) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
         .map_err(invalid)?;
     let revision = state.keyspace.committed_revision();
 
-    let apart = config.wal_dir.as_deref().map(DataDirectory::open);
-    let apart = apart.transpose()?;
-    let logs = apart.as_ref().unwrap_or(&directory);
-    remove_unfinished(&directory, logs, found)?;
+    let directory = directory.with_wal_dir(config.wal_dir.as_deref())?;
+    remove_unfinished(&directory, found)?;
     imported::begin(home)?;
     NewMember {
-        data_dir: home,
-        wal_dir: config.wal_dir.as_deref(),
         name: &config.name,
         founding: Founding::alone(log.cluster, log.member, config),
         prefixes: Prefixes::default(),
     }
-    .make_in(&directory, logs, vec![state])?;
+    .make(&directory, vec![state])?;
     Mark::RESTORED.remove(home)?;
     imported::finish(home)?;
     if config.has_v2 {
@@ -201,12 +197,8 @@ fn read_files(
 }
 
 /// Removes the checkpoint of an interrupted import. The next one replaces its other files.
-fn remove_unfinished(
-    directory: &DataDirectory,
-    logs: &DataDirectory,
-    found: EtcdData,
-) -> Result<(), ImportError> {
-    let log = logs.log_path(ShardId::ROOT);
+fn remove_unfinished(directory: &DataDirectory, found: EtcdData) -> Result<(), ImportError> {
+    let log = directory.log_path(ShardId::ROOT);
     if Mark::BEGUN.is_set(&log)? || found != EtcdData::Unfinished && exists(&log)? {
         return Err(ImportError::OtherLog(log));
     }

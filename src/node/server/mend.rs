@@ -20,20 +20,19 @@ const INSIDE: &[u8] = b"inside\n";
 /// Returns the directory of the log, in which recovery will notice a loss.
 pub(super) fn log_directory(
     directory: &DataDirectory,
-    apart: Option<&DataDirectory>,
     shard: ShardId,
 ) -> Result<PathBuf, ServerError> {
-    let inside = directory.log_path(shard);
-    if let Some(apart) = apart
+    let inside = directory.default_log_path(shard);
+    if let Some(apart) = directory.wal_dir()
         && Mark::REPLACEMENT.is_set(&inside)?
     {
         return Err(ServerError::TwoLogs {
             inside,
-            apart: apart.path().to_owned(),
+            apart: apart.to_owned(),
         });
     }
-    let is_lost = apart.is_none() && !exists(&inside)? && was_inside(directory)?;
-    let log = apart.unwrap_or(directory).log_directory(shard)?;
+    let is_lost = directory.wal_dir().is_none() && !exists(&inside)? && was_inside(directory)?;
+    let log = directory.log_directory(shard)?;
     identity::restore_from_copy(directory, &log)?;
     if is_lost
         && let Some(identity) = identity::load(directory)?
@@ -52,18 +51,14 @@ pub(super) fn log_directory(
 }
 
 /// Stores what later repairs need. A full disk must not stop a start, so errors only warn where that is safe.
-pub(super) fn prepare(
-    directory: &DataDirectory,
-    identity: &Identity,
-    logs: &DataDirectory,
-) -> Result<(), ServerError> {
+pub(super) fn prepare(directory: &DataDirectory, identity: &Identity) -> Result<(), ServerError> {
     let own = directory.path().canonicalize().ok();
     let is_inside = identity.prefixes.shards().all(|shard| {
-        let log = logs.log_path(shard);
+        let log = directory.log_path(shard);
         own.as_ref()
             .zip(log.canonicalize().ok())
             .is_some_and(|(own, real)| real.starts_with(own))
-            && log == directory.log_path(shard)
+            && log == directory.default_log_path(shard)
             && device(&log) == device(directory.path())
     });
     let mut stored = identity::keep_copy(directory, identity);

@@ -202,22 +202,16 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     force::complete(&directory, has_force).map_err(Box::new)?;
     let peer_tls = start_peer_tls(&config)?;
     let exit_on_signal = stateful_set::prepare(&config, &directory, peer_tls.as_ref())?;
-    let apart = config
-        .wal_dir
-        .as_deref()
-        .map(DataDirectory::open)
-        .transpose()?;
-    let log_directory = mend::log_directory(&directory, apart.as_ref(), ShardId::ROOT)?;
-    let logs = apart.as_ref().unwrap_or(&directory);
+    let directory = directory.with_wal_dir(config.wal_dir.as_deref())?;
+    let log_directory = mend::log_directory(&directory, ShardId::ROOT)?;
     let (identity, contacts) =
-        birth::load_or_create_identity(&config, &directory, logs, peer_tls.as_deref())?;
+        birth::load_or_create_identity(&config, &directory, peer_tls.as_deref())?;
     if Mark::REMOVED.is_set(&log_directory)? {
         removed::end(&log_directory);
     }
     settings::warn_of_quotas(&config, &identity.prefixes);
-    let (mut shards, requests) =
-        shards::open(&config, &directory, apart.as_ref(), &identity, &contacts)?;
-    mend::prepare(&directory, &identity, logs)?;
+    let (mut shards, requests) = shards::open(&config, &directory, &identity, &contacts)?;
+    mend::prepare(&directory, &identity)?;
     let client_tls = config.client_tls.clone().map(Tls::start).transpose()?;
     let mut sockets = Sockets::open(&config, client_tls)?;
     let addresses = sockets.addresses.join(", ");
@@ -345,7 +339,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
             "core ended"
         );
     }
-    drop((apart, directory));
+    drop(directory);
     systemd.finish();
     tracing::info!("stopped");
     Ok(())

@@ -94,7 +94,7 @@ pub(super) struct Member {
     pub(super) identity: Identity,
     pub(super) known: KnownMembers,
     pub(super) held: Held,
-    _locked: Rc<(DataDirectory, Option<DataDirectory>)>,
+    _locked: Rc<DataDirectory>,
 }
 
 impl Member {
@@ -123,20 +123,14 @@ impl Member {
             return Err(nobody());
         }
         let directory = DataDirectory::open(&config.data_dir)?;
-        let apart = config
-            .wal_dir
-            .as_deref()
-            .map(DataDirectory::open)
-            .transpose()?;
-        let locked = Rc::new((directory, apart));
-        let (directory, logs) = (&locked.0, locked.1.as_ref().unwrap_or(&locked.0));
-        if restored::has_leftovers(directory, &logs.log_path(ShardId::ROOT))? {
+        let directory = &Rc::new(directory.with_wal_dir(config.wal_dir.as_deref())?);
+        if restored::has_leftovers(directory)? {
             return Err(OfflineError::Leftovers);
         }
-        identity::restore_from_copy(directory, &logs.log_path(ShardId::ROOT))?;
+        identity::restore_from_copy(directory, &directory.log_path(ShardId::ROOT))?;
         let identity = identity::load(directory)?.ok_or_else(nobody)?;
         let open = |shard| {
-            let log = logs.log_path(shard);
+            let log = directory.log_path(shard);
             let has_log = match identity::check_owner(&log, identity.incarnation) {
                 Err(IdentityError::LogMissing { .. }) => false,
                 checked => checked.map(|()| true)?,
@@ -153,7 +147,7 @@ impl Member {
                 shard,
                 identity: identity.clone(),
                 known,
-                _locked: Rc::clone(&locked),
+                _locked: Rc::clone(directory),
             })
         };
         identity.prefixes.shards().map(open).collect()

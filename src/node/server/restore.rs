@@ -112,14 +112,14 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
         })
     })?;
     let revision = states[0].keyspace.committed_revision();
+    let directory =
+        DataDirectory::open(&command.data_dir)?.with_wal_dir(command.wal_dir.as_deref())?;
     let identity = NewMember {
-        data_dir: &command.data_dir,
-        wal_dir: command.wal_dir.as_deref(),
         name: &command.name,
         founding: command.founding.clone(),
         prefixes,
     }
-    .make(states)?;
+    .make(&directory, states)?;
     Ok(format!(
         "restored revision {revision} into {}, for member {} of cluster {}\n",
         command.data_dir.display(),
@@ -187,28 +187,16 @@ fn read_snapshot<T>(
 
 /// First member of a new cluster that begins with a state.
 pub(super) struct NewMember<'a> {
-    /// Directory of the data. There is nothing in it.
-    pub(super) data_dir: &'a Path,
-    /// Directory of the log, if it is another one.
-    pub(super) wal_dir: Option<&'a Path>,
     pub(super) name: &'a str,
     pub(super) founding: Founding,
     pub(super) prefixes: Prefixes,
 }
 
 impl NewMember<'_> {
-    /// Makes the directories.
-    pub(super) fn make(self, states: Vec<FirstState>) -> Result<Identity, RestoreError> {
-        let directory = DataDirectory::open(self.data_dir)?;
-        let apart = self.wal_dir.map(DataDirectory::open).transpose()?;
-        self.make_in(&directory, apart.as_ref().unwrap_or(&directory), states)
-    }
-
-    /// Fills the directories, which the caller has opened.
-    pub(super) fn make_in(
+    /// Fills a directory that has no member.
+    pub(super) fn make(
         self,
         directory: &DataDirectory,
-        logs: &DataDirectory,
         mut states: Vec<FirstState>,
     ) -> Result<Identity, RestoreError> {
         // The states are of different moments. Without its lease, a key would be deleted before its client could renew that.
@@ -226,7 +214,6 @@ impl NewMember<'_> {
             (restored_from, &stored),
             self.name,
             directory,
-            logs,
         )?)
     }
 

@@ -26,6 +26,7 @@ use super::offline::{Member, OfflineError};
 use super::restore::{FIRST, FirstState, NewMember, RestoreError, refuse_content};
 use crate::config::{Config, Founding};
 use crate::datadir::checkpoint::checkpoints_in;
+use crate::datadir::directory::{DataDirectory, DirectoryError, failed};
 use crate::datadir::identity;
 use crate::datadir::survey::{read_log, segment_files};
 
@@ -36,8 +37,8 @@ pub enum SalvageError {
     Offline(#[from] OfflineError),
     #[error(transparent)]
     Write(#[from] RestoreError),
-    #[error("{}: cannot open the file: {source}", path.display())]
-    Open { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
     #[error("{}: {source}", path.display())]
     Checkpoint {
         path: PathBuf,
@@ -82,13 +83,11 @@ pub fn salvage(config: &Config, target: &Path) -> Result<String, SalvageError> {
     let old = &shards[0].identity;
     let cluster = identity::random_cluster_id().map_err(SalvageError::Random)?;
     NewMember {
-        data_dir: target,
-        wal_dir: None,
         name: &config.name,
         founding: Founding::alone(cluster, old.member, config),
         prefixes: old.prefixes.clone(),
     }
-    .make(states)?;
+    .make(&DataDirectory::open(target)?, states)?;
     let _ = writeln!(
         lines,
         "salvaged into {}: revision {revision}, without history; authentication is {auth}. Start the member with that \
@@ -136,7 +135,7 @@ impl Salvaged {
 impl Member {
     /// Uses the newest checkpoint. If that is damaged, prefers an older one or none, provided that the log leads from there to it.
     fn salvage_best(&self) -> Result<Salvaged, SalvageError> {
-        let found = checkpoints_in(&self.checkpoints).map_err(OfflineError::from)?;
+        let found = checkpoints_in(&self.checkpoints)?;
         let newest = self.begin_with(found.first())?;
         let Some((index, ..)) = found.first().filter(|_| !newest.has_whole_checkpoint()) else {
             return self.apply_log(newest);
@@ -224,7 +223,7 @@ impl Member {
 
     fn salvage_log(&self, state: &mut Salvage) -> Result<(), SalvageError> {
         let mut bytes = Vec::new();
-        for file in segment_files(&self.log).map_err(OfflineError::from)? {
+        for file in segment_files(&self.log)? {
             let path = self.log.join(file.sequence.file_name());
             bytes.resize(
                 file.size_bytes.min(self.geometry.segment_size_bytes()) as usize,
@@ -273,10 +272,7 @@ impl Member {
 /// Returns a file and its size.
 fn open(path: &Path) -> Result<(File, u64), SalvageError> {
     let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
-    let (size_bytes, file) = opened.map_err(|source| SalvageError::Open {
-        path: path.to_owned(),
-        source,
-    })?;
+    let (size_bytes, file) = opened.map_err(|source| failed(path, "open the file", source))?;
     Ok((file, size_bytes))
 }
 

@@ -73,7 +73,6 @@ impl Default for Line {
 pub(super) fn open(
     config: &Config,
     directory: &DataDirectory,
-    apart: Option<&DataDirectory>,
     identity: &Identity,
     contacts: &[Member],
 ) -> Result<(Vec<OpenShard>, Vec<Requests>), ServerError> {
@@ -84,7 +83,7 @@ pub(super) fn open(
         .unzip();
     let open = |(shard, arrivals)| {
         let paths = ShardPaths {
-            log: mend::log_directory(directory, apart, shard)?,
+            log: mend::log_directory(directory, shard)?,
             checkpoints: directory.checkpoint_directory(shard)?,
         };
         identity::check_owner(&paths.log, identity.incarnation)?;

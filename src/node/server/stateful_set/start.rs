@@ -192,6 +192,6 @@ impl Pod<'_> {
                 config::discovered("replicas-file", String::new(), &config.name, own, &token)?;
             birth::found(founding, config.placement.prefixes.clone())
         };
-        birth::create_identity(origin, config, directory, directory).map(drop)
+        birth::create_identity(origin, config, directory).map(drop)
     }
 }
