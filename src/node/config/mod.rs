@@ -31,6 +31,7 @@ pub use cores::CPU_NUMBER_MAX;
 pub use document::read_yaml;
 pub use error::{ConfigError, ConfigErrors, EXIT_SETTINGS, EXIT_USAGE};
 pub use founding::discovered;
+pub(crate) use founding::texts;
 pub use given::{FileLine, Given, Place, Sources};
 pub use kontiki_engine::base::etcd_ids::{cluster_id, member_id};
 pub use kontiki_engine::base::url::{ListenUrl, Url, UrlFault};

@@ -24,14 +24,11 @@ const RECORDS: &str = "cuts";
 /// Size of one write of zeros.
 const ZEROS_BYTES: usize = 256 * PAGE_SIZE_BYTES as usize;
 
-/// A cut has failed.
-pub type CutError = DirectoryError;
-
 /// Cuts the log in `directory`, durably. Returns the number of bytes removed.
 ///
 /// # Errors
-/// [`CutError`]: the cut is incomplete and must be repeated.
-pub fn cut_log(directory: &Path, geometry: Geometry, cut: Cut) -> Result<u64, CutError> {
+/// [`DirectoryError`]: the cut is incomplete and must be repeated.
+pub fn cut_log(directory: &Path, geometry: Geometry, cut: Cut) -> Result<u64, DirectoryError> {
     let (zeros, first_gone) = match cut {
         Cut::At { segment, offset } => (Some((segment, offset)), segment.next()),
         Cut::From(segment) => (None, segment),
@@ -73,8 +70,8 @@ fn write_zeros(path: &Path, from: u64, end: u64) -> io::Result<()> {
 /// Sets damaged checkpoints aside, durably.
 ///
 /// # Errors
-/// [`CutError`].
-pub fn set_checkpoints_aside(directory: &Path, paths: &[PathBuf]) -> Result<(), CutError> {
+/// [`DirectoryError`].
+pub fn set_checkpoints_aside(directory: &Path, paths: &[PathBuf]) -> Result<(), DirectoryError> {
     set_aside(directory, None, paths)
 }
 
@@ -87,8 +84,8 @@ pub fn was_ever_cut(log_directory: &Path) -> bool {
 /// Adds a line to the file `cuts`, durably. Removes the oldest lines above [`CUT_RECORDS_MAX`].
 ///
 /// # Errors
-/// [`CutError`].
-pub fn record_cut(log_directory: &Path, what: &str) -> Result<(), CutError> {
+/// [`DirectoryError`].
+pub fn record_cut(log_directory: &Path, what: &str) -> Result<(), DirectoryError> {
     let path = log_directory.join(RECORDS);
     // Nothing depends on this file, so damage in it must not stop a repair.
     let before = String::from_utf8(read_file(&path)?.unwrap_or_default()).unwrap_or_default();

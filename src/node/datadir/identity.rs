@@ -65,6 +65,11 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// Returns whether this member is the only first member.
+    pub(crate) fn began_alone(&self) -> bool {
+        self.first_members.len() == 1 && !self.has_joined()
+    }
+
     /// Whether the member joined a running cluster. Such a member never begins a log by itself.
     #[must_use]
     pub fn has_joined(&self) -> bool {
@@ -180,9 +185,9 @@ fn read(path: PathBuf) -> Result<Option<Identity>, IdentityError> {
 /// Writes the identity of a new member, durably and as a whole.
 ///
 /// # Errors
-/// [`IdentityError::Directory`].
-pub fn store(directory: &DataDirectory, identity: &Identity) -> Result<(), IdentityError> {
-    Ok(replace_file(&file_path(directory), &render(identity))?)
+/// [`DirectoryError`].
+pub fn store(directory: &DataDirectory, identity: &Identity) -> Result<(), DirectoryError> {
+    replace_file(&file_path(directory), &render(identity))
 }
 
 /// Returns whether a data directory has an identity file or its copy, or cannot be read.
@@ -242,9 +247,9 @@ pub fn keep_copy(directory: &DataDirectory, identity: &Identity) -> Result<(), D
 /// member with an identity and no mark has lost its log.
 ///
 /// # Errors
-/// [`IdentityError::Directory`].
-pub fn store_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(), IdentityError> {
-    Ok(Mark::OWNER.write(log_directory, format!("{incarnation}\n"))?)
+/// [`DirectoryError`].
+pub fn store_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(), DirectoryError> {
+    Mark::OWNER.write(log_directory, format!("{incarnation}\n"))
 }
 
 /// Checks that `log_directory` belongs to the member with this incarnation. If its file `owner` is damaged or gone, the
@@ -265,7 +270,7 @@ pub fn check_owner(log_directory: &Path, incarnation: Incarnation) -> Result<(),
         "{}: the file was damaged or missing; recreating it, because the log in this directory belongs to this member",
         Mark::OWNER.path(log_directory).display()
     );
-    store_owner(log_directory, incarnation)
+    Ok(store_owner(log_directory, incarnation)?)
 }
 
 fn is_owner(log_directory: &Path, incarnation: Incarnation) -> Result<bool, DirectoryError> {

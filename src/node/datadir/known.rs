@@ -86,12 +86,30 @@ pub fn load(log_directory: &Path) -> Result<Option<KnownMembers>, KnownError> {
     bytes.map(|bytes| parse(&path, &bytes)).transpose()
 }
 
+/// Reads the file for a start. Reports a missing or damaged one, and returns [`KnownMembers::forgotten`] for it.
+pub(crate) fn load_or_forget(log_directory: &Path) -> Result<KnownMembers, KnownError> {
+    match load(log_directory) {
+        Ok(Some(known)) => Ok(known),
+        // The first builds did not write the file for a lone member.
+        Ok(None) => {
+            let directory = log_directory.display();
+            tracing::warn!("{directory}: the file with the list of members is missing");
+            Ok(KnownMembers::forgotten())
+        }
+        Err(error @ KnownError::Damaged { .. }) => {
+            tracing::error!("{error}");
+            Ok(KnownMembers::forgotten())
+        }
+        Err(error) => Err(error),
+    }
+}
+
 /// Replaces the file in `log_directory` as a whole, durably.
 ///
 /// # Errors
-/// [`KnownError::Directory`]. The directory then has the old file or the new one.
-pub fn store(log_directory: &Path, known: &KnownMembers) -> Result<(), KnownError> {
-    Ok(replace_file(&log_directory.join(FILE), &render(known))?)
+/// [`DirectoryError`]. The directory then has the old file or the new one.
+pub fn store(log_directory: &Path, known: &KnownMembers) -> Result<(), DirectoryError> {
+    replace_file(&log_directory.join(FILE), &render(known))
 }
 
 fn render(known: &KnownMembers) -> Vec<u8> {

@@ -29,12 +29,12 @@ pub enum SurveyError {
 /// Lists a log's directory.
 ///
 /// # Errors
-/// [`SurveyError`].
+/// [`DirectoryError`].
 pub fn log_files(
     directory: &Path,
     geometry: Geometry,
     identity: LogIdentity,
-) -> Result<LogFiles, SurveyError> {
+) -> Result<LogFiles, DirectoryError> {
     Ok(LogFiles {
         geometry,
         identity,

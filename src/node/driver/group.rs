@@ -20,7 +20,7 @@ use kontiki_engine::shard::event::{
 use super::announce::{self, Announcer};
 use super::log_reads::LogReads;
 use crate::datadir::diverged;
-use crate::datadir::known::{self, KnownError};
+use crate::datadir::known;
 use crate::io::background::spawn_background;
 use crate::io::clock::Clock;
 use crate::io::executor::{Sleep, poll_timer, sleep};
@@ -275,7 +275,7 @@ fn store_known_members(directory: &Path, known: &KnownMembers) {
     loop {
         match known::store(directory, known) {
             Ok(()) => return,
-            Err(KnownError::Directory(error)) if error.is_out_of_space() => {
+            Err(error) if error.is_out_of_space() => {
                 std::thread::park_timeout(SPACE_RETRY);
             }
             Err(error) => fatal(error),

@@ -27,9 +27,9 @@ use crate::datadir::checkpoint::{Loaded, Unusable, load_newest};
 use crate::datadir::cut::{cut_log, record_cut, set_checkpoints_aside, was_ever_cut};
 use crate::datadir::directory::{DirectoryError, failed};
 use crate::datadir::held::HeldFile;
-use crate::datadir::known::{self, KnownError};
+use crate::datadir::known;
 use crate::datadir::read::{read_from_disk, sync_files};
-use crate::datadir::survey::{SurveyError, log_files, read_segments};
+use crate::datadir::survey::{log_files, read_segments};
 use crate::io::background::{run_background, spawn_background};
 use crate::io::clock::Clock;
 use crate::io::executor::yield_to_io;
@@ -110,12 +110,6 @@ pub enum RecoveryError {
         /// The unknown content.
         damage: Box<Damage>,
     },
-    /// The log's directory could not be listed.
-    #[error(transparent)]
-    Survey(#[from] SurveyError),
-    /// The file about known members could not be stored before a cut.
-    #[error(transparent)]
-    Known(#[from] KnownError),
     /// A checkpoint is damaged, and the log begins too late to replace it.
     #[error(
         "{checkpoint}. The log cannot replace it: {reason}. This member is the only voter, so no other member can \
@@ -206,11 +200,13 @@ pub async fn recover(
     let directory = places.log.as_path();
     let record = HeldFile::beside(&places.checkpoints, identity.incarnation);
     let file = record.clone();
-    let held = on_thread(move || Ok(file.load()?)).await?;
+    let held = on_thread(move || file.load()).await?;
     let mut restart = Restart::new(identity.member, group.known, held, group.began_in_group);
     'pass: loop {
         let files = log_files(directory, geometry, identity)?;
-        let loaded = load_checkpoint(&places.checkpoints, identity, restart.held).await?;
+        let (checkpoints, held) = (places.checkpoints.clone(), restart.held);
+        let load = move || load_newest(&checkpoints, identity.cluster, identity.shard, &held);
+        let loaded = on_thread(load).await?;
         let segments = files.segments.clone();
         let mut step = restart.begin(files, loaded.checkpoints());
         let Loaded {
@@ -237,7 +233,7 @@ pub async fn recover(
                 }
                 Step::Survey(recovery) => {
                     let directory = directory.to_owned();
-                    on_thread(move || Ok(read_segments(&directory, *recovery, &mut drop)?)).await?
+                    on_thread(move || read_segments(&directory, *recovery, &mut drop)).await?
                 }
                 Step::Cut(loss) => {
                     cut(
@@ -269,7 +265,7 @@ pub async fn recover(
         held.resume(&replayed, of_checkpoint);
         // A full disk must not stop a start.
         if held != restart.held
-            && let Err(error) = on_thread(move || Ok(record.store(&held)?)).await
+            && let Err(error) = on_thread(move || record.store(&held)).await
         {
             tracing::warn!("{error}");
         }
@@ -369,7 +365,7 @@ async fn settle_forgotten(
 ) -> Result<(), RecoveryError> {
     if restart.trust_only_voter(&replayer.membership(), was_ever_cut(directory)) {
         let (directory, known) = (directory.to_owned(), restart.known.clone());
-        on_thread(move || Ok(known::store(&directory, &known)?)).await?;
+        on_thread(move || known::store(&directory, &known)).await?;
     } else if restart.known == KnownMembers::forgotten() {
         tracing::warn!(
             "{}: this member cannot vote until it has heard from every other voter. If one of them is permanently lost \
@@ -410,34 +406,15 @@ async fn give_up_received(places: &ShardPaths, files: Vec<Unusable>) -> Result<(
         return Ok(());
     }
     let directory = places.checkpoints.clone();
-    on_thread(move || Ok(set_checkpoints_aside(&directory, &paths)?)).await
-}
-
-/// Loads the newest checkpoint on a background thread, so that the core does not wait.
-async fn load_checkpoint(
-    directory: &Path,
-    identity: LogIdentity,
-    held: Held,
-) -> Result<Loaded, RecoveryError> {
-    let directory = directory.to_path_buf();
-    on_thread(move || {
-        Ok(load_newest(
-            &directory,
-            identity.cluster,
-            identity.shard,
-            &held,
-        )?)
-    })
-    .await
+    on_thread(move || set_checkpoints_aside(&directory, &paths)).await
 }
 
 /// Runs blocking work on a background thread.
 async fn on_thread<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, RecoveryError> + Send + 'static,
+    work: impl FnOnce() -> Result<T, DirectoryError> + Send + 'static,
 ) -> Result<T, RecoveryError> {
-    run_background("recovery", work)
-        .await
-        .map_err(RecoveryError::Thread)?
+    let result = run_background("recovery", work).await;
+    Ok(result.map_err(RecoveryError::Thread)??)
 }
 
 /// Reads and checks the segment at `path` on a background thread, and applies its entries meanwhile.
@@ -526,7 +503,7 @@ async fn repair(
                 })
                 .map_err(|source| failed(&path, "repair the file", source))?;
         }
-        Ok(sync_files(&kept)?)
+        sync_files(&kept)
     })
     .await
 }

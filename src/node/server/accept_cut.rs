@@ -12,9 +12,10 @@ use kontiki_engine::raft::Position;
 
 use super::offline::{Loss, Member, OfflineError};
 use crate::config::Config;
-use crate::datadir::cut::{CutError, cut_log, record_cut, set_checkpoints_aside};
+use crate::datadir::cut::{cut_log, record_cut, set_checkpoints_aside};
+use crate::datadir::directory::DirectoryError;
 use crate::datadir::held::HeldFile;
-use crate::datadir::known::{self, KnownError};
+use crate::datadir::known;
 
 /// Error of the command.
 #[derive(Debug, thiserror::Error)]
@@ -22,9 +23,7 @@ pub enum AcceptCutError {
     #[error(transparent)]
     Offline(#[from] OfflineError),
     #[error(transparent)]
-    Cut(#[from] CutError),
-    #[error(transparent)]
-    Store(#[from] KnownError),
+    Directory(#[from] DirectoryError),
     #[error(
         "{0}: the log is still damaged after repeated cuts; use --salvage or restore a snapshot"
     )]

@@ -5,19 +5,18 @@
 
 use std::path::Path;
 
-use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
+use kontiki_engine::base::ShardId;
 use kontiki_engine::shard::Prefixes;
-use kontiki_engine::shard::event::{KnownMembers, Member};
-use kontiki_engine::shard::held::Held;
+use kontiki_engine::shard::event::Member;
 
 use super::discovery::discover;
 use super::join::{Place, cluster_of_others, find_place};
+use super::origin::Origin;
 use super::{JoinFailure, POINT_DIRECTORY, ServerError};
-use crate::config::{self, ClusterState, Config, Founding, Url};
+pub(super) use crate::config::texts;
+use crate::config::{ClusterState, Config};
 use crate::datadir::directory::{DataDirectory, exists, files_in};
-use crate::datadir::held::HeldFile;
 use crate::datadir::identity::{self, FirstMember, Identity};
-use crate::datadir::known::{self, KnownError};
 use crate::datadir::marks::Mark;
 use crate::datadir::restored;
 use crate::datadir::survey::segment_files;
@@ -60,7 +59,7 @@ pub(super) fn load_or_create_identity(
     };
     let (place, contacts) = match config.initial.state {
         ClusterState::New => (
-            found(founding, config.placement.prefixes.clone()),
+            Origin::bootstrap(founding, config.placement.prefixes.clone()),
             Vec::new(),
         ),
         ClusterState::Existing => join(find_place(config, &founding, peer_tls)?)?,
@@ -90,7 +89,7 @@ pub(super) fn create_identity(
     directory: &DataDirectory,
 ) -> Result<Identity, ServerError> {
     check_prefixes(config, &place.prefixes)?;
-    let identity = create(place, &config.name, directory, &[])?;
+    let identity = place.create(&config.name, directory, &[])?;
     tracing::info!(
         cluster_id = %identity.cluster,
         member_id = %identity.member,
@@ -103,96 +102,6 @@ pub(super) fn create_identity(
         }
     );
     Ok(identity)
-}
-
-/// First checkpoint of a shard, as it was read back.
-pub(super) struct Stored {
-    pub(super) held: Held,
-    pub(super) has_large_values: bool,
-}
-
-/// Creates the identity of a first member whose directory has a checkpoint and no log.
-pub(super) fn restored(
-    founding: Founding,
-    prefixes: Prefixes,
-    (restored_from, checkpoints): (u64, &[Stored]),
-    name: &str,
-    directory: &DataDirectory,
-) -> Result<Identity, ServerError> {
-    let place = Origin {
-        restored_from,
-        ..found(founding, prefixes)
-    };
-    create(place, name, directory, checkpoints)
-}
-
-fn create(
-    place: Origin,
-    name: &str,
-    directory: &DataDirectory,
-    checkpoints: &[Stored],
-) -> Result<Identity, ServerError> {
-    let has_checkpoint = !checkpoints.is_empty();
-    let incarnation = identity::random_u128().map_err(super::system("read random bytes"))?;
-    let identity = Identity {
-        cluster: place.cluster,
-        member: place.member,
-        incarnation: Incarnation(incarnation),
-        name: name.to_owned(),
-        created_by: config::KONTIKI_VERSION.to_owned(),
-        first_members: place.first_members,
-        prefixes: place.prefixes,
-        restored_from: place.restored_from,
-        has_large_values: checkpoints.iter().any(|stored| stored.has_large_values),
-    };
-
-    let known = KnownMembers {
-        // The log begins anew behind the checkpoint, as after a cut.
-        just_cut: has_checkpoint,
-        ..new_known_members(&identity)
-    };
-    for shard in identity.prefixes.shards() {
-        let log_directory = directory.log_directory(shard)?;
-        identity::store_owner(&log_directory, identity.incarnation)?;
-        known::store(&log_directory, &known)?;
-    }
-    for (shard, stored) in identity.prefixes.shards().zip(checkpoints) {
-        HeldFile::beside(&directory.checkpoint_path(shard), identity.incarnation)
-            .store(&stored.held)?;
-    }
-    if has_checkpoint {
-        Mark::RESTORED.write(directory.path(), identity.incarnation.to_string())?;
-    }
-    // Last: a directory with an identity has everything else.
-    identity::store(directory, &identity)?;
-    if has_checkpoint {
-        // If the directory is copied over an old one, that one's copy must not stay.
-        identity::keep_copy(directory, &identity)?;
-    }
-    Ok(identity)
-}
-
-/// Part of a new member's identity that the cluster decides.
-pub(super) struct Origin {
-    cluster: ClusterId,
-    member: MemberId,
-    first_members: Vec<FirstMember>,
-    prefixes: Prefixes,
-    restored_from: u64,
-}
-
-pub(super) fn found(founding: Founding, prefixes: Prefixes) -> Origin {
-    let first_members = founding.members.into_iter().map(|member| FirstMember {
-        id: member.id,
-        peer_urls: texts(&member.peer_urls),
-    });
-    Origin {
-        cluster: prefixes.cluster_id(founding.cluster_id),
-        prefixes,
-        restored_from: 0,
-        member: founding.member_id,
-        first_members: first_members.collect(),
-    }
 }
 
 pub(super) fn join(place: Place) -> Result<(Origin, Vec<Member>), JoinFailure> {
@@ -220,37 +129,6 @@ pub(super) fn contact(member: &FirstMember) -> Member {
         peer_urls: member.peer_urls.clone(),
         ..Member::default()
     }
-}
-
-/// Loads what is stored beside the log about the other members' directories.
-pub(super) fn load_known(log_directory: &Path) -> Result<KnownMembers, KnownError> {
-    match known::load(log_directory) {
-        Ok(Some(known)) => Ok(known),
-        // The first builds did not write the file for a lone member.
-        Ok(None) => {
-            let directory = log_directory.display();
-            tracing::warn!("{directory}: the file with the list of members is missing");
-            Ok(KnownMembers::forgotten())
-        }
-        Err(error @ KnownError::Damaged { .. }) => {
-            tracing::error!("{error}");
-            Ok(KnownMembers::forgotten())
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// Returns the file about other members for a new directory. A single first member needs no confirmation from others.
-fn new_known_members(identity: &Identity) -> KnownMembers {
-    KnownMembers {
-        confirmed: is_alone(identity),
-        ..KnownMembers::default()
-    }
-}
-
-/// Returns whether this member is the only first member.
-pub(super) fn is_alone(identity: &Identity) -> bool {
-    identity.first_members.len() == 1 && !identity.has_joined()
 }
 
 /// Adds the first member to an identity of format 1, which belongs to a single member.
@@ -321,8 +199,4 @@ fn warn_of_other_flags(config: &Config, identity: &Identity) {
              --initial-cluster-token and --initial-advertise-peer-urls describe; these flags are ignored"
         );
     }
-}
-
-pub(super) fn texts(urls: &[Url]) -> Vec<String> {
-    urls.iter().map(|url| url.as_str().to_owned()).collect()
 }

@@ -10,8 +10,7 @@ use kontiki_engine::base::limits::{JOIN_PAUSE, JOIN_TIME_MAX};
 use kontiki_engine::base::{ClusterId, MemberId};
 use kontiki_engine::shard::PrefixError;
 
-use super::birth::texts;
-use crate::config::{Config, Founding};
+use crate::config::{Config, Founding, texts};
 use crate::io::clock::Clock;
 use crate::io::executor::{self, ExecutorError, sleep};
 use crate::tls::Tls;

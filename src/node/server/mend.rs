@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use kontiki_engine::base::ShardId;
 
 use super::ServerError;
-use super::birth::is_alone;
 use crate::datadir::directory::{DataDirectory, DirectoryError, exists};
 use crate::datadir::identity::{self, Identity};
 use crate::datadir::marks::Mark;
@@ -36,7 +35,7 @@ pub(super) fn log_directory(
     identity::restore_from_copy(directory, &log)?;
     if is_lost
         && let Some(identity) = identity::load(directory)?
-        && !is_alone(&identity)
+        && !identity.began_alone()
     {
         tracing::error!(
             "{}: the log is missing; rebuilding it from the other members",

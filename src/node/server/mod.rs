@@ -18,6 +18,7 @@ mod manifest;
 mod member;
 mod mend;
 mod offline;
+mod origin;
 mod peers;
 mod restore;
 mod root_password;

@@ -17,12 +17,12 @@ use kontiki_engine::shard::replay::{Replayed, Replayer};
 use kontiki_engine::shard::restart::{self, Cause, Failure, Restart, Step};
 use kontiki_engine::wal::{Damage, Geometry, LogIdentity, Outcome, Recovered};
 
-use super::birth;
 use crate::config::Config;
-use crate::datadir::checkpoint::{Unusable, load_newest};
+use crate::datadir::checkpoint::{Loaded, Unusable, load_newest};
 use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable, exists};
 use crate::datadir::held::HeldFile;
 use crate::datadir::identity::{self, Identity, IdentityError};
+use crate::datadir::known::{self, KnownError};
 use crate::datadir::restored;
 use crate::datadir::survey::{SurveyError, log_files, read_log, read_segments};
 use crate::driver::recovery::describe_loss;
@@ -36,8 +36,8 @@ pub enum OfflineError {
     Identity(#[from] IdentityError),
     #[error("{}: no member data found; set --data-dir to a member's data directory", directory.display())]
     NoMember { directory: PathBuf },
-    #[error("{0}")]
-    Known(String),
+    #[error(transparent)]
+    Known(#[from] KnownError),
     #[error(transparent)]
     Survey(#[from] SurveyError),
     /// Entries that were durable are gone.
@@ -135,8 +135,7 @@ impl Member {
                 Err(IdentityError::LogMissing { .. }) => false,
                 checked => checked.map(|()| true)?,
             };
-            let known =
-                birth::load_known(&log).map_err(|error| OfflineError::Known(error.to_string()))?;
+            let known = known::load_or_forget(&log)?;
             let checkpoints = directory.checkpoint_directory(shard)?;
             Ok(Member {
                 held: HeldFile::beside(&checkpoints, identity.incarnation).load()?,
@@ -168,12 +167,7 @@ impl Member {
         if self.known.rebuild.is_some() || self.look()?.loss.is_some() {
             return Err(OfflineError::Damaged);
         }
-        let loaded = load_newest(
-            &self.checkpoints,
-            self.identity.cluster,
-            self.shard,
-            &self.held,
-        )?;
+        let loaded = self.load_checkpoint()?;
         let mut replayer = Replayer::default();
         let mut begin = (Index(0), None);
         if let Some(restored) = loaded.restored {
@@ -203,6 +197,11 @@ impl Member {
         }))
     }
 
+    fn load_checkpoint(&self) -> Result<Loaded, DirectoryError> {
+        let cluster = self.identity.cluster;
+        load_newest(&self.checkpoints, cluster, self.shard, &self.held)
+    }
+
     pub(super) fn log_identity(&self) -> LogIdentity {
         LogIdentity {
             cluster: self.identity.cluster,
@@ -214,12 +213,7 @@ impl Member {
 
     /// Reads everything, and returns what holds and the first loss.
     pub(super) fn look(&self) -> Result<Found, OfflineError> {
-        let loaded = load_newest(
-            &self.checkpoints,
-            self.identity.cluster,
-            self.shard,
-            &self.held,
-        )?;
+        let loaded = self.load_checkpoint()?;
         let checkpoints = loaded.checkpoints();
         let base = checkpoints.base();
         let files = log_files(&self.log, self.geometry, self.log_identity())?;

@@ -25,10 +25,9 @@ use kontiki_etcd::backup::check::check;
 use kontiki_etcd::backup::import::{ImportError, import};
 use sha2::{Digest, Sha256};
 
-use super::ServerError;
-use super::birth::{self, Stored, texts};
 use super::manifest::{self, Manifest};
-use crate::config::Founding;
+use super::origin::{Origin, Stored};
+use crate::config::{Founding, texts};
 use crate::datadir::checkpoint::{PacedFile, load_newest, store_received};
 use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable, permission};
 use crate::datadir::identity::Identity;
@@ -86,8 +85,6 @@ pub enum RestoreError {
     ReadBack { path: PathBuf, reason: String },
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    #[error(transparent)]
-    Identity(#[from] ServerError),
 }
 
 /// Makes the data directory of a member. Returns a line about it.
@@ -208,13 +205,11 @@ impl NewMember<'_> {
         let shards = self.prefixes.shards().zip(states);
         let stored = shards.map(|(shard, state)| self.store(directory, shard, state));
         let stored = stored.collect::<Result<Vec<_>, _>>()?;
-        Ok(birth::restored(
-            self.founding,
-            self.prefixes,
-            (restored_from, &stored),
-            self.name,
-            directory,
-        )?)
+        let origin = Origin {
+            restored_from,
+            ..Origin::bootstrap(self.founding, self.prefixes)
+        };
+        Ok(origin.create(self.name, directory, &stored)?)
     }
 
     fn store(

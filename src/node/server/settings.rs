@@ -18,9 +18,9 @@ use kontiki_engine::shard::members::MembershipRules;
 use kontiki_engine::shard::{Settings, request_time_max};
 use kontiki_etcd::api::jwt::{Jwt, KeyError};
 
-use super::birth::{contact, texts};
+use super::birth::contact;
 use super::{CLUSTER_VERSION, ServerError};
-use crate::config::{AllowList, Config, JwtSettings};
+use crate::config::{AllowList, Config, JwtSettings, texts};
 use crate::datadir::directory::permission;
 use crate::datadir::identity::Identity;
 use crate::io::clock;

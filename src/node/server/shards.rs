@@ -16,13 +16,14 @@ use tracing::{Instrument, Span};
 
 use super::member::{Failure, Shared};
 use super::peers::{self, PeerPort};
-use super::{ServerError, birth, mend, settings};
+use super::{ServerError, mend, settings};
 use crate::config::Config;
 use crate::datadir::checkpoint::CheckpointThread;
 use crate::datadir::directory::DataDirectory;
 use crate::datadir::diverged;
 use crate::datadir::held::HeldFile;
 use crate::datadir::identity::{self, Identity};
+use crate::datadir::known;
 use crate::datadir::log::LogWriter;
 use crate::datadir::segments::{DiskSettings, DiskThread};
 use crate::driver::active::open_active;
@@ -88,7 +89,7 @@ pub(super) fn open(
         };
         identity::check_owner(&paths.log, identity.incarnation)?;
         diverged::set_aside(&paths.log, &paths.checkpoints)?;
-        let known = birth::load_known(&paths.log)?;
+        let known = known::load_or_forget(&paths.log)?;
         let seed = crate::io::random::random_u64().map_err(super::system("read random bytes"))?;
         let settings =
             settings::shard_settings(config, identity, shard, contacts.to_vec(), known, seed);

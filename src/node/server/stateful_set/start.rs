@@ -20,6 +20,7 @@ use crate::datadir::marks::Mark;
 use crate::io::executor::{self, sleep};
 use crate::io::random::random_u128;
 use crate::server::join::Place;
+use crate::server::origin::Origin;
 use crate::server::upkeep::{PAUSE_WAITING, Warning};
 use crate::server::{
     JoinFailure, ServerError, birth, open_socket, setting_file, start_peer_tls, system,
@@ -190,7 +191,7 @@ impl Pod<'_> {
             let own = &config.urls.advertise_peer;
             let founding =
                 config::discovered("replicas-file", String::new(), &config.name, own, &token)?;
-            birth::found(founding, config.placement.prefixes.clone())
+            Origin::bootstrap(founding, config.placement.prefixes.clone())
         };
         birth::create_identity(origin, config, directory).map(drop)
     }
