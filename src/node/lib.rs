@@ -22,6 +22,7 @@ mod web;
 
 mod calls;
 pub mod logging;
+pub mod offline;
 
 pub mod client;
 pub mod config;

@@ -11,8 +11,7 @@ use kontiki_engine::shard::event::Member;
 
 use super::discovery::discover;
 use super::join::{Place, cluster_of_others, find_place};
-use super::origin::Origin;
-use super::{JoinFailure, POINT_DIRECTORY, ServerError};
+use super::{JoinFailure, ServerError};
 pub(super) use crate::config::texts;
 use crate::config::{ClusterState, Config};
 use crate::datadir::directory::{DataDirectory, exists, files_in};
@@ -20,6 +19,8 @@ use crate::datadir::identity::{self, FirstMember, Identity};
 use crate::datadir::marks::Mark;
 use crate::datadir::restored;
 use crate::datadir::survey::segment_files;
+use crate::offline::POINT_DIRECTORY;
+use crate::offline::origin::Origin;
 use crate::tls::Tls;
 use crate::transport::join::ListedMember;
 

@@ -6,23 +6,14 @@
 //! stop    signal -> leadership handed over -> no new calls -> calls end -> log sealed -> exit
 //! ```
 
-mod accept_cut;
 mod birth;
 mod clients;
 mod discovery;
-mod force;
-mod import;
-mod inspect;
 mod join;
-mod manifest;
 mod member;
 mod mend;
-mod offline;
-mod origin;
 mod peers;
-mod restore;
 mod root_password;
-mod salvage;
 mod setting_file;
 mod settings;
 mod shards;
@@ -61,6 +52,7 @@ use crate::io::stats::CoreStats;
 use crate::io::systemd::Systemd;
 use crate::io::{background, fatal};
 use crate::logging::audit::{AuditError, AuditThread};
+use crate::offline::{force, import};
 use crate::rpc::{EdgeConfig, EdgeReading, Loads, Offer, client};
 use crate::tls::{Tls, TlsError};
 
@@ -144,17 +136,11 @@ pub enum ServerError {
     },
 }
 
-pub use accept_cut::{AcceptCutError, accept_cut};
 pub use discovery::DiscoveryError;
-pub use force::ForceError;
-pub use import::ImportError;
-pub use inspect::{Report, inspect};
 pub use join::JoinFailure;
-pub use manifest::{Manifest, SavedShard};
-pub use offline::OfflineError;
-pub use restore::{POINT_DIRECTORY, RestoreCommand, RestoreError, check_backup, restore};
-pub use salvage::{SalvageError, salvage};
 pub use setting_file::SettingFileError;
+
+pub use crate::offline::*;
 
 /// Returns the prefixes that a member will have, as far as they are known before it starts.
 pub fn prefixes_of(config: &Config) -> Prefixes {

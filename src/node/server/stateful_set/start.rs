@@ -19,8 +19,8 @@ use crate::datadir::identity;
 use crate::datadir::marks::Mark;
 use crate::io::executor::{self, sleep};
 use crate::io::random::random_u128;
+use crate::offline::origin::Origin;
 use crate::server::join::Place;
-use crate::server::origin::Origin;
 use crate::server::upkeep::{PAUSE_WAITING, Warning};
 use crate::server::{
     JoinFailure, ServerError, birth, open_socket, setting_file, start_peer_tls, system,

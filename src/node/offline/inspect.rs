@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::offline::{Found, Member, OfflineError};
+use super::member::{Found, Member, OfflineError};
 use crate::config::Config;
 
 /// Findings about the data of a member.

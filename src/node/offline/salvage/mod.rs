@@ -22,7 +22,7 @@ use kontiki_engine::keyspace::state::StateError;
 use kontiki_engine::shard::salvage::Salvage;
 use kontiki_engine::wal::{self, Outcome};
 
-use super::offline::{Member, OfflineError};
+use super::member::{Member, OfflineError};
 use super::restore::{FIRST, FirstState, NewMember, RestoreError, refuse_content};
 use crate::config::{Config, Founding};
 use crate::datadir::checkpoint::checkpoints_in;

@@ -10,7 +10,7 @@ use kontiki_engine::base::Term;
 use kontiki_engine::base::limits::RECOVERY_CUTS_MAX;
 use kontiki_engine::raft::Position;
 
-use super::offline::{Loss, Member, OfflineError};
+use super::member::{Loss, Member, OfflineError};
 use crate::config::Config;
 use crate::datadir::cut::{cut_log, record_cut, set_checkpoints_aside};
 use crate::datadir::directory::DirectoryError;

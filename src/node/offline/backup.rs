@@ -14,10 +14,10 @@ use kontiki_engine::shard::replay::Replayed;
 use kontiki_etcd::backup::export::Archive;
 use sha2::{Digest as _, Sha256};
 
-use super::{Member, OfflineError};
+use super::member::{Member, OfflineError};
+use super::{Manifest, SavedShard};
 use crate::config::Config;
 use crate::datadir::checkpoint::PacedFile;
-use crate::server::{Manifest, SavedShard};
 
 impl Manifest {
     /// Saves each shard of the stopped member of `config` in the empty `directory`, and returns the list of the files.

@@ -15,7 +15,7 @@ use std::path::Path;
 use kontiki_engine::base::limits::SHARDS_MAX;
 use kontiki_engine::checkpoint::CheckpointId;
 
-use super::offline::{Member, OfflineError};
+use super::member::{Member, OfflineError};
 use super::restore::{FirstState, NewMember, RestoreError};
 use crate::config::{Config, Founding};
 use crate::datadir::directory::{
@@ -51,7 +51,7 @@ pub enum ForceError {
 }
 
 /// Decides that the member of `config` becomes the only one of a new cluster, unless it is alone already or has no data.
-pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
+pub(crate) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
     if Mark::FORCED.is_set(&config.data_dir)? {
         // The cluster may have grown since, and its other members would go on without this one.
         tracing::warn!(
@@ -103,7 +103,7 @@ pub(super) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
 }
 
 /// Puts a decided cluster in place, and notes whether this start has the flag. Every start calls it.
-pub(super) fn complete(directory: &DataDirectory, has_flag: bool) -> Result<(), ForceError> {
+pub(crate) fn complete(directory: &DataDirectory, has_flag: bool) -> Result<(), ForceError> {
     let home = directory.path();
     if has_flag {
         Mark::FORCED.set(home)?;

@@ -1,7 +1,5 @@
 //! Data of a member that does not run, for the commands of operators.
 
-mod backup;
-
 use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;

@@ -62,7 +62,7 @@ pub enum ImportError {
 }
 
 /// Converts etcd's data in the data directory of `config`, unless there is none to convert.
-pub(super) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
+pub(crate) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
     let home = config.data_dir.as_path();
     let directory = DataDirectory::open_with_etcd_data(home)?;
     let found = imported::examine(home)?;
