@@ -16,7 +16,7 @@ use super::random::random_u64;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
 /// Time for one response.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Questions to each server before a lookup fails.
 const ATTEMPTS: usize = 2;
 /// Kind of the error for the response code REFUSED. No socket fails with it.
@@ -143,7 +143,7 @@ fn over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
     };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(server)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.send(question)?;
     let mut response = vec![0; u16::MAX.into()];
     let size = loop {
@@ -165,8 +165,8 @@ fn over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 fn over_tcp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect_timeout(&server, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let mut size = u16::try_from(question.len())
         .map_err(io::Error::other)?
         .to_be_bytes();

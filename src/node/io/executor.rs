@@ -25,7 +25,7 @@ pub enum Queue {
     Shard,
     /// Client and peer connections.
     Connections,
-    /// Checkpoints, scrubbing and reclaim, which have no deadline.
+    /// Timers of the scrub and of heap measurements. Checkpoints and reclaim run in the turns of their shard.
     Background,
 }
 

@@ -42,11 +42,11 @@ impl Member {
     fn accept(&mut self) -> Result<String, AcceptCutError> {
         let mut lines = self.heading();
         for _ in 0..=RECOVERY_CUTS_MAX {
-            let found = self.look()?;
+            let found = self.examine()?;
             let base = found.base;
             match found.loss {
                 Some(loss) => {
-                    let said = self.give_up(base, loss)?;
+                    let said = self.cut(base, loss)?;
                     let _ = writeln!(lines, "{said}");
                 }
                 None => return self.conclude(lines),
@@ -56,7 +56,7 @@ impl Member {
     }
 
     /// A crash in between leaves a member that waits to be rebuilt. The command can then run again.
-    fn give_up(&mut self, base: Position, loss: Loss) -> Result<String, AcceptCutError> {
+    fn cut(&mut self, base: Position, loss: Loss) -> Result<String, AcceptCutError> {
         loss.found.note(base, &mut self.known, &mut self.held);
         known::store(&self.log, &self.known)?;
         HeldFile::beside(&self.checkpoints, self.identity.incarnation).store(&self.held)?;

@@ -30,7 +30,7 @@ pub fn inspect(config: &Config) -> Result<Report, OfflineError> {
 }
 
 fn inspect_shard(member: &Member) -> Result<Report, OfflineError> {
-    let found = member.look()?;
+    let found = member.examine()?;
     let mut text = member.heading();
     describe(member, &found, &mut text);
     if let Some(damage) = found.covered {

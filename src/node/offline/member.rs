@@ -71,7 +71,7 @@ pub(super) struct Loss {
 
 /// What the data of a member holds.
 pub(super) struct Found {
-    /// End of the newest checkpoint that holds.
+    /// End of the newest intact checkpoint.
     pub(super) base: Position,
     pub(super) checkpoint: Option<Restored>,
     pub(super) hard_state: HardState,
@@ -110,7 +110,7 @@ impl Member {
 
     /// Opens the directories like [`Self::open`], even if the log of a shard is gone.
     pub(super) fn open_allowing_missing_logs(config: &Config) -> Result<Vec<Member>, OfflineError> {
-        let nobody = || OfflineError::NoMember {
+        let no_member = || OfflineError::NoMember {
             directory: config.data_dir.clone(),
         };
         check_readable(&config.data_dir)?;
@@ -118,7 +118,7 @@ impl Member {
             return Err(OfflineError::Unfinished);
         }
         if !identity::exists(&config.data_dir) {
-            return Err(nobody());
+            return Err(no_member());
         }
         let directory = DataDirectory::open(&config.data_dir)?;
         let directory = &Rc::new(directory.with_wal_dir(config.wal_dir.as_deref())?);
@@ -126,7 +126,7 @@ impl Member {
             return Err(OfflineError::Leftovers);
         }
         identity::restore_from_copy(directory, &directory.log_path(ShardId::ROOT))?;
-        let identity = identity::load(directory)?.ok_or_else(nobody)?;
+        let identity = identity::load(directory)?.ok_or_else(no_member)?;
         let open = |shard| {
             let log = directory.log_path(shard);
             let has_log = match identity::check_owner(&log, identity.incarnation) {
@@ -162,7 +162,7 @@ impl Member {
 
     /// Returns the state with everything that the log has, committed or not as far as this member knows.
     pub(super) fn replay(&self) -> Result<Replayed, OfflineError> {
-        if self.known.rebuild.is_some() || self.look()?.loss.is_some() {
+        if self.known.rebuild.is_some() || self.examine()?.loss.is_some() {
             return Err(OfflineError::Damaged);
         }
         let loaded = self.load_checkpoint()?;
@@ -209,8 +209,8 @@ impl Member {
         }
     }
 
-    /// Reads everything, and returns what holds and the first loss.
-    pub(super) fn look(&self) -> Result<Found, OfflineError> {
+    /// Reads everything, and returns the intact state and the first loss.
+    pub(super) fn examine(&self) -> Result<Found, OfflineError> {
         let loaded = self.load_checkpoint()?;
         let checkpoints = loaded.checkpoints();
         let base = checkpoints.base();

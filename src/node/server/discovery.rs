@@ -13,7 +13,7 @@ use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kontiki_etcd::api::pb::etcdserverpb::{PutRequest, RangeRequest};
 use kontiki_etcd::api::status::Code;
 
-use super::birth::texts;
+use crate::config::texts;
 use crate::config::{self, ClientAccess, Config, ConfigError, Discovery, Founding, Url};
 use crate::io::dns::{Resolver, is_refusal};
 use crate::rpc::client::{CallError, Client, ClientError, Retry};

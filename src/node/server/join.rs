@@ -142,7 +142,7 @@ async fn wait_for_place(
             Ok(place) => return Ok(place),
             Err(failure) => failure,
         };
-        // Waiting does not mend wrong flags.
+        // Waiting does not fix wrong flags.
         let is_final = matches!(
             failure,
             JoinFailure::OtherToken { .. } | JoinFailure::SeveralClusters { .. }

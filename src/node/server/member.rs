@@ -13,7 +13,7 @@ use super::ClientListener;
 use super::clients::{Arrival, Clients};
 use super::shards::{self, Line, OpenShard, Requests};
 use super::tls::Handshakes;
-use super::upkeep::Relay;
+use super::upkeep::RootShardTask;
 use crate::datadir::identity::FirstMember;
 use crate::datadir::log::WriteMode;
 use crate::driver::core::Mail;
@@ -28,8 +28,8 @@ use crate::io::systemd::Systemd;
 use crate::rpc::{self, CoreClock, Edge, EdgeConfig, EdgeReading};
 use crate::tls::Tls;
 
-/// Time between two looks at the progress of a start or a shutdown.
-const DRAIN_LOOK: Duration = Duration::from_millis(5);
+/// Time between two checks of the progress of a start or a shutdown.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// State that all cores share.
 pub(super) struct Shared {
@@ -74,7 +74,7 @@ impl Countdown {
 
     pub(super) async fn wait(&self) {
         while self.0.load(Ordering::Acquire) > 0 {
-            sleep(DRAIN_LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -85,7 +85,7 @@ pub(super) struct Part {
     /// Only the first core has any.
     pub(super) listeners: Vec<ClientListener>,
     /// Requests of the upkeep thread, for the first core.
-    pub(super) upkeep: Option<Relay>,
+    pub(super) upkeep: Option<RootShardTask>,
     pub(super) arrivals: Receiver<Arrival>,
     pub(super) mail: Receiver<Mail>,
     pub(super) stopped: Receiver<Signal>,
@@ -179,8 +179,8 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
         Ok(tasks) => tasks,
         Err(error) => return ready.fail(error),
     };
-    if let Some(relay) = upkeep {
-        spawn_local(Queue::Connections, relay.run(router, Arc::clone(&shared))).detach();
+    if let Some(upkeep) = upkeep {
+        spawn_local(Queue::Connections, upkeep.run(router, Arc::clone(&shared))).detach();
     }
     shared.starting.complete();
     ready.succeed();
@@ -210,7 +210,7 @@ async fn hand_over(line: &Line) {
     line.doorbell.ring();
     let handed_over = async {
         while line.ending.handing_over.get() {
-            sleep(DRAIN_LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     if timeout(Duration::from_secs(HAND_OVER_SECONDS_MAX), handed_over)
@@ -224,12 +224,12 @@ async fn hand_over(line: &Line) {
 /// Takes no new calls, and waits for the end of those of this core's connections, a limited time.
 async fn drain_edge(edge: &Rc<Edge>) {
     edge.stop();
-    let looks = CONNECTION_DRAIN_SECONDS_MAX * 1_000 / DRAIN_LOOK.as_millis() as u64;
-    for _ in 0..looks {
+    let polls = CONNECTION_DRAIN_SECONDS_MAX * 1_000 / POLL_INTERVAL.as_millis() as u64;
+    for _ in 0..polls {
         if edge.connection_count() == 0 && !edge.observer.awaits_audited() {
             break;
         }
-        sleep(DRAIN_LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -6,13 +6,13 @@
 //! stop    signal -> leadership handed over -> no new calls -> calls end -> log sealed -> exit
 //! ```
 
-mod birth;
+mod bootstrap;
 mod clients;
 mod discovery;
 mod join;
 mod member;
-mod mend;
 mod peers;
+mod repair;
 mod root_password;
 mod setting_file;
 mod settings;
@@ -190,15 +190,15 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     let peer_tls = start_peer_tls(&config)?;
     let exit_on_signal = stateful_set::prepare(&config, &directory, peer_tls.as_ref())?;
     let directory = directory.with_wal_dir(config.wal_dir.as_deref())?;
-    let log_directory = mend::log_directory(&directory, ShardId::ROOT)?;
+    let log_directory = repair::log_directory(&directory, ShardId::ROOT)?;
     let (identity, contacts) =
-        birth::load_or_create_identity(&config, &directory, peer_tls.as_deref())?;
+        bootstrap::load_or_create_identity(&config, &directory, peer_tls.as_deref())?;
     if Mark::REMOVED.is_set(&log_directory)? {
         removed::end(&log_directory);
     }
     settings::warn_of_quotas(&config, &identity.prefixes);
     let (mut shards, requests) = shards::open(&config, &directory, &identity, &contacts)?;
-    mend::prepare(&directory, &identity)?;
+    repair::prepare(&directory, &identity)?;
     let client_tls = config.client_tls.clone().map(Tls::start).transpose()?;
     let mut sockets = Sockets::open(&config, client_tls)?;
     let addresses = sockets.addresses.join(", ");
@@ -257,7 +257,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     });
     let mut upkeep = upkeep::start(&config, &directory, &identity, &shared)?;
     let mut places = Vec::new();
-    let mut fared: Vec<Arc<OnceLock<EdgeReading>>> = Vec::new();
+    let mut readings: Vec<Arc<OnceLock<EdgeReading>>> = Vec::new();
     let mailboxes = received.into_iter().zip(arrived).zip(stopped);
     for (core, ((mail, arrivals), stopped)) in mailboxes.enumerate() {
         let part = Part {
@@ -274,7 +274,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
                 })
                 .collect(),
         };
-        fared.push(Arc::clone(&part.clients));
+        readings.push(Arc::clone(&part.clients));
         places.push((cpus[core], Arc::clone(&stats[core]), part));
     }
     signals::watch(stop).map_err(system("watch signals"))?;
@@ -308,7 +308,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     ));
     cores.join();
     drop(audit);
-    for (core, (stats, clients)) in stats.iter().zip(fared).enumerate() {
+    for (core, (stats, clients)) in stats.iter().zip(readings).enumerate() {
         let reading = stats.read();
         let clients = clients.get().copied().unwrap_or_default();
         tracing::info!(

@@ -18,7 +18,7 @@ use kontiki_engine::shard::members::MembershipRules;
 use kontiki_engine::shard::{Settings, request_time_max};
 use kontiki_etcd::api::jwt::{Jwt, KeyError};
 
-use super::birth::contact;
+use super::bootstrap::contact;
 use super::{CLUSTER_VERSION, ServerError};
 use crate::config::{AllowList, Config, JwtSettings, texts};
 use crate::datadir::directory::permission;

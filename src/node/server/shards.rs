@@ -16,7 +16,7 @@ use tracing::{Instrument, Span};
 
 use super::member::{Failure, Shared};
 use super::peers::{self, PeerPort};
-use super::{ServerError, mend, settings};
+use super::{ServerError, repair, settings};
 use crate::config::Config;
 use crate::datadir::checkpoint::CheckpointThread;
 use crate::datadir::directory::DataDirectory;
@@ -38,7 +38,7 @@ use crate::io::mailbox::{Receiver, Sender, mailbox};
 use crate::io::placement::Core;
 
 /// Time between two measurements of the heap during a recovery.
-const HEAP_LOOK: Duration = Duration::from_millis(20);
+const HEAP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Mailbox of a shard for the requests of other cores.
 pub(super) type Requests = Sender<Vec<ClientRequest>>;
@@ -70,7 +70,7 @@ impl Default for Line {
     }
 }
 
-/// Checks and mends the directories of all shards.
+/// Checks and repairs the directories of all shards.
 pub(super) fn open(
     config: &Config,
     directory: &DataDirectory,
@@ -84,7 +84,7 @@ pub(super) fn open(
         .unzip();
     let open = |(shard, arrivals)| {
         let paths = ShardPaths {
-            log: mend::log_directory(directory, shard)?,
+            log: repair::log_directory(directory, shard)?,
             checkpoints: directory.checkpoint_directory(shard)?,
         };
         identity::check_owner(&paths.log, identity.incarnation)?;
@@ -138,8 +138,8 @@ async fn until_serving(turns: &mut Turns) {
     if turns.is_alone() {
         return turns.until_serving().await;
     }
-    let patience = Duration::from_secs(LEADER_WAIT_SECONDS_MAX);
-    if timeout(patience, turns.until_serving()).await.is_ok() {
+    let wait_max = Duration::from_secs(LEADER_WAIT_SECONDS_MAX);
+    if timeout(wait_max, turns.until_serving()).await.is_ok() {
         return;
     }
     if turns.has_leader() {
@@ -189,7 +189,7 @@ async fn recover_shard(
     // Measuring gives a large state huge pages while it is loaded.
     let measuring = spawn_local(Queue::Background, async {
         loop {
-            sleep(HEAP_LOOK).await;
+            sleep(HEAP_POLL_INTERVAL).await;
             heap::allocated_bytes();
         }
     });

@@ -41,7 +41,7 @@ pub(super) fn start(
     directory: &DataDirectory,
     identity: &Identity,
     shared: &Arc<Shared>,
-) -> Result<Option<Relay>, ServerError> {
+) -> Result<Option<RootShardTask>, ServerError> {
     let mut password = RootPassword::new(config, shared);
     let mut scaler = Scaler::new(config, directory, identity, shared.peer_tls.as_ref())?;
     if password.is_none() && scaler.is_none() {
@@ -73,7 +73,7 @@ pub(super) fn start(
         executor::run_on(Backend::Epoll, rounds()).unwrap_or_else(|error| fatal(error));
     })
     .map_err(system("start a thread"))?;
-    Ok(Some(Relay {
+    Ok(Some(RootShardTask {
         requests: received,
         responses,
     }))
@@ -103,12 +103,12 @@ impl RootShard {
 }
 
 /// The core's end of a [`RootShard`].
-pub(super) struct Relay {
+pub(super) struct RootShardTask {
     requests: Receiver<(Caller, Request)>,
     responses: Sender<Result<Response, Refusal>>,
 }
 
-impl Relay {
+impl RootShardTask {
     pub(super) async fn run(mut self, router: Rc<Router>, shared: Arc<Shared>) {
         while let Some((caller, request)) = self.requests.receive().await {
             let session = router.open();

@@ -1,4 +1,4 @@
-//! `kontiki recover --salvage`: a new data directory with all that holds of a damaged one.
+//! `kontiki recover --salvage`: a new data directory with the intact data of a damaged one.
 //!
 //! For data of which no other member and no backup has a copy. Changes no log and no checkpoint of the damaged directory. The new
 //! member is the only one of a new cluster, so old members cannot interfere.

@@ -10,11 +10,11 @@ impl Salvaged {
     /// Appends the report to `lines`.
     pub(super) fn describe(&self, log_damage: Option<&str>, lines: &mut String) {
         if let Some((path, losses)) = &self.checkpoint {
-            let (path, mended, lost) = (path.display(), losses.mended_blocks, losses.lost_blocks);
-            if mended > 0 {
+            let (path, repaired, lost) = (path.display(), losses.mended_blocks, losses.lost_blocks);
+            if repaired > 0 {
                 let _ = writeln!(
                     lines,
-                    "repaired    {path}: blocks with one flipped bit: {mended}"
+                    "repaired    {path}: blocks with one flipped bit: {repaired}"
                 );
             }
             if lost > 0 {

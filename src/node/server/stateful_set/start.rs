@@ -23,7 +23,7 @@ use crate::offline::origin::Origin;
 use crate::server::join::Place;
 use crate::server::upkeep::{PAUSE_WAITING, Warning};
 use crate::server::{
-    JoinFailure, ServerError, birth, open_socket, setting_file, start_peer_tls, system,
+    JoinFailure, ServerError, bootstrap, open_socket, setting_file, start_peer_tls, system,
 };
 use crate::tls::Tls;
 use crate::transport::join::{self, ClusterView};
@@ -108,8 +108,8 @@ impl Pod<'_> {
         let log = self.directory.log_path(ShardId::ROOT);
         let Ok(Some(identity)) = identity::load(self.directory) else {
             let has_data = identity::exists(self.directory.path())
-                || birth::has_log(&log)?
-                || birth::has_checkpoint(self.directory)?;
+                || bootstrap::has_log(&log)?
+                || bootstrap::has_checkpoint(self.directory)?;
             return Ok((!has_data).then_some(ClusterId(0)));
         };
         if !Mark::REMOVED.is_set(&log)? {
@@ -183,7 +183,7 @@ impl Pod<'_> {
         } = *self;
         let origin = if let Some(place) = place {
             volume::store_joined(directory, place.member, place.view.index)?;
-            birth::join(place)?.0
+            bootstrap::join(place)?.0
         } else {
             // New ids, because volumes of an earlier cluster with the same names may come back.
             let random = random_u128().map_err(system("read random bytes"))?;
@@ -193,6 +193,6 @@ impl Pod<'_> {
                 config::discovered("replicas-file", String::new(), &config.name, own, &token)?;
             Origin::bootstrap(founding, config.placement.prefixes.clone())
         };
-        birth::create_identity(origin, config, directory).map(drop)
+        bootstrap::create_identity(origin, config, directory).map(drop)
     }
 }
