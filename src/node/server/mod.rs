@@ -22,6 +22,7 @@ mod tls;
 mod upkeep;
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -35,7 +36,7 @@ use self::member::{Countdown, Part, Shared, StoppedEarly, core_main};
 use crate::config::{Config, ConfigError, ListenUrl};
 use crate::datadir::device::DeviceReport;
 use crate::datadir::directory::{DataDirectory, DirectoryError};
-use crate::datadir::identity::{self, IdentityError};
+use crate::datadir::identity::{self, Identity, IdentityError};
 use crate::datadir::known::KnownError;
 use crate::datadir::log::WriteMode;
 use crate::datadir::marks::Mark;
@@ -152,15 +153,7 @@ pub fn prefixes_of(config: &Config) -> Prefixes {
 /// # Errors
 /// The member did not start. Nothing that existed before was changed.
 pub fn run(config: Config) -> Result<(), ServerError> {
-    fatal::install_panic_hook();
-    let process = preflight::check()?;
-    backend::choose(config.placement.io_backend)?;
-    if config.memory_mlock
-        && let Err(refused) = preflight::lock_memory(&process)
-    {
-        tracing::warn!("--memory-mlock has no effect: {refused}");
-    }
-    background::remember_cpus();
+    let process = prepare_process(&config)?;
     let name = format!("{} {:?}", config.name, config.urls.advertise_peer);
     let shard_count = prefixes_of(&config).shard_count();
     let (cpus, _claims) =
@@ -177,16 +170,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     root_password::check(&config)?;
     let audit = AuditThread::start(&config.log)?;
 
-    if config.imports_etcd_data {
-        import::import_etcd_data(&config).map_err(Box::new)?;
-    }
-    let has_force = config.force_new_cluster
-        && (Mark::FORCED.is_set(&config.data_dir)? || stateful_set::may_force(&config)?);
-    if has_force {
-        force::force_new_cluster(&config).map_err(Box::new)?;
-    }
-    let directory = DataDirectory::open(&config.data_dir)?;
-    force::complete(&directory, has_force).map_err(Box::new)?;
+    let directory = open_directory(&config)?;
     let peer_tls = start_peer_tls(&config)?;
     let exit_on_signal = stateful_set::prepare(&config, &directory, peer_tls.as_ref())?;
     let directory = directory.with_wal_dir(config.wal_dir.as_deref())?;
@@ -199,14 +183,8 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     settings::warn_of_quotas(&config, &identity.prefixes);
     let (mut shards, requests) = shards::open(&config, &directory, &identity, &contacts)?;
     repair::prepare(&directory, &identity)?;
-    let client_tls = config.client_tls.clone().map(Tls::start).transpose()?;
-    let mut sockets = Sockets::open(&config, client_tls)?;
-    let addresses = sockets.addresses.join(", ");
-    let peer_listeners = &mut shards[0].port.listeners;
-    for url in &config.urls.listen_peer {
-        peer_listeners.push(open_socket(url, config.reuse_port)?);
-    }
-    let peer_addresses: Vec<_> = peer_listeners.iter().map(Listener::local_addr).collect();
+    let mut sockets = Sockets::open(&config)?;
+    shards[0].port.listeners = std::mem::take(&mut sockets.peers);
     report_device(&log_directory)?;
 
     let (mail, received): (Vec<_>, Vec<_>) = cpus
@@ -216,12 +194,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     let (stop, stopped): (Vec<_>, Vec<_>) = cpus.iter().map(|_| mailbox::<Signal>(1)).unzip();
     let (arrivals, arrived): (Vec<_>, Vec<_>) = cpus.iter().map(|_| mailbox(ARRIVALS_MAX)).unzip();
     let stats: Vec<Arc<CoreStats>> = cpus.iter().map(|_| Arc::default()).collect();
-    let mode = match config.placement.wal_write {
-        Some(mode) => mode,
-        // Each mapped segment would be locked as a whole.
-        None if config.memory_mlock => WriteMode::Written,
-        None => WriteMode::best_for(&log_directory),
-    };
+    let mode = write_mode(&config, &log_directory);
     let checkpoints = shards
         .iter()
         .map(|shard| shard.paths.checkpoints.clone())
@@ -289,6 +262,63 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         }
         started => started?,
     };
+    announce(&sockets, &identity, &cpus, mode, &systemd);
+    cores.join();
+    drop(audit);
+    report_cores(&stats, &readings);
+    drop(directory);
+    systemd.finish();
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// Checks the limits of the process, and makes the choices that must precede its first thread.
+fn prepare_process(config: &Config) -> Result<preflight::Limits, ServerError> {
+    fatal::install_panic_hook();
+    let process = preflight::check()?;
+    backend::choose(config.placement.io_backend)?;
+    if config.memory_mlock
+        && let Err(refused) = preflight::lock_memory(&process)
+    {
+        tracing::warn!("--memory-mlock has no effect: {refused}");
+    }
+    background::remember_cpus();
+    Ok(process)
+}
+
+/// Opens the data directory, after an import or `--force-new-cluster` has rewritten it.
+fn open_directory(config: &Config) -> Result<DataDirectory, ServerError> {
+    if config.imports_etcd_data {
+        import::import_etcd_data(config).map_err(Box::new)?;
+    }
+    let has_force = config.force_new_cluster
+        && (Mark::FORCED.is_set(&config.data_dir)? || stateful_set::may_force(config)?);
+    if has_force {
+        force::force_new_cluster(config).map_err(Box::new)?;
+    }
+    let directory = DataDirectory::open(&config.data_dir)?;
+    force::complete(&directory, has_force).map_err(Box::new)?;
+    Ok(directory)
+}
+
+fn write_mode(config: &Config, log_directory: &Path) -> WriteMode {
+    match config.placement.wal_write {
+        Some(mode) => mode,
+        // Each mapped segment would be locked as a whole.
+        None if config.memory_mlock => WriteMode::Written,
+        None => WriteMode::best_for(log_directory),
+    }
+}
+
+/// Tells the log and systemd that the member serves.
+fn announce(
+    sockets: &Sockets,
+    identity: &Identity,
+    cpus: &[usize],
+    mode: WriteMode,
+    systemd: &Systemd,
+) {
+    let addresses = sockets.addresses.join(", ");
     for address in &sockets.addresses {
         tracing::info!(address, "serving client traffic");
     }
@@ -296,7 +326,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         cluster_id = %identity.cluster,
         member_id = %identity.member,
         client_addresses = %format_args!("[{addresses}]"),
-        peer_addresses = ?peer_addresses,
+        peer_addresses = ?sockets.peer_addresses,
         cpus = ?cpus,
         io_backend = Backend::current().name(),
         wal_write = mode.name(),
@@ -306,8 +336,10 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         "Serving clients at {addresses}; member {} of cluster {}",
         identity.member, identity.cluster
     ));
-    cores.join();
-    drop(audit);
+}
+
+/// Logs the counters of each core after its end.
+fn report_cores(stats: &[Arc<CoreStats>], readings: &[Arc<OnceLock<EdgeReading>>]) {
     for (core, (stats, clients)) in stats.iter().zip(readings).enumerate() {
         let reading = stats.read();
         let clients = clients.get().copied().unwrap_or_default();
@@ -326,10 +358,6 @@ pub fn run(config: Config) -> Result<(), ServerError> {
             "core ended"
         );
     }
-    drop(directory);
-    systemd.finish();
-    tracing::info!("stopped");
-    Ok(())
 }
 
 /// A member that listens on http starts without its certificate files too.
@@ -373,19 +401,20 @@ struct ClientListener {
     names_users: bool,
 }
 
-/// Listening sockets for clients.
+/// Listening sockets for clients and peers.
+#[derive(Default)]
 struct Sockets {
     /// Addresses and files at which calls are served.
     addresses: Vec<String>,
     listeners: Vec<ClientListener>,
+    peer_addresses: Vec<SocketAddr>,
+    peers: Vec<Listener>,
 }
 
 impl Sockets {
-    fn open(config: &Config, tls: Option<Arc<Tls>>) -> Result<Sockets, ListenError> {
-        let mut sockets = Sockets {
-            addresses: Vec::new(),
-            listeners: Vec::new(),
-        };
+    fn open(config: &Config) -> Result<Sockets, ServerError> {
+        let tls = config.client_tls.clone().map(Tls::start).transpose()?;
+        let mut sockets = Sockets::default();
         let urls = &config.urls;
         let for_clients = if urls.listen_http.is_empty() {
             Offer::Everything
@@ -425,6 +454,10 @@ impl Sockets {
                 names_users: config.auth.certificates_name_users,
             });
         }
+        for url in &urls.listen_peer {
+            sockets.peers.push(open_socket(url, config.reuse_port)?);
+        }
+        sockets.peer_addresses = sockets.peers.iter().map(Listener::local_addr).collect();
         Ok(sockets)
     }
 }
