@@ -344,98 +344,14 @@ impl Turns {
             .shard
             .turn_steps(self.gathered.requests.len() + self.group.event_count());
         let steps = &mut steps;
-        let mut requests = std::mem::take(&mut self.gathered.requests);
-        if !requests.is_empty() {
-            // Before the completion of the last commit, so that the next commit contains them.
-            self.hand_in(Event::Requests(&mut requests), now, steps);
-        }
-        self.gathered.requests = requests;
-        for answer in std::mem::take(&mut self.gathered.answers) {
-            self.hand_in(Event::Answered(answer), now, steps);
-        }
-        // Also before it: entries from the leader share the next commit.
-        while let Some(event) = self.group.next_event() {
-            let is_last = self.group.event_count() == 0;
-            if is_last {
-                self.hand_in(event, now, steps);
-            } else if let Some(event) = self.core.shard.queue_forward(event, now) {
-                self.hand_in(event, now, steps);
-            }
-        }
+        // Before the completion of the last commit, so that the next commit contains these requests and entries.
+        self.hand_in_messages(now, steps);
         // Also before it, for the same reason.
         let holds_writes = holds_writes && !self.release_writes(now);
-        while let Some(done) = self.gathered.done.pop_front() {
-            match done {
-                LogDone::Durable {
-                    bytes: LogBytes::Commit(commit),
-                    ..
-                } => {
-                    self.last_write = now;
-                    self.hand_in(Event::CommitDurable(commit), now, steps);
-                }
-                LogDone::Durable {
-                    bytes: LogBytes::Opening(opening),
-                    ..
-                } => {
-                    self.hand_in(Event::SegmentOpened(opening), now, steps);
-                    self.core
-                        .scrubbed
-                        .sealed
-                        .replace(self.core.shard.log().sealed_segments());
-                }
-                LogDone::Opened { .. } => {}
-            }
-        }
-        while let Some(answer) = self.gathered.prepared.pop_front() {
-            self.segment_prepared(answer, now, steps);
-        }
-        while let Some(answer) = self.gathered.checkpoint.pop_front() {
-            let event = match answer {
-                CheckpointResponse::Written => Event::CheckpointBlock,
-                CheckpointResponse::Durable(id) => {
-                    self.reserve.used();
-                    Event::CheckpointDurable(id)
-                }
-                CheckpointResponse::Failed => {
-                    self.reserve.used();
-                    Event::CheckpointFailed
-                }
-                CheckpointResponse::Reserved(held_bytes) => {
-                    self.reserve.responded(held_bytes, now);
-                    continue;
-                }
-                CheckpointResponse::Read { read, bytes } => Event::CheckpointRead { read, bytes },
-            };
-            self.hand_in(event, now, steps);
-        }
-        if std::mem::take(&mut self.gathered.deadline) || tick {
-            if tick {
-                self.measure_memory(now);
-            }
-            let memory_used_bytes = self.memory_used_bytes;
-            self.core.shard.set_wall_time(crate::io::clock::wall());
-            self.hand_in(Event::Tick { memory_used_bytes }, now, steps);
-        }
-        if tick {
-            self.reserve_checkpoint(now, steps);
-            self.core.recorder.observe(&self.core.shard);
-        }
-        if self.core.scrubbed.take_damage() {
-            self.hand_in(Event::LogDamaged, now, steps);
-        }
-        if let Some(index) = self.core.scrubbed.take_damaged_checkpoint() {
-            self.hand_in(Event::CheckpointDamaged(index), now, steps);
-        }
-        let leaving = self.core.ending.leaving.get();
-        if leaving && self.stopped_at.is_none() && self.core.shard.may_hand_over() {
-            // Repeated as soon as an attempt has failed: its target may hang while another member can lead.
-            // `handing_over` is read between turns only.
-            self.hand_in(Event::HandOver, now, steps);
-        }
-        if self.core.ending.stopping.get() && self.stopped_at.is_none() {
-            self.stopped_at = Some(now);
-            self.hand_in(Event::Stop, now, steps);
-        }
+        self.hand_in_log(now, steps);
+        self.hand_in_checkpoints(now, steps);
+        self.hand_in_periodic(tick, now, steps);
+        self.hand_in_shutdown(now, steps);
         let is_idle = tick && now.since(self.last_write) >= SEAL_IDLE;
         if (is_idle || self.stopped_at.is_some()) && self.core.shard.needs_seal() {
             self.hand_in(Event::LogIdle, now, steps);
@@ -467,6 +383,114 @@ impl Turns {
             self.end_turn(now);
         }
         self.core.stats.turn_end(self.core.clock.now());
+    }
+
+    /// Hands in the requests of clients, the responses of other shards and the events of peers.
+    fn hand_in_messages(&mut self, now: Instant, steps: &mut Steps) {
+        let mut requests = std::mem::take(&mut self.gathered.requests);
+        if !requests.is_empty() {
+            self.hand_in(Event::Requests(&mut requests), now, steps);
+        }
+        self.gathered.requests = requests;
+        for answer in std::mem::take(&mut self.gathered.answers) {
+            self.hand_in(Event::Answered(answer), now, steps);
+        }
+        while let Some(event) = self.group.next_event() {
+            let is_last = self.group.event_count() == 0;
+            if is_last {
+                self.hand_in(event, now, steps);
+            } else if let Some(event) = self.core.shard.queue_forward(event, now) {
+                self.hand_in(event, now, steps);
+            }
+        }
+    }
+
+    /// Hands in completed writes of the log, and prepared segments.
+    fn hand_in_log(&mut self, now: Instant, steps: &mut Steps) {
+        while let Some(done) = self.gathered.done.pop_front() {
+            match done {
+                LogDone::Durable {
+                    bytes: LogBytes::Commit(commit),
+                    ..
+                } => {
+                    self.last_write = now;
+                    self.hand_in(Event::CommitDurable(commit), now, steps);
+                }
+                LogDone::Durable {
+                    bytes: LogBytes::Opening(opening),
+                    ..
+                } => {
+                    self.hand_in(Event::SegmentOpened(opening), now, steps);
+                    self.core
+                        .scrubbed
+                        .sealed
+                        .replace(self.core.shard.log().sealed_segments());
+                }
+                LogDone::Opened { .. } => {}
+            }
+        }
+        while let Some(answer) = self.gathered.prepared.pop_front() {
+            self.segment_prepared(answer, now, steps);
+        }
+    }
+
+    /// Hands in the responses of the checkpoint thread.
+    fn hand_in_checkpoints(&mut self, now: Instant, steps: &mut Steps) {
+        while let Some(answer) = self.gathered.checkpoint.pop_front() {
+            let event = match answer {
+                CheckpointResponse::Written => Event::CheckpointBlock,
+                CheckpointResponse::Durable(id) => {
+                    self.reserve.used();
+                    Event::CheckpointDurable(id)
+                }
+                CheckpointResponse::Failed => {
+                    self.reserve.used();
+                    Event::CheckpointFailed
+                }
+                CheckpointResponse::Reserved(held_bytes) => {
+                    self.reserve.responded(held_bytes, now);
+                    continue;
+                }
+                CheckpointResponse::Read { read, bytes } => Event::CheckpointRead { read, bytes },
+            };
+            self.hand_in(event, now, steps);
+        }
+    }
+
+    /// Hands in a tick or a deadline, and the findings of the scrub.
+    fn hand_in_periodic(&mut self, tick: bool, now: Instant, steps: &mut Steps) {
+        if std::mem::take(&mut self.gathered.deadline) || tick {
+            if tick {
+                self.measure_memory(now);
+            }
+            let memory_used_bytes = self.memory_used_bytes;
+            self.core.shard.set_wall_time(crate::io::clock::wall());
+            self.hand_in(Event::Tick { memory_used_bytes }, now, steps);
+        }
+        if tick {
+            self.reserve_checkpoint(now, steps);
+            self.core.recorder.observe(&self.core.shard);
+        }
+        if self.core.scrubbed.take_damage() {
+            self.hand_in(Event::LogDamaged, now, steps);
+        }
+        if let Some(index) = self.core.scrubbed.take_damaged_checkpoint() {
+            self.hand_in(Event::CheckpointDamaged(index), now, steps);
+        }
+    }
+
+    /// Hands in the steps of a shutdown that are due.
+    fn hand_in_shutdown(&mut self, now: Instant, steps: &mut Steps) {
+        let leaving = self.core.ending.leaving.get();
+        if leaving && self.stopped_at.is_none() && self.core.shard.may_hand_over() {
+            // Repeated as soon as an attempt has failed: its target may hang while another member can lead.
+            // `handing_over` is read between turns only.
+            self.hand_in(Event::HandOver, now, steps);
+        }
+        if self.core.ending.stopping.get() && self.stopped_at.is_none() {
+            self.stopped_at = Some(now);
+            self.hand_in(Event::Stop, now, steps);
+        }
     }
 
     /// Sends what clients wait for, the most urgent first. Each send may hand this CPU to the receiver.
