@@ -3,7 +3,7 @@
 //! A commit waits behind the bulk requests that the device has taken. A volume with a limit on its throughput is worse: once
 //! bulk work has used up the allowance, commits wait for the next one, often for 100 ms. So while clients write, a thread takes
 //! small steps, and rests after each for as long as it took. It does neither when the log is idle, nor when the log grows so fast
-//! that the work would fall behind.
+//! that the work would fall behind. Threads that rest do so together: in turns, two of them would keep the disk busy.
 //!
 //! The rests block: call [`step`] on background threads only.
 
@@ -32,6 +32,8 @@ const BULK_PER_LOG_MIN: u64 = 4;
 
 /// Bytes that all logs of this process have committed. Their shards share a disk.
 static LOGGED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+static RESTS: Rests = Rests(AtomicU64::new(0));
 
 thread_local! {
     static PACE: RefCell<Pace> = RefCell::new(Pace {
@@ -71,7 +73,10 @@ pub(super) fn step<T>(size_bytes: usize, work: impl FnOnce() -> T) -> T {
     };
     let rest = PACE.with_borrow_mut(|pace| pace.rest(&step, logged_bytes()));
     if !rest.is_zero() {
-        std::thread::park_timeout(rest);
+        RESTS.extend_to(step.ended + rest);
+        while let Some(left) = RESTS.left(step.ended, clock.now()) {
+            std::thread::park_timeout(left);
+        }
     }
     result
 }
@@ -83,6 +88,23 @@ pub(super) fn rested<T>(work: impl FnOnce() -> T) -> T {
     let result = work();
     std::thread::park_timeout(REST_MAX.min(clock.now().since(began)));
     result
+}
+
+/// End of the latest rest of any thread, in microseconds of the process's clock.
+struct Rests(AtomicU64);
+
+impl Rests {
+    fn extend_to(&self, end: Instant) {
+        let end_us = end.since(Instant::default()).as_micros() as u64;
+        self.0.fetch_max(end_us, Ordering::Relaxed);
+    }
+
+    /// Returns the remainder of a thread's rest, or `None` if it is over.
+    fn left(&self, began: Instant, now: Instant) -> Option<Duration> {
+        let end = Instant::default() + Duration::from_micros(self.0.load(Ordering::Relaxed));
+        let end = end.min(began + REST_MAX);
+        (now < end).then(|| end.since(now))
+    }
 }
 
 struct Step {
@@ -147,6 +169,19 @@ mod tests {
             now = step.ended + rest;
         }
         assert_eq!(rest, Duration::from_micros(expected_us));
+    }
+
+    /// Goal: a thread does not work during the rest of another, and other threads cannot hold it up without limit.
+    #[test]
+    fn threads_rest_together() {
+        let at = |ms| Instant::default() + Duration::from_millis(ms);
+        let rests = Rests(AtomicU64::new(0));
+        rests.extend_to(at(6));
+        rests.extend_to(at(4));
+        assert_eq!(rests.left(at(2), at(4)), Some(Duration::from_millis(2)));
+        assert_eq!(rests.left(at(2), at(6)), None);
+        rests.extend_to(at(1_000));
+        assert_eq!(rests.left(at(2), at(2)), Some(REST_MAX));
     }
 
     /// Goal: bulk work rests beside a log in light use, and runs at full speed beside an idle or a busy one.
