@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use crossbeam::channel::bounded;
 use kontiki_engine::base::limits::{MIB, PAGE_SIZE_BYTES};
 use kontiki_engine::frame::PageBuffer;
+use memmap2::MmapMut;
 use rustix::fs::{Advice, fadvise};
 
 use super::directory::{DirectoryError, failed};
@@ -20,6 +21,9 @@ use crate::io::mmap;
 
 /// Size of one read: large enough for the full speed of a disk.
 const READ_BYTES: usize = MIB as usize;
+
+/// Size of a huge page on kernels with pages of 4 KiB.
+const HUGE_PAGE_BYTES: usize = 2 * MIB as usize;
 
 /// Pieces that are read ahead of their use.
 const PIECES_AHEAD_MAX: usize = 4;
@@ -39,8 +43,7 @@ fn read_all(file: &File, buffer: &mut Vec<u8>) -> io::Result<()> {
     let size = usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
     buffer.clear();
     buffer.reserve_exact(size);
-    let mut piece = PageBuffer::new();
-    piece.resize(READ_BYTES, 0);
+    let mut piece = read_buffer()?;
     while buffer.len() < size {
         let piece = &mut piece[..READ_BYTES.min(pace::step_bytes())];
         let length = piece.len().min(size - buffer.len());
@@ -58,16 +61,15 @@ pub(super) fn read_ahead<E: From<io::Error>>(
 ) -> Result<(), E> {
     let file = open_past_cache(path)?;
     let size = file.metadata()?.len();
-    let (empty, to_fill) = bounded::<PageBuffer>(PIECES_AHEAD_MAX);
+    let (empty, to_fill) = bounded(PIECES_AHEAD_MAX);
+    for _ in 0..PIECES_AHEAD_MAX {
+        empty.send(read_buffer()?).expect("the receiver exists");
+    }
     let (filled, to_show) = bounded(PIECES_AHEAD_MAX);
     spawn_background("read-ahead", move || {
-        let pieces = std::iter::repeat_with(PageBuffer::new)
-            .take(PIECES_AHEAD_MAX)
-            .chain(to_fill);
-        for (offset, mut piece) in (0..size).step_by(READ_BYTES).zip(pieces) {
-            piece.resize(READ_BYTES, 0);
+        for (offset, mut piece) in (0..size).step_by(READ_BYTES).zip(to_fill) {
             let length = (size - offset).min(MIB) as usize;
-            let read = read_at_least(&file, &mut piece, offset, length);
+            let read = read_at_least(&file, &mut piece[..READ_BYTES], offset, length);
             if filled.send(read.map(|()| (piece, length))).is_err() {
                 break;
             }
@@ -82,6 +84,15 @@ pub(super) fn read_ahead<E: From<io::Error>>(
         let _ = empty.send(piece);
     }
     Ok(())
+}
+
+/// Returns memory for a direct read, in one huge page if the kernel grants that. A virtual disk may fill contiguous
+/// memory several times as fast as scattered pages.
+fn read_buffer() -> io::Result<MmapMut> {
+    let buffer = MmapMut::map_anon(HUGE_PAGE_BYTES)?;
+    // Only speed depends on it.
+    let _ = buffer.advise(memmap2::Advice::HugePage);
+    Ok(buffer)
 }
 
 /// Opens a file for direct reads, or else without its cached pages.
