@@ -97,7 +97,12 @@ impl Follower {
 
     fn check_bucket(&self) -> Result<(), String> {
         let setting = |name: &str| self.settings.get(name).cloned();
-        match locate(&self.archive, setting("s3-endpoint"), setting("s3-region")) {
+        match locate(
+            &self.archive,
+            setting("s3-endpoint"),
+            setting("s3-region"),
+            setting("s3-url-style").as_deref(),
+        ) {
             Ok(_) => Ok(()),
             Err(BucketError::UserInfo(_)) => {
                 Err("a URL contains an @: move its keys into the file `credentials`".into())

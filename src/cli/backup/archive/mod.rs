@@ -307,10 +307,11 @@ pub(crate) fn revisions_text(positions: &[Position]) -> String {
     numbers_text(positions.iter().map(|position| position.revision))
 }
 
-/// Repeats a request after a transient error, so that one lost connection does not end a command.
+/// Repeats a read of a directory after an error, because it may be on a network. A bucket retries each request itself.
 pub(crate) fn with_retries<T>(request: impl Fn() -> Result<T>) -> Result<T> {
     let retry = Retry::every(Duration::from_millis(100)).growing(10, Duration::from_secs(1));
-    retry.times(2).run(ArchiveError::is_transient, request)
+    let is_of_file = |error: &_| matches!(error, ArchiveError::File { .. });
+    retry.times(2).run(is_of_file, request)
 }
 
 fn file_error(path: &Path) -> impl Fn(io::Error) -> ArchiveError {

@@ -13,7 +13,7 @@ use kontiki_node::rpc::client::{Retry, now};
 use rustix::fs::FlockOperation;
 
 use super::bucket::{Bucket, BucketFlags};
-use super::{ArchiveError, Name, Result, file_error, with_retries};
+use super::{ArchiveError, Name, Result, file_error};
 use crate::changes::snapshot::private_file;
 use crate::terminal::output::say;
 
@@ -79,8 +79,11 @@ impl Store {
 
     /// Stores an object durably, and whole or not at all.
     pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        // These change every few seconds, also in a quiet cluster.
+        let is_periodic = name == CLAIM || matches!(Name::parse(name), Some(Name::Head { .. }));
         let directory = match self {
-            Store::Bucket(bucket) => return Ok(bucket.put(name, bytes)?),
+            Store::Bucket(bucket) if is_periodic => return Ok(bucket.replace(name, bytes)?),
+            Store::Bucket(bucket) => return Ok(bucket.put(name, bytes).map(drop)?),
             Store::Directory(directory) => directory,
         };
         let temporary = directory.join(format!("{name}{TEMPORARY}"));
@@ -137,13 +140,12 @@ impl Store {
         if let Store::Directory(directory) = self {
             return self.claim_directory(directory).map(Some);
         }
-        let read = || with_retries(|| self.get(CLAIM));
-        if let Some(other) = read()? {
+        if let Some(other) = self.get(CLAIM)? {
             let seconds = CLAIM_TIME.as_secs();
             say!("the archive is claimed: waiting {seconds} s to see whether that follower runs");
             let mut retry = Retry::every(CLAIM_LOOK_INTERVAL).until(now() + CLAIM_TIME);
             while retry.wait() {
-                match read()? {
+                match self.get(CLAIM)? {
                     _ if is_cancelled() => return Ok(None),
                     Some(renewed) if renewed != other => return Err(ArchiveError::Taken),
                     Some(_) => {}
@@ -153,7 +155,7 @@ impl Store {
         }
         let random = random_u64().map_err(file_error(Path::new(CLAIM)))?;
         let id = format!("{random:016x} ");
-        with_retries(|| self.put(CLAIM, id.as_bytes()))?;
+        self.put(CLAIM, id.as_bytes())?;
         Ok(Some(Claim::Bucket {
             store: self,
             id,

@@ -2,37 +2,43 @@
 //!
 //! Credentials come from variables or a file. Must never ask a metadata service for them, and never follow a redirect.
 
+mod md5;
+mod response;
+mod transport;
+
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use kontiki_node::rpc::client::shown;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use kontiki_node::rpc::client::{NEVER, Retry, TICK, now};
+use kontiki_node::tls::{ClientFiles, TlsError};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action as _, UrlStyle};
 use ureq::http::{Response, StatusCode};
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Body};
 
+use self::response::{ServiceError, header, parse_listing};
 use super::store::{OBJECT_BYTES_MAX, Visitor, stamp};
+use crate::terminal::output::print_error;
 
 /// Validity of a signature.
 const SIGNATURE_TIME: Duration = Duration::from_mins(15);
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
-const SILENCE_MAX: Duration = Duration::from_secs(20);
-const REQUEST_TIME_MAX: Duration = Duration::from_mins(10);
+const RETRY: Retry = Retry::every(TICK).growing(2, Duration::from_secs(2));
+/// Time from the first failure of a request to its last retry. Kubernetes gives a follower 30 s to stop.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
+/// Time for which a request is retried without a warning.
+const WARNING_DELAY: Duration = Duration::from_secs(1);
 /// Largest page of a listing, or text of an error.
 const PAGE_BYTES_MAX: u64 = 16 << 20;
-/// Errors with which S3 rejects credentials.
-const REJECTION_CODES: [&str; 5] = [
-    "AccessDenied",
-    "ExpiredToken",
-    "InvalidAccessKeyId",
-    "InvalidToken",
-    "SignatureDoesNotMatch",
-];
+/// Most objects whose version is remembered.
+const VERSION_COUNT_MAX: usize = 1024;
+const VERSION_HEADER: &str = "x-amz-version-id";
 
 #[derive(clap::Args)]
 #[expect(clippy::struct_field_names, reason = "they name the flags")]
@@ -43,6 +49,9 @@ pub(crate) struct BucketFlags {
     /// Region of the bucket; `AWS_REGION` or us-east-1 by default
     #[arg(long, value_name = "REGION", help_heading = "S3")]
     s3_region: Option<String>,
+    /// Place of the bucket's name in URLs; by default `path` with an endpoint, and `virtual` for AWS
+    #[arg(long, value_name = "STYLE", value_parser = ["path", "virtual"], help_heading = "S3")]
+    s3_url_style: Option<String>,
     /// File in the format of ~/.aws/credentials, instead of `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`
     #[arg(long, value_name = "FILE", help_heading = "S3")]
     s3_credentials: Option<PathBuf>,
@@ -60,6 +69,10 @@ pub(crate) enum BucketError {
     #[error("invalid S3 endpoint {0:?}: write a URL such as https://s3.example.com:9000")]
     Endpoint(String),
     #[error(
+        "--s3-url-style virtual needs a host name in the S3 endpoint, and a bucket name that is valid in DNS"
+    )]
+    Style,
+    #[error(
         "the {0} contains an @: remove the credentials from it, and set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-credentials"
     )]
     UserInfo(&'static str),
@@ -73,21 +86,36 @@ pub(crate) enum BucketError {
     File { path: PathBuf, source: io::Error },
     #[error("no CA certificates for the S3 service: pass a PEM file as --s3-cacert")]
     NoCas,
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     #[error("the request to {url} has failed: {source}")]
     Request { url: String, source: ureq::Error },
-    #[error(
-        "{url} responds with {status}: {code}. Check the bucket, its region and the credentials"
-    )]
+    #[error("{url} responds with {error}. {}", error.remedy())]
     Response {
         url: String,
-        status: StatusCode,
-        code: String,
+        error: Box<ServiceError>,
     },
     #[error("{0} responds with an invalid listing: check that it is an S3 service")]
     Listing(String),
 }
 
-type Result<T> = std::result::Result<T, BucketError>;
+impl BucketError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            BucketError::Response { error, .. } => error.is_retryable(),
+            BucketError::Request { source, .. } => match source {
+                ureq::Error::Io(error) => error.kind() != io::ErrorKind::PermissionDenied,
+                ureq::Error::BodyExceedsLimit(_) | ureq::Error::Tls(_) => false,
+                _ => true,
+            },
+            // The file of credentials may be in the middle of a rotation.
+            BucketError::File { .. } | BucketError::Profile { .. } => true,
+            _ => false,
+        }
+    }
+}
+
+type Result<T, E = BucketError> = std::result::Result<T, E>;
 
 pub(crate) struct Bucket {
     signer: rusty_s3::Bucket,
@@ -99,6 +127,10 @@ pub(crate) struct Bucket {
     ca_file: Option<PathBuf>,
     /// CAs that the agent trusts. Empty without TLS.
     cas: Vec<CertificateDer<'static>>,
+    /// Whether the last request has used up its retries. Later ones then get none, so that their waits do not add up.
+    is_down: AtomicBool,
+    /// Version that [`Bucket::replace`] has last written of each object. `None` if versions cannot be removed.
+    versions: Mutex<Option<BTreeMap<String, String>>>,
 }
 
 impl Bucket {
@@ -112,69 +144,100 @@ impl Bucket {
             &flags.s3_endpoint,
             ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"],
         );
-        let (signer, prefix) = locate(target, endpoint, region)?;
+        let (signer, prefix) = locate(target, endpoint, region, flags.s3_url_style.as_deref())?;
         let ca_file = flags.s3_cacert.clone();
         let ca_file = ca_file.or_else(|| variable("AWS_CA_BUNDLE").map(PathBuf::from));
         let cas = match signer.base_url().scheme() {
             "https" => read_cas(ca_file.as_deref())?,
             _ => Vec::new(),
         };
+        let files = ClientFiles {
+            ca_file: ca_file.clone(),
+            ..ClientFiles::default()
+        };
+        let tls = (!cas.is_empty()).then(|| files.load(b"http/1.1"));
+        let host = signer.base_url().host_str().unwrap_or_default();
+        let port = signer.base_url().port_or_known_default();
+        let agent = transport::agent(host, port.unwrap_or_default(), tls.transpose()?);
         let shared_file = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
         let shared_file = shared_file.filter(|_| Credentials::from_env().is_none());
         let bucket = Bucket {
             signer,
             prefix,
-            agent: agent(&cas),
+            agent,
             credentials_file: flags.s3_credentials.clone().or(shared_file),
             ca_file,
             cas,
+            is_down: AtomicBool::new(false),
+            versions: Mutex::new(Some(BTreeMap::new())),
         };
         bucket.credentials()?;
         Ok(bucket)
     }
 
     pub(super) fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
-        let (credentials, key) = (self.credentials()?, self.key(name));
-        let action = self.signer.get_object(Some(&credentials), &key);
-        let response = self.agent.get(action.sign(SIGNATURE_TIME).as_str()).call();
-        match self.finish(name, response, OBJECT_BYTES_MAX) {
-            Err(BucketError::Response { code, .. }) if code == "NoSuchKey" => Ok(None),
-            body => body.map(Some),
-        }
+        Ok(self.get_version(name, None)?.map(Response::into_body))
     }
 
-    pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<()> {
-        let (credentials, key) = (self.credentials()?, self.key(name));
-        let action = self.signer.put_object(Some(&credentials), &key);
-        let request = self.agent.put(action.sign(SIGNATURE_TIME).as_str());
-        self.finish(name, request.send(bytes), PAGE_BYTES_MAX)
-            .map(drop)
+    /// Returns the id of the new version, if the bucket has versions.
+    pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<Option<String>> {
+        // A bucket with Object Lock requires a checksum.
+        let digest = BASE64_STANDARD.encode(md5::md5(bytes));
+        let response = self.request(name, PAGE_BYTES_MAX, |credentials, key| {
+            let mut action = self.signer.put_object(Some(credentials), key);
+            action.headers_mut().insert("content-md5", digest.as_str());
+            let request = self.agent.put(action.sign(SIGNATURE_TIME).as_str());
+            request.header("content-md5", &digest).send(bytes)
+        })?;
+        let version = header(&response, VERSION_HEADER).filter(|id| !matches!(*id, "" | "null"));
+        Ok(version.map(str::to_owned))
+    }
+
+    /// Like [`Bucket::put`], and tries to remove the version that the last call has written.
+    pub(super) fn replace(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        let versions = || self.versions.lock().unwrap_or_else(PoisonError::into_inner);
+        let old = self.put(name, bytes)?.and_then(|new| {
+            let mut versions = versions();
+            let versions = versions.as_mut()?;
+            if versions.len() >= VERSION_COUNT_MAX {
+                versions.pop_first();
+            }
+            let old = versions.insert(name.to_owned(), new.clone());
+            old.filter(|old| *old != new)
+        });
+        match old.map(|old| self.remove_superseded(name, &old)) {
+            Some(Ok(false)) => *versions() = None,
+            Some(Err(BucketError::Response { url, error }))
+                if !error.is_retryable() && error.status != StatusCode::NOT_FOUND =>
+            {
+                *versions() = None;
+                print_error(format!(
+                    "Warning: cannot remove an old version of {url}: {error}. If the bucket keeps versions, add a \
+                     lifecycle rule that expires noncurrent ones"
+                ));
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     pub(super) fn remove(&self, name: &str) -> Result<()> {
-        let (credentials, key) = (self.credentials()?, self.key(name));
-        let action = self.signer.delete_object(Some(&credentials), &key);
-        let request = self.agent.delete(action.sign(SIGNATURE_TIME).as_str());
-        match self.finish(name, request.call(), PAGE_BYTES_MAX) {
-            Err(BucketError::Response { code, .. }) if code == "NoSuchKey" => Ok(()),
-            body => body.map(drop),
-        }
+        self.remove_version(name, None)
     }
 
     pub(super) fn list(&self, each: &mut Visitor<'_>) -> Result<()> {
         let mut token: Option<String> = None;
         loop {
-            let credentials = self.credentials()?;
-            let mut action = self.signer.list_objects_v2(Some(&credentials));
-            action.with_prefix(self.prefix.as_str());
-            action.with_delimiter("/");
-            if let Some(token) = token.clone() {
-                action.with_continuation_token(token);
-            }
-            let response = self.agent.get(action.sign(SIGNATURE_TIME).as_str()).call();
-            let body = self.finish("", response, PAGE_BYTES_MAX)?;
-            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body)).ok();
-            let page = page
+            let response = self.request("", PAGE_BYTES_MAX, |credentials, prefix| {
+                let mut action = self.signer.list_objects_v2(Some(credentials));
+                action.with_prefix(prefix);
+                action.with_delimiter("/");
+                if let Some(token) = token.as_deref() {
+                    action.with_continuation_token(token);
+                }
+                self.agent.get(action.sign(SIGNATURE_TIME).as_str()).call()
+            })?;
+            let page = parse_listing(response.body())
                 .filter(|page| token.is_none() || page.next_continuation_token != token)
                 .ok_or_else(|| BucketError::Listing(self.url("")))?;
             for object in &page.contents {
@@ -194,8 +257,8 @@ impl Bucket {
     /// Returns whether only a new process can get past an error, because variables and CAs are read once.
     pub(super) fn has_stale_secret(&self, error: &BucketError) -> bool {
         match error {
-            BucketError::Response { code, .. } => {
-                self.credentials_file.is_none() && REJECTION_CODES.contains(&code.as_str())
+            BucketError::Response { error, .. } => {
+                self.credentials_file.is_none() && error.rejects_credentials()
             }
             BucketError::Request { .. } if !self.cas.is_empty() => {
                 read_cas(self.ca_file.as_deref()).is_ok_and(|cas| cas != self.cas)
@@ -204,33 +267,82 @@ impl Bucket {
         }
     }
 
-    /// Returns the body of a successful response.
-    fn finish(
+    /// Returns false if the service ignores the ids of versions. It would remove the current object instead.
+    fn remove_superseded(&self, name: &str, version: &str) -> Result<bool> {
+        match self.get_version(name, Some(version))? {
+            Some(found) if header(&found, VERSION_HEADER) != Some(version) => Ok(false),
+            Some(_) => self.remove_version(name, Some(version)).map(|()| true),
+            None => Ok(true),
+        }
+    }
+
+    fn get_version(&self, name: &str, version: Option<&str>) -> Result<Option<Response<Vec<u8>>>> {
+        unless_missing(self.request(name, OBJECT_BYTES_MAX, |credentials, key| {
+            let mut action = self.signer.get_object(Some(credentials), key);
+            if let Some(version) = version {
+                action.query_mut().insert("versionId", version);
+            }
+            self.agent.get(action.sign(SIGNATURE_TIME).as_str()).call()
+        }))
+    }
+
+    fn remove_version(&self, name: &str, version: Option<&str>) -> Result<()> {
+        let response = self.request(name, PAGE_BYTES_MAX, |credentials, key| {
+            let mut action = self.signer.delete_object(Some(credentials), key);
+            if let Some(version) = version {
+                action.query_mut().insert("versionId", version);
+            }
+            self.agent
+                .delete(action.sign(SIGNATURE_TIME).as_str())
+                .call()
+        });
+        unless_missing(response).map(drop)
+    }
+
+    /// Returns a successful response, after retries if necessary. `send` gets the object's key, and must be idempotent.
+    fn request(
         &self,
         name: &str,
-        response: std::result::Result<Response<Body>, ureq::Error>,
         bytes_max: u64,
-    ) -> Result<Vec<u8>> {
+        send: impl Fn(&Credentials, &str) -> Result<Response<Body>, ureq::Error>,
+    ) -> Result<Response<Vec<u8>>> {
         let failed = |source| BucketError::Request {
             url: self.url(name),
             source,
         };
-        let response = response.map_err(failed)?;
-        let status = response.status();
-        let body = response.into_body().into_with_config().limit(bytes_max);
-        let body = body.read_to_vec().map_err(failed)?;
-        if status.is_success() {
-            return Ok(body);
+        let attempt = || {
+            let credentials = self.credentials()?;
+            let response = send(&credentials, &self.key(name)).map_err(failed)?;
+            let (head, body) = response.into_parts();
+            let body = body.into_with_config().limit(bytes_max).read_to_vec();
+            let response = Response::from_parts(head, body.map_err(failed)?);
+            if response.status().is_success() {
+                return Ok(response);
+            }
+            let error = ServiceError::new(&response, self.signer.region(), credentials.token());
+            Err(BucketError::Response {
+                url: self.url(name),
+                error: Box::new(error),
+            })
+        };
+        let mut warning_due = now() + WARNING_DELAY;
+        let mut outcome = attempt();
+        let mut retry = RETRY.until(now() + RETRY_TIME_MAX);
+        while let Err(error) = &outcome
+            && error.is_retryable()
+        {
+            if self.is_down.load(Relaxed) || !retry.wait() {
+                self.is_down.store(true, Relaxed);
+                return outcome;
+            }
+            if now() >= warning_due {
+                print_error(format!("Warning: {error}; retrying"));
+                warning_due = NEVER;
+            }
+            outcome = attempt();
         }
-        // The rest of the text may repeat the request, with its session token.
-        let text = String::from_utf8_lossy(&body);
-        let code = text.split_once("<Code>");
-        let code = code.and_then(|(_, rest)| rest.split('<').next());
-        Err(BucketError::Response {
-            url: self.url(name),
-            status,
-            code: shown(code.unwrap_or("no S3 error code")),
-        })
+        self.is_down.store(false, Relaxed);
+        outcome
     }
 
     fn key(&self, name: &str) -> String {
@@ -260,6 +372,7 @@ pub(crate) fn locate(
     target: &str,
     endpoint: Option<String>,
     region: Option<String>,
+    style: Option<&str>,
 ) -> Result<(rusty_s3::Bucket, String)> {
     // Other errors print the target and the endpoint.
     if target.contains('@') {
@@ -268,7 +381,10 @@ pub(crate) fn locate(
     let (name, prefix) = split(target).ok_or_else(|| BucketError::Target(target.to_owned()))?;
     let region = region.unwrap_or_else(|| "us-east-1".to_owned());
     // A name with a dot does not match the wildcard certificate of AWS.
-    let style = if endpoint.is_none() && !name.contains('.') {
+    let is_virtual = style.map_or(endpoint.is_none() && !name.contains('.'), |style| {
+        style == "virtual"
+    });
+    let url_style = if is_virtual {
         UrlStyle::VirtualHost
     } else {
         UrlStyle::Path
@@ -277,9 +393,14 @@ pub(crate) fn locate(
     if endpoint.contains('@') {
         return Err(BucketError::UserInfo("S3 endpoint"));
     }
-    let url = endpoint.parse().ok();
-    let signer = url.and_then(|url| rusty_s3::Bucket::new(url, style, name, region).ok());
-    Ok((signer.ok_or(BucketError::Endpoint(endpoint))?, prefix))
+    let signer = |style| {
+        rusty_s3::Bucket::new(endpoint.parse().ok()?, style, name.clone(), region.clone()).ok()
+    };
+    match signer(url_style) {
+        Some(signer) => Ok((signer, prefix)),
+        None if style.is_some() && signer(UrlStyle::Path).is_some() => Err(BucketError::Style),
+        None => Err(BucketError::Endpoint(endpoint)),
+    }
 }
 
 /// Returns the bucket and the prefix of a target.
@@ -351,21 +472,11 @@ fn read_cas(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>> {
     Ok(cas)
 }
 
-fn agent(cas: &[CertificateDer<'_>]) -> Agent {
-    let cas = cas.iter().map(|ca| Certificate::from_der(ca).to_owned());
-    let tls = TlsConfig::builder()
-        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .root_certs(RootCerts::Specific(Arc::new(cas.collect())));
-    let config = Agent::config_builder()
-        .tls_config(tls.build())
-        .http_status_as_error(false)
-        .max_redirects(0)
-        .max_idle_connections_per_host(super::replay::READ_AHEAD_COUNT)
-        .timeout_connect(Some(CONNECT_TIME_MAX))
-        .timeout_per_read(Some(SILENCE_MAX))
-        .timeout_per_write(Some(SILENCE_MAX))
-        .timeout_global(Some(REQUEST_TIME_MAX));
-    config.build().new_agent()
+fn unless_missing<T>(outcome: Result<T>) -> Result<Option<T>> {
+    match outcome {
+        Err(BucketError::Response { error, .. }) if error.code == "NoSuchKey" => Ok(None),
+        outcome => outcome.map(Some),
+    }
 }
 
 /// Returns a variable of the environment. An empty variable counts as missing.
