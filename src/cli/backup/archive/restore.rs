@@ -402,8 +402,68 @@ fn warn(text: &str) {
 }
 
 fn parse_time(text: &str) -> Result<i64, &'static str> {
-    let time = text.trim().parse::<jiff::Timestamp>();
-    time.map(jiff::Timestamp::as_millisecond).map_err(
-        |_| "write a date, a time and its zone, such as 2027-01-31T14:05:00Z or 2027-01-31T15:05:00+01:00",
+    time_ms(text.trim()).ok_or(
+        "write a date, a time and its zone, such as 2027-01-31T14:05:00Z or \"2027-01-31 15:05:00 +0100\", or Unix seconds",
     )
+}
+
+fn time_ms(text: &str) -> Option<i64> {
+    let number = text.strip_prefix('@').unwrap_or(text);
+    let (seconds, fraction) = number.split_once('.').unwrap_or((number, ""));
+    // Other lengths may be a date, a revision or milliseconds.
+    if seconds.len() == 10
+        && seconds
+            .chars()
+            .chain(fraction.chars())
+            .all(|digit| digit.is_ascii_digit())
+    {
+        return format!("{seconds}{fraction:0<3.3}").parse().ok();
+    }
+    let text = text.to_ascii_uppercase();
+    let is_offset = |word: &str| word.starts_with(['+', '-']);
+    let is_name = |word: &str| word.len() > 2 && word.chars().all(char::is_alphabetic);
+    let words = Vec::from_iter(text.split_whitespace());
+    let (local, zone) = match words[..] {
+        // Go prints both. A name alone, such as CST, is ambiguous.
+        [ref local @ .., offset, name] if is_offset(offset) && is_name(name) => (local, offset),
+        [ref local @ .., offset] if is_offset(offset) => (local, offset),
+        [ref local @ .., "UTC" | "GMT" | "Z"] => (local, "Z"),
+        ref all => (all, ""),
+    };
+    let time = (local.join(" ") + zone).parse().ok();
+    time.map(jiff::Timestamp::as_millisecond)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_time;
+
+    /// Goal: times are accepted as systemd, git, Go and `date +%s` print them, unless they are ambiguous.
+    #[test]
+    fn parses_unambiguous_times() {
+        for text in [
+            "2026-12-28T20:22:23Z",
+            "2026-12-28 20:22:23 UTC",
+            "2026-12-28T20:22:23 gmt",
+            "2026-12-28 12:22:23 -0800",
+            "2026-12-28 21:22:23 +01:00",
+            "2026-12-28 12:22:23.0001 -0800 PST",
+            "1798489343",
+            "@1798489343.000999",
+        ] {
+            assert_eq!(parse_time(text), Ok(1_798_489_343_000), "{text}");
+        }
+        assert_eq!(parse_time("1798489343.5"), Ok(1_798_489_343_500));
+        for text in [
+            "2026-12-28 20:22:23",
+            "2026-12-28 20:22:23 CST",
+            "2026-12-28 08:22:23 -0800 PM",
+            "2026-12-28 UTC",
+            "20261228",
+            "1798489343000",
+            "",
+        ] {
+            assert!(parse_time(text).is_err(), "{text}");
+        }
+    }
 }

@@ -428,6 +428,38 @@ fn milliseconds(span: Duration) -> i64 {
 }
 
 fn positive(text: &str) -> Result<Duration, &'static str> {
-    let span = duration(text).ok().filter(|span| span.as_millis() > 0);
-    span.ok_or("write a positive duration such as 500ms, 30m or 72h")
+    let span = long_duration(text).filter(|span| span.as_millis() > 0);
+    span.ok_or("write a positive duration such as 500ms, 30m, 72h or 7d")
+}
+
+/// Parses a duration of Go, which may begin with weeks and days.
+fn long_duration(mut text: &str) -> Option<Duration> {
+    let mut span = Duration::ZERO;
+    for (unit, hours) in [('w', 7 * 24), ('d', 24)] {
+        if let Some((count, rest)) = text.split_once(unit) {
+            count.parse::<f64>().ok()?;
+            span += duration(&format!("{count}h")).ok()? * hours;
+            text = rest;
+        }
+    }
+    if !text.is_empty() {
+        span += duration(text).ok()?;
+    }
+    i64::try_from(span.as_nanos()).is_ok().then_some(span)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a retention may have days and weeks.
+    #[test]
+    fn parses_days_and_weeks() {
+        for (text, hours) in [("72h", 72), ("7d", 168), ("1.5d", 36), ("1w1d12h", 204)] {
+            assert_eq!(positive(text), Ok(Duration::from_hours(hours)), "{text}");
+        }
+        for text in ["", "7", "d", "0d", "-1d", "1h1d", "1d-1h", "1d2", "99999w"] {
+            assert!(positive(text).is_err(), "{text}");
+        }
+    }
 }
