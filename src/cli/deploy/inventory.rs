@@ -73,6 +73,8 @@ pub(crate) enum Fault {
     Large,
     #[error("{0}")]
     Form(String),
+    #[error("the key `{0}` is missing: add it, without indentation")]
+    Missing(&'static str),
     #[error(
         "{0:?} is not a valid name: use up to {NAME_CHARS_MAX} letters, digits, dots and dashes, and begin with a letter or digit"
     )]
@@ -104,7 +106,7 @@ impl Inventory {
         if bytes.len() as u64 > CONFIG_FILE_SIZE_BYTES_MAX {
             return Err(Fault::Large);
         }
-        let mut inventory: Inventory = config::read_yaml(&bytes).map_err(Fault::Form)?;
+        let mut inventory: Inventory = config::read_yaml(&bytes).map_err(form_fault)?;
         inventory.package = path.with_file_name(&inventory.package);
         if let Some(follower) = &mut inventory.follower
             && let Some(file) = &mut follower.credentials
@@ -234,6 +236,13 @@ impl Host {
         .map(|(name, value)| (name.into(), value.into()))
         .into()
     }
+}
+
+/// The parser blames the last line that it has read for a missing key. At the top level, that line is unrelated.
+fn form_fault(text: String) -> Fault {
+    let mut keys = ["cluster", "package", "hosts"].into_iter();
+    let missing = keys.find(|key| text.contains(&format!("missing field `{key}`")));
+    missing.map_or(Fault::Form(text), Fault::Missing)
 }
 
 /// Returns a setting in the syntax of a flag, which lacks YAML's `yes`, `off`, `1_000` and `8e9`.

@@ -491,3 +491,15 @@ fn poor_member_counts_get_a_warning() {
     let counts = (1..=7).filter(|count| checks::voters(*count).is_none());
     assert_eq!(counts.collect::<Vec<_>>(), [3, 5, 7]);
 }
+
+/// Goal: the error for a missing top-level key blames no line.
+#[test]
+fn a_missing_key_blames_no_line() {
+    let whole = "cluster: test\npackage: k.deb\nhosts: [{name: a, address: 127.0.0.1}]\n";
+    for key in ["cluster", "package", "hosts"] {
+        let text = whole.replace(key, "#");
+        let fault = Inventory::read(text.as_bytes(), Path::new("file")).err();
+        let expected = format!("the key `{key}` is missing: add it, without indentation");
+        assert_eq!(fault.unwrap().to_string(), expected);
+    }
+}
