@@ -7,6 +7,7 @@ use kontiki_engine::raft::ReadMode;
 use kontiki_node::config::{ClientAccess, ConfigError, Given, Login, Place, Url, tidy_list};
 use kontiki_node::rpc::client::{self, ClientError};
 
+use crate::connect::flags::plain_endpoint;
 use crate::terminal::output::say;
 
 /// Upper bound of `--endpoints`; no cluster has more members.
@@ -126,10 +127,13 @@ impl ReadModeCommand {
             });
         }
         let parse = |text: &str| {
-            Url::parse_endpoint(text, is_secure).map_err(|fault| ConfigError::Url {
-                place: Place::Flag("endpoints"),
-                url: text.to_owned(),
-                fault,
+            let plain = plain_endpoint(text);
+            Url::parse_endpoint(plain.trim_end_matches('/'), is_secure).map_err(|fault| {
+                ConfigError::Url {
+                    place: Place::Flag("endpoints"),
+                    url: text.to_owned(),
+                    fault,
+                }
             })
         };
         listed.split(',').map(parse).collect()

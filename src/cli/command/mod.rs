@@ -13,6 +13,7 @@ use kontiki_node::config::{
 };
 
 use self::help::Shell;
+use crate::connect::cobra;
 use crate::connect::flags::{with_etcdctl_rules, with_go_values};
 use crate::etcd_names::Program;
 use crate::member::{self, local_cluster, offline};
@@ -169,8 +170,13 @@ fn ctl_usage() -> String {
     help::usage_of(Some("ctl"))
 }
 
-fn parse(words: Vec<OsString>) -> Result<Command, clap::Error> {
-    Command::from_arg_matches(&tree().no_binary_name(true).try_get_matches_from(words)?)
+fn parse(mut words: Vec<OsString>) -> Result<Command, clap::Error> {
+    let tree = tree();
+    if let Some(ctl) = tree.find_subcommand("ctl").filter(|_| words[0] == "ctl") {
+        let rest = cobra::normalize(ctl, words.split_off(1));
+        words.extend(rest);
+    }
+    Command::from_arg_matches(&tree.no_binary_name(true).try_get_matches_from(words)?)
 }
 
 /// Prints the help that was requested, or the error in the command line of the command `name`.

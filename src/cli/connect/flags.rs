@@ -11,6 +11,7 @@ use kontiki_node::io::dns::Resolver;
 use kontiki_node::rpc::client::{Client, KeepAlive, Settings};
 use kontiki_node::tls::ClientFiles;
 
+use super::cobra;
 use crate::terminal;
 use crate::terminal::failure::{Failure, Outcome};
 use crate::terminal::output::print_error;
@@ -196,7 +197,7 @@ impl Flags {
     fn members(&self) -> Outcome<Vec<String>> {
         let listed = tidy_list(&self.endpoints.join(","));
         match self.discovery_srv.as_deref() {
-            None | Some("") => Ok(listed.split(',').map(str::to_owned).collect()),
+            None | Some("") => Ok(listed.split(',').map(plain_endpoint).collect()),
             Some(domain) => self.discover(domain),
         }
     }
@@ -245,6 +246,31 @@ impl Flags {
     }
 }
 
+/// Removes what etcdctl ignores in an endpoint: quotes, a URL's user and path, and brackets around a host that needs none.
+pub(crate) fn plain_endpoint(text: &str) -> String {
+    let text = text.trim_matches('"');
+    let (scheme, rest) = text.split_at(text.find("://").map_or(0, |index| index + 3));
+    let address = match scheme.to_ascii_lowercase().as_str() {
+        "" => rest,
+        "http://" | "https://" => {
+            let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+            authority.rsplit('@').next().unwrap_or_default()
+        }
+        _ => return text.to_owned(),
+    };
+    match address.rsplit_once(':') {
+        Some(("", port)) if !scheme.is_empty() => format!("{scheme}localhost:{port}"),
+        Some((host, port))
+            if host.starts_with('[') && host.ends_with(']') && !host.contains(':') =>
+        {
+            format!("{scheme}{}:{port}", host.trim_matches(['[', ']']))
+        }
+        // The output names an endpoint as it was typed, if the client accepts that.
+        _ if rest.trim_end_matches('/') == address => text.to_owned(),
+        _ => format!("{scheme}{address}"),
+    }
+}
+
 /// Writes a line of JSON, as etcdctl does, so that the same filters remove it.
 fn log(level: &str, endpoint: &str, text: &str) {
     print_error(serde_json::json!({"level": level, "endpoint": endpoint, "msg": text}));
@@ -255,6 +281,7 @@ pub(crate) fn parse<P: Parser>(
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<P, clap::Error> {
     let command = with_etcdctl_rules(P::command().no_binary_name(true));
+    let words = cobra::normalize(&command, Vec::from_iter(words));
     P::from_arg_matches(&command.try_get_matches_from(words)?)
 }
 

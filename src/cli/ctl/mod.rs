@@ -19,9 +19,9 @@ use self::commands::Etcdutl;
 pub(crate) use self::examples::with_examples;
 pub(crate) use self::output::Table;
 use crate::backup::follow;
-use crate::connect::flags;
+use crate::connect::{cobra, flags};
 use crate::terminal;
-use crate::terminal::failure::finish;
+use crate::terminal::failure::{Failure, finish};
 
 #[derive(Args)]
 pub(crate) struct CommandLine {
@@ -66,6 +66,13 @@ pub(crate) fn run_as_etcdctl(
     words: Vec<OsString>,
     usage: fn() -> String,
 ) -> ExitCode {
+    // A script for the v2 API would read and write other keys, without an error.
+    if flags::variable("ETCDCTL_API").is_some_and(|api| api == "2") {
+        return finish(Err(Failure::unsupported(
+            "ETCDCTL_API=2: this etcdctl has only the v3 API, whose keys are separate. Unset the variable, or use the \
+             etcdctl of etcd 3.5 with members that have --enable-v2",
+        )));
+    }
     let ctl = tree.find_subcommand("ctl").expect("a known command");
     parse(ctl.clone().bin_name("etcdctl"), words)
         .map_or_else(reject, |line: CommandLine| line.run(usage))
@@ -81,6 +88,7 @@ fn parse<T: FromArgMatches>(
     command: clap::Command,
     words: Vec<OsString>,
 ) -> Result<T, clap::Error> {
+    let words = cobra::normalize(&command, words);
     T::from_arg_matches(&command.no_binary_name(true).try_get_matches_from(words)?)
 }
 
