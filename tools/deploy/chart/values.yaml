@@ -1,5 +1,8 @@
 # The manual is docs/operating/helm.md.
 
+# For `condition: kontiki.enabled` of a parent chart.
+enabled: true
+
 image:
   # Required. Build the image with tools/deploy/Containerfile, and push it to your registry.
   repository: ""
@@ -33,7 +36,7 @@ resources:
   limits:
     memory: 1Gi
 
-# The certificate of a port comes from its secretName, or else from issuerRef, or else Helm generates it.
+# The certificate of a port comes from its secretName, its issuerRef or the common issuerRef, or else Helm generates it.
 # A Secret needs the keys tls.crt, tls.key and ca.crt.
 tls:
   # Issuer of cert-manager, such as {name: my-ca, kind: ClusterIssuer}. It must provide ca.crt.
@@ -41,9 +44,11 @@ tls:
   # Peers always use TLS, and verify each other.
   peer:
     secretName: ""
+    issuerRef: {}
   client:
     enabled: false
     secretName: ""
+    issuerRef: {}
     # Requires a certificate of the same CA from each client.
     requireCertificates: false
 
@@ -64,6 +69,15 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
+# Further labels of all pods.
+podLabels: {}
+
+# User and groups of all pods. Disable them on OpenShift, which assigns its own.
+podIds:
+  enabled: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
 
 # Lets a node drain evict only one member at a time, and none of two members.
 podDisruptionBudget:

@@ -62,6 +62,8 @@ func TestChart(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *kubernetes){
 		"AcceptedByTheAPIServer": acceptedByTheAPIServer,
 		"RejectsMistakes":        rejectsMistakes,
+		"FitsOtherPlatforms":     fitsOtherPlatforms,
+		"SeparatesPorts":         separatesPorts,
 		"FollowsUpgrades":        followsUpgrades,
 		"Scales":                 scales,
 		"RejoinsAndUpdates":      rejoinsAndUpdates,

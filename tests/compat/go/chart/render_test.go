@@ -3,9 +3,11 @@
 package chart
 
 import (
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"maps"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -50,6 +52,7 @@ func acceptedByTheAPIServer(t *testing.T, k *kubernetes) {
 		"ConfigMap CronJob Service Service StatefulSet": {
 			"tls.peer.secretName=peers", "tls.client.enabled=true", "tls.client.secretName=clients", "podDisruptionBudget.enabled=false",
 			"backup.enabled=true", "backup.claimName=mine", "image.pullSecrets={registry}", "nodeSelector.disk=ssd", "tolerations[0].operator=Exists",
+			"podLabels.a=b", "podIds.enabled=false",
 			"podAnnotations.a=b", "service.type=LoadBalancer", "service.annotations.a=b", "priorityClassName=system-cluster-critical",
 		},
 	} {
@@ -102,6 +105,9 @@ func rejectsMistakes(t *testing.T, k *kubernetes) {
 		"image.repository=":              "set image.repository",
 		"image.repository=kontiki:1":     "/image/repository",
 		"replicaCount=3":                 "'replicaCount' not allowed",
+		"enabled=false":                  "condition: kontiki.enabled",
+		"podIds.runAsUser=0":             "/podIds/runAsUser",
+		"tls.client.issuerRef.name=a":    "need tls.client.enabled",
 		"replicas=0":                     "/replicas",
 		"replicas=10":                    "/replicas",
 		"tls.client.enable=true":         "'enable' not allowed",
@@ -112,6 +118,7 @@ func rejectsMistakes(t *testing.T, k *kubernetes) {
 		"continuousBackup.target=s3://a": "set continuousBackup.secretName",
 		"extraArgs={--data-dir=/tmp}":    "/extraArgs/0",
 		"tls.client.requireCertificates=true,tls.client.enabled=true":   "needs a CA that can sign",
+		`podLabels.app\.kubernetes\.io/name=a`:                          "from podLabels",
 		"continuousBackup.target=s3://a,continuousBackup.secretName=s3": "set continuousBackup.caSecretName",
 	} {
 		_, err := k.helm(append([]string{"template", "db", chartPath}, sets(image, value)...)...)
@@ -143,5 +150,54 @@ func followsUpgrades(t *testing.T, k *kubernetes) {
 	check(t, r.apply("upgrade", "clusterDomain=example.org"))
 	if certificate() == first {
 		t.Fatal("the certificate is still for the old domain")
+	}
+}
+
+// Goal: as a subchart, the chart has a condition. All pods take labels, and other ids or none.
+func fitsOtherPlatforms(t *testing.T, k *kubernetes) {
+	parent := t.TempDir()
+	check(t, os.CopyFS(parent+"/charts/kontiki", os.DirFS(chartPath)))
+	check(t, os.WriteFile(parent+"/Chart.yaml", []byte(`{apiVersion: v2, name: app, version: 1.0.0,
+  dependencies: [{name: kontiki, version: "*", condition: kontiki.enabled}]}`), 0o600))
+	expect := func(values, pattern string, count int) {
+		t.Helper()
+		check(t, os.WriteFile(parent+"/values.yaml", []byte(`kontiki: {image: {repository: a}, backup: {enabled: true},
+  continuousBackup: {target: "s3://a", secretName: a, caSecretName: a}, `+values+"}"), 0o600))
+		rendered, err := k.helm("template", "db", parent)
+		check(t, err)
+		if found := regexp.MustCompile(pattern).FindAllString(rendered, -1); len(found) != count {
+			t.Errorf("%s renders %q", values, found)
+		}
+	}
+	expect("enabled: true", ": 65532\n", 9)
+	expect("enabled: false", "kind:", 0)
+	expect("podLabels: {team: storage}", `"team": "storage"`, 3)
+	expect("podIds: {enabled: false}", "(runAsUser|runAsGroup|fsGroup):", 0)
+	expect("podIds: {runAsUser: 1000730000, runAsGroup: 0}", "(runAsUser: 1000730000|runAsGroup: 0|fsGroup: 65532)\n", 9)
+}
+
+// Goal: each port can have its own issuer. With a common issuer, only the peers' certificate is valid for a peer.
+func separatesPorts(t *testing.T, k *kubernetes) {
+	certificate := regexp.MustCompile(`(?s)commonName: db-kontiki-(\w+)-tls\s+dnsNames: (\S+).*?issuerRef: {"name":"(\w+)"}`)
+	for values, expected := range map[string]string{
+		"tls.issuerRef.name=a":                             "client a peer a",
+		"tls.issuerRef.name=a,tls.client.issuerRef.name=b": "client b peer a",
+		"tls.peer.issuerRef.name=b":                        "peer b",
+	} {
+		rendered, err := k.helm(append([]string{"template", "db", chartPath}, sets(image, "tls.client.enabled=true", values)...)...)
+		check(t, err)
+		allowed := regexp.MustCompile(`--peer-cert-allowed-hostname=(\S+)`).FindStringSubmatch(rendered)[1]
+		var issuers []string
+		for _, found := range certificate.FindAllStringSubmatch(rendered, -1) {
+			issuers = append(issuers, found[1], found[3])
+			var issued x509.Certificate
+			check(t, json.Unmarshal([]byte(found[2]), &issued.DNSNames))
+			if (issued.VerifyHostname(allowed) == nil) != (found[1] == "peer") {
+				t.Errorf("peers need %s, and the %s certificate has %s", allowed, found[1], found[2])
+			}
+		}
+		if strings.Join(issuers, " ") != expected {
+			t.Errorf("%s renders the issuers %v", values, issuers)
+		}
 	}
 }

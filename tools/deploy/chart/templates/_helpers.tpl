@@ -37,6 +37,17 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: member
 {{- end }}
 
+{{/* Labels of a pod, except its component. */}}
+{{- define "kontiki.podLabels" -}}
+{{ include "kontiki.releaseLabels" . }}
+{{- range $key, $value := .Values.podLabels }}
+{{- if hasKey (include "kontiki.memberLabels" $ | fromYaml) $key }}
+{{- fail (printf "remove %s from podLabels: the chart selects its pods by that label" $key) }}
+{{- end }}
+{{ quote $key }}: {{ quote $value }}
+{{- end }}
+{{- end }}
+
 {{- define "kontiki.labels" -}}
 {{ include "kontiki.releaseLabels" . }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
@@ -50,9 +61,13 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
+  {{- /* `helm upgrade --reuse-values` from an older chart has no such values. */}}
+  {{- $ids := .Values.podIds | default dict }}
+  {{- if dig "enabled" true $ids }}
+  {{- range list "runAsUser" "runAsGroup" "fsGroup" }}
+  {{ . }}: {{ dig . 65532 $ids | int64 }}
+  {{- end }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault

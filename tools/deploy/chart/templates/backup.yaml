@@ -18,7 +18,7 @@ spec:
       template:
         metadata:
           labels:
-            {{- include "kontiki.releaseLabels" . | nindent 12 }}
+            {{- include "kontiki.podLabels" . | nindent 12 }}
             app.kubernetes.io/component: backup
         spec:
           {{- include "kontiki.pod" . | nindent 10 }}

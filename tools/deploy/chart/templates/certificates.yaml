@@ -1,10 +1,10 @@
 {{- $name := include "kontiki.name" . }}
 {{- $tls := .Values.tls }}
-{{- if and (not $tls.client.enabled) (or $tls.client.secretName $tls.client.requireCertificates) }}
-{{- fail "tls.client.secretName and tls.client.requireCertificates need tls.client.enabled=true" }}
+{{- if and (not $tls.client.enabled) (or $tls.client.secretName $tls.client.issuerRef $tls.client.requireCertificates) }}
+{{- fail "tls.client.secretName, tls.client.issuerRef and tls.client.requireCertificates need tls.client.enabled=true" }}
 {{- end }}
-{{- if and $tls.client.requireCertificates (not (or $tls.client.secretName $tls.issuerRef)) }}
-{{- fail "tls.client.requireCertificates needs a CA that can sign for clients: set tls.client.secretName or tls.issuerRef" }}
+{{- if and $tls.client.requireCertificates (not (or $tls.client.secretName $tls.client.issuerRef $tls.issuerRef)) }}
+{{- fail "tls.client.requireCertificates needs a CA that can sign for clients: set tls.client.secretName or tls.client.issuerRef" }}
 {{- end }}
 
 {{- /* Hosts of each Secret that the user does not provide. */}}
@@ -21,7 +21,12 @@
 
 {{- range $secret, $hosts := $wanted }}
 ---
-{{- if $tls.issuerRef }}
+{{- $isPeer := eq $secret (include "kontiki.peerSecret" $) }}
+{{- $issuer := (ternary $tls.peer $tls.client $isPeer).issuerRef | default $tls.issuerRef }}
+{{- if $issuer }}
+{{- if $isPeer }}
+{{- $hosts = append $hosts (include "kontiki.peerDomain" $) }}
+{{- end }}
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
@@ -35,7 +40,7 @@ spec:
   usages: [digital signature, server auth, client auth]
   privateKey:
     algorithm: ECDSA
-  issuerRef: {{ toJson $tls.issuerRef }}
+  issuerRef: {{ toJson $issuer }}
 {{- else }}
 apiVersion: v1
 kind: Secret

@@ -27,7 +27,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "kontiki.releaseLabels" . | nindent 8 }}
+        {{- include "kontiki.podLabels" . | nindent 8 }}
         app.kubernetes.io/component: follower
     spec:
       {{- include "kontiki.pod" . | nindent 6 }}

@@ -1,6 +1,10 @@
 {{- $name := include "kontiki.name" . }}
 {{- $domain := include "kontiki.peerDomain" . }}
 {{- $scheme := include "kontiki.clientScheme" . }}
+{{- $tls := .Values.tls }}
+{{- if eq (toString .Values.enabled) "false" }}
+{{- fail "enabled=false needs `condition: kontiki.enabled` in the dependencies of the parent chart" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -18,7 +22,8 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "kontiki.memberLabels" . | nindent 8 }}
+        {{- include "kontiki.podLabels" . | nindent 8 }}
+        app.kubernetes.io/component: member
       {{- with .Values.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}
@@ -59,8 +64,13 @@ spec:
             - --peer-cert-file=/etc/kontiki/peer/tls.crt
             - --peer-key-file=/etc/kontiki/peer/tls.key
             - --peer-trusted-ca-file=/etc/kontiki/peer/ca.crt
+            {{- if and $tls.client.enabled (not $tls.peer.secretName) (or $tls.peer.issuerRef $tls.issuerRef) }}
+            # The client port's certificate may have the same CA. It has the names of the pods, but not this one.
+            - --peer-cert-allowed-hostname={{ $domain }}
+            {{- else }}
             # All pods share one certificate. Other certificates of its CA are not valid for this name.
             - --peer-cert-allowed-hostname={{ $name }}-0.{{ $domain }}
+            {{- end }}
             {{- if .Values.tls.client.enabled }}
             - --cert-file=/etc/kontiki/client/tls.crt
             - --key-file=/etc/kontiki/client/tls.key
