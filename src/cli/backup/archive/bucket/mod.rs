@@ -2,7 +2,6 @@
 //!
 //! Credentials come from variables or a file. Must never ask a metadata service for them, and never follow a redirect.
 
-mod md5;
 mod response;
 mod transport;
 
@@ -17,6 +16,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kontiki_node::rpc::client::{NEVER, Retry, TICK, now};
 use kontiki_node::tls::{ClientFiles, TlsError};
+use md5::{Digest, Md5};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rusty_s3::{Credentials, S3Action as _, UrlStyle};
@@ -182,7 +182,7 @@ impl Bucket {
     /// Returns the id of the new version, if the bucket has versions.
     pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<Option<String>> {
         // A bucket with Object Lock requires a checksum.
-        let digest = BASE64_STANDARD.encode(md5::md5(bytes));
+        let digest = BASE64_STANDARD.encode(Md5::digest(bytes));
         let response = self.request(name, PAGE_BYTES_MAX, |credentials, key| {
             let mut action = self.signer.put_object(Some(credentials), key);
             action.headers_mut().insert("content-md5", digest.as_str());
