@@ -4,8 +4,8 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use kontiki_engine::raft::ReadMode;
+use kontiki_node::client::{self, ClientError};
 use kontiki_node::config::{ClientAccess, ConfigError, Given, Login, Place, Url, tidy_list};
-use kontiki_node::rpc::client::{self, ClientError};
 
 use crate::connect::flags::plain_endpoint;
 use crate::terminal::output::say;

@@ -11,9 +11,9 @@ use kontiki_etcd::api::pb::etcdserverpb::{self as pb, SnapshotResponse};
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_etcd::api::status::Code;
 use kontiki_etcd::backup::bbolt::{self, FileError};
+use kontiki_node::client::{Client, ClientError, Request as _, TICK, now};
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::io::random::random_u64;
-use kontiki_node::rpc::client::{Client, ClientError, Request as _, TICK, now};
 use sha2::{Digest as _, Sha256};
 
 use crate::terminal::failure::{Failure, Outcome};

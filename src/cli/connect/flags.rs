@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args, Command, Parser, ValueEnum};
+use kontiki_node::client::{Client, KeepAlive, Settings};
 use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError, tidy_list};
 use kontiki_node::io::dns::Resolver;
-use kontiki_node::rpc::client::{Client, KeepAlive, Settings};
 use kontiki_node::tls::ClientFiles;
 
 use super::cobra;

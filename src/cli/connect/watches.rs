@@ -6,7 +6,7 @@ use kontiki_etcd::api::pb::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use kontiki_etcd::api::status;
-use kontiki_node::rpc::client::{CallError, Client, ClientError, Request, TICK, now, pause};
+use kontiki_node::client::{CallError, Client, ClientError, Request, TICK, now, pause};
 
 use crate::terminal::failure::{Failure, Outcome};
 

@@ -65,8 +65,8 @@ impl Authority {
     /// Makes an authority, unless its files exist. Fails if they cannot serve a cluster.
     pub(super) fn create(directory: &Path, name: &str) -> Result<Authority, Error> {
         let [path, key_path] = paths(directory, name);
-        if !path.exists() {
-            if !key_path.exists() {
+        if !path.try_exists().map_err(Error::file(&path))? {
+            if !key_path.try_exists().map_err(Error::file(&key_path))? {
                 store(&key_path, KeyPair::generate()?.serialize_pem())?;
             }
             // During a rotation, some clients tell two authorities apart only by their names.

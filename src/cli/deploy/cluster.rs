@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, Member};
 use kontiki_etcd::api::status::Code;
+use kontiki_node::client::{Client, ClientError, Request, Retry, now, page, shown};
 use kontiki_node::config::{ClientAccess, Url};
-use kontiki_node::rpc::client::{Client, ClientError, Request, Retry, now, page, shown};
 use kontiki_node::tls::ClientFiles;
 
 use super::error::Error;

@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
+use kontiki_node::client::ClientError;
 use kontiki_node::datadir::directory::{DirectoryError, permission};
-use kontiki_node::rpc::client::ClientError;
 
 use super::authority::Flaw;
 use super::inventory::Fault;

@@ -8,7 +8,7 @@ use Step::{
     Preflight, Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
 };
 use kontiki_etcd::api::pb::etcdserverpb::Member;
-use kontiki_node::rpc::client::ClientError;
+use kontiki_node::client::ClientError;
 
 use super::Arguments;
 use super::cluster::member_at;

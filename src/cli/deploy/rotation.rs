@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::Path;
 
-use kontiki_node::datadir::directory::{exists, sync_directory};
+use kontiki_node::datadir::directory::{exists, rename_durably};
 use kontiki_node::io::clock;
 
 use super::authority::{Authority, read, store};
@@ -81,8 +81,7 @@ impl Stage {
 
 pub(super) fn finish(directory: &Path) -> Result<(), Error> {
     let kept = directory.join(format!("{FINISHED_PREFIX}{}", clock::wall().as_millis()));
-    fs::rename(directory.join(NEXT), &kept).map_err(Error::file(&kept))?;
-    Ok(sync_directory(directory)?)
+    rename_durably(&directory.join(NEXT), &kept).map_err(Error::file(&kept))
 }
 
 /// Returns each text of `ca.crt` that a rotation has replaced.

@@ -1,7 +1,7 @@
 //! The survey of all hosts, and the status table that shows it.
 
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
-use kontiki_node::rpc::client::in_parallel;
+use kontiki_node::client::in_parallel;
 
 use super::cluster::Writes;
 use super::differences;

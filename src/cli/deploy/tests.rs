@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::Parser as _;
 use kontiki_etcd::api::pb::etcdserverpb::Member;
-use kontiki_node::rpc::client::ClientError;
+use kontiki_node::client::ClientError;
 
 use super::plan::{Facts, Plan, Staged};
 use super::report::Report;

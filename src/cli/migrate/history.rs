@@ -14,8 +14,8 @@ use kontiki_etcd::api::pb::etcdserverpb::{AuthStatusRequest, RangeRequest};
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 use kontiki_etcd::backup::import;
-use kontiki_node::rpc::client::{Client, ClientError, in_parallel};
-use kontiki_node::rpc::identity::OtherCluster;
+use kontiki_node::client::identity::OtherCluster;
+use kontiki_node::client::{Client, ClientError, in_parallel};
 
 use super::target::{Setback, Target};
 use crate::changes::snapshot::Database;

@@ -7,9 +7,9 @@ use kontiki_engine::shard::event::MigrationRefusal;
 use kontiki_etcd::api::pb::etcdserverpb::{LeaseKeepAliveRequest, ResponseHeader};
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
 use kontiki_etcd::api::status::NOT_FOR_LEARNERS;
-use kontiki_node::rpc::advice::metrics::Metrics;
-use kontiki_node::rpc::client::{Client, TICK, in_parallel, pause};
-use kontiki_node::rpc::identity;
+use kontiki_node::client::identity;
+use kontiki_node::client::{Client, TICK, in_parallel, pause};
+use kontiki_node::observe::advice::metrics::Metrics;
 
 use super::history::unreadable;
 use super::{note, refusal};

@@ -25,7 +25,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use kontiki_engine::shard::event::MigrationRefusal;
 use kontiki_etcd::api::pb::kontiki::MigrationPhase;
-use kontiki_node::rpc::client::Client;
+use kontiki_node::client::Client;
 
 use self::copier::Copier;
 use self::retries::Retries;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 use kontiki_engine::shard::event::Refusal;
-use kontiki_node::rpc::client::{Client, NEVER, Retry, TICK, now};
+use kontiki_node::client::{Client, NEVER, Retry, TICK, now};
 
 use super::note;
 use crate::terminal::failure::{Failure, Outcome};

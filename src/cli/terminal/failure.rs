@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ErrorKind};
 use kontiki_etcd::api::status::{Code, Status};
-use kontiki_node::rpc::client::{CallError, ClientError};
+use kontiki_node::client::{CallError, ClientError};
 
 pub(crate) const EXIT_ERROR: u8 = 1;
 pub(crate) const EXIT_CONNECTION: u8 = 2;

@@ -8,9 +8,9 @@ use std::io;
 use std::process::ExitStatus;
 
 use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy};
-use kontiki_node::rpc::advice::metrics::Metrics;
-use kontiki_node::rpc::advice::timeouts::{Delays, SHARES};
-use kontiki_node::rpc::client::{Client, in_parallel};
+use kontiki_node::client::{Client, in_parallel};
+use kontiki_node::observe::advice::metrics::Metrics;
+use kontiki_node::observe::advice::timeouts::{Delays, SHARES};
 
 use crate::connect::flags::Flags;
 use crate::ctl::timeouts;

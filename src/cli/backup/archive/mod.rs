@@ -33,8 +33,8 @@ use std::time::Duration;
 
 use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::import::ImportError;
+use kontiki_node::client::Retry;
 use kontiki_node::datadir::checkpoint::PacedFile;
-use kontiki_node::rpc::client::Retry;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

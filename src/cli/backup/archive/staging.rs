@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use kontiki_node::datadir::directory::sync_directory;
+use kontiki_node::datadir::directory::{rename_durably, sync_directory};
 use kontiki_node::server::{POINT_DIRECTORY, RestoreError};
 
 use super::file_error;
@@ -58,8 +58,7 @@ impl Staging {
             let target = self
                 .path
                 .with_file_name(path.file_name().unwrap_or_default());
-            fs::rename(path, &target).map_err(file_error(&target))?;
-            sync_directory(&self.path.with_file_name("."))?;
+            rename_durably(&path, &target).map_err(file_error(&target))?;
         }
         Ok(())
     }

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_engine::base::checksum::Crc32c;
-use kontiki_node::datadir::directory::{DirectoryError, lock_file};
+use kontiki_node::client::{Retry, now};
+use kontiki_node::datadir::directory::{DirectoryError, lock_file, rename_durably};
 use kontiki_node::io::random::random_u64;
-use kontiki_node::rpc::client::{Retry, now};
 use rustix::fs::FlockOperation;
 
 use super::bucket::{Bucket, BucketFlags};
@@ -94,8 +94,7 @@ impl Store {
                 .open(&temporary)?;
             file.write_all(bytes)?;
             file.sync_all()?;
-            fs::rename(&temporary, directory.join(name))?;
-            File::open(directory)?.sync_all()
+            rename_durably(&temporary, &directory.join(name))
         };
         // Frees the space on a full disk. Ignore errors: the next start removes the file.
         let written = write().inspect_err(|_| drop(fs::remove_file(&temporary)));

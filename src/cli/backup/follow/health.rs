@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_node::rpc::client::{now, wait};
+use kontiki_node::client::{now, wait};
 
 use super::lane::lock;
 use super::{Follower, Timeline, Warnings};

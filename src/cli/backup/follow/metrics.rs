@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kontiki_node::rpc::client::{TICK, now, pause};
+use kontiki_node::client::{TICK, now, pause};
 
 use super::lane::lock;
 use super::milliseconds;

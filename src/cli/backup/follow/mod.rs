@@ -22,7 +22,7 @@ use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_node::rpc::client::{Retry, now, wait};
+use kontiki_node::client::{Retry, now, wait};
 use sd_notify::NotifyState;
 
 use self::health::Proof;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use kontiki_engine::keyspace::auth::AuthError;
-use kontiki_node::rpc::client::{Client, in_parallel};
+use kontiki_node::client::{Client, in_parallel};
 
 use crate::terminal::failure::{Failure, Outcome};
 

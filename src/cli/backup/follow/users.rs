@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kontiki_etcd::api::pb::etcdserverpb::AuthStatusRequest;
-use kontiki_node::rpc::client::wait;
+use kontiki_node::client::wait;
 
 use super::lane::lock;
 use super::source::Source;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::LeaseTimeToLiveRequest;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
-use kontiki_node::rpc::client::{Client, now};
+use kontiki_node::client::{Client, now};
 
 use crate::changes::{Lease, Revision};
 use crate::terminal::failure::Outcome;

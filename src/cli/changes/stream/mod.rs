@@ -20,8 +20,8 @@ use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, WatchRequest, WatchResponse};
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 use kontiki_etcd::api::watch::SHARD_WATCH_ID_FIRST;
+use kontiki_node::client::{Client, ClientError, Request as _, TICK, now, shown};
 use kontiki_node::datadir::checkpoint::PacedFile;
-use kontiki_node::rpc::client::{Client, ClientError, Request as _, TICK, now, shown};
 
 use self::leases::KnownLeases;
 pub(crate) use self::leases::look_up_leases;

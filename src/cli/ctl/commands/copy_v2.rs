@@ -2,7 +2,7 @@
 
 use clap::Args;
 use kontiki_engine::base::Instant;
-use kontiki_node::rpc::client::{Client, now};
+use kontiki_node::client::{Client, now};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
@@ -152,7 +152,7 @@ fn failure(client: &Client, verb: &str, path: &str, status: u16, body: &str) -> 
         }
         _ => format!(
             "status {status}, {}",
-            kontiki_node::rpc::client::shown(body.trim())
+            kontiki_node::client::shown(body.trim())
         ),
     };
     Failure::error(format!(

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::rpc::client::{CallError, Client, Request, in_parallel, now};
+use kontiki_node::client::{CallError, Client, Request, in_parallel, now};
 
 use crate::ctl::output::{Format, Printer, Table, fields, json, reflect, size, span};
 use crate::ctl::quoting::quote;

@@ -8,9 +8,9 @@ use std::io::ErrorKind;
 use clap::Args;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest};
-use kontiki_node::rpc::advice::findings::{Facts, Finding, finding};
-use kontiki_node::rpc::advice::metrics::Metrics;
-use kontiki_node::rpc::client::{Client, ClientError, in_parallel, shown};
+use kontiki_node::client::{Client, ClientError, in_parallel, shown};
+use kontiki_node::observe::advice::findings::{Facts, Finding, finding};
+use kontiki_node::observe::advice::metrics::Metrics;
 use serde_json::{Value, json};
 
 use super::endpoint::read_with_majority;

@@ -8,7 +8,7 @@ use clap::{Args, Parser, ValueEnum};
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, request_op::Request};
-use kontiki_node::rpc::client::{Client, pause};
+use kontiki_node::client::{Client, pause};
 
 use super::lease::lease_id;
 use crate::connect::keys::{Keys, bytes};

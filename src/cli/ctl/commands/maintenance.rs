@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::alarm_request::AlarmAction;
 use kontiki_etcd::api::pb::etcdserverpb::downgrade_request::DowngradeAction;
+use kontiki_node::client::{Client, now};
 use kontiki_node::datadir::{directory, identity};
-use kontiki_node::rpc::client::{Client, now};
 
 use crate::ctl::output::{Printer, span};
 use crate::terminal::failure::{Failure, Outcome};

@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_node::client::Client;
 use kontiki_node::config::Url;
-use kontiki_node::rpc::client::Client;
 
 use super::endpoint::{is_leader, probe};
 use crate::ctl::output::{Format, Printer, Table};

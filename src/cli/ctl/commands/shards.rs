@@ -9,13 +9,13 @@ use kontiki_engine::base::{ClusterId, Instant, ShardId};
 use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
+use kontiki_node::client::{Client, NEVER, now};
 use kontiki_node::config::{self, Invocation};
-use kontiki_node::datadir::directory::DataDirectory;
+use kontiki_node::datadir::directory::{DataDirectory, rename_durably};
 use kontiki_node::datadir::identity;
-use kontiki_node::rpc::client::{Client, NEVER, now};
 use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
-use super::snapshot::{download, file_error, publish, require_single_endpoint};
+use super::snapshot::{download, file_error, require_single_endpoint};
 use crate::changes::snapshot::list_shards;
 use crate::connect::flags::Flags;
 use crate::ctl::output::{Printer, Table, size};
@@ -130,7 +130,7 @@ fn back_up(directory: &Path, save: impl FnOnce(&Path) -> Outcome<Manifest>) -> O
     });
     // Ignore errors of the removal: the first error matters.
     saved.inspect_err(|_| drop(fs::remove_dir_all(&part)))?;
-    publish(&part, directory).map_err(file_error(directory))?;
+    rename_durably(&part, directory).map_err(file_error(directory))?;
     print_line(format!("Backup saved at {}", directory.display()))
 }
 

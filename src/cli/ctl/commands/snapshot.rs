@@ -1,6 +1,6 @@
 //! `snapshot`. A saved file gets its name only when it is complete, checked and durable.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
@@ -12,8 +12,8 @@ use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, SnapshotResponse};
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
 use kontiki_etcd::backup::part::Part;
-use kontiki_node::datadir::directory::permission;
-use kontiki_node::rpc::client::{Client, NEVER, now};
+use kontiki_node::client::{Client, NEVER, now};
+use kontiki_node::datadir::directory::{permission, rename_durably};
 
 use super::snapshot_file;
 use crate::backup::restore;
@@ -78,7 +78,7 @@ fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
     let part = path.with_added_extension("part");
     let saved =
         download(&mut client, SnapshotRequest::default(), &part, due).and_then(|(version, _)| {
-            publish(&part, path).map_err(file_error(path))?;
+            rename_durably(&part, path).map_err(file_error(path))?;
             Ok(version)
         });
     // Ignore errors: the file may never have been created.
@@ -146,11 +146,6 @@ pub(super) fn download(
         );
     }
     Ok((last.version, format!("{:x}", last.blob)))
-}
-
-pub(super) fn publish(part: &Path, path: &Path) -> io::Result<()> {
-    fs::rename(part, path)?;
-    File::open(path.with_file_name("."))?.sync_all()
 }
 
 pub(super) fn file_error(path: &Path) -> impl Fn(io::Error) -> Failure {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
-use kontiki_node::rpc::advice::metrics::Metrics;
-use kontiki_node::rpc::client::{CallError, Client, ClientError, in_parallel, now, pause, shown};
+use kontiki_node::client::{CallError, Client, ClientError, in_parallel, now, pause, shown};
+use kontiki_node::observe::advice::metrics::Metrics;
 use serde_json::{Value, json};
 
 use super::endpoint::{is_leader, probe};

@@ -3,7 +3,7 @@
 use clap::Args;
 use kontiki_etcd::api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, response_op::Response};
-use kontiki_node::rpc::client::Client;
+use kontiki_node::client::Client;
 
 use super::kv::{Operation, del_text, put_text};
 use super::lease::lease_id;

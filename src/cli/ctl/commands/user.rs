@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::authpb::UserAddOptions;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::rpc::client::{CallError, Client};
+use kontiki_node::client::{CallError, Client};
 
 use super::role::{ROOT, name_lines, show_role};
 use crate::ctl::output::Printer;

@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use clap::Parser;
 use kontiki_etcd::api::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kontiki_etcd::api::pb::mvccpb::Event;
-use kontiki_node::rpc::client::Client;
+use kontiki_node::client::Client;
 
 use crate::connect::flags::{self, variable};
 use crate::connect::keys::{bytes, prefix_range};

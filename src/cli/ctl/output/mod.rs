@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kontiki_etcd::api::json::DESCRIPTORS;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
-pub(super) use kontiki_node::rpc::advice::findings::size;
-use kontiki_node::rpc::client::Response;
+use kontiki_node::client::Response;
+pub(super) use kontiki_node::observe::advice::findings::size;
 use prost_reflect::DynamicMessage;
 
 pub(crate) use self::table::Table;

@@ -10,13 +10,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kontiki_node::client;
 use kontiki_node::config::{ClientAccess, ConfigError, Invocation, Url};
 use kontiki_node::datadir::directory::permission;
 use kontiki_node::io::clock::Clock;
 use kontiki_node::io::net::{self, ListenError, Sharing};
 use kontiki_node::io::placement::{self, CoreRequest, PlacementError};
-use kontiki_node::rpc::advice::metrics::Metrics;
-use kontiki_node::rpc::client;
+use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::tls::{SelfSigned, TlsError};
 
 pub use self::plan::{LOCAL_MEMBERS_MAX, LocalCluster, LocalMember, LocalShape};

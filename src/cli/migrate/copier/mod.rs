@@ -12,8 +12,8 @@ use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_engine::shard::event::{MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::backup::{auth, import};
+use kontiki_node::client::{Client, Request, Retry, now};
 use kontiki_node::datadir::checkpoint::PacedFile;
-use kontiki_node::rpc::client::{Client, Request, Retry, now};
 
 use super::history::{self, Sample};
 use super::load::load;

@@ -10,7 +10,7 @@ use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
 use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrationRequest, MigrationResponse};
 use kontiki_etcd::api::status::Code;
-use kontiki_node::rpc::client::{Client, Request, Retry, TICK};
+use kontiki_node::client::{Client, Request, Retry, TICK};
 
 use super::refusal;
 use super::retries::Retries;

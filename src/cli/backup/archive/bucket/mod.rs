@@ -14,7 +14,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use kontiki_node::rpc::client::{NEVER, Retry, TICK, now};
+use kontiki_node::client::{NEVER, Retry, TICK, now};
 use kontiki_node::tls::{ClientFiles, TlsError};
 use md5::{Digest, Md5};
 use rustls::pki_types::CertificateDer;
