@@ -8,6 +8,8 @@ use std::ffi::OsString;
 use clap::{Arg, ArgAction, Command};
 use kontiki_node::config::{Kind, Value};
 
+use crate::etcd_names::Program;
+
 /// Flags for which an empty value selects the default.
 const OPTIONAL_FLAGS: [&str; 6] = [
     "dest-cacert",
@@ -24,11 +26,29 @@ pub(crate) fn normalize(root: &Command, mut words: Vec<OsString>) -> Vec<OsStrin
     let mut flags = Vec::from_iter(root.get_arguments());
     while let Some((index, next)) = find_subcommand(command, &flags, &words) {
         normal.push(words.remove(index));
+        if !matches!(Program::current(), Program::Etcdctl) {
+            drop_overridden_endpoints(&mut words, index);
+        }
         flags.extend(next.get_arguments());
         command = next;
     }
     normal.extend(normalize_arguments(&flags, words));
     normal
+}
+
+/// Lets `--endpoints` after a command replace those before it, such as those of an alias. etcdctl adds them up.
+fn drop_overridden_endpoints(words: &mut Vec<OsString>, command_index: usize) {
+    let is_flag = |word: &OsString| word.to_string_lossy().split('=').next() == Some("--endpoints");
+    let mut later = words[command_index..]
+        .iter()
+        .take_while(|word| *word != "--");
+    if later.any(is_flag) {
+        for index in (0..command_index).rev() {
+            if is_flag(&words[index]) && words.remove(index) == "--endpoints" {
+                words.remove(index);
+            }
+        }
+    }
 }
 
 /// As in cobra, a flag that is not known yet is taken to have a value.
@@ -112,14 +132,15 @@ fn turns_off(flag: &Arg, value: &str) -> bool {
     is_off_by_default && matches!(Value::parse(Kind::Bool, value), Ok(Value::Bool(false)))
 }
 
-/// Parses the value of a numeric flag as Go does, such as `0x10` or `1_000`.
+/// Parses the value of a numeric flag as Go does, such as `0x10` or `1_000`. Leading zeros do not mean octal,
+/// because the names of segments have padded revisions.
 fn number(flag: &Arg, value: &str) -> Option<i64> {
     let kind = flag.get_value_parser().type_id();
     let is_numeric = kind == TypeId::of::<i64>()
         || kind == TypeId::of::<u64>()
         || matches!(flag.get_long(), Some("bump-revision" | "max-txn-ops"));
     match Value::parse(Kind::Int, &value.replace('_', "")) {
-        Ok(Value::Int(number)) if is_numeric => Some(number),
+        Ok(Value::Int(number)) if is_numeric && value.parse::<i64>().is_err() => Some(number),
         _ => None,
     }
 }

@@ -20,7 +20,7 @@ use crate::terminal::output::say;
 /// Largest object: a segment that ends with the largest revision.
 pub(super) const OBJECT_BYTES_MAX: u64 = 1 << 30;
 /// File that a follower locks, or object that it keeps changing.
-const CLAIM: &str = "follower.lock";
+pub(super) const CLAIM: &str = "follower.lock";
 /// Time between two calls of [`Claim::renew`].
 pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 /// Time without a renewal after which the claim of a bucket is free.

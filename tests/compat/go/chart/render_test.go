@@ -176,13 +176,13 @@ func fitsOtherPlatforms(t *testing.T, k *kubernetes) {
 	expect("podIds: {runAsUser: 1000730000, runAsGroup: 0}", "(runAsUser: 1000730000|runAsGroup: 0|fsGroup: 65532)\n", 9)
 }
 
-// Goal: each port can have its own issuer. With a common issuer, only the peers' certificate is valid for a peer.
+// Goal: each port can have its own issuer. With tls.peer.issuerRef, only the peers' certificate is valid for a peer.
 func separatesPorts(t *testing.T, k *kubernetes) {
 	certificate := regexp.MustCompile(`(?s)commonName: db-kontiki-(\w+)-tls\s+dnsNames: (\S+).*?issuerRef: {"name":"(\w+)"}`)
 	for values, expected := range map[string]string{
-		"tls.issuerRef.name=a":                             "client a peer a",
-		"tls.issuerRef.name=a,tls.client.issuerRef.name=b": "client b peer a",
-		"tls.peer.issuerRef.name=b":                        "peer b",
+		"tls.issuerRef.name=a,tls.peer.issuerRef.name=a":        "client a peer a",
+		"tls.peer.issuerRef.name=a,tls.client.issuerRef.name=b": "client b peer a",
+		"tls.peer.issuerRef.name=b":                             "peer b",
 	} {
 		rendered, err := k.helm(append([]string{"template", "db", chartPath}, sets(image, "tls.client.enabled=true", values)...)...)
 		check(t, err)

@@ -67,6 +67,13 @@ func TestFlagPositions(t *testing.T) {
 	atMember("--ignore-value=false", "put", "--", "--prev-kv=false", "--lease")
 	atMember("get", "--", "--prev-kv=false")
 	contains(t, ctl(t, "", at, "--limit", "1", "get", "ab"), "ab\nv\n")
+	// Unlike etcdctl, `kontiki ctl` lets the later endpoint win, and has no octal numbers.
+	other := member.Start(t, own, member.Options{})
+	contains(t, ctl(t, "", "--endpoints", other.Address, "get", "ab", at), "ab\nv\n")
+	for range 9 {
+		ctl(t, "", "--endpoints", other.Address, "put", "a", "v")
+	}
+	contains(t, ctl(t, "", "--endpoints", other.Address, "get", "a", "--rev", "010", "-w", "json"), `"mod_revision":10`)
 
 	file := save(t, m)
 	inEveryPosition(t, etcdutl, "snapshot restore "+file, "--data-dir restore", "--bump-revision 1_000 --mark-compacted=true")

@@ -64,7 +64,7 @@ spec:
             - --peer-cert-file=/etc/kontiki/peer/tls.crt
             - --peer-key-file=/etc/kontiki/peer/tls.key
             - --peer-trusted-ca-file=/etc/kontiki/peer/ca.crt
-            {{- if and $tls.client.enabled (not $tls.peer.secretName) (or $tls.peer.issuerRef $tls.issuerRef) }}
+            {{- if and $tls.client.enabled (not $tls.peer.secretName) $tls.peer.issuerRef }}
             # The client port's certificate may have the same CA. It has the names of the pods, but not this one.
             - --peer-cert-allowed-hostname={{ $domain }}
             {{- else }}

@@ -24,7 +24,7 @@ use ureq::http::{Response, StatusCode};
 use ureq::{Agent, Body};
 
 use self::response::{ServiceError, header, parse_listing};
-use super::store::{OBJECT_BYTES_MAX, Visitor, stamp};
+use super::store::{CLAIM, OBJECT_BYTES_MAX, Visitor, stamp};
 use crate::terminal::output::print_error;
 
 /// Validity of a signature.
@@ -183,7 +183,7 @@ impl Bucket {
     pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<Option<String>> {
         // A bucket with Object Lock requires a checksum.
         let digest = BASE64_STANDARD.encode(Md5::digest(bytes));
-        let response = self.request(name, PAGE_BYTES_MAX, |credentials, key| {
+        let response = self.request(name, PAGE_BYTES_MAX, name == CLAIM, |credentials, key| {
             let mut action = self.signer.put_object(Some(credentials), key);
             action.headers_mut().insert("content-md5", digest.as_str());
             let request = self.agent.put(action.sign(SIGNATURE_TIME).as_str());
@@ -228,7 +228,7 @@ impl Bucket {
     pub(super) fn list(&self, each: &mut Visitor<'_>) -> Result<()> {
         let mut token: Option<String> = None;
         loop {
-            let response = self.request("", PAGE_BYTES_MAX, |credentials, prefix| {
+            let response = self.request("", PAGE_BYTES_MAX, false, |credentials, prefix| {
                 let mut action = self.signer.list_objects_v2(Some(credentials));
                 action.with_prefix(prefix);
                 action.with_delimiter("/");
@@ -277,33 +277,45 @@ impl Bucket {
     }
 
     fn get_version(&self, name: &str, version: Option<&str>) -> Result<Option<Response<Vec<u8>>>> {
-        unless_missing(self.request(name, OBJECT_BYTES_MAX, |credentials, key| {
-            let mut action = self.signer.get_object(Some(credentials), key);
-            if let Some(version) = version {
-                action.query_mut().insert("versionId", version);
-            }
-            self.agent.get(action.sign(SIGNATURE_TIME).as_str()).call()
-        }))
+        unless_missing(self.request(
+            name,
+            OBJECT_BYTES_MAX,
+            version.is_some(),
+            |credentials, key| {
+                let mut action = self.signer.get_object(Some(credentials), key);
+                if let Some(version) = version {
+                    action.query_mut().insert("versionId", version);
+                }
+                self.agent.get(action.sign(SIGNATURE_TIME).as_str()).call()
+            },
+        ))
     }
 
     fn remove_version(&self, name: &str, version: Option<&str>) -> Result<()> {
-        let response = self.request(name, PAGE_BYTES_MAX, |credentials, key| {
-            let mut action = self.signer.delete_object(Some(credentials), key);
-            if let Some(version) = version {
-                action.query_mut().insert("versionId", version);
-            }
-            self.agent
-                .delete(action.sign(SIGNATURE_TIME).as_str())
-                .call()
-        });
+        let response = self.request(
+            name,
+            PAGE_BYTES_MAX,
+            version.is_some(),
+            |credentials, key| {
+                let mut action = self.signer.delete_object(Some(credentials), key);
+                if let Some(version) = version {
+                    action.query_mut().insert("versionId", version);
+                }
+                self.agent
+                    .delete(action.sign(SIGNATURE_TIME).as_str())
+                    .call()
+            },
+        );
         unless_missing(response).map(drop)
     }
 
     /// Returns a successful response, after retries if necessary. `send` gets the object's key, and must be idempotent.
+    /// `is_brief` limits them to a second: a late claim could overwrite that of a successor, and a clean-up must not delay one.
     fn request(
         &self,
         name: &str,
         bytes_max: u64,
+        is_brief: bool,
         send: impl Fn(&Credentials, &str) -> Result<Response<Body>, ureq::Error>,
     ) -> Result<Response<Vec<u8>>> {
         let failed = |source| BucketError::Request {
@@ -325,6 +337,11 @@ impl Bucket {
                 error: Box::new(error),
             })
         };
+        if is_brief {
+            return RETRY
+                .until(now() + Duration::from_secs(1))
+                .run(BucketError::is_retryable, attempt);
+        }
         let mut warning_due = now() + WARNING_DELAY;
         let mut outcome = attempt();
         let mut retry = RETRY.until(now() + RETRY_TIME_MAX);
