@@ -167,7 +167,11 @@ pub const LOG_VALUE_BYTES_MAX: usize = 4 * 1_024;
 
 /// Pieces of a log that travel together from the walking thread to the core.
 pub const RECOVERY_BATCH_PIECES_MAX: usize = 1_024;
-/// Batches of them that wait for the core.
+/// Bytes of entries at which such a batch ends.
+pub const RECOVERY_BATCH_BYTES: u64 = 256 * KIB;
+/// Bytes of unapplied entries above which the walking thread waits.
+pub const RECOVERY_UNAPPLIED_BYTES_MAX: u64 = 2 * MIB;
+/// Batches that wait for the core.
 pub const RECOVERY_BATCHES_MAX: usize = 16;
 
 // The shard's core.

@@ -33,6 +33,7 @@ pub mod retain;
 pub mod salvage;
 pub mod scrub;
 pub mod segment;
+mod source;
 pub mod stage;
 
 pub use append::{Appender, Commit, CommitStep, Durable, PreparedSegment, SegmentOpening, Staged};
@@ -41,8 +42,9 @@ pub use read::entries;
 pub use record::CommitSequence;
 pub use recover::{Checkpoint, Recovered, Recovery, Replayed, SegmentFile};
 pub use retain::{Location, SegmentSummary};
-pub use scrub::{SealedDamage, SealedSegment, check_sealed};
+pub use scrub::{SealedDamage, SealedSegment, check_sealed, check_sealed_from};
 pub use segment::{Geometry, LogIdentity, SegmentHeader, SegmentSequence};
+pub use source::SegmentSource;
 pub use stage::StageError;
 
 pub use crate::base::HardState;

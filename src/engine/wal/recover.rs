@@ -1,7 +1,7 @@
 //! Recovery of the log from the bytes of its segment files: its content, its end, and whether anything behind the end
 //! was durable.
 //!
-//! One segment is in memory at a time. Valid commits are handed on at once, in order. An entry that a later leader
+//! One commit is in memory at a time. Valid commits are handed on at once, in order. An entry that a later leader
 //! replaced is handed on, then undone by [`Replayed::Cut`], as it happened when the log was written. The first invalid
 //! commit ends the replay, and everything beyond it counts as evidence only. If anything shows that the commit was
 //! durable, the log is corrupt; if nothing does, it has a torn tail. Must never repair: the outcome tells the caller
@@ -25,6 +25,7 @@ use crate::wal::damage::{Cause, Damage, Evidence, Outcome, Refusal, RefusalReaso
 use crate::wal::record::{COMMIT_HEADER_BYTES, CommitError, CommitHeader, CommitSequence};
 use crate::wal::retain::Catalog;
 use crate::wal::segment::{Geometry, HeaderError, LogIdentity, SegmentHeader, SegmentSequence};
+use crate::wal::source::{InMemory, SegmentSource};
 
 /// File in the log's directory with the name of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -294,7 +295,7 @@ impl Recovery {
         self.has_begun = true;
     }
 
-    /// The file to read next, whole; `None` when all were read.
+    /// The file to read next; `None` when all were read.
     #[must_use]
     pub fn next_file(&self) -> Option<SegmentSequence> {
         self.files.get(self.files_read).map(|file| file.sequence)
@@ -313,17 +314,27 @@ impl Recovery {
         bytes: &[u8],
         visit: &mut dyn FnMut(Replayed<'_>) -> Result<(), AccessError>,
     ) -> Result<(), Refusal> {
+        self.segment_from(&mut InMemory::new(bytes), visit)
+    }
+
+    /// Does the same as [`Self::segment`] for a file that is read in parts.
+    ///
+    /// # Errors
+    /// As for [`Self::segment`].
+    ///
+    /// # Panics
+    /// If there is no next file.
+    pub fn segment_from(
+        &mut self,
+        file: &mut dyn SegmentSource,
+        visit: &mut dyn FnMut(Replayed<'_>) -> Result<(), AccessError>,
+    ) -> Result<(), Refusal> {
         let name = self
             .next_file()
             .expect("a segment is read only while there is a next file");
         self.files_read += 1;
-        let (found, expected) = (bytes.len() as u64, self.geometry.segment_size_bytes());
-        if found >= expected {
-            return self.whole_segment(name, bytes, visit);
-        }
-        let mut whole = bytes.to_vec();
-        whole.resize(usize::try_from(expected).expect("it fits in memory"), 0);
-        self.whole_segment(name, &whole, visit)?;
+        let (found, expected) = (file.size_bytes(), self.geometry.segment_size_bytes());
+        self.whole_segment(name, file, visit)?;
         // Unless the next segment begins where this one ends, commits may be gone without a trace.
         let (offset, cause, needed) = match &self.active {
             Some((header, offset)) if header.sequence == name => {
@@ -348,16 +359,16 @@ impl Recovery {
     fn whole_segment(
         &mut self,
         name: SegmentSequence,
-        bytes: &[u8],
+        file: &mut dyn SegmentSource,
         visit: &mut dyn FnMut(Replayed<'_>) -> Result<(), AccessError>,
     ) -> Result<(), Refusal> {
-        match self.identify(name, bytes)? {
+        match self.identify(name, file)? {
             Contents::Live(header) => {
                 self.begin_segment(header)?;
                 if self.damage.is_some() {
-                    self.note_evidence(&header, bytes, self.geometry.commits_begin());
+                    self.note_evidence(&header, file, self.geometry.commits_begin());
                 } else {
-                    self.walk(&header, bytes, visit);
+                    self.walk(&header, file, visit);
                 }
             }
             Contents::Spare => self.spares.push(name),
@@ -468,7 +479,11 @@ impl Recovery {
     }
 
     /// Decides whether the file is a segment of the log, a spare, or neither.
-    fn identify(&mut self, name: SegmentSequence, bytes: &[u8]) -> Result<Contents, Refusal> {
+    fn identify(
+        &mut self,
+        name: SegmentSequence,
+        file: &mut dyn SegmentSource,
+    ) -> Result<Contents, Refusal> {
         let refuse = |offset, reason| {
             Err(Refusal {
                 segment: name,
@@ -477,15 +492,15 @@ impl Recovery {
             })
         };
         let expected = self.geometry.segment_size_bytes();
-        let found = bytes.len() as u64;
-        if found != expected {
-            return refuse(found.min(expected), RefusalReason::Size { found, expected });
+        let found = file.size_bytes();
+        if found > expected {
+            return refuse(expected, RefusalReason::Size { found, expected });
         }
         let mut live: Option<SegmentHeader> = None;
         let mut stale = None;
         let mut damaged_offset = None;
         for offset in self.geometry.header_offsets() {
-            match SegmentHeader::parse(page_at(bytes, offset)) {
+            match SegmentHeader::parse(file.page(offset)) {
                 Ok(header) => {
                     if header.identity != self.identity {
                         let (found, expected) =
@@ -537,7 +552,7 @@ impl Recovery {
         // Nothing is ever written behind a header that is not durable. So a commit that the log does
         // not have yet proves a lost header, while a recycled file only holds older ones.
         let lost: Vec<(u64, CommitHeader)> = self
-            .commits_in(bytes, self.geometry.commits_begin())
+            .commits_in(file, self.geometry.commits_begin())
             .filter(|(_, header)| header.sequence >= self.next_commit)
             .collect();
         for (_, header) in &lost {
@@ -633,11 +648,6 @@ impl Recovery {
             evidence,
         });
     }
-}
-
-fn page_at(bytes: &[u8], offset: u64) -> &[u8] {
-    let start = usize::try_from(offset).expect("an offset in a segment fits in an address");
-    &bytes[start..]
 }
 
 const _: () = assert!(COMMIT_HEADER_BYTES as u64 <= PAGE_SIZE_BYTES);

@@ -3,11 +3,11 @@
 //! A sealed segment is never written again, so its end is known: where the next segment's first commit
 //! begins to count. Decides nothing about what to do with a finding.
 
-use crate::base::limits::PAGE_SIZE_BYTES;
 use crate::base::planted::Planted;
-use crate::wal::record::{CommitError, CommitSequence, Expected, check_commit};
+use crate::wal::record::{CommitError, CommitSequence, Expected};
 use crate::wal::retain::SegmentSummary;
 use crate::wal::segment::{Geometry, HeaderError, LogIdentity, SegmentHeader, SegmentSequence};
+use crate::wal::source::{InMemory, SegmentSource};
 
 /// A segment behind the active one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +62,19 @@ pub fn check_sealed(
     sealed: &SealedSegment,
     bytes: &[u8],
 ) -> Result<(), SealedDamage> {
+    check_sealed_from(geometry, identity, sealed, &mut InMemory::new(bytes))
+}
+
+/// Does the same as [`check_sealed`] for a file that is read in parts.
+///
+/// # Errors
+/// [`SealedDamage`].
+pub fn check_sealed_from(
+    geometry: Geometry,
+    identity: LogIdentity,
+    sealed: &SealedSegment,
+    file: &mut dyn SegmentSource,
+) -> Result<(), SealedDamage> {
     let SegmentSummary {
         sequence,
         salt,
@@ -73,7 +86,7 @@ pub fn check_sealed(
         offset,
         cause,
     };
-    let (found, expected) = (bytes.len() as u64, geometry.segment_size_bytes());
+    let (found, expected) = (file.size_bytes(), geometry.segment_size_bytes());
     if found != expected {
         return Err(damage(
             found.min(expected),
@@ -82,7 +95,7 @@ pub fn check_sealed(
     }
     let mut chain = 0;
     for offset in geometry.header_offsets() {
-        let page = SegmentHeader::parse(slice(bytes, offset, offset + PAGE_SIZE_BYTES))
+        let page = SegmentHeader::parse(file.page(offset))
             .map_err(|error| damage(offset, SealedCause::Header(error)))?;
         if (page.identity, page.sequence, page.salt) != (identity, sequence, salt) {
             return Err(damage(offset, SealedCause::Foreign));
@@ -98,17 +111,12 @@ pub fn check_sealed(
             previous_checksum: Some(chain),
             planted: Planted::NOTHING,
         };
-        let checked = check_commit(slice(bytes, offset, geometry.commits_end()), &wanted)
+        let checked = file
+            .commit(geometry, offset, &wanted)
             .map_err(|error| damage(offset, SealedCause::Commit(error)))?;
         chain = checked.checksum;
         offset += checked.header.commit_size_bytes();
         commit = commit.next();
     }
     Ok(())
-}
-
-/// The bytes between two offsets of a file that is in memory in full.
-fn slice(bytes: &[u8], from: u64, to: u64) -> &[u8] {
-    let at = |offset: u64| usize::try_from(offset).expect("the file is in memory");
-    &bytes[at(from)..at(to)]
 }

@@ -5,12 +5,14 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use crossbeam::channel::bounded;
 use kontiki_engine::base::limits::{MIB, PAGE_SIZE_BYTES};
 use kontiki_engine::frame::PageBuffer;
+use kontiki_engine::wal::SegmentSource;
 use memmap2::MmapMut;
 use rustix::fs::{Advice, fadvise};
 
@@ -30,28 +32,99 @@ const PIECES_AHEAD_MAX: usize = 4;
 
 /// Reads the whole file from the disk into `buffer`, which is cleared first.
 ///
-/// Uses direct reads. A file system without them is read through the page cache, after the file's pages were dropped.
-///
 /// # Errors
 /// [`DirectoryError`].
 pub fn read_from_disk(path: &Path, buffer: &mut Vec<u8>) -> Result<(), DirectoryError> {
-    let file = open_past_cache(path).map_err(|source| failed(path, "open the file", source))?;
-    read_all(&file, buffer).map_err(|source| failed(path, "read the file", source))
+    buffer.clear();
+    read_ahead(path, |piece| io::Write::write_all(buffer, piece))
+        .map_err(|source| failed(path, "read the file", source))
 }
 
-fn read_all(file: &File, buffer: &mut Vec<u8>) -> io::Result<()> {
-    let size = usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
-    buffer.clear();
-    buffer.reserve_exact(size);
-    let mut piece = read_buffer()?;
-    while buffer.len() < size {
-        let piece = &mut piece[..READ_BYTES.min(pace::step_bytes())];
-        let length = piece.len().min(size - buffer.len());
-        let offset = buffer.len() as u64;
-        pace::step(length, || read_at_least(file, piece, offset, length))?;
-        buffer.extend_from_slice(&piece[..length]);
+/// Lets `walk` read a segment from the disk in parts, and returns its result.
+///
+/// Uses direct reads. A file system without them is read through the page cache, after the file's pages were dropped.
+///
+/// # Errors
+/// [`DirectoryError`]. After a failed read `walk` sees zeros, so the caller must discard all that it concluded.
+pub(crate) fn read_segment<T>(
+    path: &Path,
+    walk: impl FnOnce(&mut dyn SegmentSource) -> T,
+) -> Result<T, DirectoryError> {
+    let file = open_past_cache(path).map_err(|source| failed(path, "open the file", source))?;
+    let unreadable = |source| failed(path, "read the file", source);
+    let mut window = Window {
+        size_bytes: file.metadata().map_err(unreadable)?.len(),
+        file,
+        buffer: read_buffer(READ_BYTES).map_err(unreadable)?,
+        held: 0..0,
+        failure: None,
+    };
+    let result = walk(&mut window);
+    window
+        .failure
+        .map_or(Ok(result), |(error, _)| Err(unreadable(error)))
+}
+
+/// Part of a file in memory. It grows to the size of the largest request.
+struct Window {
+    file: File,
+    size_bytes: u64,
+    buffer: MmapMut,
+    /// Offsets of the bytes at the start of `buffer`.
+    held: Range<usize>,
+    /// First error, and the zeros that all reads return from then on.
+    failure: Option<(io::Error, Vec<u8>)>,
+}
+
+impl Window {
+    /// Makes the window include `wanted`.
+    fn move_to(&mut self, wanted: Range<usize>) -> io::Result<()> {
+        if self.held.start <= wanted.start && wanted.end <= self.held.end {
+            return Ok(());
+        }
+        let mut filled = 0;
+        let length = wanted.len().max(READ_BYTES);
+        if length > self.buffer.len() {
+            self.buffer = read_buffer(length)?;
+        } else if self.held.contains(&wanted.start) {
+            let kept = wanted.start - self.held.start..self.held.len();
+            filled = kept.len();
+            self.buffer.copy_within(kept, 0);
+        }
+        self.held = wanted.start..wanted.start + length;
+        let stored = length.min((self.size_bytes as usize).saturating_sub(wanted.start));
+        while filled < stored {
+            let piece = &mut self.buffer[filled..length.min(filled + pace::step_bytes())];
+            let count = piece.len().min(stored - filled);
+            let offset = (wanted.start + filled) as u64;
+            pace::step(count, || read_at_least(&self.file, piece, offset, count))?;
+            filled += count;
+        }
+        self.buffer[stored..length].fill(0);
+        Ok(())
     }
-    Ok(())
+}
+
+impl SegmentSource for Window {
+    fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
+    fn read(&mut self, offset: u64, length: usize) -> &[u8] {
+        let start = offset as usize;
+        if self.failure.is_none()
+            && let Err(error) = self.move_to(start..start + length)
+        {
+            self.failure = Some((error, Vec::new()));
+        }
+        match &mut self.failure {
+            Some((_, zeros)) => {
+                zeros.resize(length, 0);
+                zeros
+            }
+            None => &self.buffer[start - self.held.start..][..length],
+        }
+    }
 }
 
 /// Shows a file from the disk in pieces of 1 MiB, while another thread reads the next ones.
@@ -63,7 +136,9 @@ pub(super) fn read_ahead<E: From<io::Error>>(
     let size = file.metadata()?.len();
     let (empty, to_fill) = bounded(PIECES_AHEAD_MAX);
     for _ in 0..PIECES_AHEAD_MAX {
-        empty.send(read_buffer()?).expect("the receiver exists");
+        empty
+            .send(read_buffer(READ_BYTES)?)
+            .expect("the receiver exists");
     }
     let (filled, to_show) = bounded(PIECES_AHEAD_MAX);
     spawn_background("read-ahead", move || {
@@ -86,10 +161,10 @@ pub(super) fn read_ahead<E: From<io::Error>>(
     Ok(())
 }
 
-/// Returns memory for a direct read, in one huge page if the kernel grants that. A virtual disk may fill contiguous
+/// Returns memory for a direct read, in huge pages if the kernel grants that. A virtual disk may fill contiguous
 /// memory several times as fast as scattered pages.
-fn read_buffer() -> io::Result<MmapMut> {
-    let buffer = MmapMut::map_anon(HUGE_PAGE_BYTES)?;
+fn read_buffer(length: usize) -> io::Result<MmapMut> {
+    let buffer = MmapMut::map_anon(length.next_multiple_of(HUGE_PAGE_BYTES))?;
     // Only speed depends on it.
     let _ = buffer.advise(memmap2::Advice::HugePage);
     Ok(buffer)
@@ -180,10 +255,34 @@ pub fn sync_files(paths: &[PathBuf]) -> Result<(), DirectoryError> {
 mod tests {
     use super::*;
 
+    const PAGE: usize = PAGE_SIZE_BYTES as usize;
+
     fn in_pieces(path: &Path, buffer: &mut Vec<u8>) -> Result<(), DirectoryError> {
         buffer.clear();
-        read_ahead(path, |piece| io::Write::write_all(buffer, piece))
-            .map_err(|source| failed(path, "read the file", source))
+        read_segment(path, |file| {
+            for offset in (0..file.size_bytes()).step_by(3 * PAGE) {
+                buffer.extend_from_slice(file.read(offset, 3 * PAGE));
+            }
+            let beyond = buffer.split_off(file.size_bytes() as usize);
+            assert!(beyond.iter().all(|byte| *byte == 0));
+        })
+    }
+
+    /// Goal: parts of any size are read in any order, and a failed read is an error instead of the end of the log.
+    #[test]
+    fn parts() {
+        let stored = tempfile::NamedTempFile::new().expect("a file");
+        let written: Vec<u8> = (0..1_000 * PAGE).map(|at| (at % 251) as u8).collect();
+        std::fs::write(&stored, &written).expect("written");
+        let result = read_segment(stored.path(), |file| {
+            for (page, count) in [(999, 1), (1, 1), (200, 300), (400, 600), (399, 2)] {
+                let found = file.read((page * PAGE) as u64, count * PAGE);
+                assert!(found == &written[page * PAGE..][..count * PAGE], "{page}");
+            }
+            stored.as_file().set_len(0).expect("truncated");
+            assert_eq!(file.read(0, PAGE), [0; PAGE]);
+        });
+        assert!(result.is_err());
     }
 
     /// Goal: files of any length are read whole, at once and in pieces.

@@ -13,7 +13,7 @@ use kontiki_engine::wal::{
 
 use crate::datadir::directory::{DirectoryError, failed, files_in};
 use crate::datadir::marks::Mark;
-use crate::datadir::read::read_from_disk;
+use crate::datadir::read::read_segment;
 
 /// Reason why a log cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -69,12 +69,12 @@ pub fn read_segments(
     mut recovery: Recovery,
     take: &mut dyn FnMut(Piece),
 ) -> Result<Result<Recovered, Refusal>, DirectoryError> {
-    let mut bytes = Vec::new();
     while let Some(sequence) = recovery.next_file() {
-        read_from_disk(&directory.join(sequence.file_name()), &mut bytes)?;
-        let result = recovery.segment(&bytes, &mut |found| {
-            Piece::new(found).map(|piece| piece.into_iter().for_each(&mut *take))
-        });
+        let result = read_segment(&directory.join(sequence.file_name()), |file| {
+            recovery.segment_from(file, &mut |found| {
+                Piece::new(found).map(|piece| piece.into_iter().for_each(&mut *take))
+            })
+        })?;
         if let Err(refusal) = result {
             return Ok(Err(refusal));
         }

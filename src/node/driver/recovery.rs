@@ -8,9 +8,11 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 
 use kontiki_engine::base::limits::{
-    RECOVERY_BATCH_PIECES_MAX, RECOVERY_BATCHES_MAX, SLICE_STEPS_MAX,
+    RECOVERY_BATCH_BYTES, RECOVERY_BATCH_PIECES_MAX, RECOVERY_BATCHES_MAX,
+    RECOVERY_UNAPPLIED_BYTES_MAX, SLICE_STEPS_MAX,
 };
 use kontiki_engine::checkpoint::Source;
 use kontiki_engine::keyspace::steps::Steps;
@@ -28,12 +30,13 @@ use crate::datadir::cut::{cut_log, record_cut, set_checkpoints_aside, was_ever_c
 use crate::datadir::directory::{DirectoryError, failed};
 use crate::datadir::held::HeldFile;
 use crate::datadir::known;
-use crate::datadir::read::{read_from_disk, sync_files};
+use crate::datadir::read::sync_files;
 use crate::datadir::survey::{log_files, read_segments};
 use crate::io::background::{run_background, spawn_background};
 use crate::io::clock::Clock;
 use crate::io::executor::yield_to_io;
-use crate::io::mailbox::mailbox;
+use crate::io::heap::Arena;
+use crate::io::mailbox::{Sender, mailbox};
 use crate::io::stats::CoreStats;
 
 /// Recovered log, with the state of its shard.
@@ -156,15 +159,16 @@ impl Turns<'_> {
     }
 }
 
-/// Messages of the thread that reads and checks a segment.
+/// Messages of the thread that reads and checks the segments.
 enum Walk {
-    Unreadable(DirectoryError),
-    Found(Vec<Piece>),
-    Done {
-        recovery: Box<Recovery>,
-        bytes: Vec<u8>,
-        result: Result<(), Refusal>,
-    },
+    Found(Batch),
+    Done(Box<Result<Result<Recovered, Refusal>, DirectoryError>>),
+}
+
+#[derive(Default)]
+struct Batch {
+    pieces: Vec<Piece>,
+    size_bytes: u64,
 }
 
 /// Directories of a shard.
@@ -205,7 +209,12 @@ pub async fn recover(
     'pass: loop {
         let files = log_files(directory, geometry, identity)?;
         let (checkpoints, held) = (places.checkpoints.clone(), restart.held);
-        let load = move || load_newest(&checkpoints, identity.cluster, identity.shard, &held);
+        let arena = Arena::current();
+        let load = move || {
+            // The core frees this state over time, and must be able to reuse its memory.
+            arena.enter();
+            load_newest(&checkpoints, identity.cluster, identity.shard, &held)
+        };
         let loaded = on_thread(load).await?;
         let segments = files.segments.clone();
         let mut step = restart.begin(files, loaded.checkpoints());
@@ -377,23 +386,54 @@ async fn settle_forgotten(
     Ok(())
 }
 
-/// Performs a [`Step::Replay`].
+/// Performs a [`Step::Replay`]: applies the entries while a background thread reads and checks the next ones.
 async fn replay(
     directory: &Path,
-    mut recovery: Recovery,
+    recovery: Recovery,
     replayer: &mut Replayer,
     turns: &Turns<'_>,
 ) -> Result<Result<Recovered, Refusal>, RecoveryError> {
-    let mut bytes = Vec::new();
-    while let Some(sequence) = recovery.next_file() {
-        let path = directory.join(sequence.file_name());
-        let result;
-        (recovery, bytes, result) = walk(path, recovery, bytes, replayer, turns).await?;
-        if let Err(refusal) = result {
-            return Ok(Err(refusal));
+    let (sender, mut receiver) = mailbox(RECOVERY_BATCHES_MAX);
+    let (report, applied) = mpsc::channel();
+    let directory = directory.to_owned();
+    let work = move || walk(&directory, recovery, &sender, &applied);
+    spawn_background("recovery", work).map_err(RecoveryError::Thread)?;
+    loop {
+        let message = receiver.receive().await;
+        match message.expect("the thread reports before it ends") {
+            Walk::Found(batch) => {
+                replayer.take(batch.pieces);
+                while !turns.apply(replayer) {
+                    yield_to_io().await;
+                }
+                // The thread ends before the last batches are applied.
+                let _ = report.send(batch.size_bytes);
+            }
+            Walk::Done(result) => return Ok((*result)?),
         }
     }
-    Ok(Ok(recovery.finish()))
+}
+
+/// Sends the content of the log to the core, which reports the size of each batch that it has `applied`.
+fn walk(directory: &Path, recovery: Recovery, core: &Sender<Walk>, applied: &mpsc::Receiver<u64>) {
+    let (mut batch, mut unapplied_bytes) = (Batch::default(), 0);
+    let result = read_segments(directory, recovery, &mut |piece| {
+        batch.size_bytes += piece.size_bytes();
+        batch.pieces.push(piece);
+        if batch.size_bytes < RECOVERY_BATCH_BYTES && batch.pieces.len() < RECOVERY_BATCH_PIECES_MAX
+        {
+            return;
+        }
+        unapplied_bytes += batch.size_bytes;
+        core.send_waiting(Walk::Found(std::mem::take(&mut batch)));
+        while unapplied_bytes > RECOVERY_UNAPPLIED_BYTES_MAX
+            && let Ok(size_bytes) = applied.recv()
+        {
+            unapplied_bytes -= size_bytes;
+        }
+    });
+    core.send_waiting(Walk::Found(batch));
+    core.send_waiting(Walk::Done(Box::new(result)));
 }
 
 /// Sets aside damaged checkpoints from other members that the log does not need. The leader sends another one.
@@ -415,57 +455,6 @@ async fn on_thread<T: Send + 'static>(
 ) -> Result<T, RecoveryError> {
     let result = run_background("recovery", work).await;
     Ok(result.map_err(RecoveryError::Thread)??)
-}
-
-/// Reads and checks the segment at `path` on a background thread, and applies its entries meanwhile.
-async fn walk(
-    path: PathBuf,
-    mut recovery: Recovery,
-    mut bytes: Vec<u8>,
-    replayer: &mut Replayer,
-    turns: &Turns<'_>,
-) -> Result<(Recovery, Vec<u8>, Result<(), Refusal>), RecoveryError> {
-    let (sender, mut receiver) = mailbox(RECOVERY_BATCHES_MAX);
-    spawn(move || {
-        if let Err(error) = read_from_disk(&path, &mut bytes) {
-            sender.send_waiting(Walk::Unreadable(error));
-            return;
-        }
-        let mut pieces = Vec::with_capacity(RECOVERY_BATCH_PIECES_MAX);
-        let result = recovery.segment(&bytes, &mut |recovered| {
-            pieces.extend(Piece::new(recovered)?);
-            if pieces.len() == RECOVERY_BATCH_PIECES_MAX {
-                sender.send_waiting(Walk::Found(std::mem::take(&mut pieces)));
-            }
-            Ok(())
-        });
-        sender.send_waiting(Walk::Found(pieces));
-        sender.send_waiting(Walk::Done {
-            recovery: Box::new(recovery),
-            bytes,
-            result,
-        });
-    })?;
-    loop {
-        match receiver
-            .receive()
-            .await
-            .expect("the thread reports before it ends")
-        {
-            Walk::Found(pieces) => {
-                replayer.take(pieces);
-                while !turns.apply(replayer) {
-                    yield_to_io().await;
-                }
-            }
-            Walk::Unreadable(error) => return Err(error.into()),
-            Walk::Done {
-                recovery,
-                bytes,
-                result,
-            } => return Ok((*recovery, bytes, result)),
-        }
-    }
 }
 
 /// Writes the repairs that recovery has found and syncs all segments, on a background thread.
@@ -506,10 +495,4 @@ async fn repair(
         sync_files(&kept)
     })
     .await
-}
-
-fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), RecoveryError> {
-    spawn_background("recovery", work)
-        .map(drop)
-        .map_err(RecoveryError::Thread)
 }

@@ -10,11 +10,11 @@ use std::rc::Rc;
 
 use kontiki_engine::base::Index;
 use kontiki_engine::base::limits::{SCRUB_INTERVAL, SCRUB_SEGMENT_PAUSE};
-use kontiki_engine::wal::{Geometry, LogIdentity, SealedDamage, SealedSegment, check_sealed};
+use kontiki_engine::wal::{Geometry, LogIdentity, SealedDamage, SealedSegment, check_sealed_from};
 
 use super::router::Doorbell;
 use crate::datadir::checkpoint::damaged_checkpoint;
-use crate::datadir::read::read_from_disk;
+use crate::datadir::read::read_segment;
 use crate::io::background::run_background;
 use crate::io::executor::sleep;
 
@@ -110,9 +110,9 @@ pub async fn check(
     let segment = *segment;
     let path = directory.join(segment.summary.sequence.file_name());
     let checked = run_background("scrub", move || {
-        let mut bytes = Vec::new();
-        read_from_disk(&path, &mut bytes)
-            .map(|()| check_sealed(geometry, identity, &segment, &bytes).err())
+        read_segment(&path, |file| {
+            check_sealed_from(geometry, identity, &segment, file).err()
+        })
     });
     let reason = match checked.await {
         Ok(Ok(damage)) => return damage,

@@ -49,3 +49,22 @@ pub fn release_free_pages() {
         let _ = [0, delay].map(|delay| name.name().write(delay));
     }
 }
+
+/// Arena of the allocator. Freed memory returns to the arena that it came from, whichever thread frees it.
+#[derive(Clone, Copy)]
+pub(crate) struct Arena(Option<u32>);
+
+impl Arena {
+    const OF_THREAD: &[u8] = b"thread.arena\0";
+
+    /// Returns the arena of the calling thread.
+    pub(crate) fn current() -> Arena {
+        Arena(Self::OF_THREAD.name().read().ok())
+    }
+
+    /// Makes the calling thread allocate from this arena.
+    pub(crate) fn enter(self) {
+        // Ignores errors: the thread then keeps its own arena.
+        let _ = self.0.map(|number| Self::OF_THREAD.name().write(number));
+    }
+}

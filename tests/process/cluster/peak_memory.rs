@@ -227,7 +227,7 @@ fn follower_held_two_states() {
         get(&group.client(late).await, "other")
             .await
             .expect("it has the data");
-        // Its next start loads a checkpoint, on a thread with another arena than the shard's.
+        // Its next start loads a checkpoint.
         group.ctl(late, HASH).expect("a checkpoint");
         group.kill(late);
         // The leader releases a whole segment of the log that the follower lacks.
@@ -238,7 +238,7 @@ fn follower_held_two_states() {
         }
         group.options[late].extra.push(scale.budget_flag());
         group.start_missing();
-        // The start needs a segment of the log beside the data, which would hide a second state of this size.
+        // The buffers of the start must not hide a second state.
         let start = peak_mib(&group, late);
         let pid = group.servers[late].as_ref().expect("it runs").pid();
         std::fs::write(format!("/proc/{pid}/clear_refs"), "5").expect("the peak is reset");
@@ -307,5 +307,26 @@ fn slow_maintenance_needs_fixed_memory() {
         group.start_missing();
         fits &= check(&group, leader, "a start");
         assert!(fits);
+    });
+}
+
+/// Goal: a restart holds neither a whole segment nor many entries in memory, so it needs about as much as serving.
+#[test]
+fn restart_needed_more_than_serving() {
+    let mut group = Group::prepare("restart-peak", 1, &[]);
+    group.start_missing();
+    block_on(async {
+        let client = group.client(0).await;
+        Scale::new(128).fill(&client).await;
+        grow_log(&client).await;
+        let serving = peak_mib(&group, 0);
+        group.kill(0);
+        group.start_missing();
+        get(&group.client(0).await, "data/0000000")
+            .await
+            .expect("a read");
+        let restart = peak_mib(&group, 0);
+        println!("peak of {serving} MiB while serving, {restart} MiB in the restart");
+        assert!(restart * 10 <= serving * 12, "{serving} and {restart} MiB");
     });
 }

@@ -173,6 +173,15 @@ impl Entry {
 }
 
 impl Piece {
+    /// Returns the size of an entry's archive, and zero for other pieces.
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        match self {
+            Piece::Entry(entry) => entry.body.len() as u64,
+            Piece::Cut(_) | Piece::Committed(_) => 0,
+        }
+    }
+
     /// Checks what recovery hands on; `None` for what says nothing about the state.
     ///
     /// # Errors

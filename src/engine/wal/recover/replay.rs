@@ -6,16 +6,17 @@ use crate::base::limits::PAGE_SIZE_BYTES;
 use crate::base::{HardState, Index};
 use crate::frame::{AccessError, Record, RecordKind};
 use crate::wal::damage::{Cause, ContentError, Damage, Evidence};
-use crate::wal::record::{CheckedCommit, CommitHeader, CommitSequence, Expected, check_commit};
+use crate::wal::record::{CheckedCommit, CommitHeader, CommitSequence, Expected};
 use crate::wal::retain::{Extent, Location};
 use crate::wal::segment::SegmentHeader;
+use crate::wal::source::SegmentSource;
 
 impl Recovery {
     /// Replays the commits of one segment up to the first invalid one.
     pub(super) fn walk(
         &mut self,
         header: &SegmentHeader,
-        bytes: &[u8],
+        file: &mut dyn SegmentSource,
         visit: &mut dyn FnMut(Replayed<'_>) -> Result<(), AccessError>,
     ) {
         let segment = header.sequence;
@@ -23,18 +24,17 @@ impl Recovery {
         let mut follows_damage = false;
         loop {
             self.active = Some((*header, offset));
-            let rest = self.commits_from(bytes, offset);
             let expected = Expected {
                 salt: header.salt,
                 sequence: self.next_commit,
                 previous_checksum: (!follows_damage).then_some(self.chain),
                 planted: self.planted,
             };
-            match check_commit(rest, &expected) {
+            match file.commit(self.geometry, offset, &expected) {
                 Ok(commit) => {
                     follows_damage = false;
                     if !self.closes_gap(&commit) {
-                        self.note_evidence(header, bytes, offset);
+                        self.note_evidence(header, file, offset);
                         return;
                     }
                     let place = Location {
@@ -44,13 +44,13 @@ impl Recovery {
                     };
                     if let Err(cause) = self.replay(&commit, place, visit) {
                         self.corrupt(segment, offset, cause, Evidence::Checksums);
-                        self.note_evidence(header, bytes, offset);
+                        self.note_evidence(header, file, offset);
                         return;
                     }
                     offset += commit.header.commit_size_bytes();
                 }
                 Err(error) => {
-                    if let Some((next, commit)) = self.next_behind_covered(header, bytes, offset) {
+                    if let Some((next, commit)) = self.next_behind_covered(header, file, offset) {
                         self.gap.get_or_insert(Damage {
                             segment,
                             offset,
@@ -68,7 +68,7 @@ impl Recovery {
                         continue;
                     }
                     self.end = error;
-                    self.note_evidence(header, bytes, offset);
+                    self.note_evidence(header, file, offset);
                     return;
                 }
             }
@@ -89,13 +89,13 @@ impl Recovery {
     fn next_behind_covered(
         &self,
         header: &SegmentHeader,
-        bytes: &[u8],
+        file: &mut dyn SegmentSource,
         offset: u64,
     ) -> Option<(u64, CommitSequence)> {
         if !self.is_covered() {
             return None;
         }
-        self.commits_in(bytes, offset)
+        self.commits_in(file, offset)
             .find(|(_, commit)| commit.salt == header.salt && commit.sequence > self.next_commit)
             .map(|(offset, commit)| (offset, commit.sequence))
     }
@@ -256,9 +256,14 @@ impl Recovery {
 
     /// Looks for valid commits from `from` on. One that follows the first bad commit makes the log
     /// corrupt; the newest one's term and vote count in any case.
-    pub(super) fn note_evidence(&mut self, header: &SegmentHeader, bytes: &[u8], from: u64) {
+    pub(super) fn note_evidence(
+        &mut self,
+        header: &SegmentHeader,
+        file: &mut dyn SegmentSource,
+        from: u64,
+    ) {
         let found: Vec<(u64, CommitHeader)> = self
-            .commits_in(bytes, from)
+            .commits_in(file, from)
             .filter(|(_, commit)| commit.salt == header.salt)
             .collect();
         for (offset, commit) in found {
@@ -290,21 +295,11 @@ impl Recovery {
     /// Returns every page from `from` on that begins with a valid commit header.
     pub(super) fn commits_in<'a>(
         &self,
-        bytes: &'a [u8],
+        file: &'a mut dyn SegmentSource,
         from: u64,
-    ) -> impl Iterator<Item = (u64, CommitHeader)> + 'a + use<'a> {
-        let page = usize::try_from(PAGE_SIZE_BYTES).expect("a page fits in an address");
-        let pages = self.commits_from(bytes, from).chunks_exact(page);
-        let offsets = (from..).step_by(page);
-        offsets
-            .zip(pages)
-            .filter_map(|(offset, page)| CommitHeader::parse(page).map(|header| (offset, header)))
-    }
-
-    fn commits_from<'a>(&self, bytes: &'a [u8], offset: u64) -> &'a [u8] {
-        let at =
-            |offset| usize::try_from(offset).expect("an offset in a segment fits in an address");
-        &bytes[at(offset)..at(self.geometry.commits_end())]
+    ) -> impl Iterator<Item = (u64, CommitHeader)> + use<'a> {
+        let offsets = (from..self.geometry.commits_end()).step_by(PAGE_SIZE_BYTES as usize);
+        offsets.filter_map(move |offset| Some((offset, CommitHeader::parse(file.page(offset))?)))
     }
 
     fn note_hard_state(&mut self, commit: CommitSequence, hard_state: HardState) {
