@@ -6,8 +6,11 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Asks for huge pages. A put meets keys at random, so it mostly waits for memory, and on a virtual machine a TLB miss
 /// doubles that wait. This saves 6 to 9 % of the CPU per put, for about 20 MiB of resident memory. A member gets them
 /// only once its heap is large (`src/node/io/heap.rs`).
+///
+/// Also lets an allocation of any size reuse freed pages. By default a run of them serves only requests above a 64th of its
+/// size. So after a large compaction, new values would take new pages while the freed ones are still resident.
 #[expect(unsafe_code, reason = "jemalloc finds its options by a symbol")]
 // SAFETY: jemalloc defines this symbol weakly, as a pointer to a C string, so that a program can replace it. A reference to
 // an array is a thin pointer, and the array ends with a zero.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &[u8; 11] = b"thp:always\0";
+static OPTIONS: &[u8; 39] = b"thp:always,lg_extent_max_active_fit:63\0";
