@@ -14,7 +14,6 @@ use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
 use kontiki_engine::keyspace::digest::Digest;
 use kontiki_engine::keyspace::leases::StoredLease;
-use kontiki_engine::keyspace::live::LiveVersion;
 use kontiki_engine::keyspace::markers::PLACEHOLDER_KEY;
 use kontiki_engine::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use kontiki_engine::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
@@ -26,6 +25,8 @@ use super::records::{Record, RecordKey, parse_lease};
 
 /// Part of a key that an error shows.
 const KEY_SHOWN_BYTES_MAX: usize = 256;
+/// Bytes that the keyspace allocates together with a value that has no lease.
+const VALUE_HEADER_BYTES: usize = 32;
 
 /// A state cannot be made of a file.
 #[derive(Debug, thiserror::Error)]
@@ -201,12 +202,38 @@ pub(super) fn check_size(key: &[u8], value: &[u8], revision: Revision) -> Result
     })
 }
 
+/// Version from before the floor, while it waits for its turn in the order of the keys.
+struct BaseVersion {
+    revision: Revision,
+    create: i64,
+    version: i64,
+    lease: LeaseId,
+    /// Allocated with the size that it will have in the keyspace, which can then reuse each freed value at once. With
+    /// another size, the scattered pages of the values would stay resident beside the whole keyspace.
+    value: Vec<u8>,
+}
+
+impl BaseVersion {
+    fn new(revision: Revision, record: &Record<'_>) -> BaseVersion {
+        let lease_bytes = usize::from(record.lease != LeaseId(0)) * size_of::<LeaseId>();
+        let mut value = Vec::with_capacity(VALUE_HEADER_BYTES + lease_bytes + record.value.len());
+        value.extend_from_slice(record.value);
+        BaseVersion {
+            revision,
+            create: record.create,
+            version: record.version,
+            lease: record.lease,
+            value,
+        }
+    }
+}
+
 /// State being built: first what was live before the floor, in the order of the keys, then the history.
 struct Builder {
     mark: StateMark,
     state: StateBuilder,
     /// None once the history has begun.
-    base: Option<BTreeMap<Vec<u8>, LiveVersion>>,
+    base: Option<BTreeMap<Box<[u8]>, BaseVersion>>,
     /// Changes of the floor's revision that the state has.
     at_floor: u32,
 }
@@ -233,14 +260,7 @@ impl Builder {
             if is_tombstone {
                 base.remove(record.key);
             } else {
-                let version = LiveVersion {
-                    revision,
-                    create: record.create,
-                    version: record.version,
-                    lease: record.lease,
-                    value: record.value.into(),
-                };
-                base.insert(record.key.to_vec(), version);
+                base.insert(record.key.into(), BaseVersion::new(revision, record));
             }
             return Ok(());
         }
@@ -283,10 +303,18 @@ impl Builder {
         let Some(base) = self.base.take() else {
             return Ok(());
         };
-        for (key, version) in &base {
-            check_size(key, &version.value, version.revision)?;
+        for (key, live) in base {
+            check_size(&key, &live.value, live.revision)?;
+            self.state.push(&StateVersion {
+                key: &key,
+                revision: live.revision,
+                create: live.create,
+                version: live.version,
+                lease: live.lease,
+                value: &live.value,
+            })?;
         }
-        Ok(self.state.push_live_versions(base)?)
+        Ok(())
     }
 
     /// Replaces lost deletions at the floor, so that it has at least `count` changes.

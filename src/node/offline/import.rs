@@ -26,6 +26,7 @@ use crate::datadir::directory::{
 use crate::datadir::identity;
 use crate::datadir::imported::{self, ETCD_DATABASE, ETCD_FILES, ETCD_WAL, EtcdData};
 use crate::datadir::marks::Mark;
+use crate::io::heap;
 
 /// etcd's data was not imported. Its files are unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -94,6 +95,8 @@ pub(crate) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
     if let Some(configuration) = &configuration {
         log = read_wal(config, database.applied, Some(configuration.index))?;
     }
+    // The buffers of the WAL files.
+    heap::release_free_pages();
     let state = database
         .convert(&log, configuration.as_ref())
         .map_err(invalid)?;
@@ -151,7 +154,10 @@ fn read_configuration(directory: &Path) -> Result<Option<Configuration>, ImportE
 fn read_file(path: &Path) -> Result<Vec<u8>, ImportError> {
     let mut bytes = Vec::new();
     File::open(path)
-        .and_then(|file| file.take(wal::FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .and_then(|file| {
+            bytes.reserve_exact(file.metadata()?.len().min(wal::FILE_BYTES_MAX) as usize);
+            file.take(wal::FILE_BYTES_MAX + 1).read_to_end(&mut bytes)
+        })
         .map_err(failed(path))?;
     if bytes.len() as u64 > wal::FILE_BYTES_MAX {
         return Err(failed(path)(io::ErrorKind::FileTooLarge.into()));

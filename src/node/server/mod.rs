@@ -51,7 +51,7 @@ use crate::io::preflight::{self, PreflightError};
 use crate::io::signals::{self, Signal};
 use crate::io::stats::CoreStats;
 use crate::io::systemd::Systemd;
-use crate::io::{background, fatal};
+use crate::io::{background, fatal, heap};
 use crate::logging::audit::{AuditError, AuditThread};
 use crate::offline::{force, import};
 use crate::rpc::{EdgeConfig, EdgeReading, Loads, Offer, client};
@@ -298,6 +298,8 @@ fn open_directory(config: &Config) -> Result<DataDirectory, ServerError> {
     }
     let directory = DataDirectory::open(&config.data_dir)?;
     force::complete(&directory, has_force).map_err(Box::new)?;
+    // The cores load the state again, and cannot reuse the pages that this thread has freed.
+    heap::release_free_pages();
     Ok(directory)
 }
 
