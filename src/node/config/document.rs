@@ -93,8 +93,11 @@ fn described(error: &Error, source: &str) -> String {
         message = format!("{message}: {advice}").into();
     }
     let number = error.location().map_or(0, |location| location.line());
-    let index = usize::try_from(number).unwrap_or_default().wrapping_sub(1);
-    let reason = match source.lines().nth(index) {
+    let number = usize::try_from(number).unwrap_or_default();
+    // The parser reads such a key as the start of a text, and fails on a later line.
+    let earlier = source.lines().take(number).position(has_invisible_at_key);
+    let number = earlier.map_or(number, |index| index + 1);
+    let reason = match source.lines().nth(number.wrapping_sub(1)) {
         Some(line) => {
             if let Some(character) = line.chars().find(|c| is_invisible(*c)) {
                 let code = u32::from(character);
@@ -240,6 +243,14 @@ impl<'de> Visitor<'de> for RawVisitor {
         Ok(Raw::Map(map))
     }
 }
+
+/// Returns whether the key of a line, or the place of the space after its colon, has an invisible character.
+fn has_invisible_at_key(line: &str) -> bool {
+    line.split_once(':').is_some_and(|(key, rest)| {
+        !key.contains('#') && (key.contains(is_invisible) || rest.starts_with(is_invisible))
+    })
+}
+
 /// Returns whether a character is invisible and no blank for YAML: no-break space, zero width space, byte-order mark.
 fn is_invisible(character: char) -> bool {
     matches!(character, '\u{a0}' | '\u{200b}' | '\u{feff}')

@@ -427,6 +427,7 @@ pub const FLAGS: &[Flag] = &[
     older("experimental-warning-apply-duration", Duration, SLOW_APPLY),
     renamed("experimental-warning-unary-request-duration", Duration, "warning-unary-request-duration"),
     renamed("experimental-memory-mlock", Bool, "memory-mlock"),
+    older("experimental-backend-bbolt-freelist-type", Text, NO_BACKEND),
     older("experimental-txn-mode-write-with-shared-buffer", Bool, NO_BACKEND),
     older("experimental-stop-grpc-service-on-defrag", Bool, NO_DEFRAG),
     older("experimental-bootstrap-defrag-threshold-megabytes", Uint, NO_DEFRAG),

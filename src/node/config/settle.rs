@@ -347,7 +347,7 @@ impl Checker<'_> {
             (true, Some(hours), _) => {
                 Some(AutoCompaction::Period(Duration::from_hours(hours.into())))
             }
-            (true, None, Some(Duration::ZERO)) => None,
+            (_, None, Some(Duration::ZERO)) => None,
             (true, None, Some(span)) if span >= AUTO_COMPACTION_MIN => {
                 Some(AutoCompaction::Period(span))
             }
@@ -359,7 +359,16 @@ impl Checker<'_> {
                 );
                 None
             }
-            (false, None, _) => {
+            // etcd keeps one revision for each nanosecond of the duration.
+            (false, None, Some(_)) => {
+                self.report.notices.push(Notice::warning(
+                    "automatic compaction is off, because its retention is a duration in revision mode; set a \
+                     number of revisions, or --auto-compaction-mode=periodic",
+                    &[(RETENTION, text)],
+                ));
+                None
+            }
+            (false, None, None) => {
                 self.out_of_range(
                     RETENTION,
                     "a number of revisions, as --auto-compaction-mode says",
@@ -396,9 +405,14 @@ impl Checker<'_> {
             ));
         }
         let request_size_bytes_max = settings.uint("max-request-bytes");
-        if request_size_bytes_max == 0 || request_size_bytes_max > ENTRY_SIZE_BYTES_MAX {
+        if request_size_bytes_max == 0 {
             let bounds = format!("1 to {ENTRY_SIZE_BYTES_MAX} (the largest entry of the log)");
             self.out_of_range("max-request-bytes", &bounds);
+        } else if request_size_bytes_max > ENTRY_SIZE_BYTES_MAX {
+            self.report.notices.push(Notice::warning(
+                "--max-request-bytes exceeds the largest entry of the log; requests above that limit are rejected",
+                &[("limit", &ENTRY_SIZE_BYTES_MAX.to_string())],
+            ));
         } else if request_size_bytes_max > REQUEST_SIZE_BYTES_RECOMMENDED_MAX {
             let size = request_size_bytes_max.to_string();
             self.report.notices.push(Notice::warning(
@@ -413,7 +427,7 @@ impl Checker<'_> {
                 0 => usize::MAX,
                 given => usize::try_from(given).unwrap_or(usize::MAX),
             },
-            request_size_bytes_max,
+            request_size_bytes_max: request_size_bytes_max.min(ENTRY_SIZE_BYTES_MAX),
             concurrent_streams_max: match settings.uint("max-concurrent-streams") {
                 0 => u32::MAX,
                 given => u32::try_from(given).expect("the flag's kind keeps it in 32 bits"),

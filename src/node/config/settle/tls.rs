@@ -1,4 +1,5 @@
 //! The flags for TLS. A rule about certificates that a port with TLS could not enforce is refused.
+//! The exception is `--peer-client-cert-auth` with `--peer-auto-tls`, which gets a warning.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -149,8 +150,18 @@ impl Checker<'_> {
         let allowed_hostnames = list(self.settings, flags.allowed_hostname);
         let trusts_system = flags.is_for_peers && given.is_some() && trusted_ca_file.is_none();
         let verifies_clients = wants_certificates && (trusted_ca_file.is_some() || trusts_system);
+        // As in etcd, whose self-signed certificate replaces the other settings of the port.
+        let is_unverified =
+            flags.is_for_peers && given.is_none() && self.settings.bool(flags.auto_tls);
+        if is_unverified && wants_certificates {
+            self.report.notices.push(Notice::warning(
+                "--peer-client-cert-auth has no effect with --peer-auto-tls, so the peer port gives full access; \
+                 set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+                &[],
+            ));
+        }
         for (flag, is_set) in [
-            (flags.client_cert_auth, wants_certificates),
+            (flags.client_cert_auth, wants_certificates && !is_unverified),
             (flags.crl_file, crl_file.is_some()),
             (flags.allowed_hostname, !allowed_hostnames.is_empty()),
         ] {

@@ -212,7 +212,7 @@ fn automatic_compaction() {
         "--auto-compaction-retention=-1",
         "--auto-compaction-retention=soon",
         "--auto-compaction-retention=9ns",
-        "--auto-compaction-mode=revision --auto-compaction-retention=5m",
+        "--auto-compaction-mode=revision --auto-compaction-retention=soon",
         "--auto-compaction-mode=never",
     ] {
         let message = errors(wrong, &[], None).to_string();
@@ -272,4 +272,43 @@ fn log_rotation() {
     let refusal = |line: &str| errors(line, &[], None).to_string();
     assert!(refusal(&format!("{line}{{")).contains("maxsize"));
     assert!(refusal("--enable-log-rotation").contains("needs --log-outputs with a file"));
+}
+
+/// Goal: options with which etcd starts also start a member, which logs what they really do.
+#[test]
+fn starts_that_etcd_makes() {
+    let check = |line: &str, text: &str| {
+        let (config, notices) = read(line, &[], None).expect("accepted");
+        assert!(format!("{notices:?}").contains(text), "{notices:?}");
+        config
+    };
+    let config = check("--max-request-bytes=104857600", "15728640");
+    assert_eq!(config.limits.request_size_bytes_max, 15 << 20);
+    let line = "--auto-compaction-mode=revision --auto-compaction-retention=5m";
+    assert_eq!(check(line, "compaction is off").auto_compaction, None);
+    check(
+        "--experimental-backend-bbolt-freelist-type=map",
+        "no effect",
+    );
+    let line = "--listen-peer-urls=https://127.0.0.1:2380 --peer-auto-tls --peer-client-cert-auth";
+    check(line, "gives full access");
+    for rule in ["trusted-ca-file", "cert-allowed-cn", "crl-file"] {
+        errors(&format!("{line} --peer-{rule}=a"), &[], None);
+    }
+}
+
+/// Goal: the error names the line with a no-break space after its key, and not a later line or a comment.
+#[test]
+fn no_break_space_after_a_key() {
+    for file in [
+        "# note:\u{a0}a\nname:\u{a0}m1\ndata-dir: /d\n",
+        "wal-dir: /w\nname:\u{a0}m1\n\ndata-dir: /d\n",
+        "wal-dir: /w\nname:\u{a0}m1\n",
+    ] {
+        let text = errors("", &[], Some(file)).to_string();
+        assert!(
+            text.contains("line 2,") && text.contains("U+00A0"),
+            "{text}"
+        );
+    }
 }

@@ -238,8 +238,8 @@ fn refusals() {
         1,
     );
     check_refused(
-        "--max-request-bytes=15728641",
-        "--max-request-bytes=15728641 is out of range: it must be 1 to 15728640 (the largest entry of the log)",
+        "--max-request-bytes=0",
+        "--max-request-bytes=0 is out of range: it must be 1 to 15728640 (the largest entry of the log)",
         1,
     );
     check_refused(
