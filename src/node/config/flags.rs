@@ -390,7 +390,7 @@ pub const FLAGS: &[Flag] = &[
     no_meaning("distributed-tracing-instance-id", Text, "", Observability, TRACING_DETAIL),
     no_meaning("distributed-tracing-sampling-rate", Int, "0", Observability, TRACING_DETAIL),
 
-    works("cores", Text, "all", Kontiki, "CPUs to use: all (within a container's quota), a count, or a list such as 0,2-3 (2-2 for CPU 2 alone)."),
+    works("cores", Text, "all", Kontiki, "CPUs to use: all (within a container's quota, and at most one per 160 MiB of memory), a count, or a list such as 0,2-3 (2-2 for CPU 2 alone)."),
     works("discovery-dns-server", Text, "", Kontiki, "Name server for --discovery-srv, as IP:port; those of /etc/resolv.conf by default."),
     works("replicas-file", Text, "", Kontiki, "File with the wanted number of members, 1 to 9. The pods of a StatefulSet then bootstrap, join, remove and replace members by themselves. Needs --peer-trusted-ca-file."),
     works("root-password-file", Text, "", Kontiki, "File with the password of the user root. The member enables authentication before it accepts clients, and the leader keeps the password equal to the file."),

@@ -15,6 +15,13 @@ use kontiki_engine::base::limits::{
     MEMORY_BUDGET_SHARE_DIVISOR, MIB, RECENT_ENTRIES_BYTES_MAX, SHARD_STAGED_BYTES_MAX,
 };
 
+use super::Cores;
+
+/// The buffers of `--cores=all` take at most one part in this many of the memory limit.
+const CORES_SHARE_DIVISOR: u64 = 8;
+/// Cores that any memory limit allows.
+const CORES_ALLOWED_MIN: u64 = 2;
+
 /// Returns the memory that `meminfo` (the text of `/proc/meminfo`) and the limits of this process's control groups (texts
 /// of `memory.max` and `memory.high`, from its own group up to the root) allow. Returns `None` if no text has a limit.
 #[must_use]
@@ -65,6 +72,23 @@ impl FixedMemory {
     fn limit_for(self, budget: u64) -> u64 {
         let slack = budget / (MEMORY_BUDGET_SHARE_DIVISOR - 1);
         self.0.saturating_add(budget).saturating_add(slack)
+    }
+}
+
+impl Cores {
+    /// Reduces `all`, which stands for `available` cores, to those that suit the memory limit. Returns the number in use.
+    pub(crate) fn fit(&mut self, available: usize, limit_bytes: Option<u64>) -> usize {
+        let share_bytes = limit_bytes.unwrap_or(u64::MAX) / CORES_SHARE_DIVISOR;
+        let allowed = (share_bytes / CORE_FIXED_BYTES).max(CORES_ALLOWED_MIN) as usize;
+        match self {
+            Cores::Count(count) => *count,
+            Cores::List(cpus) => cpus.len(),
+            Cores::All if available <= allowed => available,
+            Cores::All => {
+                *self = Cores::Count(allowed);
+                allowed
+            }
+        }
     }
 }
 
@@ -189,5 +213,25 @@ mod tests {
         assert!(text.contains("lower --memory-budget-bytes"), "{text}");
         let unknown = MemoryPlan::new(None, fixed, None);
         assert_eq!(unknown.budget_bytes, MEMORY_BUDGET_BYTES_FALLBACK);
+    }
+
+    /// Goal: a pod of 1 GiB has room for 500 MB and a third more for their overhead, however many CPUs it sees.
+    #[test]
+    fn large_host_left_no_budget() {
+        let limit = Some(1_024 * MIB);
+        for (mut cores, available, expected) in [
+            (Cores::All, 2, (2, Cores::All)),
+            (Cores::All, 128, (6, Cores::Count(6))),
+            (Cores::Count(1), 128, (1, Cores::Count(1))),
+            (Cores::List(vec![7, 9]), 128, (2, Cores::List(vec![7, 9]))),
+        ] {
+            let count = cores.fit(available, limit);
+            assert_eq!((count, cores), expected);
+            let plan = MemoryPlan::new(limit, FixedMemory::new(count as u64), None);
+            assert!(plan.budget_bytes >= 667_000_000, "{plan:?}");
+        }
+        assert_eq!(Cores::Count(16).fit(128, limit), 16);
+        assert_eq!(Cores::All.fit(128, Some(256 * MIB)), 2);
+        assert_eq!(Cores::All.fit(128, None), 128);
     }
 }

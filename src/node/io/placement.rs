@@ -117,8 +117,7 @@ pub fn choose_for_member(
         CoreRequest::Count(_) => {
             cpus = std::cmp::max_by_key(cpus, choose(&CoreRequest::All)?, Vec::len)
         }
-        // More busy cores than a container's quota allows are all paused together, the shard's too.
-        CoreRequest::All => count = std::thread::available_parallelism().map_or(count, usize::from),
+        CoreRequest::All => count = available_count(),
     }
     let claims = CpuClaims::take(
         &mut cpus,
@@ -127,6 +126,13 @@ pub fn choose_for_member(
     );
     cpus.truncate(count);
     Ok((cpus, claims))
+}
+
+/// Returns the number of cores of a member with [`CoreRequest::All`].
+pub(crate) fn available_count() -> usize {
+    let physical = choose(&CoreRequest::All).map_or(1, |cpus| cpus.len());
+    // More busy cores than a container's quota allows are all paused together, the shard's too.
+    std::thread::available_parallelism().map_or(physical, |quota| physical.min(quota.get()))
 }
 
 /// Returns whether no lower allowed CPU shares `cpu`'s physical core. Without information from the kernel, no CPUs

@@ -140,6 +140,7 @@ pub enum ServerError {
 pub use discovery::DiscoveryError;
 pub use join::JoinFailure;
 pub use setting_file::SettingFileError;
+pub use settings::plan_memory;
 
 pub use crate::offline::*;
 

@@ -20,10 +20,11 @@ use kontiki_etcd::api::jwt::{Jwt, KeyError};
 
 use super::bootstrap::contact;
 use super::{CLUSTER_VERSION, ServerError};
-use crate::config::{AllowList, Config, JwtSettings, texts};
+use crate::config::{AllowList, Config, FixedMemory, JwtSettings, MemoryPlan, texts};
 use crate::datadir::directory::permission;
 use crate::datadir::identity::Identity;
 use crate::io::clock;
+use crate::io::placement;
 use crate::limits::{
     EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_HELD_BUDGET_DIVISOR,
     EDGE_STREAMS_DEFAULT,
@@ -32,6 +33,15 @@ use crate::rpc::{
     Allowed, AuditLog, Backups, EdgeConfig, Loads, Metrics, MigrationSource, SignedTokens,
 };
 use crate::tls::{Connector, TlsError};
+
+/// Bounds the cores of `config` by the memory limit of the process, and returns the budget that they leave.
+pub fn plan_memory(config: &mut Config, limit_bytes: Option<u64>) -> MemoryPlan {
+    let cores = &mut config.placement.cores;
+    let core_count = cores.fit(placement::available_count(), limit_bytes);
+    let prefix_count = super::prefixes_of(config).texts().len();
+    let fixed = FixedMemory::new(core_count as u64).with_prefixes(prefix_count);
+    MemoryPlan::new(limit_bytes, fixed, config.memory_budget_bytes)
+}
 
 /// The shard's settings; `seed` decides its random choices, `known` is what is stored beside its log, and `contacts`
 /// are the members that an empty log gets its first entries from.
