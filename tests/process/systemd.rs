@@ -1,6 +1,7 @@
 //! A member under systemd: the notifications that a unit with `Type=notify` and `WatchdogSec=` waits for.
 
-use std::os::unix::net::UnixDatagram;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -94,6 +95,21 @@ fn a_unit_of_type_notify_becomes_active_and_stays() {
     unit.terminate();
     unit.receive_until("STOPPING=1");
     assert!(unit.member.wait().expect("it ends").success());
+}
+
+/// Goal: `NOTIFY_SOCKET=@name` means an abstract socket.
+#[test]
+fn an_abstract_socket_is_notified() {
+    let home = tempfile::tempdir().expect("a directory");
+    let name = home.path().display().to_string();
+    let address = SocketAddr::from_abstract_name(&name).expect("a short name");
+    let socket = UnixDatagram::bind_addr(&address).expect("a socket");
+    socket
+        .set_read_timeout(Some(MESSAGE_TIME_MAX))
+        .expect("a timeout");
+    let mut unit = Unit::start(home.path(), &format!("NOTIFY_SOCKET='@{name}'"), &[]);
+    unit.socket = socket;
+    unit.receive_until("READY=1");
 }
 
 /// Goal: a watchdog that is meant for another process gets no messages.

@@ -10,6 +10,8 @@
 //! ```
 
 use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
@@ -102,7 +104,24 @@ impl Systemd {
 pub fn report_failure(reason: &str) {
     let status = single_line(reason);
     // The same reason is on standard error.
-    let _ = sd_notify::notify(&[NotifyState::Status(&status)]);
+    let _ = notify(&[NotifyState::Status(&status)]);
+}
+
+/// Sends `states` to `NOTIFY_SOCKET`, if that is set. It is a path, or `@` and the name of an abstract socket. Blocks.
+///
+/// # Errors
+/// The kernel's error.
+pub fn notify(states: &[NotifyState<'_>]) -> io::Result<()> {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else {
+        return Ok(());
+    };
+    let address = match socket.as_encoded_bytes() {
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(&socket)?,
+    };
+    let lines: String = states.iter().map(|state| format!("{state}\n")).collect();
+    UnixDatagram::unbound()?.send_to_addr(lines.as_bytes(), &address)?;
+    Ok(())
 }
 
 /// A line break would begin another notification.
@@ -194,7 +213,7 @@ impl Notifier {
     }
 
     fn notify(&mut self, states: &[NotifyState<'_>]) {
-        if let Err(error) = sd_notify::notify(states)
+        if let Err(error) = notify(states)
             && !std::mem::replace(&mut self.send_failed, true)
         {
             tracing::warn!(
