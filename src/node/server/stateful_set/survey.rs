@@ -1,5 +1,6 @@
 //! Asks the pods for their member lists, all at the same time, over the peer port and its TLS.
 
+use std::io;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -7,6 +8,7 @@ use kontiki_engine::base::ClusterId;
 
 use super::plan::{History, Listed, Obstacle, Pod, View};
 use crate::config::StatefulSet;
+use crate::io::dns::resolve;
 use crate::io::executor::timeout;
 use crate::tls::Tls;
 use crate::transport::join::{ClusterView, JoinError, probe};
@@ -26,9 +28,17 @@ impl Survey {
     pub(super) async fn take(set: &StatefulSet, tls: &Tls, count: usize) -> Survey {
         let ask = async |ordinal| {
             let response = timeout(PROBE_TIME_MAX, probe(&set.peer_url(ordinal), Some(tls))).await;
-            let response = response
-                .unwrap_or_else(|late| Err(JoinError::Resolve(std::io::Error::other(late))));
-            (classify(set, ordinal, &response), response)
+            let response =
+                response.unwrap_or_else(|late| Err(JoinError::Resolve(io::Error::other(late))));
+            let pod = classify(set, ordinal, &response);
+            if pod == Pod::Unreachable {
+                let lookup = async |name: String| resolve(&name, 0).await.map(drop);
+                let absence = absence(&set.hosts[ordinal], &set.hosts[set.ordinal], lookup);
+                if let Ok(Some(error)) = timeout(PROBE_TIME_MAX, absence).await {
+                    return (Pod::Unresolved, Err(JoinError::Resolve(error)));
+                }
+            }
+            (pod, response)
         };
         let (pods, responses) = join_all((0..count).map(ask)).await.into_iter().unzip();
         Survey { pods, responses }
@@ -43,6 +53,18 @@ impl Survey {
         }
         obstacle.to_string()
     }
+}
+
+/// Returns the error of looking up `host` as an absolute name. A search domain with a wildcard gives an address even to
+/// pods that do not exist. If this pod's `own` host is no absolute name either, the error proves nothing.
+async fn absence(
+    host: &str,
+    own: &str,
+    lookup: impl AsyncFn(String) -> io::Result<()>,
+) -> Option<io::Error> {
+    let absolute = |host: &str| format!("{}.", host.trim_end_matches('.'));
+    let error = lookup(absolute(host)).await.err()?;
+    lookup(absolute(own)).await.is_ok().then_some(error)
 }
 
 fn classify(set: &StatefulSet, ordinal: usize, response: &Result<ClusterView, JoinError>) -> Pod {
@@ -73,4 +95,23 @@ fn classify(set: &StatefulSet, ordinal: usize, response: &Result<ClusterView, Jo
         index: view.index,
         members: members.collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a pod that only a wildcard resolves is absent. Pods whose names need a search domain are not.
+    #[test]
+    fn wildcard_in_search_domain() {
+        let lookup = async |name: String| {
+            let exists = !name.ends_with('.') || ["a-0.b.local.", "a-1.b.local."].contains(&&*name);
+            exists.then_some(()).ok_or(io::ErrorKind::NotFound.into())
+        };
+        let is_absent =
+            |host, own| futures_lite::future::block_on(absence(host, own, &lookup)).is_some();
+        assert!(is_absent("a-2.b.local", "a-0.b.local"));
+        assert!(!is_absent("a-1.b.local", "a-0.b.local"));
+        assert!(!is_absent("a-1.b", "a-0.b"));
+    }
 }
