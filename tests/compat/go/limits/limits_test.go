@@ -90,14 +90,20 @@ func (l load) compact() {
 	l.check(l.Compact(l.soon(), now.Header.Revision, clientv3.WithCompactPhysical()))
 }
 
-// empty follows the way out that the manual names, and waits until puts work.
-func (l load) empty() {
+// deleteFrom deletes the keys from a number on.
+func (l load) deleteFrom(first int) {
 	l.t.Helper()
 	// On a busy machine, the deletion of two million keys outlasts the server's limit for a request.
 	member.Await(l.t, func() error {
-		_, err := l.Delete(l.soon(), "k/", clientv3.WithPrefix())
+		_, err := l.Delete(l.soon(), key(first), clientv3.WithRange("k0"))
 		return err
 	})
+}
+
+// empty follows the way out that the manual names, and waits until puts work.
+func (l load) empty() {
+	l.t.Helper()
+	l.deleteFrom(0)
 	l.compact()
 	l.check(l.AlarmDisarm(l.soon(), &clientv3.AlarmMember{}))
 	member.Await(l.t, func() error { return l.batch(0, 4096) })

@@ -342,6 +342,16 @@ func (m *Member) Relaunch(t testing.TB) {
 	m.process.start(t)
 }
 
+// AwaitReadyLine waits without a time limit until the running process has logged ReadyLine.
+func (m *Member) AwaitReadyLine(t testing.TB) {
+	t.Helper()
+	select {
+	case <-m.process.log.ready:
+	case <-m.process.exited:
+		t.Fatalf("%s exited before it was ready: %v", m.Kind.Name, m.process.exit)
+	}
+}
+
 // Start starts one empty member of a kind and waits until it serves.
 func Start(t testing.TB, kind Kind, options Options) *Member {
 	t.Helper()
