@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use kontiki_node::config::{
-    self, Config, ConfigError, ConfigErrors, ConfigFile, FixedMemory, Invocation, MemoryPlan,
-    Notice,
+    self, Config, ConfigError, ConfigErrors, ConfigFile, Invocation, Notice,
 };
 use kontiki_node::datadir::directory::permission;
 use kontiki_node::logging::{self, LoggingError};
@@ -44,7 +43,7 @@ pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
             "--busy-poll has no effect under a CPU quota; remove the CPU limit of the container or service"
         );
     }
-    let memory = plan_memory(&config);
+    let memory = server::plan_memory(&mut config, limits::memory_bytes(Path::new("/")));
     let memory_budget_bytes = memory.budget_bytes;
     config.memory_budget_bytes = Some(memory_budget_bytes);
     tracing::info!(
@@ -115,13 +114,4 @@ fn read_file(path: &str) -> Result<Vec<u8>, ConfigErrors> {
         return Err(unreadable(reason).into());
     }
     Ok(bytes)
-}
-
-/// Computes the memory budget from the limits of this machine and of this process's control groups.
-fn plan_memory(config: &Config) -> MemoryPlan {
-    let limit = limits::memory_bytes(Path::new("/"));
-    let core_count = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
-    let fixed =
-        FixedMemory::new(core_count).with_prefixes(server::prefixes_of(config).texts().len());
-    MemoryPlan::new(limit, fixed, config.memory_budget_bytes)
 }

@@ -315,7 +315,8 @@ impl Follower<'_> {
         if timeline.has_snapshot() && self.has_started.load(SeqCst) {
             let states = [NotifyState::Ready, NotifyState::Status(READY_STATUS)];
             // Ignores errors: the backup works without its supervisor.
-            self.ready.call_once(|| drop(sd_notify::notify(&states)));
+            self.ready
+                .call_once(|| drop(kontiki_node::io::systemd::notify(&states)));
         }
     }
 
