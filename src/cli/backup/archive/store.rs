@@ -12,7 +12,7 @@ use kontiki_node::datadir::directory::{DirectoryError, lock_file, rename_durably
 use kontiki_node::io::random::random_u64;
 use rustix::fs::FlockOperation;
 
-use super::bucket::{Bucket, BucketFlags};
+use super::bucket::{Bucket, BucketFlags, RETRY_TIME_MAX};
 use super::{ArchiveError, Name, Result, file_error};
 use crate::changes::snapshot::private_file;
 use crate::terminal::output::say;
@@ -139,14 +139,15 @@ impl Store {
         if let Store::Directory(directory) = self {
             return self.claim_directory(directory).map(Some);
         }
-        if let Some(other) = self.get(CLAIM)? {
+        let earlier = self.get(CLAIM)?;
+        if let Some(other) = &earlier {
             let seconds = CLAIM_TIME.as_secs();
             say!("the archive is claimed: waiting {seconds} s to see whether that follower runs");
             let mut retry = Retry::every(CLAIM_LOOK_INTERVAL).until(now() + CLAIM_TIME);
             while retry.wait() {
                 match self.get(CLAIM)? {
                     _ if is_cancelled() => return Ok(None),
-                    Some(renewed) if renewed != other => return Err(ArchiveError::Taken),
+                    Some(renewed) if renewed != *other => return Err(ArchiveError::Taken),
                     Some(_) => {}
                     None => break,
                 }
@@ -154,12 +155,26 @@ impl Store {
         }
         let random = random_u64().map_err(file_error(Path::new(CLAIM)))?;
         let id = format!("{random:016x} ");
-        self.put(CLAIM, id.as_bytes())?;
+        self.write_claim(&id, |found| {
+            found == id.as_bytes() || earlier.as_deref() == Some(found)
+        })?;
         Ok(Some(Claim::Bucket {
             store: self,
             id,
             renewal_count: 0,
         }))
+    }
+
+    /// Reads the claim before each attempt, so that a retry does not overwrite that of another follower.
+    fn write_claim(&self, text: &str, may_replace: impl Fn(&[u8]) -> bool) -> Result<()> {
+        let retry = Retry::every(CLAIM_LOOK_INTERVAL).until(now() + RETRY_TIME_MAX);
+        retry.run(
+            |error| matches!(error, ArchiveError::Bucket(error) if error.is_retryable()),
+            || match self.get(CLAIM)? {
+                Some(found) if !may_replace(&found) => Err(ArchiveError::Taken),
+                _ => self.put(CLAIM, text.as_bytes()),
+            },
+        )
     }
 
     /// Also removes the temporary files of a killed follower.
@@ -195,9 +210,8 @@ impl Claim<'_> {
             } => (*store, id, renewal_count),
         };
         *renewal_count += 1;
-        let renewed = store.get(CLAIM).and_then(|found| match found {
-            Some(found) if !found.starts_with(id.as_bytes()) => Err(ArchiveError::Taken),
-            _ => store.put(CLAIM, format!("{id}{renewal_count}\n").as_bytes()),
+        let renewed = store.write_claim(&format!("{id}{renewal_count}\n"), |found| {
+            found.starts_with(id.as_bytes())
         });
         match (renewed, store) {
             (Err(ArchiveError::Bucket(error)), Store::Bucket(bucket))

@@ -31,7 +31,7 @@ use crate::terminal::output::print_error;
 const SIGNATURE_TIME: Duration = Duration::from_mins(15);
 const RETRY: Retry = Retry::every(TICK).growing(2, Duration::from_secs(2));
 /// Time from the first failure of a request to its last retry. Kubernetes gives a follower 30 s to stop.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
+pub(super) const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
 /// Time for which a request is retried without a warning.
 const WARNING_DELAY: Duration = Duration::from_secs(1);
 /// Largest page of a listing, or text of an error.
@@ -100,7 +100,7 @@ pub(crate) enum BucketError {
 }
 
 impl BucketError {
-    fn is_retryable(&self) -> bool {
+    pub(super) fn is_retryable(&self) -> bool {
         match self {
             BucketError::Response { error, .. } => error.is_retryable(),
             BucketError::Request { source, .. } => match source {
