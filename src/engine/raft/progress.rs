@@ -55,6 +55,8 @@ pub enum ProgressState {
 pub struct Progress {
     /// Highest index at which its log agrees and is durable.
     pub matched: Index,
+    /// Time of the response that last raised `matched`, on the leader's clock.
+    pub(super) matched_at: Instant,
     /// Highest index at which its log agrees, durable or not, by its last response.
     pub verified: Index,
     pub next: Index,
@@ -99,6 +101,7 @@ impl Progress {
     pub fn new(next: Index, now: Instant) -> Progress {
         Progress {
             matched: Index(0),
+            matched_at: now,
             verified: Index(0),
             next,
             state: ProgressState::Probe { waiting: false },
@@ -179,7 +182,9 @@ impl Progress {
     pub(super) fn accepted(&mut self, matched: Matched) {
         self.has_progressed = true;
         self.lost_entries &= matched.durable < self.matched;
-        self.matched = self.matched.max(matched.durable);
+        if matched.durable > self.matched {
+            (self.matched, self.matched_at) = (matched.durable, self.last_heard);
+        }
         self.verified = matched.verified;
         // A probe may ask far above the common part and be lost, so only the response tells what they share.
         self.next = match self.state {

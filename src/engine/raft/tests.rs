@@ -137,9 +137,28 @@ fn one_campaign_at_a_time() {
     }
     let voted = raft.hard_state();
     assert_eq!(outputs(|out| raft.hard_state_durable(voted, out)).len(), 2);
-    let late = Instant(0) + Duration::from_secs(12);
+    let late = Instant(0) + Duration::from_secs(13);
     raft.tick(late, &mut Vec::new());
     assert_eq!(raft.term(), Term(2));
+}
+
+/// Goal: without pre-votes, a candidate with a slow disk soon waits long enough for voters whose disks are as slow.
+#[test]
+fn candidate_waits_for_slow_votes() {
+    let sync = Duration::from_secs(5);
+    let mut config = config(&[ME, MemberId(8), MemberId(9)]);
+    config.pre_vote = false;
+    let mut raft = Raft::new(config, HardState::default(), LogTerms::default(), Index(0));
+    raft.tick(Instant(0), &mut Vec::new());
+    let waits = [(); 10].map(|()| {
+        let begun = raft.election.deadline.unwrap();
+        raft.tick(begun, &mut Vec::new());
+        raft.tick(begun + sync, &mut Vec::new());
+        raft.hard_state_durable(raft.hard_state(), &mut Vec::new());
+        raft.election.deadline.unwrap().since(begun + sync)
+    });
+    assert!(waits[..5].iter().any(|wait| *wait > sync), "{waits:?}");
+    assert!(waits.iter().all(|wait| *wait < 4 * sync), "{waits:?}");
 }
 
 const LEADER: MemberId = MemberId(8);

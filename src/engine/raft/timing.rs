@@ -177,7 +177,10 @@ impl Raft {
             }
             _ => {
                 let failed_terms = self.election.leaderless.terms.saturating_sub(1);
-                self.campaign_after(self.doubled(self.silence_max(), failed_terms));
+                let span = self.doubled(self.silence_max(), failed_terms);
+                // The voters' disks may be as slow as this one, and a new term would discard their votes.
+                let slow_terms = self.election.leaderless.slow_terms.len() as u32;
+                self.campaign_after(span.saturating_mul(2_u32.saturating_pow(slow_terms)));
             }
         }
     }

@@ -154,14 +154,15 @@ impl Raft {
     /// A follower that lacks older entries, and has made everything durable that it was sent, waits for this leader and
     /// not for its disk. That proves nothing about its disk. The entries may be in memory here and be sent once the
     /// sync ends, and disks that are all slow must not cost the leader its term. So such a disk counts as better only
-    /// after a longer time.
+    /// after a longer wait, which begins when the follower's own sync has ended.
     fn has_working_disk(&self, progress: &Progress, stall: SyncStall) -> bool {
         let last = self.terms.last_index();
         // The log may have been cut off before the mark.
         if progress.matched < stall.mark.min(last) {
             // Older responses say nothing about the disk now.
             let lately = self.now.since(progress.last_heard) < self.disk_timeout() / 4;
-            let long = stall.span >= self.timeout_ceiling() * UNPROVEN_DISK_TIMEOUTS;
+            let waited = stall.span.min(self.now.since(progress.matched_at));
+            let long = waited >= self.timeout_ceiling() * UNPROVEN_DISK_TIMEOUTS;
             return long && lately && progress.verified <= progress.matched;
         }
         progress.matched > stall.mark || stall.is_full && progress.matched == last

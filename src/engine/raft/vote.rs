@@ -31,6 +31,9 @@ pub(super) struct Leaderless {
     /// Rounds of pre-votes.
     pub(super) rounds: u32,
     pub(super) terms: u32,
+    /// Terms in which storing the vote outlasted the timeout. Each doubles the timeout, so they are few. Empty with
+    /// pre-votes, because voters reject those while they store a vote.
+    pub(super) slow_terms: BTreeSet<Term>,
     /// Durable votes, if this member has campaigned in the present term. They still count while it asks for the pre-votes
     /// of the next term, because a slow disk may take longer than the timeout to store a vote.
     pub(super) votes: Option<BTreeSet<MemberId>>,
@@ -80,6 +83,10 @@ impl Raft {
             // The vote of another term would take as long to store, so the candidate would never ask for any. And a
             // later term alone would depose a leader that was elected meanwhile.
             Some(deadline) if deadline <= self.now && self.is_storing_vote() => {
+                if !self.pre_vote {
+                    let term = self.hard_state.term;
+                    self.election.leaderless.slow_terms.insert(term);
+                }
                 self.reset_election_timeout()
             }
             // The deadline may be from before a switch to leases.

@@ -103,3 +103,16 @@ fn what_cannot_be_sent() {
     // The entry was appended just now and may be in flight.
     check(2, 4_000, 100, 2, None);
 }
+
+/// Goal: the time of a follower's own slow sync does not count as a wait for the leader's disk.
+#[test]
+fn slow_followers_have_not_waited() {
+    let mut raft = syncing();
+    raft.append(10);
+    for (at_ms, expected) in [(3_000, None), (6_999, None), (7_000, Some(MemberId(11)))] {
+        for id in 8..=11 {
+            says(&mut raft, id, 3, 3, after(at_ms));
+        }
+        assert_eq!(gives_way(&mut raft, at_ms, stall(4, false)), expected);
+    }
+}
