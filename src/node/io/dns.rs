@@ -200,3 +200,17 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     }
     Ok(addresses)
 }
+
+/// Returns whether an error of [`resolve`] says that the name has no address, and not that the lookup failed.
+#[must_use]
+pub(crate) fn is_unknown_name(error: &io::Error) -> bool {
+    // The standard library keeps only the text of `EAI_NONAME` and `EAI_NODATA`. These are glibc's and musl's.
+    let texts = [
+        "Name or service not known",
+        "No address associated with hostname",
+        "Name does not resolve",
+        "Name has no usable address",
+    ];
+    let text = error.to_string();
+    texts.iter().any(|known| text.ends_with(known))
+}

@@ -8,7 +8,7 @@ use kontiki_engine::base::ClusterId;
 
 use super::plan::{History, Listed, Obstacle, Pod, View};
 use crate::config::StatefulSet;
-use crate::io::dns::resolve;
+use crate::io::dns::{is_unknown_name, resolve};
 use crate::io::executor::timeout;
 use crate::tls::Tls;
 use crate::transport::join::{ClusterView, JoinError, probe};
@@ -55,7 +55,7 @@ impl Survey {
     }
 }
 
-/// Returns the error of looking up `host` as an absolute name. A search domain with a wildcard gives an address even to
+/// Returns the error for `host` if it is unknown as an absolute name. A search domain may fail, or give an address even to
 /// pods that do not exist. If this pod's `own` host is no absolute name either, the error proves nothing.
 async fn absence(
     host: &str,
@@ -63,14 +63,14 @@ async fn absence(
     lookup: impl AsyncFn(String) -> io::Result<()>,
 ) -> Option<io::Error> {
     let absolute = |host: &str| format!("{}.", host.trim_end_matches('.'));
-    let error = lookup(absolute(host)).await.err()?;
+    let error = lookup(absolute(host)).await.err().filter(is_unknown_name)?;
     lookup(absolute(own)).await.is_ok().then_some(error)
 }
 
 fn classify(set: &StatefulSet, ordinal: usize, response: &Result<ClusterView, JoinError>) -> Pod {
     let view = match response {
         Ok(view) => view,
-        Err(JoinError::Resolve(_)) => return Pod::Unresolved,
+        Err(JoinError::Resolve(error)) if is_unknown_name(error) => return Pod::Unresolved,
         Err(_) => return Pod::Unreachable,
     };
     if view.first_members.is_empty() {
@@ -101,17 +101,23 @@ fn classify(set: &StatefulSet, ordinal: usize, response: &Result<ClusterView, Jo
 mod tests {
     use super::*;
 
-    /// Goal: a pod that only a wildcard resolves is absent. Pods whose names need a search domain are not.
+    /// Goal: a pod that only a wildcard resolves is absent. Pods whose names need a search domain, or whose lookup
+    /// fails, are not.
     #[test]
     fn wildcard_in_search_domain() {
         let lookup = async |name: String| {
             let exists = !name.ends_with('.') || ["a-0.b.local.", "a-1.b.local."].contains(&&*name);
-            exists.then_some(()).ok_or(io::ErrorKind::NotFound.into())
+            let text = match &*name {
+                "a-3.b.local." => "Temporary failure in name resolution",
+                _ => "Name or service not known",
+            };
+            exists.then_some(()).ok_or(io::Error::other(text))
         };
         let is_absent =
             |host, own| futures_lite::future::block_on(absence(host, own, &lookup)).is_some();
         assert!(is_absent("a-2.b.local", "a-0.b.local"));
         assert!(!is_absent("a-1.b.local", "a-0.b.local"));
+        assert!(!is_absent("a-3.b.local", "a-0.b.local"));
         assert!(!is_absent("a-1.b", "a-0.b"));
     }
 }
