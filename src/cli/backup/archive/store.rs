@@ -155,9 +155,16 @@ impl Store {
         }
         let random = random_u64().map_err(file_error(Path::new(CLAIM)))?;
         let id = format!("{random:016x} ");
-        self.write_claim(&id, |found| {
-            found == id.as_bytes() || earlier.as_deref() == Some(found)
-        })?;
+        let may_replace =
+            |found: &[u8]| found == id.as_bytes() || earlier.as_deref() == Some(found);
+        let retry = Retry::every(CLAIM_LOOK_INTERVAL).until(now() + RETRY_TIME_MAX);
+        retry.run(
+            |error| {
+                matches!(error, ArchiveError::Bucket(error) if error.is_retryable())
+                    && !is_cancelled()
+            },
+            || self.write_claim(&id, may_replace),
+        )?;
         Ok(Some(Claim::Bucket {
             store: self,
             id,
@@ -165,16 +172,12 @@ impl Store {
         }))
     }
 
-    /// Reads the claim before each attempt, so that a retry does not overwrite that of another follower.
+    /// Reads the claim first, so that a retry does not overwrite that of another follower.
     fn write_claim(&self, text: &str, may_replace: impl Fn(&[u8]) -> bool) -> Result<()> {
-        let retry = Retry::every(CLAIM_LOOK_INTERVAL).until(now() + RETRY_TIME_MAX);
-        retry.run(
-            |error| matches!(error, ArchiveError::Bucket(error) if error.is_retryable()),
-            || match self.get(CLAIM)? {
-                Some(found) if !may_replace(&found) => Err(ArchiveError::Taken),
-                _ => self.put(CLAIM, text.as_bytes()),
-            },
-        )
+        match self.get(CLAIM)? {
+            Some(found) if !may_replace(&found) => Err(ArchiveError::Taken),
+            _ => self.put(CLAIM, text.as_bytes()),
+        }
     }
 
     /// Also removes the temporary files of a killed follower.

@@ -36,7 +36,7 @@ pub(super) const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
 const WARNING_DELAY: Duration = Duration::from_secs(1);
 /// Largest page of a listing, or text of an error.
 const PAGE_BYTES_MAX: u64 = 16 << 20;
-/// Most objects whose version is remembered.
+/// Limit on the number of cached object versions.
 const VERSION_COUNT_MAX: usize = 1024;
 const VERSION_HEADER: &str = "x-amz-version-id";
 
