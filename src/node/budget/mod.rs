@@ -57,13 +57,13 @@ impl Share {
     ];
 }
 
-/// Claim of a use to memory.
+/// Priority of a request for memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Urgency {
-    /// It can wait, or has not begun. The sum of all shares limits it too.
+    /// Work that can wait, or has not begun. The sum of all shares limits it too.
     Low,
     Normal,
-    /// It may take the reserve of its share: a renewal, a probe, the response to an applied write, or a client that reads.
+    /// Work that may use its share's reserve: a renewal, a probe, the response to an applied write, or a reading client.
     High,
 }
 

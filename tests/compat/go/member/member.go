@@ -342,13 +342,15 @@ func (m *Member) Relaunch(t testing.TB) {
 	m.process.start(t)
 }
 
-// AwaitReadyLine waits without a time limit until the running process has logged ReadyLine.
+// AwaitReadyLine waits until the running process has logged ReadyLine. It allows for the recovery of large data.
 func (m *Member) AwaitReadyLine(t testing.TB) {
 	t.Helper()
 	select {
 	case <-m.process.log.ready:
 	case <-m.process.exited:
 		t.Fatalf("%s exited before it was ready: %v", m.Kind.Name, m.process.exit)
+	case <-time.After(15 * time.Minute):
+		t.Fatalf("%s did not become ready", m.Kind.Name)
 	}
 }
 
