@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Draws the README's chart from the kept runs: server CPU per operation, relative to etcd.
+"""Draws the README's chart from the kept runs: latency, failover time and CPU, relative to etcd.
 
-    benches/chart.py > docs/images/cpu.svg
+    benches/chart.py > docs/images/performance.svg
 """
 
 import csv
@@ -13,26 +13,8 @@ from html import escape
 from pathlib import Path
 
 RESULTS = Path(__file__).resolve().parent.parent / "bench-results"
-# Shapes of benches/go-client with three members, and their labels.
-EVERYDAY_SHAPES = {
-    "paced": "200 puts/s",
-    "put1": "put, 1 caller",
-    "put8": "put, 8 callers",
-    "put200": "put, 200 callers",
-    "get1": "get, 1 caller",
-    "get200": "get, 200 callers",
-}
-# The same with one member.
-ONE_MEMBER_SHAPES = {
-    "put": "put",
-    "get": "get",
-    "txn-mixed": "transaction",
-    "range": "range of 1,000 keys",
-    "watch": "watch event",
-    "keep-alive": "lease renewal",
-}
 # Pixels.
-WIDTH, MARGIN, BAR_LEFT, BAR_WIDTH, ROW_HEIGHT = 760, 20, 180, 520, 22
+WIDTH, MARGIN, BAR_LEFT, BAR_WIDTH, ROW_HEIGHT = 760, 20, 260, 440, 22
 
 
 @dataclass(frozen=True)
@@ -43,35 +25,48 @@ class Group:
     ratios: dict[str, float]
 
 
-def go_client(topic: str, shapes: dict[str, str], title: str) -> Group:
-    """Computes the median ratio of the rounds for each shape."""
-    cpu_us: dict[str, dict[str, dict[str, float]]] = {}
-    with (RESULTS / topic / "raw.csv").open(encoding="utf-8", newline="") as file:
-        for row in csv.DictReader(file):
-            sides = cpu_us.setdefault(row["shape"], {}).setdefault(row["round"], {})
-            sides[row["side"]] = float(row["server_us_per_operation"])
-    return Group(title, {label: median_ratio(cpu_us[shape]) for shape, label in shapes.items()})
+def rows(name: str) -> list[dict[str, str]]:
+    with (RESULTS / f"{name}.csv").open(encoding="utf-8", newline="") as file:
+        return list(csv.DictReader(file))
 
 
-def median_ratio(pairs: dict[str, dict[str, float]]) -> float:
-    return statistics.median(pair["kontiki"] / pair["etcd"] for pair in pairs.values())
+def go_client(name: str, shape: str, column: str) -> float:
+    """Returns the median ratio of the rounds."""
+    rounds: dict[str, dict[str, float]] = {}
+    for row in rows(name):
+        if row["shape"] == shape:
+            rounds.setdefault(row["round"], {})[row["side"]] = float(row[column])
+    return statistics.median(sides["kontiki"] / sides["etcd"] for sides in rounds.values())
 
 
-def load_generator() -> Group:
-    """Computes the median ratio of the pairs for each number of puts in flight."""
-    cpu_us: dict[int, dict[str, dict[str, float]]] = {}
-    with (RESULTS / "puts-three-members/raw.csv").open(encoding="utf-8", newline="") as file:
-        for row in csv.DictReader(file):
-            if point := re.match(r"put, (\d+) in flight", row["point"]):
-                pair = cpu_us.setdefault(int(point[1]), {}).setdefault(row["pair"], {})
-                pair[row["side"]] = float(row["server_us_per_operation"])
-    ratios = {f"put, {count:,} in flight": median_ratio(pairs) for count, pairs in sorted(cpu_us.items())}
-    return Group("Three members, kontiki-load (a client that batches its requests)", ratios)
+def failover(name: str) -> float:
+    """Returns the ratio of the median trials."""
+    kontiki, etcd = (
+        statistics.median(float(row["first_put_ns"]) for row in rows(f"failover/{name}-{side}"))
+        for side in ("kontiki", "etcd")
+    )
+    return kontiki / etcd
+
+
+def read_groups() -> list[Group]:
+    latency = {
+        "memory file system": go_client("latency/memory", "paced", "p50_ms"),
+        "disk": go_client("latency/disk", "paced", "p50_ms"),
+        "at a follower, 10 ms round trip": go_client("latency/round-trip", "follower-put", "p50_ms"),
+    }
+    failovers = {"default flags": failover("default-3"), "election timeout of 50 ms in both": failover("short-3")}
+    shapes = {"200 puts/s": "paced", "puts, 8 callers": "put8", "puts, 200 callers": "put200", "gets, 200 callers": "get200"}
+    cpu = {label: go_client("cpu/raw", shape, "server_us_per_operation") for label, shape in shapes.items()}
+    return [
+        Group("Median latency of a put, at 200 puts/s", latency),
+        Group("Median failover from a frozen or partitioned leader", failovers),
+        Group("Server CPU per operation", cpu),
+    ]
 
 
 def etcd_version() -> str:
-    summary = (RESULTS / "puts-three-members/summary.txt").read_text(encoding="utf-8")
-    return str(re.findall(r"etcd (\d+\.\d+\.\d+)", summary)[0])
+    output = (RESULTS / "failover/output.txt").read_text(encoding="utf-8")
+    return str(re.findall(r"etcd (\d+\.\d+\.\d+)", output)[0])
 
 
 def text(x: float, y: int, content: str, style: str = "") -> str:
@@ -109,10 +104,7 @@ def draw(title: str, groups: list[Group]) -> str:
 
 
 if __name__ == "__main__":
-    heading = f"Kontiki's server CPU per operation, relative to etcd {etcd_version()} (lower is better)"
     try:
-        everyday = go_client("everyday", EVERYDAY_SHAPES, "Three members, official Go client")
-        one_member = go_client("go-client", ONE_MEMBER_SHAPES, "One member, official Go client, up to 200 callers")
-        print(draw(heading, [everyday, one_member, load_generator()]))
-    except KeyError as missing:
-        sys.exit(f"benches/chart.py: the kept runs lack {missing}")
+        print(draw(f"Three members of Kontiki, relative to etcd {etcd_version()} (lower is better)", read_groups()))
+    except (OSError, LookupError, ValueError) as error:
+        sys.exit(f"benches/chart.py: the kept runs are incomplete ({error}): run benches/all latency failover cpu")

@@ -25,11 +25,17 @@ import (
 	"kontiki/tests/member"
 )
 
-var containerMiB = flag.Int("container", 256, "memory limit of TestPhases, in MiB")
+var containers = flag.String("containers", "256", "memory limits of TestPhases in MiB, separated by commas")
 
 // TestPhases: with the default budget of a container, the peak resident memory of each phase is inside that container.
 // A restart needs at most 1.2 times the memory of serving.
 func TestPhases(t *testing.T) {
+	for size := range strings.SplitSeq(*containers, ",") {
+		t.Run(size+"MiB", func(t *testing.T) { measurePhases(t, member.Must(strconv.Atoi(size))) })
+	}
+}
+
+func measurePhases(t *testing.T, containerMiB int) {
 	var rows []string
 	cells := map[string]string{}
 	record := func(row, cell string) {
@@ -41,7 +47,7 @@ func TestPhases(t *testing.T) {
 	for _, valueBytes := range []int{16, 1000, 100_000} {
 		t.Run(fmt.Sprint(valueBytes, "B"), func(t *testing.T) {
 			record("values", fmt.Sprint(valueBytes, " B"))
-			p := phases{load: load{t: t}, value: strings.Repeat("v", valueBytes), step: min(100, mib/valueBytes), record: record}
+			p := phases{load: load{t: t}, containerMiB: containerMiB, value: strings.Repeat("v", valueBytes), step: min(100, mib/valueBytes), record: record}
 			snapshot := filepath.Join(t.TempDir(), "snapshot.db")
 			p.serve(snapshot)
 			p.restore(snapshot)
@@ -49,7 +55,7 @@ func TestPhases(t *testing.T) {
 			p.migrateFrom(p.etcdWith(snapshot))
 		})
 	}
-	table := fmt.Sprintf("peak resident MiB in a container of %d MiB", *containerMiB)
+	table := fmt.Sprintf("peak resident MiB in a container of %d MiB", containerMiB)
 	for _, row := range rows {
 		table += fmt.Sprintf("\n| %-24s |%s", row, cells[row])
 	}
@@ -59,8 +65,9 @@ func TestPhases(t *testing.T) {
 // phases measures one member at a time, with values of one size.
 type phases struct {
 	load
-	m     *member.Member
-	value string
+	m            *member.Member
+	value        string
+	containerMiB int
 	// step is the number of puts in a transaction, and count the number of keys.
 	step, count int
 	// servingMiB is the highest peak of a running member so far.
@@ -158,9 +165,9 @@ func (p *phases) importFrom(source *member.Member) {
 	p.reportCopy("import")
 }
 
-// start starts a member with the default budget for two cores, as in docs/reference/limits.md.
+// start starts a member with the default budget for two cores, as in docs/operating/hardware.md.
 func (p *phases) start(prepare func(string, []string), flags ...string) {
-	budget := fmt.Sprint("--memory-budget-bytes=", (*containerMiB-88)*mib*3/4)
+	budget := fmt.Sprint("--memory-budget-bytes=", (p.containerMiB-88)*mib*3/4)
 	flags = slices.Concat(flags, roomy, []string{"--cores=2", budget})
 	p.m = member.ClusterOf(p.t, member.Subject(p.t), 1, member.Options{AdvertiseOwnURL: true, MayFail: true, Prepare: prepare, Flags: flags})[0]
 	p.awaitReady()
@@ -239,7 +246,7 @@ func (p *phases) reportCopy(phase string) {
 
 func (p *phases) report(phase string, peak int, remark string) {
 	p.record(phase, fmt.Sprint(peak, remark))
-	if peak > *containerMiB {
+	if peak > p.containerMiB {
 		p.t.Errorf("%s: %d MiB exceed the container", phase, peak)
 	}
 }
