@@ -79,7 +79,7 @@ pub enum RecoveryError {
     #[error(
         "{}: {damage}. This member is the only voter, so no other member can restore it: exiting. Restore the whole \
          directory from a backup (later writes are lost), or copy the intact data with: kontiki recover --salvage \
-         NEW_DIRECTORY. To discard everything after the damage: kontiki recover --accept-cut",
+         NEW_DIRECTORY. To discard everything after the damage, which may be all data: kontiki recover --accept-cut",
         directory.display()
     )]
     Corrupt {
