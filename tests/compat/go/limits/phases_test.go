@@ -165,7 +165,7 @@ func (p *phases) importFrom(source *member.Member) {
 	p.reportCopy("import")
 }
 
-// start starts a member with the default budget for two cores, as in docs/operating/hardware.md.
+// start starts a member with the default budget for two cores, as in docs/reference/limits.md.
 func (p *phases) start(prepare func(string, []string), flags ...string) {
 	budget := fmt.Sprint("--memory-budget-bytes=", (p.containerMiB-88)*mib*3/4)
 	flags = slices.Concat(flags, roomy, []string{"--cores=2", budget})

@@ -66,7 +66,7 @@ func awaitSeries(t *testing.T, m *member.Member, series string, least, most floa
 
 const many = 1e15
 
-// ofEtcdOnly matches the metrics of parts that kontiki does not have. docs/operating/monitoring.md lists them.
+// ofEtcdOnly matches the metrics of parts that kontiki does not have. docs/reference/compatibility.md lists them.
 var ofEtcdOnly = regexp.MustCompile(`^go_|^promhttp_|_go_version|_grpc_proxy_|_debugging_store_|_backend_commit_|_pause_duration_|_marshalling_|_watch_send_loop_|_feature_enabled|^process_network_|^process_virtual_memory_max`)
 
 // TestKnownLoad: after the same requests, kontiki and etcd show the same values, under the same names, labels and types.
