@@ -118,6 +118,14 @@ impl Closed {
             text,
         }
     }
+
+    /// Error for a peer that causes too much work.
+    pub(crate) fn excessive_load(text: &'static str) -> Closed {
+        Closed {
+            reason: Reason::ENHANCE_YOUR_CALM,
+            text,
+        }
+    }
 }
 
 /// Why a connection opens no further streams.

@@ -25,12 +25,8 @@ impl<F: Fields> Connection<F> {
     /// # Errors
     /// The connection is over. The caller sends the output and closes the socket.
     pub fn poll<'a>(&mut self, input: &mut &'a [u8], now: Duration) -> Handled<'a, F> {
-        if let Some((stream, token, reason)) = self.resets.pop_front() {
-            return Ok(Some(Event::Reset {
-                stream,
-                token,
-                reason,
-            }));
+        if let Some(reset) = self.next_reset() {
+            return Ok(Some(reset));
         }
         let handled = self.handle(input, now);
         if let Err(closed) = handled {
@@ -229,10 +225,7 @@ impl<F: Fields> Connection<F> {
         block.bytes.extend_from_slice(frame.payload);
         // A list that is somewhat too large costs only its stream.
         if block.bytes.len() > 2 * self.settings.header_list_bytes_max as usize {
-            return Err(Closed {
-                reason: Reason::ENHANCE_YOUR_CALM,
-                text: "header block too large",
-            });
+            return Err(Closed::excessive_load("header block too large"));
         }
         if frame.has(flag::END_HEADERS) {
             let bytes = std::mem::take(&mut block.bytes);
@@ -374,10 +367,7 @@ impl<F: Fields> Connection<F> {
         let open = self.streams.open.get(&frame.stream);
         let wastes_work = open.is_some_and(|stream| !stream.sent_head);
         if self.is_server && wastes_work && !self.resets_left.spend(now) {
-            return Err(Closed {
-                reason: Reason::ENHANCE_YOUR_CALM,
-                text: "too_many_resets",
-            });
+            return Err(Closed::excessive_load("too_many_resets"));
         }
         let stream = self.streams.close(frame.stream, Ending::Regular);
         if stream.is_none() {
@@ -533,10 +523,7 @@ impl<F: Fields> Connection<F> {
                 .allows(now, interval_min, has_streams, responded)
         {
             // gRPC's clients know this text, and ping less.
-            return Err(Closed {
-                reason: Reason::ENHANCE_YOUR_CALM,
-                text: "too_many_pings",
-            });
+            return Err(Closed::excessive_load("too_many_pings"));
         }
         frame::put_header(&mut self.out, 8, kind::PING, flag::ACK, 0);
         self.out.extend_from_slice(frame.payload);
@@ -571,23 +558,22 @@ impl<F: Fields> Connection<F> {
                     .push_back((id, stream.token, Reason::REFUSED_STREAM));
             }
         }
-        Ok(self
-            .resets
-            .pop_front()
-            .map(|(stream, token, reason)| Event::Reset {
-                stream,
-                token,
-                reason,
-            }))
+        Ok(self.next_reset())
+    }
+
+    fn next_reset<'a>(&mut self) -> Option<Event<'a, F>> {
+        let (stream, token, reason) = self.resets.pop_front()?;
+        Some(Event::Reset {
+            stream,
+            token,
+            reason,
+        })
     }
 
     /// Resets a stream because of an error of the peer.
     fn fail_stream<'a>(&mut self, id: u32, reason: Reason, now: Duration) -> Handled<'a, F> {
         if !self.errors_left.spend(now) {
-            return Err(Closed {
-                reason: Reason::ENHANCE_YOUR_CALM,
-                text: "too many errors",
-            });
+            return Err(Closed::excessive_load("too many errors"));
         }
         frame::put_number(&mut self.out, kind::RST_STREAM, id, reason.0);
         match self.streams.close(id, Ending::Reset) {
@@ -610,10 +596,7 @@ impl<F: Fields> Connection<F> {
         if self.idle_frames_left.spend(now) {
             return Ok(());
         }
-        Err(Closed {
-            reason: Reason::ENHANCE_YOUR_CALM,
-            text: "too many frames without effect",
-        })
+        Err(Closed::excessive_load("too many frames without effect"))
     }
 }
 
