@@ -3,7 +3,6 @@
 //! Does the waiting for [`super::hello`]. Closes a connection without a greeting in time. Both sides log each reason
 //! once, and not at each attempt.
 
-use std::cell::RefMut;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
@@ -17,7 +16,6 @@ use super::hello::{HELLO_BYTES, Hello, HelloError, Path, Refusal, Reply};
 use super::join::{self, ClusterView};
 use super::link::{Link, LinkError, LinkTerms};
 use super::peer_socket::{MovingSocket, PeerSocket, Receiver, Sender};
-use super::table::Table;
 use super::{Shared, TransportEvent};
 use crate::io::executor::{Elapsed, Queue, spawn_local, timeout};
 use crate::io::mailbox;
@@ -40,7 +38,7 @@ pub(super) enum GreetError {
     Hello(#[from] HelloError),
     /// The peer sent more than a greeting before the reply.
     #[error("it sent unexpected data during the handshake")]
-    More,
+    More(MemberId),
     /// The peer refuses this member.
     #[error("the peer rejected this member: {0}")]
     RefusedByPeer(Refusal),
@@ -61,7 +59,7 @@ impl Greeted {
     pub(super) async fn run(self, shared: &Shared) -> LinkError {
         let error = self.link.run(self.receiver, self.rest, &shared.inbox).await;
         let mut table = shared.table.borrow_mut();
-        table.closed(shared.own.member, &self.link, &shared.inbox);
+        table.closed(&self.link, &shared.inbox);
         error
     }
 }
@@ -105,17 +103,7 @@ pub(super) async fn greet(
         _ => GreetError::Refused(refusal),
     })?;
     buffer.drain(..HELLO_BYTES);
-    let terms = LinkTerms {
-        peer: wanted,
-        incarnation: reply.from.incarnation,
-        history: reply.from.history,
-        committed: reply.from.committed,
-        level: reply.from.level,
-        path,
-        dialed: true,
-        version,
-        shard: shared.own.shard,
-    };
+    let terms = LinkTerms::new(&reply.from, path, true, version);
     let link = open_link(shared, terms, socket.sender);
     Ok(Greeted {
         link,
@@ -149,7 +137,7 @@ fn open_link(shared: &Shared, terms: LinkTerms, sender: Sender) -> Rc<Link> {
     let mut table = shared.table.borrow_mut();
     let shares = table.shared_by(terms.peer, terms.path);
     let link = Link::new(terms, sender, shares, &shared.config);
-    table.opened(shared.own.member, &link, &shared.inbox);
+    table.opened(&link, &shared.inbox);
     link
 }
 
@@ -226,7 +214,10 @@ async fn welcome(shared: Rc<Shared>, unknown: Unknown, accepted: Accepted) {
     let (socket, hello) = match heard {
         Ok(Some(heard)) => heard,
         Ok(None) => return tracing::debug!(%address, "sent the member list"),
-        Err((member, error)) => return complain(&shared, member, address, &error),
+        Err(error @ GreetError::More(member)) => {
+            return complain(&shared, Some(member), address, &error);
+        }
+        Err(error) => return complain(&shared, None, address, &error),
     };
     let shard = hello.from.shard;
     let other = shared
@@ -262,8 +253,7 @@ async fn serve(shared: Rc<Shared>, socket: PeerSocket, address: SocketAddr, hell
 async fn hear(
     shared: &Shared,
     accepted: Accepted,
-) -> Result<Option<(PeerSocket, Hello)>, (Option<MemberId>, GreetError)> {
-    let nobody = |error: GreetError| (None, error);
+) -> Result<Option<(PeerSocket, Hello)>, GreetError> {
     let tls = shared
         .config
         .tls
@@ -271,10 +261,7 @@ async fn hear(
         .filter(|tls| tls.is_listening());
     let tls = tls.map(|tls| (tls, shared.table.borrow().hosts()));
     let accepting = PeerSocket::accepted(accepted, shared.config.silence_max, tls);
-    let mut socket = timeout(shared.config.handshake_timeout, accepting)
-        .await
-        .map_err(|error| nobody(error.into()))?
-        .map_err(|error| nobody(error.into()))?;
+    let mut socket = timeout(shared.config.handshake_timeout, accepting).await??;
     let mut buffer = Vec::with_capacity(PEER_RECEIVE_BUFFER_BYTES);
     let hearing = async {
         loop {
@@ -292,21 +279,18 @@ async fn hear(
             }
         }
     };
-    let hello = timeout(shared.config.handshake_timeout, hearing)
-        .await
-        .map_err(|error| nobody(error.into()))?
-        .map_err(nobody)?;
+    let hello = timeout(shared.config.handshake_timeout, hearing).await??;
     let Some(hello) = hello else {
         let mut view = {
             let admission = &shared.table.borrow().admission;
             ClusterView::new(shared.own.cluster, &shared.config.first_members, admission)
         };
         view.prefixes = shared.config.prefixes.texts().to_vec();
-        let answered = join::answer(socket.sender, &view).await;
-        return answered.map(|()| None).map_err(|e| nobody(e.into()));
+        join::answer(socket.sender, &view).await?;
+        return Ok(None);
     };
     if buffer.len() > HELLO_BYTES {
-        return Err((Some(hello.from.member), GreetError::More));
+        return Err(GreetError::More(hello.from.member));
     }
     Ok(Some((socket, hello)))
 }
@@ -329,17 +313,7 @@ fn reply(shared: &Shared, socket: PeerSocket, hello: Hello) -> Result<Greeted, G
     };
     send_whole(&socket.sender, &reply.to_bytes(member))?;
     let version = reply.verdict.map_err(GreetError::Refused)?;
-    let terms = LinkTerms {
-        peer: member,
-        incarnation: hello.from.incarnation,
-        history: hello.from.history,
-        committed: hello.from.committed,
-        level: hello.from.level,
-        path: hello.path,
-        dialed: false,
-        version,
-        shard: shared.own.shard,
-    };
+    let terms = LinkTerms::new(&hello.from, hello.path, false, version);
     let link = open_link(shared, terms, socket.sender);
     Ok(Greeted {
         link,
@@ -350,7 +324,7 @@ fn reply(shared: &Shared, socket: PeerSocket, hello: Hello) -> Result<Greeted, G
 
 /// Logs why an accepted connection is refused.
 fn complain(shared: &Shared, member: Option<MemberId>, address: SocketAddr, error: &GreetError) {
-    let mut table: RefMut<'_, Table> = shared.table.borrow_mut();
+    let mut table = shared.table.borrow_mut();
     table.stats.refused_connections += 1;
     // Groups the reasons, and not the bytes: unknown peers must not fill the log.
     let kind = match error {
@@ -363,14 +337,8 @@ fn complain(shared: &Shared, member: Option<MemberId>, address: SocketAddr, erro
     if !table.complaints.is_new(None, whose) {
         return;
     }
-    match member {
-        Some(member) => {
-            tracing::warn!(peer = %member, %address, reason = %error, "rejected connection on peer endpoint");
-        }
-        None => {
-            tracing::warn!(%address, reason = %error, "rejected connection on peer endpoint");
-        }
-    }
+    let peer = member.map(tracing::field::display);
+    tracing::warn!(peer, %address, reason = %error, "rejected connection on peer endpoint");
 }
 
 /// Logs why a connection ended, unless the reason is an ordinary one.

@@ -17,7 +17,6 @@ use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kontiki_engine::base::checksum::crc32c;
 use kontiki_engine::base::limits::{
@@ -215,7 +214,9 @@ pub(super) fn is_question(bytes: &[u8]) -> Option<bool> {
 
 /// Sends the member list, and closes the connection.
 pub(super) async fn answer(sender: Sender, view: &ClusterView) -> io::Result<()> {
-    send_all(sender, &view.to_bytes(), PEER_HANDSHAKE_TIMEOUT).await
+    let sent = timeout(PEER_HANDSHAKE_TIMEOUT, write_all(&sender, &view.to_bytes())).await;
+    sender.close();
+    sent.map_err(|_| io::ErrorKind::TimedOut)?
 }
 
 /// Responds to each question with `view`, and closes all other connections, until it is dropped. A peer's certificate
@@ -307,13 +308,6 @@ async fn ask_over(socket: PeerSocket) -> Result<ClusterView, JoinError> {
         }
     };
     timeout(PEER_HANDSHAKE_TIMEOUT, asking).await?
-}
-
-async fn send_all(sender: Sender, bytes: &[u8], patience: Duration) -> io::Result<()> {
-    let sending = write_all(&sender, bytes);
-    let sent = timeout(patience, sending).await;
-    sender.close();
-    sent.map_err(|_| io::ErrorKind::TimedOut)?
 }
 
 async fn write_all(sender: &Sender, mut bytes: &[u8]) -> io::Result<()> {

@@ -18,7 +18,7 @@ use kontiki_engine::base::limits::{
 use kontiki_engine::base::{FeatureLevel, HistoryId, Incarnation, MemberId, ShardId};
 use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
 
-use super::hello::Path;
+use super::hello::{Own, Path};
 use super::inbox::{Credit, Inbox};
 use super::outgoing::{Unsent, Waiting};
 use super::peer_socket::{Receiver, Sender};
@@ -75,6 +75,21 @@ pub(super) struct LinkTerms {
 }
 
 impl LinkTerms {
+    /// Returns the terms with a peer whose greeting was accepted.
+    pub(super) fn new(from: &Own, path: Path, dialed: bool, version: u8) -> LinkTerms {
+        LinkTerms {
+            peer: from.member,
+            incarnation: from.incarnation,
+            history: from.history,
+            committed: from.committed,
+            level: from.level,
+            path,
+            dialed,
+            version,
+            shard: from.shard,
+        }
+    }
+
     /// Returns whether the other connection comes from another incarnation of the same member, and only this one says
     /// that the group has agreed on its own.
     pub(super) fn outranks(&self, other: &LinkTerms) -> bool {

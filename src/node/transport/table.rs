@@ -196,7 +196,7 @@ impl Table {
 
     /// Adds a connection. Of two incarnations of one member, only the one that says that the group has agreed on it
     /// keeps its connections.
-    pub(super) fn opened(&mut self, own: MemberId, link: &Rc<Link>, inbox: &Inbox) {
+    pub(super) fn opened(&mut self, link: &Rc<Link>, inbox: &Inbox) {
         let terms = &link.terms;
         let peer = self
             .peers
@@ -206,7 +206,7 @@ impl Table {
             link.close();
             return;
         }
-        peer.drop_outranked(own, terms, inbox);
+        peer.drop_outranked(self.own, terms, inbox);
         let lane = &mut peer.lanes[lane_of(terms.path)];
         if let Some(before) = lane.slot(terms.dialed).replace(Rc::clone(link)) {
             // The peer has closed its end, or has lost it.
@@ -216,7 +216,7 @@ impl Table {
             }
         }
         let lane = &mut peer.lanes[lane_of(terms.path)];
-        lane.choose(terms.path, own < terms.peer);
+        lane.choose(terms.path, self.own < terms.peer);
         peer.judge_links(&self.admission.peer_incarnations);
         peer.lost.set(false);
         peer.meters.set_connected(true);
@@ -224,7 +224,7 @@ impl Table {
     }
 
     /// Removes a connection that has ended.
-    pub(super) fn closed(&mut self, own: MemberId, link: &Rc<Link>, inbox: &Inbox) {
+    pub(super) fn closed(&mut self, link: &Rc<Link>, inbox: &Inbox) {
         let terms = &link.terms;
         let Some(peer) = self.peers.get_mut(&terms.peer) else {
             return;
@@ -235,7 +235,7 @@ impl Table {
             return;
         }
         *slot = None;
-        lane.choose(terms.path, own < terms.peer);
+        lane.choose(terms.path, self.own < terms.peer);
         if link.in_use.replace(false) {
             peer.tell_lost(terms.peer, terms.path, inbox);
         }
