@@ -17,6 +17,7 @@ use kontiki_engine::shard::event::{
 use super::member::Shared;
 use super::setting_file::{self, SettingFileError};
 use super::upkeep::{PAUSE_BUSY, PAUSE_SETTLED, PAUSE_WAITING, RootShard, Warning};
+use crate::calls::recipes::{hash_password, is_password};
 use crate::config::Config;
 use crate::io::random::random_u128;
 
@@ -150,7 +151,7 @@ impl RootPassword {
             unreachable!("the response to a request has its kind");
         };
         let pair = (password, hash);
-        if self.matched.as_ref() == Some(&pair) || matches(&pair.0, &pair.1) {
+        if self.matched.as_ref() == Some(&pair) || is_password(&pair.0, &pair.1) {
             self.matched = Some(pair);
             return Ok(());
         }
@@ -165,12 +166,6 @@ impl RootPassword {
 
     fn hash(&self, password: &str) -> io::Result<Vec<u8>> {
         let salt = random_u128()?.to_le_bytes();
-        let hash = bcrypt::hash_with_salt(password, self.shared.edge.bcrypt_cost, salt);
-        let hash = hash.expect("the configuration has checked the cost");
-        Ok(hash.format_for_version(bcrypt::Version::TwoA).into_bytes())
+        Ok(hash_password(password, self.shared.edge.bcrypt_cost, salt))
     }
-}
-
-fn matches(password: &str, hash: &[u8]) -> bool {
-    hash.is_ascii() && bcrypt::verify(password, &String::from_utf8_lossy(hash)).unwrap_or(false)
 }

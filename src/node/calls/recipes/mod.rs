@@ -33,7 +33,7 @@ use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_etcd::api::{form, forward};
 
-pub(crate) use self::passwords::{HASHING, is_password};
+pub(crate) use self::passwords::{HASHING, hash_password, is_password};
 use super::ask::ShardClient;
 use super::edge::Edge;
 use super::watches::{Inbox, Output};

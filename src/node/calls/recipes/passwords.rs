@@ -22,8 +22,15 @@ const LOGIN_ATTEMPTS_MAX: usize = 4;
 
 pub(crate) static HASHING: Pool = Pool::new("passwords");
 
+/// Returns the hash to store for a password. Takes long.
+pub(crate) fn hash_password(password: &str, cost: u32, salt: [u8; 16]) -> Vec<u8> {
+    let hash = bcrypt::hash_with_salt(password, cost, salt);
+    let hash = hash.expect("the configuration has checked the cost");
+    hash.format_for_version(bcrypt::Version::TwoA).into_bytes()
+}
+
 /// Returns whether a password has this hash. Takes long.
-pub(crate) fn is_password(password: String, hash: &[u8]) -> bool {
+pub(crate) fn is_password(password: &str, hash: &[u8]) -> bool {
     hash.is_ascii() && bcrypt::verify(password, &String::from_utf8_lossy(hash)).unwrap_or(false)
 }
 
@@ -102,7 +109,7 @@ impl Run {
         let (header, Response::Auth(AuthResponse::Password { hash, revision })) = answer else {
             return Err(status::WRONG_ANSWER);
         };
-        let compare = move || is_password(password, &hash);
+        let compare = move || is_password(&password, &hash);
         Ok(self
             .in_background(compare)
             .await?
@@ -134,11 +141,8 @@ impl Run {
 
     async fn hash(&self, password: String) -> Result<Vec<u8>, Status> {
         let (cost, salt) = (self.edge.config.bcrypt_cost, random_bytes()?);
-        let hash = self
-            .in_background(move || bcrypt::hash_with_salt(password, cost, salt))
-            .await?;
-        let hash = hash.expect("the configuration has checked the cost");
-        Ok(hash.format_for_version(bcrypt::Version::TwoA).into_bytes())
+        self.in_background(move || hash_password(&password, cost, salt))
+            .await
     }
 
     async fn in_background<T: Send + 'static>(

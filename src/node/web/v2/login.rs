@@ -80,7 +80,7 @@ impl Call {
         let Response::Auth(AuthResponse::Password { hash, revision }) = response else {
             return Err(AuthError::LoginFailed.into());
         };
-        match HASHING.run(move || is_password(password, &hash)).await {
+        match HASHING.run(move || is_password(&password, &hash)).await {
             Ok(true) => Ok(revision),
             Ok(false) => Err(AuthError::LoginFailed.into()),
             Err(_) => Err(Refusal::TooManyRequests),
