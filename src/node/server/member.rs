@@ -1,8 +1,8 @@
 //! The life of a core, with its client connections and the shards that it owns, if any.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -25,7 +25,7 @@ use crate::io::placement::{Core, Ready};
 use crate::io::signals::Signal;
 use crate::io::stats::CoreStats;
 use crate::io::systemd::Systemd;
-use crate::rpc::{self, CoreClock, Edge, EdgeConfig, EdgeReading};
+use crate::rpc::{self, CoreClock, Edge, EdgeConfig};
 use crate::tls::Tls;
 
 /// Time between two checks of the progress of a start or a shutdown.
@@ -89,8 +89,6 @@ pub(super) struct Part {
     pub(super) arrivals: Receiver<Arrival>,
     pub(super) mail: Receiver<Mail>,
     pub(super) stopped: Receiver<Signal>,
-    /// Counters of the core's client connections, once they have ended.
-    pub(super) clients: Arc<OnceLock<EdgeReading>>,
     pub(super) shards: Vec<OpenShard>,
 }
 
@@ -113,7 +111,6 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
         arrivals,
         mail,
         mut stopped,
-        clients,
         shards,
     } = part;
     shared.systemd.core_started(&core.stats);
@@ -200,7 +197,6 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
     }
     join_all(tasks).await;
     edge.observer.abandon_audited();
-    clients.get_or_init(|| edge.counters().read());
 }
 
 /// Has a shard hand over its leadership, and waits for the next leader for a limited time.

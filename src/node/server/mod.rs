@@ -24,7 +24,7 @@ mod upkeep;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use kontiki_engine::base::limits::MAILBOX_BATCHES_MAX;
 use kontiki_engine::base::{ClusterId, MemberId, ShardId};
@@ -54,7 +54,7 @@ use crate::io::systemd::Systemd;
 use crate::io::{background, fatal, heap};
 use crate::logging::audit::{AuditError, AuditThread};
 use crate::offline::{force, import};
-use crate::rpc::{EdgeConfig, EdgeReading, Loads, Offer, client};
+use crate::rpc::{EdgeConfig, Loads, Metrics, Offer, client};
 use crate::tls::{Tls, TlsError};
 
 /// Version of the API that the members agree on.
@@ -231,7 +231,6 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     });
     let mut upkeep = upkeep::start(&config, &directory, &identity, &shared)?;
     let mut places = Vec::new();
-    let mut readings: Vec<Arc<OnceLock<EdgeReading>>> = Vec::new();
     let mailboxes = received.into_iter().zip(arrived).zip(stopped);
     for (core, ((mail, arrivals), stopped)) in mailboxes.enumerate() {
         let part = Part {
@@ -241,14 +240,12 @@ pub fn run(config: Config) -> Result<(), ServerError> {
             arrivals,
             mail,
             stopped,
-            clients: Arc::default(),
             shards: shards
                 .extract_if(.., |shard| {
                     shard.settings.shard.place() % cpus.len() == core
                 })
                 .collect(),
         };
-        readings.push(Arc::clone(&part.clients));
         places.push((cpus[core], Arc::clone(&stats[core]), part));
     }
     signals::watch(stop).map_err(system("watch signals"))?;
@@ -266,7 +263,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     announce(&sockets, &identity, &cpus, mode, &systemd);
     cores.join();
     drop(audit);
-    report_cores(&stats, &readings);
+    report_cores(&shared.edge.metrics);
     drop(directory);
     systemd.finish();
     tracing::info!("stopped");
@@ -342,10 +339,9 @@ fn announce(
 }
 
 /// Logs the counters of each core after its end.
-fn report_cores(stats: &[Arc<CoreStats>], readings: &[Arc<OnceLock<EdgeReading>>]) {
-    for (core, (stats, clients)) in stats.iter().zip(readings).enumerate() {
-        let reading = stats.read();
-        let clients = clients.get().copied().unwrap_or_default();
+fn report_cores(metrics: &Metrics) {
+    for (core, (clients, stats)) in metrics.cores().enumerate() {
+        let (clients, reading) = (clients.read(), stats.read());
         tracing::info!(
             core,
             turns = reading.turns,
