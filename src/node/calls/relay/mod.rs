@@ -308,7 +308,7 @@ impl Relay {
         let status = match self.source.is_all_foreign() {
             true => Status::new(
                 Code::FailedPrecondition,
-                format!("kontiki: {FOREIGN}: {failure}"),
+                format!("kontiki: {FOREIGN}: {failure}. Correct the flag, and restart this member"),
             ),
             false => unavailable(&format!(
                 "cannot reach any URL of --migrate-from: {failure}"

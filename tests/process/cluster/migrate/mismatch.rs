@@ -104,6 +104,7 @@ fn member_names_another_cluster() {
         .ctl(0, "put a 1")
         .expect_err("it is not passed");
     assert!(rejected.contains("names another cluster"), "{rejected}");
+    assert!(rejected.contains("Correct the flag"), "{rejected}");
     for words in ["status", "finish --yes", "finish --yes --force --from="] {
         migration.fails(words, "Check its --migrate-from");
     }
