@@ -147,16 +147,25 @@ impl Page {
         )
     }
 
-    pub(crate) fn plain(status: u16, body: String) -> Page {
+    pub(crate) fn empty(status: u16) -> Page {
         Page {
             status,
-            content_type: Some(PLAIN),
-            nosniff: true,
+            content_type: None,
+            nosniff: false,
             allow: None,
             allowed_origin: None,
             is_from_call: false,
             more_fields: Vec::new(),
+            body: String::new(),
+        }
+    }
+
+    pub(crate) fn plain(status: u16, body: String) -> Page {
+        Page {
+            content_type: Some(PLAIN),
+            nosniff: true,
             body,
+            ..Page::empty(status)
         }
     }
 
@@ -173,14 +182,9 @@ impl Page {
 
     pub(crate) fn json(status: u16, body: String) -> Page {
         Page {
-            status,
             content_type: Some("application/json"),
-            nosniff: false,
-            allow: None,
-            allowed_origin: None,
-            is_from_call: false,
-            more_fields: Vec::new(),
             body,
+            ..Page::empty(status)
         }
     }
 }
@@ -188,16 +192,7 @@ impl Page {
 /// Finds what a request asks for.
 pub(crate) fn route(method: &str, path: &str, query: Option<&str>) -> Route {
     if method == "OPTIONS" {
-        return Route::Page(Page {
-            status: 200,
-            content_type: None,
-            nosniff: false,
-            allow: None,
-            allowed_origin: None,
-            is_from_call: false,
-            more_fields: Vec::new(),
-            body: String::new(),
-        });
+        return Route::Page(Page::empty(200));
     }
     let parameters: Vec<(String, String)> =
         form_urlencoded::parse(query.unwrap_or_default().as_bytes())

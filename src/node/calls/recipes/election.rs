@@ -12,7 +12,7 @@ use kontiki_etcd::api::pb::v3electionpb as pb;
 use kontiki_etcd::api::status::{self, Status};
 
 use super::Run;
-use super::queue::{CallLease, deletion, if_created, oldest, queue};
+use super::queue::{CallLease, deletion, if_created, oldest, only, queue};
 
 /// Value of a leader, with the header of its message.
 type Proclamation = (Option<ResponseHeader>, mvccpb::KeyValue);
@@ -170,10 +170,7 @@ impl Run {
         leader: Proclamation,
         sent: &mut (Bytes, i64),
     ) -> Result<(), Status> {
-        let key = KeyRange {
-            key: leader.1.key.clone(),
-            range_end: Bytes::new(),
-        };
+        let key = only(&leader.1.key);
         let revision = |header: &Option<ResponseHeader>| header.map_or(0, |header| header.revision);
         let mut from = revision(&leader.0) + 1;
         self.send_once(leader, sent)?;

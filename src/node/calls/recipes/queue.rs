@@ -52,7 +52,7 @@ fn key(queue: &KeyRange, lease: LeaseId) -> Bytes {
     [&*queue.key, lease.as_bytes()].concat().into()
 }
 
-fn only(key: &Bytes) -> KeyRange {
+pub(super) fn only(key: &Bytes) -> KeyRange {
     KeyRange {
         key: key.clone(),
         range_end: Bytes::new(),

@@ -67,11 +67,11 @@ pub(crate) fn operations<'a>(
                 }
                 _ => &write.path,
             };
-            visit(of_path(action, path, write.path.len() + write.value.len()));
+            visit(of_key(action, path, write.path.len() + write.value.len()));
         }
         Request::Read(ReadRequest::V2(read)) => {
             let waits = matches!(read.kind, ReadKind::BeginWait(_));
-            visit(of_path(
+            visit(of_key(
                 if waits { Action::Watch } else { Action::Get },
                 &read.path,
                 0,
@@ -81,7 +81,7 @@ pub(crate) fn operations<'a>(
     }
 }
 
-fn of_path(action: Action, key: &[u8], written_bytes: usize) -> Operation<'_> {
+fn of_key(action: Action, key: &[u8], written_bytes: usize) -> Operation<'_> {
     Operation {
         action,
         key,
@@ -125,13 +125,7 @@ fn visit_txn<'a>(
 }
 
 fn of_put(put: &PutRequest) -> Operation<'_> {
-    Operation {
-        action: Action::Put,
-        key: &put.key,
-        range_end: &[],
-        written_bytes: put.key.len() + put.value.len(),
-        found: &[],
-    }
+    of_key(Action::Put, &put.key, put.key.len() + put.value.len())
 }
 
 fn of_range<'a>(action: Action, range: &'a KeyRange, found: &'a [KeyValue]) -> Operation<'a> {

@@ -99,10 +99,7 @@ impl Call {
             Ok((_, Response::MemberAdded { member, .. })) => {
                 Ok(Page::json(201, format!("{}\n", members::member(&member))))
             }
-            Ok(_) => Ok(Page {
-                content_type: None,
-                ..Page::json(204, String::new())
-            }),
+            Ok(_) => Ok(Page::empty(204)),
             Err(refusal) => {
                 let removed = self.figures().await?.removed;
                 let was_removed =
