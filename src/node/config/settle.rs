@@ -227,6 +227,13 @@ impl Checker<'_> {
         self.refuse(ConfigError::Needs { given, needed });
     }
 
+    fn conflicts(&mut self, flag: &'static str, other: &'static str) {
+        self.refuse(ConfigError::Conflict {
+            given: self.settings.given(flag),
+            other: Box::new(self.settings.given(other)),
+        });
+    }
+
     fn initial_cluster(&mut self, name: &str, urls: &Urls) -> InitialCluster {
         let state = self.choose(
             "initial-cluster-state",
@@ -474,16 +481,12 @@ impl Checker<'_> {
             path => Some(LogOutput::File(PathBuf::from(path))),
         };
         match &output {
-            None if self.settings.bool("audit-log-reads") => self.refuse(ConfigError::Needs {
-                given: self.settings.given("audit-log-reads"),
-                needed: "audit-log",
-            }),
+            None if self.settings.bool("audit-log-reads") => {
+                self.needs("audit-log-reads", "audit-log")
+            }
             // Two writers would rotate the file under each other.
             Some(file @ LogOutput::File(_)) if outputs.contains(file) => {
-                self.refuse(ConfigError::Conflict {
-                    given: self.settings.given("audit-log"),
-                    other: Box::new(self.settings.given("log-outputs")),
-                });
+                self.conflicts("audit-log", "log-outputs");
             }
             _ => {}
         }

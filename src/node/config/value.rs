@@ -121,14 +121,19 @@ fn parse_bool(text: &str) -> Result<bool, ValueError> {
 }
 
 fn parse_int(text: &str) -> Result<i64, ValueError> {
-    let (negative, digits) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
+    let (negative, digits) = split_sign(text);
     let magnitude = i128::from(parse_uint(digits)?);
     let number = if negative { -magnitude } else { magnitude };
     i64::try_from(number).map_err(|_| ValueError::OutOfRange)
+}
+
+/// Returns whether a number is negative, and its text without the sign.
+fn split_sign(text: &str) -> (bool, &str) {
+    match text.as_bytes().first() {
+        Some(b'-') => (true, &text[1..]),
+        Some(b'+') => (false, &text[1..]),
+        _ => (false, text),
+    }
 }
 
 /// Parses a decimal number, or one with a prefix: `0x` hexadecimal, `0o` or `0` octal, `0b` binary.
@@ -159,11 +164,7 @@ fn parse_uint(text: &str) -> Result<u64, ValueError> {
 
 /// Parses `0`, or a sign and one or more pairs of decimal number and unit.
 fn parse_duration(text: &str) -> Result<i64, ValueError> {
-    let (negative, mut rest) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
+    let (negative, mut rest) = split_sign(text);
     if rest == "0" {
         return Ok(0);
     }
@@ -197,7 +198,7 @@ fn parse_duration(text: &str) -> Result<i64, ValueError> {
         // Digits below a nanosecond of the largest unit cannot change the result.
         let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
         if !fraction.is_empty() {
-            let divisor = (0..fraction.len()).fold(1_i128, |product, _| product * 10);
+            let divisor = 10_i128.pow(fraction.len() as u32);
             nanos += scaled(fraction, unit_nanos)? / divisor;
         }
         if nanos > i128::from(i64::MAX) {

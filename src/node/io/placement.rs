@@ -3,7 +3,6 @@
 //! Owns the start of the cores and of the watchdog. CPUs are chosen from the affinity mask (containers, taskset).
 
 use std::error::Error;
-use std::fmt::Write;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -70,12 +69,8 @@ pub enum PlacementError {
 }
 
 fn list(cpus: &[usize]) -> String {
-    let mut text = String::new();
-    for (position, cpu) in cpus.iter().enumerate() {
-        let comma = if position == 0 { "" } else { "," };
-        write!(text, "{comma}{cpu}").expect("a string takes all text");
-    }
-    text
+    let cpus: Vec<String> = cpus.iter().map(usize::to_string).collect();
+    cpus.join(",")
 }
 
 /// Chooses CPUs that this process may use.

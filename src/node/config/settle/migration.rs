@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::{Checker, list};
-use crate::config::{ConfigError, MigrationSettings, Url};
+use crate::config::{MigrationSettings, Url};
 use crate::tls::ClientFiles;
 
 const FROM: &str = "migrate-from";
@@ -22,10 +22,7 @@ impl Checker<'_> {
         }
         // The source has one sequence of revisions, and each shard has its own.
         if is_set(&"shard-prefixes") {
-            self.refuse(ConfigError::Conflict {
-                given: settings.given(FROM),
-                other: Box::new(settings.given("shard-prefixes")),
-            });
+            self.conflicts(FROM, "shard-prefixes");
         }
         let urls = self.url_list(FROM, Url::parse);
         if let Some(flag) = file_flag.filter(|_| !urls.iter().all(Url::is_secure)) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kontiki_engine::base::limits::MIB;
 
 use super::Checker;
-use crate::config::{ConfigError, LogOutput, LogRotation};
+use crate::config::{LogOutput, LogRotation};
 
 const SIZE_MIB_DEFAULT: u32 = 100;
 
@@ -28,10 +28,10 @@ impl Checker<'_> {
             return None;
         }
         if !outputs.any(|output| matches!(output, LogOutput::File(_))) {
-            self.refuse(ConfigError::Needs {
-                given: self.settings.given("enable-log-rotation"),
-                needed: "log-outputs with a file, or --audit-log with a file",
-            });
+            self.needs(
+                "enable-log-rotation",
+                "log-outputs with a file, or --audit-log with a file",
+            );
         }
         let choices = "the JSON objects with maxsize, maxage, maxbackups (numbers) and compress";
         let rules = self.choose("log-rotation-config-json", choices, |text| match text {

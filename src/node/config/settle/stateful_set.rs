@@ -1,7 +1,7 @@
 //! `--replicas-file`, and what it demands of the other flags.
 
 use super::Checker;
-use crate::config::{ConfigError, ListenUrl, REPLICAS_MAX, StatefulSet, Urls};
+use crate::config::{ListenUrl, REPLICAS_MAX, StatefulSet, Urls};
 
 const FLAG: &str = "replicas-file";
 
@@ -21,10 +21,7 @@ impl Checker<'_> {
             .filter(|flag| !settings.text(flag).is_empty());
         let import = Some("import-etcd-data").filter(|flag| settings.bool(flag));
         for other in others.chain(import) {
-            self.refuse(ConfigError::Conflict {
-                given: settings.given(FLAG),
-                other: Box::new(settings.given(other)),
-            });
+            self.conflicts(FLAG, other);
         }
         // The leader adds and removes members by the responses of the pods, so these must be authentic.
         if self.path("peer-trusted-ca-file").is_none() {
