@@ -7,8 +7,7 @@ use kontiki_etcd::api::lease;
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status;
 
-use super::{CALLS_FULL, Calls, Sink};
-use crate::budget::Share;
+use super::{Calls, Sink};
 use crate::calls::call::{Body, KeepAlives, State};
 use crate::observe::counters;
 use crate::wire::grpc::Assembler;
@@ -124,11 +123,6 @@ impl<S: Sink> Calls<S> {
         };
         let waiting = size_of_val(stream.waiting.as_slice()) + stream.assembler.held_bytes();
         let held = waiting as u64 + stream.body.held_bytes();
-        let more = held.saturating_sub(self.calls[slot as usize].held.1);
-        if self.admits(slot, more) {
-            self.hold(slot, Share::Calls, held);
-        } else {
-            self.refuse(slot, CALLS_FULL);
-        }
+        self.hold_or_refuse(slot, held);
     }
 }

@@ -320,12 +320,7 @@ impl<S: Sink> Calls<S> {
             }
             Ok(None) => {
                 let held = assembler.held_bytes() as u64 + call.token_bytes();
-                let more = held.saturating_sub(call.held.1);
-                if self.admits(slot, more) {
-                    self.hold(slot, Share::Calls, held);
-                } else {
-                    self.refuse(slot, CALLS_FULL);
-                }
+                self.hold_or_refuse(slot, held);
             }
             Err(status) => self.end(slot, &status),
         }
@@ -809,6 +804,16 @@ impl<S: Sink> Calls<S> {
     /// Sets what a call holds, beside what every call costs.
     fn hold(&mut self, slot: u32, share: Share, bytes: u64) {
         self.account(slot, share, EDGE_CALL_BYTES + bytes);
+    }
+
+    /// Sets the memory of a call in the share of calls. If the growth does not fit, ends the call.
+    fn hold_or_refuse(&mut self, slot: u32, bytes: u64) {
+        let more = bytes.saturating_sub(self.calls[slot as usize].held.1);
+        if self.admits(slot, more) {
+            self.hold(slot, Share::Calls, bytes);
+        } else {
+            self.refuse(slot, CALLS_FULL);
+        }
     }
 
     /// Sets what is counted for a call.
