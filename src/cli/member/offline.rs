@@ -15,7 +15,7 @@ pub(crate) struct Recover {
     /// Copy the intact data into this new directory
     #[arg(long, value_name = "DIRECTORY")]
     salvage: Option<String>,
-    /// Permanently discard the damaged end of the log, with all writes in it
+    /// Permanently discard the damaged end of the log with all writes in it, and ALL DATA if the checkpoint is corrupt
     #[arg(long)]
     accept_cut: bool,
 }
@@ -44,7 +44,8 @@ impl Recover {
         {
             return Err(
                 "recover needs one of two flags. --salvage DIRECTORY copies the intact data into a new directory. \
-                 --accept-cut permanently discards the damaged end of the log, with all writes in it",
+                 --accept-cut permanently discards the damaged end of the log with all writes in it, and all data if \
+                 the checkpoint is corrupt",
             );
         }
         Ok(())
