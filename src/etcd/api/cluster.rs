@@ -85,7 +85,8 @@ pub(super) fn check_peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
     Ok(urls.iter().map(|url| url.as_str().to_owned()).collect())
 }
 
-/// Response to MemberList.
+/// Response to MemberList, MemberRemove, MemberUpdate and MemberPromote. Their messages have the same fields under
+/// the same numbers, and so the same bytes.
 #[must_use]
 pub fn member_list_response(
     header: Option<pb::ResponseHeader>,
@@ -107,19 +108,6 @@ pub fn member_add_response(
     pb::MemberAddResponse {
         header: without_revision(header),
         member: Some(member_message(member)),
-        members: member_messages(members),
-    }
-}
-
-/// Response to MemberRemove, MemberUpdate and MemberPromote. Their messages have the same fields under
-/// the same numbers, and so the same bytes.
-#[must_use]
-pub fn members_response(
-    header: Option<pb::ResponseHeader>,
-    members: Vec<Member>,
-) -> pb::MemberRemoveResponse {
-    pb::MemberRemoveResponse {
-        header: without_revision(header),
         members: member_messages(members),
     }
 }

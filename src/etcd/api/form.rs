@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kontiki_engine::base::MemberId;
 use kontiki_engine::base::limits::TXN_TOTAL_OPERATIONS_MAX;
+use prost::encoding::encoded_len_varint;
 use prost::{DecodeError, Message};
 
 use super::nested::{self, TransactionError};
@@ -301,12 +302,8 @@ fn check_size(request: &impl Message, limits: &FormLimits) -> Result<(), Status>
 /// one-byte tag and a length for the body. Ids have the low 16 bits of the member's id on top and a time stamp below.
 fn envelope_size_bytes(body: u64, member: MemberId) -> u64 {
     let id = (member.0 << 48) | (1 << 47);
-    let header = 1 + varint_size_bytes(id);
-    2 + 1 + header + 1 + varint_size_bytes(body)
-}
-
-fn varint_size_bytes(value: u64) -> u64 {
-    u64::from((64 - value.leading_zeros()).div_ceil(7).max(1))
+    let header = 1 + encoded_len_varint(id);
+    (2 + 1 + header + 1 + encoded_len_varint(body)) as u64
 }
 
 /// Decodes a message.

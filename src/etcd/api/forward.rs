@@ -285,7 +285,7 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
         // One response for MemberRemove, MemberPromote and MemberUpdate.
         Response::MembersChanged(members) => named(
             Method::MemberUpdate,
-            &cluster::members_response(None, members.clone()),
+            &cluster::member_list_response(None, members.clone()),
         ),
         Response::ReadMode(mode) => {
             named(Method::SetReadMode, &admin::read_mode_response(None, *mode))

@@ -347,7 +347,7 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
         Response::Txn(response) => nested::frame(&convert::transaction_response(header, response)),
         Response::Compact => convert::frame(&CompactionResponse { header }),
         Response::Status(status) => convert::frame(&maintenance::status_response(header, &status)),
-        Response::MemberList(members) => {
+        Response::MemberList(members) | Response::MembersChanged(members) => {
             convert::frame(&cluster::member_list_response(header, members))
         }
         Response::Alarm(alarms) => convert::frame(&maintenance::alarm_response(header, &alarms)),
@@ -376,9 +376,6 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
             convert::frame(&cluster::member_add_response(header, member, members))
         }
         Response::Lease(response) => lease::response(header, response),
-        Response::MembersChanged(members) => {
-            convert::frame(&cluster::members_response(header, members))
-        }
     }
 }
 

@@ -8,6 +8,10 @@ use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::raft::Outage;
 use kontiki_engine::shard::event::{MembershipRefusal, Refusal};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
+
+/// ASCII bytes that a `grpc-message` trailer escapes.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// Status codes of gRPC that this server sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,6 +145,8 @@ statuses! {
     STREAM_FILTER = Unimplemented, "RangeStream does not support revision filters";
     /// The number names no read mode.
     UNKNOWN_READ_MODE = InvalidArgument, "kontiki: invalid read mode: use INDEX or LEASE";
+    /// The metadata `kontiki-shard` names no shard of this cluster.
+    NO_SUCH_SHARD = InvalidArgument, "kontiki: there is no such shard";
     /// The lease does not exist.
     LEASE_NOT_FOUND = NotFound, "etcdserver: requested lease not found";
     /// A lease has the id.
@@ -392,47 +398,15 @@ impl Status {
         if self.message.is_empty() {
             return None;
         }
-        let plain = |byte: u8| (b' '..=b'~').contains(&byte) && byte != b'%';
-        if self.message.bytes().all(plain) {
-            return Some(Cow::Borrowed(&self.message));
-        }
-        let mut encoded = String::with_capacity(self.message.len());
-        for byte in self.message.bytes() {
-            if plain(byte) {
-                encoded.push(char::from(byte));
-            } else {
-                encoded.push_str(&format!("%{byte:02X}"));
-            }
-        }
-        Some(Cow::Owned(encoded))
+        Some(utf8_percent_encode(&self.message, ESCAPED).into())
     }
 }
 
 /// Decodes the text of a `grpc-message` trailer. A percent sign that begins no byte stands for itself.
 #[must_use]
 pub fn message_text(header: &[u8]) -> String {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let mut text = Vec::with_capacity(header.len());
-    let mut rest = header;
-    while let [first, behind @ ..] = rest {
-        rest = behind;
-        let mut byte = *first;
-        if let (b'%', [high, low, behind @ ..]) = (byte, behind)
-            && let (Some(high), Some(low)) = (digit(*high), digit(*low))
-        {
-            byte = u8::try_from(high << 4 | low).expect("two digits are a byte");
-            rest = behind;
-        }
-        text.push(byte);
-    }
-    String::from_utf8_lossy(&text).into_owned()
+    percent_decode(header).decode_utf8_lossy().into_owned()
 }
-
-/// The metadata `kontiki-shard` names no shard of this cluster.
-pub const NO_SUCH_SHARD: Status = Status {
-    code: Code::InvalidArgument,
-    message: Cow::Borrowed("kontiki: there is no such shard"),
-};
 
 #[cfg(test)]
 mod tests {

@@ -9,11 +9,12 @@ use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::keyspace::request::KeyRange;
 use kontiki_engine::shard::event::{Header, Identity, Refusal};
-use prost::encoding::{self, encoded_len_varint, int64, message};
+use prost::encoding::{self, int64, message};
 
 use super::convert::{self, FRAME_PREFIX_BYTES};
 use super::form;
 use super::method::{Call, Context};
+use super::nested::field_size;
 use super::pb::etcdserverpb as pb;
 use super::pb::mvccpb;
 use super::status::{Code, Status};
@@ -98,11 +99,10 @@ impl Wanted {
     #[must_use]
     pub fn encoded_size(&self, events: &[Event]) -> usize {
         // Each field has a key of one byte.
-        let field = |size: usize| 1 + encoded_len_varint(size as u64) + size;
         let size = |event: &Event| {
             let previous = event.prev_kv.iter().filter(|_| self.with_previous);
             let kvs = previous.chain([&event.kv]).map(|kv| kv.wire_size());
-            field(2 * usize::from(event.deleted) + kvs.map(field).sum::<usize>())
+            field_size(2 * usize::from(event.deleted) + kvs.map(field_size).sum::<usize>())
         };
         events
             .iter()
