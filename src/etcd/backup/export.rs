@@ -15,7 +15,7 @@ use kontiki_engine::checkpoint::scan::{Found, Place, Scanner, parse_version, par
 use kontiki_engine::checkpoint::{CheckpointError, Origin, TABLE_AUTH, leases_of_row, read_header};
 use kontiki_engine::keyspace::auth::{AuthTable, Change};
 use kontiki_engine::keyspace::leases::StoredLease;
-use kontiki_engine::keyspace::revision::{FIRST_MAIN, Revision};
+use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_engine::keyspace::state::StateVersion;
 
 use super::ReadAt;
@@ -204,13 +204,7 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
         let mark = &self.origin.mark;
         put(sink, "consistent_index", &mark.index.0.to_be_bytes())?;
         if mark.floor >= 0 {
-            let floor = RecordKey {
-                revision: Revision {
-                    main: mark.floor,
-                    sub: 0,
-                },
-                is_tombstone: false,
-            };
+            let floor = RecordKey::first_of(mark.floor);
             put(sink, "finishedCompactRev", &floor.to_bytes())?;
             put(sink, "scheduledCompactRev", &floor.to_bytes())?;
         }

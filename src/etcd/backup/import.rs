@@ -288,15 +288,8 @@ impl Builder {
     }
 
     fn push_bump_marker(&mut self) -> Result<(), ImportError> {
-        let (main, is_tombstone) = (self.mark.revision, false);
-        let revision = Revision { main, sub: 0 };
-        self.push(
-            RecordKey {
-                revision,
-                is_tombstone,
-            },
-            &Record::bump_marker(revision),
-        )
+        let key = RecordKey::first_of(self.mark.revision);
+        self.push(key, &Record::bump_marker(key.revision))
     }
 
     fn begin_history(&mut self) -> Result<(), ImportError> {

@@ -6,6 +6,7 @@ use kontiki_engine::base::LeaseId;
 use kontiki_engine::keyspace::leases::{Grant, StoredLease};
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::state::StateVersion;
+use prost::encoding::encoded_len_varint;
 use smallvec::SmallVec;
 
 /// Bytes of a revision: the main revision, an underscore and the sub revision. Numbers are big-endian.
@@ -29,6 +30,15 @@ impl RecordKey {
         RecordKey {
             revision: version.revision,
             is_tombstone: version.create == 0,
+        }
+    }
+
+    /// Returns the key of a put that begins the revision `main`. etcd also stores a compacted revision in this form.
+    #[must_use]
+    pub fn first_of(main: i64) -> RecordKey {
+        RecordKey {
+            revision: Revision { main, sub: 0 },
+            is_tombstone: false,
         }
     }
 
@@ -203,10 +213,6 @@ pub(crate) enum Field<'a> {
     Fixed,
 }
 
-fn varint_bytes(number: u64) -> usize {
-    (u64::BITS - (number | 1).leading_zeros()).div_ceil(7) as usize
-}
-
 fn put_varint(mut number: u64, into: &mut Vec<u8>) {
     while number >= 0x80 {
         into.push(number as u8 | 0x80);
@@ -218,8 +224,7 @@ fn put_varint(mut number: u64, into: &mut Vec<u8>) {
 fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
-        let (&byte, after) = rest.split_first()?;
-        *rest = after;
+        let byte = *rest.split_off_first()?;
         number |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
             return Some(number);
@@ -231,14 +236,14 @@ fn take_varint(rest: &mut &[u8]) -> Option<u64> {
 fn number_bytes(number: i64) -> usize {
     match number {
         0 => 0,
-        _ => 1 + varint_bytes(number.cast_unsigned()),
+        _ => 1 + encoded_len_varint(number.cast_unsigned()),
     }
 }
 
 fn text_bytes(text: &[u8]) -> usize {
     match text.len() {
         0 => 0,
-        length => 1 + varint_bytes(length as u64) + length,
+        length => 1 + encoded_len_varint(length as u64) + length,
     }
 }
 
@@ -259,20 +264,13 @@ pub(crate) fn put_text(field: u64, text: &[u8], into: &mut Vec<u8>) {
 
 pub(crate) fn next_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {
     let tag = take_varint(rest)?;
-    let mut take = |length: usize| {
-        let (text, after) = rest.split_at_checked(length)?;
-        *rest = after;
-        Some(text)
-    };
     let field = match tag & 7 {
         WIRE_NUMBER => Field::Number(take_varint(rest)?.cast_signed()),
-        WIRE_EIGHT_BYTES => take(8).map(|_| Field::Fixed)?,
-        WIRE_FOUR_BYTES => take(4).map(|_| Field::Fixed)?,
+        WIRE_EIGHT_BYTES => rest.split_off(..8).map(|_| Field::Fixed)?,
+        WIRE_FOUR_BYTES => rest.split_off(..4).map(|_| Field::Fixed)?,
         WIRE_TEXT => {
             let length = usize::try_from(take_varint(rest)?).ok()?;
-            let (text, after) = rest.split_at_checked(length)?;
-            *rest = after;
-            Field::Text(text)
+            Field::Text(rest.split_off(..length)?)
         }
         _ => return None,
     };

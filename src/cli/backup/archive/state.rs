@@ -226,10 +226,7 @@ fn meta<R: ReadAt + ?Sized>(
         Ok::<_, FileError>(())
     })?;
     if main > FIRST_MAIN {
-        let floor = RecordKey {
-            revision: revision::Revision { main, sub: 0 },
-            is_tombstone: false,
-        };
+        let floor = RecordKey::first_of(main);
         for key in ["finishedCompactRev", "scheduledCompactRev"] {
             meta.insert(key.into(), floor.to_bytes().to_vec());
         }

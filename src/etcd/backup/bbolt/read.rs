@@ -136,10 +136,7 @@ impl<'a, R: ReadAt + ?Sized> File<'a, R> {
         let Some(bucket) = bucket else {
             return Ok(false);
         };
-        let damaged = |fault| FileError::Page {
-            page: self.root,
-            fault,
-        };
+        let damaged = page_error(self.root);
         if bucket.len() < BUCKET_BYTES {
             return Err(damaged("a bucket is too short").into());
         }
@@ -195,10 +192,7 @@ impl<'a, R: ReadAt + ?Sized> File<'a, R> {
         depth: usize,
         walk: &mut Walk<'_, E>,
     ) -> Result<(), E> {
-        let damaged = |fault| FileError::Page {
-            page: number,
-            fault,
-        };
+        let damaged = page_error(number);
         if depth == BBOLT_DEPTH_MAX {
             return Err(damaged("the tree is too deep").into());
         }
@@ -224,10 +218,7 @@ impl<'a, R: ReadAt + ?Sized> File<'a, R> {
 
     /// Reads a leaf or a branch with all its pages.
     fn read_page(&self, number: u64) -> Result<Vec<u8>, FileError> {
-        let damaged = |fault| FileError::Page {
-            page: number,
-            fault,
-        };
+        let damaged = page_error(number);
         if number < 2 || number >= self.page_count {
             return Err(damaged("there is no such page"));
         }
@@ -265,10 +256,7 @@ impl<'w, E: From<FileError>> Walk<'w, E> {
 
     /// Shows the elements of a leaf.
     fn leaf(&mut self, number: u64, page: &[u8]) -> Result<(), E> {
-        let damaged = |fault| FileError::Page {
-            page: number,
-            fault,
-        };
+        let damaged = page_error(number);
         let mut last_key = self.last_key.as_deref();
         for at in 0..u16_at(page, PAGE_COUNT_OFFSET) {
             let element =
@@ -323,6 +311,10 @@ fn read_meta<R: ReadAt + ?Sized>(
         && meta.page_bytes.is_power_of_two()
         && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&meta.page_bytes);
     Ok(holds.then_some(meta))
+}
+
+fn page_error(page: u64) -> impl Fn(&'static str) -> FileError {
+    move |fault| FileError::Page { page, fault }
 }
 
 #[cfg(test)]
