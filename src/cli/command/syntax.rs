@@ -1,14 +1,12 @@
 //! Adapts clap to the syntax of Go programs: `-name` for `--name`.
 
-use clap::{Arg, ArgAction};
-
 use crate::command::tree;
+use crate::connect::cobra::is_switch;
 
 /// Gives each flag of the command `words[0]` two dashes. Values, and all words after `--`, stay as typed.
 pub(crate) fn normalize(words: &[String]) -> Vec<String> {
     let tree = tree();
     let command = tree.find_subcommand(&words[0]).expect("a known command");
-    let is_switch = |flag: &Arg| matches!(flag.get_action(), ArgAction::SetTrue);
     let mut normal = Vec::new();
     let mut rest = words.iter().cloned();
     while let Some(word) = rest.next() {

@@ -119,7 +119,7 @@ fn find_flag<'a>(flags: &[&'a Arg], name: &str) -> Option<&'a Arg> {
         })
 }
 
-fn is_switch(flag: &Arg) -> bool {
+pub(crate) fn is_switch(flag: &Arg) -> bool {
     matches!(flag.get_action(), ArgAction::SetTrue)
 }
 

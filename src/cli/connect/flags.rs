@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
-use clap::{Arg, ArgAction, Args, Command, Parser, ValueEnum};
+use clap::{Arg, Args, Command, FromArgMatches, Parser, ValueEnum};
 use kontiki_node::client::{Client, KeepAlive, Settings};
 use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError, tidy_list};
 use kontiki_node::io::dns::Resolver;
@@ -277,12 +277,17 @@ fn log(level: &str, endpoint: &str, text: &str) {
 }
 
 /// Parses the words of a line of input.
-pub(crate) fn parse<P: Parser>(
-    words: impl IntoIterator<Item = OsString>,
-) -> Result<P, clap::Error> {
-    let command = with_etcdctl_rules(P::command().no_binary_name(true));
-    let words = cobra::normalize(&command, Vec::from_iter(words));
-    P::from_arg_matches(&command.try_get_matches_from(words)?)
+pub(crate) fn parse<P: Parser>(words: Vec<OsString>) -> Result<P, clap::Error> {
+    parse_with(with_etcdctl_rules(P::command()), words)
+}
+
+/// Parses the words that follow the name of `command`, as cobra does.
+pub(crate) fn parse_with<T: FromArgMatches>(
+    command: Command,
+    words: Vec<OsString>,
+) -> Result<T, clap::Error> {
+    let words = cobra::normalize(&command, words);
+    T::from_arg_matches(&command.no_binary_name(true).try_get_matches_from(words)?)
 }
 
 /// Parses a span of time as Go writes it.
@@ -334,7 +339,7 @@ pub(crate) fn with_go_values(flag: Arg) -> Arg {
     if flag.is_positional() {
         return flag;
     }
-    if !matches!(flag.get_action(), ArgAction::SetTrue) {
+    if !cobra::is_switch(&flag) {
         return flag.allow_hyphen_values(true);
     }
     flag.num_args(0..=1)

@@ -60,3 +60,8 @@ pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
         }),
     )
 }
+
+/// Returns the lowest key above `key`.
+pub(crate) fn after(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}

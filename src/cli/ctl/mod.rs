@@ -13,13 +13,13 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::{Args, CommandFactory as _, FromArgMatches};
+use clap::{Args, CommandFactory as _};
 
 use self::commands::Etcdutl;
 pub(crate) use self::examples::with_examples;
 pub(crate) use self::output::Table;
 use crate::backup::follow;
-use crate::connect::{cobra, flags};
+use crate::connect::flags;
 use crate::terminal;
 use crate::terminal::failure::{Failure, finish};
 
@@ -74,22 +74,14 @@ pub(crate) fn run_as_etcdctl(
         )));
     }
     let ctl = tree.find_subcommand("ctl").expect("a known command");
-    parse(ctl.clone().bin_name("etcdctl"), words)
+    flags::parse_with(ctl.clone().bin_name("etcdctl"), words)
         .map_or_else(reject, |line: CommandLine| line.run(usage))
 }
 
 /// Runs the command line of the program under the name `etcdutl`.
 pub(crate) fn run_as_etcdutl(words: Vec<OsString>) -> ExitCode {
     let command = flags::with_cobra_rules(Etcdutl::command().bin_name("etcdutl"));
-    parse(command, words).map_or_else(reject, |line: Etcdutl| finish(line.run()))
-}
-
-fn parse<T: FromArgMatches>(
-    command: clap::Command,
-    words: Vec<OsString>,
-) -> Result<T, clap::Error> {
-    let words = cobra::normalize(&command, words);
-    T::from_arg_matches(&command.no_binary_name(true).try_get_matches_from(words)?)
+    flags::parse_with(command, words).map_or_else(reject, |line: Etcdutl| finish(line.run()))
 }
 
 /// Prints the help that was requested, or the error in the command line.

@@ -1,7 +1,7 @@
 //! Contents of the files that a host gets.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::Path;
 
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
@@ -13,6 +13,7 @@ use super::follower::CREDENTIALS_PATH;
 use super::inventory::{Backup, Host, Inventory};
 use super::ssh::quote;
 use crate::backup::archive::default_profile;
+use crate::terminal::read_at_most;
 
 /// Path of the unit with the flags of the member.
 pub(super) const DROP_IN_PATH: &str = "/etc/systemd/system/kontiki.service.d/deploy.conf";
@@ -111,14 +112,10 @@ pub(super) fn read_credentials(inventory: &Inventory) -> Result<Option<String>, 
 }
 
 fn read(path: &Path, size_bytes_max: u64) -> Result<Vec<u8>, Error> {
-    let mut bytes = Vec::new();
     File::open(path)
-        .and_then(|file| file.take(size_bytes_max + 1).read_to_end(&mut bytes))
-        .map_err(Error::file(path))?;
-    if bytes.len() as u64 > size_bytes_max {
-        return Err(Error::File(path.into(), io::ErrorKind::FileTooLarge.into()));
-    }
-    Ok(bytes)
+        .and_then(|file| read_at_most(file, size_bytes_max))
+        .map_err(Error::file(path))?
+        .ok_or_else(|| Error::File(path.into(), io::ErrorKind::FileTooLarge.into()))
 }
 
 /// Returns the digest as `sha256sum` prints it.

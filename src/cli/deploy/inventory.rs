@@ -11,6 +11,7 @@ use kontiki_node::config::{self, Config, ConfigErrors, Invocation, Value};
 use serde::Deserialize;
 
 use super::follower::Follower;
+use crate::terminal::read_at_most;
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
@@ -100,12 +101,7 @@ pub(crate) enum Fault {
 impl Inventory {
     /// Reads and checks the file. The paths of the package and the credentials are relative to `path`.
     pub(super) fn read(file: impl Read, path: &Path) -> Result<Inventory, Fault> {
-        let mut bytes = Vec::new();
-        file.take(CONFIG_FILE_SIZE_BYTES_MAX + 1)
-            .read_to_end(&mut bytes)?;
-        if bytes.len() as u64 > CONFIG_FILE_SIZE_BYTES_MAX {
-            return Err(Fault::Large);
-        }
+        let bytes = read_at_most(file, CONFIG_FILE_SIZE_BYTES_MAX)?.ok_or(Fault::Large)?;
         let mut inventory: Inventory = config::read_yaml(&bytes).map_err(form_fault)?;
         inventory.package = path.with_file_name(&inventory.package);
         if let Some(follower) = &mut inventory.follower

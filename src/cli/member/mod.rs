@@ -4,7 +4,6 @@ mod limits;
 pub mod local_cluster;
 pub(crate) mod offline;
 
-use std::io::Read as _;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,6 +18,7 @@ use kontiki_node::server;
 
 use crate::etcd_names::{self, Program};
 use crate::terminal::output::{fail, finish};
+use crate::terminal::read_at_most;
 
 /// Runs a member until it is told to stop.
 pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
@@ -102,16 +102,11 @@ fn read_file(path: &str) -> Result<Vec<u8>, ConfigErrors> {
         path: path.to_owned(),
         reason,
     };
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)
-        .and_then(|file| {
-            file.take(CONFIG_FILE_SIZE_BYTES_MAX + 1)
-                .read_to_end(&mut bytes)
-        })
+    let bytes = std::fs::File::open(path)
+        .and_then(|file| read_at_most(file, CONFIG_FILE_SIZE_BYTES_MAX))
         .map_err(|error| unreadable(permission::explain(path.as_ref(), error).to_string()))?;
-    if bytes.len() as u64 > CONFIG_FILE_SIZE_BYTES_MAX {
+    bytes.ok_or_else(|| {
         let reason = format!("it is larger than {CONFIG_FILE_SIZE_BYTES_MAX} bytes");
-        return Err(unreadable(reason).into());
-    }
-    Ok(bytes)
+        unreadable(reason).into()
+    })
 }

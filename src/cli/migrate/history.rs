@@ -20,7 +20,7 @@ use kontiki_node::client::{Client, ClientError, in_parallel};
 use super::target::{Setback, Target};
 use crate::changes::snapshot::Database;
 use crate::changes::stream::read_header;
-use crate::connect::keys::ZERO;
+use crate::connect::keys::{ZERO, after};
 use crate::terminal::failure::{Failure, Outcome};
 
 const DIVERGED: &str = "\
@@ -233,10 +233,10 @@ fn next_page(expected: &BTreeMap<Bytes, (u32, usize)>, revision: i64) -> Option<
             fits
         });
     let (limit, (last, _)) = (1..).zip(page).last()?;
-    let (first, end) = (expected.keys().next()?, [&last[..], &[0]].concat());
+    let first = expected.keys().next()?;
     Some(RangeRequest {
         limit,
-        ..range(first.clone(), end.into(), revision)
+        ..range(first.clone(), after(last), revision)
     })
 }
 

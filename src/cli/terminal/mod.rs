@@ -4,7 +4,7 @@ pub(crate) mod failure;
 pub(crate) mod output;
 pub(crate) mod progress;
 
-use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
+use std::io::{self, BufRead as _, IsTerminal as _, Read, Write as _};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,17 +50,15 @@ pub(crate) fn print_line(text: impl AsRef<[u8]>) -> Outcome {
 }
 
 pub(crate) fn read_all() -> Outcome<Vec<u8>> {
-    let mut input = Vec::new();
-    io::stdin()
-        .take(INPUT_BYTES_MAX + 1)
-        .read_to_end(&mut input)
-        .map_err(Failure::error)?;
-    if input.len() as u64 > INPUT_BYTES_MAX {
-        return Err(Failure::error(format!(
-            "the input is larger than {INPUT_BYTES_MAX} bytes"
-        )));
-    }
-    Ok(input)
+    let input = read_at_most(io::stdin(), INPUT_BYTES_MAX).map_err(Failure::error)?;
+    input.ok_or_else(|| Failure::error(format!("the input is larger than {INPUT_BYTES_MAX} bytes")))
+}
+
+/// Reads `input` to its end. Returns none if it exceeds `bytes_max`.
+pub(crate) fn read_at_most(input: impl Read, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+    let mut bytes = Vec::new();
+    input.take(bytes_max + 1).read_to_end(&mut bytes)?;
+    Ok((bytes.len() as u64 <= bytes_max).then_some(bytes))
 }
 
 /// Returns a whole line without the blanks around it. The end of the input is an error.

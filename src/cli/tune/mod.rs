@@ -106,7 +106,7 @@ fn scrape(flags: &Flags) -> Result<Vec<(String, Metrics)>, Error> {
             Ok((true, body)) => Ok((endpoint, Metrics(body))),
             Ok((false, _)) => Err(Error::Scrape(
                 endpoint,
-                Failure::Exit(1, "the HTTP status is an error".to_owned()),
+                Failure::error("the HTTP status is an error"),
             )),
             Err(failure) => Err(Error::Scrape(endpoint, failure.into())),
         }

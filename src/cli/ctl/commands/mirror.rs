@@ -14,7 +14,7 @@ use kontiki_node::client::{Client, now};
 
 use super::kv::operation;
 use crate::connect::flags::Flags;
-use crate::connect::keys::prefix_range;
+use crate::connect::keys::{after, prefix_range};
 use crate::connect::watches::{Watches, cancel_reason};
 use crate::terminal::failure::{Failure, Outcome};
 use crate::terminal::print_line;
@@ -143,7 +143,7 @@ impl Mirror {
                 destination.write(vec![self.change(EventType::Put, pair)])?;
             }
             match page.kvs.last() {
-                Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat().into(),
+                Some(last) if page.more => request.key = after(&last.key),
                 _ => return Ok(request.revision),
             }
         }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kontiki_engine::keyspace::copy::{Batch, CopyError, Version};
 
 use super::{Setback, Target, refusal};
+use crate::connect::keys::after;
 
 impl Target {
     /// Sends the revision that follows the cluster's, after a flush. Returns false if the leader accepts no short form of it.
@@ -84,9 +85,4 @@ fn split(
     }
     let bounds = |(first, last): (&Bytes, &Bytes)| (first.clone(), after(last));
     (versions, ranges.into_iter().map(bounds).collect())
-}
-
-/// Returns the lowest key above `key`.
-fn after(key: &Bytes) -> Bytes {
-    [&key[..], &[0]].concat().into()
 }

@@ -14,7 +14,7 @@ use kontiki_node::client::{Client, Request, Retry, TICK};
 
 use super::refusal;
 use super::retries::Retries;
-use crate::connect::keys::ZERO;
+use crate::connect::keys::{self, ZERO};
 use crate::terminal::failure::{Failure, Outcome};
 
 /// Size of a batch of several revisions. It fits into a message whatever `--max-request-bytes` is.
@@ -265,10 +265,10 @@ impl Target {
                 Err(error) if error.has_code(Code::OutOfRange) => return Err(Setback::Overtaken),
                 page => page?,
             };
-            let next = page.kvs.last().map(|last| [&last.key[..], &[0]].concat());
+            let next = page.kvs.last().map(|last| keys::after(&last.key));
             page.kvs.into_iter().for_each(|pair| each(pair.key));
             match next.filter(|_| page.more) {
-                Some(next) => request.key = next.into(),
+                Some(next) => request.key = next,
                 None => return Ok(()),
             }
         }
