@@ -73,6 +73,7 @@ impl Cluster {
             term: hard_state.term,
             vote: hard_state.vote,
             last_index: raft.last_index(),
+            base: raft.log().base(),
         };
         self.pledges.remembers(directory, found)
     }

@@ -23,6 +23,8 @@ pub struct Remembered {
     pub vote: Option<MemberId>,
     /// End of the log.
     pub last_index: Index,
+    /// Position after which the log begins. A checkpoint covers it, so it is committed.
+    pub base: Position,
 }
 
 /// Vote: a term and its candidate.
@@ -131,6 +133,10 @@ impl Pledges {
     pub fn remembers(&mut self, directory: Directory, found: Remembered) -> Verdict {
         let (member, _) = directory;
         let bond = self.bonds.entry(directory).or_default();
+        // A start completes the installation of a received checkpoint. Entries of earlier terms behind it conflict with it.
+        if found.base.term > bond.last.term {
+            bond.acknowledged = bond.acknowledged.min(found.base.index);
+        }
         if found.last_index < bond.acknowledged {
             return Err(broken(
                 Promise::NothingForgotten,

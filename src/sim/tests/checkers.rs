@@ -91,6 +91,7 @@ fn remembered(term: u64, vote: Option<u64>, last_index: u64) -> Remembered {
         term: Term(term),
         vote: vote.map(MemberId),
         last_index: Index(last_index),
+        base: Position::default(),
     }
 }
 
@@ -140,6 +141,29 @@ fn forgotten_entries() {
     pledges
         .remembers((MemberId(1), Incarnation(7)), remembered(0, None, 0))
         .expect("another directory has said nothing");
+}
+
+/// Goal: a checkpoint replaces the acknowledged entries behind it only if they are of earlier terms.
+#[test]
+fn checkpoint_replaces_conflicting_entries() {
+    let mut pledges = Pledges::default();
+    let at = |term, index| Position {
+        term: Term(term),
+        index: Index(index),
+    };
+    pledges.log(FIRST, at(4, 105), Index(90), |_| Some(Term(4)));
+    pledges.acknowledges(FIRST, Index(105));
+    let mut starts = |base| {
+        pledges.remembers(
+            FIRST,
+            Remembered {
+                base,
+                ..remembered(6, None, 99)
+            },
+        )
+    };
+    breaks(Promise::NothingForgotten, starts(at(4, 99)));
+    starts(at(5, 99)).expect("they can never be committed");
 }
 
 /// Goal: noticed damage releases a directory from its statements; its member still votes once in a term.
