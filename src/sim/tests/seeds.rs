@@ -41,6 +41,12 @@ const KEPT: &[(usize, u64, u64)] = &[
     (5, 368, 10),
     // A peer had met only the emptied directory of a member, and rejected the right one.
     (5, 137, 10),
+    // A leader took the slow syncs of its followers for a wait on its own disk.
+    (3, 2614, 1),
+    // An append from the log's files replaced a newer commit notice.
+    (1, 1348, 1),
+    // A start completed the installation of a checkpoint that conflicted with acknowledged entries.
+    (1, 320, 1),
 ];
 
 fn passes(report: &Report) {

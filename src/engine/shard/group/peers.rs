@@ -109,7 +109,13 @@ impl Shard {
                     break;
                 };
                 lagging.found.clear();
-                let message = lagging.messages.pop_front().expect("just seen");
+                let mut message = lagging.messages.pop_front().expect("just seen");
+                // A commit notice may have overtaken this append, which then replaces it.
+                if let Body::Append(append) = &mut message.body
+                    && message.term == self.raft.term()
+                {
+                    append.commit = self.raft.commit();
+                }
                 self.push_raft(to, message, records);
             }
             let Some(message) = lagging.messages.front() else {
