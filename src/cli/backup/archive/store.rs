@@ -155,16 +155,13 @@ impl Store {
         }
         let random = random_u64().map_err(file_error(Path::new(CLAIM)))?;
         let id = format!("{random:016x} ");
-        let may_replace =
-            |found: &[u8]| found == id.as_bytes() || earlier.as_deref() == Some(found);
-        let retry = Retry::every(CLAIM_LOOK_INTERVAL).until(now() + RETRY_TIME_MAX);
-        retry.run(
-            |error| {
-                matches!(error, ArchiveError::Bucket(error) if error.is_retryable())
-                    && !is_cancelled()
-            },
-            || self.write_claim(&id, may_replace),
-        )?;
+        let written = self.write_claim(&id, &is_cancelled, |found| {
+            found == id.as_bytes() || earlier.as_deref() == Some(found)
+        });
+        if written.is_err() && is_cancelled() {
+            return Ok(None);
+        }
+        written?;
         Ok(Some(Claim::Bucket {
             store: self,
             id,
@@ -172,12 +169,24 @@ impl Store {
         }))
     }
 
-    /// Reads the claim first, so that a retry does not overwrite that of another follower.
-    fn write_claim(&self, text: &str, may_replace: impl Fn(&[u8]) -> bool) -> Result<()> {
-        match self.get(CLAIM)? {
-            Some(found) if !may_replace(&found) => Err(ArchiveError::Taken),
-            _ => self.put(CLAIM, text.as_bytes()),
-        }
+    /// Reads the claim before each attempt, so that a retry does not overwrite that of another follower.
+    fn write_claim(
+        &self,
+        text: &str,
+        is_cancelled: impl Fn() -> bool,
+        may_replace: impl Fn(&[u8]) -> bool,
+    ) -> Result<()> {
+        let retry = Retry::every(CLAIM_LOOK_INTERVAL).until(now() + RETRY_TIME_MAX);
+        retry.run(
+            |error| {
+                matches!(error, ArchiveError::Bucket(error) if error.is_retryable())
+                    && !is_cancelled()
+            },
+            || match self.get(CLAIM)? {
+                Some(found) if !may_replace(&found) => Err(ArchiveError::Taken),
+                _ => self.put(CLAIM, text.as_bytes()),
+            },
+        )
     }
 
     /// Also removes the temporary files of a killed follower.
@@ -199,7 +208,7 @@ impl Store {
 
 impl Claim<'_> {
     /// An error that is not transient must end the follower.
-    pub(crate) fn renew(&mut self) -> Result<()> {
+    pub(crate) fn renew(&mut self, is_cancelled: impl Fn() -> bool) -> Result<()> {
         let (store, id, renewal_count) = match self {
             Claim::Directory {
                 directory,
@@ -213,7 +222,7 @@ impl Claim<'_> {
             } => (*store, id, renewal_count),
         };
         *renewal_count += 1;
-        let renewed = store.write_claim(&format!("{id}{renewal_count}\n"), |found| {
+        let renewed = store.write_claim(&format!("{id}{renewal_count}\n"), is_cancelled, |found| {
             found.starts_with(id.as_bytes())
         });
         match (renewed, store) {

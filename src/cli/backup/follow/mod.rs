@@ -149,7 +149,7 @@ impl FollowFlags {
             scope.spawn(|| {
                 let mut warnings = Warnings::default();
                 while wait(RENEWAL_INTERVAL, || is_done.load(Relaxed)) {
-                    match claim.renew() {
+                    match claim.renew(|| is_done.load(Relaxed)) {
                         Err(error) if !error.is_transient() => return follower.fail(error),
                         Err(error) => warnings.note(&metrics, "cannot renew the claim", error),
                         Ok(()) => {}
