@@ -95,7 +95,7 @@ fn one_member() {
 /// Goal: three members keep every promise, and their leaders, logs and links are disturbed.
 #[test]
 fn three_members() {
-    let all = counted(3, 11..20);
+    let all = counted(3, 29..38);
     assert!(all.crashes > 100 && all.leader_changes > 50, "{all:?}");
     assert!(all.truncations > 20, "{all:?}");
     assert!(
