@@ -114,7 +114,8 @@ impl Raft {
         self.in_force(self.timing.wanted.disk)
     }
 
-    /// Returns the limit of all back-offs: the configured timeout, or a longer one that was set.
+    /// Returns the longest election timeout: the configured one, or a longer one that was set. Only a candidate whose disk
+    /// is slow waits longer.
     pub fn timeout_ceiling(&self) -> Duration {
         self.election_timeout.max(self.timing.wanted.election)
     }

@@ -683,8 +683,8 @@ pub enum MembershipRefusal {
     /// Fewer than a majority of the voters after the change would be members that have started.
     #[error("not enough started members")]
     NotEnoughStarted,
-    /// Fewer than a majority of the voters after the change are heard.
-    #[error("not enough members are heard")]
+    /// Fewer than a majority of the voters after the change are reachable.
+    #[error("too few voters are reachable")]
     Unhealthy,
     /// Only the leader hands over.
     #[error("this member does not lead")]
