@@ -1,7 +1,7 @@
 // Command go-client compares kontiki with etcd, and with variants of itself, as the official Go client loads them: CPU time
 // of the servers and latency for each operation. In each round, every side runs in turn on a fresh cluster.
 //
-//	cd benches/go-client && go run . -members 3 -kontiki ../../target/dist/kontiki -etcd ../../target/etcd/newest/etcd
+//	cd benches/go-client && go run . -members 3 -kontiki ../../target/release/kontiki -etcd ../../target/etcd/newest/etcd
 //
 // The members of a cluster have default flags and are not pinned. Each client has all endpoints. All -keys keys exist
 // before the first shape, and puts choose among them at random. The default shapes of a cluster:

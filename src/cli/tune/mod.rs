@@ -45,7 +45,7 @@ pub(crate) enum Error {
     )]
     TooSlow,
     #[error(
-        "cannot run kontiki-load: {0}; build it with `cargo build --profile dist -p kontiki-load`, and name it with --load"
+        "cannot run kontiki-load: {0}; build it with `cargo build --release -p kontiki-load`, and name it with --load"
     )]
     NoLoadTool(io::Error),
     #[error("the experiment has failed ({0})")]

@@ -41,7 +41,7 @@ impl Program {
         let (usual, hint) = match kind {
             Kind::Kontiki => (
                 beside_this_executable("kontiki"),
-                "build it with `cargo build --profile dist`, or name it with --kontiki",
+                "build it with `cargo build --release`, or name it with --kontiki",
             ),
             Kind::Etcd => (
                 std::env::var_os(ETCD_VARIABLE).map_or_else(fetched_etcd, PathBuf::from),
