@@ -72,7 +72,7 @@ pub const SLICE_RECLAIM_STEPS: usize = SLICE_STEPS_MAX / 8;
 
 /// Interval of a shard's ticks, in milliseconds.
 pub const TICK_MILLIS: u64 = 100;
-/// Age at which a shard without commits measures the memory of the process again. That costs more than an idle tick.
+/// Age at which a shard with little work measures the memory of the process again. That costs more than an idle tick.
 pub const MEMORY_MEASURE_IDLE: Duration = Duration::from_secs(1);
 /// Idle time after which the next tick seals the last commit of a log. A seal costs a sync, so writes at everyday rates
 /// must follow each other within this time.

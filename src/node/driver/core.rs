@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, SEAL_IDLE, STOP_SECONDS_MAX};
+use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, MIB, SEAL_IDLE, STOP_SECONDS_MAX};
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::Shard;
@@ -41,6 +41,7 @@ use crate::datadir::segments::{DiskResponse, DiskThread, PreparedSegment};
 use crate::io::clock::Clock;
 use crate::io::executor::{Queue, Sleep, poll_timer, run_first, sleep, yield_if_needed};
 use crate::io::fatal::fatal;
+use crate::io::heap;
 use crate::io::mailbox::{Receiver, SendError, Sender};
 use crate::io::random::random_u64;
 use crate::io::signals::Signal;
@@ -54,6 +55,9 @@ const SLICES_TIME: Duration = Duration::from_micros(150);
 
 /// Most responses of a turn that leave before its messages to peers. More would delay the next round of reads.
 const RESPONSES_FIRST_MAX: usize = 2;
+
+/// Bytes that a core allocates or frees before a tick measures the memory early.
+const MEASURE_TURNOVER_BYTES: u64 = 2 * MIB;
 
 /// Mail from one core to another.
 #[derive(Debug)]
@@ -165,6 +169,8 @@ pub struct Turns {
     /// Memory in use at the last measurement.
     memory_used_bytes: u64,
     memory_measured_at: Instant,
+    /// Value of [`heap::thread_turnover_bytes`] at that time.
+    measured_turnover_bytes: u64,
     /// Whether this member has begun to serve clients.
     serving: bool,
     /// Whether all cores were told that this member was removed.
@@ -197,6 +203,7 @@ impl Turns {
             timing: Timing::default(),
             memory_used_bytes: 0,
             memory_measured_at: Instant::default(),
+            measured_turnover_bytes: 0,
             serving: false,
             removal_told: false,
             stopped_at: None,
@@ -559,12 +566,15 @@ impl Turns {
         true
     }
 
-    /// Measures at each tick while the log is in use, because compactions free memory for a while after their commit.
+    /// Measures the process, unless this core has hardly used the allocator. That costs as much as a put.
     fn measure_memory(&mut self, now: Instant) {
-        let is_idle = now.since(self.last_write) >= MEMORY_MEASURE_IDLE;
-        if !is_idle || now.since(self.memory_measured_at) >= MEMORY_MEASURE_IDLE {
+        let turnover_bytes = heap::thread_turnover_bytes();
+        if turnover_bytes - self.measured_turnover_bytes >= MEASURE_TURNOVER_BYTES
+            || now.since(self.memory_measured_at) >= MEMORY_MEASURE_IDLE
+        {
             self.memory_used_bytes = (self.core.memory_used_bytes)();
             self.memory_measured_at = now;
+            self.measured_turnover_bytes = turnover_bytes;
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kontiki_engine::base::limits::MIB;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
-use tikv_jemalloc_ctl::{Access, AsName};
+use tikv_jemalloc_ctl::{Access, AsName, thread};
 
 /// Allocated memory from which new memory has huge pages. The kernel converts the older pages over time.
 const HUGE_PAGES_FROM_BYTES: u64 = 96 * MIB;
@@ -34,6 +34,12 @@ pub fn allocated_bytes() -> u64 {
         let _ = disable_transparent_huge_pages(false);
     }
     bytes
+}
+
+/// Returns the sum of all bytes that the calling thread has allocated, and of those that it has freed.
+pub(crate) fn thread_turnover_bytes() -> u64 {
+    let counters = [thread::allocatedp::read(), thread::deallocatedp::read()];
+    counters.into_iter().flatten().map(|bytes| bytes.get()).sum()
 }
 
 /// Returns the free pages of all arenas to the kernel. Otherwise they stay resident for seconds, and no other arena can use
