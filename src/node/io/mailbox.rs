@@ -160,6 +160,14 @@ impl<T> Receiver<T> {
 
     /// Returns the next batch; `None` once every sender is gone and the queue is empty.
     pub fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Option<T>> {
+        // A shard polls many mailboxes at each wake. Unless a sender has rung, the queue need not enter the cache.
+        if self.shared.asleep.load(Ordering::Acquire) {
+            // An earlier ring may have taken the waker late.
+            self.shared.bell.register(cx.waker());
+            if self.shared.asleep.load(Ordering::Acquire) {
+                return Poll::Pending;
+            }
+        }
         if let Some(batch) = self.shared.queue.pop() {
             return Poll::Ready(Some(batch));
         }
@@ -168,14 +176,12 @@ impl<T> Receiver<T> {
         fence(Ordering::SeqCst);
         // The count first: a sender's last batch is in the queue before the sender is gone.
         let over = self.shared.senders.load(Ordering::Acquire) == 0;
-        match self.shared.queue.pop() {
-            Some(batch) => {
-                self.shared.asleep.store(false, Ordering::Relaxed);
-                Poll::Ready(Some(batch))
-            }
-            None if over => Poll::Ready(None),
-            None => Poll::Pending,
+        let batch = self.shared.queue.pop();
+        if batch.is_none() && !over {
+            return Poll::Pending;
         }
+        self.shared.asleep.store(false, Ordering::Relaxed);
+        Poll::Ready(batch)
     }
 
     /// Waits for the next batch; `None` once every sender is gone and the queue is empty.
