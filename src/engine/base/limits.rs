@@ -83,7 +83,7 @@ pub const RECENT_ENTRIES_BYTES_MAX: usize = 16 * MIB as usize;
 /// Bytes of the newest entries that a shard always keeps, because a follower may lack them after an election.
 pub const RECENT_ENTRIES_BYTES_MIN: usize = 2 * MIB as usize;
 /// Memory that the newest entries are copied to at a time.
-pub const RECENT_CHUNK_BYTES: usize = 256 * KIB as usize;
+pub const RECENT_CHUNK_BYTES: usize = 64 * KIB as usize;
 
 /// Bytes of the log that are read at a time for a follower that lags; more if one commit is larger.
 pub const LOG_READ_BYTES: u64 = MIB;

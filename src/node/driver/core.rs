@@ -389,6 +389,9 @@ impl Turns {
             self.group.peers.flush();
             self.end_turn(now);
         }
+        if tick && !is_idle && self.is_between_requests() {
+            heap::prefault();
+        }
         self.core.stats.turn_end(self.core.clock.now());
     }
 
@@ -526,7 +529,7 @@ impl Turns {
         let is_dormant = self.core.shard.is_dormant() && !has_retries;
         self.tick.set_dormant(is_dormant, now);
         // A tick takes longer than a put, so it comes early only while no request waits.
-        if self.core.shard.is_answered() && !self.core.writer.is_busy() {
+        if self.is_between_requests() {
             self.tick.bring_forward(now);
         }
         self.group.end_turn(&self.core.shard, is_dormant, now);
@@ -547,6 +550,10 @@ impl Turns {
             self.pause = Some(sleep(pause));
         }
         self.timing.end_turn(&self.core.shard, now);
+    }
+
+    fn is_between_requests(&self) -> bool {
+        self.core.shard.is_answered() && !self.core.writer.is_busy()
     }
 
     /// Lets the shard evaluate the writes that it holds, unless they are to wait for more. Returns whether it does.

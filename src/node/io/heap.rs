@@ -5,12 +5,15 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kontiki_engine::base::limits::MIB;
+use kontiki_engine::base::limits::{KIB, MIB, PAGE_SIZE_BYTES, RECENT_CHUNK_BYTES};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tikv_jemalloc_ctl::{Access, AsName, thread};
 
 /// Allocated memory from which new memory has huge pages. The kernel converts the older pages over time.
 const HUGE_PAGES_FROM_BYTES: u64 = 96 * MIB;
+
+/// Free memory that [`prefault`] maps: enough for the writes of one tick at a low rate.
+const PREFAULT_BYTES: usize = RECENT_CHUNK_BYTES + 48 * KIB as usize;
 
 static IS_SMALL: AtomicBool = AtomicBool::new(false);
 
@@ -39,7 +42,20 @@ pub fn allocated_bytes() -> u64 {
 /// Returns the sum of all bytes that the calling thread has allocated, and of those that it has freed.
 pub(crate) fn thread_turnover_bytes() -> u64 {
     let counters = [thread::allocatedp::read(), thread::deallocatedp::read()];
-    counters.into_iter().flatten().map(|bytes| bytes.get()).sum()
+    counters
+        .into_iter()
+        .flatten()
+        .map(|bytes| bytes.get())
+        .sum()
+}
+
+/// Takes the page faults of this thread's next allocations now. The allocator reuses freed pages before it takes new ones.
+pub fn prefault() {
+    let mut buffer = Box::<[u8]>::new_uninit_slice(PREFAULT_BYTES);
+    for byte in buffer.iter_mut().step_by(PAGE_SIZE_BYTES as usize) {
+        byte.write(1);
+    }
+    std::hint::black_box(buffer);
 }
 
 /// Returns the free pages of all arenas to the kernel. Otherwise they stay resident for seconds, and no other arena can use
