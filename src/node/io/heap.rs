@@ -40,7 +40,8 @@ pub fn allocated_bytes() -> u64 {
 }
 
 /// Returns the sum of all bytes that the calling thread has allocated, and of those that it has freed.
-pub(crate) fn thread_turnover_bytes() -> u64 {
+#[must_use]
+pub fn thread_turnover_bytes() -> u64 {
     let counters = [thread::allocatedp::read(), thread::deallocatedp::read()];
     counters
         .into_iter()

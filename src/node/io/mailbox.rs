@@ -289,15 +289,30 @@ mod tests {
     fn second_look() {
         let (sender, mut receiver) = mailbox(1);
         let late = Waker::from(Arc::new(PostsLate(sender)));
-        assert_eq!(
-            receiver.poll_receive(&mut Context::from_waker(&late)),
-            Poll::Pending
-        );
+        receiver.shared.bell.register(&late);
         drop(late);
         let next = Waker::from(Arc::new(CountingWaker::default()));
         let mut cx = Context::from_waker(&next);
         assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(Some('z')));
         assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(None));
+    }
+
+    /// Goal: a receiver that is polled again while it sleeps is still woken, and reads the end of the mail more than once.
+    #[test]
+    fn late_ring() {
+        let count = Arc::new(CountingWaker::default());
+        let waker = Waker::from(Arc::clone(&count));
+        let mut cx = Context::from_waker(&waker);
+        let (sender, mut receiver) = mailbox::<()>(1);
+        assert_eq!(receiver.poll_receive(&mut cx), Poll::Pending);
+        // The second half of a ring that began in an earlier sleep.
+        receiver.shared.bell.wake();
+        assert_eq!(receiver.poll_receive(&mut cx), Poll::Pending);
+        drop(sender);
+        assert_eq!(count.0.load(Ordering::Relaxed), 2);
+        for _ in 0..2 {
+            assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(None));
+        }
     }
 
     /// Goal: no batch and no wake-up is lost while threads race with a receiver that falls asleep.
