@@ -16,6 +16,8 @@
 //
 //	leader-put, follower-put, leader-get, follower-get   200 calls a second at one member
 //	get-beside-puts                                      about 200 linearizable gets a second, beside the puts of paced
+//	leader-put8, and so on                               a default shape, over one connection to the leader
+//	lease-get1, and so on                                a default shape, with lease reads; not beside etcd
 //
 // A single member runs on the first CPU; use taskset to run this program on the others. Its default shapes:
 //

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -62,6 +63,8 @@ func selectShapes() []shape {
 	for _, load := range everyday {
 		known[load.name] = func(c *cluster) { c.measure(load) }
 		names = append(names, load.name)
+		known["leader-"+load.name] = load.atLeader
+		known["lease-"+load.name] = load.withLeaseReads
 	}
 	if *shapeNames != "" {
 		names = strings.Split(*shapeNames, ",")
@@ -76,6 +79,29 @@ func selectShapes() []shape {
 		selected = append(selected, known[name])
 	}
 	return selected
+}
+
+// atLeader measures a load with all callers on one connection to the leader.
+func (l load) atLeader(c *cluster) {
+	l.name, l.role = "leader-"+l.name, leader
+	c.measure(l)
+}
+
+// withLeaseReads measures a load in kontiki's read mode "lease".
+func (l load) withLeaseReads(c *cluster) {
+	if c.side.name == "etcd" || *secure {
+		fatalf("lease-%s works only without -etcd and -tls", l.name)
+	}
+	setMode := func(mode string) {
+		output, err := exec.Command(*kontiki, "read-mode", mode, "--endpoints", c.clients[0].Endpoints()[0]).CombinedOutput()
+		if err != nil {
+			fatalf("%s: cannot set the read mode (%v): %s", c.side.name, err, output)
+		}
+	}
+	setMode("lease")
+	l.name = "lease-" + l.name
+	c.measure(l)
+	setMode("index")
 }
 
 // put writes a value of a size to a random key.
