@@ -1,4 +1,4 @@
-//! What the node expects of its allocator. A program of its own, because no other test program uses jemalloc.
+//! Tests of jemalloc's page reuse and counters. They need their own program, because the others do not use jemalloc.
 
 #[path = "../src/allocator.rs"]
 mod allocator;
@@ -34,7 +34,7 @@ fn allocations_find_mapped_pages() {
     assert!(4 * prepared < plain, "{prepared} faults, {plain} without");
 }
 
-/// Goal: both growth and a compaction make a core measure its memory.
+/// Goal: turnover counts freed bytes too, because a compaction must also trigger a measurement.
 #[test]
 fn turnover_counts_allocated_and_freed_bytes() {
     let before = heap::thread_turnover_bytes();

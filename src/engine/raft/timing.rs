@@ -114,8 +114,8 @@ impl Raft {
         self.in_force(self.timing.wanted.disk)
     }
 
-    /// Returns the longest election timeout: the configured one, or a longer one that was set. Only a candidate whose disk
-    /// is slow waits longer.
+    /// Returns the longest election timeout: the configured one, or a longer one set at run time.
+    /// A candidate with a slow disk may exceed it.
     pub fn timeout_ceiling(&self) -> Duration {
         self.election_timeout.max(self.timing.wanted.election)
     }

@@ -573,7 +573,7 @@ impl Turns {
         true
     }
 
-    /// Measures the process, unless this core has hardly used the allocator. That costs as much as a put.
+    /// Measures the process's memory if the last figure may be stale. A measurement costs as much as a put.
     fn measure_memory(&mut self, now: Instant) {
         let turnover_bytes = heap::thread_turnover_bytes();
         if turnover_bytes - self.measured_turnover_bytes >= MEASURE_TURNOVER_BYTES
