@@ -5,7 +5,8 @@
 //! one turn wake it once. Mail costs what it takes to wake a parked core, about 30 us on a virtual machine.
 //!
 //! ```text
-//! sender:    push, fence, asleep? -> ring once        receiver:  pop; empty? -> register waker,
+//! sender:    push, fence, asleep? -> ring once        receiver:  still asleep? -> pend
+//!                                                                pop; empty? -> register waker,
 //!                                                                set asleep, fence, pop again; pend
 //! ```
 
@@ -148,9 +149,10 @@ pub struct Receiver<T> {
 }
 
 impl<T> Receiver<T> {
+    /// Returns whether [`Receiver::poll_receive`] would return a batch.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.shared.queue.is_empty()
+    pub fn is_ready(&self) -> bool {
+        !self.shared.asleep.load(Ordering::Acquire) && !self.shared.queue.is_empty()
     }
 
     /// Returns the next batch, if there is one.
@@ -295,6 +297,34 @@ mod tests {
         let mut cx = Context::from_waker(&next);
         assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(Some('z')));
         assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(None));
+    }
+
+    /// Goal: a sleeping receiver is ready only after the ring, as its poll is.
+    #[test]
+    fn ready_after_ring() {
+        let mut cx = Context::from_waker(Waker::noop());
+        let (sender, mut receiver) = mailbox(1);
+        assert_eq!(receiver.poll_receive(&mut cx), Poll::Pending);
+        sender.post('a').expect("room");
+        assert!(!receiver.is_ready());
+        sender.ring();
+        assert!(receiver.is_ready());
+        assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(Some('a')));
+        assert!(!receiver.is_ready());
+    }
+
+    /// Goal: a ring is noticed while a sleeping receiver changes its waker. The drop of the last sender rings.
+    #[test]
+    fn ring_during_registration() {
+        let (sender, mut receiver) = mailbox(1);
+        let late = Waker::from(Arc::new(PostsLate(sender)));
+        assert_eq!(
+            receiver.poll_receive(&mut Context::from_waker(&late)),
+            Poll::Pending
+        );
+        drop(late);
+        let mut cx = Context::from_waker(Waker::noop());
+        assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(Some('z')));
     }
 
     /// Goal: a receiver that is polled again while it sleeps is still woken, and reads the end of the mail more than once.

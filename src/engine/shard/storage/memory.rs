@@ -57,7 +57,7 @@ impl Memory {
 impl Shard {
     pub(in crate::shard) fn memory_measured(&mut self, used_bytes: u64, now: Instant) {
         let (memory, keyspace) = (&mut self.storage.memory, &self.state.keyspace);
-        // A tick for a deadline repeats the last measurement.
+        // A tick may repeat the last measurement. The keyspace's growth since then must still count.
         if used_bytes != memory.measured_bytes || used_bytes == 0 {
             (memory.measured_bytes, memory.keyspace_bytes) = (used_bytes, keyspace.size_bytes());
         }
