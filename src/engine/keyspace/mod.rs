@@ -355,12 +355,9 @@ impl Keyspace {
         if self.committed.index == self.commit_target {
             return;
         }
-        let is_visible = |mark: &Mark| mark.index <= self.commit_target;
-        // At a low rate the head is committed, and a search would miss the cache at each step.
-        let visible = match self.marks.back().is_some_and(is_visible) {
-            true => self.marks.len(),
-            false => self.marks.partition_point(is_visible),
-        };
+        let visible = self
+            .marks
+            .partition_point(|mark| mark.index <= self.commit_target);
         self.committed = self.marks[visible.checked_sub(1).expect("the committed mark is kept")];
         self.leases.commit(self.committed.index);
         self.v2.commit(self.committed.index);

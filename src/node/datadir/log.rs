@@ -106,7 +106,7 @@ impl<B: AsRef<[u8]> + Send + 'static> LogWriter<B> {
 
     /// Returns whether [`LogWriter::poll_done`] is ready.
     pub fn has_done(&self) -> bool {
-        self.is_busy() && self.done.borrow().is_ready()
+        self.is_busy() && !self.done.borrow().is_empty()
     }
 
     /// Returns the next completed job.

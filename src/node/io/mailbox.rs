@@ -5,8 +5,7 @@
 //! one turn wake it once. Mail costs what it takes to wake a parked core, about 30 us on a virtual machine.
 //!
 //! ```text
-//! sender:    push, fence, asleep? -> ring once        receiver:  still asleep? -> pend
-//!                                                                pop; empty? -> register waker,
+//! sender:    push, fence, asleep? -> ring once        receiver:  pop; empty? -> register waker,
 //!                                                                set asleep, fence, pop again; pend
 //! ```
 
@@ -149,10 +148,9 @@ pub struct Receiver<T> {
 }
 
 impl<T> Receiver<T> {
-    /// Returns whether [`Receiver::poll_receive`] would return a batch.
     #[must_use]
-    pub fn is_ready(&self) -> bool {
-        !self.shared.asleep.load(Ordering::Acquire) && !self.shared.queue.is_empty()
+    pub fn is_empty(&self) -> bool {
+        self.shared.queue.is_empty()
     }
 
     /// Returns the next batch, if there is one.
@@ -162,14 +160,6 @@ impl<T> Receiver<T> {
 
     /// Returns the next batch; `None` once every sender is gone and the queue is empty.
     pub fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Option<T>> {
-        // A shard polls many mailboxes at each wake. Unless a sender has rung, the queue need not enter the cache.
-        if self.shared.asleep.load(Ordering::Acquire) {
-            // An earlier ring may have taken the waker late.
-            self.shared.bell.register(cx.waker());
-            if self.shared.asleep.load(Ordering::Acquire) {
-                return Poll::Pending;
-            }
-        }
         if let Some(batch) = self.shared.queue.pop() {
             return Poll::Ready(Some(batch));
         }
@@ -178,12 +168,14 @@ impl<T> Receiver<T> {
         fence(Ordering::SeqCst);
         // The count first: a sender's last batch is in the queue before the sender is gone.
         let over = self.shared.senders.load(Ordering::Acquire) == 0;
-        let batch = self.shared.queue.pop();
-        if batch.is_none() && !over {
-            return Poll::Pending;
+        match self.shared.queue.pop() {
+            Some(batch) => {
+                self.shared.asleep.store(false, Ordering::Relaxed);
+                Poll::Ready(Some(batch))
+            }
+            None if over => Poll::Ready(None),
+            None => Poll::Pending,
         }
-        self.shared.asleep.store(false, Ordering::Relaxed);
-        Poll::Ready(batch)
     }
 
     /// Waits for the next batch; `None` once every sender is gone and the queue is empty.
@@ -291,58 +283,15 @@ mod tests {
     fn second_look() {
         let (sender, mut receiver) = mailbox(1);
         let late = Waker::from(Arc::new(PostsLate(sender)));
-        receiver.shared.bell.register(&late);
-        drop(late);
-        let next = Waker::from(Arc::new(CountingWaker::default()));
-        let mut cx = Context::from_waker(&next);
-        assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(Some('z')));
-        assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(None));
-    }
-
-    /// Goal: a sleeping receiver is ready only after the ring, as its poll is.
-    #[test]
-    fn ready_after_ring() {
-        let mut cx = Context::from_waker(Waker::noop());
-        let (sender, mut receiver) = mailbox(1);
-        assert_eq!(receiver.poll_receive(&mut cx), Poll::Pending);
-        sender.post('a').expect("room");
-        assert!(!receiver.is_ready());
-        sender.ring();
-        assert!(receiver.is_ready());
-        assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(Some('a')));
-        assert!(!receiver.is_ready());
-    }
-
-    /// Goal: a ring is noticed while a sleeping receiver changes its waker. The drop of the last sender rings.
-    #[test]
-    fn ring_during_registration() {
-        let (sender, mut receiver) = mailbox(1);
-        let late = Waker::from(Arc::new(PostsLate(sender)));
         assert_eq!(
             receiver.poll_receive(&mut Context::from_waker(&late)),
             Poll::Pending
         );
         drop(late);
-        let mut cx = Context::from_waker(Waker::noop());
+        let next = Waker::from(Arc::new(CountingWaker::default()));
+        let mut cx = Context::from_waker(&next);
         assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(Some('z')));
-    }
-
-    /// Goal: a receiver that is polled again while it sleeps is still woken, and reads the end of the mail more than once.
-    #[test]
-    fn late_ring() {
-        let count = Arc::new(CountingWaker::default());
-        let waker = Waker::from(Arc::clone(&count));
-        let mut cx = Context::from_waker(&waker);
-        let (sender, mut receiver) = mailbox::<()>(1);
-        assert_eq!(receiver.poll_receive(&mut cx), Poll::Pending);
-        // The second half of a ring that began in an earlier sleep.
-        receiver.shared.bell.wake();
-        assert_eq!(receiver.poll_receive(&mut cx), Poll::Pending);
-        drop(sender);
-        assert_eq!(count.0.load(Ordering::Relaxed), 2);
-        for _ in 0..2 {
-            assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(None));
-        }
+        assert_eq!(receiver.poll_receive(&mut cx), Poll::Ready(None));
     }
 
     /// Goal: no batch and no wake-up is lost while threads race with a receiver that falls asleep.
