@@ -76,6 +76,9 @@ func selectShapes() []shape {
 		if known[name] == nil || slices.Contains(names[:index], name) {
 			fatalf("unknown or repeated shape %q; choose from %v", name, slices.Sorted(maps.Keys(known)))
 		}
+		if strings.HasPrefix(name, "lease-") && (*etcd != "" || *secure) {
+			fatalf("%s works only without -etcd and -tls", name)
+		}
 		selected = append(selected, known[name])
 	}
 	return selected
@@ -89,9 +92,6 @@ func (l load) atLeader(c *cluster) {
 
 // withLeaseReads measures a load in kontiki's read mode "lease".
 func (l load) withLeaseReads(c *cluster) {
-	if c.side.name == "etcd" || *secure {
-		fatalf("lease-%s works only without -etcd and -tls", l.name)
-	}
 	setMode := func(mode string) {
 		output, err := exec.Command(*kontiki, "read-mode", mode, "--endpoints", c.clients[0].Endpoints()[0]).CombinedOutput()
 		if err != nil {
