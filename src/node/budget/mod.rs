@@ -33,7 +33,7 @@ pub(crate) enum Share {
     Listings,
     /// Large responses to writes.
     Writes,
-    /// Keys of large reads that are sorted by another field.
+    /// Keys of large reads that are sorted by another field, and versions that snapshots and hashes sort.
     Sorts,
     /// State of connections, with that of TLS.
     Connections,

@@ -10,7 +10,7 @@ use kontiki_etcd::api::method::{Method, Recipe, Shape};
 use super::backups::{Output, Running};
 use super::large::LargeResponse;
 use super::recipes::Handle;
-use crate::budget::Share;
+use crate::budget::{Held, Share};
 use crate::io::mailbox::Receiver;
 use crate::wire::grpc::Assembler;
 use crate::wire::grpc::Token;
@@ -160,6 +160,8 @@ pub(super) struct BackupCall {
     pub(super) running: Option<Running>,
     /// Messages of the thread. None while the shard was asked for a checkpoint.
     pub(super) messages: Option<Receiver<Output>>,
+    /// Peak memory of the thread.
+    pub(super) sorting: Held,
     /// Message that the client has not got.
     pub(super) body: Body,
 }

@@ -42,12 +42,21 @@ pub fn allocated_bytes() -> u64 {
 /// Returns the sum of all bytes that the calling thread has allocated, and of those that it has freed.
 #[must_use]
 pub fn thread_turnover_bytes() -> u64 {
-    let counters = [thread::allocatedp::read(), thread::deallocatedp::read()];
-    counters
-        .into_iter()
-        .flatten()
-        .map(|bytes| bytes.get())
-        .sum()
+    thread_counters().iter().sum()
+}
+
+/// Returns the bytes that the calling thread has allocated, less those that it has freed.
+pub(crate) fn thread_balance_bytes() -> u64 {
+    let [allocated, freed] = thread_counters();
+    allocated.saturating_sub(freed)
+}
+
+fn thread_counters() -> [u64; 2] {
+    thread_local! {
+        static COUNTERS: [Option<thread::ThreadLocal<u64>>; 2] =
+            [thread::allocatedp::read().ok(), thread::deallocatedp::read().ok()];
+    }
+    COUNTERS.with(|counters| counters.map(|counter| counter.map_or(0, thread::ThreadLocal::get)))
 }
 
 /// Takes the page faults of this thread's next allocations now. The allocator reuses freed pages before it takes new ones.

@@ -1,9 +1,11 @@
 //! Snapshots and hashes of a member: a thread reads a checkpoint and makes the messages of the response.
 //!
-//! While a client does not read, its thread waits. So a slow client costs the messages that wait for it, and a thread.
+//! While a client does not read, its thread waits. So a slow client costs the messages that wait for it, a thread,
+//! and the versions that it sorts. The thread reports its memory to the call, which books it as the client's.
 
 mod hashes;
 
+use std::cell::Cell;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -28,6 +30,7 @@ use crate::datadir::checkpoint::{PacedFile, open_shared};
 use crate::io::background::spawn_background;
 use crate::io::heap;
 use crate::io::mailbox::{Receiver, Sender, mailbox};
+use crate::limits::EDGE_HELD_STEP_BYTES;
 
 /// Memory for the messages of one call.
 pub(super) const BACKUP_HELD_BYTES: u64 =
@@ -49,9 +52,11 @@ pub struct Backups {
     hashes: Arc<KnownHashes>,
 }
 
-/// Part of a response.
+/// Output of a call's thread.
 pub(super) enum Output {
     Message(Bytes),
+    /// Peak of the thread's memory so far, without its messages.
+    Memory(u64),
     End(Status),
 }
 
@@ -127,12 +132,12 @@ impl Backups {
                 hashes,
                 identity,
                 header,
-                sender,
+                outbox: Outbox::new(sender),
             };
             let status = match work.run(&directory, backup, index) {
                 Ok(()) => status::OK,
                 Err(Failure::Gone) => return,
-                Err(_) if work.sender.is_closed() => return,
+                Err(_) if work.outbox.sender.is_closed() => return,
                 Err(Failure::Status(status)) => status,
                 Err(Failure::Other(error)) => {
                     let directory = directory.display();
@@ -142,7 +147,7 @@ impl Backups {
                     Status::new(Code::Unknown, error)
                 }
             };
-            work.sender.send_waiting(Output::End(status));
+            work.outbox.sender.send_waiting(Output::End(status));
         })?;
         Ok(receiver)
     }
@@ -187,15 +192,56 @@ impl From<io::Error> for Failure {
     }
 }
 
+/// Sender of a thread's messages and of the reports of its memory.
+struct Outbox {
+    sender: Sender<Output>,
+    /// Memory of all messages so far. The core frees them, so they stay in this thread's balance.
+    sent_bytes: Cell<u64>,
+    reported_bytes: Cell<u64>,
+}
+
+impl Outbox {
+    fn new(sender: Sender<Output>) -> Outbox {
+        Outbox {
+            sender,
+            sent_bytes: Cell::new(0),
+            reported_bytes: Cell::new(0),
+        }
+    }
+
+    fn send(&self, encode: impl FnOnce() -> Result<Bytes, Status>) -> Result<(), Failure> {
+        self.report_memory();
+        let before = heap::thread_balance_bytes();
+        let message = encode().map_err(Failure::Status)?;
+        let size_bytes = heap::thread_balance_bytes().saturating_sub(before);
+        self.sent_bytes.update(|bytes| bytes + size_bytes);
+        if self.sender.send_waiting(Output::Message(message)) {
+            Ok(())
+        } else {
+            Err(Failure::Gone)
+        }
+    }
+
+    /// Reports only growth. Each round of a sort takes the memory again, and until its report that would count as data.
+    fn report_memory(&self) {
+        let bytes = heap::thread_balance_bytes().saturating_sub(self.sent_bytes.get());
+        if bytes >= self.reported_bytes.get() + EDGE_HELD_STEP_BYTES {
+            self.reported_bytes.set(bytes);
+            self.sender.send_waiting(Output::Memory(bytes));
+        }
+    }
+}
+
 /// Checkpoint that can be read until the client has gone. A pass over it may take minutes, and sends nothing.
 struct WhileWanted<'a> {
     file: PacedFile,
-    sender: &'a Sender<Output>,
+    outbox: &'a Outbox,
 }
 
 impl ReadAt for WhileWanted<'_> {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        if self.sender.is_closed() {
+        self.outbox.report_memory();
+        if self.outbox.sender.is_closed() {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
         self.file.read_at(offset, into)
@@ -210,7 +256,7 @@ struct Work {
     hashes: Arc<KnownHashes>,
     identity: Identity,
     header: Header,
-    sender: Sender<Output>,
+    outbox: Outbox,
 }
 
 impl Work {
@@ -226,7 +272,7 @@ impl Work {
         let file = PacedFile(file);
         let file = WhileWanted {
             file,
-            sender: &self.sender,
+            outbox: &self.outbox,
         };
         let archive = Archive::open(&file, size_bytes)?.sorting(self.versions_max);
         let message = match backup {
@@ -245,7 +291,7 @@ impl Work {
                 maintenance::hash_response(&self.identity, &self.header, hash)
             }
         };
-        self.send(message)
+        self.outbox.send(|| message)
     }
 
     fn warn_of_missing_data(&self, archive: &Archive<'_, WhileWanted<'_>>, is_of_all_shards: bool) {
@@ -276,26 +322,18 @@ impl Work {
             for blob in ready[..whole].chunks(SNAPSHOT_BLOB_BYTES) {
                 remaining_bytes -= blob.len() as u64;
                 digest.update(blob);
-                let message = maintenance::snapshot_response(blob, remaining_bytes);
-                if self.send(message).is_err() {
+                let message = || maintenance::snapshot_response(blob, remaining_bytes);
+                if self.outbox.send(message).is_err() {
                     return ControlFlow::Break(());
                 }
             }
             ready.drain(..whole);
             ControlFlow::Continue(())
         })?;
-        self.send(maintenance::snapshot_response(&digest.finalize(), 0))?;
+        self.outbox
+            .send(|| maintenance::snapshot_response(&digest.finalize(), 0))?;
         tracing::info!(size_bytes, "successfully sent database snapshot to client");
         Ok(())
-    }
-
-    fn send(&self, message: Result<Bytes, Status>) -> Result<(), Failure> {
-        let message = message.map_err(Failure::Status)?;
-        if self.sender.send_waiting(Output::Message(message)) {
-            Ok(())
-        } else {
-            Err(Failure::Gone)
-        }
     }
 }
 
@@ -309,7 +347,7 @@ mod tests {
         let (sender, receiver) = mailbox(1);
         let file = WhileWanted {
             file: PacedFile(tempfile::tempfile().expect("a file")),
-            sender: &sender,
+            outbox: &Outbox::new(sender),
         };
         file.file.0.set_len(1).expect("grown");
         assert!(file.read_at(0, &mut [0]).is_ok());

@@ -37,6 +37,7 @@ impl<S: Sink> Calls<S> {
             backup,
             running: Some(running),
             messages: None,
+            sorting: self.edge.budget.hold(Share::Sorts),
             body: Body::default(),
         }));
         if !is_snapshot {
@@ -111,6 +112,10 @@ impl<S: Sink> Calls<S> {
                 backup.body = Body { frame };
                 call.touched = self.now;
                 self.advance(slot);
+            }
+            Some(Output::Memory(bytes)) => {
+                backup.sorting.set(bytes as usize);
+                self.await_piece(slot);
             }
             Some(Output::End(status)) => self.end(slot, &status),
             None => self.end(slot, &status::BACKUP_FAILED),

@@ -7,11 +7,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -302,6 +305,48 @@ func TestSnapshotSlowClients(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+}
+
+// TestSnapshotMemory: the versions that a snapshot sorts count as memory of its client, and not against the budget for
+// writes. Messages that were sent do not count.
+func TestSnapshotMemory(t *testing.T) {
+	const keys, sortedBytes, buffersBytes = 1 << 16, 48 << 16, 3 << 20
+	subject := member.Subject(t)
+	if member.Same(t, member.Newest(t), subject) {
+		t.Skip("etcd has no budget")
+	}
+	m := member.Start(t, subject, member.Options{})
+	client, ctx := connect(t, m)
+	// The snapshot must be larger than the client's receive window.
+	value := strings.Repeat("v", 512)
+	puts := make([]clientv3.Op, 128)
+	for first := 0; first < keys; first += len(puts) {
+		for index := range puts {
+			puts[index] = clientv3.OpPut(fmt.Sprint(first+index), value)
+		}
+		member.Must(client.Txn(ctx).Then(puts...).Commit())
+	}
+	// Only versions from before the compaction need sorting.
+	member.Must(client.Compact(ctx, member.Must(client.Put(ctx, "last", "")).Header.Revision))
+	booked := func(least, most int) error {
+		response := member.Must(http.Get(m.URL() + "/metrics"))
+		defer response.Body.Close()
+		series := regexp.MustCompile(`kontiki_client_memory_bytes{use="sorts"} (\d+)`)
+		count := member.Must(strconv.Atoi(string(series.FindSubmatch(member.Must(io.ReadAll(response.Body)))[1])))
+		if count < least || count > most {
+			return fmt.Errorf("%d bytes are booked, want %d to %d", count, least, most)
+		}
+		return nil
+	}
+
+	reading, leave := context.WithCancel(ctx)
+	defer leave()
+	member.Must(io.CopyN(io.Discard, member.Must(client.Snapshot(reading)), 2*buffersBytes))
+	if err := booked(sortedBytes, sortedBytes+buffersBytes); err != nil {
+		t.Error(err)
+	}
+	leave()
+	member.Await(t, func() error { return booked(0, 0) })
 }
 
 // TestRestoreRefused: what kontiki cannot restore is refused by name, and nothing is left that would start.
