@@ -61,7 +61,8 @@ impl Announcer {
         let is_logged = self
             .waiting
             .is_some_and(|(at, count)| count == confirmed && now.since(at) < REPEAT_INTERVAL);
-        if is_logged {
+        // A member that joins knows no voters at first, so it has none to name.
+        if is_logged || confirmed >= needed {
             return;
         }
         self.waiting = Some((now, confirmed));

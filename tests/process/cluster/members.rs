@@ -214,6 +214,8 @@ fn from_one_to_three() {
     let promoted = group.call::<MemberPromoteResponse>(MEMBER_PROMOTE, &promote);
     let promoted = promoted.expect("it has logged that it is ready");
     assert!(promoted.members.iter().all(|member| !member.is_learner));
+    let log = std::fs::read_to_string(&group.options[2].log).expect("a log");
+    assert!(!log.contains("until 0 more members"), "{log}");
     writers.follow(&group);
     writers.wait_for_more(PUTS);
     writers.stop_and_check(&group);
