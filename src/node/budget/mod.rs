@@ -33,8 +33,10 @@ pub(crate) enum Share {
     Listings,
     /// Large responses to writes.
     Writes,
-    /// Keys of large reads that are sorted by another field, and versions that snapshots and hashes sort.
+    /// Keys of large reads that are sorted by another field.
     Sorts,
+    /// Threads of snapshots and hashes. They never wait for room: their number and their sorts have limits.
+    Backups,
     /// State of connections, with that of TLS.
     Connections,
     /// Bytes that connections have read and not handled, or written and not sent.
@@ -52,6 +54,7 @@ impl Share {
         (Share::Listings, "reads"),
         (Share::Writes, "writes"),
         (Share::Sorts, "sorts"),
+        (Share::Backups, "backups"),
         (Share::Connections, "connections"),
         (Share::Buffers, "buffers"),
     ];
@@ -160,7 +163,7 @@ impl Budget {
             Share::Metrics => self.held_bytes_max / 32,
             Share::Calls | Share::Watches => self.held_bytes_max / 4,
             Share::Listings | Share::Writes => self.held_bytes_max / 2,
-            Share::Sorts => self.held_bytes_max,
+            Share::Sorts | Share::Backups => self.held_bytes_max,
             Share::Connections => self.held_bytes_max.max(EDGE_CONNECTIONS_BYTES_MIN),
             Share::Buffers => self.bytes_max(Share::Connections) / 2,
         }

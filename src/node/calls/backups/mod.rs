@@ -223,6 +223,7 @@ impl Outbox {
     }
 
     /// Reports only growth. Each round of a sort takes the memory again, and until its report that would count as data.
+    /// The price is that writes may exceed the budget by what is booked and not in use.
     fn report_memory(&self) {
         let bytes = heap::thread_balance_bytes().saturating_sub(self.sent_bytes.get());
         if bytes >= self.reported_bytes.get() + EDGE_HELD_STEP_BYTES {

@@ -37,7 +37,7 @@ impl<S: Sink> Calls<S> {
             backup,
             running: Some(running),
             messages: None,
-            sorting: self.edge.budget.hold(Share::Sorts),
+            sorting: self.edge.budget.hold(Share::Backups),
             body: Body::default(),
         }));
         if !is_snapshot {

@@ -307,8 +307,7 @@ func TestSnapshotSlowClients(t *testing.T) {
 	}
 }
 
-// TestSnapshotMemory: the versions that a snapshot sorts count as memory of its client, and not against the budget for
-// writes. Messages that were sent do not count.
+// TestSnapshotMemory: the versions that a snapshot sorts count as memory of its client. Sent messages do not count.
 func TestSnapshotMemory(t *testing.T) {
 	const keys, sortedBytes, buffersBytes = 1 << 16, 48 << 16, 3 << 20
 	subject := member.Subject(t)
@@ -331,7 +330,7 @@ func TestSnapshotMemory(t *testing.T) {
 	booked := func(least, most int) error {
 		response := member.Must(http.Get(m.URL() + "/metrics"))
 		defer response.Body.Close()
-		series := regexp.MustCompile(`kontiki_client_memory_bytes{use="sorts"} (\d+)`)
+		series := regexp.MustCompile(`kontiki_client_memory_bytes{use="backups"} (\d+)`)
 		count := member.Must(strconv.Atoi(string(series.FindSubmatch(member.Must(io.ReadAll(response.Body)))[1])))
 		if count < least || count > most {
 			return fmt.Errorf("%d bytes are booked, want %d to %d", count, least, most)
