@@ -77,7 +77,7 @@ func TestOperationsOfTheManual(t *testing.T) {
 		s.deb = current
 		contains(t, s.once(), "m0: package: ")
 	})
-	// After the upgrade, because members of b7585e21 cannot change their timeouts while they run.
+	// After the upgrade, so that this version measures and sets the timeouts.
 	step("tune", func() {
 		isSet := regexp.MustCompile(`\bset\b`).MatchString
 		before := sh("kontiki timeouts show")
