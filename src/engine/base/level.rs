@@ -13,7 +13,7 @@ impl FeatureLevel {
     /// Level of the first release, which announces none.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// Highest level that this build knows.
-    pub const NEWEST: FeatureLevel = FeatureLevel(10);
+    pub const NEWEST: FeatureLevel = FeatureLevel(11);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -67,6 +67,12 @@ pub enum Feature {
     Priorities,
     /// Checkpoints of leases after a short term.
     ElectionCheckpoints,
+    /// Pings on idle peer connections.
+    PeerPings,
+    /// A follower's query for overdue forwards, and the leader's response.
+    OverdueForwards,
+    /// Heartbeat responses that cover all entries of the term, also after a restart.
+    WholeLogReports,
 }
 
 impl Feature {
@@ -92,6 +98,9 @@ impl Feature {
             Feature::DurableNotices => FeatureLevel(9),
             Feature::TimeoutPolicy | Feature::Priorities | Feature::ElectionCheckpoints => {
                 FeatureLevel(10)
+            }
+            Feature::PeerPings | Feature::OverdueForwards | Feature::WholeLogReports => {
+                FeatureLevel(11)
             }
         }
     }
