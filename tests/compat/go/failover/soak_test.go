@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -73,18 +72,13 @@ func soakWithJitter(t *testing.T) {
 	}
 }
 
-// soakWithStalls stalls the block device of a follower and of the leader in turn. Each device is a file in a file system that
-// the test freezes.
+// soakWithStalls stalls the block device of a follower and of the leader in turn.
 func soakWithStalls(t *testing.T) {
 	t.Parallel()
 	// The interval lets an adaptive timeout fall to its minimum before each stall of the leader.
 	const stall, intervalSeconds = 300 * time.Millisecond, 15
-	var outer []string
-	c := start(t, member.Options{Prepare: func(directory string, _ []string) {
-		outer = append(outer, mount(t, t.TempDir(), "3G"))
-		data := filepath.Join(mount(t, outer[len(outer)-1], "2G"), "data")
-		check(t, errors.Join(os.Mkdir(data, 0o700), os.Symlink(data, directory)))
-	}})
+	var disks []*member.Disk
+	c := start(t, member.Options{Prepare: func(directory string, _ []string) { disks = append(disks, member.NewDisk(t, directory)) }})
 	slowSyncs := func() float64 {
 		const name = "etcd_disk_wal_fsync_duration_seconds"
 		return metric(t, name+"_count", c.members...) - metric(t, name+`_bucket\S*le="0.256"`, c.members...)
@@ -94,10 +88,7 @@ func soakWithStalls(t *testing.T) {
 		if second%intervalSeconds == 0 {
 			stalls++
 			leader, _ := c.awaitLeader(noMember)
-			path := outer[(leader+stalls%2*(1+rand.N(2)))%len(outer)]
-			run(t, "fsfreeze", "--freeze", path)
-			time.Sleep(stall)
-			run(t, "fsfreeze", "--unfreeze", path)
+			disks[(leader+stalls%2*(1+rand.N(2)))%len(disks)].Stall(stall)
 		}
 	})
 	slow := slowSyncs() - before
@@ -151,15 +142,6 @@ func sum(text, pattern string) (total float64) {
 		total += member.Must(strconv.ParseFloat(match[1], 64))
 	}
 	return total
-}
-
-// mount makes a file system in a file of a directory, until the end of the test.
-func mount(t *testing.T, directory, size string) string {
-	image, path := filepath.Join(directory, "image"), t.TempDir()
-	run(t, "mkfs.ext4", "-q", image, size)
-	run(t, "mount", "-o", "loop", image, path)
-	t.Cleanup(func() { run(t, "umount", "--lazy", path) })
-	return path
 }
 
 func run(t *testing.T, program string, arguments ...string) string {

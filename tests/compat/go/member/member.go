@@ -16,6 +16,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -151,6 +152,8 @@ type Options struct {
 	Discover func(peerURLs []string) []string
 	// Relay returns the URL by which the other members reach a peer URL.
 	Relay func(peerURL string) string
+	// Links gives each member of a cluster a network namespace of its own.
+	Links *Links
 	// Flags are added to the command line.
 	Flags []string
 	// MayFail lets starts return before the member serves.
@@ -200,12 +203,19 @@ func ClusterOf(t testing.TB, kind Kind, count int, options Options) []*Member {
 	places := make([]place, count)
 	var all, urls []string
 	for i := range places {
-		url := "http://" + FreeAddress(t)
+		var own *host
+		var url string
+		if options.Links != nil {
+			own = options.Links.hosts[i]
+			url = "http://" + own.peerIP + ":2380"
+		} else {
+			url = "http://" + FreeAddress(t)
+		}
 		if options.SecurePeers {
 			url = strings.Replace(url, "http", "https", 1)
 		}
 		urls = append(urls, url)
-		places[i] = place{name: fmt.Sprintf("m%d", i), listenURL: url, advertisedURL: url}
+		places[i] = place{name: fmt.Sprintf("m%d", i), listenURL: url, advertisedURL: url, host: own}
 		if options.Relay != nil {
 			places[i].advertisedURL = options.Relay(url)
 		}
@@ -302,6 +312,12 @@ func (m *Member) AwaitLog(t testing.TB, text string, action func()) {
 // Log is the end of the member's log.
 func (m *Member) Log() string { return m.process.log.tail() }
 
+// LogPath is the file with the whole log, of all starts.
+func (m *Member) LogPath() string { return filepath.Join(m.process.dir, "log") }
+
+// Signal sends a signal to the process, unless it has exited.
+func (m *Member) Signal(signal syscall.Signal) { _ = m.process.cmd.Process.Signal(signal) }
+
 // HasEnded reports whether the process is gone.
 func (m *Member) HasEnded() bool {
 	select {
@@ -376,6 +392,8 @@ type place struct {
 	listenURL, advertisedURL string
 	// cluster lists the names and peer URLs of all members.
 	cluster string
+	// host is nil for a member on the loopback interface.
+	host *host
 }
 
 // alone is the place of a cluster's only member. All of them have the same ids.
@@ -387,7 +405,9 @@ func alone(t testing.TB) place {
 type process struct {
 	member *Member
 	// dir has the data directory and the log.
-	dir       string
+	dir string
+	// launcher is a command that replaces itself with the server. It may be empty.
+	launcher  []string
 	arguments []string
 	cmd       *exec.Cmd
 	log       *logFile
@@ -403,7 +423,13 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 	if err != nil {
 		t.Fatal(err)
 	}
-	member := &Member{PeerURL: at.listenURL, Kind: kind, Address: FreeAddress(t), DataDir: filepath.Join(dir, "data")}
+	member := &Member{PeerURL: at.listenURL, Kind: kind, DataDir: filepath.Join(dir, "data")}
+	var launcher []string
+	if at.host != nil {
+		member.Address, launcher = at.host.clientIP+":2379", at.host.launcher()
+	} else {
+		member.Address = FreeAddress(t)
+	}
 	advertised := FixedClientURL
 	if options.AdvertiseOwnURL {
 		advertised = member.URL()
@@ -429,7 +455,7 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 	for _, flag := range options.Flags {
 		arguments = append(arguments, strings.ReplaceAll(flag, OwnURL, member.URL()))
 	}
-	p := &process{member: member, dir: dir, arguments: arguments, mayFail: options.MayFail}
+	p := &process{member: member, dir: dir, launcher: launcher, arguments: arguments, mayFail: options.MayFail}
 	member.process = p
 	if options.Prepare != nil {
 		options.Prepare(member.DataDir, founding)
@@ -451,7 +477,8 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 // start begins the process.
 func (p *process) start(t testing.TB) {
 	t.Helper()
-	cmd := exec.Command(p.member.Kind.Binary, p.arguments...)
+	words := slices.Concat(p.launcher, []string{p.member.Kind.Binary}, p.arguments)
+	cmd := exec.Command(words[0], words[1:]...)
 	cmd.Dir = p.dir
 	cmd.Env = withoutEtcdVariables(os.Environ())
 	log, err := newLogFile(filepath.Join(p.dir, "log"))
