@@ -1,0 +1,201 @@
+//go:build trials
+
+package trials
+
+import (
+	"fmt"
+	"syscall"
+	"time"
+
+	"kontiki/tests/member"
+)
+
+const (
+	kill, terminate = syscall.SIGKILL, syscall.SIGTERM
+	// smallPacketSize passes heartbeats and small writes, and is below largeValueSize.
+	smallPacketSize = 1200
+)
+
+// role is the leader, or a follower counted from 1 in the order of member ids. The two clusters may have different
+// leaders, so faults name roles.
+type role int
+
+const leader role = 0
+
+func (r role) String() string {
+	if r == leader {
+		return "leader"
+	}
+	return fmt.Sprint("follower ", int(r))
+}
+
+// roles has the number of the member in each role.
+type roles []int
+
+// fault is one disturbance of a cluster.
+type fault struct {
+	text string
+	// length is the time from the start of the episode until the fault has ended.
+	length    time.Duration
+	needsDisk bool
+	// play returns when the fault has ended.
+	play func(*side, roles)
+}
+
+func (f fault) String() string { return f.text }
+
+// delayed returns the same fault, beginning later in its episode.
+func (f fault) delayed(wait time.Duration) fault {
+	play := f.play
+	f.text, f.length = fmt.Sprintf("after %v: %s", wait, f.text), wait+f.length
+	f.play = func(s *side, r roles) {
+		time.Sleep(wait)
+		play(s, r)
+	}
+	return f
+}
+
+// links is a set of directions between members.
+type links struct {
+	text     string
+	includes func(sender, receiver role) bool
+}
+
+var allLinks = links{"all links", func(_, _ role) bool { return true }}
+
+func linksOf(a role) links {
+	return links{fmt.Sprint("links of ", a), func(s, r role) bool { return s == a || r == a }}
+}
+
+func from(a role) links {
+	return links{fmt.Sprint("packets from ", a), func(s, _ role) bool { return s == a }}
+}
+
+func to(a role) links {
+	return links{fmt.Sprint("packets to ", a), func(_, r role) bool { return r == a }}
+}
+
+func oneWay(a, b role) links {
+	return links{fmt.Sprintf("packets from %v to %v", a, b), func(s, r role) bool { return s == a && r == b }}
+}
+
+func between(a, b role) links {
+	return links{fmt.Sprintf("link of %v and %v", a, b), func(s, r role) bool { return s == a && r == b || s == b && r == a }}
+}
+
+func allBut(a, kept role) links {
+	return links{fmt.Sprintf("links of %v except to %v", a, kept), func(s, r role) bool { return s == a && r != kept || r == a && s != kept }}
+}
+
+func split(a, b role) links {
+	return links{fmt.Sprintf("links of %v and %v to the rest", a, b), func(s, r role) bool { return (s == a || s == b) != (r == a || r == b) }}
+}
+
+// impair applies an impairment to the links, and returns when it has ended.
+func (l links) impair(s *side, r roles, impairment member.Impairment, length time.Duration) {
+	for sender := range r {
+		for receiver := range r {
+			if sender != receiver && l.includes(role(sender), role(receiver)) {
+				defer s.links.Impair(r[sender], r[receiver], impairment)()
+			}
+		}
+	}
+	time.Sleep(length)
+}
+
+func impaired(name string, l links, impairment member.Impairment, length time.Duration) fault {
+	return fault{
+		text:   fmt.Sprintf("%s for %v: %s", name, length, l.text),
+		length: length,
+		play:   func(s *side, r roles) { l.impair(s, r, impairment, length) },
+	}
+}
+
+func gap(l links, length time.Duration) fault {
+	return impaired("gap", l, member.Impairment{Loss: 1}, length)
+}
+
+func loss(l links, share float64, length time.Duration) fault {
+	return impaired(fmt.Sprintf("loss of %.0f %%", 100*share), l, member.Impairment{Loss: share}, length)
+}
+
+func delay(l links, oneWay, length time.Duration) fault {
+	return impaired(fmt.Sprintf("delay of %v each way", oneWay), l, member.Impairment{Delay: oneWay}, length)
+}
+
+func largePackets(l links, length time.Duration) fault {
+	return impaired("loss of large packets", l, member.Impairment{SizeMax: smallPacketSize}, length)
+}
+
+// silence drops the packets of open connections. New connections work.
+func silence(l links, length time.Duration) fault {
+	return impaired("silence of open connections", l, member.Impairment{OpenConnections: true}, length)
+}
+
+func flap(l links, down, up, length time.Duration) fault {
+	count := max(2, length/(down+up))
+	return fault{
+		text:   fmt.Sprintf("%d gaps of %v, %v apart: %s", count, down, up, l.text),
+		length: count * (down + up),
+		play: func(s *side, r roles) {
+			for range count {
+				l.impair(s, r, member.Impairment{Loss: 1}, down)
+				time.Sleep(up)
+			}
+		},
+	}
+}
+
+func reset(a, b role) fault {
+	return fault{text: "reset: " + between(a, b).text, play: func(s *side, r roles) { s.links.Reset(r[a], r[b]) }}
+}
+
+func resetAll(a role) fault {
+	return fault{text: "reset: " + linksOf(a).text, play: func(s *side, r roles) {
+		s.links.Reset(r[a], append(r[:a:a], r[a+1:]...)...)
+	}}
+}
+
+// onMember returns a fault of one member. If an earlier fault of that member has not ended, it waits.
+func onMember(text string, target role, length time.Duration, play func(s *side, number int)) fault {
+	return fault{text: fmt.Sprintf("%s for %v: %v", text, length, target), length: length, play: func(s *side, r roles) {
+		s.busy[r[target]].Lock()
+		defer s.busy[r[target]].Unlock()
+		play(s, r[target])
+	}}
+}
+
+func pause(target role, length time.Duration) fault {
+	return onMember("pause", target, length, func(s *side, number int) {
+		s.members[number].Signal(syscall.SIGSTOP)
+		time.Sleep(length)
+		s.members[number].Signal(syscall.SIGCONT)
+	})
+}
+
+// restart starts the member again some time after the signal. A member that is still running then is killed: etcd waits for
+// open streams, and would be down for longer than Kontiki.
+func restart(target role, signal syscall.Signal, length time.Duration) fault {
+	return onMember(signal.String(), target, length, func(s *side, number int) {
+		m := s.members[number]
+		s.checkRunning(number)
+		m.Signal(signal)
+		time.Sleep(length)
+		m.Kill(s.t)
+		m.Relaunch(s.t)
+	})
+}
+
+// slowDisk stalls a disk again and again. A sync completes between two stalls.
+func slowDisk(target role, stall, length time.Duration) fault {
+	const syncTime = 10 * millisecond
+	count := max(1, length/(stall+syncTime))
+	f := onMember(fmt.Sprintf("syncs of %v", stall), target, count*(stall+syncTime), func(s *side, number int) {
+		for range count {
+			s.disks[number].Stall(stall)
+			time.Sleep(syncTime)
+		}
+	})
+	f.needsDisk = true
+	return f
+}

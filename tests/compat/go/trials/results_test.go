@@ -1,0 +1,110 @@
+//go:build trials
+
+package trials
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"text/tabwriter"
+	"time"
+
+	"kontiki/tests/member"
+)
+
+// result has the rounds of one schedule. It is saved after each round.
+type result struct {
+	Name    string
+	Members int
+	// Inputs is a hash of the schedule and of both servers. A saved result with other inputs is discarded.
+	Inputs string
+	Rounds []round
+}
+
+// round is one play of a schedule.
+type round struct {
+	Kontiki, Etcd losses
+	// Timeout is Kontiki's election timeout at the start.
+	Timeout time.Duration
+}
+
+func (r round) isWorse() bool { return r.Kontiki.exceeds(r.Etcd) }
+
+func (r result) worseCount() (count int) {
+	for _, played := range r.Rounds {
+		if played.isWorse() {
+			count++
+		}
+	}
+	return count
+}
+
+// countsAgainst reports whether Kontiki was worse in two of three rounds.
+func (r result) countsAgainst() bool { return r.worseCount() >= 2 }
+
+// isDecided reports whether no more round is needed. Only a schedule whose first round was worse is repeated.
+func (r result) isDecided() bool {
+	return len(r.Rounds) > 0 && r.worseCount() == 0 || r.countsAgainst() || len(r.Rounds) == 3
+}
+
+// resume takes the rounds from a file, if it has the same inputs.
+func (r *result) resume(path string) {
+	var saved result
+	if text, err := os.ReadFile(path); err == nil && json.Unmarshal(text, &saved) == nil && saved.Inputs == r.Inputs {
+		r.Rounds = saved.Rounds
+	}
+}
+
+func (r result) save(path string) {
+	member.Must(0, os.WriteFile(path+".new", member.Must(json.MarshalIndent(r, "", "  ")), 0o644))
+	member.Must(0, os.Rename(path+".new", path))
+}
+
+// table shows the first round of each schedule. Repeats would bias the sum, since only worse schedules have them.
+func table(results []result) string {
+	var text strings.Builder
+	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', tabwriter.AlignRight)
+	fmt.Fprintln(w, "\t\t\t\tfailed calls\t\tlost leases\t\tended watches\t\tseconds unserved\t\trounds\t")
+	fmt.Fprintln(w, "schedule\tmembers\ttimeout\tcalls\t"+strings.Repeat("Kontiki\tetcd\t", 4)+"worse\t")
+	row := func(name string, members, timeout any, r round, verdict string) {
+		k, e := r.Kontiki, r.Etcd
+		fmt.Fprintf(w, "%s\t%v\t%v\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%.1f\t%.1f\t%s\n", name, members, timeout, k.Calls, k.FailedCalls, e.FailedCalls,
+			k.LostLeases, e.LostLeases, k.EndedWatches, e.EndedWatches, k.Unserved.Seconds(), e.Unserved.Seconds(), verdict)
+	}
+	var sum round
+	against := 0
+	results = slices.DeleteFunc(slices.Clone(results), func(r result) bool { return len(r.Rounds) == 0 })
+	for _, r := range results {
+		verdict := fmt.Sprintf("%d of %d\t", r.worseCount(), len(r.Rounds))
+		if r.countsAgainst() {
+			verdict, against = verdict+"  WORSE", against+1
+		}
+		row(r.Name, r.Members, r.Rounds[0].Timeout, r.Rounds[0], verdict)
+		sum = round{Kontiki: sum.Kontiki.plus(r.Rounds[0].Kontiki), Etcd: sum.Etcd.plus(r.Rounds[0].Etcd)}
+	}
+	row("sum", "", "", sum, "\t")
+	_ = w.Flush()
+	return fmt.Sprintf("%s%d of %d schedules count against Kontiki\n", &text, against, len(results))
+}
+
+// Goal: a schedule counts against Kontiki if any kind of loss is higher in two of three rounds.
+func TestVerdict(t *testing.T) {
+	equal := round{Kontiki: losses{FailedCalls: 2, Unserved: second}, Etcd: losses{FailedCalls: 2}}
+	worse := round{Kontiki: losses{LostLeases: 1}, Etcd: losses{FailedCalls: 9}}
+	check := func(decided, against bool, rounds ...round) {
+		t.Helper()
+		if r := (result{Rounds: rounds}); r.isDecided() != decided || r.countsAgainst() != against {
+			t.Errorf("%+v: decided is %t, against is %t", rounds, r.isDecided(), r.countsAgainst())
+		}
+	}
+	check(false, false)
+	check(true, false, equal)
+	check(false, false, worse)
+	check(true, true, worse, worse)
+	check(false, false, worse, equal)
+	check(true, false, worse, equal, equal)
+	check(true, true, worse, equal, worse)
+}
