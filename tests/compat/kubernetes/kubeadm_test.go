@@ -157,13 +157,19 @@ func (h *host) initStacked(cluster string) *api {
 	return h.initControlPlane()
 }
 
-// initExternal starts a control plane with the client certificate that a member's host has made.
+// initExternal starts a control plane for external members.
 func (h *host) initExternal(issuer *host) *api {
+	h.t.Helper()
+	h.configureExternal(issuer)
+	return h.initControlPlane()
+}
+
+// configureExternal prepares a control plane with the client certificate that a member's host has made.
+func (h *host) configureExternal(issuer *host) {
 	h.t.Helper()
 	issuer.copyTo(h, "pki/etcd/ca.crt", "pki/apiserver-etcd-client.crt", "pki/apiserver-etcd-client.key")
 	h.configure(sample("external.yaml"))
 	h.kubeadm("certs", "all")
-	return h.initControlPlane()
 }
 
 func (h *host) initControlPlane() *api {

@@ -96,6 +96,12 @@ func TestMigrate(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkSame(t, "changes watched and written", changesOf(w, watched), w.changes)
+	checkNoNewLists(ctx, t, server, before)
+}
+
+// checkNoNewLists compares an earlier result of cacheInitializations with the current one.
+func checkNoNewLists(ctx context.Context, t *testing.T, server *api, before map[string]string) {
+	t.Helper()
 	after := cacheInitializations(ctx, server)
 	for resource, count := range before {
 		if after[resource] != count {
