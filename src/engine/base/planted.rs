@@ -116,6 +116,8 @@ pub enum Defect {
     RetriedAtStepDown,
     /// A checkpoint of a lease records the time that has passed, and not the time that is left.
     ElapsedTimeRecorded,
+    /// A leader takes the length of its read lease from its own election timeout, which the followers may not share.
+    LeaseByOwnFlag,
 }
 
 impl Defect {
@@ -180,6 +182,7 @@ impl Defect {
         Defect::ReadBelowDurableNotice,
         Defect::RetriedAtStepDown,
         Defect::ElapsedTimeRecorded,
+        Defect::LeaseByOwnFlag,
     ];
 }
 

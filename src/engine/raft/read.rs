@@ -23,8 +23,11 @@ use super::types::{Output, Role, Round};
 use crate::base::planted::Defect;
 use crate::base::{Index, Instant, MemberId};
 
-/// Share of the election timeout that is not part of a lease. One tenth allows for clocks that differ in speed, and one
-/// for the time until a message is handled.
+/// Shortest time for which a follower rejects candidates after a message of its leader, under lease reads. A constant,
+/// because a leader knows neither the flags of its followers nor those of their next start.
+pub(super) const LEASE_PROMISE: Duration = Duration::from_millis(500);
+/// Share of the promise that is not part of a lease. One tenth allows for clocks that differ in speed, and one for the
+/// time until a message is handled.
 const LEASE_MARGIN_DIVISOR: u32 = 5;
 
 #[derive(Debug, Default)]
@@ -152,9 +155,14 @@ impl Raft {
 
     fn lease_duration(&self) -> Duration {
         if self.planted.has(Defect::LeaseTooLong) {
-            return 4 * self.election_timeout;
+            return 4 * self.timeout_ceiling();
         }
-        self.election_timeout - self.election_timeout / LEASE_MARGIN_DIVISOR
+        // Followers with older builds promise only their own timeout, which is usually that of the leader.
+        let mut promise = LEASE_PROMISE.min(self.election_timeout);
+        if self.planted.has(Defect::LeaseByOwnFlag) {
+            promise = self.election_timeout;
+        }
+        promise - promise / LEASE_MARGIN_DIVISOR
     }
 
     fn is_confirmed(&self) -> bool {

@@ -7,7 +7,7 @@
 //!     timeout       stagger                                          up to the ceiling
 //! ```
 //!
-//! The timeout in force affects availability only. Lease reads rest on the configured timeout, and no other is shorter
+//! The timeout in force affects availability only. Lease reads rest on [`LEASE_PROMISE`], and no timeout is shorter
 //! while they are on. If a timeout is too short to keep a leader, each member doubles it up to the configured one, so an
 //! operator can always commit another.
 
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use super::Raft;
 use super::membership::ReadMode;
+use super::read::LEASE_PROMISE;
 use super::types::Role;
 use crate::base::timeouts::PRIORITY_DEFAULT;
 use crate::base::{Index, Instant, MemberId};
@@ -114,10 +115,14 @@ impl Raft {
         self.in_force(self.timing.wanted.disk)
     }
 
-    /// Returns the longest election timeout: the configured one, or a longer one set at run time.
-    /// A candidate with a slow disk may exceed it.
+    /// Returns the longest election timeout: the configured one, or a longer one that was set at run time or that lease
+    /// reads need. A candidate with a slow disk may exceed it.
     pub fn timeout_ceiling(&self) -> Duration {
-        self.election_timeout.max(self.timing.wanted.election)
+        let ceiling = self.election_timeout.max(self.timing.wanted.election);
+        match self.membership().read_mode {
+            ReadMode::Lease => ceiling.max(LEASE_PROMISE),
+            ReadMode::Quorum => ceiling,
+        }
     }
 
     fn in_force(&self, wanted: Duration) -> Duration {

@@ -117,7 +117,7 @@ impl Raft {
         let lease =
             self.membership().read_mode == ReadMode::Lease && !self.is_only_committed_voter();
         let heard = self.election.heard.filter(|_| lease)?;
-        Some(heard + self.election_timeout)
+        Some(heard + self.timeout_ceiling())
     }
 
     /// Returns whether this member has no leader and expects none soon: no majority responds to its campaigns, or they
@@ -218,7 +218,7 @@ impl Raft {
         let since_start = self.started.map_or(Duration::ZERO, |at| self.now.since(at));
         self.membership().read_mode == ReadMode::Lease
             && !self.is_only_committed_voter()
-            && since_start < self.election_timeout
+            && since_start < self.timeout_ceiling()
     }
 
     /// Returns whether a leader sent a message within an election timeout, so that no other one is needed
