@@ -1,15 +1,15 @@
 //! The end of a member whose state differs from its leader's.
 //!
-//! Either state may be corrupt. So the follower stops sending, and only receives. Every follower that disagrees does the
-//! same, and a leader without a majority steps down within two election timeouts. If heartbeats of the same term arrive
-//! long after that, a majority follows the leader, and this member is outvoted. A follower that lags has not compared
+//! Either state may be corrupt. So the follower stops taking part, and so does every follower that disagrees. After a
+//! while it asks the leader for a read index, without counting itself. A response proves that a majority still follows
+//! the leader, whatever the timeouts of either member: this member is outvoted. A follower that lags has not compared
 //! yet, so the driver only sets the state aside, and never deletes it.
 
 use std::time::Duration;
 
 use crate::base::planted::Defect;
-use crate::base::{Index, Instant, MemberId, Term};
-use crate::raft::Body;
+use crate::base::{Index, Instant, MemberId};
+use crate::raft::{Body, Message, ReadContext, Standing};
 use crate::shard::Shard;
 use crate::shard::event::{
     Answer, DivergenceOutcome, Effects, EndReason, Event, Notice, PeerMessage, Refusal,
@@ -22,52 +22,41 @@ const COMPARISON: Duration = Duration::from_secs(2);
 
 pub(crate) struct Fence {
     index: Index,
-    leader: (MemberId, Term),
-    /// Earliest time at which a heartbeat proves a majority.
-    proves_from: Instant,
+    leader: MemberId,
+    /// Request for a read index, in the leader's term.
+    request: Message,
+    /// Time from which each tick sends the request.
+    asks_from: Instant,
     ends: Instant,
-    /// Time at which the first such heartbeat was seen.
-    heard: Option<Instant>,
-    election_timeout: Duration,
+    /// Planted defect: a heartbeat passes for a majority.
+    trusts_heartbeats: bool,
 }
 
 impl Fence {
-    fn new(
-        index: Index,
-        leader: (MemberId, Term),
-        election_timeout: Duration,
-        now: Instant,
-    ) -> Fence {
-        let span = TIMEOUTS * election_timeout + COMPARISON;
-        Fence {
-            index,
-            leader,
-            proves_from: now + span,
-            ends: now + 2 * span,
-            heard: None,
-            election_timeout,
-        }
-    }
-
     /// Returns the outcome once it is known.
-    fn decide(&mut self, event: &Event<'_>, now: Instant) -> Option<DivergenceOutcome> {
+    fn decide(&self, event: &Event<'_>, now: Instant) -> Option<DivergenceOutcome> {
         match event {
-            Event::Stop => return Some(DivergenceOutcome::Stopped),
+            Event::Stop => Some(DivergenceOutcome::Stopped),
             Event::Peer {
                 from,
                 message: PeerMessage::Raft { message, .. },
                 ..
-            } if matches!(message.body, Body::Heartbeat(_))
-                && (*from, message.term) == self.leader
-                && now >= self.proves_from
-                // After a pause of this process, old heartbeats arrive all at once.
-                && now.since(*self.heard.get_or_insert(now)) >= self.election_timeout =>
-            {
-                return Some(DivergenceOutcome::Outvoted);
+            } if *from == self.leader && self.proves_majority(message) => {
+                Some(DivergenceOutcome::Outvoted)
             }
-            _ => {}
+            _ => (now >= self.ends).then_some(DivergenceOutcome::NoMajority),
         }
-        (now >= self.ends).then_some(DivergenceOutcome::NoMajority)
+    }
+
+    fn proves_majority(&self, message: &Message) -> bool {
+        message.term == self.request.term
+            && match (&message.body, &self.request.body) {
+                (Body::ReadResponse { context, .. }, Body::ReadRequest { context: asked, .. }) => {
+                    context == asked
+                }
+                (Body::Heartbeat(_), _) => self.trusts_heartbeats,
+                _ => false,
+            }
     }
 }
 
@@ -87,16 +76,26 @@ impl Shard {
         if ours.is_none_or(|ours| ours.0 == theirs.digest) {
             return;
         }
-        let leader = (self.raft.leader().unwrap_or_default(), self.raft.term());
-        let mut fence = Fence::new(index, leader, self.raft.timeout_ceiling(), now);
-        if self.settings.planted.has(Defect::OutvotedByLeaderAlone) {
-            (fence.proves_from, fence.election_timeout) = (now, Duration::ZERO);
-        }
-        self.group.fence = Some(fence);
+        let span = TIMEOUTS * self.raft.timeout_ceiling() + COMPARISON;
+        self.group.fence = Some(Fence {
+            index,
+            leader: self.raft.leader().unwrap_or_default(),
+            request: Message {
+                term: self.raft.term(),
+                incarnation: self.raft.incarnation(),
+                body: Body::ReadRequest {
+                    context: ReadContext(u128::from(self.settings.seed) << 64 | u128::from(now.0)),
+                    standing: Standing::Rebuilding,
+                },
+            },
+            asks_from: now + span,
+            ends: now + 2 * span,
+            trusts_heartbeats: self.settings.planted.has(Defect::OutvotedByLeaderAlone),
+        });
         effects.notices.push(Notice::Diverged(index));
     }
 
-    /// Returns whether this member has diverged. It then refuses all requests, sends nothing and writes nothing.
+    /// Returns whether this member has diverged. It then refuses all requests, acknowledges nothing and writes nothing.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
         self.group.fence.is_some()
@@ -105,7 +104,7 @@ impl Shard {
 
 /// Handles an event of a fenced member.
 pub(in crate::shard) fn handle(
-    fence: &mut Fence,
+    fence: &Fence,
     event: Event<'_>,
     now: Instant,
     effects: &mut Effects,
@@ -113,9 +112,14 @@ pub(in crate::shard) fn handle(
     if let Some(outcome) = fence.decide(&event, now) {
         effects.end = Some(EndReason::Diverged {
             index: fence.index,
-            leader: fence.leader.0,
+            leader: fence.leader,
             outcome,
         });
+    }
+    if matches!(event, Event::Tick { .. }) && now >= fence.asks_from {
+        let (message, records) = (fence.request.clone(), Vec::new());
+        let request = PeerMessage::Raft { message, records };
+        effects.messages.push((fence.leader, request));
     }
     if let Event::Requests(batch) = event {
         let refusals = batch.drain(..);
@@ -127,46 +131,60 @@ pub(in crate::shard) fn handle(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{FeatureLevel, Incarnation};
-    use crate::raft::{Heartbeat, Message};
+    use crate::base::{FeatureLevel, Incarnation, Term};
+    use crate::raft::Heartbeat;
 
-    const TIMEOUT: Duration = Duration::from_secs(1);
-
-    /// Returns the first outcome of heartbeats in these terms, at these seconds after the mismatch.
-    fn outcome(heartbeats: &[(u64, u64)]) -> Option<DivergenceOutcome> {
-        let mut fence = Fence::new(Index(9), (MemberId(1), Term(3)), TIMEOUT, Instant(0));
-        heartbeats.iter().find_map(|&(term, seconds)| {
-            let message = Message {
-                term: Term(term),
-                incarnation: Incarnation(1),
-                body: Body::Heartbeat(Heartbeat {
-                    commit: Index(0),
-                    sent: Instant(0),
-                    context: None,
-                    digest: None,
-                }),
-            };
-            let event = Event::Peer {
-                from: MemberId(1),
-                incarnation: Incarnation(1),
-                level: FeatureLevel::NEWEST,
-                message: PeerMessage::Raft {
-                    message,
-                    records: Vec::new(),
-                },
-            };
-            fence.decide(&event, Instant(0) + Duration::from_secs(seconds))
-        })
+    fn message(term: u64, body: Body) -> Message {
+        Message {
+            term: Term(term),
+            incarnation: Incarnation(1),
+            body,
+        }
     }
 
-    /// Goal: only a leader that lasts in its term outvotes a member. Early heartbeats, a burst of old ones after a pause,
-    /// and those of a later term do not.
+    /// Returns the outcome of a message of the leader of term 3, at a time that ends the fence at 12.
+    fn outcome(message: Message, now: u64) -> Option<DivergenceOutcome> {
+        let (context, standing) = (ReadContext(5), Standing::Rebuilding);
+        let fence = Fence {
+            index: Index(9),
+            leader: MemberId(1),
+            request: self::message(3, Body::ReadRequest { context, standing }),
+            asks_from: Instant(6),
+            ends: Instant(12),
+            trusts_heartbeats: false,
+        };
+        let event = Event::Peer {
+            from: MemberId(1),
+            incarnation: Incarnation(1),
+            level: FeatureLevel::NEWEST,
+            message: PeerMessage::Raft {
+                message,
+                records: Vec::new(),
+            },
+        };
+        fence.decide(&event, Instant(now))
+    }
+
+    /// Goal: only the response to its own request outvotes a member. Heartbeats, responses to earlier reads, and those
+    /// of a later term do not.
     #[test]
     fn outcomes() {
         use DivergenceOutcome::{NoMajority, Outvoted};
-        assert_eq!(outcome(&[(3, 6), (3, 7)]), Some(Outvoted));
-        assert_eq!(outcome(&[(3, 1), (3, 5), (3, 6)]), None);
-        assert_eq!(outcome(&[(3, 8), (3, 8), (3, 8)]), None);
-        assert_eq!(outcome(&[(4, 6), (4, 7), (4, 12)]), Some(NoMajority));
+        let response = |context| Body::ReadResponse {
+            context: ReadContext(context),
+            index: Index(9),
+            last: Index(9),
+        };
+        let heartbeat = Body::Heartbeat(Heartbeat {
+            commit: Index(0),
+            sent: Instant(0),
+            context: None,
+            digest: None,
+        });
+        assert_eq!(outcome(message(3, response(5)), 7), Some(Outvoted));
+        assert_eq!(outcome(message(3, response(4)), 7), None);
+        assert_eq!(outcome(message(4, response(5)), 7), None);
+        assert_eq!(outcome(message(3, heartbeat.clone()), 11), None);
+        assert_eq!(outcome(message(3, heartbeat), 12), Some(NoMajority));
     }
 }
