@@ -118,6 +118,8 @@ pub enum Defect {
     ElapsedTimeRecorded,
     /// A leader takes the length of its read lease from its own election timeout, which the followers may not share.
     LeaseByOwnFlag,
+    /// A pre-candidate rejects every lower rank for ever, although it cannot win.
+    RankRefusedForEver,
 }
 
 impl Defect {
@@ -183,6 +185,7 @@ impl Defect {
         Defect::RetriedAtStepDown,
         Defect::ElapsedTimeRecorded,
         Defect::LeaseByOwnFlag,
+        Defect::RankRefusedForEver,
     ];
 }
 

@@ -30,6 +30,8 @@ const LEADERLESS_TIMEOUTS: u32 = 3;
 pub(super) struct Leaderless {
     /// Rounds of pre-votes.
     pub(super) rounds: u32,
+    /// Time of the first of those rounds in the present term.
+    pub(super) asking_since: Option<Instant>,
     pub(super) terms: u32,
     /// Terms in which storing the vote outlasted the timeout. Each doubles the timeout, so they are few. Empty with
     /// pre-votes, because voters reject those while they store a vote.
@@ -265,6 +267,8 @@ impl Raft {
     /// Asks for pre-votes. This changes no member's term or vote.
     fn pre_campaign(&mut self, outputs: &mut Vec<Output>) {
         self.schedule_retry();
+        let leaderless = &mut self.election.leaderless;
+        leaderless.asking_since.get_or_insert(self.now);
         let unanswered = &mut self.election.leaderless.unanswered;
         unanswered.get_or_insert((self.now, BTreeSet::from([self.id])));
         self.role = Role::PreCandidate;
@@ -381,17 +385,11 @@ impl Raft {
             && !self.rejects_votes(&request)
             && self.is_up_to_date(&request);
         if self.role == Role::PreCandidate {
-            // All followers notice the loss of their leader at once. To avoid split votes, the most complete log goes
-            // first, then the highest priority, then the highest id.
-            if (request.last, self.priority(from), from)
-                > (self.terms.last(), self.priority(self.id), self.id)
-            {
-                if granted {
-                    self.role = Role::Follower;
-                }
-            } else {
+            if self.goes_before(from, &request) {
                 granted = false;
                 self.send_pre_vote_request(from, outputs);
+            } else if granted {
+                self.role = Role::Follower;
             }
         }
         self.send_vote_response(from, &request, granted, outputs);
@@ -406,6 +404,21 @@ impl Raft {
         {
             self.campaign_soon();
         }
+    }
+
+    /// Returns whether this pre-candidate insists on its own campaign.
+    ///
+    /// All followers notice the loss of their leader at once. To avoid split votes, the most complete log goes first,
+    /// then the highest priority, then the highest id. A member that has not won within a timeout may be unable to reach
+    /// a majority, so it gives way to any candidate with a complete log.
+    fn goes_before(&self, candidate: MemberId, request: &VoteRequest) -> bool {
+        let since = self.election.leaderless.asking_since;
+        let gives_way = since.is_some_and(|since| self.now.since(since) >= self.silence_max())
+            && self.is_up_to_date(request)
+            && !self.planted.has(Defect::RankRefusedForEver);
+        !gives_way
+            && (request.last, self.priority(candidate), candidate)
+                <= (self.terms.last(), self.priority(self.id), self.id)
     }
 
     /// Shortens the election timeout, because the first follower to miss the leader lacks entries and may not win. The time is
