@@ -19,12 +19,6 @@ use super::{Leading, Raft};
 use crate::base::planted::Defect;
 use crate::base::{Instant, MemberId, Term};
 
-/// Shortest wait for responses before a member reports the loss of its quorum. A peer may be busy for a moment.
-const UNANSWERED_MIN: Duration = Duration::from_millis(250);
-/// Time, and number of timeouts, that no ordinary election takes.
-const LEADERLESS_MIN: Duration = Duration::from_secs(3);
-const LEADERLESS_TIMEOUTS: u32 = 3;
-
 /// Attempts since the last leader.
 #[derive(Debug, Default)]
 pub(super) struct Leaderless {
@@ -39,8 +33,6 @@ pub(super) struct Leaderless {
     /// Durable votes, if this member has campaigned in the present term. They still count while it asks for the pre-votes
     /// of the next term, because a slow disk may take longer than the timeout to store a vote.
     pub(super) votes: Option<BTreeSet<MemberId>>,
-    /// Time since which this member asks for votes without responses of a majority, and the members that have responded.
-    unanswered: Option<(Instant, BTreeSet<MemberId>)>,
 }
 
 /// State of elections, of a voter and of a candidate.
@@ -120,32 +112,6 @@ impl Raft {
             self.membership().read_mode == ReadMode::Lease && !self.is_only_committed_voter();
         let heard = self.election.heard.filter(|_| lease)?;
         Some(heard + self.timeout_ceiling())
-    }
-
-    /// Returns whether this member has no leader and expects none soon: no majority responds to its campaigns, or they
-    /// have failed for longer than an ordinary election takes.
-    #[must_use]
-    pub fn lacks_quorum(&self) -> bool {
-        if self.leader.is_some() || self.is_only_voter() {
-            return false;
-        }
-        let unanswered = self.election.leaderless.unanswered.as_ref();
-        let is_cut_off = unanswered.is_some_and(|(since, _)| {
-            self.now.since(*since) >= self.silence_max().max(UNANSWERED_MIN)
-        });
-        let leaderless_max = LEADERLESS_MIN.max(LEADERLESS_TIMEOUTS * self.timeout_ceiling());
-        is_cut_off || self.now.since(self.timing.leader_changed) >= leaderless_max
-    }
-
-    fn note_answer(&mut self, from: MemberId) {
-        let membership = self.memberships.in_force();
-        self.election
-            .leaderless
-            .unanswered
-            .take_if(|(_, responded)| {
-                responded.extend(membership.voters.get(&from));
-                membership.is_majority(responded)
-            });
     }
 
     /// Notes that the connection to the leader is closed: the lost leader no longer keeps this member from voting.
@@ -269,8 +235,6 @@ impl Raft {
         self.schedule_retry();
         let leaderless = &mut self.election.leaderless;
         leaderless.asking_since.get_or_insert(self.now);
-        let unanswered = &mut self.election.leaderless.unanswered;
-        unanswered.get_or_insert((self.now, BTreeSet::from([self.id])));
         self.role = Role::PreCandidate;
         self.set_leader(None, outputs);
         self.reset_votes();
@@ -370,7 +334,6 @@ impl Raft {
         request: VoteRequest,
         outputs: &mut Vec<Output>,
     ) {
-        self.note_answer(from);
         if request.pre {
             self.on_pre_vote(from, request, outputs);
         } else if request.term == sender_term {
@@ -480,7 +443,6 @@ impl Raft {
         response: VoteResponse,
         outputs: &mut Vec<Output>,
     ) {
-        self.note_answer(from);
         if sender_term > self.hard_state.term {
             self.become_follower(sender_term, None, outputs);
             return;

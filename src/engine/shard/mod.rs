@@ -38,6 +38,7 @@ use self::event::{
 use self::group::Group;
 use self::group::consensus::has_others;
 use self::group::delays::Delays;
+pub use self::group::leaderless::LeaderLoss;
 use self::requests::Requests;
 pub use self::requests::deadlines::request_time_max;
 use self::requests::members::MembershipRules;
@@ -361,7 +362,7 @@ impl Shard {
                 self.take_early_writes();
                 self.adapt_timeouts(now);
                 self.tick_priority(now);
-                self.end_reads_without_quorum();
+                self.group.leaderless.tick(&self.raft, now);
                 self.state.cluster.tokens.tick(now, self.settings.token_ttl);
                 if let Some(kept) = self.settings.auto_compaction {
                     let revision = self.state.keyspace.committed_revision();

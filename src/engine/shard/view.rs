@@ -1,10 +1,8 @@
 //! Read-only view of a shard: for its driver, which paces it, for clients, and for checks from outside.
 
-use std::time::Duration;
-
-use super::Shard;
 use super::cluster::ClusterState;
 use super::event::{Member, Status};
+use super::{LeaderLoss, Shard};
 use crate::base::Instant;
 use crate::base::ShardId;
 use crate::base::limits::{
@@ -168,14 +166,10 @@ impl Shard {
         self.settings.shard
     }
 
-    /// Returns the timeout by which streams that require a leader end. Only a member without a quorum uses a short
-    /// timeout in force: an election may wait for a disk, and must not end watches.
-    pub fn leaderless_timeout(&self) -> Duration {
-        if self.raft.lacks_quorum() {
-            self.raft.silence_max()
-        } else {
-            self.raft.timeout_ceiling()
-        }
+    /// Returns how the absence of a leader affects calls that require one.
+    #[must_use]
+    pub fn leader_loss(&self) -> LeaderLoss {
+        self.group.leaderless.loss(&self.raft)
     }
 
     /// Consensus, for checks from outside.

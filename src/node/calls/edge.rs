@@ -15,6 +15,7 @@ use kontiki_engine::base::limits::GRPC_OVERHEAD_BYTES;
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::auth::{Principal, TokenDigest};
+use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{ClientRequest, Header, Identity, Refusal};
 use kontiki_etcd::api::form::FormLimits;
 use kontiki_etcd::api::method::{self, Method};
@@ -35,9 +36,6 @@ use crate::limits::{EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAMS_MAX};
 use crate::observe::counters::EdgeCounters;
 use crate::observe::notes::Notes;
 use crate::observe::observer::{Observer, Source};
-
-/// Election timeouts without a leader after which streams end that require one, as in etcd.
-const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
 
 /// The shared part of one core's client connections.
 pub struct Edge {
@@ -156,18 +154,15 @@ impl Edge {
     }
 
     /// Returns whether a new call that requires a leader is rejected.
-    ///
-    /// A follower notices at once that its leader has exited, where one of etcd names it for another election timeout. The
-    /// clients of that leader arrive in this time, and Kubernetes reads all keys again if its watch is rejected.
-    pub(crate) fn lacks_leader(&self, shard: ShardId, now: Instant) -> bool {
-        self.config.leaders.has_lacked_leader(shard, 1, now)
+    pub(crate) fn lacks_leader(&self, shard: ShardId) -> bool {
+        let leaders = &self.config.leaders;
+        leaders.has_reached(shard, LeaderLoss::RejectsCalls)
     }
 
     /// Returns whether open streams that require a leader of this shard end.
-    pub(crate) fn ends_leaderless_streams(&self, shard: ShardId, now: Instant) -> bool {
-        self.config
-            .leaders
-            .has_lacked_leader(shard, LEADERLESS_TIMEOUTS_MAX, now)
+    pub(crate) fn ends_leaderless_streams(&self, shard: ShardId) -> bool {
+        let leaders = &self.config.leaders;
+        leaders.has_reached(shard, LeaderLoss::EndsStreams)
     }
 
     /// Returns the status of a refusal, with the prefixes of the shards that it names.

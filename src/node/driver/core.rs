@@ -373,12 +373,9 @@ impl Turns {
             // The leader's own sync may have committed the entries.
             self.release_writes(now);
         }
-        let (id, raft) = (self.core.shard.id(), self.core.shard.raft());
-        let leaders = &self.core.leaders;
-        if raft.leader().is_none() {
-            leaders.set_timeout(id, self.core.shard.leaderless_timeout());
-        }
-        leaders.observe(id, raft.term(), raft.leader().is_some(), now);
+        let shard = &self.core.shard;
+        let (term, loss) = (shard.raft().term(), shard.leader_loss());
+        self.core.leaders.observe(shard.id(), term, loss, now);
         self.mail_answers();
         self.mail_changes();
         self.group

@@ -5,8 +5,11 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_engine::base::{MemberId, ShardId};
+use kontiki_engine::base::limits::TICK_MILLIS;
+use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{AlarmKind, Caller, LocalRequest, Request, Response, Status};
 use kontiki_engine::shard::figures::Figures;
 use kontiki_etcd::api::json;
@@ -224,6 +227,9 @@ impl Pages {
         exclude: &[String],
         serializable: bool,
     ) -> Option<String> {
+        if !serializable {
+            self.outlast_election(shard).await;
+        }
         let status = match self.status(shard).await {
             Ok(status) => status,
             Err(status) => return Some(http::read_reason(&status)),
@@ -236,6 +242,17 @@ impl Pages {
         }
         let read = self.probe(shard, serializable).await;
         read.err().map(|status| http::read_reason(&status))
+    }
+
+    /// Waits while the leader is missing so briefly that etcd would still name it.
+    async fn outlast_election(&self, shard: ShardId) {
+        let edge = &self.edge;
+        while edge.config.leaders.has_reached(shard, LeaderLoss::Brief)
+            && !edge.lacks_leader(shard)
+            && !edge.is_stopping()
+        {
+            edge.clock.sleep(Duration::from_millis(TICK_MILLIS)).await;
+        }
     }
 
     pub(crate) async fn check(&self, check: Check) -> Result<(), String> {

@@ -87,6 +87,7 @@ impl Shard {
                     Output::LeaderChanged(leader) => {
                         self.counts.leader_changes += u64::from(leader.is_some());
                         if let Some(leader) = leader {
+                            self.group.leaderless.end();
                             self.group.preference.note_leader(
                                 &self.raft,
                                 leader,

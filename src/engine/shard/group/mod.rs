@@ -6,6 +6,7 @@ pub(crate) mod delays;
 pub(crate) mod fence;
 mod held;
 pub(crate) mod install;
+pub(crate) mod leaderless;
 pub(crate) mod level;
 mod pace;
 pub(crate) mod peers;
@@ -19,6 +20,7 @@ use std::collections::BTreeSet;
 
 use self::fence::Fence;
 use self::held::Held;
+use self::leaderless::Leaderless;
 use self::level::AnnouncedLevels;
 use self::pace::Pace;
 use self::peers::Sending;
@@ -51,6 +53,7 @@ pub(crate) struct Group {
     pub(crate) transfers: Transfers,
     /// Messages that leave at the end of this event.
     pub(crate) messages: Vec<(MemberId, PeerMessage)>,
+    pub(crate) leaderless: Leaderless,
     pub(crate) pace: Pace,
     pub(crate) traffic: Traffic,
     held: Held,
@@ -89,6 +92,7 @@ impl Group {
             messages: Vec::new(),
             compare: None,
             fence: None,
+            leaderless: Leaderless::default(),
             pace: Pace::default(),
             traffic: Traffic::default(),
             held: Held::default(),

@@ -47,13 +47,6 @@ struct QueuedRead {
     request: ReadRequest,
 }
 
-impl QueuedRead {
-    /// Returns whether a client can repeat this read at another member. An error would cancel a watch.
-    fn can_go_elsewhere(&self) -> bool {
-        self.caller != Caller::Member && !matches!(self.request, ReadRequest::Changes(_))
-    }
-}
-
 #[derive(Default)]
 pub(crate) struct Reads {
     /// Linearizable reads whose round is not confirmed, with that round. Rounds only grow.
@@ -221,40 +214,12 @@ impl Shard {
             caller,
             request,
         };
-        if is_linearizable && self.raft.lacks_quorum() && read.can_go_elsewhere() {
-            self.reject_read(key);
-        } else if is_linearizable {
+        if is_linearizable {
             let round = self.raft.read();
             self.requests.reads.unconfirmed.push_back((round, read));
         } else {
             self.requests.reads.waiting.push_back(read);
         }
-    }
-
-    /// Fails the linearizable reads and the renewals of a member without a quorum, so that their clients try another member.
-    pub(in crate::shard) fn end_reads_without_quorum(&mut self) {
-        if !self.raft.lacks_quorum() {
-            return;
-        }
-        for key in self
-            .requests
-            .writes
-            .remove(|write| write.request.is_renewal())
-        {
-            self.finish(key, Err(Refusal::NoLeader));
-        }
-        for (round, read) in std::mem::take(&mut self.requests.reads.unconfirmed) {
-            if read.can_go_elsewhere() {
-                self.reject_read(read.key);
-            } else {
-                self.requests.reads.unconfirmed.push_back((round, read));
-            }
-        }
-    }
-
-    fn reject_read(&mut self, key: RequestKey) {
-        self.counts.late_reads += 1;
-        self.finish(key, Err(Refusal::NoLeader));
     }
 
     fn start_reads(&mut self, steps: &mut Steps) {

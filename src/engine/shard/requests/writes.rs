@@ -172,7 +172,7 @@ impl Writes {
         self.remove(|write| write.member_bytes > 0)
     }
 
-    pub(crate) fn remove(&mut self, is_removed: impl Fn(&QueuedWrite) -> bool) -> Vec<RequestKey> {
+    fn remove(&mut self, is_removed: impl Fn(&QueuedWrite) -> bool) -> Vec<RequestKey> {
         let mut removed = Vec::new();
         self.retain(|write| {
             let is_removed = is_removed(write);

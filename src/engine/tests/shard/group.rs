@@ -340,7 +340,7 @@ fn why_it_took_too_long() {
     let read = group.ask(new, Request::from(ReadRequest::MemberList));
     group.run(PATIENCE);
     assert_eq!(told(&mut group, (new, write)), Refusal::NoLeaderInTime);
-    assert_eq!(told(&mut group, (new, read)), Refusal::NoLeader);
+    assert_eq!(told(&mut group, (new, read)), Refusal::TimedOut);
 }
 
 /// Goal: a follower that stops comes to rest while its leader goes on to write: it takes no entries any more, and the

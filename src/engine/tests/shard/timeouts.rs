@@ -351,38 +351,6 @@ fn needless_election_restores_the_configured_timeout() {
     assert_eq!(cluster.term(), term.map(Term::next));
 }
 
-/// Goal: reads fail soon at a member that is cut off, and wait at the members that elect a leader.
-#[test]
-fn reads_end_without_a_quorum() {
-    let read = || RangeRequest {
-        range: everything(),
-        ..RangeRequest::default()
-    };
-    let mut cluster = adapted();
-    let (leader, follower) = (cluster.group.leader(), cluster.group.followers()[0]);
-    for member in [follower, leader] {
-        cluster.group.cut_off = BTreeSet::from([member]);
-        let other = if member == leader { follower } else { leader };
-        let waiting = cluster.group.ask(other, read().into());
-        let (result, ms) = cluster.call(member, read());
-        assert_eq!(result.err(), Some(Refusal::NoLeader));
-        assert!(ms < 1_000, "{ms}");
-        assert_eq!(cluster.call(member, read()).1, 0);
-        let (result, _) = cluster.call(member, LeaseRequest::KeepAlive(vec![LeaseId(7)]));
-        assert_eq!(result.err(), Some(Refusal::NoLeader));
-        cluster
-            .group
-            .member(other)
-            .take(waiting)
-            .expect("a response")
-            .1
-            .unwrap();
-        cluster.group.cut_off.clear();
-        cluster.run(2_000);
-        cluster.call(member, read()).0.unwrap();
-    }
-}
-
 /// Goal: the highest priority leads, the next one follows it after any kind of loss, and leadership returns once a minute.
 #[test]
 fn priorities_decide() {

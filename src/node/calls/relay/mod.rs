@@ -258,8 +258,8 @@ impl Relay {
                 call.promote(links);
             } else if call.head.needs_leader && call.is_held() {
                 let is_leaderless = match call.is_unsent() {
-                    true => edge.lacks_leader(ShardId::ROOT, now),
-                    false => edge.ends_leaderless_streams(ShardId::ROOT, now),
+                    true => edge.lacks_leader(ShardId::ROOT),
+                    false => edge.ends_leaderless_streams(ShardId::ROOT),
                 };
                 if is_leaderless {
                     call.end_stream(status::NO_LEADER, links);

@@ -269,7 +269,7 @@ impl<S: Sink> Calls<S> {
             self.end(slot, &status::NO_SUCH_SHARD);
         } else if head.needs_leader
             && head.method.shape() != Shape::Unary
-            && self.edge.lacks_leader(ShardId::ROOT, self.now)
+            && self.edge.lacks_leader(ShardId::ROOT)
         {
             self.end(slot, &status::NO_LEADER);
         } else if end {
@@ -492,7 +492,7 @@ impl<S: Sink> Calls<S> {
             Question::Unary(request) => self.shard_of(slot, request).unwrap_or(ShardId::ROOT),
             _ => ShardId::ROOT,
         };
-        !self.edge.lacks_leader(shard, self.edge.clock.now())
+        !self.edge.lacks_leader(shard)
     }
 
     fn submit(
@@ -611,7 +611,7 @@ impl<S: Sink> Calls<S> {
     pub(crate) fn end_late(&mut self, now: Instant) {
         self.now = now;
         let stall = Duration::from_millis(EDGE_STALL_MS_MAX);
-        let is_leaderless = self.edge.ends_leaderless_streams(ShardId::ROOT, now);
+        let is_leaderless = self.edge.ends_leaderless_streams(ShardId::ROOT);
         for slot in self.find(|_| true) {
             let call = &self.calls[slot as usize];
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);

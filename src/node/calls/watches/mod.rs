@@ -646,7 +646,7 @@ impl Watches {
         }
         self.go_on_asking(edge, hub);
         for shard in edge.config.prefixes.shards() {
-            if edge.ends_leaderless_streams(shard, edge.clock.now()) {
+            if edge.ends_leaderless_streams(shard) {
                 hub.end_leaderless_streams(shard);
             }
         }

@@ -9,6 +9,7 @@ use kontiki_engine::base::{Instant, LeaseId, MemberId, ShardId, Term};
 use kontiki_engine::keyspace::request::{
     KeyValue, KeyspaceError, PutResponse, RangeResponse, ResponseOp, TxnResponse,
 };
+use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{
     LocalRequest, Member, MembershipRequest, ReadRequest, Refusal, Request, Response, Status,
     WriteRequest,
@@ -591,9 +592,8 @@ fn leader_wanted() {
     run(async {
         let config = EdgeConfig::default();
         let leaders = Arc::clone(&config.leaders);
-        let set_leader =
-            |has_leader| leaders.observe(ShardId::ROOT, Term(7), has_leader, Instant(1));
-        set_leader(false);
+        let set_loss = |loss| leaders.observe(ShardId::ROOT, Term(7), loss, Instant(1));
+        set_loss(LeaderLoss::RejectsCalls);
         let core = Core::start(config, move |request| {
             Some(Ok(match request {
                 Request::Write(WriteRequest::Put(_)) => Response::Put(PutResponse::default()),
@@ -620,7 +620,7 @@ fn leader_wanted() {
         assert_eq!(ask(PUT, "true", frame(&put("k", 1))).await, no_leader);
         assert_eq!(ask(RANGE_STREAM, "true", range()).await, no_leader);
         assert_eq!(ask(PUT, "false", frame(&put("k", 1))).await, fine);
-        set_leader(true);
+        set_loss(LeaderLoss::None);
         assert_eq!(ask(PUT, "true", frame(&put("k", 1))).await, fine);
         assert_eq!(ask(RANGE_STREAM, "true", range()).await, fine);
         assert_eq!(core.edge.held_bytes(), 0);
@@ -647,15 +647,17 @@ fn streams_that_want_a_leader() {
                     finish(response).await.unwrap().message
                 })
             };
-            leaders.set_timeout(ShardId::ROOT, SECOND);
-            leaders.observe(ShardId::ROOT, Term(7), false, Instant(1));
+            let set_loss = |loss| leaders.observe(ShardId::ROOT, Term(7), loss, Instant(1));
+            set_loss(LeaderLoss::Brief);
             let during_election = open("true");
             settle().await;
+            set_loss(LeaderLoss::RejectsCalls);
             core.clock.advance(2 * SECOND);
             let (later, indifferent) = (open("true"), open("false"));
             settle().await;
             assert_eq!(later.await.unwrap(), "etcdserver: no leader");
             assert!(!during_election.is_finished());
+            set_loss(LeaderLoss::EndsStreams);
             core.clock.advance(2 * SECOND);
             assert_eq!(during_election.await.unwrap(), "etcdserver: no leader");
             settle().await;
