@@ -139,7 +139,6 @@ impl Raft {
     /// Sends heartbeats, and steps down when no majority follows any more.
     pub(super) fn tick_leader(&mut self, outputs: &mut Vec<Output>) {
         if self.check_quorum && self.has_lost_quorum() {
-            self.back_off_after_short_tenure();
             self.step_down(StepDown::LostQuorum, outputs);
             if self.pre_vote {
                 self.schedule_retry();
@@ -164,9 +163,9 @@ impl Raft {
         if self.was_paused(self.leading.heartbeat_due) && self.leading.excused <= heard {
             self.leading.excused = self.now;
         }
-        // An adapted timeout spans few heartbeats, and stepping down early would elect no other leader sooner.
-        let timeout = self.disk_timeout().min(2 * self.silence_max());
-        self.now.since(heard.max(self.leading.excused)) > timeout
+        // Followers that miss this leader elect another by themselves. A short timeout would only depose a leader
+        // whose round trip has grown.
+        self.now.since(heard.max(self.leading.excused)) > self.timeout_ceiling()
     }
 
     /// Returns the sending time of the newest heartbeat that a majority has answered; zero for none.
