@@ -165,6 +165,8 @@ fn kind_of_message(message: &PeerMessage) -> (&'static str, u64) {
             PeerMessage::Introduce(_) => ("introduction", 0),
             PeerMessage::Priority(priority) => ("priority", (*priority).into()),
             PeerMessage::Late => ("late", 0),
+            PeerMessage::ForwardsOverdue(range) => ("forwards overdue", range.term.0),
+            PeerMessage::ForwardsClosed { range, .. } => ("forwards closed", range.term.0),
             PeerMessage::Forward { .. } => ("forward", 0),
             PeerMessage::CheckpointOffer { term, .. } => ("checkpoint offer", term.0),
             PeerMessage::CheckpointBlock { term, .. } => ("checkpoint block", term.0),

@@ -469,6 +469,10 @@ pub const SHARD_FORWARDED_BYTES_MAX: u64 = 16 * MIB;
 /// Time for which an expired request still counts, unless it is answered or its connection ends first: it may still
 /// wait for a slow connection.
 pub const SHARD_FORWARDED_LINGER: Duration = Duration::from_secs(30);
+/// Time after which a forward without an entry or a response may be lost, and between two queries for it.
+pub const SHARD_FORWARD_OVERDUE: Duration = Duration::from_millis(500);
+/// Processes of followers whose forwards a leader closes in one term. Lost forwards of further processes time out.
+pub const SHARD_CLOSED_RANGES_MAX: usize = 4_096;
 
 /// Bytes of requests that clients of other members wait with for their turn at the leader, beside one of any size. Above
 /// it what they forward is refused.

@@ -120,6 +120,10 @@ pub enum Defect {
     LeaseByOwnFlag,
     /// A pre-candidate rejects every lower rank for ever, although it cannot win.
     RankRefusedForEver,
+    /// A follower sends a lost forward or renewal again only in a new term.
+    ForwardNotResent,
+    /// A leader accepts a late forward although it has told the follower to send the write again.
+    ResentForwardAppliedTwice,
 }
 
 impl Defect {
@@ -186,6 +190,8 @@ impl Defect {
         Defect::ElapsedTimeRecorded,
         Defect::LeaseByOwnFlag,
         Defect::RankRefusedForEver,
+        Defect::ForwardNotResent,
+        Defect::ResentForwardAppliedTwice,
     ];
 }
 

@@ -465,6 +465,15 @@ pub enum PeerMessage {
         /// for its client.
         result: Result<Response, Refusal>,
     },
+    /// Some of these forwards of the sender have neither an entry nor a response. The receiver leads.
+    ForwardsOverdue(ForwardRange),
+    /// Response to [`PeerMessage::ForwardsOverdue`].
+    ForwardsClosed {
+        /// The forwards of the query, or the first of them.
+        range: ForwardRange,
+        /// None of them will have an entry after this index.
+        index: Index,
+    },
     /// The sender withholds acknowledgements, because it applies entries late. The receiver leads.
     Late,
     /// The sender's `--leader-priority`, which its log lacks. The receiver leads.
@@ -501,6 +510,16 @@ pub enum PeerMessage {
         /// The progress.
         position: CheckpointPosition,
     },
+}
+
+/// Forwards of one process of a follower to the leader of one term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForwardRange {
+    pub term: Term,
+    /// First number that the process has used, in any term.
+    pub first: u64,
+    /// First number after the range.
+    pub end: u64,
 }
 
 /// Progress of a follower with a checkpoint.

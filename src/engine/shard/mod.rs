@@ -355,6 +355,7 @@ impl Shard {
                 self.requests.forwards.tick();
                 self.delays.tick(&self.raft, now);
                 self.raft.tick(now, &mut self.outputs);
+                self.chase_overdue_forwards(now);
                 self.tick_pace(now);
                 self.watch_sync(now);
                 self.watch_disk_space(now);
@@ -579,6 +580,7 @@ impl Shard {
         self.move_leader(now);
         // Responses that leave make room for what is forwarded.
         self.release_forwards();
+        self.retry_closed_forwards();
         self.forward_writes(now);
     }
 

@@ -46,6 +46,10 @@ pub(super) fn path_of(message: &PeerMessage) -> (Path, Class) {
         PeerMessage::Introduce(_) | PeerMessage::Forward { .. } | PeerMessage::Forwarded { .. } => {
             (Path::Ordered, Class::Client)
         }
+        // Behind the forwards and responses that they ask about.
+        PeerMessage::ForwardsOverdue(_) | PeerMessage::ForwardsClosed { .. } => {
+            (Path::Ordered, Class::Client)
+        }
         PeerMessage::CheckpointBlock { .. } => (Path::Bulk, Class::Bulk),
     }
 }
@@ -140,6 +144,8 @@ fn weight(message: &PeerMessage) -> usize {
             PeerMessage::Introduce(_)
             | PeerMessage::Late
             | PeerMessage::Priority(_)
+            | PeerMessage::ForwardsOverdue(_)
+            | PeerMessage::ForwardsClosed { .. }
             | PeerMessage::CheckpointOffer { .. }
             | PeerMessage::CheckpointPosition { .. } => 0,
         }

@@ -136,6 +136,7 @@ impl Shard {
     /// to say about itself.
     fn lead(&mut self) {
         self.delays.lead(&self.raft, self.requests.pending.now);
+        self.requests.closed.clear();
         if self.settings.shard == ShardId::ROOT {
             self.lead_leases();
         } else {

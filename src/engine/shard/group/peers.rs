@@ -270,6 +270,8 @@ impl Shard {
                 self.group.pace.note_forward(from, now);
                 self.take_forward(origin, now + patience, user, body);
             }
+            PeerMessage::ForwardsOverdue(range) => self.close_forwards(from, range),
+            PeerMessage::ForwardsClosed { range, index } => self.take_closed(from, range, index),
             PeerMessage::Priority(priority) => self.log_priority(from, priority),
             PeerMessage::Late => self.group.pace.note_late(from, now),
             PeerMessage::Forwarded {

@@ -19,12 +19,16 @@
 //! told so as soon as no entry can follow. A forward without a term, of a change of the members for example, may have taken
 //! effect when its leader dies. It is never sent again, and its client is told so at the deadline.
 //!
+//! A forward or its response may also be lost within a term ([`overdue`]).
+//!
 //! If a leader refuses a forward without an effect, because it leads no longer or is full, the write takes its turn among
 //! the writes that wait, for the next leader or for another try. A leader sends no forward on.
 //!
 //! A full leader is not sent everything again and again. Each refusal halves the number of requests that may be in flight
 //! to it, down to one, which probes for room. Each response adds one, and each tick without a refusal doubles them: a
 //! response that is late or lost holds up nothing else.
+
+pub(crate) mod overdue;
 
 use std::collections::BTreeMap;
 
@@ -33,7 +37,7 @@ use super::pending::RequestKey;
 use super::size::{answer_bytes, request_cost_bytes};
 use super::writes::QueuedWrite;
 use crate::base::limits::{
-    SHARD_FORWARDED_ANSWERS_BYTES_MAX, SHARD_FORWARDED_BYTES_MAX, SHARD_FORWARDED_LINGER,
+    SHARD_FORWARD_OVERDUE, SHARD_FORWARDED_ANSWERS_BYTES_MAX, SHARD_FORWARDED_BYTES_MAX, SHARD_FORWARDED_LINGER,
     SHARD_FORWARDED_REQUESTS_MAX,
 };
 use crate::base::planted::Defect;
@@ -41,7 +45,7 @@ use crate::base::{Feature, Index, Instant, MemberId, Term};
 use crate::keyspace::auth::Principal;
 use crate::raft::{Position, Role};
 use crate::shard::Shard;
-use crate::shard::event::{Caller, Header, PeerMessage, Refusal, Response, WriteRequest};
+use crate::shard::event::{Caller, ForwardRange, Header, PeerMessage, Refusal, Response, WriteRequest};
 use crate::shard::state::applier::OwnWrite;
 use crate::shard::state::entry::ForwardId;
 use crate::shard::state::plan::is_of_keys;
@@ -54,6 +58,8 @@ const REMEMBERED_BYTES_MAX: u64 = 4 * SHARD_FORWARDED_BYTES_MAX;
 /// Writes that this member has forwarded.
 #[derive(Debug)]
 pub(crate) struct Forwards {
+    /// Number of the first forward of this process.
+    first: u64,
     /// Number of the next forward; never used again in this process.
     next: u64,
     /// Forwards without a response, by number.
@@ -74,6 +80,8 @@ pub(crate) struct Forwards {
     answered_bytes: u64,
     /// Newest term with a committed entry here: the fate of every forward of an earlier term is decided.
     decided_term: Term,
+    /// Oldest response to a query for overdue forwards whose index is not committed here.
+    closed: Option<(ForwardRange, Index)>,
 }
 
 #[derive(Debug)]
@@ -83,6 +91,8 @@ struct Sent {
     /// None once the request has left the table. The forward may still be in flight.
     write: Option<QueuedWrite>,
     deadline: Instant,
+    /// Time from which it may be lost.
+    overdue: Instant,
     size_bytes: u64,
     /// Whether it may still be on its way to that member.
     is_in_flight: bool,
@@ -127,6 +137,7 @@ impl Forwards {
     /// Numbers forwards as no earlier process of this member has, if `seed` is another one at each start.
     pub(crate) fn new(seed: u64) -> Forwards {
         Forwards {
+            first: seed << 32,
             next: seed << 32,
             sent: BTreeMap::new(),
             remembered: Load::default(),
@@ -137,6 +148,7 @@ impl Forwards {
             answered: BTreeMap::new(),
             answered_bytes: 0,
             decided_term: Term(0),
+            closed: None,
         }
     }
 
@@ -162,7 +174,7 @@ impl Forwards {
         &mut self,
         to: MemberId,
         write: QueuedWrite,
-        deadline: Instant,
+        (now, deadline): (Instant, Instant),
         term: Option<Term>,
     ) -> u64 {
         let number = self.next;
@@ -174,6 +186,7 @@ impl Forwards {
             to,
             write: Some(write),
             deadline,
+            overdue: now + SHARD_FORWARD_OVERDUE,
             size_bytes,
             is_in_flight: true,
             term,
@@ -264,11 +277,11 @@ impl Forwards {
         sent.filter_map(|sent| Some(sent.write?.key)).collect()
     }
 
-    /// Takes out the forwards without an entry here that were sent before `term`, or in any term for none.
-    fn take_without_entry(&mut self, term: Option<Term>) -> Vec<Sent> {
-        let is_over = |sent: Term| term.is_none_or(|term| sent < term);
-        let is_without = |sent: &Sent| sent.entry.is_none() && sent.term.is_some_and(is_over);
-        let sent = self.sent.iter().filter(|(_, sent)| is_without(sent));
+    /// Takes out the forwards without an entry here that `is_over` selects by term and number.
+    fn take_without_entry(&mut self, is_over: impl Fn(Term, u64) -> bool) -> Vec<Sent> {
+        let sent = self.sent.iter().filter(|&(&number, sent)| {
+            sent.entry.is_none() && sent.term.is_some_and(|term| is_over(term, number))
+        });
         let numbers: Vec<u64> = sent.map(|(&number, _)| number).collect();
         let removed = numbers.into_iter().filter_map(|number| self.remove(number));
         removed.collect()
@@ -278,6 +291,7 @@ impl Forwards {
     pub(crate) fn peer_disconnected(&mut self, peer: MemberId) {
         for sent in self.sent.values_mut().filter(|sent| sent.to == peer) {
             arrived(&mut self.in_flight, sent);
+            sent.overdue = Instant(0);
         }
     }
 
@@ -416,7 +430,7 @@ impl Shard {
             let term = traced.filter(|_| is_of_keys(&body));
             let forwards = &mut self.requests.forwards;
             let message = PeerMessage::Forward {
-                request: forwards.add(leader, write, deadline, term),
+                request: forwards.add(leader, write, (now, deadline), term),
                 patience: deadline.since(now),
                 term,
                 user,
@@ -445,12 +459,11 @@ impl Shard {
         user: Option<Principal>,
         body: WriteRequest,
     ) {
-        if let Origin::Member {
-            term: Some(term), ..
-        } = origin
+        if let Some(id) = origin.forward_id()
             && !(self.raft.role() == Role::Leader
-                && self.raft.term() == term
-                && self.may_write(Feature::WriteOrigin))
+                && self.raft.term() == id.term
+                && self.may_write(Feature::WriteOrigin)
+                && (body.is_renewal() || !self.requests.closed.contains(id)))
         {
             return self.refuse(origin, Refusal::LeaderChanged);
         }
@@ -467,7 +480,7 @@ impl Shard {
             return;
         };
         forwards.decided_term = term;
-        for sent in forwards.take_without_entry(Some(term)) {
+        for sent in forwards.take_without_entry(|sent, _| sent < term) {
             match sent.write {
                 Some(write) if sent.may_be_skipped => {
                     self.finish(write.key, Err(Refusal::TimedOut));
@@ -485,7 +498,7 @@ impl Shard {
     pub(in crate::shard) fn leader_changed(&mut self) {
         self.requests.forwards.leader_changed();
         if self.settings.planted.has(Defect::ForwardedAgainTooSoon) {
-            let sent = self.requests.forwards.take_without_entry(None);
+            let sent = self.requests.forwards.take_without_entry(|_, _| true);
             for write in sent.into_iter().filter_map(|sent| sent.write) {
                 self.requests.put_back(write);
             }
@@ -632,7 +645,7 @@ mod tests {
         let fill = |forwards: &mut Forwards| {
             let mut sent = Vec::new();
             while forwards.may_send(LEADER, size) {
-                sent.push(forwards.add(LEADER, write.clone(), deadline, None));
+                sent.push(forwards.add(LEADER, write.clone(), (Instant(0), deadline), None));
             }
             sent
         };

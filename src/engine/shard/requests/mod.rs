@@ -26,6 +26,7 @@ use std::collections::VecDeque;
 use self::announcement::Announcement;
 use self::auth::{Checks, Unidentified};
 use self::forwards::Forwards;
+use self::forwards::overdue::ClosedForwards;
 use self::members::MemberRequests;
 use self::origin::{Origin, Outgoing};
 use self::pending::{Awaits, Pending, PendingRequest, RequestKey};
@@ -55,6 +56,8 @@ pub(crate) struct Requests {
     pub(crate) job: Option<WriteJob>,
     /// Writes that were sent to the leader.
     pub(crate) forwards: Forwards,
+    /// Forwards of other members that this leader no longer accepts.
+    pub(crate) closed: ClosedForwards,
     /// Changes of the members, and of the leader.
     pub(crate) members: MemberRequests,
     pub(crate) reads: Reads,
@@ -82,6 +85,7 @@ impl Requests {
             work: Kind::Entries.into(),
             job: None,
             forwards: Forwards::new(seed),
+            closed: ClosedForwards::default(),
             members: MemberRequests::default(),
             reads: Reads::default(),
             v2: V2Requests::default(),

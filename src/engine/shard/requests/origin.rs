@@ -2,6 +2,7 @@
 
 use crate::base::{Index, Instant, MemberId, Term};
 use crate::shard::event::{Answer, Header, Refusal, Response, Ticket};
+use crate::shard::state::entry::ForwardId;
 
 /// Client that a response goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,6 +17,24 @@ pub(crate) enum Origin {
         /// Term that the request was sent in, if the member looks for its entry in the log.
         term: Option<Term>,
     },
+}
+
+impl Origin {
+    /// Returns the name of the write in the log, if the member that forwarded it looks for it there.
+    pub(crate) fn forward_id(&self) -> Option<ForwardId> {
+        match *self {
+            Origin::Member {
+                member,
+                request: number,
+                term: Some(term),
+            } => Some(ForwardId {
+                member,
+                number,
+                term,
+            }),
+            _ => None,
+        }
+    }
 }
 
 /// Response that leaves at the end of the event.

@@ -138,6 +138,10 @@ impl Pending {
         late
     }
 
+    pub(crate) fn origins(&self) -> impl Iterator<Item = &Origin> {
+        self.slots.iter().flatten().map(|(_, request)| &request.origin)
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }

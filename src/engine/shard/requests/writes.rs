@@ -92,7 +92,7 @@ impl Writes {
             key,
             caller,
             request,
-            forward: forward_id(origin),
+            forward: origin.forward_id(),
             member_bytes,
         });
     }
@@ -194,21 +194,6 @@ impl Writes {
         self.returned.retain(|_, write| keep(write));
         self.overtaking.retain(&mut keep);
         self.waiting.retain(keep);
-    }
-}
-
-fn forward_id(origin: &Origin) -> Option<ForwardId> {
-    match *origin {
-        Origin::Member {
-            member,
-            request: number,
-            term: Some(term),
-        } => Some(ForwardId {
-            member,
-            number,
-            term,
-        }),
-        _ => None,
     }
 }
 

@@ -51,6 +51,10 @@ pub(crate) struct WriteJob {
 }
 
 impl WriteJob {
+    pub(crate) fn forward(&self) -> Option<ForwardId> {
+        self.recipient.forward
+    }
+
     /// Returns its apply, once its entry is in the log.
     pub(super) fn apply(&self) -> Option<&ApplyJob> {
         match &self.stage {

@@ -19,7 +19,7 @@ use kontiki_engine::raft::{
     Voters,
 };
 use kontiki_engine::shard::event::{
-    Alarm, AlarmKind, AlarmRequest, CheckpointPosition, Header, Member, MembershipRefusal,
+    Alarm, AlarmKind, AlarmRequest, CheckpointPosition, ForwardRange, Header, Member, MembershipRefusal,
     MembershipRequest, PeerMessage, Refusal, Response, Status, WriteRequest,
 };
 
@@ -92,6 +92,14 @@ pub(crate) fn all(version: u8) -> Vec<(String, PeerMessage)> {
     if version > 1 {
         add("late".into(), PeerMessage::Late);
         add("priority".into(), PeerMessage::Priority(7));
+        let range = ForwardRange {
+            term: Term(9),
+            first: 3 << 32,
+            end: (3 << 32) + 5,
+        };
+        add("forwards overdue".into(), PeerMessage::ForwardsOverdue(range));
+        let index = Index(41);
+        add("forwards closed".into(), PeerMessage::ForwardsClosed { range, index });
         add(
             "forward in any term".into(),
             PeerMessage::Forward {

@@ -10,7 +10,7 @@ use kontiki_engine::keyspace::copy::CopyError;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::txn::WriteLimit;
 use kontiki_engine::shard::event::{
-    Header, MembershipRefusal, MigrationRefusal, PeerMessage, Refusal, Response, WriteRequest,
+    ForwardRange, Header, MembershipRefusal, MigrationRefusal, PeerMessage, Refusal, Response, WriteRequest,
 };
 use kontiki_etcd::api::forward::{decode_response, decode_write, encode_response, encode_write};
 use rkyv::{Archive, Serialize};
@@ -37,6 +37,38 @@ pub(super) struct UserForward {
 }
 
 mirror! { enum StoredProof for Proof { Certificate, SimpleToken(revision: u64), SignedToken(revision: u64) } }
+
+mirror! {
+    struct Range for ForwardRange {
+        term: u64,
+        first: u64,
+        end: u64,
+    }
+}
+
+/// Response to a query for the overdue forwards of a [`Range`].
+#[derive(Archive, Serialize)]
+pub(super) struct Closed {
+    range: Range,
+    index: u64,
+}
+
+impl Closed {
+    pub(super) fn new(range: &ForwardRange, index: Index) -> Closed {
+        Closed {
+            range: range.to_mirror(),
+            index: index.0,
+        }
+    }
+
+    pub(super) fn decode(archive: &[u8]) -> Result<PeerMessage, WireError> {
+        let closed = access::<Closed>(archive)?;
+        Ok(PeerMessage::ForwardsClosed {
+            range: closed.range.decode()?,
+            index: Index(closed.index.to_native()),
+        })
+    }
+}
 
 /// Response to a [`Forward`].
 #[derive(Archive, Serialize)]

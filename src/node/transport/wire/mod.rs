@@ -53,6 +53,8 @@ const KIND_CHECKPOINT_POSITION: u8 = 7;
 const KIND_USER_FORWARD: u8 = 8;
 const KIND_LATE: u8 = 9;
 const KIND_PRIORITY: u8 = 10;
+const KIND_FORWARDS_OVERDUE: u8 = 12;
+const KIND_FORWARDS_CLOSED: u8 = 13;
 
 /// A client's write on its way to the leader, in version 1.
 #[derive(Archive, Serialize)]
@@ -143,6 +145,14 @@ pub fn encode(
             encoder.frame(label(KIND_PRIORITY), priority, &[], buffer)
         }
         PeerMessage::Late => encoder.frame(label(KIND_LATE), &0_u8, &[], buffer),
+        PeerMessage::ForwardsOverdue(range) => {
+            let body: forward::Range = range.to_mirror();
+            encoder.frame(label(KIND_FORWARDS_OVERDUE), &body, &[], buffer)
+        }
+        PeerMessage::ForwardsClosed { range, index } => {
+            let body = forward::Closed::new(range, *index);
+            encoder.frame(label(KIND_FORWARDS_CLOSED), &body, &[], buffer)
+        }
         PeerMessage::Introduce(member) => {
             let body: Member = member.to_mirror();
             encoder.frame(label(KIND_INTRODUCE), &body, &[], buffer)
@@ -264,6 +274,8 @@ pub fn attachment(message: &PeerMessage) -> &[Bytes] {
         | PeerMessage::Priority(_)
         | PeerMessage::Forward { .. }
         | PeerMessage::Forwarded { .. }
+        | PeerMessage::ForwardsOverdue(_)
+        | PeerMessage::ForwardsClosed { .. }
         | PeerMessage::CheckpointOffer { .. }
         | PeerMessage::CheckpointPosition { .. } => &[],
     }
@@ -290,6 +302,11 @@ pub fn decode(frame: &Frame, version: u8, shard: ShardId) -> Result<PeerMessage,
             access::<u32>(&frame.archive)?.to_native(),
         )),
         KIND_LATE => Ok(PeerMessage::Late),
+        KIND_FORWARDS_OVERDUE => {
+            let range = access::<forward::Range>(&frame.archive)?;
+            Ok(PeerMessage::ForwardsOverdue(range.decode()?))
+        }
+        KIND_FORWARDS_CLOSED => forward::Closed::decode(&frame.archive),
         KIND_INTRODUCE => {
             let member = access::<Member>(&frame.archive)?;
             Ok(PeerMessage::Introduce(member.decode()?))
