@@ -11,6 +11,11 @@
 //! So a client may have its response before the leader knows of the commit. Every read index must therefore cover all
 //! notices of the term, also those to the reading follower: a restart makes it forget its commit index.
 //! `tools/model/commit.pml` checks these rules.
+//!
+//! A notice *stalls* if its entry never arrives, as on a link that drops large packets. Reads would then wait for ever.
+//! So each round asks the notified followers how far their logs agree, which bounds what they can have committed.
+
+use std::collections::BTreeMap;
 
 use super::Raft;
 use super::message::{Body, Standing};
@@ -44,6 +49,42 @@ impl Raft {
         self.hard_state.commit.max(self.leading.notified)
     }
 
+    /// Returns the highest index of a notice, or zero if notices have stalled. A follower may have committed it.
+    #[must_use]
+    pub fn notified(&self) -> Index {
+        if self.has_stalled_notice() {
+            return Index(0);
+        }
+        self.leading.notified
+    }
+
+    /// Returns whether a notice is above the commit index, which has not moved for an election timeout.
+    fn has_stalled_notice(&self) -> bool {
+        self.leading.notified > self.hard_state.commit
+            && self.now.since(self.leading.commit_moved) >= self.silence_max()
+    }
+
+    /// Tells whether all followers report their whole log of the term in heartbeat responses. Older builds report less
+    /// after a restart.
+    pub fn trust_log_reports(&mut self, is_trusted: bool) {
+        self.trusts_log_reports = is_trusted;
+    }
+
+    /// Returns whether read rounds ask the notified followers, and do not take the highest notice for granted. A
+    /// follower that is being removed could not be asked.
+    pub(super) fn doubts_notices(&self) -> bool {
+        self.has_stalled_notice() && self.trusts_log_reports && !self.has_change_in_progress()
+    }
+
+    /// Returns the followers that may have committed more than this leader, each with the highest such index.
+    pub(super) fn open_notices(&self) -> BTreeMap<MemberId, Index> {
+        let followers = self.leading.progress.iter();
+        followers
+            .map(|(&id, progress)| (id, progress.awaited.min(self.leading.notified)))
+            .filter(|&(_, index)| index > self.hard_state.commit)
+            .collect()
+    }
+
     /// Sends a notice if the follower waits for entries that are durable here and not committed.
     pub(super) fn send_durable_notice(&mut self, to: MemberId, outputs: &mut Vec<Output>) {
         let progress = &self.leading.progress[&to];
@@ -54,6 +95,9 @@ impl Raft {
             && self.is_quorum_with(to)
             && !self.has_change_in_progress();
         if is_due {
+            if self.leading.notified <= self.hard_state.commit {
+                self.leading.commit_moved = self.now;
+            }
             self.progress_of(to).notified = index;
             self.leading.notified = self.leading.notified.max(index);
             self.send(to, Body::DurableNotice(index), outputs);

@@ -251,6 +251,10 @@ impl Raft {
         outputs: &mut Vec<Output>,
     ) {
         self.follow(from, outputs);
+        // A read must cover what this member may have committed before a restart. Only this leader writes in this term.
+        if heartbeat.context.is_some() && self.terms.last_term() == self.hard_state.term {
+            self.following.verified = self.terms.last_index();
+        }
         self.commit_verified(heartbeat.commit, outputs);
         if let Some(digest) = heartbeat.digest
             && digest.index <= self.hard_state.commit.min(self.following.verified)

@@ -24,6 +24,8 @@ pub(super) struct Leading {
     pub(super) progress: BTreeMap<MemberId, Progress>,
     /// Highest index of any durable notice.
     pub(super) notified: Index,
+    /// Time of the last commit, or of the first notice above it.
+    pub(super) commit_moved: Instant,
     pub(super) heartbeat_due: Instant,
     /// End of a time in which followers could not respond in time: this leader was paused, or its heartbeats were slower.
     pub(super) excused: Instant,
@@ -435,7 +437,7 @@ impl Raft {
         // The follower may have begun to count with this response.
         self.advance_commit(outputs);
         if let Some(context) = response.context {
-            self.on_read_confirmation(from, context, outputs);
+            self.on_read_confirmation(from, context, response.matched.verified, outputs);
         }
     }
 
@@ -444,6 +446,7 @@ impl Raft {
     pub(super) fn advance_commit(&mut self, outputs: &mut Vec<Output>) {
         let index = self.majority_durable();
         if index > self.hard_state.commit && self.is_of_own_term(index) {
+            self.leading.commit_moved = self.now;
             self.commit_to(index, outputs);
         }
     }

@@ -135,6 +135,8 @@ pub struct Raft {
     /// Time until which a leader that handed over waits for its successor to lead.
     successor_deadline: Option<Instant>,
     reads: Reads,
+    /// See [`Raft::trust_log_reports`].
+    trusts_log_reports: bool,
     identity: Identity,
     outages: Outages,
     prng: Prng,
@@ -204,6 +206,7 @@ impl Raft {
             leading: Leading::default(),
             successor_deadline: None,
             reads: Reads::default(),
+            trusts_log_reports: false,
             identity: Identity::new(config.confirmed, config.incarnations),
             outages: Outages::default(),
             prng: Prng::from_seed(config.seed),

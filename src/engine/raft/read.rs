@@ -46,8 +46,10 @@ pub(super) struct Reads {
 struct RoundInProgress {
     round: Round,
     context: ReadContext,
-    /// Read index when the round began.
+    /// Read index when the round began, without the notices below.
     index: Index,
+    /// Followers with a stalled notice that have not responded, each with the highest index that it may have committed.
+    notices: BTreeMap<MemberId, Index>,
     /// Members that have confirmed the leader in this round.
     confirmed: BTreeSet<MemberId>,
 }
@@ -115,10 +117,16 @@ impl Raft {
         let context = self.random_context();
         self.reads.rounds_started += 1;
         self.reads.wanted = false;
+        let (index, notices) = if self.doubts_notices() {
+            (self.hard_state.commit, self.open_notices())
+        } else {
+            (self.read_index(), BTreeMap::new())
+        };
         self.reads.in_progress = Some(RoundInProgress {
             round: Round(self.reads.rounds_started),
             context,
-            index: self.read_index(),
+            index,
+            notices,
             confirmed,
         });
         context
@@ -132,7 +140,8 @@ impl Raft {
 
     fn start_leader_round(&mut self, outputs: &mut Vec<Output>) {
         self.open_read_round(BTreeSet::from([self.id]));
-        if self.has_lease() || self.is_confirmed() || self.planted.has(Defect::ReadUnconfirmed) {
+        let has_lease = self.has_lease() && !self.doubts_notices();
+        if has_lease || self.is_confirmed() || self.planted.has(Defect::ReadUnconfirmed) {
             self.finish_read_round(outputs);
         } else {
             self.send_heartbeats(outputs);
@@ -165,16 +174,20 @@ impl Raft {
         promise - promise / LEASE_MARGIN_DIVISOR
     }
 
+    /// Returns whether a majority has responded, and every follower with a stalled notice that is not silent.
     fn is_confirmed(&self) -> bool {
-        let round = self.reads.in_progress.as_ref();
-        round.is_some_and(|round| self.membership().is_majority(&round.confirmed))
+        self.reads.in_progress.as_ref().is_some_and(|round| {
+            self.membership().is_majority(&round.confirmed)
+                && !round.notices.keys().any(|&id| self.is_recently_active(id))
+        })
     }
 
-    /// Counts a heartbeat response towards the round in progress.
+    /// Counts a heartbeat response towards the round in progress. The follower's log agrees up to `verified`.
     pub(super) fn on_read_confirmation(
         &mut self,
         from: MemberId,
         context: ReadContext,
+        verified: Index,
         outputs: &mut Vec<Output>,
     ) {
         if !self.confirms_round(from, context) {
@@ -182,6 +195,9 @@ impl Raft {
         }
         if let Some(round) = &mut self.reads.in_progress {
             round.confirmed.insert(from);
+            if let Some(notice) = round.notices.remove(&from) {
+                round.index = round.index.max(notice.min(verified));
+            }
         }
         if self.is_confirmed() {
             self.finish_read_round(outputs);
@@ -206,7 +222,8 @@ impl Raft {
             .in_progress
             .take()
             .expect("a round is in progress");
-        let (round, index) = (ended.round, ended.index);
+        let round = ended.round;
+        let index = ended.notices.into_values().fold(ended.index, Index::max);
         outputs.push(Output::ReadReady { round, index });
         let answered: Vec<_> = self
             .reads
@@ -253,7 +270,7 @@ impl Raft {
         // The follower was still in this term after its reads had come in, and this member still is. If
         // the two are a majority, no later leader can have committed anything before. Reads of other members may have come
         // in later, so they are not covered.
-        if standing == Standing::Whole && self.is_quorum_with(from) {
+        if standing == Standing::Whole && self.is_quorum_with(from) && !self.doubts_notices() {
             self.reads.follower_requests.remove(&from);
             return self.send_read_response(from, context, self.read_index(), outputs);
         }

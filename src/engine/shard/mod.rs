@@ -356,6 +356,7 @@ impl Shard {
                 self.delays.tick(&self.raft, now);
                 self.raft.tick(now, &mut self.outputs);
                 self.chase_overdue_forwards(now);
+                self.tick_reads();
                 self.tick_pace(now);
                 self.watch_sync(now);
                 self.watch_disk_space(now);

@@ -18,7 +18,7 @@ use crate::base::limits::{
     SLICE_STEPS_MAX, URGENT_REQUESTS_MAX,
 };
 use crate::base::planted::Defect;
-use crate::base::{Index, Instant, Term};
+use crate::base::{Feature, Index, Instant, Term};
 use crate::keyspace::apply::ApplyJob;
 use crate::keyspace::cursor::{CursorEnded, CursorJob};
 use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
@@ -55,6 +55,8 @@ pub(crate) struct Reads {
     waiting: VecDeque<QueuedRead>,
     /// Rounds that are confirmed as soon as this index, or an entry of a later term, is committed here.
     confirming: VecDeque<(Round, Position)>,
+    /// First of those rounds at the last tick.
+    confirming_at_tick: Option<Round>,
     /// Every round up to this one is confirmed.
     confirmed: Round,
     /// Started and not finished, in turn.
@@ -97,6 +99,8 @@ impl Reads {
 
     /// Every round up to `round` is confirmed when `at` is committed here.
     pub(crate) fn round_ended(&mut self, round: Round, at: Position) {
+        // A later round with a lower index answers the reads of earlier rounds too.
+        while self.confirming.pop_back_if(|last| last.1 > at).is_some() {}
         if self.confirming.len() == SHARD_ROUNDS_WAITING_MAX
             && let Some(last) = self.confirming.back_mut()
         {
@@ -219,6 +223,18 @@ impl Shard {
             self.requests.reads.unconfirmed.push_back((round, read));
         } else {
             self.requests.reads.waiting.push_back(read);
+        }
+    }
+
+    /// Asks for another round if the index of an earlier one is late. After a stalled notice, the next may be lower.
+    pub(in crate::shard) fn tick_reads(&mut self) {
+        let knows_reports = self.may_write(Feature::WholeLogReports);
+        self.raft.trust_log_reports(knows_reports);
+        let reads = &mut self.requests.reads;
+        let first = reads.confirming.front().map(|&(round, _)| round);
+        let before = std::mem::replace(&mut reads.confirming_at_tick, first);
+        if first.is_some() && first == before && knows_reports {
+            self.raft.read();
         }
     }
 
