@@ -42,6 +42,11 @@ impl Lease {
         }
     }
 
+    /// Returns the index of the last entry that a renewal relies on.
+    pub fn logged(&self) -> Index {
+        self.granted.max(self.timer.checkpointed)
+    }
+
     fn stored(&self) -> StoredLease {
         StoredLease {
             grant: self.grant(),
@@ -92,6 +97,8 @@ pub struct LeaseTimer {
     pub ends_ms: u64,
     /// Time of the next look at the lease.
     pub wakes_ms: u64,
+    /// Index of the last entry by which this leader has set or cleared its checkpoint.
+    pub checkpointed: Index,
 }
 
 /// The leases at the head of a keyspace.

@@ -649,7 +649,11 @@ impl Shard {
         };
         self.requests
             .release(committed, reclaimed, raft.term(), has);
-        while let Some(waiter) = self.requests.waiters.pop_renewal(self.raft.commit()) {
+        let (waiters, confirmed) = (&mut self.requests.waiters, self.requests.reads.confirmed());
+        while let Some(waiter) = waiters
+            .pop_renewal(self.raft.commit())
+            .or_else(|| waiters.pop_renewal_at(confirmed, keyspace))
+        {
             if let Some(request) = self.requests.pending.remove(waiter.key) {
                 let mut response = waiter.into_outgoing(&request, self.raft.term());
                 // Nor does a follower wait for its own apply.

@@ -7,6 +7,7 @@
 //! outlive leadership: another leader may still commit an entry that stays in the log.
 //!
 //! A successful renewal shows no key. It needs the same commit and round, but waits for no apply, which may take seconds.
+//! Nor does it wait for entries that do not concern its leases: it also leaves at the state that a read of its round sees.
 
 use std::collections::VecDeque;
 
@@ -14,8 +15,9 @@ use super::origin::Outgoing;
 use super::pending::{PendingRequest, RequestKey};
 use super::size::answer_bytes;
 use crate::base::{Index, MemberId, Term};
+use crate::keyspace::Keyspace;
 use crate::raft::Round;
-use crate::shard::event::{Header, LeaseResponse, Refusal, Response};
+use crate::shard::event::{Header, Refusal, Response};
 
 /// Response and the commit that it waits for.
 #[derive(Debug)]
@@ -43,12 +45,20 @@ pub(crate) enum Teller {
     Member(MemberId),
 }
 
+#[derive(Debug)]
+struct Renewal {
+    round: Round,
+    /// Index of the last entry that concerns its leases.
+    relies_on: Index,
+    waiter: Waiter,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     /// Responses whose request has an entry.
     logged: VecDeque<Waiter>,
     unlogged: VecDeque<(Round, Waiter)>,
-    renewals: VecDeque<(Round, Waiter)>,
+    renewals: VecDeque<Renewal>,
     /// Newest round that a majority has confirmed, whether or not its index is applied.
     pub(crate) ended: Round,
     /// Responses whose entry was cut. They do not count towards the limits, so that a later term can begin.
@@ -78,18 +88,32 @@ impl Waiters {
         self.unlogged.push_back((round, waiter));
     }
 
-    pub(crate) fn push_renewal(&mut self, round: Round, waiter: Waiter) {
+    pub(crate) fn push_renewal(&mut self, round: Round, relies_on: Index, waiter: Waiter) {
         self.size_bytes += answer_bytes(&waiter.result);
-        self.renewals.push_back((round, waiter));
+        self.renewals.push_back(Renewal {
+            round,
+            relies_on,
+            waiter,
+        });
     }
 
     /// Takes out the next renewal whose round has ended, and whose index is at or below the log's commit index.
     pub(crate) fn pop_renewal(&mut self, commit: Index) -> Option<Waiter> {
-        let ended = self.ended;
-        let (_, waiter) = self
-            .renewals
-            .pop_front_if(|(round, waiter)| *round <= ended && waiter.index <= commit)?;
+        let is_due = |first: &mut Renewal| first.round <= self.ended && first.waiter.index <= commit;
+        let Renewal { waiter, .. } = self.renewals.pop_front_if(is_due)?;
         self.size_bytes -= answer_bytes(&waiter.result);
+        Some(waiter)
+    }
+
+    /// Takes out the next renewal that is true of the keyspace as readers see it, with the revision of that state.
+    pub(crate) fn pop_renewal_at(&mut self, confirmed: Round, state: &Keyspace) -> Option<Waiter> {
+        let renewals = self.renewals.iter();
+        let place = renewals
+            .take_while(|renewal| renewal.round <= confirmed)
+            .position(|renewal| renewal.relies_on <= state.committed_index())?;
+        let Renewal { mut waiter, .. } = self.renewals.remove(place)?;
+        self.size_bytes -= answer_bytes(&waiter.result);
+        waiter.revision = state.committed_revision();
         Some(waiter)
     }
 
@@ -148,8 +172,9 @@ impl Waiters {
 
     /// Removes the responses that only this member's leadership could confirm, and returns their names.
     pub(crate) fn step_down(&mut self) -> Vec<RequestKey> {
-        let unlogged = self.unlogged.drain(..).chain(self.renewals.drain(..));
-        let keys = unlogged.map(|(_, waiter)| waiter.key).collect();
+        let unlogged = self.unlogged.drain(..).map(|(_, waiter)| waiter.key);
+        let renewals = self.renewals.drain(..).map(|renewal| renewal.waiter.key);
+        let keys = unlogged.chain(renewals).collect();
         self.measure();
         keys
     }
@@ -158,17 +183,14 @@ impl Waiters {
         self.logged.retain(|waiter| keep(waiter.key));
         self.cut.retain(|waiter| keep(waiter.key));
         self.unlogged.retain(|(_, waiter)| keep(waiter.key));
-        self.renewals.retain(|(_, waiter)| keep(waiter.key));
+        self.renewals.retain(|renewal| keep(renewal.waiter.key));
         self.measure();
     }
 
     fn measure(&mut self) {
-        let unlogged = self
-            .unlogged
-            .iter()
-            .chain(&self.renewals)
-            .map(|(_, waiter)| waiter);
-        let waiters = self.logged.iter().chain(unlogged);
+        let unlogged = self.unlogged.iter().map(|(_, waiter)| waiter);
+        let renewals = self.renewals.iter().map(|renewal| &renewal.waiter);
+        let waiters = self.logged.iter().chain(unlogged).chain(renewals);
         self.size_bytes = waiters.map(|waiter| answer_bytes(&waiter.result)).sum();
     }
 
@@ -179,11 +201,6 @@ impl Waiters {
     pub(crate) fn len(&self) -> usize {
         self.logged.len() + self.unlogged.len() + self.renewals.len()
     }
-}
-
-/// Returns whether a response says that all its leases were renewed.
-pub(crate) fn keeps_all_alive(result: &Result<Response, Refusal>) -> bool {
-    matches!(result, Ok(Response::Lease(LeaseResponse::KeptAlive(leases))) if leases.iter().all(|(_, ttl)| *ttl > 0))
 }
 
 impl Waiter {

@@ -34,7 +34,7 @@ use crate::shard::event::{
 };
 use crate::shard::requests::needs;
 use crate::shard::requests::pending::RequestKey;
-use crate::shard::requests::waiters::{Teller, Waiter, keeps_all_alive};
+use crate::shard::requests::waiters::{Teller, Waiter};
 use crate::shard::requests::writes::QueuedWrite;
 
 /// What etcd counts a new lease at.
@@ -514,10 +514,15 @@ impl Shard {
             return self.requests.waiters.push(waiter);
         }
         let round = self.raft.read();
-        // An ended lease must not hold up the others of its stream for a long write.
-        match keeps_all_alive(&waiter.result) || is_renewal && self.requests.job.is_some() {
-            true => self.requests.waiters.push_renewal(round, waiter),
-            false => self.requests.waiters.push_unlogged(round, waiter),
+        match &waiter.result {
+            // An ended lease must not hold up the others of its stream for a long write.
+            Ok(Response::Lease(LeaseResponse::KeptAlive(leases)))
+                if leases.iter().all(|(_, ttl)| *ttl > 0) || self.requests.job.is_some() =>
+            {
+                let relies_on = self.renewals_rely_on(leases);
+                self.requests.waiters.push_renewal(round, relies_on, waiter);
+            }
+            _ => self.requests.waiters.push_unlogged(round, waiter),
         }
     }
 

@@ -19,7 +19,7 @@ use crate::base::limits::{
     SHARD_UNCOMMITTED_ENTRIES_MAX,
 };
 use crate::base::planted::{Defect, Planted};
-use crate::base::{Feature, Instant, LeaseId, Term};
+use crate::base::{Feature, Index, Instant, LeaseId, Term};
 use crate::keyspace::Keyspace;
 use crate::keyspace::leases::{Lease, LeaseTimer};
 use crate::keyspace::request::KeyspaceError;
@@ -482,6 +482,11 @@ impl Shard {
         if self.raft.last_index() == last {
             return Err(Refusal::TooManyRequests);
         }
+        for (id, _) in leases {
+            if let Some((_, timer)) = self.state.keyspace.lease_timer_mut(*id) {
+                timer.checkpointed = self.raft.last_index();
+            }
+        }
         Ok(())
     }
 
@@ -519,6 +524,18 @@ impl Shard {
             self.start_write(write, &mut half);
         }
         steps.put_back(half);
+    }
+
+    /// Returns the index of the last entry that a response about these renewals relies on.
+    pub(in crate::shard) fn renewals_rely_on(&self, renewed: &[(LeaseId, i64)]) -> Index {
+        let last = self.raft.last_index();
+        let logged = renewed.iter().map(|&(id, ttl_seconds)| {
+            // A renewal beside a long write is ordered after that entry.
+            let is_apart = ttl_seconds > 0 && self.requests.job.is_none();
+            let lease = self.state.keyspace.lease(id).filter(|_| is_apart);
+            lease.map_or(last, |lease| lease.logged().min(last))
+        });
+        logged.max().unwrap_or(last)
     }
 
     /// Begins the time of a lease that was granted just now.
@@ -595,7 +612,6 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::Index;
     use crate::keyspace::apply::ApplyJob;
     use crate::keyspace::effects::{ArchivedEffect, Effect};
 
