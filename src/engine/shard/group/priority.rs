@@ -13,12 +13,22 @@ use crate::shard::state::cluster::ClusterChange;
 const STEADY: Duration = Duration::from_secs(3);
 /// Shortest time between two returns of the leadership to a member, which may have a bad disk or link.
 const RETURN_INTERVAL: Duration = Duration::from_mins(1);
+/// Longest such time. It doubles with each return that does not last for [`RETURN_INTERVAL`].
+const RETURN_INTERVAL_MAX: Duration = Duration::from_mins(64);
+
+/// Last time that a member took over from a lower priority, or was asked to.
+struct Return {
+    at: Instant,
+    /// Time after that in which the member is not asked again.
+    pause: Duration,
+}
 
 #[derive(Default)]
 pub(crate) struct Preference {
-    last_leader: Option<MemberId>,
-    /// Time at which each member last took over from a lower priority, or was asked to.
-    returned: BTreeMap<MemberId, Instant>,
+    /// Last known leader, and the time since which it leads.
+    last_leader: Option<(MemberId, Instant)>,
+    /// Members that have not led for long since their last return.
+    returned: BTreeMap<MemberId, Return>,
     /// Member that should lead, the time since which it keeps up, and the end of the log at that time.
     successor: Option<(MemberId, Instant, Index)>,
     /// Set once this member has handed over in order to stop.
@@ -28,10 +38,39 @@ pub(crate) struct Preference {
 impl Preference {
     /// Notes a new leader. Followers do so too, because any of them may lead next.
     pub(crate) fn note_leader(&mut self, raft: &Raft, leader: MemberId, now: Instant) {
-        let last = self.last_leader.replace(leader);
-        if last.is_some_and(|last| raft.priority(last) < raft.priority(leader)) {
-            self.returned.insert(leader, now);
+        let last = self.last_leader.map(|(id, _)| id);
+        if last == Some(leader) {
+            return;
         }
+        self.last_leader = Some((leader, now));
+        if last.is_some_and(|last| raft.priority(last) < raft.priority(leader)) {
+            self.note_return(leader, now);
+        }
+    }
+
+    /// Notes a request to take over, or its result. Both together count as one return.
+    fn note_return(&mut self, member: MemberId, now: Instant) {
+        let pause = match self.returned.get(&member) {
+            Some(last) if self.is_paused(member, now) => last.pause,
+            Some(last) => RETURN_INTERVAL_MAX.min(2 * last.pause),
+            None => RETURN_INTERVAL,
+        };
+        self.returned.insert(member, Return { at: now, pause });
+    }
+
+    fn is_paused(&self, member: MemberId, now: Instant) -> bool {
+        let last = self.returned.get(&member);
+        last.is_some_and(|last| now.since(last.at) < last.pause)
+    }
+
+    /// Forgets the returns of a leader that has lasted, and of removed members.
+    fn forget_returns(&mut self, raft: &Raft, now: Instant) {
+        let lasting = self.last_leader.filter(|&(id, since)| {
+            raft.leader() == Some(id) && now.since(since) >= RETURN_INTERVAL
+        });
+        self.returned.retain(|&id, _| {
+            raft.membership().contains(id) && lasting.is_none_or(|(leader, _)| leader != id)
+        });
     }
 }
 
@@ -47,11 +86,8 @@ impl Shard {
                 _ => self.log_priority(own, priority),
             }
         }
-        self.group
-            .preference
-            .returned
-            .retain(|_, at| now.since(*at) < RETURN_INTERVAL);
-        let wanted = self.preferred_leader();
+        self.group.preference.forget_returns(&self.raft, now);
+        let wanted = self.preferred_leader(now);
         let preference = &mut self.group.preference;
         preference.successor.take_if(|(id, ..)| Some(*id) != wanted);
         if let Some(to) = wanted
@@ -66,7 +102,7 @@ impl Shard {
                 .is_some_and(|progress| progress.counted_match() >= last)
             && self.raft.transfer_leader(Some(to), now).is_ok()
         {
-            preference.returned.insert(to, now);
+            preference.note_return(to, now);
             self.notices.push(Notice::PreferredLeader(to));
         }
     }
@@ -92,12 +128,12 @@ impl Shard {
     }
 
     /// Returns the voter that this leader should hand over to.
-    fn preferred_leader(&self) -> Option<MemberId> {
+    fn preferred_leader(&self, now: Instant) -> Option<MemberId> {
         let voters = self.raft.membership().voters.iter().copied();
         let is_eligible = |id: &MemberId| {
             self.raft.priority(*id) > self.raft.priority(self.raft.id())
                 && self.has_caught_up(*id)
-                && !self.group.preference.returned.contains_key(id)
+                && !self.group.preference.is_paused(*id, now)
                 && !self.state.cluster.leaving_at_head().contains(id)
         };
         voters
