@@ -603,6 +603,7 @@ impl Shard {
         };
         let its_term = || self.raft.log().term_at(committed);
         self.requests.reads.settle(committed, its_term);
+        self.end_lag();
     }
 
     fn drive_log(&mut self, now: Instant, effects: &mut Effects) {

@@ -159,7 +159,9 @@ impl Shard {
     /// Returns the latest time for the next [`Event::Tick`](super::event::Event::Tick); `None` if any time will do.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.raft.next_deadline().filter(|_| !self.is_fenced())
+        let deadlines = [self.raft.next_deadline(), self.requests.lagging.deadline()];
+        let first = deadlines.into_iter().flatten().min();
+        first.filter(|_| !self.is_fenced())
     }
 
     pub fn id(&self) -> ShardId {

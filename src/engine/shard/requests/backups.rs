@@ -3,9 +3,10 @@
 //! Each waits for a durable checkpoint with everything that was committed when the request came. One is taken at once if
 //! the last one is older.
 
+use super::lag::Delayed;
 use super::origin::Origin;
-use super::pending::Awaits;
-use crate::base::limits::SHARD_BACKUPS_WAITING_MAX;
+use super::pending::{Awaits, RequestKey};
+use crate::base::limits::{SHARD_BACKUPS_WAITING_MAX, SHARD_QUEUE_REQUESTS_MAX};
 use crate::base::{Index, Instant};
 use crate::shard::Shard;
 use crate::shard::event::{Caller, LocalRequest, Refusal, Response};
@@ -17,10 +18,17 @@ impl Shard {
         deadline: Instant,
         caller: Caller,
     ) {
-        if self.requests.backups.len() >= SHARD_BACKUPS_WAITING_MAX {
+        if self.requests.lagging.len() >= SHARD_QUEUE_REQUESTS_MAX {
             return self.refuse(origin, Refusal::TooManyRequests);
         }
         let key = self.requests.add(origin, deadline, Awaits::Read);
+        self.start_after_lag(key, caller, Delayed::Backup);
+    }
+
+    pub(super) fn start_backup(&mut self, key: RequestKey, caller: Caller) {
+        if self.requests.backups.len() >= SHARD_BACKUPS_WAITING_MAX {
+            return self.finish(key, Err(Refusal::TooManyRequests));
+        }
         // Nothing is committed before the first entry.
         let index = self.state.keyspace.committed_index().max(Index(1));
         let index = index.max(self.lost_through());

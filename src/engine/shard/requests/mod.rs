@@ -10,6 +10,7 @@ pub(crate) mod changes;
 mod cut_writes;
 pub(crate) mod deadlines;
 pub(crate) mod forwards;
+mod lag;
 mod lease_list;
 pub mod members;
 pub(crate) mod needs;
@@ -27,6 +28,7 @@ use self::announcement::Announcement;
 use self::auth::{Checks, Unidentified};
 use self::forwards::Forwards;
 use self::forwards::overdue::ClosedForwards;
+use self::lag::Lagging;
 use self::members::MemberRequests;
 use self::origin::{Origin, Outgoing};
 use self::pending::{Awaits, Pending, PendingRequest, RequestKey};
@@ -61,6 +63,7 @@ pub(crate) struct Requests {
     /// Changes of the members, and of the leader.
     pub(crate) members: MemberRequests,
     pub(crate) reads: Reads,
+    pub(crate) lagging: Lagging,
     v2: V2Requests,
     /// Responses that wait for a commit.
     pub(crate) waiters: Waiters,
@@ -88,6 +91,7 @@ impl Requests {
             closed: ClosedForwards::default(),
             members: MemberRequests::default(),
             reads: Reads::default(),
+            lagging: Lagging::default(),
             v2: V2Requests::default(),
             waiters: Waiters::default(),
             physical: Vec::new(),
@@ -133,6 +137,7 @@ impl Requests {
             self.unidentified.retain(|waiting| is_pending(waiting.key));
             self.early_writes.retain(|(key, ..)| is_pending(*key));
             self.reads.retain(is_pending);
+            self.lagging.retain(is_pending);
             self.waiters.retain(is_pending);
             self.physical.retain(|(_, waiter)| is_pending(waiter.key));
             self.backups.retain(|(_, key, _)| is_pending(*key));

@@ -2,13 +2,14 @@
 //!
 //! A linearizable read waits here until a round that began after it came in has confirmed up to where it must
 //! be committed (Raft dissertation, section 6.4), and until that is committed here; on any member. A
-//! serializable one never waits. No read waits for a write, or delays one by more than
+//! serializable one needs no round, and waits only briefly at a leader (`lag.rs`). No read waits for a write, or delays one by more than
 //! a slice; new reads have half of the slice, so that a short one passes the long ones.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::changes::ChangesJob;
+use super::lag::{Delayed, shows_newest};
 use super::lease_list::LeaseList;
 use super::origin::Origin;
 use super::pending::{Awaits, RequestKey};
@@ -81,9 +82,9 @@ enum Job {
 }
 
 impl Reads {
-    fn is_full(&self, is_urgent: bool) -> bool {
+    fn is_full(&self, lagging: usize, is_urgent: bool) -> bool {
         let reserve = if is_urgent { URGENT_REQUESTS_MAX } else { 0 };
-        self.unconfirmed.len() + self.waiting.len() >= SHARD_QUEUE_REQUESTS_MAX + reserve
+        self.unconfirmed.len() + self.waiting.len() + lagging >= SHARD_QUEUE_REQUESTS_MAX + reserve
     }
 
     /// Lowers the size up to which the response to one of a request's `range_count` ranges is built whole, so that all
@@ -133,8 +134,8 @@ impl Reads {
         self.confirmed
     }
 
-    /// Takes back a read that was held after its round.
-    pub(super) fn start_again(&mut self, key: RequestKey, caller: Caller, request: ReadRequest) {
+    /// Takes a read that needs no round, or no further one.
+    pub(super) fn start(&mut self, key: RequestKey, caller: Caller, request: ReadRequest) {
         self.waiting.push_back(QueuedRead {
             key,
             caller,
@@ -201,7 +202,8 @@ impl Shard {
         caller: Caller,
         request: ReadRequest,
     ) {
-        if self.requests.reads.is_full(request.is_probe(&caller)) {
+        let (reads, lagging) = (&self.requests.reads, self.requests.lagging.len());
+        if reads.is_full(lagging, request.is_probe(&caller)) {
             return self.refuse(origin, Refusal::TooManyRequests);
         }
         // A watch is checked once and lasts. A member that has just started may not know yet that authentication is on.
@@ -213,16 +215,18 @@ impl Shard {
         let lacks_state = self.state.keyspace.committed_index() < self.lost_through() && !is_probe;
         let is_linearizable = is_linearizable(&request) || is_early_watch || lacks_state;
         let key = self.requests.add(origin, deadline, Awaits::Read);
-        let read = QueuedRead {
-            key,
-            caller,
-            request,
-        };
         if is_linearizable {
+            let read = QueuedRead {
+                key,
+                caller,
+                request,
+            };
             let round = self.raft.read();
             self.requests.reads.unconfirmed.push_back((round, read));
+        } else if shows_newest(&request, &caller) {
+            self.start_after_lag(key, caller, Delayed::Read(request));
         } else {
-            self.requests.reads.waiting.push_back(read);
+            self.requests.reads.start(key, caller, request);
         }
     }
 

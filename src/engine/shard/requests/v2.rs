@@ -177,7 +177,7 @@ impl Shard {
                     is_recursive: waiter.is_recursive,
                     kind: ReadKind::Wait(event.index()),
                 };
-                reads.start_again(waiter.key, waiter.caller, ReadRequest::V2(Box::new(read)));
+                reads.start(waiter.key, waiter.caller, ReadRequest::V2(Box::new(read)));
             }
             v2.seen = event.index();
         }
