@@ -54,6 +54,25 @@ impl Raft {
         member == self.id || self.progress(member).is_some_and(lately)
     }
 
+    /// Asks every follower for a response now. A follower that was active a moment ago may have failed since.
+    pub fn call_roll(&mut self, outputs: &mut Vec<Output>) {
+        self.leading.roll_called = self.now;
+        for progress in self.leading.progress.values_mut() {
+            progress.is_present = false;
+        }
+        self.send_heartbeats(outputs);
+    }
+
+    /// Returns whether a majority of the voters after `change` has responded since [`Self::call_roll`].
+    #[must_use]
+    pub fn has_present_majority(&self, change: &Change) -> bool {
+        let followers = self.leading.progress.iter();
+        let present = followers.filter_map(|(&id, progress)| progress.is_present.then_some(id));
+        let present = present.chain([self.id]).collect();
+        let after = self.membership().after(change);
+        after.is_ok_and(|after| after.is_majority(&present))
+    }
+
     /// Returns whether the newest change is uncommitted. The majorities before and after two changes need not have a
     /// voter in common, so the next one must wait.
     pub(super) fn has_change_in_progress(&self) -> bool {

@@ -26,6 +26,8 @@ pub(super) struct Leading {
     pub(super) notified: Index,
     /// Time of the last commit, or of the first notice above it.
     pub(super) commit_moved: Instant,
+    /// Time of the last roll call.
+    pub(super) roll_called: Instant,
     pub(super) heartbeat_due: Instant,
     /// End of a time in which followers could not respond in time: this leader was paused, or its heartbeats were slower.
     pub(super) excused: Instant,
@@ -416,8 +418,9 @@ impl Raft {
         // Only an entry of this term proves that the follower's log ends like this one. Behind a shorter common part it
         // may have another membership in force, without leases.
         let lease_since = self.memberships.index().max(self.leading.first_index);
-        let now = self.now;
+        let (now, roll_called) = (self.now, self.leading.roll_called);
         let progress = self.progress_of(from);
+        progress.is_present = progress.is_counted && response.sent >= roll_called;
         if let ProgressState::Probe { waiting } = &mut progress.state {
             *waiting &= progress.is_reading_log;
         }

@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::origin::Origin;
 use super::pending::{Awaits, RequestKey};
+use super::roll_call::{Attendance, RollCall};
 use super::writes::QueuedWrite;
 use crate::base::ShardId;
 use crate::base::limits::{LEARNERS_MAX, SHARD_MEMBERSHIP_REQUESTS_MAX, SHARD_MOVE_REQUESTS_MAX};
@@ -57,6 +58,7 @@ pub(crate) struct MemberRequests {
     /// Removals that wait for the prefix shards.
     removals: Vec<(MemberId, QueuedWrite<MembershipRequest>)>,
     moves: Vec<Move>,
+    pub(super) roll_call: Option<RollCall>,
 }
 
 /// A request to move the leader.
@@ -99,6 +101,14 @@ impl Shard {
                 return self.make_due_change();
             };
             let recipient = Recipient::from(change.key);
+            match self.call_roll(change.key, &change.request) {
+                Attendance::Enough => {}
+                Attendance::Pending => return self.requests.members.changes.push_front(change),
+                Attendance::TooFew => {
+                    self.wait_at_head(recipient, Err(MembershipRefusal::Unhealthy.into()));
+                    continue;
+                }
+            }
             if let MembershipRequest::Remove(id) = change.request
                 && !self.has_left_prefix_shards(id)
             {
@@ -143,6 +153,12 @@ impl Shard {
             .due_change()
             .filter(|_| self.settings.shard == ShardId::ROOT);
         for request in self.due_changes_among_shards().into_iter().chain(own) {
+            if self.awaits_prefix_shards(&request) {
+                continue;
+            }
+            if self.call_roll(RequestKey::NOBODY, &request) != Attendance::Enough {
+                return self.repeat_due_changes();
+            }
             if let MembershipRequest::Remove(id) = request
                 && !self.has_left_prefix_shards(id)
             {
@@ -196,6 +212,7 @@ impl Shard {
 
     /// Returns waiting changes to the queue of writes, ahead of later ones, when this member leads no longer.
     pub(in crate::shard) fn give_back_changes(&mut self) {
+        self.requests.members.roll_call = None;
         let removals = std::mem::take(&mut self.requests.members.removals)
             .into_iter()
             .map(|(_, change)| change);

@@ -17,6 +17,7 @@ pub(crate) mod needs;
 pub(crate) mod origin;
 pub(crate) mod pending;
 pub(crate) mod reads;
+mod roll_call;
 pub mod size;
 mod v2;
 pub(crate) mod waiters;

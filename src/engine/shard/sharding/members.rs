@@ -50,6 +50,17 @@ impl Shard {
         !self.is_root() || self.settings.prefixes.shards().skip(1).all(has_left)
     }
 
+    /// Returns whether a request removes a member that the prefix shards are still removing.
+    pub(in crate::shard) fn awaits_prefix_shards(&self, request: &MembershipRequest) -> bool {
+        matches!(request, MembershipRequest::Remove(id)
+            if self.state.cluster.leaving_at_head().contains(id) && !self.has_left_prefix_shards(*id))
+    }
+
+    /// Has the next turn compare this group with the root shard's again, because a change had to wait.
+    pub(in crate::shard) fn repeat_due_changes(&mut self) {
+        self.sharding.following.has_new_group = true;
+    }
+
     /// Has the prefix shards remove a member, if the root shard could remove it now.
     pub(in crate::shard) fn begin_leaving(&mut self, id: MemberId) -> Result<(), Refusal> {
         if self.state.cluster.leaving_at_head().contains(&id) {
