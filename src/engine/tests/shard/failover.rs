@@ -47,7 +47,7 @@ fn start_with_key(members: u64) -> (Group, MemberId, MemberId) {
     (group, leader, through)
 }
 
-fn has_entries(message: &PeerMessage) -> bool {
+pub(crate) fn has_entries(message: &PeerMessage) -> bool {
     matches!(message, PeerMessage::Raft { records, .. } if !records.is_empty())
 }
 
@@ -300,7 +300,10 @@ fn a_checkpoint_overtakes_a_forward() {
     let driver = group.member(through);
     let late: Vec<_> = driver.messages.extract_if(.., is_forward).collect();
     assert_eq!(late.len(), 1);
-    group.run(Duration::from_secs(2));
+    // Queries for the forward wait behind it.
+    group.run_losing(Duration::from_secs(2), |_, message| {
+        matches!(message, PeerMessage::ForwardsOverdue(_))
+    });
     assert_eq!(install::installs(group.member(through)), 1);
 
     // Only the sender can acknowledge the entry.

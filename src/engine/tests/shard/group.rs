@@ -115,12 +115,21 @@ impl Group {
 
     /// Lets time pass, a tenth of a second at a time.
     pub(crate) fn run(&mut self, span: Duration) {
+        self.run_losing(span, |_, _| false);
+    }
+
+    /// Runs like [`Self::run`], without the messages that `loses` selects.
+    pub(crate) fn run_losing(
+        &mut self,
+        span: Duration,
+        mut loses: impl FnMut(MemberId, &PeerMessage) -> bool,
+    ) {
         for _ in 0..span.as_millis() / 100 {
             for driver in self.members.values_mut() {
                 driver.now = driver.now + Duration::from_millis(100);
                 driver.tick();
             }
-            self.settle();
+            self.settle_losing(&mut loses);
         }
     }
 
@@ -382,13 +391,7 @@ fn undecided_writes_are_bounded() {
         let numbers = group.member(leader).ask(puts);
         first = first.or(numbers.first().copied());
         // Longer than any client waits.
-        for _ in 0..80 {
-            for driver in group.members.values_mut() {
-                driver.now = driver.now + Duration::from_millis(100);
-                driver.tick();
-            }
-            group.settle_losing(|_, message| takes_entries(message));
-        }
+        group.run_losing(Duration::from_secs(8), |_, message| takes_entries(message));
     }
     assert_eq!(group.leader(), leader);
     let driver = group.member(leader);

@@ -3,9 +3,11 @@
 
 mod auth;
 mod checkpoints;
+mod cluster;
 mod costs;
 mod driver;
 mod failover;
+mod flags;
 mod forward;
 mod group;
 mod hostile;
@@ -15,6 +17,8 @@ mod level;
 mod members;
 mod memory;
 mod migration;
+mod networks;
+mod overdue;
 mod overload;
 mod prefixes;
 mod read_mode;

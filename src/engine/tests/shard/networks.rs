@@ -1,0 +1,254 @@
+//! Gaps, cut links, jumps of delay and lost entries: clients keep what they would keep with etcd.
+
+use kontiki_engine::base::{LeaseId, MemberId};
+use kontiki_engine::raft::{Body, Role};
+use kontiki_engine::shard::LeaderLoss;
+use kontiki_engine::shard::event::{
+    Caller, ChangesRequest, Event, LeaseRequest, LocalRequest, MembershipRefusal,
+    MembershipRequest, PeerMessage, ReadRequest, Request,
+};
+
+use crate::cluster::{Cluster, adapted, assert_renewed, get, renewal};
+use crate::driver::{everything, put};
+use crate::failover::has_entries;
+
+fn ids(cluster: &Cluster) -> Vec<MemberId> {
+    cluster.group.members.keys().copied().collect()
+}
+
+/// Goal: with a short timeout in force, reads, writes and renewals outlast a gap of all links at every member.
+#[test]
+fn calls_outlast_a_gap() {
+    for gap_ms in [600, 1_500, 4_500] {
+        let mut cluster = adapted();
+        cluster.grant(10);
+        cluster.lose(|_, _, _| true);
+        let mut calls = Vec::new();
+        for _ in 0..3 {
+            for id in ids(&cluster) {
+                for request in [get(false), put("k", "v"), renewal()] {
+                    calls.push((id, cluster.group.ask(id, request)));
+                }
+            }
+            cluster.run(gap_ms / 3);
+        }
+        cluster.heal();
+        for (id, call) in calls {
+            cluster.wait(id, call).0.unwrap();
+        }
+        assert_eq!(cluster.version(MemberId(1), false), 9);
+    }
+}
+
+/// Goal: calls that require a leader have two configured timeouts and streams five, and a pause does not count.
+#[test]
+fn patience_follows_the_configured_timeout() {
+    let mut cluster = adapted();
+    let follower = cluster.group.followers()[0];
+    cluster.group.cut_off.insert(follower);
+    let check = |cluster: &mut Cluster, ms, expected| {
+        cluster.run(ms);
+        assert_eq!(cluster.group.member(follower).shard.leader_loss(), expected);
+    };
+    check(&mut cluster, 1_800, LeaderLoss::Brief);
+    check(&mut cluster, 500, LeaderLoss::RejectsCalls);
+    cluster.pause(&[follower], 10_000);
+    check(&mut cluster, 2_300, LeaderLoss::RejectsCalls);
+    check(&mut cluster, 500, LeaderLoss::EndsStreams);
+    cluster.heal();
+    check(&mut cluster, 200, LeaderLoss::None);
+    cluster.group.cut_off.insert(follower);
+    check(&mut cluster, 1_800, LeaderLoss::Brief);
+}
+
+/// Goal: the only member that reaches a majority is elected, although it has the lowest rank.
+#[test]
+fn lowest_rank_wins_if_no_other_can() {
+    let mut cluster = Cluster::start(4, |_| {});
+    let (leader, followers) = (cluster.group.leader(), cluster.group.followers());
+    let apart = [followers[1], followers[2]];
+    cluster.lose(move |from, to, _| apart.contains(&from) && apart.contains(&to));
+    cluster.group.cut_off.insert(leader);
+    for &id in &followers {
+        let follower = cluster.group.member(id);
+        follower.hand_in(Event::PeerDisconnected(leader));
+    }
+    cluster.run(4_000);
+    assert_eq!(cluster.group.leader(), followers[0]);
+}
+
+/// Goal: a jump of the round trip that the configured timeout tolerates causes no election.
+#[test]
+fn jump_of_delay_keeps_the_leader() {
+    let mut cluster = adapted();
+    cluster.grant(5);
+    let (term, leader) = (cluster.term(), cluster.group.leader());
+    let follower = cluster.group.followers()[0];
+    cluster.delay_ms = 400;
+    for _ in 0..5 {
+        assert_renewed(cluster.call(follower, renewal()).0);
+        cluster.call(follower, get(false)).0.unwrap();
+    }
+    assert_eq!((cluster.term(), cluster.group.leader()), (term, leader));
+}
+
+/// Goal: reads and renewals continue at every member while no entry reaches a follower, with or without a third member.
+#[test]
+fn reads_and_renewals_need_no_entries() {
+    for is_one_down in [false, true] {
+        let mut cluster = adapted();
+        cluster.grant(5);
+        let (leader, followers) = (cluster.group.leader(), cluster.group.followers());
+        let mut running = vec![leader, followers[0]];
+        if is_one_down {
+            cluster.group.cut_off.insert(followers[1]);
+        } else {
+            running.push(followers[1]);
+        }
+        cluster.lose(|_, _, message| has_entries(message));
+        for round in 0..5 {
+            for &id in &running {
+                cluster.group.ask(id, put("k", "v"));
+            }
+            let grant = LeaseRequest::Grant {
+                id: LeaseId(100 + round),
+                ttl_seconds: 5,
+            };
+            cluster.group.ask(leader, grant.into());
+            cluster.run(10);
+            for &id in &running {
+                assert_eq!(cluster.version(id, false), 0);
+                assert_renewed(cluster.call(id, renewal()).0);
+            }
+            cluster.run(2_000);
+        }
+    }
+}
+
+/// Starts a group whose follower has responded to a put. No acknowledgement has reached the leader.
+fn follower_ahead() -> (Cluster, MemberId, MemberId) {
+    let mut cluster = adapted();
+    let (leader, follower) = (cluster.group.leader(), cluster.group.followers()[0]);
+    cluster.lose(move |_, to, _| to == leader);
+    let write = cluster.group.ask(follower, put("k", "v"));
+    for (_, forward) in std::mem::take(&mut cluster.group.member(follower).messages) {
+        cluster.group.deliver(follower, leader, forward);
+    }
+    cluster.wait(follower, write).0.unwrap();
+    (cluster, leader, follower)
+}
+
+/// Goal: a read does not pass a write that a follower has committed, also if that follower is silent or has restarted.
+#[test]
+fn stalled_notice_hides_no_write() {
+    for restarts in [false, true] {
+        let (mut cluster, leader, follower) = follower_ahead();
+        if restarts {
+            cluster.restart(follower, |_| {});
+        } else {
+            cluster.group.cut_off.insert(follower);
+        }
+        // Heartbeats tell how far a log agrees, and no acknowledgement arrives in either kind of message.
+        let commit = cluster.group.member(leader).shard.raft().commit();
+        cluster.lose(move |from, _, message| {
+            let PeerMessage::Raft { message, .. } = message else {
+                return false;
+            };
+            if let Body::HeartbeatResponse(response) = &mut message.body {
+                response.matched.durable = commit;
+                if from != follower {
+                    response.matched.verified = commit;
+                }
+            }
+            matches!(message.body, Body::Append(_) | Body::AppendResponse(_))
+        });
+        cluster.run(2_000);
+        let (stale, _) = cluster.call(leader, get(false));
+        assert!(stale.is_err(), "{stale:?}");
+        assert_eq!(cluster.group.leader(), leader);
+    }
+}
+
+fn watch_from_now() -> Request {
+    Request::from(ReadRequest::Changes(ChangesRequest {
+        from: i64::MAX,
+        from_sub: 0,
+        bytes_max: 1,
+        range: everything(),
+        with_previous: false,
+    }))
+}
+
+/// Goal: a serializable read, a new watch and a hash at the leader see a write to which a follower has responded.
+#[test]
+fn leader_shows_what_a_follower_has_acknowledged() {
+    for request in [get(true), watch_from_now(), LocalRequest::Checkpoint.into()] {
+        let (mut cluster, leader, _) = follower_ahead();
+        let call = cluster.group.ask(leader, request);
+        cluster.heal();
+        cluster.run(200);
+        let (revision, result) = cluster.group.member(leader).take(call).expect("answered");
+        assert_eq!((revision, result.err()), (2, None));
+    }
+}
+
+/// Goal: a leader that is cut off serves what it has committed after one heartbeat interval. Probes do not wait.
+#[test]
+fn cut_off_leader_waits_briefly() {
+    let (mut cluster, leader, _) = follower_ahead();
+    assert_eq!(cluster.call(leader, LocalRequest::Status).1, 0);
+    cluster.group.member(leader).caller = Caller::Member;
+    assert_eq!(cluster.call(leader, get(true)).1, 0);
+    cluster.group.member(leader).caller = Caller::Anonymous;
+    let start_ms = cluster.now_ms;
+    assert_eq!(cluster.version(leader, true), 0);
+    assert_eq!(cluster.now_ms - start_ms, 100);
+}
+
+/// Goal: a change of the voters right after a follower's death is refused, and writes continue. The dead member can be
+/// removed at once.
+#[test]
+fn change_needs_voters_that_respond_now() {
+    for adds in [false, true] {
+        let mut cluster = adapted();
+        let (leader, followers) = (cluster.group.leader(), cluster.group.followers());
+        cluster.group.cut_off.insert(followers[0]);
+        let change = match adds {
+            true => MembershipRequest::Add {
+                id: MemberId(4),
+                peer_urls: vec!["http://m4:2380".into()],
+                is_learner: false,
+            },
+            false => MembershipRequest::Remove(followers[1]),
+        };
+        let (result, _) = cluster.call(leader, change);
+        assert_eq!(result.err(), Some(MembershipRefusal::Unhealthy.into()));
+        cluster.call(leader, put("k", "v")).0.unwrap();
+    }
+    let mut cluster = adapted();
+    let (leader, dead) = (cluster.group.leader(), cluster.group.followers()[0]);
+    cluster.group.cut_off.insert(dead);
+    let (result, ms) = cluster.call(leader, MembershipRequest::Remove(dead));
+    result.unwrap();
+    assert!(ms < 10, "two round trips took {ms} ms");
+}
+
+/// Goal: hand-overs to a preferred member that fail are tried after one, two and four minutes.
+#[test]
+fn failed_returns_become_rare() {
+    let mut cluster = Cluster::start(3, |_| {});
+    let (leader, preferred) = (cluster.group.leader(), cluster.group.followers()[0]);
+    cluster.lose(|_, _, message| {
+        matches!(message, PeerMessage::Raft { message, .. } if message.body == Body::TimeoutNow)
+    });
+    cluster.restart(preferred, |settings| settings.leader_priority = 5);
+    let mut minutes = Vec::new();
+    for half_second in 0..8 * 120 {
+        cluster.run(500);
+        let raft = cluster.group.member(leader).shard.raft();
+        assert_eq!(raft.role(), Role::Leader);
+        minutes.extend(raft.transfer_target().map(|_| half_second / 120));
+    }
+    minutes.dedup();
+    assert_eq!(minutes, [0, 1, 3, 7]);
+}

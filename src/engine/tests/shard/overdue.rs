@@ -1,0 +1,146 @@
+//! Forwards and responses that are lost or late within a term: each write completes, and takes effect once.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use kontiki_engine::base::{FeatureLevel, MemberId};
+use kontiki_engine::shard::event::{AlarmRequest, Event, PeerMessage, Response};
+
+use crate::cluster::{Cluster, assert_renewed, renewal};
+use crate::driver::put;
+use crate::failover::has_entries;
+use crate::never_true;
+
+fn start(level: FeatureLevel) -> (Cluster, MemberId, MemberId) {
+    let cluster = Cluster::start(3, |settings| settings.level = level);
+    let (leader, follower) = (cluster.group.leader(), cluster.group.followers()[0]);
+    (cluster, leader, follower)
+}
+
+fn is_forward(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Forward { .. })
+}
+
+fn is_response(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Forwarded { .. })
+}
+
+/// Takes the next forward off the network, and returns the place where it is kept.
+fn intercept(cluster: &mut Cluster) -> Rc<RefCell<Option<PeerMessage>>> {
+    let (kept, mut is_first) = (Rc::new(RefCell::new(None)), true);
+    let place = Rc::clone(&kept);
+    cluster.lose(move |_, _, message| {
+        let is_taken = is_forward(message) && std::mem::take(&mut is_first);
+        if is_taken {
+            place.replace(Some(message.clone()));
+        }
+        is_taken
+    });
+    kept
+}
+
+/// Goal: whichever messages a gap loses, and whether or not a connection closes, the write completes once in the same term.
+#[test]
+fn write_completes_after_a_gap() {
+    let gaps: [fn(&PeerMessage) -> bool; 3] = [
+        is_forward,
+        |message| has_entries(message) || is_response(message),
+        |message| !matches!(message, PeerMessage::Raft { .. }),
+    ];
+    for gap in gaps {
+        for closes in [false, true] {
+            let (mut cluster, leader, follower) = start(FeatureLevel::NEWEST);
+            let term = cluster.term();
+            cluster.lose(move |from, to, message| [from, to].contains(&follower) && gap(message));
+            let write = cluster.group.ask(follower, put("k", "v"));
+            let compare = cluster.group.ask(follower, never_true());
+            cluster.run(2_200);
+            if closes {
+                let follower = cluster.group.member(follower);
+                follower.hand_in(Event::PeerDisconnected(leader));
+            }
+            cluster.heal();
+            cluster.wait(follower, write).0.unwrap();
+            let (compared, _) = cluster.wait(follower, compare);
+            assert!(matches!(compared, Ok(Response::Txn(_))), "{compared:?}");
+            cluster.run(2_000);
+            assert_eq!(cluster.version(leader, false), 1);
+            assert_eq!(cluster.term(), term);
+        }
+    }
+}
+
+/// Goal: a forward that arrives after its write was sent again has no effect, also after a restart of its sender.
+#[test]
+fn late_forward_is_refused() {
+    let (mut cluster, leader, follower) = start(FeatureLevel::NEWEST);
+    let mut late = Vec::new();
+    for _ in 0..2 {
+        let kept = intercept(&mut cluster);
+        cluster.call(follower, put("k", "v")).0.unwrap();
+        late.extend(kept.take());
+        cluster.restart(follower, |_| {});
+        cluster.run(500);
+    }
+    assert_eq!(late.len(), 2);
+    for forward in late {
+        cluster.group.deliver(follower, leader, forward);
+    }
+    cluster.run(500);
+    assert_eq!(cluster.version(leader, false), 2);
+}
+
+/// Goal: a write that waits in the leader's queue is not sent again, and a later one that was lost completes after it.
+#[test]
+fn queued_forward_is_not_repeated() {
+    let (mut cluster, leader, follower) = start(FeatureLevel::NEWEST);
+    cluster.group.member(leader).shard.hold_writes(true);
+    let queued = cluster.group.ask(follower, put("k", "v"));
+    cluster.run(10);
+    intercept(&mut cluster);
+    let lost = cluster.group.ask(follower, put("k", "v"));
+    cluster.run(3_000);
+    let shard = &mut cluster.group.member(leader).shard;
+    assert_eq!(shard.queued_write_count(), 1);
+    shard.hold_writes(false);
+    for write in [queued, lost] {
+        cluster.wait(follower, write).0.unwrap();
+    }
+    assert_eq!(cluster.version(leader, false), 2);
+}
+
+/// Goal: a lost renewal, or a lost response to one, is repeated in time for a short lease, also beside older builds.
+#[test]
+fn renewal_is_repeated_at_any_level() {
+    for level in [FeatureLevel(10), FeatureLevel::NEWEST] {
+        for gap in [is_forward, is_response] {
+            let (mut cluster, _, follower) = start(level);
+            cluster.grant(2);
+            cluster.lose(move |_, _, message| gap(message));
+            let renewed = cluster.group.ask(follower, renewal());
+            cluster.run(700);
+            cluster.heal();
+            assert_renewed(cluster.wait(follower, renewed).0);
+        }
+    }
+}
+
+/// Goal: no write is sent again to an older build, and no forward without a term to any.
+#[test]
+fn unrecognisable_forward_is_sent_once() {
+    let alarms = AlarmRequest::List(None).into();
+    for (level, request) in [
+        (FeatureLevel(10), put("k", "v")),
+        (FeatureLevel::NEWEST, alarms),
+    ] {
+        let (mut cluster, _, follower) = start(level);
+        let mut sent = 0;
+        cluster.lose(move |_, _, message| {
+            let is_consensus = matches!(message, PeerMessage::Raft { .. });
+            sent += u32::from(!is_consensus);
+            assert!(sent <= 1, "{message:?}");
+            !is_consensus
+        });
+        cluster.call(follower, request).0.unwrap_err();
+    }
+}
