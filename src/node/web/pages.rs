@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::base::limits::TICK_MILLIS;
+use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{AlarmKind, Caller, LocalRequest, Request, Response, Status};
 use kontiki_engine::shard::figures::Figures;

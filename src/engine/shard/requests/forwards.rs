@@ -37,15 +37,17 @@ use super::pending::RequestKey;
 use super::size::{answer_bytes, request_cost_bytes};
 use super::writes::QueuedWrite;
 use crate::base::limits::{
-    SHARD_FORWARD_OVERDUE, SHARD_FORWARDED_ANSWERS_BYTES_MAX, SHARD_FORWARDED_BYTES_MAX, SHARD_FORWARDED_LINGER,
-    SHARD_FORWARDED_REQUESTS_MAX,
+    SHARD_FORWARD_OVERDUE, SHARD_FORWARDED_ANSWERS_BYTES_MAX, SHARD_FORWARDED_BYTES_MAX,
+    SHARD_FORWARDED_LINGER, SHARD_FORWARDED_REQUESTS_MAX,
 };
 use crate::base::planted::Defect;
 use crate::base::{Feature, Index, Instant, MemberId, Term};
 use crate::keyspace::auth::Principal;
 use crate::raft::{Position, Role};
 use crate::shard::Shard;
-use crate::shard::event::{Caller, ForwardRange, Header, PeerMessage, Refusal, Response, WriteRequest};
+use crate::shard::event::{
+    Caller, ForwardRange, Header, PeerMessage, Refusal, Response, WriteRequest,
+};
 use crate::shard::state::applier::OwnWrite;
 use crate::shard::state::entry::ForwardId;
 use crate::shard::state::plan::is_of_keys;

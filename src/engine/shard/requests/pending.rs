@@ -139,7 +139,10 @@ impl Pending {
     }
 
     pub(crate) fn origins(&self) -> impl Iterator<Item = &Origin> {
-        self.slots.iter().flatten().map(|(_, request)| &request.origin)
+        self.slots
+            .iter()
+            .flatten()
+            .map(|(_, request)| &request.origin)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -99,7 +99,8 @@ impl Waiters {
 
     /// Takes out the next renewal whose round has ended, and whose index is at or below the log's commit index.
     pub(crate) fn pop_renewal(&mut self, commit: Index) -> Option<Waiter> {
-        let is_due = |first: &mut Renewal| first.round <= self.ended && first.waiter.index <= commit;
+        let is_due =
+            |first: &mut Renewal| first.round <= self.ended && first.waiter.index <= commit;
         let Renewal { waiter, .. } = self.renewals.pop_front_if(is_due)?;
         self.size_bytes -= answer_bytes(&waiter.result);
         Some(waiter)

@@ -19,8 +19,8 @@ use kontiki_engine::raft::{
     Voters,
 };
 use kontiki_engine::shard::event::{
-    Alarm, AlarmKind, AlarmRequest, CheckpointPosition, ForwardRange, Header, Member, MembershipRefusal,
-    MembershipRequest, PeerMessage, Refusal, Response, Status, WriteRequest,
+    Alarm, AlarmKind, AlarmRequest, CheckpointPosition, ForwardRange, Header, Member,
+    MembershipRefusal, MembershipRequest, PeerMessage, Refusal, Response, Status, WriteRequest,
 };
 
 /// Every kind of message of a protocol version, with a name for it. None equals another.
@@ -97,9 +97,15 @@ pub(crate) fn all(version: u8) -> Vec<(String, PeerMessage)> {
             first: 3 << 32,
             end: (3 << 32) + 5,
         };
-        add("forwards overdue".into(), PeerMessage::ForwardsOverdue(range));
+        add(
+            "forwards overdue".into(),
+            PeerMessage::ForwardsOverdue(range),
+        );
         let index = Index(41);
-        add("forwards closed".into(), PeerMessage::ForwardsClosed { range, index });
+        add(
+            "forwards closed".into(),
+            PeerMessage::ForwardsClosed { range, index },
+        );
         add(
             "forward in any term".into(),
             PeerMessage::Forward {

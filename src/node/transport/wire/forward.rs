@@ -10,7 +10,8 @@ use kontiki_engine::keyspace::copy::CopyError;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::txn::WriteLimit;
 use kontiki_engine::shard::event::{
-    ForwardRange, Header, MembershipRefusal, MigrationRefusal, PeerMessage, Refusal, Response, WriteRequest,
+    ForwardRange, Header, MembershipRefusal, MigrationRefusal, PeerMessage, Refusal, Response,
+    WriteRequest,
 };
 use kontiki_etcd::api::forward::{decode_response, decode_write, encode_response, encode_write};
 use rkyv::{Archive, Serialize};
