@@ -19,7 +19,7 @@ import (
 type result struct {
 	Name    string
 	Members int
-	// Inputs is a hash of the schedule and of both servers. A saved result with other inputs is discarded.
+	// Inputs is a hash of the schedule, both servers and this test. A saved result with other inputs is discarded.
 	Inputs string
 	Rounds []round
 }

@@ -40,13 +40,14 @@ func TestTrials(t *testing.T) {
 	member.Must(0, os.MkdirAll(directory, 0o755))
 	kontiki, kontikiHash := pin(t, member.Subject(t))
 	etcd, etcdHash := pin(t, member.Newest(t))
+	ownHash := hash(member.Must(os.ReadFile(member.Must(os.Executable()))))
 	results := make([]result, len(plans))
 	t.Cleanup(func() { fmt.Printf("\n%sresults: %s\n", table(results), directory) })
 	for i, plan := range plans {
 		t.Run(plan.name, func(t *testing.T) {
 			t.Parallel()
 			r, path := &results[i], filepath.Join(directory, plan.name)
-			*r = result{Name: plan.name, Members: plan.members, Inputs: hash(fmt.Append(nil, plan, kontikiHash, etcdHash))}
+			*r = result{Name: plan.name, Members: plan.members, Inputs: hash(fmt.Append(nil, plan, kontikiHash, etcdHash, ownHash))}
 			if isJudged {
 				r.resume(path + ".json")
 			}
@@ -80,8 +81,8 @@ func TestTrials(t *testing.T) {
 	}
 }
 
-// playRound plays a schedule on new clusters, and writes the timelines to a directory. It keeps the members' logs if Kontiki
-// was worse or a guarantee was broken.
+// playRound plays a schedule on new clusters, and writes the timelines and Kontiki's logs to a directory. It adds etcd's logs
+// if Kontiki was worse or a guarantee was broken.
 func playRound(t *testing.T, plan schedule, kontiki, etcd member.Kind, directory string) round {
 	sides := []*side{newSide(t, kontiki, plan), newSide(t, etcd, plan)}
 	if plan.adapted {
@@ -106,7 +107,7 @@ func playRound(t *testing.T, plan schedule, kontiki, etcd member.Kind, directory
 	}
 	for _, s := range sides {
 		write(s.kind.Name+".txt", fmt.Appendf(nil, "%vmember ids: %x\n\n%s", plan, s.ids, s.timeline()))
-		if played.isWorse() || len(played.Kontiki.Violations)+len(played.Etcd.Violations) > 0 {
+		if s.kind == kontiki || played.isWorse() || len(played.Kontiki.Violations)+len(played.Etcd.Violations) > 0 {
 			for number, m := range s.members {
 				write(fmt.Sprintf("%s-m%d.log", s.kind.Name, number), member.Must(os.ReadFile(m.LogPath())))
 			}
