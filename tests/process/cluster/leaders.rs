@@ -368,7 +368,7 @@ fn majority_is_lost() {
             message: message.to_owned(),
         };
         assert_eq!(written, Err(refused(4, "context deadline exceeded")));
-        assert_eq!(read, Err(refused(14, "etcdserver: no leader")));
+        assert_eq!(read, Err(refused(14, "etcdserver: request timed out")));
         // What it cannot answer any more does not keep it.
         let amid = {
             let client = client.clone();

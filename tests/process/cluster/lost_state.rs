@@ -238,7 +238,7 @@ fn restored_cluster() {
     let read = group.ctl(0, "get k --consistency=s --command-timeout=1s");
     assert!(
         read.as_ref()
-            .is_err_and(|said| said.contains("deadline") || said.contains("no leader")),
+            .is_err_and(|said| said.contains("deadline") || said.contains("timed out")),
         "{read:?}"
     );
     for member in 0..3 {

@@ -106,7 +106,7 @@ func TestLeasesDuringElections(t *testing.T) {
 	}
 }
 
-// Goal: an isolated member rejects linearizable reads with "no leader", and the Go client retries them at another member.
+// Goal: an isolated member holds linearizable reads until their time limit, as etcd does, and serves again afterwards.
 func TestIsolatedMember(t *testing.T) {
 	t.Parallel()
 	for offset, role := range []string{"leader", "follower"} {
@@ -128,12 +128,8 @@ func TestIsolatedMember(t *testing.T) {
 			partition, heal := context.WithCancel(t.Context())
 			defer heal()
 			network.Isolate(partition, isolated)
-			for _, name := range []string{"first", "second"} {
-				begun := time.Now()
-				err := read()
-				if t.Logf("the %s read ended after %v", name, time.Since(begun).Round(time.Millisecond)); !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
-					t.Errorf("got %v, want %v", err, rpctypes.ErrGRPCNoLeader)
-				}
+			if err := read(); !errors.Is(err, rpctypes.ErrGRPCTimeout) {
+				t.Errorf("got %v, want %v", err, rpctypes.ErrGRPCTimeout)
 			}
 			// The client uses its endpoints in turn, so these reads reach each member.
 			for range c.members {
