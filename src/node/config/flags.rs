@@ -401,7 +401,7 @@ pub const FLAGS: &[Flag] = &[
     works("audit-log", Text, "", Kontiki, "File, stdout or stderr for one JSON line per write, denied request, login and administrative request at this member."),
     works("audit-log-reads", Bool, "false", Kontiki, "Add reads and new watches to --audit-log."),
     works("adaptive-timeouts", Bool, "true", Kontiki, "Shorten the election timeout to what links and disks allow, down to 250 ms. Defaults to false if --heartbeat-interval, --election-timeout or --pre-vote=false is set."),
-    works("leader-priority", Uint32, "1", Kontiki, "Preference for this member as the leader. Leadership moves to the highest priority, at most once a minute. A member with 0 leads only until another can."),
+    works("leader-priority", Uint32, "1", Kontiki, "Preference for this member as the leader. Leadership moves to the highest priority, at most once a minute, and less often if that does not last. A member with 0 leads only until another can."),
     works("shard-prefixes", Text, "", Kontiki, "Key prefixes that each get a shard with its own log, revisions and core, comma-separated. Applies at the first start of a cluster, and must be equal on all initial members."),
     works("shards", Uint32, "1", Kontiki, "Expected number of shards: one more than the number of --shard-prefixes. 1 skips this check."),
     works("io-backend", Text, "auto", Kontiki, "How the cores wait for I/O: io_uring, epoll, or auto (io_uring where the kernel and the container allow it)."),
