@@ -101,6 +101,7 @@ impl Raft {
         self.set_leader(Some(leader), outputs);
         self.election.heard = Some(self.now);
         self.election.was_extended = false;
+        self.election.has_yielded = false;
         self.reset_election_timeout();
         self.request_leader_end();
     }

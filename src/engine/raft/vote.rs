@@ -44,6 +44,8 @@ pub(super) struct Election {
     pub(super) heard: Option<Instant>,
     /// Whether the deadline was extended since that message, because this member was paused.
     pub(super) was_extended: bool,
+    /// Whether a granted pre-vote has postponed the next round. Only one may: the candidates may be unable to win.
+    pub(super) has_yielded: bool,
     pub(super) leaderless: Leaderless,
     /// Members that granted their pre-vote in this round.
     granted: BTreeSet<MemberId>,
@@ -235,6 +237,7 @@ impl Raft {
         self.schedule_retry();
         let leaderless = &mut self.election.leaderless;
         leaderless.asking_since.get_or_insert(self.now);
+        self.election.has_yielded = false;
         self.role = Role::PreCandidate;
         self.set_leader(None, outputs);
         self.reset_votes();
@@ -357,7 +360,7 @@ impl Raft {
         }
         self.send_vote_response(from, &request, granted, outputs);
         let misses_leader = self.leader.is_some() && !self.has_active_leader();
-        if granted {
+        if granted && !std::mem::replace(&mut self.election.has_yielded, true) {
             // The candidate needs time to store its own vote.
             let later = self.now + self.silence_max() / 2;
             self.election.deadline = self.election.deadline.map(|deadline| deadline.max(later));
