@@ -58,10 +58,8 @@ impl Raft {
         self.leading.notified
     }
 
-    /// Returns whether a notice is above the commit index, which has not moved for an election timeout.
     fn has_stalled_notice(&self) -> bool {
-        self.leading.notified > self.hard_state.commit
-            && self.now.since(self.leading.commit_moved) >= self.silence_max()
+        self.leading.notified > self.hard_state.commit && self.is_commit_stalled()
     }
 
     /// Tells whether all followers report their whole log of the term in heartbeat responses. Older builds report less
@@ -95,9 +93,6 @@ impl Raft {
             && self.is_quorum_with(to)
             && !self.has_change_in_progress();
         if is_due {
-            if self.leading.notified <= self.hard_state.commit {
-                self.leading.commit_moved = self.now;
-            }
             self.progress_of(to).notified = index;
             self.leading.notified = self.leading.notified.max(index);
             self.send(to, Body::DurableNotice(index), outputs);

@@ -24,7 +24,7 @@ pub(super) struct Leading {
     pub(super) progress: BTreeMap<MemberId, Progress>,
     /// Highest index of any durable notice.
     pub(super) notified: Index,
-    /// Time of the last commit, or of the first notice above it.
+    /// Time of the last commit, or of the first entry after it.
     pub(super) commit_moved: Instant,
     /// Time of the last roll call.
     pub(super) roll_called: Instant,
@@ -50,6 +50,7 @@ impl Leading {
         Leading {
             first_index: last.next(),
             progress: others.into_iter().map(follower).collect(),
+            commit_moved: now,
             heartbeat_due: now,
             ..Leading::default()
         }
@@ -70,8 +71,18 @@ impl Raft {
     /// # Panics When this member does not lead: a follower appends only what its leader sends.
     pub fn append(&mut self, size_bytes: u64) -> (Term, Index) {
         assert_eq!(self.role, Role::Leader, "only a leader appends");
+        if self.terms.last_index() == self.hard_state.commit {
+            self.leading.commit_moved = self.now;
+        }
         let term = self.hard_state.term;
         (term, self.terms.append(term, size_bytes))
+    }
+
+    /// Returns whether this leader has uncommitted entries, and has committed none for an election timeout.
+    #[must_use]
+    pub fn is_commit_stalled(&self) -> bool {
+        self.terms.last_index() > self.hard_state.commit
+            && self.now.since(self.leading.commit_moved) >= self.silence_max()
     }
 
     /// Notes that the log no longer holds the entries up to `index`, because a checkpoint covers them. Followers that

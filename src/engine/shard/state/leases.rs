@@ -441,8 +441,10 @@ impl Shard {
         if leases.is_empty() {
             return false;
         }
-        // A lease without this checkpoint only lasts longer.
-        if self.may_write(Feature::LeaseCheckpoints) && !self.stopping && !self.storage.is_full() {
+        // A lease without this checkpoint only lasts longer. With a checkpoint that cannot commit, it could not be renewed.
+        let may_commit =
+            !(self.stopping || self.storage.is_full() || self.raft.is_commit_stalled());
+        if self.may_write(Feature::LeaseCheckpoints) && may_commit {
             let _logged = self.log_checkpoints(&leases, steps);
         }
         true

@@ -1,5 +1,7 @@
 //! Gaps, cut links, jumps of delay and lost entries: clients keep what they would keep with etcd.
 
+use std::time::Duration;
+
 use kontiki_engine::base::{LeaseId, MemberId};
 use kontiki_engine::raft::{Body, Role};
 use kontiki_engine::shard::LeaderLoss;
@@ -251,4 +253,34 @@ fn failed_returns_become_rare() {
     }
     minutes.dedup();
     assert_eq!(minutes, [0, 1, 3, 7]);
+}
+
+/// Goal: no checkpoint of a lease is logged behind entries that cannot commit, because its renewal would wait for them.
+#[test]
+fn stalled_log_gets_no_lease_checkpoint() {
+    let mut cluster = Cluster::start(3, |settings| {
+        settings.lease_checkpoint_interval = Some(Duration::from_secs(3));
+    });
+    cluster.grant(10);
+    let leader = cluster.group.leader();
+    cluster.lose(|_, _, message| has_entries(message));
+    cluster.group.ask(leader, put("k", "v"));
+    cluster.run(5_000);
+    assert_renewed(cluster.call(leader, renewal()).0);
+}
+
+/// Goal: frequent pre-votes of members that cannot win do not keep the member that can from campaigning.
+#[test]
+fn deaf_candidates_hold_up_no_election() {
+    let mut cluster = Cluster::start(5, |_| {});
+    let (leader, followers) = (cluster.group.leader(), cluster.group.followers());
+    let deaf = [leader, followers[3]];
+    for id in deaf {
+        cluster.restart(id, |settings| {
+            settings.heartbeat_interval = Duration::from_millis(10);
+            settings.election_timeout = Duration::from_millis(100);
+        });
+    }
+    cluster.lose(move |_, to, _| deaf.contains(&to));
+    cluster.call(followers[0], put("k", "v")).0.unwrap();
 }
