@@ -131,16 +131,19 @@ func (l *Links) Impair(from, to int, impairment Impairment) (heal func()) {
 	}
 }
 
-// Reset aborts a member's connections with some peers. The member gets an error, and each peer a TCP reset.
-func (l *Links) Reset(number int, peers ...int) {
+// Reset aborts a member's connections with some peers, and returns their number. The member gets an error, and each peer
+// a TCP reset.
+func (l *Links) Reset(number int, peers ...int) int {
 	var filters []string
 	for _, peer := range peers {
 		filters = append(filters, "dst "+l.hosts[peer].peerIP)
 	}
-	words := append(l.hosts[number].launcher(), "ss", "--kill", "--tcp", "--numeric", strings.Join(filters, " or "))
-	if out, err := exec.Command(words[0], words[1:]...).CombinedOutput(); err != nil {
+	words := append(l.hosts[number].launcher(), "ss", "--kill", "--tcp", "--numeric", "--no-header", strings.Join(filters, " or "))
+	out, err := exec.Command(words[0], words[1:]...).CombinedOutput()
+	if err != nil {
 		l.t.Errorf("%v: %v\n%s", words, err, out)
 	}
+	return strings.Count(string(out), "ESTAB")
 }
 
 // route forwards the packets of one member until its device is closed.

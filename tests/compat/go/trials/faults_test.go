@@ -147,12 +147,14 @@ func flap(l links, down, up, length time.Duration) fault {
 }
 
 func reset(a, b role) fault {
-	return fault{text: "reset: " + between(a, b).text, play: func(s *side, r roles) { s.links.Reset(r[a], r[b]) }}
+	return fault{text: "reset: " + between(a, b).text, play: func(s *side, r roles) {
+		s.note("%d connections were reset", s.links.Reset(r[a], r[b]))
+	}}
 }
 
 func resetAll(a role) fault {
 	return fault{text: "reset: " + linksOf(a).text, play: func(s *side, r roles) {
-		s.links.Reset(r[a], append(r[:a:a], r[a+1:]...)...)
+		s.note("%d connections were reset", s.links.Reset(r[a], append(r[:a:a], r[a+1:]...)...))
 	}}
 }
 
