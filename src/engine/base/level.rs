@@ -71,8 +71,8 @@ pub enum Feature {
     PeerPings,
     /// A follower's query for overdue forwards, and the leader's response.
     OverdueForwards,
-    /// Heartbeat responses that cover all entries of the term, also after a restart.
-    WholeLogReports,
+    /// Followers whose promise for a read lease has a fixed length, and that report their whole log to a read round.
+    ReadPromises,
 }
 
 impl Feature {
@@ -99,7 +99,7 @@ impl Feature {
             Feature::TimeoutPolicy | Feature::Priorities | Feature::ElectionCheckpoints => {
                 FeatureLevel(10)
             }
-            Feature::PeerPings | Feature::OverdueForwards | Feature::WholeLogReports => {
+            Feature::PeerPings | Feature::OverdueForwards | Feature::ReadPromises => {
                 FeatureLevel(11)
             }
         }

@@ -62,16 +62,10 @@ impl Raft {
         self.leading.notified > self.hard_state.commit && self.is_commit_stalled()
     }
 
-    /// Tells whether all followers report their whole log of the term in heartbeat responses. Older builds report less
-    /// after a restart.
-    pub fn trust_log_reports(&mut self, is_trusted: bool) {
-        self.trusts_log_reports = is_trusted;
-    }
-
     /// Returns whether read rounds ask the notified followers, and do not take the highest notice for granted. A
     /// follower that is being removed could not be asked.
     pub(super) fn doubts_notices(&self) -> bool {
-        self.has_stalled_notice() && self.trusts_log_reports && !self.has_change_in_progress()
+        self.has_stalled_notice() && !self.has_older_builds && !self.has_change_in_progress()
     }
 
     /// Returns the followers that may have committed more than this leader, each with the highest such index.

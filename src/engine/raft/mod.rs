@@ -135,8 +135,8 @@ pub struct Raft {
     /// Time until which a leader that handed over waits for its successor to lead.
     successor_deadline: Option<Instant>,
     reads: Reads,
-    /// See [`Raft::trust_log_reports`].
-    trusts_log_reports: bool,
+    /// See [`Raft::set_older_builds`].
+    has_older_builds: bool,
     identity: Identity,
     outages: Outages,
     prng: Prng,
@@ -206,7 +206,7 @@ impl Raft {
             leading: Leading::default(),
             successor_deadline: None,
             reads: Reads::default(),
-            trusts_log_reports: false,
+            has_older_builds: false,
             identity: Identity::new(config.confirmed, config.incarnations),
             outages: Outages::default(),
             prng: Prng::from_seed(config.seed),

@@ -545,6 +545,8 @@ impl Shard {
 
     /// Carries out the decisions of consensus.
     fn flush_consensus(&mut self, now: Instant) {
+        let has_older_builds = !self.may_write(Feature::ReadPromises);
+        self.raft.set_older_builds(has_older_builds);
         self.raft.flush(now, &mut self.outputs);
         self.follow_raft(VecDeque::new());
         self.follow_timing();

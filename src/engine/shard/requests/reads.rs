@@ -232,12 +232,10 @@ impl Shard {
 
     /// Asks for another round if the index of an earlier one is late. After a stalled notice, the next may be lower.
     pub(in crate::shard) fn tick_reads(&mut self) {
-        let knows_reports = self.may_write(Feature::WholeLogReports);
-        self.raft.trust_log_reports(knows_reports);
         let reads = &mut self.requests.reads;
         let first = reads.confirming.front().map(|&(round, _)| round);
         let before = std::mem::replace(&mut reads.confirming_at_tick, first);
-        if first.is_some() && first == before && knows_reports {
+        if first.is_some() && first == before && self.may_write(Feature::ReadPromises) {
             self.raft.read();
         }
     }
