@@ -116,6 +116,12 @@ impl Raft {
         Some(heard + self.timeout_ceiling())
     }
 
+    /// Returns the time since the last message of a leader; zero after a start or a closed connection.
+    #[must_use]
+    pub fn leader_silence(&self) -> Duration {
+        self.now.since(self.election.heard.unwrap_or(self.now))
+    }
+
     /// Notes that the connection to the leader is closed: the lost leader no longer keeps this member from voting.
     /// Under leases only the clock may end that.
     pub(super) fn on_leader_disconnected(&mut self, outputs: &mut Vec<Output>) {

@@ -30,7 +30,7 @@ pub enum LeaderLoss {
     EndsStreams,
 }
 
-/// Time without a leader.
+/// Time without a leader, with the silence before it was missed.
 #[derive(Debug, Default)]
 pub(crate) struct Leaderless {
     span: Duration,
@@ -40,11 +40,13 @@ pub(crate) struct Leaderless {
 
 impl Leaderless {
     pub(crate) fn tick(&mut self, raft: &Raft, now: Instant) {
-        if raft.leader().is_none()
-            && let Some(last) = self.ticked.replace(now)
-        {
-            self.span += now.since(last).min(GAP_MAX);
+        if raft.leader().is_some() {
+            return;
         }
+        self.span += match self.ticked.replace(now) {
+            Some(last) => now.since(last).min(GAP_MAX),
+            None => raft.leader_silence().min(raft.wanted_timeouts().election),
+        };
     }
 
     /// Notes that a leader is known.
@@ -56,10 +58,9 @@ impl Leaderless {
         if raft.leader().is_some() {
             return LeaderLoss::None;
         }
-        let silence = raft.wanted_timeouts().election + self.span;
-        if silence >= STREAM_TIMEOUTS * raft.timeout_ceiling() {
+        if self.span >= STREAM_TIMEOUTS * raft.timeout_ceiling() {
             LeaderLoss::EndsStreams
-        } else if silence >= CALL_TIMEOUTS * raft.timeout_ceiling() {
+        } else if self.span >= CALL_TIMEOUTS * raft.timeout_ceiling() {
             LeaderLoss::RejectsCalls
         } else {
             LeaderLoss::Brief

@@ -63,6 +63,19 @@ fn patience_follows_the_configured_timeout() {
     check(&mut cluster, 1_800, LeaderLoss::Brief);
 }
 
+/// Goal: a closed connection does not shorten that patience, although the leader is missed at once.
+#[test]
+fn patience_begins_with_a_closed_connection() {
+    let mut cluster = Cluster::start(3, |_| {});
+    let (leader, follower) = (cluster.group.leader(), cluster.group.followers()[0]);
+    cluster.group.cut_off.insert(follower);
+    let closed = Event::PeerDisconnected(leader);
+    cluster.group.member(follower).hand_in(closed);
+    cluster.run(1_900);
+    let loss = cluster.group.member(follower).shard.leader_loss();
+    assert_eq!(loss, LeaderLoss::Brief);
+}
+
 /// Goal: the only member that reaches a majority is elected, although it has the lowest rank.
 #[test]
 fn lowest_rank_wins_if_no_other_can() {
