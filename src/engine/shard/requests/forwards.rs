@@ -484,15 +484,22 @@ impl Shard {
         forwards.decided_term = term;
         for sent in forwards.take_without_entry(|sent, _| sent < term) {
             match sent.write {
-                Some(write) if sent.may_be_skipped => {
-                    self.finish(write.key, Err(Refusal::TimedOut));
-                }
-                Some(write) if sent.is_in_evaluation => {
+                Some(write) if sent.is_in_evaluation && !sent.may_be_skipped => {
                     self.finish(write.key, Err(Refusal::LeaderFailedInEvaluation));
                 }
-                Some(write) => self.requests.put_back(write),
-                None => {}
+                _ => self.retry_forward(sent),
             }
+        }
+    }
+
+    /// Queues a write again that has no entry here and will get none, unless a checkpoint may hide its entry.
+    fn retry_forward(&mut self, sent: Sent) {
+        match sent.write {
+            Some(write) if sent.may_be_skipped && !write.request.is_renewal() => {
+                self.finish(write.key, Err(Refusal::TimedOut));
+            }
+            Some(write) => self.requests.put_back(write),
+            None => {}
         }
     }
 

@@ -144,3 +144,15 @@ fn unrecognisable_forward_is_sent_once() {
         cluster.call(follower, request).0.unwrap_err();
     }
 }
+
+/// Goal: a renewal that was lost with its leader reaches the next one, although no entry of that leader arrives here.
+#[test]
+fn renewal_does_not_wait_for_the_log() {
+    let mut cluster = Cluster::start(5, |_| {});
+    cluster.grant(10);
+    let (leader, follower) = (cluster.group.leader(), cluster.group.followers()[0]);
+    cluster.group.cut_off.insert(leader);
+    cluster.lose(move |_, to, message| to == follower && has_entries(message));
+    assert_renewed(cluster.call(follower, renewal()).0);
+    assert_ne!(cluster.group.leader(), follower);
+}

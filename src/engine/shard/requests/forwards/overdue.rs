@@ -12,6 +12,7 @@
 //! effect, so another evaluation is as good as the first. A query costs a few bytes, whatever the size of the writes.
 //!
 //! A renewal may take effect twice. It is sent again at once and under its number, also to a leader with an older build.
+//! It goes to the leader of a later term without waiting for the log here.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use crate::base::planted::Defect;
 use crate::base::{Feature, Index, Instant, MemberId};
 use crate::raft::Role;
 use crate::shard::Shard;
-use crate::shard::event::{ForwardRange, PeerMessage, Refusal};
+use crate::shard::event::{ForwardRange, PeerMessage};
 use crate::shard::requests::origin::Origin;
 use crate::shard::state::entry::ForwardId;
 use crate::shard::state::evaluate::WriteJob;
@@ -62,14 +63,23 @@ impl Shard {
         if self.settings.planted.has(Defect::ForwardNotResent) {
             return;
         }
-        let mut end = None;
+        let (mut end, mut of_earlier_terms) = (None, Vec::new());
         for (&number, sent) in &mut forwards.sent {
+            let renewal = sent
+                .write
+                .as_ref()
+                .filter(|write| write.request.is_renewal());
+            if renewal.is_some() && sent.term < Some(term) {
+                of_earlier_terms.push(number);
+            }
             if sent.overdue > now || sent.term != Some(term) || sent.entry.is_some() {
                 continue;
             }
             sent.overdue = now + SHARD_FORWARD_OVERDUE;
-            match &sent.write {
-                Some(write) if write.request.is_renewal() => {
+            match renewal {
+                Some(write) => {
+                    // Copies add to the load of a leader that is only slow.
+                    sent.overdue = sent.overdue + SHARD_FORWARD_OVERDUE;
                     let renewal = PeerMessage::Forward {
                         request: number,
                         patience: sent.deadline.since(now),
@@ -80,13 +90,19 @@ impl Shard {
                     self.group.messages.push((leader, renewal));
                 }
                 // A forward without a client still holds room for others.
-                _ => end = Some(number + 1),
+                None => end = Some(number + 1),
             }
         }
         if let Some(end) = end.filter(|_| may_ask) {
             let first = forwards.first;
             let query = PeerMessage::ForwardsOverdue(ForwardRange { term, first, end });
             self.group.messages.push((leader, query));
+        }
+        for number in of_earlier_terms {
+            let sent = self.requests.forwards.remove(number);
+            if let Some(write) = sent.and_then(|sent| sent.write) {
+                self.requests.put_back(write);
+            }
         }
     }
 
@@ -138,13 +154,7 @@ impl Shard {
         for sent in
             forwards.take_without_entry(|term, number| term == range.term && number < range.end)
         {
-            match sent.write {
-                Some(write) if sent.may_be_skipped && !write.request.is_renewal() => {
-                    self.finish(write.key, Err(Refusal::TimedOut));
-                }
-                Some(write) => self.requests.put_back(write),
-                None => {}
-            }
+            self.retry_forward(sent);
         }
     }
 }
