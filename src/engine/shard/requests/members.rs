@@ -101,10 +101,18 @@ impl Shard {
                 return self.make_due_change();
             };
             let recipient = Recipient::from(change.key);
-            match self.call_roll(change.key, &change.request) {
-                Attendance::Enough => {}
-                Attendance::Pending => return self.requests.members.changes.push_front(change),
-                Attendance::TooFew => {
+            let attendance = self.call_roll(change.key, &change.request);
+            let leaving = self.state.cluster.leaving_at_head();
+            match (attendance, &change.request) {
+                (Attendance::Enough, _) => {}
+                // The removal has begun, so it can no longer be refused.
+                (_, &MembershipRequest::Remove(id)) if leaving.contains(&id) => {
+                    return self.requests.members.removals.insert(0, (id, change));
+                }
+                (Attendance::Pending, _) => {
+                    return self.requests.members.changes.push_front(change);
+                }
+                (Attendance::TooFew, _) => {
                     self.wait_at_head(recipient, Err(MembershipRefusal::Unhealthy.into()));
                     continue;
                 }

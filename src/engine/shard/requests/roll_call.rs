@@ -34,6 +34,8 @@ impl Shard {
         let (now, members) = (self.requests.pending.now, &mut self.requests.members);
         let call = members.roll_call.take();
         let call = call.filter(|call| (call.key, call.change) == (key, change));
+        // Responses that have waited behind a long write or a pause are too old, and no reason to refuse.
+        let call = call.filter(|call| now < call.until || !self.raft.has_present_majority(&change));
         let call = call.unwrap_or_else(|| {
             self.raft.call_roll(&mut self.outputs);
             let until = now + self.raft.timeout_ceiling();
