@@ -49,8 +49,10 @@ hidden byte i, u, v;
 #ifdef READ_AT_COMMIT
 #define read_index(t) terms[t].commit
 #else
-#define read_index(t) max(terms[t].commit, \
-    max(max(terms[t].notified[0], terms[t].notified[1]), max(terms[t].notified[2], terms[t].notified[3])))
+/* The lowest that the rules allow: each follower in the term reports its entries of the term, as for a stalled notice. */
+#define reported(t, m) (term[m] != t -> ENTRIES : (last_term[m] == t -> last[m] : 0))
+#define open(t, m) (terms[t].notified[m] < reported(t, m) -> terms[t].notified[m] : reported(t, m))
+#define read_index(t) max(terms[t].commit, max(max(open(t, 0), open(t, 1)), max(open(t, 2), open(t, 3))))
 #endif
 
 #ifdef NOTIFY_ANY_FOLLOWER

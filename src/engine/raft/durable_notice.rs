@@ -8,12 +8,12 @@
 //! leader              ' append, sync .'. notice .'                   ' acknowledgement, commit
 //! ```
 //!
-//! So a client may have its response before the leader knows of the commit. Every read index must therefore cover all
+//! So a client may have its response before the leader knows of the commit. A read index therefore covers all
 //! notices of the term, also those to the reading follower: a restart makes it forget its commit index.
-//! `tools/model/commit.pml` checks these rules.
 //!
 //! A notice *stalls* if its entry never arrives, as on a link that drops large packets. Reads would then wait for ever.
 //! So each round asks the notified followers how far their logs agree, which bounds what they can have committed.
+//! `tools/model/commit.pml` checks these rules.
 
 use std::collections::BTreeMap;
 

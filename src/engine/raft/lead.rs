@@ -81,7 +81,8 @@ impl Raft {
     /// Returns whether this leader has uncommitted entries, and has committed none for an election timeout.
     #[must_use]
     pub fn is_commit_stalled(&self) -> bool {
-        self.terms.last_index() > self.hard_state.commit
+        self.role == Role::Leader
+            && self.terms.last_index() > self.hard_state.commit
             && self.now.since(self.leading.commit_moved) >= self.silence_max()
     }
 

@@ -183,9 +183,11 @@ impl Raft {
 
     /// Returns whether a majority has responded, and every follower with a stalled notice that is not silent.
     fn is_confirmed(&self) -> bool {
+        let is_awaited = |(&id, &index): (&MemberId, &Index)| {
+            index > self.hard_state.commit && self.is_recently_active(id)
+        };
         self.reads.in_progress.as_ref().is_some_and(|round| {
-            self.membership().is_majority(&round.confirmed)
-                && !round.notices.keys().any(|&id| self.is_recently_active(id))
+            self.membership().is_majority(&round.confirmed) && !round.notices.iter().any(is_awaited)
         })
     }
 

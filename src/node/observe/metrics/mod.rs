@@ -208,7 +208,7 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (GAUGE, "etcd_server_proposals_applied_total", "Highest applied index.", status.raft_applied_index),
         (GAUGE, "etcd_server_proposals_pending", "Writes that wait for their commit.", figures.pending_writes),
         (COUNTER, "etcd_server_proposals_failed_total", "Writes that timed out.", counts.late_writes),
-        (COUNTER, "etcd_server_read_indexes_failed_total", "Reads that timed out or found no quorum.", counts.late_reads),
+        (COUNTER, "etcd_server_read_indexes_failed_total", "Reads that timed out.", counts.late_reads),
         (GAUGE, "etcd_server_quota_backend_bytes", "Quota of the keyspace.", status.db_size_quota_bytes.unsigned_abs()),
         (GAUGE, "etcd_mvcc_db_total_size_in_bytes", "Size of the keyspace.", status.db_size_bytes.unsigned_abs()),
         (GAUGE, "etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the keyspace.", status.db_size_in_use_bytes.unsigned_abs()),
