@@ -303,8 +303,18 @@ impl Client {
         // The last pause ends before the deadline.
         let time = self.settings.access.call_time.saturating_sub(TICK);
         let mut retry = Retry::every(TICK).until(now() + time);
+        // A member without a leader holds a read until the deadline, unless the call requires a leader. Calls about the
+        // member itself stay there, and so does the attempt at the last endpoint.
+        let may_leave = R::IS_REPEATABLE
+            && self.settings.retries
+            && ["KV/", "Lease/", "Cluster/", "Auth/"]
+                .iter()
+                .any(|service| R::PATH.contains(service));
+        let mut others = self.endpoints.len() - 1;
         loop {
-            self.begin(R::PATH, &[], due)?;
+            let requires_leader = (may_leave && others > 0).then_some(("hasleader", "true"));
+            others = others.saturating_sub(1);
+            self.begin(R::PATH, requires_leader.as_slice(), due)?;
             self.send(request, true)?;
             let error = match self.channel()?.finish(due) {
                 Ok(response) => return decode(response),

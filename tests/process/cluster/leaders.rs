@@ -389,3 +389,24 @@ fn majority_is_lost() {
         assert_eq!(found, Some(("v".to_owned(), revision)));
     });
 }
+
+/// Goal: a read of `ctl` leaves a member without a leader for the next endpoint, and does not wait for its time limit.
+#[test]
+fn ctl_leaves_a_member_without_a_leader() {
+    let flags = ["--heartbeat-interval=20", "--election-timeout=200"];
+    let (mut lost, healthy) = (
+        Group::start("leaves-lost", &flags),
+        Group::start("leaves-healthy", &flags),
+    );
+    healthy.ctl(0, "put k v").expect("a healthy group");
+    lost.kill(1);
+    lost.kill(2);
+    // The page responds when the member rejects calls that require a leader.
+    block_on(lost.wait(|status| (status[0].1.as_ref()?.leader == 0).then_some(())));
+    assert!(lost.page(0, "/health").contains("RAFT NO LEADER"));
+    let second = healthy.options[0].client_address();
+    let read = lost.ctl(0, &format!("--endpoints={second} get k"));
+    assert_eq!(read.as_deref(), Ok("k\nv\n"));
+    let failed_reads = lost.metric(0, "etcd_server_read_indexes_failed_total");
+    assert_eq!(failed_reads, 0.0);
+}
