@@ -218,6 +218,11 @@ impl Listener {
         self.local
     }
 
+    /// Returns the socket, for options that accepted connections inherit.
+    pub(crate) fn socket(&self) -> &Socket {
+        self.socket.get()
+    }
+
     /// Accepts connections on this core and passes each to `on_connection`. Never returns; dropping the future closes
     /// the socket and leaks nothing, and the kernel resets connections that were not accepted. A lack of descriptors or
     /// memory is logged at a limited rate, and accepting is retried.
@@ -341,9 +346,18 @@ impl TcpStream {
     /// # Errors
     /// The kernel's error.
     pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+        TcpStream::connect_with(address, |_| Ok(())).await
+    }
+
+    /// Does the same, after `prepare` has set the options that TCP's handshake depends on.
+    pub(crate) async fn connect_with(
+        address: SocketAddr,
+        prepare: impl FnOnce(&Socket) -> io::Result<()>,
+    ) -> io::Result<TcpStream> {
         let kind = Type::STREAM.nonblocking().cloexec();
         let socket = Socket::new(Domain::for_address(address), kind, Some(Protocol::TCP))?;
         socket.set_tcp_nodelay(true)?;
+        prepare(&socket)?;
         let socket = Watched::new(socket);
         // A repeated call tells how the attempt has ended.
         let connect = |socket: &Socket| match socket.connect(&address.into()) {

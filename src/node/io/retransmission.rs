@@ -12,6 +12,8 @@ use socket2::{Domain, Socket, Type};
 const TCP_RTO_MIN_US: c_int = 45;
 
 /// Lowers the timeout of a socket if the kernel allows it. Returns the milliseconds that apply.
+///
+/// Call it before `connect`, or on the listener. TCP's handshake sets the first timeout, which falls only with traffic.
 pub fn shorten(socket: &Socket) -> u64 {
     let mut micros = RETRANSMISSION_MS_SHORT as c_int * 1_000;
     let mut size = size_of_val(&micros) as socklen_t;

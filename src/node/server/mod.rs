@@ -454,7 +454,9 @@ impl Sockets {
             });
         }
         for url in &urls.listen_peer {
-            sockets.peers.push(open_socket(url, config.reuse_port)?);
+            let listener = open_socket(url, config.reuse_port)?;
+            crate::io::retransmission::shorten(listener.socket());
+            sockets.peers.push(listener);
         }
         sockets.peer_addresses = sockets.peers.iter().map(Listener::local_addr).collect();
         Ok(sockets)

@@ -79,7 +79,16 @@ impl PeerSocket {
         silence: Duration,
         tls: Option<&Tls>,
     ) -> io::Result<PeerSocket> {
-        let stream = TcpStream::connect(address).await?;
+        PeerSocket::dialed(url, open(address).await?, silence, tls).await
+    }
+
+    /// Makes the TLS handshake, if `url` needs one, over a stream of [`open`].
+    pub(super) async fn dialed(
+        url: &Url,
+        stream: TcpStream,
+        silence: Duration,
+        tls: Option<&Tls>,
+    ) -> io::Result<PeerSocket> {
         limit_silence(stream.socket(), silence)?;
         if !url.is_secure() {
             return Ok(PeerSocket::plain(stream));
@@ -132,9 +141,17 @@ impl PeerSocket {
     }
 }
 
+/// Opens a TCP connection to a peer.
+pub(super) async fn open(address: SocketAddr) -> io::Result<TcpStream> {
+    let prepare = |socket: &Socket| {
+        retransmission::shorten(socket);
+        Ok(())
+    };
+    TcpStream::connect_with(address, prepare).await
+}
+
 /// Makes the kernel end a connection whose other side is silent.
 fn limit_silence(socket: &Socket, silence: Duration) -> io::Result<()> {
-    retransmission::shorten(socket);
     // The user timeout ends a connection with unacknowledged bytes, keepalive an idle one.
     socket.set_tcp_user_timeout(Some(silence))?;
     let probe = (silence / KEEPALIVE_PROBES).max(Duration::from_secs(1));
@@ -199,14 +216,14 @@ mod tests {
     use crate::io::dns::resolve;
     use crate::io::executor::{Queue, Task, on_each_backend, spawn_local, timeout};
     use crate::io::mailbox::mailbox;
-    use crate::io::net::{Sharing, open};
+    use crate::io::net::{self, Sharing};
 
     const SILENCE: Duration = Duration::from_secs(3);
 
     /// Returns the two ends of a connection, and the listener, which must live as long.
     async fn pair(address: &str) -> (PeerSocket, PeerSocket, Task<()>) {
         let address = address.parse().expect("an address");
-        let listener = open(address, Sharing::Exclusive).expect("a free port");
+        let listener = net::open(address, Sharing::Exclusive).expect("a free port");
         let address = listener.local_addr();
         let (taken, mut take) = mailbox(1);
         let serving = spawn_local(
