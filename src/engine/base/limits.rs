@@ -369,10 +369,14 @@ pub const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 pub const JOIN_PAUSE: Duration = Duration::from_millis(250);
 /// Refused connections that are remembered, so that each is logged once.
 pub const PEER_COMPLAINTS_MAX: usize = 64;
-/// The kernel's answer to a connection attempt.
-pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The peer's answer to a greeting.
-pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a TCP connection to a peer. Faster attempts run beside a slow one.
+pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for TLS, and for the greeting after it.
+pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Duration from which a handshake is slow. The dialing side then begins another one, and a crowded listener closes it.
+pub const PEER_HANDSHAKE_SLOW: Duration = Duration::from_secs(1);
+/// Timeout for each step of a join question that is optional or repeated: connection, TLS and response.
+pub const PEER_PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Bytes without an acknowledgement by the peer's kernel for this long end a connection.
 pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Between a lost connection and the first attempt for another one, at most.

@@ -1,20 +1,23 @@
 //! Joining a running cluster with an empty data directory.
 //!
-//! Runs before anything else of the member exists. Asks the members of `--initial-cluster` in turn until one of them
+//! Runs before anything else of the member exists. Asks the members of `--initial-cluster` until one of them
 //! lists this member's peer URLs, for a limited time, and logs the reason of the wait.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kontiki_engine::base::etcd_ids::member_id;
-use kontiki_engine::base::limits::{JOIN_PAUSE, JOIN_TIME_MAX};
+use kontiki_engine::base::limits::{
+    JOIN_PAUSE, JOIN_TIME_MAX, PEER_HANDSHAKE_SLOW, PEER_HANDSHAKE_TIMEOUT, PEER_PROBE_TIMEOUT,
+};
 use kontiki_engine::base::{ClusterId, MemberId};
 use kontiki_engine::shard::PrefixError;
 
 use crate::config::{Config, Founding, texts};
 use crate::io::clock::Clock;
-use crate::io::executor::{self, ExecutorError, sleep};
+use crate::io::executor::{self, ExecutorError, sleep, timeout};
 use crate::tls::Tls;
-use crate::transport::join::{ClusterView, ask};
+use crate::transport::join::{ClusterView, JoinError, ask};
 
 /// Default of `--initial-cluster-token`. `etcdctl member add` does not print the token, so a new member of any cluster
 /// may have the default.
@@ -112,7 +115,7 @@ pub(super) fn cluster_of_others(
     executor::run(async move {
         let mut found = None;
         for url in &others {
-            let cluster = ask(url, tls).await.ok()?.cluster();
+            let cluster = ask(url, tls, PEER_PROBE_TIMEOUT).await.ok()?.cluster();
             if *found.get_or_insert(cluster) != cluster {
                 return None;
             }
@@ -166,8 +169,9 @@ async fn wait_for_place(
 async fn ask_all(peer_urls: &[String], tls: Option<&Tls>) -> Result<Vec<ClusterView>, JoinFailure> {
     let mut views: Vec<ClusterView> = Vec::new();
     let mut reasons = Vec::new();
-    for url in peer_urls {
-        match ask(url, tls).await {
+    for (place, response) in responses(peer_urls, tls).await {
+        let url = &peer_urls[place];
+        match response {
             Ok(view) => views.push(view),
             Err(error) => reasons.push(format!("{url}: {error}")),
         }
@@ -184,6 +188,36 @@ async fn ask_all(peer_urls: &[String], tls: Option<&Tls>) -> Result<Vec<ClusterV
         return Err(JoinFailure::Unreachable { reasons });
     }
     Ok(views)
+}
+
+/// Asks all URLs at the same time, and returns the responses by the places of their URLs. A dead member must not delay
+/// the join: after the first list, the other members get as long again, and [`PEER_HANDSHAKE_SLOW`] more.
+async fn responses(
+    peer_urls: &[String],
+    tls: Option<&Tls>,
+) -> BTreeMap<usize, Result<ClusterView, JoinError>> {
+    let clock = Clock::new();
+    let start = clock.now();
+    let ask = async |place: usize| {
+        (
+            place,
+            ask(&peer_urls[place], tls, PEER_HANDSHAKE_TIMEOUT).await,
+        )
+    };
+    let mut pending: FuturesUnordered<_> = (0..peer_urls.len()).map(ask).collect();
+    let mut responses = BTreeMap::new();
+    while !responses.values().any(Result::is_ok)
+        && let Some(response) = pending.next().await
+    {
+        responses.extend([response]);
+    }
+    let others = async {
+        while let Some(response) = pending.next().await {
+            responses.extend([response]);
+        }
+    };
+    let _late = timeout(clock.now().since(start) + PEER_HANDSHAKE_SLOW, others).await;
+    responses
 }
 
 impl Newcomer {

@@ -1,13 +1,17 @@
 //! Connects to a peer again and again: quickly at first, then with longer and random pauses.
 //!
 //! Owns the attempts for one path to one peer. Resolves names at each attempt, because a peer may return at another
-//! address.
+//! address. A long round trip needs long timeouts, and a lost packet or a dead address needs an early retry. So
+//! further attempts begin while a slow one still runs.
 
+use std::future::poll_fn;
 use std::io;
-use std::rc::{Rc, Weak};
+use std::pin::Pin;
+use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_lite::future::or;
 use kontiki_engine::base::MemberId;
 use kontiki_engine::base::limits::PEER_SETTLED;
 use kontiki_engine::base::prng::Prng;
@@ -17,10 +21,11 @@ use super::Shared;
 use super::greet::{GreetError, Greeted, complain_of_link, greet};
 use super::hello::Path;
 use super::link::LinkError;
-use super::peer_socket::PeerSocket;
+use super::peer_socket::{self, PeerSocket};
 use crate::io::clock::Clock;
 use crate::io::dns::resolve;
-use crate::io::executor::{Elapsed, sleep, timeout};
+use crate::io::executor::{Elapsed, Queue, sleep, spawn_local, timeout};
+use crate::io::net::TcpStream;
 
 /// Error of an attempt to connect.
 #[derive(Debug, thiserror::Error)]
@@ -72,96 +77,174 @@ impl Backoff {
 /// Keeps a connection to `peer` for `path`, until it is dropped.
 ///
 /// A connection outlasts a change of the peer's URLs: the peer listens at the new ones only after its restart.
-pub(super) async fn dial(shared: Weak<Shared>, peer: MemberId, path: Path) {
-    let Some(mut backoff) = shared.upgrade().map(|shared| {
-        let config = &shared.config;
-        Backoff::new(config.reconnect_min, config.reconnect_max)
-    }) else {
-        return;
-    };
+pub(super) async fn dial(shared: Rc<Shared>, peer: MemberId, path: Path) {
+    let dialer = Dialer { shared, peer, path };
+    let config = &dialer.shared.config;
+    let mut backoff = Backoff::new(config.reconnect_min, config.reconnect_max);
     let clock = Clock::new();
-    for turn in 0.. {
-        let Some(present) = shared.upgrade() else {
-            return;
-        };
-        wanted(&present, peer, path).await;
-        let Some(url) = present.table.borrow().url_of(peer, turn) else {
-            return;
-        };
-        match attempt(&present, peer, path, &url).await {
-            Ok(greeted) => {
-                if path == Path::Ordered {
-                    tracing::info!(%peer, %url, "connected to peer");
-                } else {
-                    tracing::debug!(%peer, %path, %url, "connected to peer");
-                }
-                let since = clock.now();
-                let error = greeted.run(&present).await;
-                if clock.now().since(since) >= PEER_SETTLED {
-                    backoff.reset();
-                }
-                if !matches!(error, LinkError::Closed) {
-                    complain_of_link(&present, peer, &error);
-                }
+    // Oldest first. Their timeouts bound their number.
+    let mut handshakes = Vec::new();
+    let mut turn = 0;
+    loop {
+        let is_greeting = !handshakes.is_empty();
+        let connecting = async {
+            let since = clock.now();
+            dialer.wanted().await;
+            if clock.now().since(since) >= PEER_SETTLED {
+                backoff.reset();
             }
-            Err(error) => {
-                let mut table = present.table.borrow_mut();
-                // The other paths would log the same.
-                if table
-                    .complaints
-                    .is_new(Some(peer), format!("{url}: {error}"))
-                {
-                    tracing::warn!(%peer, %url, reason = %error, "cannot connect to peer, retrying");
-                }
+            let pause = match is_greeting {
+                true => config.handshake_slow,
+                false => backoff.pause(&mut dialer.shared.random.borrow_mut()),
+            };
+            sleep(pause).await;
+            dialer.wanted().await;
+            Step::Connected(dialer.connect(&mut turn).await)
+        };
+        match or(next_ended(&mut handshakes), connecting).await {
+            Step::Connected(Some((url, stream))) => {
+                handshakes.push(Box::pin(dialer.handshake(url, stream)));
             }
+            Step::Greeted(Some(greeted)) => {
+                let serving = serve(Rc::clone(&dialer.shared), greeted);
+                // The table closes the connection when it forgets the peer.
+                spawn_local(Queue::Connections, serving).detach();
+            }
+            Step::Connected(None) | Step::Greeted(None) => {}
         }
-        let pause = backoff.pause(&mut present.random.borrow_mut());
-        drop(present);
-        sleep(pause).await;
     }
 }
 
-/// Completes when a connection for `path` is wanted. That is always so, except for the path of checkpoints.
-async fn wanted(shared: &Rc<Shared>, peer: MemberId, path: Path) {
-    std::future::poll_fn(|cx| {
-        if shared.table.borrow_mut().is_wanted(peer, path, cx.waker()) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
-    })
-    .await;
+/// End of one step of an attempt. Has no value after an error, which is logged.
+enum Step {
+    Connected(Option<(Url, TcpStream)>),
+    Greeted(Option<Greeted>),
 }
 
-/// Tries each address of one URL in turn.
-async fn attempt(
-    shared: &Shared,
+/// Removes the next handshake that ends. A success also cancels the older ones, because the peer uses the newest.
+async fn next_ended(handshakes: &mut Vec<impl Future<Output = Option<Greeted>> + Unpin>) -> Step {
+    poll_fn(|cx| {
+        for place in 0..handshakes.len() {
+            if let Poll::Ready(greeted) = Pin::new(&mut handshakes[place]).poll(cx) {
+                let first = if greeted.is_some() { 0 } else { place };
+                handshakes.drain(first..=place);
+                return Poll::Ready(Step::Greeted(greeted));
+            }
+        }
+        Poll::Pending
+    })
+    .await
+}
+
+async fn serve(shared: Rc<Shared>, greeted: Greeted) {
+    let peer = greeted.link.terms.peer;
+    let error = greeted.run(&shared).await;
+    if !matches!(error, LinkError::Closed) {
+        complain_of_link(&shared, peer, &error);
+    }
+}
+
+/// One path to one peer.
+struct Dialer {
+    shared: Rc<Shared>,
     peer: MemberId,
     path: Path,
-    url: &str,
-) -> Result<Greeted, DialError> {
-    let url = Url::parse(url)?;
-    let addresses = resolve(url.host(), url.port())
-        .await
-        .map_err(DialError::Resolve)?;
-    let mut last = DialError::Resolve(io::ErrorKind::NotFound.into());
-    for address in addresses {
-        let connecting = PeerSocket::connect(
-            &url,
-            address,
-            shared.config.silence_max,
-            shared.config.tls.as_deref(),
-        );
-        last = match timeout(shared.config.connect_timeout, connecting).await {
-            Ok(Ok(socket)) => match greet(shared, socket, peer, path).await {
-                Ok(greeted) => return Ok(greeted),
-                Err(error) => error.into(),
-            },
-            Ok(Err(error)) => GreetError::Io(error).into(),
-            Err(elapsed) => elapsed.into(),
-        };
+}
+
+impl Dialer {
+    /// Completes when the path needs a connection.
+    async fn wanted(&self) {
+        poll_fn(|cx| {
+            let mut table = self.shared.table.borrow_mut();
+            match table.is_wanted(self.peer, self.path, cx.waker()) {
+                true => Poll::Ready(()),
+                false => Poll::Pending,
+            }
+        })
+        .await;
     }
-    Err(last)
+
+    /// Opens a TCP connection to the URL of this turn. While that takes long, tries all URLs with a short timeout.
+    async fn connect(&self, turn: &mut usize) -> Option<(Url, TcpStream)> {
+        let config = &self.shared.config;
+        let first = *turn;
+        *turn += 1;
+        let url_of = |turn| self.shared.table.borrow().url_of(self.peer, turn);
+        let slow = async {
+            let (url, round) = url_of(first)?;
+            let opened = self.open(&url, round, config.connect_timeout).await;
+            opened.map_err(|error| self.complain(&url, &error)).ok()
+        };
+        let fast = async {
+            let mut pause = sleep(config.reconnect_max);
+            for turn in first + 1.. {
+                pause.await;
+                pause = sleep(config.reconnect_max);
+                self.wanted().await;
+                let (url, round) = url_of(turn)?;
+                if let Ok(opened) = self.open(&url, round, config.reconnect_max).await {
+                    return Some(opened);
+                }
+            }
+            None
+        };
+        or(slow, fast).await
+    }
+
+    /// Tries each address of one URL in turn. Each round begins with another one.
+    async fn open(
+        &self,
+        url: &str,
+        round: usize,
+        time_max: Duration,
+    ) -> Result<(Url, TcpStream), DialError> {
+        let url = Url::parse(url)?;
+        let mut addresses = resolve(url.host(), url.port())
+            .await
+            .map_err(DialError::Resolve)?;
+        let first = round.checked_rem(addresses.len()).unwrap_or(0);
+        addresses.rotate_left(first);
+        let mut last = DialError::Resolve(io::ErrorKind::NotFound.into());
+        for address in addresses {
+            last = match timeout(time_max, peer_socket::open(address)).await {
+                Ok(Ok(stream)) => return Ok((url, stream)),
+                Ok(Err(error)) => GreetError::Io(error).into(),
+                Err(elapsed) => elapsed.into(),
+            };
+        }
+        Err(last)
+    }
+
+    /// Makes the TLS handshake and greets the peer.
+    async fn handshake(&self, url: Url, stream: TcpStream) -> Option<Greeted> {
+        let Dialer { shared, peer, path } = self;
+        let config = &shared.config;
+        let greeting = async {
+            let securing =
+                PeerSocket::dialed(&url, stream, config.silence_max, config.tls.as_deref());
+            let socket = timeout(config.handshake_timeout, securing).await??;
+            greet(shared, socket, *peer, *path).await
+        };
+        let greeted = greeting.await;
+        let greeted = greeted
+            .map_err(|error| self.complain(&url.to_string(), &error.into()))
+            .ok()?;
+        if *path == Path::Ordered {
+            tracing::info!(%peer, %url, "connected to peer");
+        } else {
+            tracing::debug!(%peer, %path, %url, "connected to peer");
+        }
+        Some(greeted)
+    }
+
+    fn complain(&self, url: &str, error: &DialError) {
+        let peer = self.peer;
+        let complaints = &mut self.shared.table.borrow_mut().complaints;
+        // The other paths would log the same.
+        if complaints.is_new(Some(peer), format!("{url}: {error}")) {
+            tracing::warn!(%peer, %url, reason = %error, "cannot connect to peer, retrying");
+        }
+    }
 }
 
 #[cfg(test)]

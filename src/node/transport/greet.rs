@@ -7,6 +7,7 @@ use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
+use futures_lite::future::or;
 use kontiki_engine::base::limits::{PEER_HANDSHAKES_MAX, PEER_RECEIVE_BUFFER_BYTES};
 use kontiki_engine::base::{MemberId, Term};
 use kontiki_engine::raft::{Body, Message};
@@ -17,7 +18,7 @@ use super::join::{self, ClusterView};
 use super::link::{Link, LinkError, LinkTerms};
 use super::peer_socket::{MovingSocket, PeerSocket, Receiver, Sender};
 use super::{Shared, TransportEvent};
-use crate::io::executor::{Elapsed, Queue, spawn_local, timeout};
+use crate::io::executor::{Elapsed, Queue, sleep, spawn_local, timeout};
 use crate::io::mailbox;
 use crate::io::net::{Accepted, Listener};
 
@@ -33,6 +34,9 @@ pub(super) enum GreetError {
     /// The peer sends nothing.
     #[error("the handshake timed out after {:?}", .0.0)]
     Late(#[from] Elapsed),
+    /// The peer is slow, and other connections need its place.
+    #[error("the handshake is slow, and too many other handshakes are in progress")]
+    Crowded,
     /// The bytes of the peer are no greeting.
     #[error(transparent)]
     Hello(#[from] HelloError),
@@ -177,6 +181,17 @@ impl Unknown {
         table.handshakes += 1;
         Some(Unknown(Rc::clone(shared)))
     }
+
+    /// Fails when the handshake is slow and more than half of the places are taken. So silent connections cannot keep
+    /// members out for the whole timeout.
+    async fn crowded_out<T>(&self) -> Result<T, GreetError> {
+        loop {
+            sleep(self.0.config.handshake_slow).await;
+            if self.0.table.borrow().handshakes > PEER_HANDSHAKES_MAX / 2 {
+                return Err(GreetError::Crowded);
+            }
+        }
+    }
 }
 
 impl Drop for Unknown {
@@ -209,7 +224,7 @@ pub(super) async fn take_arrivals(shared: Weak<Shared>, mut arrivals: mailbox::R
 /// Serves an accepted connection, or passes it on to its shard.
 async fn welcome(shared: Rc<Shared>, unknown: Unknown, accepted: Accepted) {
     let address = accepted.peer_addr();
-    let heard = hear(&shared, accepted).await;
+    let heard = or(hear(&shared, accepted), unknown.crowded_out()).await;
     drop(unknown);
     let (socket, hello) = match heard {
         Ok(Some(heard)) => heard,

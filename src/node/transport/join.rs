@@ -17,11 +17,11 @@ use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_engine::base::checksum::crc32c;
 use kontiki_engine::base::limits::{
-    PEER_CONNECT_TIMEOUT, PEER_HANDSHAKE_TIMEOUT, PEER_HANDSHAKES_MAX, PEER_JOIN_BYTES_MAX,
-    PEER_SILENCE_MAX,
+    PEER_HANDSHAKE_TIMEOUT, PEER_HANDSHAKES_MAX, PEER_JOIN_BYTES_MAX, PEER_SILENCE_MAX,
 };
 use kontiki_engine::base::url::{Url, UrlFault};
 use kontiki_engine::base::{ClusterId, MemberId};
@@ -29,7 +29,7 @@ use kontiki_engine::frame::fields::u32_at;
 use kontiki_engine::shard::event::{Admission, Member};
 use serde::{Deserialize, Serialize};
 
-use super::peer_socket::{PeerSocket, Sender};
+use super::peer_socket::{self, PeerSocket, Sender};
 use crate::io::dns::resolve;
 use crate::io::executor::{Elapsed, Queue, spawn_local, timeout};
 use crate::io::net::{Accepted, Listener};
@@ -254,12 +254,16 @@ async fn respond(
     Ok(())
 }
 
-/// Asks the member at a peer URL for the member list.
+/// Asks the member at a peer URL for the member list. Connection, TLS and response may each take `step_time_max`.
 ///
 /// # Errors
 /// The reason why there is no answer.
-pub async fn ask(url: &str, tls: Option<&Tls>) -> Result<ClusterView, JoinError> {
-    let view = probe(url, tls).await?;
+pub async fn ask(
+    url: &str,
+    tls: Option<&Tls>,
+    step_time_max: Duration,
+) -> Result<ClusterView, JoinError> {
+    let view = probe(url, tls, step_time_max).await?;
     if view.members.is_empty() || view.first_members.is_empty() {
         return Err(JoinError::Unknown);
     }
@@ -270,44 +274,42 @@ pub async fn ask(url: &str, tls: Option<&Tls>) -> Result<ClusterView, JoinError>
 ///
 /// # Errors
 /// The reason why there is no answer.
-pub async fn probe(url: &str, tls: Option<&Tls>) -> Result<ClusterView, JoinError> {
+pub async fn probe(
+    url: &str,
+    tls: Option<&Tls>,
+    step_time_max: Duration,
+) -> Result<ClusterView, JoinError> {
     let url = Url::parse(url)?;
     let addresses = resolve(url.host(), url.port())
         .await
         .map_err(JoinError::Resolve)?;
     let mut last = JoinError::Resolve(io::ErrorKind::NotFound.into());
     for address in addresses {
-        let connecting = PeerSocket::connect(&url, address, PEER_SILENCE_MAX, tls);
-        last = match timeout(PEER_CONNECT_TIMEOUT, connecting).await {
-            Ok(Ok(socket)) => match ask_over(socket).await {
-                Ok(view) => return Ok(view),
-                Err(error) => error,
-            },
-            Ok(Err(error)) => error.into(),
-            Err(elapsed) => elapsed.into(),
+        let asking = async {
+            let stream = timeout(step_time_max, peer_socket::open(address)).await??;
+            let securing = PeerSocket::dialed(&url, stream, PEER_SILENCE_MAX, tls);
+            let socket = timeout(step_time_max, securing).await??;
+            timeout(step_time_max, ask_over(socket)).await?
+        };
+        last = match asking.await {
+            Ok(view) => return Ok(view),
+            Err(error) => error,
         };
     }
     Err(last)
 }
 
-async fn ask_over(socket: PeerSocket) -> Result<ClusterView, JoinError> {
-    let PeerSocket {
-        sender,
-        mut receiver,
-    } = socket;
-    let asking = async {
-        write_all(&sender, &QUESTION).await?;
-        let mut buffer = Vec::new();
-        loop {
-            if let Some(view) = ClusterView::parse(&buffer)? {
-                return Ok(view);
-            }
-            if receiver.receive(&mut buffer).await? == 0 {
-                return Err(JoinError::Closed);
-            }
+async fn ask_over(mut socket: PeerSocket) -> Result<ClusterView, JoinError> {
+    write_all(&socket.sender, &QUESTION).await?;
+    let mut buffer = Vec::new();
+    loop {
+        if let Some(view) = ClusterView::parse(&buffer)? {
+            return Ok(view);
         }
-    };
-    timeout(PEER_HANDSHAKE_TIMEOUT, asking).await?
+        if socket.receiver.receive(&mut buffer).await? == 0 {
+            return Err(JoinError::Closed);
+        }
+    }
 }
 
 async fn write_all(sender: &Sender, mut bytes: &[u8]) -> io::Result<()> {

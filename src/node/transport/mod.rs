@@ -30,8 +30,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kontiki_engine::base::limits::{
-    PEER_CONNECT_TIMEOUT, PEER_FRAME_TIMEOUT, PEER_HANDSHAKE_TIMEOUT, PEER_RECEIVED_BYTES_MAX,
-    PEER_RECONNECT_MAX, PEER_RECONNECT_MIN, PEER_SILENCE_MAX,
+    PEER_CONNECT_TIMEOUT, PEER_FRAME_TIMEOUT, PEER_HANDSHAKE_SLOW, PEER_HANDSHAKE_TIMEOUT,
+    PEER_RECEIVED_BYTES_MAX, PEER_RECONNECT_MAX, PEER_RECONNECT_MIN, PEER_SILENCE_MAX,
 };
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{ClusterId, FeatureLevel, Incarnation, MemberId, ShardId};
@@ -72,6 +72,8 @@ pub struct TransportConfig {
     pub connect_timeout: Duration,
     /// Timeout for the peer's greeting.
     pub handshake_timeout: Duration,
+    /// Duration from which a handshake is slow.
+    pub handshake_slow: Duration,
     /// Timeout for progress of a frame that has begun.
     pub frame_timeout: Duration,
     /// Longest time that sent bytes stay without an acknowledgement by the peer's kernel.
@@ -104,6 +106,7 @@ impl TransportConfig {
             prefixes: Prefixes::default(),
             connect_timeout: PEER_CONNECT_TIMEOUT,
             handshake_timeout: PEER_HANDSHAKE_TIMEOUT,
+            handshake_slow: PEER_HANDSHAKE_SLOW,
             frame_timeout: PEER_FRAME_TIMEOUT,
             silence_max: PEER_SILENCE_MAX,
             reconnect_min: PEER_RECONNECT_MIN,
@@ -218,7 +221,7 @@ impl Transport {
         let dialers = Path::ALL
             .into_iter()
             .map(|path| {
-                let dialing = dial::dial(Rc::downgrade(&self.shared), member, path);
+                let dialing = dial::dial(Rc::clone(&self.shared), member, path);
                 spawn_local(Queue::Connections, dialing)
             })
             .collect();

@@ -60,8 +60,8 @@ struct Lane {
     waiting: Rc<RefCell<Waiting>>,
     dialed: Option<Rc<Link>>,
     accepted: Option<Rc<Link>>,
-    /// Waker of the task that connects when a message waits.
-    wanted: Option<Waker>,
+    /// Waker of the task that connects, while no connection is wanted.
+    dialer: Rc<Cell<Option<Waker>>>,
 }
 
 fn lane_of(path: Path) -> usize {
@@ -86,8 +86,15 @@ impl Lane {
         self.links().find(|link| link.in_use.get())
     }
 
+    fn wake_dialer(&self) {
+        if let Some(dialer) = self.dialer.take() {
+            dialer.wake();
+        }
+    }
+
     /// Chooses the connection that messages use.
     fn choose(&mut self, path: Path, prefer_dialed: bool) {
+        self.wake_dialer();
         let (first, second) = if prefer_dialed {
             (&self.dialed, &self.accepted)
         } else {
@@ -188,10 +195,11 @@ impl Table {
         before.is_none_or(|urls| urls.is_empty())
     }
 
-    /// Returns the URLs of a member in turn.
-    pub(super) fn url_of(&self, member: MemberId, turn: usize) -> Option<String> {
+    /// Returns the URLs of a member in turn, each with the number of its earlier turns.
+    pub(super) fn url_of(&self, member: MemberId, turn: usize) -> Option<(String, usize)> {
         let urls = self.peers.get(&member)?.urls.as_ref()?;
-        Some(urls[turn.checked_rem(urls.len())?].clone())
+        let round = turn.checked_div(urls.len())?;
+        Some((urls[turn % urls.len()].clone(), round))
     }
 
     /// Adds a connection. Of two incarnations of one member, only the one that says that the group has agreed on it
@@ -292,11 +300,7 @@ impl Table {
                 match lane.current() {
                     Some(link) => link.flush(),
                     None if lane.waiting.borrow().is_empty() => {}
-                    None => {
-                        if let Some(dialer) = lane.wanted.take() {
-                            dialer.wake();
-                        }
-                    }
+                    None => lane.wake_dialer(),
                 }
             }
         }
@@ -308,10 +312,12 @@ impl Table {
             return false;
         };
         let lane = &mut peer.lanes[lane_of(path)];
-        let wanted =
-            path != Path::Bulk || (lane.current().is_none() && !lane.waiting.borrow().is_empty());
+        let wanted = match path {
+            Path::Prompt | Path::Ordered => lane.dialed.is_none(),
+            Path::Bulk => lane.current().is_none() && !lane.waiting.borrow().is_empty(),
+        };
         if !wanted {
-            lane.wanted = Some(waker.clone());
+            lane.dialer.set(Some(waker.clone()));
         }
         wanted
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kontiki_engine::base::ClusterId;
+use kontiki_engine::base::limits::PEER_PROBE_TIMEOUT;
 
 use super::plan::{History, Listed, Obstacle, Pod, View};
 use crate::config::StatefulSet;
@@ -27,7 +28,9 @@ impl Survey {
     /// Asks the pods with the ordinals below `count`.
     pub(super) async fn take(set: &StatefulSet, tls: &Tls, count: usize) -> Survey {
         let ask = async |ordinal| {
-            let response = timeout(PROBE_TIME_MAX, probe(&set.peer_url(ordinal), Some(tls))).await;
+            let url = set.peer_url(ordinal);
+            let response =
+                timeout(PROBE_TIME_MAX, probe(&url, Some(tls), PEER_PROBE_TIMEOUT)).await;
             let response =
                 response.unwrap_or_else(|late| Err(JoinError::Resolve(io::Error::other(late))));
             let pod = classify(set, ordinal, &response);

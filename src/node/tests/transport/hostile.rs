@@ -80,7 +80,9 @@ fn other_protocols() {
 #[test]
 fn silent() {
     on_new_thread(|| async {
-        let a = listening();
+        let mut config = config(A);
+        config.handshake_timeout = Duration::from_millis(50);
+        let a = Node::start_with(config, "127.0.0.1:0".parse().expect("an address"));
         let half = HandMade::from(B, A).bytes()[..30].to_vec();
         for bytes in [Vec::new(), half] {
             assert_eq!(answer_to(a.address, bytes).await, b"");
@@ -417,11 +419,13 @@ fn half_a_frame() {
     });
 }
 
-/// Goal: a crowd that says nothing does not keep members out for longer than it takes to give it up.
+/// Goal: a crowd that says nothing does not keep members out until its handshakes time out.
 #[test]
 fn crowd() {
     on_new_thread(|| async {
-        let mut a = listening();
+        let mut config = config(A);
+        config.handshake_timeout = Duration::from_hours(1);
+        let mut a = Node::start_with(config, "127.0.0.1:0".parse().expect("an address"));
         let address = a.address;
         let crowd = std::thread::spawn(move || {
             (0..200)
