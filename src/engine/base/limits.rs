@@ -377,8 +377,11 @@ pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const PEER_HANDSHAKE_SLOW: Duration = Duration::from_secs(1);
 /// Timeout for each step of a join question that is optional or repeated: connection, TLS and response.
 pub const PEER_PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Bytes without an acknowledgement by the peer's kernel for this long end a connection.
-pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(3);
+/// Time between two checks of a connection. A check sends a ping if nothing was sent since the previous one.
+pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
+/// Silence that ends a connection. It outlasts a gap of 5 seconds, which is etcd's timeout, with two ping intervals
+/// before it and a retransmission after it.
+pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(8);
 /// Between a lost connection and the first attempt for another one, at most.
 pub const PEER_RECONNECT_MIN: Duration = Duration::from_millis(2);
 /// Between two attempts, at most.

@@ -362,6 +362,12 @@ pub(super) fn complain_of_link(shared: &Shared, peer: MemberId, error: &LinkErro
         LinkError::Closed | LinkError::Lost(_) => {
             tracing::debug!(%peer, %error, "a connection to a peer ended");
         }
+        LinkError::Silent => {
+            let complaints = &mut shared.table.borrow_mut().complaints;
+            if complaints.is_new(Some(peer), error.to_string()) {
+                tracing::warn!(%peer, %error, "closed a connection to a peer");
+            }
+        }
         LinkError::Frame(_)
         | LinkError::Message(_)
         | LinkError::TooLong { .. }

@@ -15,11 +15,12 @@ use kontiki_engine::base::limits::{
     PEER_FLUSH_BYTES_MAX, PEER_FRAME_GROWTH_BYTES_MIN, PEER_RECEIVE_BUFFER_BYTES,
     PEER_UNKNOWN_FRAME_BYTES_MAX, PEER_UNSENT_BYTES_MAX,
 };
-use kontiki_engine::base::{FeatureLevel, HistoryId, Incarnation, MemberId, ShardId};
+use kontiki_engine::base::{Feature, FeatureLevel, HistoryId, Incarnation, MemberId, ShardId};
 use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
 
 use super::hello::{Own, Path};
 use super::inbox::{Credit, Inbox};
+use super::liveness::Liveness;
 use super::outgoing::{Unsent, Waiting};
 use super::peer_socket::{Receiver, Sender};
 use super::wire::{self, WireError};
@@ -55,6 +56,11 @@ pub(super) enum LinkError {
     /// A frame has begun and makes no progress.
     #[error("timed out waiting for the rest of a message from the peer")]
     Stalled,
+    /// Neither messages nor pings arrive.
+    #[error(
+        "timed out waiting for data from the peer: check the peer, the network, and any proxy in between"
+    )]
+    Silent,
 }
 
 /// Properties of a connection, as the greeting has set them.
@@ -147,6 +153,9 @@ pub(super) struct Link {
     /// Permit for a long frame in flight.
     long_frame: RefCell<Option<LongFrameHeld>>,
     frame_timeout: Duration,
+    /// Whether both sides send pings.
+    has_pings: bool,
+    liveness: Liveness,
 }
 
 impl Link {
@@ -156,6 +165,10 @@ impl Link {
         shares: LinkShares,
         config: &TransportConfig,
     ) -> Rc<Link> {
+        let has_pings = terms.level.min(config.level) >= Feature::PeerPings.level();
+        if has_pings {
+            sender.trust_pings();
+        }
         Rc::new(Link {
             unsent: RefCell::new(Unsent::new(terms.version, terms.shard)),
             terms,
@@ -169,6 +182,8 @@ impl Link {
             credit: Rc::new(Credit::new(config.received_bytes_max)),
             long_frame: RefCell::default(),
             frame_timeout: config.frame_timeout,
+            has_pings,
+            liveness: Liveness::new(config),
         })
     }
 
@@ -215,10 +230,15 @@ impl Link {
             let Some(count) = sent else {
                 return Ok(false);
             };
-            unsent.sent(count);
+            self.note_sent(&mut unsent, count);
             handed_bytes += count;
-            self.shares.sent_bytes.inc_by(count as u64);
         }
+    }
+
+    fn note_sent(&self, unsent: &mut Unsent, count: usize) {
+        unsent.sent(count);
+        self.liveness.has_sent.set(true);
+        self.shares.sent_bytes.inc_by(count as u64);
     }
 
     /// Encodes waiting messages.
@@ -259,10 +279,27 @@ impl Link {
         }
         let mut unsent = self.unsent.borrow_mut();
         let sent = self.sender.poll_send(cx, unsent.first());
-        sent.map_ok(|count| {
-            unsent.sent(count);
-            self.shares.sent_bytes.inc_by(count as u64);
-        })
+        sent.map_ok(|count| self.note_sent(&mut unsent, count))
+    }
+
+    /// Sends pings, and closes the connection when it is dead.
+    async fn watch(self: Rc<Link>) {
+        while !self.liveness.is_dead() {
+            self.liveness.next_check().await;
+            if self.has_pings {
+                self.ping_if_idle();
+                self.liveness.check();
+            }
+        }
+        self.close();
+    }
+
+    fn ping_if_idle(&self) {
+        if !self.liveness.has_sent.get() && !self.blocked.get() {
+            self.unsent.borrow_mut().add_ping();
+            self.flush();
+        }
+        self.liveness.has_sent.set(false);
     }
 
     /// Receives until the connection ends, and returns the reason. `buffer` holds bytes that were received already.
@@ -273,18 +310,24 @@ impl Link {
         inbox: &Inbox,
     ) -> LinkError {
         let writer = spawn_local(Queue::Connections, Rc::clone(self).write());
+        let watcher = spawn_local(Queue::Connections, Rc::clone(self).watch());
         let error = self.read(receiver, buffer, inbox).await;
         self.close();
         self.long_frame.take();
-        drop(writer);
-        error
+        drop((writer, watcher));
+        match self.liveness.is_dead() {
+            true => LinkError::Silent,
+            false => error,
+        }
     }
 
     async fn read(&self, mut receiver: Receiver, mut buffer: Vec<u8>, inbox: &Inbox) -> LinkError {
         loop {
+            self.liveness.is_held_back.set(true);
             self.credit.room().await;
+            self.liveness.is_held_back.set(false);
             let received = match self.take_frames(&mut buffer, inbox) {
-                Ok(0) => receive_some(&mut receiver, &mut buffer).await,
+                Ok(0) => self.receive_some(&mut receiver, &mut buffer).await,
                 Ok(missing_bytes) => {
                     self.receive_rest(&mut receiver, &mut buffer, missing_bytes)
                         .await
@@ -298,6 +341,19 @@ impl Link {
         }
     }
 
+    /// Receives at least one byte.
+    async fn receive_some(
+        &self,
+        receiver: &mut Receiver,
+        buffer: &mut Vec<u8>,
+    ) -> Result<(), LinkError> {
+        if receiver.receive(buffer).await? == 0 {
+            return Err(LinkError::Closed);
+        }
+        self.liveness.has_received.set(true);
+        Ok(())
+    }
+
     /// Receives more of a frame that has begun. The frame must make progress in time, so that its memory is not held
     /// for ever.
     async fn receive_rest(
@@ -309,7 +365,7 @@ impl Link {
         let enough = buffer.len() + missing_bytes.min(PEER_FRAME_GROWTH_BYTES_MIN);
         let growing = async {
             while buffer.len() < enough {
-                receive_some(receiver, buffer).await?;
+                self.receive_some(receiver, buffer).await?;
             }
             Ok(())
         };
@@ -375,6 +431,9 @@ impl Link {
     }
 
     fn take_frame(&self, frame: &Frame, inbox: &Inbox) -> Result<(), LinkError> {
+        if self.has_pings && wire::is_ping(frame, self.terms.version, self.terms.shard) {
+            return Ok(());
+        }
         let message = wire::decode(frame, self.terms.version, self.terms.shard)?;
         let event = TransportEvent::Received {
             from: self.terms.peer,
@@ -385,14 +444,6 @@ impl Link {
         self.shares.lost.set(false);
         inbox.push(self.terms.path, event, &self.credit, frame.header.length);
         Ok(())
-    }
-}
-
-/// Receives at least one byte.
-async fn receive_some(receiver: &mut Receiver, buffer: &mut Vec<u8>) -> Result<(), LinkError> {
-    match receiver.receive(buffer).await? {
-        0 => Err(LinkError::Closed),
-        _ => Ok(()),
     }
 }
 

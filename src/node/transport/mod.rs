@@ -17,6 +17,7 @@ mod hello;
 mod inbox;
 pub mod join;
 mod link;
+mod liveness;
 pub mod outgoing;
 pub mod peer_socket;
 mod peer_tls;
@@ -31,7 +32,8 @@ use std::time::Duration;
 
 use kontiki_engine::base::limits::{
     PEER_CONNECT_TIMEOUT, PEER_FRAME_TIMEOUT, PEER_HANDSHAKE_SLOW, PEER_HANDSHAKE_TIMEOUT,
-    PEER_RECEIVED_BYTES_MAX, PEER_RECONNECT_MAX, PEER_RECONNECT_MIN, PEER_SILENCE_MAX,
+    PEER_PING_INTERVAL, PEER_RECEIVED_BYTES_MAX, PEER_RECONNECT_MAX, PEER_RECONNECT_MIN,
+    PEER_SILENCE_MAX,
 };
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{ClusterId, FeatureLevel, Incarnation, MemberId, ShardId};
@@ -76,7 +78,9 @@ pub struct TransportConfig {
     pub handshake_slow: Duration,
     /// Timeout for progress of a frame that has begun.
     pub frame_timeout: Duration,
-    /// Longest time that sent bytes stay without an acknowledgement by the peer's kernel.
+    /// Time between two checks of a connection.
+    pub ping_interval: Duration,
+    /// Silence that ends a connection.
     pub silence_max: Duration,
     /// Longest pause after a lost connection.
     pub reconnect_min: Duration,
@@ -108,6 +112,7 @@ impl TransportConfig {
             handshake_timeout: PEER_HANDSHAKE_TIMEOUT,
             handshake_slow: PEER_HANDSHAKE_SLOW,
             frame_timeout: PEER_FRAME_TIMEOUT,
+            ping_interval: PEER_PING_INTERVAL,
             silence_max: PEER_SILENCE_MAX,
             reconnect_min: PEER_RECONNECT_MIN,
             reconnect_max: PEER_RECONNECT_MAX,

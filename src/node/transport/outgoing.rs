@@ -217,6 +217,14 @@ impl Unsent {
         Ok(())
     }
 
+    /// Adds a ping at the end.
+    pub(super) fn add_ping(&mut self) {
+        let start = self.row.len();
+        self.size_bytes +=
+            wire::encode_ping(&mut self.encoder, self.version, self.shard, &mut self.row);
+        self.add_copied(start);
+    }
+
     /// Adds the buffer from `start` on as a part.
     fn add_copied(&mut self, start: usize) {
         let end = self.row.len();

@@ -184,6 +184,15 @@ impl Sender {
         self.0.stream.poll_send(cx, send)
     }
 
+    /// Turns the kernel's timeouts for a silent peer off. They would also end a connection that flow control holds back.
+    pub(super) fn trust_pings(&self) {
+        let socket = self.0.stream.socket();
+        // An error means that the connection has ended, which the receiving half reports.
+        let _set = socket
+            .set_tcp_user_timeout(None)
+            .and_then(|()| socket.set_keepalive(false));
+    }
+
     /// Closes both halves. Pending reads and writes end.
     pub fn close(&self) {
         // An error means that the other side has closed the connection already.

@@ -53,6 +53,7 @@ const KIND_CHECKPOINT_POSITION: u8 = 7;
 const KIND_USER_FORWARD: u8 = 8;
 const KIND_LATE: u8 = 9;
 const KIND_PRIORITY: u8 = 10;
+const KIND_PING: u8 = 11;
 const KIND_FORWARDS_OVERDUE: u8 = 12;
 const KIND_FORWARDS_CLOSED: u8 = 13;
 
@@ -261,6 +262,31 @@ pub fn encode(
             encoder.frame(label(KIND_CHECKPOINT_POSITION), &body, &[], buffer)
         }
     }
+}
+
+/// Appends a ping to `buffer`, and returns its size.
+pub(super) fn encode_ping(
+    encoder: &mut FrameEncoder,
+    version: u8,
+    shard: ShardId,
+    buffer: &mut PageBuffer,
+) -> usize {
+    let label = FrameLabel {
+        version,
+        kind: KIND_PING,
+        shard,
+    };
+    encoder
+        .frame(label, &0_u8, &[], buffer)
+        .expect("one byte fits into a frame")
+}
+
+/// Returns whether a frame is a valid ping on a connection of this version and shard. A ping is no message.
+pub(super) fn is_ping(frame: &Frame, version: u8, shard: ShardId) -> bool {
+    let header = &frame.header;
+    (header.kind, header.version, header.shard) == (KIND_PING, version, shard)
+        && frame.archive[..] == [0]
+        && frame.attachment.is_empty()
 }
 
 /// Returns the bytes that follow the archive of `message`, in this order.

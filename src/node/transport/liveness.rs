@@ -1,0 +1,67 @@
+//! Decides whether a connection is alive, from the bytes that this member receives.
+//!
+//! The kernel cannot tell, because a proxy may acknowledge bytes and forward none. So both sides send a ping over an
+//! idle connection, and each side judges the direction in which it receives. Silence is counted in checks and not by
+//! the clock: a pause of this member counts as one check, however long it is.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use kontiki_engine::base::Instant;
+
+use super::TransportConfig;
+use crate::io::clock::Clock;
+use crate::io::executor::sleep;
+
+/// Traffic of one connection.
+pub(super) struct Liveness {
+    /// Whether the kernel has taken bytes since the last check.
+    pub(super) has_sent: Cell<bool>,
+    /// Whether bytes have arrived since the last check.
+    pub(super) has_received: Cell<bool>,
+    /// Whether this member reads nothing, because its shard has not taken the earlier messages.
+    pub(super) is_held_back: Cell<bool>,
+    /// Consecutive checks without received bytes.
+    silent_checks: Cell<u32>,
+    silent_checks_max: u32,
+    interval: Duration,
+}
+
+impl Liveness {
+    pub(super) fn new(config: &TransportConfig) -> Liveness {
+        Liveness {
+            has_sent: Cell::new(false),
+            // The greeting.
+            has_received: Cell::new(true),
+            is_held_back: Cell::new(false),
+            silent_checks: Cell::new(0),
+            silent_checks_max: config
+                .silence_max
+                .div_duration_f32(config.ping_interval)
+                .round() as u32,
+            interval: config.ping_interval,
+        }
+    }
+
+    /// Waits for the next multiple of the interval, so that one wake serves all connections of a core.
+    pub(super) async fn next_check(&self) {
+        let since_origin = Clock::new().now().since(Instant::default());
+        let passed_nanos = since_origin.as_nanos() % self.interval.as_nanos();
+        sleep(
+            self.interval
+                .saturating_sub(Duration::from_nanos(passed_nanos as u64)),
+        )
+        .await;
+    }
+
+    /// Counts one check.
+    pub(super) fn check(&self) {
+        let is_silent = !self.has_received.take() && !self.is_held_back.get();
+        self.silent_checks
+            .update(|count| if is_silent { count + 1 } else { 0 });
+    }
+
+    pub(super) fn is_dead(&self) -> bool {
+        self.silent_checks.get() >= self.silent_checks_max
+    }
+}
