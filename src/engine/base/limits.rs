@@ -382,6 +382,12 @@ pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Silence that ends a connection. It outlasts a gap of 5 seconds, which is etcd's timeout, with two ping intervals
 /// before it and a retransmission after it.
 pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(8);
+/// Checks without received bytes after which a connection is stalled, and a fresh one is opened beside it.
+pub const PEER_STALL_CHECKS: u32 = 2;
+/// Consecutive retransmissions after which a connection is stalled, if the next one is later than a fresh attempt.
+pub const PEER_STALL_RETRANSMISSIONS: u8 = 2;
+/// Replaced connections of one path that may still deliver their messages.
+pub const PEER_DRAINING_MAX: usize = 8;
 /// Between a lost connection and the first attempt for another one, at most.
 pub const PEER_RECONNECT_MIN: Duration = Duration::from_millis(2);
 /// Between two attempts, at most.

@@ -26,7 +26,7 @@ pub mod pool;
 pub mod preflight;
 pub mod random;
 mod reactor;
-#[expect(unsafe_code, reason = "a socket option that no library knows")]
+#[expect(unsafe_code, reason = "socket options that no library knows")]
 pub mod retransmission;
 mod scheduler;
 pub mod signals;

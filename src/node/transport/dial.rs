@@ -103,7 +103,9 @@ pub(super) async fn dial(shared: Rc<Shared>, peer: MemberId, path: Path) {
         };
         match or(next_ended(&mut handshakes), connecting).await {
             Step::Connected(Some((url, stream))) => {
-                handshakes.push(Box::pin(dialer.handshake(url, stream)));
+                // An earlier handshake may have succeeded at the peer, which must not report that connection as lost.
+                let rank_min = u16::from(!handshakes.is_empty());
+                handshakes.push(Box::pin(dialer.handshake(url, stream, rank_min)));
             }
             Step::Greeted(Some(greeted)) => {
                 let serving = serve(Rc::clone(&dialer.shared), greeted);
@@ -216,14 +218,15 @@ impl Dialer {
     }
 
     /// Makes the TLS handshake and greets the peer.
-    async fn handshake(&self, url: Url, stream: TcpStream) -> Option<Greeted> {
+    async fn handshake(&self, url: Url, stream: TcpStream, rank_min: u16) -> Option<Greeted> {
         let Dialer { shared, peer, path } = self;
         let config = &shared.config;
         let greeting = async {
             let securing =
                 PeerSocket::dialed(&url, stream, config.silence_max, config.tls.as_deref());
             let socket = timeout(config.handshake_timeout, securing).await??;
-            greet(shared, socket, *peer, *path).await
+            let rank = shared.table.borrow().next_rank(*peer, *path).max(rank_min);
+            greet(shared, socket, *peer, *path, rank).await
         };
         let greeted = greeting.await;
         let greeted = greeted

@@ -74,11 +74,13 @@ pub(super) async fn greet(
     mut socket: PeerSocket,
     wanted: MemberId,
     path: Path,
+    rank: u16,
 ) -> Result<Greeted, GreetError> {
     let hello = Hello {
         from: shared.own.as_known(&shared.table.borrow().admission),
         wanted,
         path,
+        rank,
     };
     send_whole(&socket.sender, &hello.to_bytes())?;
     let mut buffer = Vec::with_capacity(PEER_RECEIVE_BUFFER_BYTES);
@@ -107,7 +109,7 @@ pub(super) async fn greet(
         _ => GreetError::Refused(refusal),
     })?;
     buffer.drain(..HELLO_BYTES);
-    let terms = LinkTerms::new(&reply.from, path, true, version);
+    let terms = LinkTerms::new(&reply.from, &hello, true, version);
     let link = open_link(shared, terms, socket.sender);
     Ok(Greeted {
         link,
@@ -328,7 +330,7 @@ fn reply(shared: &Shared, socket: PeerSocket, hello: Hello) -> Result<Greeted, G
     };
     send_whole(&socket.sender, &reply.to_bytes(member))?;
     let version = reply.verdict.map_err(GreetError::Refused)?;
-    let terms = LinkTerms::new(&hello.from, hello.path, false, version);
+    let terms = LinkTerms::new(&hello.from, &hello, false, version);
     let link = open_link(shared, terms, socket.sender);
     Ok(Greeted {
         link,

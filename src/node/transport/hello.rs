@@ -8,7 +8,7 @@ use std::fmt;
 
 use kontiki_engine::base::checksum::crc32c;
 use kontiki_engine::base::{ClusterId, FeatureLevel, HistoryId, Incarnation, MemberId, ShardId};
-use kontiki_engine::frame::fields::{put, u32_at, u64_at, u128_at};
+use kontiki_engine::frame::fields::{put, u16_at, u32_at, u64_at, u128_at};
 use kontiki_engine::shard::event::{Admission, Greeting, Rejection};
 
 use crate::transport::wire::PROTOCOL_VERSIONS;
@@ -46,6 +46,8 @@ const INCARNATION_OFFSET: usize = 40;
 const COMMITTED_OFFSET: usize = 56;
 /// u8: highest feature level that the sender's build knows. The first release left it zero.
 const LEVEL_OFFSET: usize = 57;
+/// u16: in a hello, [`Hello::rank`].
+const RANK_OFFSET: usize = 58;
 /// u64: [`HistoryId::restored_from`] of the sender. Both releases left it zero.
 const RESTORED_FROM_OFFSET: usize = 60;
 /// u64: [`HistoryId::founding`] of the sender, likewise.
@@ -108,6 +110,8 @@ pub(super) struct Hello {
     pub(super) from: Own,
     pub(super) wanted: MemberId,
     pub(super) path: Path,
+    /// Zero, unless the connection replaces one that the sender still holds. Both sides use the highest rank.
+    pub(super) rank: u16,
 }
 
 /// Reply to a [`Hello`].
@@ -349,6 +353,7 @@ impl Hello {
     pub(super) fn to_bytes(self) -> [u8; HELLO_BYTES] {
         let mut bytes = self.from.write(HELLO_MAGIC, self.wanted);
         bytes[PATH_OR_CHOSEN_OFFSET] = self.path as u8;
+        put(&mut bytes, RANK_OFFSET, &self.rank.to_le_bytes());
         sealed(bytes)
     }
 
@@ -361,6 +366,7 @@ impl Hello {
             from: Own::read(bytes),
             wanted: MemberId(u64_at(bytes, WANTED_OFFSET)),
             path: Path::from_byte(bytes[PATH_OR_CHOSEN_OFFSET]).ok_or(HelloError::Damaged)?,
+            rank: u16_at(bytes, RANK_OFFSET),
         }))
     }
 

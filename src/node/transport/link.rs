@@ -18,7 +18,7 @@ use kontiki_engine::base::limits::{
 use kontiki_engine::base::{Feature, FeatureLevel, HistoryId, Incarnation, MemberId, ShardId};
 use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
 
-use super::hello::{Own, Path};
+use super::hello::{Hello, Own, Path};
 use super::inbox::{Credit, Inbox};
 use super::liveness::Liveness;
 use super::outgoing::{Unsent, Waiting};
@@ -74,6 +74,8 @@ pub(super) struct LinkTerms {
     /// Highest feature level that the peer's build knows.
     pub(super) level: FeatureLevel,
     pub(super) path: Path,
+    /// See [`Hello::rank`].
+    pub(super) rank: u16,
     /// Whether this side opened the connection.
     pub(super) dialed: bool,
     pub(super) version: u8,
@@ -82,14 +84,15 @@ pub(super) struct LinkTerms {
 
 impl LinkTerms {
     /// Returns the terms with a peer whose greeting was accepted.
-    pub(super) fn new(from: &Own, path: Path, dialed: bool, version: u8) -> LinkTerms {
+    pub(super) fn new(from: &Own, hello: &Hello, dialed: bool, version: u8) -> LinkTerms {
         LinkTerms {
             peer: from.member,
             incarnation: from.incarnation,
             history: from.history,
             committed: from.committed,
             level: from.level,
-            path,
+            path: hello.path,
+            rank: hello.rank,
             dialed,
             version,
             shard: from.shard,
@@ -109,6 +112,8 @@ pub(super) struct LinkShares {
     pub(super) waiting: Rc<RefCell<Waiting>>,
     /// Whether the shard knows that a connection ended, and nothing was received since.
     pub(super) lost: Rc<Cell<bool>>,
+    /// Waker of the task that opens connections for this path.
+    pub(super) dialer: Rc<Cell<Option<Waker>>>,
     pub(super) long_frame: LongFrame,
     pub(super) sent_bytes: prometheus::IntCounter,
     pub(super) received_bytes: prometheus::IntCounter,
@@ -156,11 +161,13 @@ pub(super) struct Link {
     /// Whether both sides send pings.
     has_pings: bool,
     liveness: Liveness,
+    /// Whether another connection has replaced this one, which only delivers what it holds.
+    is_draining: Cell<bool>,
 }
 
 impl Link {
     pub(super) fn new(
-        terms: LinkTerms,
+        mut terms: LinkTerms,
         sender: Sender,
         shares: LinkShares,
         config: &TransportConfig,
@@ -168,6 +175,9 @@ impl Link {
         let has_pings = terms.level.min(config.level) >= Feature::PeerPings.level();
         if has_pings {
             sender.trust_pings();
+        } else {
+            // An older build ignores the rank, and both sides must choose the same connection.
+            terms.rank = 0;
         }
         Rc::new(Link {
             unsent: RefCell::new(Unsent::new(terms.version, terms.shard)),
@@ -184,6 +194,7 @@ impl Link {
             frame_timeout: config.frame_timeout,
             has_pings,
             liveness: Liveness::new(config),
+            is_draining: Cell::new(false),
         })
     }
 
@@ -192,6 +203,18 @@ impl Link {
         if !self.closed.replace(true) {
             self.sender.close();
         }
+    }
+
+    /// Lets the connection deliver what it holds. Both sides stop their pings, so silence ends it.
+    pub(super) fn drain(&self) {
+        self.in_use.set(false);
+        self.is_draining.set(true);
+        self.liveness.has_received.set(true);
+    }
+
+    /// Returns whether a fresh connection should replace this one. An older build would close this one then.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.has_pings && self.liveness.is_stalled()
     }
 
     /// Sends waiting messages as far as the kernel has room. A task sends the rest.
@@ -282,13 +305,25 @@ impl Link {
         sent.map_ok(|count| self.note_sent(&mut unsent, count))
     }
 
-    /// Sends pings, and closes the connection when it is dead.
+    /// Sends pings, reports a stall to the dialer, and closes the connection when it is dead.
     async fn watch(self: Rc<Link>) {
         while !self.liveness.is_dead() {
             self.liveness.next_check().await;
-            if self.has_pings {
+            let backoff = self.sender.limit_backoff();
+            if !self.has_pings {
+                continue;
+            }
+            if !self.is_draining.get() {
                 self.ping_if_idle();
-                self.liveness.check();
+            } else if self.liveness.has_sent.take() {
+                // The rest of a long frame makes progress, and the peer has nothing to send.
+                self.liveness.has_received.set(true);
+            }
+            self.liveness.check(backoff);
+            if self.is_stalled()
+                && let Some(dialer) = self.shares.dialer.take()
+            {
+                dialer.wake();
             }
         }
         self.close();
@@ -315,7 +350,7 @@ impl Link {
         self.close();
         self.long_frame.take();
         drop((writer, watcher));
-        match self.liveness.is_dead() {
+        match self.liveness.is_dead() && !self.is_draining.get() {
             true => LinkError::Silent,
             false => error,
         }

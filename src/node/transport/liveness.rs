@@ -8,10 +8,14 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
+use kontiki_engine::base::limits::{
+    PEER_RECONNECT_MAX, PEER_STALL_CHECKS, PEER_STALL_RETRANSMISSIONS,
+};
 
 use super::TransportConfig;
 use crate::io::clock::Clock;
 use crate::io::executor::sleep;
+use crate::io::retransmission::Backoff;
 
 /// Traffic of one connection.
 pub(super) struct Liveness {
@@ -24,6 +28,8 @@ pub(super) struct Liveness {
     /// Consecutive checks without received bytes.
     silent_checks: Cell<u32>,
     silent_checks_max: u32,
+    /// Whether TCP had backed off far at the last check.
+    has_backed_off: Cell<bool>,
     interval: Duration,
 }
 
@@ -39,6 +45,7 @@ impl Liveness {
                 .silence_max
                 .div_duration_f32(config.ping_interval)
                 .round() as u32,
+            has_backed_off: Cell::new(false),
             interval: config.ping_interval,
         }
     }
@@ -55,10 +62,18 @@ impl Liveness {
     }
 
     /// Counts one check.
-    pub(super) fn check(&self) {
+    pub(super) fn check(&self, backoff: Backoff) {
+        self.has_backed_off.set(
+            backoff.count >= PEER_STALL_RETRANSMISSIONS && backoff.timeout > PEER_RECONNECT_MAX,
+        );
         let is_silent = !self.has_received.take() && !self.is_held_back.get();
         self.silent_checks
             .update(|count| if is_silent { count + 1 } else { 0 });
+    }
+
+    /// Returns whether a fresh connection is likely to deliver sooner than this one.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.has_backed_off.get() || self.silent_checks.get() >= PEER_STALL_CHECKS
     }
 
     pub(super) fn is_dead(&self) -> bool {

@@ -193,6 +193,11 @@ impl Sender {
             .and_then(|()| socket.set_keepalive(false));
     }
 
+    /// See [`retransmission::limit_backoff`].
+    pub(super) fn limit_backoff(&self) -> retransmission::Backoff {
+        retransmission::limit_backoff(self.0.stream.socket())
+    }
+
     /// Closes both halves. Pending reads and writes end.
     pub fn close(&self) {
         // An error means that the other side has closed the connection already.

@@ -1,17 +1,20 @@
 //! The peers of a shard and the connections to each of them.
 //!
 //! Each member connects to each peer, over one connection for each [`Path`], and so there may be two connections for
-//! one path. Both sides then use the one that the member with the lower id has opened, while it lasts; the other one is
-//! a spare. So neither side waits for the other after a restart, and one possible direction is enough. When the
-//! connection in use ends, the shard learns that messages in flight are lost. Messages that are left on a former
-//! connection are lost silently: consensus repeats them.
+//! one path. Both sides then use the one with the higher rank, or else the one that the member with the lower id has
+//! opened. The other one is a spare, which takes over without a handshake. So neither side waits for the other after a
+//! restart, and one possible direction is enough. When the connection in use ends, the shard learns that messages in
+//! flight are lost.
+//!
+//! When the connection in use stalls, a fresh one with a higher rank takes over. The stalled one stays open, because it
+//! may still deliver. Messages that are left on a former connection are lost silently: the shard repeats them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::task::Waker;
 
-use kontiki_engine::base::limits::{PEER_COMPLAINTS_MAX, PEER_UNKNOWN_MAX};
+use kontiki_engine::base::limits::{PEER_COMPLAINTS_MAX, PEER_DRAINING_MAX, PEER_UNKNOWN_MAX};
 use kontiki_engine::base::url::Url;
 use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::raft::{Body, PeerIncarnations};
@@ -60,6 +63,8 @@ struct Lane {
     waiting: Rc<RefCell<Waiting>>,
     dialed: Option<Rc<Link>>,
     accepted: Option<Rc<Link>>,
+    /// Replaced connections that may still deliver, oldest first.
+    draining: VecDeque<Rc<Link>>,
     /// Waker of the task that connects, while no connection is wanted.
     dialer: Rc<Cell<Option<Waker>>>,
 }
@@ -78,12 +83,29 @@ impl Lane {
     }
 
     fn links(&self) -> impl Iterator<Item = &Rc<Link>> {
-        self.dialed.iter().chain(&self.accepted)
+        self.dialed
+            .iter()
+            .chain(&self.accepted)
+            .chain(&self.draining)
     }
 
     /// Returns the connection that messages use.
     fn current(&self) -> Option<&Rc<Link>> {
         self.links().find(|link| link.in_use.get())
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.current().is_some_and(|link| link.is_stalled())
+    }
+
+    fn drain(&mut self, link: Rc<Link>) {
+        if self.draining.len() >= PEER_DRAINING_MAX
+            && let Some(oldest) = self.draining.pop_front()
+        {
+            oldest.close();
+        }
+        link.drain();
+        self.draining.push_back(link);
     }
 
     fn wake_dialer(&self) {
@@ -95,12 +117,11 @@ impl Lane {
     /// Chooses the connection that messages use.
     fn choose(&mut self, path: Path, prefer_dialed: bool) {
         self.wake_dialer();
-        let (first, second) = if prefer_dialed {
-            (&self.dialed, &self.accepted)
-        } else {
-            (&self.accepted, &self.dialed)
-        };
-        let chosen = first.as_ref().or(second.as_ref());
+        let chosen = self
+            .dialed
+            .iter()
+            .chain(&self.accepted)
+            .max_by_key(|link| (link.terms.rank, link.terms.dialed == prefer_dialed));
         for link in self.links() {
             link.in_use
                 .set(chosen.is_some_and(|chosen| Rc::ptr_eq(chosen, link)));
@@ -168,6 +189,7 @@ impl Table {
         LinkShares {
             waiting: Rc::clone(&peer.lanes[lane_of(path)].waiting),
             lost: Rc::clone(&peer.lost),
+            dialer: Rc::clone(&peer.lanes[lane_of(path)].dialer),
             long_frame: self.long_frame.clone(),
             sent_bytes: peer.meters.sent_bytes.clone(),
             received_bytes: peer.meters.received_bytes.clone(),
@@ -217,10 +239,18 @@ impl Table {
         peer.drop_outranked(self.own, terms, inbox);
         let lane = &mut peer.lanes[lane_of(terms.path)];
         if let Some(before) = lane.slot(terms.dialed).replace(Rc::clone(link)) {
-            // The peer has closed its end, or has lost it.
-            before.close();
-            if before.in_use.replace(false) {
-                peer.tell_lost(terms.peer, terms.path, inbox);
+            // Unknown peers get no memory for further connections.
+            if terms.rank > 0
+                && peer.urls.is_some()
+                && before.terms.incarnation == terms.incarnation
+            {
+                lane.drain(before);
+            } else {
+                // The peer has closed its end, or has lost it.
+                before.close();
+                if before.in_use.replace(false) {
+                    peer.tell_lost(terms.peer, terms.path, inbox);
+                }
             }
         }
         let lane = &mut peer.lanes[lane_of(terms.path)];
@@ -238,6 +268,7 @@ impl Table {
             return;
         };
         let lane = &mut peer.lanes[lane_of(terms.path)];
+        lane.draining.retain(|held| !Rc::ptr_eq(held, link));
         let slot = lane.slot(terms.dialed);
         if !slot.as_ref().is_some_and(|held| Rc::ptr_eq(held, link)) {
             return;
@@ -247,7 +278,7 @@ impl Table {
         if link.in_use.replace(false) {
             peer.tell_lost(terms.peer, terms.path, inbox);
         }
-        let is_heard = peer.lanes.iter().any(|lane| lane.links().next().is_some());
+        let is_heard = peer.lanes.iter().any(|lane| lane.current().is_some());
         peer.meters.set_connected(is_heard);
         if peer.urls.is_none() && !is_heard {
             self.peers.remove(&terms.peer);
@@ -313,13 +344,26 @@ impl Table {
         };
         let lane = &mut peer.lanes[lane_of(path)];
         let wanted = match path {
-            Path::Prompt | Path::Ordered => lane.dialed.is_none(),
+            Path::Prompt | Path::Ordered => lane.dialed.is_none() || lane.is_stalled(),
             Path::Bulk => lane.current().is_none() && !lane.waiting.borrow().is_empty(),
         };
         if !wanted {
             lane.dialer.set(Some(waker.clone()));
         }
         wanted
+    }
+
+    /// Returns the rank of a connection that this member opens now.
+    pub(super) fn next_rank(&self, member: MemberId, path: Path) -> u16 {
+        let lane = self
+            .peers
+            .get(&member)
+            .map(|peer| &peer.lanes[lane_of(path)]);
+        // A stall may have ended since the attempt began.
+        let replaced = lane
+            .filter(|lane| lane.is_stalled() || lane.dialed.is_some())
+            .and_then(Lane::current);
+        replaced.map_or(0, |link| link.terms.rank.saturating_add(1))
     }
 
     /// Forgets a member and ends its connections. Drop the returned peer while nothing is borrowed.
@@ -360,6 +404,11 @@ impl Peer {
 
     /// Removes the connections that must not stay beside one with these terms.
     fn drop_outranked(&mut self, own: MemberId, terms: &LinkTerms, inbox: &Inbox) {
+        for link in self.lanes.iter().flat_map(|lane| &lane.draining) {
+            if terms.outranks(&link.terms) {
+                link.close();
+            }
+        }
         for path in Path::ALL {
             for dialed in [false, true] {
                 let lane = &mut self.lanes[lane_of(path)];

@@ -37,6 +37,7 @@ fn hello(from: Own) -> Hello {
         from,
         wanted: OWN.member,
         path: Path::Ordered,
+        rank: 0,
     }
 }
 
@@ -59,6 +60,7 @@ fn golden_bytes() {
         from: OWN,
         wanted: MemberId(9),
         path: Path::Bulk,
+        rank: 0,
     };
     let bytes = hex(&hello.to_bytes());
     assert_eq!(bytes[..16], hex(b"KTKHELLO"));
@@ -82,6 +84,12 @@ fn golden_bytes() {
         ..hello
     };
     assert_eq!(hex(&hello.to_bytes())[112..116], *"0101");
+    let ranked = Hello {
+        rank: 0x0302,
+        ..hello
+    };
+    assert_eq!(hex(&ranked.to_bytes())[116..120], *"0203");
+    assert_eq!(Hello::parse(&ranked.to_bytes()), Ok(Some(ranked)));
     let hello = Hello {
         from: RESTORED,
         ..hello
