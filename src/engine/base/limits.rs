@@ -335,6 +335,11 @@ const _: () = assert!(RAFT_APPEND_BYTES_MAX + ENTRY_SIZE_BYTES_MAX < PEER_FRAME_
 pub const PEER_QUEUED_BYTES_MAX: usize = 2 * RAFT_INFLIGHT_BYTES_MAX as usize;
 /// Bytes of forwarded requests and their answers that wait for the connection to one peer.
 pub const PEER_CLIENT_QUEUED_BYTES_MAX: usize = 32 * MIB as usize;
+/// Bytes of lease renewals and their responses that wait for the prompt path; further ones take the ordered path. Also
+/// the unsent bytes that the kernel holds for that path.
+pub const PEER_PROMPT_QUEUED_BYTES_MAX: usize = 32 * KIB as usize;
+/// TCP segment size of the prompt path. Such segments pass a link that drops large packets.
+pub const PEER_PROMPT_SEGMENT_BYTES: u32 = 536;
 /// Bytes of checkpoints that wait for the connection to one peer.
 pub const PEER_BULK_QUEUED_BYTES_MAX: usize = 4 * MIB as usize;
 /// Messages of one of these kinds that wait, whatever their size.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 use kontiki_engine::base::MemberId;
-use kontiki_engine::base::limits::PEER_SETTLED;
+use kontiki_engine::base::limits::{PEER_PROMPT_SEGMENT_BYTES, PEER_SETTLED};
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::url::{Url, UrlFault};
 
@@ -206,9 +206,10 @@ impl Dialer {
             .map_err(DialError::Resolve)?;
         let first = round.checked_rem(addresses.len()).unwrap_or(0);
         addresses.rotate_left(first);
+        let segment_bytes = (self.path == Path::Prompt).then_some(PEER_PROMPT_SEGMENT_BYTES);
         let mut last = DialError::Resolve(io::ErrorKind::NotFound.into());
         for address in addresses {
-            last = match timeout(time_max, peer_socket::open(address)).await {
+            last = match timeout(time_max, peer_socket::open(address, segment_bytes)).await {
                 Ok(Ok(stream)) => return Ok((url, stream)),
                 Ok(Err(error)) => GreetError::Io(error).into(),
                 Err(elapsed) => elapsed.into(),

@@ -286,7 +286,7 @@ pub async fn probe(
     let mut last = JoinError::Resolve(io::ErrorKind::NotFound.into());
     for address in addresses {
         let asking = async {
-            let stream = timeout(step_time_max, peer_socket::open(address)).await??;
+            let stream = timeout(step_time_max, peer_socket::open(address, None)).await??;
             let securing = PeerSocket::dialed(&url, stream, PEER_SILENCE_MAX, tls);
             let socket = timeout(step_time_max, securing).await??;
             timeout(step_time_max, ask_over(socket)).await?

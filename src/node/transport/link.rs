@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::{
-    PEER_FLUSH_BYTES_MAX, PEER_FRAME_GROWTH_BYTES_MIN, PEER_RECEIVE_BUFFER_BYTES,
-    PEER_UNKNOWN_FRAME_BYTES_MAX, PEER_UNSENT_BYTES_MAX,
+    PEER_FLUSH_BYTES_MAX, PEER_FRAME_GROWTH_BYTES_MIN, PEER_PROMPT_QUEUED_BYTES_MAX,
+    PEER_RECEIVE_BUFFER_BYTES, PEER_UNKNOWN_FRAME_BYTES_MAX, PEER_UNSENT_BYTES_MAX,
 };
 use kontiki_engine::base::{Feature, FeatureLevel, HistoryId, Incarnation, MemberId, ShardId};
 use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
@@ -21,7 +21,7 @@ use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
 use super::hello::{Hello, Own, Path};
 use super::inbox::{Credit, Inbox};
 use super::liveness::Liveness;
-use super::outgoing::{Unsent, Waiting};
+use super::outgoing::{Unsent, Waiting, is_renewal};
 use super::peer_socket::{Receiver, Sender};
 use super::wire::{self, WireError};
 use super::{TransportConfig, TransportEvent};
@@ -178,6 +178,9 @@ impl Link {
         } else {
             // An older build ignores the rank, and both sides must choose the same connection.
             terms.rank = 0;
+        }
+        if terms.path == Path::Prompt {
+            sender.limit_unsent(PEER_PROMPT_QUEUED_BYTES_MAX);
         }
         Rc::new(Link {
             unsent: RefCell::new(Unsent::new(terms.version, terms.shard)),
@@ -470,6 +473,11 @@ impl Link {
             return Ok(());
         }
         let message = wire::decode(frame, self.terms.version, self.terms.shard)?;
+        // A flood of renewals must not delay heartbeats, nor starve entries.
+        let path = match is_renewal(&message) {
+            true => Path::Ordered,
+            false => self.terms.path,
+        };
         let event = TransportEvent::Received {
             from: self.terms.peer,
             incarnation: self.terms.incarnation,
@@ -477,7 +485,7 @@ impl Link {
             message,
         };
         self.shares.lost.set(false);
-        inbox.push(self.terms.path, event, &self.credit, frame.header.length);
+        inbox.push(path, event, &self.credit, frame.header.length);
         Ok(())
     }
 }

@@ -12,11 +12,14 @@ use bytes::Bytes;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::{
     PEER_BULK_QUEUED_BYTES_MAX, PEER_CLIENT_QUEUED_BYTES_MAX, PEER_COPIED_BYTES_MAX,
-    PEER_QUEUED_BYTES_MAX, PEER_QUEUED_MESSAGES_MAX, PEER_UNSENT_BYTES_MAX,
+    PEER_PROMPT_QUEUED_BYTES_MAX, PEER_QUEUED_BYTES_MAX, PEER_QUEUED_MESSAGES_MAX,
+    PEER_UNSENT_BYTES_MAX,
 };
 use kontiki_engine::frame::{EncodeError, FRAME_HEADER_BYTES, FrameEncoder, PageBuffer};
 use kontiki_engine::raft::Body;
-use kontiki_engine::shard::event::{PeerMessage, Refusal};
+use kontiki_engine::shard::event::{
+    LeaseRequest, LeaseResponse, PeerMessage, Refusal, Response, WriteRequest,
+};
 use kontiki_engine::shard::size::{REQUEST_OVERHEAD_BYTES, answer_bytes, request_bytes};
 use smallvec::SmallVec;
 
@@ -43,6 +46,7 @@ pub(super) fn path_of(message: &PeerMessage) -> (Path, Class) {
         PeerMessage::CheckpointOffer { .. } | PeerMessage::CheckpointPosition { .. } => {
             (Path::Ordered, Class::Consensus)
         }
+        _ if is_renewal(message) => (Path::Prompt, Class::Client),
         PeerMessage::Introduce(_) | PeerMessage::Forward { .. } | PeerMessage::Forwarded { .. } => {
             (Path::Ordered, Class::Client)
         }
@@ -52,6 +56,20 @@ pub(super) fn path_of(message: &PeerMessage) -> (Path, Class) {
         }
         PeerMessage::CheckpointBlock { .. } => (Path::Bulk, Class::Bulk),
     }
+}
+
+/// Returns whether a message is a forwarded renewal of leases, or its response.
+pub(super) fn is_renewal(message: &PeerMessage) -> bool {
+    matches!(
+        message,
+        PeerMessage::Forward {
+            body: WriteRequest::Lease(LeaseRequest::KeepAlive(_)),
+            ..
+        } | PeerMessage::Forwarded {
+            result: Ok(Response::Lease(LeaseResponse::KeptAlive(_))),
+            ..
+        }
+    )
 }
 
 /// Messages that share a bound on one connection.
@@ -112,6 +130,11 @@ impl Waiting {
         queue.size_bytes += size_bytes;
         queue.messages.push_back((message, size_bytes));
         true
+    }
+
+    /// Returns whether the prompt path has room for this renewal. A heartbeat may have to wait behind all of them.
+    pub(super) fn has_prompt_room(&self, renewal: &PeerMessage) -> bool {
+        self.others.size_bytes + weight(renewal) <= PEER_PROMPT_QUEUED_BYTES_MAX
     }
 
     /// Returns the next message, consensus first.
@@ -323,7 +346,7 @@ mod tests {
     use kontiki_engine::checkpoint::{Block, CheckpointId};
     use kontiki_engine::keyspace::request::{KeyValue, PutResponse};
     use kontiki_engine::raft::Message;
-    use kontiki_engine::shard::event::{Header, Member, Response};
+    use kontiki_engine::shard::event::{Header, Member};
 
     use super::*;
 

@@ -79,7 +79,7 @@ impl PeerSocket {
         silence: Duration,
         tls: Option<&Tls>,
     ) -> io::Result<PeerSocket> {
-        PeerSocket::dialed(url, open(address).await?, silence, tls).await
+        PeerSocket::dialed(url, open(address, None).await?, silence, tls).await
     }
 
     /// Makes the TLS handshake, if `url` needs one, over a stream of [`open`].
@@ -141,11 +141,11 @@ impl PeerSocket {
     }
 }
 
-/// Opens a TCP connection to a peer.
-pub(super) async fn open(address: SocketAddr) -> io::Result<TcpStream> {
+/// Opens a TCP connection to a peer. `segment_bytes` limits the segments of both directions.
+pub(super) async fn open(address: SocketAddr, segment_bytes: Option<u32>) -> io::Result<TcpStream> {
     let prepare = |socket: &Socket| {
         retransmission::shorten(socket);
-        Ok(())
+        segment_bytes.map_or(Ok(()), |size| socket.set_tcp_mss(size))
     };
     TcpStream::connect_with(address, prepare).await
 }
@@ -191,6 +191,16 @@ impl Sender {
         let _set = socket
             .set_tcp_user_timeout(None)
             .and_then(|()| socket.set_keepalive(false));
+    }
+
+    /// Makes the kernel refuse further bytes while it holds this many that it has not sent.
+    pub(super) fn limit_unsent(&self, size_bytes: usize) {
+        // An error means that the connection has ended, which the receiving half reports.
+        let _set = self
+            .0
+            .stream
+            .socket()
+            .set_tcp_notsent_lowat(size_bytes as u32);
     }
 
     /// See [`retransmission::limit_backoff`].

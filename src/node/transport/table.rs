@@ -23,7 +23,7 @@ use kontiki_engine::shard::event::{Admission, Greeting, PeerMessage};
 use super::hello::{Path, Refusal};
 use super::inbox::Inbox;
 use super::link::{Link, LinkShares, LinkTerms, LongFrame};
-use super::outgoing::{Waiting, path_of};
+use super::outgoing::{Waiting, is_renewal, path_of};
 use super::{TransportEvent, TransportStats};
 use crate::io::executor::Task;
 use crate::io::meters::{METERS, PeerMeters};
@@ -291,7 +291,11 @@ impl Table {
             self.stats.dropped_messages += 1;
             return;
         };
-        let (path, class) = path_of(&message);
+        let (mut path, class) = path_of(&message);
+        let prompt = &peer.lanes[lane_of(Path::Prompt)].waiting;
+        if is_renewal(&message) && !prompt.borrow().has_prompt_room(&message) {
+            path = Path::Ordered;
+        }
         let is_heartbeat = matches!(&message, PeerMessage::Raft { message, .. } if matches!(message.body, Body::Heartbeat(_)));
         let lane = match path {
             Path::Bulk => Some(&mut peer.lanes[lane_of(Path::Bulk)]),
