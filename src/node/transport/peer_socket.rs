@@ -236,11 +236,17 @@ impl Receiver {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_engine::base::advice::RETRANSMISSION_MS_DEFAULT;
+    use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
+    use socket2::SockFilter;
+
     use super::*;
     use crate::io::dns::resolve;
-    use crate::io::executor::{Queue, Task, on_each_backend, spawn_local, timeout};
+    use crate::io::executor::{Queue, Task, on_each_backend, sleep, spawn_local, timeout};
     use crate::io::mailbox::mailbox;
     use crate::io::net::{self, Sharing};
+    use crate::transport::TransportConfig;
+    use crate::transport::liveness::Liveness;
 
     const SILENCE: Duration = Duration::from_secs(3);
 
@@ -248,6 +254,7 @@ mod tests {
     async fn pair(address: &str) -> (PeerSocket, PeerSocket, Task<()>) {
         let address = address.parse().expect("an address");
         let listener = net::open(address, Sharing::Exclusive).expect("a free port");
+        retransmission::shorten(listener.socket());
         let address = listener.local_addr();
         let (taken, mut take) = mailbox(1);
         let serving = spawn_local(
@@ -315,6 +322,69 @@ mod tests {
             }
             reading.await;
             assert!(waits > 0, "16 MiB fit into no socket");
+        });
+    }
+
+    /// Goal: both ends of a quiet connection have the short retransmission timeout, if the kernel has the option.
+    #[test]
+    fn short_timeout_without_traffic() {
+        on_each_backend(async || {
+            let (dialed, accepted, _serving) = pair("127.0.0.1:0").await;
+            let is_short = retransmission::shortest_ms() < RETRANSMISSION_MS_DEFAULT;
+            for socket in [dialed, accepted] {
+                let timeout = socket.sender.limit_backoff().timeout;
+                assert_eq!(
+                    timeout < Duration::from_millis(RETRANSMISSION_MS_DEFAULT),
+                    is_short,
+                    "{timeout:?}"
+                );
+            }
+        });
+    }
+
+    /// Goal: lost packets make a connection stalled, and its back-off stays within a second if the kernel has the option.
+    #[test]
+    fn lost_packets() {
+        on_each_backend(async || {
+            let (dialed, accepted, _serving) = pair("127.0.0.1:0").await;
+            let drop_all = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
+            accepted
+                .sender
+                .0
+                .stream
+                .socket()
+                .attach_filter(&[drop_all])
+                .expect("a filter");
+            dialed.sender.trust_pings();
+            accepted.sender.trust_pings();
+            dialed
+                .sender
+                .try_send(&[IoSlice::new(b"lost")])
+                .expect("connected");
+            let has_option = retransmission::shortest_ms() < RETRANSMISSION_MS_DEFAULT;
+            let reached = async |count: u8| loop {
+                match dialed.sender.limit_backoff() {
+                    backoff if backoff.count >= count => return backoff,
+                    _ => sleep(Duration::from_millis(10)).await,
+                }
+            };
+            // The limit applies from the next retransmission on. Six doublings of the short timeout exceed a second.
+            let waiting = async {
+                let next = reached(1).await.count + 1;
+                reached(if has_option { next.max(6) } else { next }).await
+            };
+            let backoff = timeout(20 * SILENCE, waiting)
+                .await
+                .expect("retransmissions");
+            assert!(
+                !has_option || backoff.timeout <= Duration::from_secs(1),
+                "{backoff:?}"
+            );
+            let config =
+                TransportConfig::new(ClusterId(1), MemberId(1), Incarnation(1), ShardId(0));
+            let liveness = Liveness::new(&config);
+            liveness.check(backoff);
+            assert!(liveness.is_stalled() && !liveness.is_dead());
         });
     }
 
