@@ -4,9 +4,14 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 
 use kontiki_harness::client::{CallError, block_on};
 use kontiki_harness::messages::{RANGE, RangeRequest, RangeResponse};
+use rustls::RootCertStore;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
 
 use crate::cluster::group::{Group, program, put};
 
@@ -46,6 +51,44 @@ fn restore(archive: &str, snapshot: &str, flags: &[&str]) -> Group {
     group.restore(0, &group.home().join(snapshot), &group.options[0].data_dir);
     group.start_missing();
     group
+}
+
+/// Runs the program in the directory of an archive. Returns the output, or all that it printed after an error.
+fn run(group: &Group, words: &str) -> Result<String, String> {
+    let mut command = Command::new(program());
+    let output = command
+        .current_dir(group.home())
+        .args(words.split(' '))
+        .output()
+        .expect("it runs");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.success() {
+        Ok(text)
+    } else {
+        Err(text)
+    }
+}
+
+/// Starts a lone member from a point of the continuous backup in the directory of `group`.
+fn restore_point(group: &Group, name: &str, point: &str, flags: &[&str]) -> Group {
+    run(group, &format!("restore archive --save={name}{point}")).expect(name);
+    let mut copy = Group::prepare("released", 1, flags);
+    copy.restore(0, &group.home().join(name), &copy.options[0].data_dir);
+    copy.start_missing();
+    copy
+}
+
+/// Asserts that a member has the heartbeat interval and the election timeout of `kontiki timeouts set`.
+fn check_timeouts(group: &Group, member: usize, [heartbeat, election]: [&str; 2]) {
+    let address = group.options[member].client_address();
+    let shown = run(
+        group,
+        &format!("timeouts show --user=root:rootpw --command-timeout=60s --endpoints={address}"),
+    )
+    .expect("a table");
+    let words: Vec<&str> = shown.split_whitespace().collect();
+    let expected = [heartbeat, "ms", election, "ms", "set"];
+    assert!(words.windows(5).any(|row| row == expected), "{shown}");
 }
 
 /// Returns the number of keys that `kontiki ctl get` lists as root.
@@ -238,23 +281,124 @@ fn two_shards_of_b7585e21() {
     assert_eq!([0, 1, 2].map(|member| v2_nodes(&group, member)), [37; 3]);
     check(&restore(archive, "backup", &flags), 714);
 
-    let read_archive = |words: &str| {
-        let mut command = Command::new(program());
-        command
-            .current_dir(group.home())
-            .args(["restore", "archive"]);
-        let output = command.args(words.split(' ')).output().expect("it runs");
-        assert!(output.status.success(), "{words}: {output:?}");
-    };
-    read_archive("--verify");
+    run(&group, "restore archive --verify").expect("no fault");
     for (name, point, keys) in [
         ("newest", "", 1_350),
         ("earlier", " --to-time=2026-12-28T20:34:24Z", 1_032),
     ] {
-        read_archive(&format!("--save={name}{point}"));
-        let mut copy = Group::prepare("released", 1, &flags);
-        copy.restore(0, &group.home().join(name), &copy.options[0].data_dir);
-        copy.start_missing();
-        check(&copy, keys);
+        check(&restore_point(&group, name, point, &flags), keys);
+    }
+}
+
+/// Goal: three members of the fourth release have all keys and users, their timeouts, and the remaining time of a lease.
+#[test]
+fn three_members_of_8bc1c361() {
+    let members = [
+        ("a", "three/a", 30_801),
+        ("b", "three/b", 30_811),
+        ("c", "three/c", 30_821),
+    ];
+    let group = start("8bc1c361-three.tar.xz", &members, &[]);
+    for member in 0..3 {
+        assert_eq!(listed(&group, member, "/app/"), 258, "{member}");
+        check_timeouts(&group, member, ["70", "700"]);
+    }
+    let compacted = group.ctl(0, "--user=root:rootpw get /app/ --rev=29");
+    assert!(compacted.is_err_and(|text| text.contains("has been compacted")));
+    let users = group.ctl(0, "--user=root:rootpw user list");
+    assert_eq!(users.as_deref(), Ok("app\nlate\nroot\n"));
+    let lease = group
+        .ctl(0, "--user=root:rootpw lease timetolive 1388")
+        .expect("a lease");
+    let (_, left) = lease.split_once("TTL(600s), remaining(").expect(&lease);
+    let left_seconds: u32 = left
+        .trim_end()
+        .trim_end_matches("s)")
+        .parse()
+        .expect(&lease);
+    // The checkpoint has about 535 seconds, and a new leader adds a few for its election.
+    assert!(left_seconds <= 550, "{lease}");
+    check_users_and_leases(&group);
+}
+
+/// Goal: the continuous backup of the fourth release restores each point, and its index reveals a missing snapshot.
+#[test]
+fn continuous_backup_of_8bc1c361() {
+    let group = unpack("8bc1c361-three.tar.xz", 1, &[]);
+    run(&group, "restore archive --verify").expect("no fault");
+    for (name, point, keys) in [
+        ("newest", "", 258),
+        ("earlier", " --to-time=2026-12-30T13:24:33Z", 172),
+    ] {
+        let copy = restore_point(&group, name, point, &[]);
+        assert_eq!(listed(&copy, 0, "/app/"), keys, "{name}");
+        check_users_and_leases(&copy);
+    }
+    let second = "1798637063233-snapshot-1798637076671.manifest";
+    std::fs::remove_file(group.home().join("archive").join(second)).expect("removed");
+    let faults = run(&group, "restore archive --verify").expect_err("a fault");
+    assert!(faults.contains(&format!("{second} is missing")), "{faults}");
+}
+
+/// Goal: a member that the fourth release restored with a bumped revision has the same hash, and the timeouts of its log.
+#[test]
+fn bumped_member_of_8bc1c361() {
+    let group = start("8bc1c361-bumped.tar.xz", &[("r", "bumped", 30_831)], &[]);
+    assert_eq!(listed(&group, 0, "/app/"), 189);
+    let hash = group
+        .ctl(0, "--user=root:rootpw endpoint hashkv --rev=1000000253")
+        .expect("a hash");
+    assert!(hash.ends_with(", 995832582, 1000000253\n"), "{hash}");
+    check_timeouts(&group, 0, ["90", "900"]);
+    check_users_and_leases(&group);
+}
+
+/// Goal: a value of 16 MB, which the fourth release restored from a snapshot of etcd, is whole.
+#[test]
+fn large_value_of_8bc1c361() {
+    let group = start("8bc1c361-large.tar.xz", &[("l", "large", 30_841)], &[]);
+    let value = |key: &str| {
+        group
+            .ctl(0, &format!("get --print-value-only {key}"))
+            .expect(key)
+    };
+    assert!(value("/large") == "x".repeat(16_000_000) + "\n");
+    assert_eq!(value("/small"), "1\n");
+}
+
+/// Goal: the file `held` of the fourth release reveals an old copy of the log.
+#[test]
+fn old_log_of_8bc1c361() {
+    let group = unpack("8bc1c361-behind.tar.xz", 1, &[]);
+    let report = run(&group, "verify --data-dir=behind").expect_err("data is lost");
+    assert!(
+        report.contains("ends at index 6, but this directory has held index 8"),
+        "{report}"
+    );
+}
+
+/// Goal: during a rotation that the fourth release has paused, `--issue` signs with the new CA, and `ca.crt` keeps both.
+/// The keys of this archive protect nothing.
+#[test]
+fn paused_rotation_of_8bc1c361() {
+    let group = unpack("8bc1c361-deploy.tar.xz", 1, &[]);
+    run(&group, "deploy deploy/inventory.yaml --issue=bob").expect("a certificate");
+    let read = |file: &str| -> Vec<CertificateDer<'static>> {
+        let path = group.home().join("deploy/main.pki").join(file);
+        let certificates = CertificateDer::pem_file_iter(path).expect(file);
+        certificates.map(|one| one.expect(file)).collect()
+    };
+    for (file, has_signed) in [("next/ca.crt", true), ("next/old-ca.crt", false)] {
+        let ca = read(file).remove(0);
+        assert!(read("ca.crt").contains(&ca), "{file}");
+        let mut roots = RootCertStore::empty();
+        roots.add(ca).expect("a CA");
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
+            .build()
+            .expect("a CA");
+        let verified =
+            verifier.verify_client_cert(&read("clients/bob.pem")[0], &[], UnixTime::now());
+        assert_eq!(verified.is_ok(), has_signed, "{file}: {verified:?}");
     }
 }

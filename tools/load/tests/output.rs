@@ -76,23 +76,37 @@ fn results_of_released_versions() {
     }
 }
 
+/// Runs `kontiki-load` in the directory of the kept results, and returns its output.
+fn printed(arguments: [&str; 2]) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_kontiki-load"))
+        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/results"))
+        .args(arguments)
+        .output()
+        .expect("the program runs");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+/// Returns whether one line has all these words.
+fn has_line(text: &str, words: &[&str]) -> bool {
+    let has = |line: &str, word: &&str| line.split_whitespace().any(|own| own == *word);
+    text.lines()
+        .any(|line| words.iter().all(|word| has(line, word)))
+}
+
+/// Goal: the results of two rates and of a failover, as 8bc1c361 wrote them, give the same figures.
+#[test]
+fn rates_and_failover_of_8bc1c361() {
+    let report = printed(["report", "rates.json"]);
+    assert!(has_line(&report, &["100/s", "41.3"]), "{report}");
+    assert!(has_line(&report, &["200/s", "41.8"]), "{report}");
+    let report = printed(["report", "failover-2.json"]);
+    assert!(has_line(&report, &["stop", "2", "1.09"]), "{report}");
+}
+
 /// Goal: the result and the history of a mixed load, as b7585e21 wrote them, give the same figures.
 #[test]
 fn mixed_load_of_b7585e21() {
-    let printed = |arguments: [&str; 2]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_kontiki-load"))
-            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/results"))
-            .args(arguments)
-            .output()
-            .expect("the program runs");
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).expect("text")
-    };
-    let has_line = |text: &str, words: &[&str]| {
-        let has = |line: &str, word: &&str| line.split_whitespace().any(|own| own == *word);
-        text.lines()
-            .any(|line| words.iter().all(|word| has(line, word)))
-    };
     let report = printed(["report", "mixed.json"]);
     assert!(has_line(&report, &["put", "200", "1.91"]), "{report}");
     let check = printed(["check", "mixed.record"]);
