@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -25,6 +26,8 @@ const (
 	slowCall = 500 * millisecond
 	// retryInterval is between two attempts to open a session or a watch.
 	retryInterval = 500 * millisecond
+	// streamsOpenTime is enough to open the first watches and sessions, and ends before the first fault.
+	streamsOpenTime = 800 * millisecond
 	// settleTimeout bounds each wait after the faults; generous, for loaded machines.
 	settleTimeout = time.Minute
 	// largeValueSize needs full packets.
@@ -37,28 +40,53 @@ const (
 // and calls have ended.
 type application func(*side, endpoint) (finish func())
 
-// applications run at each endpoint. So each member has the same clients, and it does not matter which member has a role.
-var applications = []application{
-	writer, reader, jsonClient, watcher,
-	session{ttlSeconds: 5}.start,
-	session{ttlSeconds: 10, locks: true}.start,
-	session{ttlSeconds: 10, requiresLeader: true}.start,
-}
+// Each member has the same applications, so it does not matter which member has a role.
+var (
+	// callers make paced calls.
+	callers = []application{writer, reader, jsonClient}
+	// streamers keep a stream open.
+	streamers = []application{
+		watcher,
+		session{ttlSeconds: 5}.start,
+		session{ttlSeconds: 10, locks: true}.start,
+		session{ttlSeconds: 10, requiresLeader: true}.start,
+	}
+)
 
 // endpoint is one member, or all members.
 type endpoint struct {
 	name   string
 	client *clientv3.Client
-	// member returns the target of a call, for clients that choose it themselves.
+	// member returns the target of a call, for clients that choose it themselves. It is nil if the endpoint has only streams.
 	member func(call int) *member.Member
 }
 
-func (s *side) endpoints() []endpoint {
-	// In the order of roles, so that the same calls meet a faulty member on both sides.
-	inTurn := func(call int) *member.Member { return s.members[(*s.roles.Load())[call%len(s.members)]] }
-	all := []endpoint{{"all", s.connect(s.members...), inTurn}}
+func (e endpoint) applications() []application {
+	if e.member == nil {
+		return streamers
+	}
+	return slices.Concat(callers, streamers)
+}
+
+// endpoints returns two clients for each member. The first knows only that member. The second learns of all members when its
+// streams are open: otherwise chance would decide, separately for each side, whether a fault meets them.
+func (s *side) endpoints() (all []endpoint) {
+	var addresses []string
+	for _, m := range s.members {
+		addresses = append(addresses, m.Address)
+	}
 	for number, m := range s.members {
-		all = append(all, endpoint{fmt.Sprint("m", number), s.connect(m), func(int) *member.Member { return m }})
+		pinned := endpoint{fmt.Sprint("m", number), s.connect(m), func(int) *member.Member { return m }}
+		roaming := endpoint{name: fmt.Sprint("all-from-m", number), client: s.connect(m)}
+		if number == 0 {
+			// In the order of roles, so that the same calls meet a faulty member on both sides.
+			roaming.member = func(call int) *member.Member { return s.members[(*s.roles.Load())[call%len(s.members)]] }
+		}
+		s.tasks.Go(func() {
+			s.sleepUntil(streamsOpenTime)
+			roaming.client.SetEndpoints(addresses...)
+		})
+		all = append(all, pinned, roaming)
 	}
 	return all
 }
@@ -69,6 +97,8 @@ func (s *side) connect(members ...*member.Member) *clientv3.Client {
 		config.Endpoints = append(config.Endpoints, m.Address)
 	}
 	client := member.Must(clientv3.New(config))
+	// The first call would start the resolver, which races with SetEndpoints.
+	client.ActiveConnection().Connect()
 	s.t.Cleanup(func() { _ = client.Close() })
 	return client
 }
@@ -214,7 +244,7 @@ func (o session) start(s *side, e endpoint) func() {
 			}
 		}
 	})
-	if o.locks {
+	if o.locks && e.member != nil {
 		s.repeat(pace{"lock at " + e.name, 1250 * millisecond, 2930 * millisecond, patientDeadline, false}, func(ctx context.Context, number int) error {
 			return s.lockOnce(ctx, current.Load(), fmt.Sprint("lock/", number))
 		})

@@ -22,6 +22,8 @@ type result struct {
 	// Inputs is a hash of the schedule, both servers and this test. A saved result with other inputs is discarded.
 	Inputs string
 	Rounds []round
+	// Void are the rounds on an overloaded machine. Their violations count, but not their losses.
+	Void []round `json:",omitempty"`
 }
 
 // round is one play of a schedule.
@@ -29,6 +31,8 @@ type round struct {
 	Kontiki, Etcd losses
 	// Timeout is Kontiki's election timeout at the start.
 	Timeout time.Duration
+	// Stalled is the time for which the test process did not run.
+	Stalled time.Duration
 }
 
 func (r round) isWorse() bool { return r.Kontiki.exceeds(r.Etcd) }
@@ -54,7 +58,7 @@ func (r result) isDecided() bool {
 func (r *result) resume(path string) {
 	var saved result
 	if text, err := os.ReadFile(path); err == nil && json.Unmarshal(text, &saved) == nil && saved.Inputs == r.Inputs {
-		r.Rounds = saved.Rounds
+		r.Rounds, r.Void = saved.Rounds, saved.Void
 	}
 }
 
@@ -75,7 +79,12 @@ func table(results []result) string {
 			k.LostLeases, e.LostLeases, k.EndedWatches, e.EndedWatches, k.Unserved.Seconds(), e.Unserved.Seconds(), verdict)
 	}
 	var sum round
-	against := 0
+	against, undecided, void := 0, 0, 0
+	for _, r := range results {
+		if void += len(r.Void); !r.isDecided() {
+			undecided++
+		}
+	}
 	results = slices.DeleteFunc(slices.Clone(results), func(r result) bool { return len(r.Rounds) == 0 })
 	for _, r := range results {
 		verdict := fmt.Sprintf("%d of %d\t", r.worseCount(), len(r.Rounds))
@@ -87,7 +96,8 @@ func table(results []result) string {
 	}
 	row("sum", "", "", sum, "\t")
 	_ = w.Flush()
-	return fmt.Sprintf("%s%d of %d schedules count against Kontiki\n", &text, against, len(results))
+	return fmt.Sprintf("%s%d of %d schedules count against Kontiki; %d undecided; %d void rounds\n",
+		&text, against, len(results), undecided, void)
 }
 
 // Goal: a schedule counts against Kontiki if any kind of loss is higher in two of three rounds.

@@ -104,7 +104,7 @@ func (s *side) play(plan schedule) {
 	s.running = running
 	var finishers []func()
 	for _, e := range s.endpoints() {
-		for _, start := range applications {
+		for _, start := range e.applications() {
 			if finish := start(s, e); finish != nil {
 				finishers = append(finishers, finish)
 			}

@@ -21,8 +21,14 @@ import (
 	"kontiki/tests/member"
 )
 
-// lateWakeUp is the delay of a timer that the timeline reports as a stall of the machine.
-const lateWakeUp = 100 * millisecond
+const (
+	// lateWakeUp is the delay of a timer that counts as a stall of the machine.
+	lateWakeUp = 100 * millisecond
+	// A round is void if the machine stalls for more than its length divided by stalledShareMax.
+	stalledShareMax = 40
+	// voidRoundsMax bounds the void rounds of one schedule in one run.
+	voidRoundsMax = 3
+)
 
 func TestMain(m *testing.M) { member.RunIsolated(m) }
 
@@ -48,25 +54,35 @@ func TestTrials(t *testing.T) {
 			t.Parallel()
 			r, path := &results[i], filepath.Join(directory, plan.name)
 			*r = result{Name: plan.name, Members: plan.members, Inputs: hash(fmt.Append(nil, plan, kontikiHash, etcdHash, ownHash))}
+			play := func(name string) (played *round) {
+				t.Run(name, func(t *testing.T) { played = new(playRound(t, plan, kontiki, etcd, filepath.Join(path, name))) })
+				if played == nil {
+					t.FailNow()
+				}
+				return played
+			}
 			if isJudged {
 				r.resume(path + ".json")
 			}
-			for !r.isDecided() && (isJudged || len(r.Rounds) == 0) {
-				count := len(r.Rounds)
-				if count == 0 {
-					member.Must(0, os.RemoveAll(path))
-				}
-				name := fmt.Sprint("round-", count+1)
-				t.Run(name, func(t *testing.T) {
-					r.Rounds = append(r.Rounds, playRound(t, plan, kontiki, etcd, filepath.Join(path, name)))
-				})
-				if len(r.Rounds) == count {
-					return
-				}
-				r.save(path + ".json")
-				fmt.Printf("%s %s: worse is %t\n", plan.name, name, r.Rounds[count].isWorse())
+			if len(r.Rounds)+len(r.Void) == 0 {
+				member.Must(0, os.RemoveAll(path))
 			}
-			for _, played := range r.Rounds {
+			for earlier := len(r.Void); !r.isDecided() && (isJudged || len(r.Rounds) == 0); r.save(path + ".json") {
+				if len(r.Void) == earlier+voidRoundsMax {
+					t.Errorf("the machine is too busy: lower KONTIKI_TRIALS_PARALLEL, and run the same command again")
+					break
+				}
+				name := fmt.Sprint("round-", len(r.Rounds)+1)
+				if played := play(name); isJudged && played.Stalled > plan.length()/stalledShareMax {
+					r.Void = append(r.Void, *played)
+					member.Must(0, os.Rename(filepath.Join(path, name), filepath.Join(path, fmt.Sprint("void-", len(r.Void)))))
+					fmt.Printf("%s %s: void, the machine has stalled for %v\n", plan.name, name, played.Stalled)
+				} else {
+					r.Rounds = append(r.Rounds, *played)
+					fmt.Printf("%s %s: worse is %t\n", plan.name, name, played.isWorse())
+				}
+			}
+			for _, played := range slices.Concat(r.Rounds, r.Void) {
 				for _, violation := range played.Kontiki.Violations {
 					t.Errorf("Kontiki: %s", violation)
 				}
@@ -96,10 +112,11 @@ func playRound(t *testing.T, plan schedule, kontiki, etcd member.Kind, directory
 		playing.Go(func() { s.play(plan) })
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	go noteStalls(ctx, sides)
+	stalled := make(chan time.Duration)
+	go func() { stalled <- noteStalls(ctx, sides) }()
 	playing.Wait()
 	cancel()
-	played := round{sides[0].total(plan.length()), sides[1].total(plan.length()), timeout}
+	played := round{sides[0].total(plan.length()), sides[1].total(plan.length()), timeout, <-stalled}
 
 	member.Must(0, os.MkdirAll(directory, 0o755))
 	write := func(name string, content []byte) {
@@ -117,16 +134,19 @@ func playRound(t *testing.T, plan schedule, kontiki, etcd member.Kind, directory
 }
 
 // noteStalls notes when this process did not run. It forwards the members' packets, so that is an unplanned fault.
-func noteStalls(ctx context.Context, sides []*side) {
+// It returns the total time.
+func noteStalls(ctx context.Context, sides []*side) (total time.Duration) {
 	for ctx.Err() == nil {
 		due := time.Now().Add(lateWakeUp)
 		time.Sleep(lateWakeUp)
 		if late := time.Since(due); late > lateWakeUp {
+			total += late.Round(millisecond)
 			for _, s := range sides {
 				s.note("the machine has stalled for %v", late.Round(millisecond))
 			}
 		}
 	}
+	return total
 }
 
 // selectSchedules parses a list such as "1..100,7,total-gaps". The word "named" stands for all fixed schedules.
