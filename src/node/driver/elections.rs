@@ -80,7 +80,7 @@ impl Observer {
                 }
                 _ => {}
             },
-            PeerEvent::Received { .. } => {}
+            PeerEvent::Received { .. } | PeerEvent::Silent(_) => {}
         }
     }
 

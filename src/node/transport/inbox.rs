@@ -131,7 +131,9 @@ mod tests {
     fn take(inbox: &Inbox) -> Option<u64> {
         match inbox.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(TransportEvent::Disconnected(MemberId(number))) => Some(number),
-            Poll::Ready(TransportEvent::Received { .. }) => unreachable!("none was put in"),
+            Poll::Ready(TransportEvent::Received { .. } | TransportEvent::Silent(_)) => {
+                unreachable!("none was put in")
+            }
             Poll::Pending => None,
         }
     }

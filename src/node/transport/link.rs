@@ -220,6 +220,11 @@ impl Link {
         self.has_pings && self.liveness.is_stalled()
     }
 
+    /// Returns whether silence explains the end of this connection, whichever side has closed it.
+    pub(super) fn is_long_stalled(&self) -> bool {
+        self.has_pings && self.liveness.is_long_stalled()
+    }
+
     /// Sends waiting messages as far as the kernel has room. A task sends the rest.
     pub(super) fn flush(&self) {
         if self.blocked.get() || self.closed.get() {

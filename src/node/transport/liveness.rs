@@ -28,6 +28,8 @@ pub(super) struct Liveness {
     /// Consecutive checks without received bytes.
     silent_checks: Cell<u32>,
     silent_checks_max: u32,
+    /// Consecutive checks that found the connection stalled.
+    stalled_checks: Cell<u32>,
     /// Whether TCP had backed off far at the last check.
     has_backed_off: Cell<bool>,
     interval: Duration,
@@ -45,6 +47,7 @@ impl Liveness {
                 .silence_max
                 .div_duration_f32(config.ping_interval)
                 .round() as u32,
+            stalled_checks: Cell::new(0),
             has_backed_off: Cell::new(false),
             interval: config.ping_interval,
         }
@@ -69,11 +72,18 @@ impl Liveness {
         let is_silent = !self.has_received.take() && !self.is_held_back.get();
         self.silent_checks
             .update(|count| if is_silent { count + 1 } else { 0 });
+        self.stalled_checks
+            .update(|count| if self.is_stalled() { count + 1 } else { 0 });
     }
 
     /// Returns whether a fresh connection is likely to deliver sooner than this one.
     pub(super) fn is_stalled(&self) -> bool {
         self.has_backed_off.get() || self.silent_checks.get() >= PEER_STALL_CHECKS
+    }
+
+    /// Returns whether the stall has lasted so long that either side may close the connection for its silence.
+    pub(super) fn is_long_stalled(&self) -> bool {
+        self.is_dead() || self.stalled_checks.get() > self.silent_checks_max / 2
     }
 
     pub(super) fn is_dead(&self) -> bool {

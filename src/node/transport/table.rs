@@ -249,7 +249,7 @@ impl Table {
                 // The peer has closed its end, or has lost it.
                 before.close();
                 if before.in_use.replace(false) {
-                    peer.tell_lost(terms.peer, terms.path, inbox);
+                    peer.tell_lost(&before, inbox);
                 }
             }
         }
@@ -276,7 +276,7 @@ impl Table {
         *slot = None;
         lane.choose(terms.path, self.own < terms.peer);
         if link.in_use.replace(false) {
-            peer.tell_lost(terms.peer, terms.path, inbox);
+            peer.tell_lost(link, inbox);
         }
         let is_heard = peer.lanes.iter().any(|lane| lane.current().is_some());
         peer.meters.set_connected(is_heard);
@@ -423,16 +423,22 @@ impl Peer {
                 lane.choose(path, own < terms.peer);
                 link.close();
                 if link.in_use.replace(false) {
-                    self.tell_lost(terms.peer, path, inbox);
+                    self.tell_lost(&link, inbox);
                 }
             }
         }
     }
 
-    /// Reports a lost connection to the shard, once until the next message.
-    fn tell_lost(&mut self, member: MemberId, path: Path, inbox: &Inbox) {
-        if path != Path::Bulk && !self.lost.replace(true) {
-            inbox.push_own(TransportEvent::Disconnected(member));
+    /// Reports a lost connection to the shard, unless it knows of one since the last message.
+    fn tell_lost(&mut self, link: &Link, inbox: &Inbox) {
+        if link.terms.path == Path::Bulk || self.lost.get() {
+            return;
+        }
+        if link.is_long_stalled() {
+            inbox.push_own(TransportEvent::Silent(link.terms.peer));
+        } else {
+            self.lost.set(true);
+            inbox.push_own(TransportEvent::Disconnected(link.terms.peer));
         }
     }
 }

@@ -323,6 +323,7 @@ fn other_directory() {
         loop {
             match b.event().await {
                 TransportEvent::Disconnected(from) => assert_eq!(from, A),
+                TransportEvent::Silent(member) => panic!("{member} is silent"),
                 TransportEvent::Received { from, message, .. } => {
                     let PeerMessage::Raft { message, .. } = message else {
                         panic!("not of consensus: {message:?}");

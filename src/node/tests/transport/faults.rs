@@ -173,8 +173,12 @@ fn silent_connection() {
             // Without a replacement, the connection stays in use until it ends.
             proxy.mode.set(Mode::Hold);
             proxy.greeted(path).await.modes[direction].set(Mode::Drop);
-            assert!(matches!(a.event().await, TransportEvent::Disconnected(B)));
-            assert!(matches!(b.event().await, TransportEvent::Disconnected(A)));
+            // The sender still receives pings, so it sees an ordinary close.
+            match (direction, a.event().await, b.event().await) {
+                (FORTH, TransportEvent::Disconnected(B), TransportEvent::Silent(A))
+                | (BACK, TransportEvent::Silent(B), TransportEvent::Disconnected(A)) => {}
+                other => panic!("unexpected events: {other:?}"),
+            }
             proxy.mode.set(Mode::Pass);
             replaced(&proxy, path, 2).await;
             check_paths(&mut a, &mut b).await;
@@ -213,6 +217,26 @@ fn stalled_connection_of_the_lower_id() {
         proxy.greeted(ORDERED).await.set(Mode::Drop);
         replaced(&spares, ORDERED, 2).await;
         check_paths(&mut a, &mut b).await;
+    });
+}
+
+/// Goal: if the peer is the first to close a connection that is silent in both directions, that is silence as well.
+#[test]
+fn silence_closed_by_the_peer() {
+    on_new_thread(|| async {
+        let (mut a, mut b, proxy) = connected(|config| {
+            impatient(config);
+            if config.member == A {
+                config.silence_max += 3 * PING_INTERVAL;
+            }
+        })
+        .await;
+        proxy.mode.set(Mode::Hold);
+        let silent = proxy.greeted(ORDERED).await;
+        silent.modes[FORTH].set(Mode::Drop);
+        silent.modes[BACK].set(Mode::DropData);
+        assert!(matches!(b.event().await, TransportEvent::Silent(A)));
+        assert!(matches!(a.event().await, TransportEvent::Silent(B)));
     });
 }
 

@@ -224,6 +224,7 @@ async fn heard(node: &mut Node, member: MemberId) {
     loop {
         match node.event().await {
             TransportEvent::Disconnected(_) => {}
+            TransportEvent::Silent(member) => panic!("{member} is silent"),
             TransportEvent::Received { from, .. } => return assert_eq!(from, member),
         }
     }

@@ -96,7 +96,9 @@ impl Node {
     pub(crate) async fn message(&mut self) -> (MemberId, PeerMessage) {
         match self.event().await {
             TransportEvent::Received { from, message, .. } => (from, message),
-            TransportEvent::Disconnected(member) => panic!("{member} is lost"),
+            TransportEvent::Disconnected(member) | TransportEvent::Silent(member) => {
+                panic!("{member} is lost")
+            }
         }
     }
 
@@ -115,7 +117,9 @@ impl Node {
             match heard {
                 Ok(TransportEvent::Received { from, .. }) if from == self.id => break,
                 Ok(TransportEvent::Received { .. }) => {}
-                Ok(TransportEvent::Disconnected(member)) => panic!("{member} is lost"),
+                Ok(TransportEvent::Disconnected(member) | TransportEvent::Silent(member)) => {
+                    panic!("{member} is lost")
+                }
                 Err(_) => assert!(number < 20_000, "{} never hears {}", other.id, self.id),
             }
         }

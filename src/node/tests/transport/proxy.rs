@@ -26,6 +26,8 @@ pub(crate) enum Mode {
     Pass,
     /// Discards bytes, and the end of the stream.
     Drop,
+    /// Discards bytes, but passes the end of the stream.
+    DropData,
     /// Keeps bytes until the mode changes.
     Hold,
     /// Delays each read.
@@ -122,9 +124,9 @@ impl Connection {
             until(|| mode.get() != Mode::Hold).await;
             match mode.get() {
                 Mode::Drop if count == 0 => return std::future::pending().await,
-                Mode::Drop => continue,
+                Mode::Drop | Mode::DropData if count > 0 => continue,
                 Mode::Delay(span) => sleep(span).await,
-                Mode::Pass | Mode::Hold => {}
+                Mode::Pass | Mode::Hold | Mode::Drop | Mode::DropData => {}
             }
             if count == 0 || to.write_all(&buffer[..count]).await.is_err() {
                 let _closed = to.close().await;
