@@ -85,6 +85,7 @@ pub(super) async fn dial(shared: Rc<Shared>, peer: MemberId, path: Path) {
     // Oldest first. Their timeouts bound their number.
     let mut handshakes = Vec::new();
     let mut turn = 0;
+    let mut last_rank: u16 = 0;
     loop {
         let is_greeting = !handshakes.is_empty();
         let connecting = async {
@@ -103,9 +104,13 @@ pub(super) async fn dial(shared: Rc<Shared>, peer: MemberId, path: Path) {
         };
         match or(next_ended(&mut handshakes), connecting).await {
             Step::Connected(Some((url, stream))) => {
-                // An earlier handshake may have succeeded at the peer, which must not report that connection as lost.
-                let rank_min = u16::from(!handshakes.is_empty());
-                handshakes.push(Box::pin(dialer.handshake(url, stream, rank_min)));
+                let rank = dialer.shared.table.borrow().next_rank(peer, path);
+                // Hellos may arrive in any order. Rising ranks tell the peer which one is the newest.
+                last_rank = match handshakes.is_empty() {
+                    true => rank,
+                    false => rank.max(last_rank.saturating_add(1)),
+                };
+                handshakes.push(Box::pin(dialer.handshake(url, stream, last_rank)));
             }
             Step::Greeted(Some(greeted)) => {
                 let serving = serve(Rc::clone(&dialer.shared), greeted);
@@ -219,14 +224,13 @@ impl Dialer {
     }
 
     /// Makes the TLS handshake and greets the peer.
-    async fn handshake(&self, url: Url, stream: TcpStream, rank_min: u16) -> Option<Greeted> {
+    async fn handshake(&self, url: Url, stream: TcpStream, rank: u16) -> Option<Greeted> {
         let Dialer { shared, peer, path } = self;
         let config = &shared.config;
         let greeting = async {
             let securing =
                 PeerSocket::dialed(&url, stream, config.silence_max, config.tls.as_deref());
             let socket = timeout(config.handshake_timeout, securing).await??;
-            let rank = shared.table.borrow().next_rank(*peer, *path).max(rank_min);
             greet(shared, socket, *peer, *path, rank).await
         };
         let greeted = greeting.await;

@@ -256,6 +256,12 @@ async fn welcome(shared: Rc<Shared>, unknown: Unknown, accepted: Accepted) {
 
 async fn serve(shared: Rc<Shared>, socket: PeerSocket, address: SocketAddr, hello: Hello) {
     let (peer, path) = (hello.from.member, hello.path);
+    let is_abandoned = (shared.table.borrow().accepted(peer, path))
+        .is_some_and(|held| held.supersedes(&hello, shared.config.handshake_timeout));
+    if is_abandoned {
+        // Without a response, so that the peer never uses this connection.
+        return tracing::debug!(%peer, %path, %address, "closed a connection with an outdated hello");
+    }
     match reply(&shared, socket, hello) {
         Ok(greeted) => {
             tracing::debug!(%peer, %path, %address, "peer connected");

@@ -15,7 +15,9 @@ use kontiki_engine::base::limits::{
     PEER_FLUSH_BYTES_MAX, PEER_FRAME_GROWTH_BYTES_MIN, PEER_PROMPT_QUEUED_BYTES_MAX,
     PEER_RECEIVE_BUFFER_BYTES, PEER_UNKNOWN_FRAME_BYTES_MAX, PEER_UNSENT_BYTES_MAX,
 };
-use kontiki_engine::base::{Feature, FeatureLevel, HistoryId, Incarnation, MemberId, ShardId};
+use kontiki_engine::base::{
+    Feature, FeatureLevel, HistoryId, Incarnation, Instant, MemberId, ShardId,
+};
 use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
 
 use super::hello::{Hello, Own, Path};
@@ -25,6 +27,7 @@ use super::outgoing::{Unsent, Waiting, is_renewal};
 use super::peer_socket::{Receiver, Sender};
 use super::wire::{self, WireError};
 use super::{TransportConfig, TransportEvent};
+use crate::io::clock::Clock;
 use crate::io::executor::{Queue, spawn_local, timeout, yield_if_needed};
 
 /// Most received bytes that are copied out of the buffer, so that the buffer is used again.
@@ -158,6 +161,7 @@ pub(super) struct Link {
     /// Permit for a long frame in flight.
     long_frame: RefCell<Option<LongFrameHeld>>,
     frame_timeout: Duration,
+    greeted: Instant,
     /// Whether both sides send pings.
     has_pings: bool,
     liveness: Liveness,
@@ -195,6 +199,7 @@ impl Link {
             credit: Rc::new(Credit::new(config.received_bytes_max)),
             long_frame: RefCell::default(),
             frame_timeout: config.frame_timeout,
+            greeted: Clock::new().now(),
             has_pings,
             liveness: Liveness::new(config),
             is_draining: Cell::new(false),
@@ -218,6 +223,15 @@ impl Link {
     /// Returns whether a fresh connection should replace this one. An older build would close this one then.
     pub(super) fn is_stalled(&self) -> bool {
         self.has_pings && self.liveness.is_stalled()
+    }
+
+    /// Returns whether `hello` belongs to an attempt that the peer has abandoned for this connection. A restarted peer
+    /// also sends a lower rank, but then this connection ends or stalls.
+    pub(super) fn supersedes(&self, hello: &Hello, handshake_timeout: Duration) -> bool {
+        hello.rank < self.terms.rank
+            && hello.from.incarnation == self.terms.incarnation
+            && Clock::new().now().since(self.greeted) < handshake_timeout
+            && !self.is_stalled()
     }
 
     /// Returns whether silence explains the end of this connection, whichever side has closed it.

@@ -158,6 +158,13 @@ impl Table {
         Ok(())
     }
 
+    /// Returns the connection that `member` has opened for `path`.
+    pub(super) fn accepted(&self, member: MemberId, path: Path) -> Option<&Rc<Link>> {
+        self.peers.get(&member)?.lanes[lane_of(path)]
+            .accepted
+            .as_ref()
+    }
+
     /// Follows a change of the admission.
     pub(super) fn set_admission(&mut self, admission: Admission) {
         for link in self.peers.values().flat_map(Peer::links) {

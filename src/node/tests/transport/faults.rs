@@ -136,6 +136,29 @@ fn lost_handshake() {
     });
 }
 
+/// Goal: the hellos of abandoned attempts do not displace the connection of a later attempt.
+#[test]
+fn late_handshake() {
+    on_new_thread(|| async {
+        let (mut a, mut b, proxy) = start(Mode::Hold, |config| {
+            config.handshake_timeout = NEVER;
+            config.handshake_slow = 5 * PING_INTERVAL;
+        });
+        // Two attempts for each path.
+        until(|| proxy.connections.borrow().len() >= 4).await;
+        proxy.mode.set(Mode::Pass);
+        let late = proxy.connections.borrow().clone();
+        proxy.greeted(PROMPT).await;
+        proxy.greeted(ORDERED).await;
+        a.reach(&mut b).await;
+        for connection in late {
+            connection.set(Mode::Pass);
+            until(|| connection.reads[BACK].get() > 0).await;
+            check_paths(&mut a, &mut b).await;
+        }
+    });
+}
+
 /// Goal: an address that drops packets does not keep the next attempt waiting for its timeout.
 #[test]
 fn dead_address() {
