@@ -33,6 +33,9 @@ use crate::io::executor::{Queue, spawn_local, timeout, yield_if_needed};
 /// Most received bytes that are copied out of the buffer, so that the buffer is used again.
 const COPIED_OUT_BYTES_MAX: usize = PEER_RECEIVE_BUFFER_BYTES / 8;
 
+/// Encoded bytes that a prompt connection holds for the kernel; soft by one frame. A heartbeat cannot overtake them.
+const PROMPT_UNSENT_BYTES_MAX: usize = PEER_PROMPT_QUEUED_BYTES_MAX / 8;
+
 /// Reason why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
@@ -292,7 +295,11 @@ impl Link {
             return;
         }
         let mut waiting = self.shares.waiting.borrow_mut();
-        while unsent.size_bytes() < PEER_UNSENT_BYTES_MAX {
+        let size_bytes_max = match self.terms.path {
+            Path::Prompt => PROMPT_UNSENT_BYTES_MAX,
+            Path::Ordered | Path::Bulk => PEER_UNSENT_BYTES_MAX,
+        };
+        while unsent.size_bytes() < size_bytes_max {
             let Some(message) = waiting.pop() else {
                 break;
             };
@@ -528,7 +535,57 @@ fn split_front(buffer: &mut Vec<u8>, end: usize) -> Bytes {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_engine::base::ClusterId;
+    use kontiki_engine::base::url::Url;
+    use kontiki_engine::shard::event::PeerMessage;
+
     use super::*;
+    use crate::io::executor::on_each_backend;
+    use crate::io::net::{self, Sharing};
+    use crate::transport::outgoing::Class;
+    use crate::transport::peer_socket::PeerSocket;
+    use crate::transport::table::Table;
+
+    /// Goal: the prompt path encodes few messages ahead, so that the rest stays where consensus overtakes it.
+    #[test]
+    fn prompt_path_encodes_little_ahead() {
+        on_each_backend(async || {
+            let any = "127.0.0.1:0".parse().expect("an address");
+            let listener = net::open(any, Sharing::Exclusive).expect("a free port");
+            let address = listener.local_addr();
+            let url = Url::parse(&format!("http://{address}")).expect("a URL");
+            let (id, shard) = (MemberId(1), ShardId(0));
+            let config = TransportConfig::new(ClusterId(1), id, Incarnation(1), shard);
+            let socket = PeerSocket::connect(&url, address, config.silence_max, None).await;
+            let hello = Hello {
+                from: Own::new(
+                    config.cluster,
+                    MemberId(2),
+                    Incarnation(2),
+                    shard,
+                    config.level,
+                ),
+                wanted: id,
+                path: Path::Prompt,
+                rank: 0,
+            };
+            let terms = LinkTerms::new(&hello.from, &hello, false, 2);
+            let shares = Table::new(id, shard).shared_by(terms.peer, terms.path);
+            let link = Link::new(terms, socket.expect("connected").sender, shares, &config);
+            link.in_use.set(true);
+            for _ in 0..PEER_PROMPT_QUEUED_BYTES_MAX / FRAME_HEADER_BYTES {
+                assert!(
+                    link.shares
+                        .waiting
+                        .borrow_mut()
+                        .push(Class::Client, PeerMessage::Late)
+                );
+            }
+            let mut unsent = link.unsent.borrow_mut();
+            link.refill(&mut unsent);
+            assert!((1..2 * PROMPT_UNSENT_BYTES_MAX).contains(&unsent.size_bytes()));
+        });
+    }
 
     /// Goal: a part of a buffer that was made for a longer frame does not keep that memory.
     #[test]
