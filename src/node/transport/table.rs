@@ -6,8 +6,9 @@
 //! restart, and one possible direction is enough. When the connection in use ends, the shard learns that messages in
 //! flight are lost.
 //!
-//! When the connection in use stalls, a fresh one with a higher rank takes over. The stalled one stays open, because it
-//! may still deliver. Messages that are left on a former connection are lost silently: the shard repeats them.
+//! When the connection in use stalls, a healthy spare takes over, until a fresh connection with a higher rank does. The
+//! stalled one stays open, because it may still deliver. Messages that are left on a former connection are lost silently.
+//! The shard repeats most of them. A forward without a term, or a write below feature level 11, times out instead.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -94,8 +95,26 @@ impl Lane {
         self.links().find(|link| link.in_use.get())
     }
 
-    fn is_stalled(&self) -> bool {
-        self.current().is_some_and(|link| link.is_stalled())
+    /// Returns the connection that both sides use while neither finds it stalled.
+    fn preferred(&self, prefer_dialed: bool) -> Option<&Rc<Link>> {
+        let links = self.dialed.iter().chain(&self.accepted);
+        links.max_by_key(|link| (link.terms.rank, link.terms.dialed == prefer_dialed))
+    }
+
+    /// Returns the preferred connection, or the spare if only that is not stalled.
+    fn best(&self, prefer_dialed: bool) -> Option<&Rc<Link>> {
+        let preferred = self.preferred(prefer_dialed)?;
+        let mut links = [preferred]
+            .into_iter()
+            .chain(&self.dialed)
+            .chain(&self.accepted);
+        links.find(|link| !link.is_stalled()).or(Some(preferred))
+    }
+
+    /// Returns whether the preferred connection is stalled. The peer may still use it, even if this side uses the spare.
+    fn is_stalled(&self, prefer_dialed: bool) -> bool {
+        self.preferred(prefer_dialed)
+            .is_some_and(|link| link.is_stalled())
     }
 
     fn drain(&mut self, link: Rc<Link>) {
@@ -117,11 +136,7 @@ impl Lane {
     /// Chooses the connection that messages use.
     fn choose(&mut self, path: Path, prefer_dialed: bool) {
         self.wake_dialer();
-        let chosen = self
-            .dialed
-            .iter()
-            .chain(&self.accepted)
-            .max_by_key(|link| (link.terms.rank, link.terms.dialed == prefer_dialed));
+        let chosen = self.best(prefer_dialed);
         for link in self.links() {
             link.in_use
                 .set(chosen.is_some_and(|chosen| Rc::ptr_eq(chosen, link)));
@@ -338,9 +353,12 @@ impl Table {
             if only.is_some_and(|only| only != member) || !std::mem::take(&mut peer.is_dirty) {
                 continue;
             }
-            for lane in &mut peer.lanes {
-                match lane.current() {
-                    Some(link) => link.flush(),
+            let prefer_dialed = self.own < member;
+            for (path, lane) in Path::ALL.into_iter().zip(&mut peer.lanes) {
+                match lane.best(prefer_dialed) {
+                    Some(link) if link.in_use.get() => link.flush(),
+                    // A stall has begun or ended.
+                    Some(_) => lane.choose(path, prefer_dialed),
                     None if lane.waiting.borrow().is_empty() => {}
                     None => lane.wake_dialer(),
                 }
@@ -355,7 +373,9 @@ impl Table {
         };
         let lane = &mut peer.lanes[lane_of(path)];
         let wanted = match path {
-            Path::Prompt | Path::Ordered => lane.dialed.is_none() || lane.is_stalled(),
+            Path::Prompt | Path::Ordered => {
+                lane.dialed.is_none() || lane.is_stalled(self.own < member)
+            }
             Path::Bulk => lane.current().is_none() && !lane.waiting.borrow().is_empty(),
         };
         if !wanted {
@@ -371,9 +391,10 @@ impl Table {
             .get(&member)
             .map(|peer| &peer.lanes[lane_of(path)]);
         // A stall may have ended since the attempt began.
+        let prefer_dialed = self.own < member;
         let replaced = lane
-            .filter(|lane| lane.is_stalled() || lane.dialed.is_some())
-            .and_then(Lane::current);
+            .filter(|lane| lane.is_stalled(prefer_dialed) || lane.dialed.is_some())
+            .and_then(|lane| lane.preferred(prefer_dialed));
         replaced.map_or(0, |link| link.terms.rank.saturating_add(1))
     }
 

@@ -263,6 +263,26 @@ fn silence_closed_by_the_peer() {
     });
 }
 
+/// Goal: a healthy spare takes over from a stalled connection, even if no fresh connection can be opened.
+#[test]
+fn spare_takes_over() {
+    on_new_thread(|| async {
+        let (mut a, mut b, proxy) = connected(patient).await;
+        let spares = Proxy::start(a.address, Mode::Pass);
+        b.transport
+            .set_peers(&[(A, vec![format!("http://{}", spares.address)])]);
+        spares.greeted(PROMPT).await;
+        let spare = spares.greeted(ORDERED).await;
+        proxy.mode.set(Mode::Drop);
+        spares.mode.set(Mode::Drop);
+        proxy.greeted(ORDERED).await.set(Mode::Drop);
+        for direction in [FORTH, BACK] {
+            spare.wait_for_reads(direction, SILENT_CHECKS.into()).await;
+        }
+        check_paths(&mut a, &mut b).await;
+    });
+}
+
 /// Goal: a pause of the member itself, a shard that takes no messages, and a slow link end no connection.
 #[test]
 fn slow_is_not_dead() {
