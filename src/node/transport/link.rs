@@ -343,7 +343,7 @@ impl Link {
                 continue;
             }
             if !self.is_draining.get() {
-                self.ping_if_idle();
+                self.ping();
             } else if self.liveness.has_sent.take() {
                 // The rest of a long frame makes progress, and the peer has nothing to send.
                 self.liveness.has_received.set(true);
@@ -358,8 +358,9 @@ impl Link {
         self.close();
     }
 
-    fn ping_if_idle(&self) {
-        if !self.liveness.has_sent.get() && !self.blocked.get() {
+    /// Sends a ping, even after a message: the gap could otherwise reach two intervals, which the peer takes for a stall.
+    fn ping(&self) {
+        if !self.blocked.get() {
             self.unsent.borrow_mut().add_ping();
             self.flush();
         }

@@ -1,7 +1,7 @@
 //! Decides whether a connection is alive, from the bytes that this member receives.
 //!
-//! The kernel cannot tell, because a proxy may acknowledge bytes and forward none. So both sides send a ping over an
-//! idle connection, and each side judges the direction in which it receives. Silence is counted in checks and not by
+//! The kernel cannot tell, because a proxy may acknowledge bytes and forward none. So both sides send a ping at each
+//! check, and each side judges the direction in which it receives. Silence is counted in checks and not by
 //! the clock: a pause of this member counts as one check, however long it is.
 
 use std::cell::Cell;

@@ -1,5 +1,6 @@
 //! Connections over a network that is slow, silent or stuck. Member A connects to member B through a proxy.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -280,6 +281,23 @@ fn spare_takes_over() {
             spare.wait_for_reads(direction, SILENT_CHECKS.into()).await;
         }
         check_paths(&mut a, &mut b).await;
+    });
+}
+
+/// Goal: messages do not suppress pings, so the gap after the last message is one interval at most.
+#[test]
+fn pings_beside_messages() {
+    on_new_thread(|| async {
+        let (mut a, mut b, proxy) = connected(patient).await;
+        let pings = &proxy.greeted(PROMPT).await.pings;
+        let before = pings.clone().map(Cell::into_inner);
+        let since = |direction: usize| pings[direction].get() - before[direction];
+        // B is idle, so its pings count the checks.
+        while since(BACK) < 20 {
+            a.say(B, heartbeat(1));
+            b.message().await;
+        }
+        assert!(since(FORTH) >= 10, "{} pings in 20 checks", since(FORTH));
     });
 }
 

@@ -41,6 +41,8 @@ pub(crate) struct Connection {
     pub(crate) modes: [Cell<Mode>; 2],
     /// Number of reads in each direction.
     pub(crate) reads: [Cell<u64>; 2],
+    /// Number of reads with the header of a ping, in each direction.
+    pub(crate) pings: [Cell<u64>; 2],
 }
 
 pub(crate) struct Proxy {
@@ -121,6 +123,9 @@ impl Connection {
             let count = from.read(&mut buffer).await.unwrap_or(0);
             self.path.update(|path| path.or(Some(buffer[10])));
             self.reads[direction].update(|reads| reads + 1);
+            let is_ping = |bytes: &[u8]| matches!(bytes, [b'K', b'T', b'K', b'P', _, 11]);
+            let has_ping = buffer[..count].windows(6).any(is_ping);
+            self.pings[direction].update(|pings| pings + u64::from(has_ping));
             until(|| mode.get() != Mode::Hold).await;
             match mode.get() {
                 Mode::Drop if count == 0 => return std::future::pending().await,
