@@ -110,7 +110,8 @@ pub(super) async fn dial(shared: Rc<Shared>, peer: MemberId, path: Path) {
                     true => rank,
                     false => rank.max(last_rank.saturating_add(1)),
                 };
-                handshakes.push(Box::pin(dialer.handshake(url, stream, last_rank)));
+                let handshake = dialer.handshake(url, stream, last_rank, rank > 0);
+                handshakes.push(Box::pin(handshake));
             }
             Step::Greeted(Some(greeted)) => {
                 let serving = serve(Rc::clone(&dialer.shared), greeted);
@@ -224,7 +225,13 @@ impl Dialer {
     }
 
     /// Makes the TLS handshake and greets the peer.
-    async fn handshake(&self, url: Url, stream: TcpStream, rank: u16) -> Option<Greeted> {
+    async fn handshake(
+        &self,
+        url: Url,
+        stream: TcpStream,
+        rank: u16,
+        is_replacement: bool,
+    ) -> Option<Greeted> {
         let Dialer { shared, peer, path } = self;
         let config = &shared.config;
         let greeting = async {
@@ -237,7 +244,7 @@ impl Dialer {
         let greeted = greeted
             .map_err(|error| self.complain(&url.to_string(), &error.into()))
             .ok()?;
-        if *path == Path::Ordered {
+        if *path == Path::Ordered && !is_replacement {
             tracing::info!(%peer, %url, "connected to peer");
         } else {
             tracing::debug!(%peer, %path, %url, "connected to peer");
