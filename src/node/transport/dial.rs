@@ -172,7 +172,7 @@ impl Dialer {
         .await;
     }
 
-    /// Opens a TCP connection to the URL of this turn. While that takes long, tries all URLs with a short timeout.
+    /// Opens a TCP connection to the URL of this turn. While that takes long, tries all URLs with short timeouts.
     async fn connect(&self, turn: &mut usize) -> Option<(Url, TcpStream)> {
         let config = &self.shared.config;
         let first = *turn;
@@ -183,20 +183,22 @@ impl Dialer {
             let opened = self.open(&url, round, config.connect_timeout).await;
             opened.map_err(|error| self.complain(&url, &error)).ok()
         };
-        let fast = async {
-            let mut pause = sleep(config.reconnect_max);
+        let retry = async |interval: Duration| {
+            let mut pause = sleep(interval);
             for turn in first + 1.. {
                 pause.await;
-                pause = sleep(config.reconnect_max);
+                pause = sleep(interval);
                 self.wanted().await;
                 let (url, round) = url_of(turn)?;
-                if let Ok(opened) = self.open(&url, round, config.reconnect_max).await {
+                if let Ok(opened) = self.open(&url, round, interval).await {
                     return Some(opened);
                 }
             }
             None
         };
-        or(slow, fast).await
+        // The second series reaches a peer whose round trip exceeds the timeout of the first.
+        let retries = or(retry(config.reconnect_max), retry(config.handshake_slow));
+        or(slow, retries).await
     }
 
     /// Tries each address of one URL in turn. Each round begins with another one.

@@ -163,7 +163,17 @@ fn late_handshake() {
 /// Goal: an address that drops packets does not keep the next attempt waiting for its timeout.
 #[test]
 fn dead_address() {
-    on_new_thread(|| async {
+    check_dead_address(|config| config.handshake_slow = NEVER);
+}
+
+/// Goal: the same holds if the frequent attempts cannot succeed, as with a long round trip.
+#[test]
+fn dead_address_of_a_distant_peer() {
+    check_dead_address(|config| config.reconnect_max = NEVER);
+}
+
+fn check_dead_address(adjust: fn(&mut TransportConfig)) {
+    on_new_thread(move || async move {
         // A listener with a full queue drops further attempts.
         let dead = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
         let any: std::net::SocketAddr = "127.0.0.1:0".parse().expect("an address");
@@ -176,7 +186,10 @@ fn dead_address() {
             .as_socket()
             .expect("of IP");
         let _queued = std::net::TcpStream::connect(address).expect("room for one");
-        let (mut a, mut b, _proxy) = start(Mode::Pass, |config| config.connect_timeout = NEVER);
+        let (mut a, mut b, _proxy) = start(Mode::Pass, |config| {
+            config.connect_timeout = NEVER;
+            adjust(config);
+        });
         a.transport
             .set_peers(&[(B, vec![format!("http://{address}"), b.url()])]);
         a.reach(&mut b).await;
