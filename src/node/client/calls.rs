@@ -7,6 +7,11 @@ pub trait Request: Message {
     const PATH: &str;
     /// Whether a retry does no harm if the first attempt has taken effect.
     const IS_REPEATABLE: bool;
+
+    /// Returns whether this is a read that only a member with a leader can serve.
+    fn is_linearizable(&self) -> bool {
+        false
+    }
 }
 
 pub trait Response: Message + Default {
@@ -15,11 +20,15 @@ pub trait Response: Message + Default {
 }
 
 macro_rules! calls {
-    ($package:ident; $($service:ident $method:ident $request:ident $response:ident $is_repeatable:literal;)+) => {$(
+    ($package:ident; $($service:ident $method:ident $request:ident $response:ident $is_repeatable:literal $(linearizable $test:expr)?;)+) => {$(
         impl Request for $package::$request {
             type Response = $package::$response;
             const PATH: &str = concat!("/", stringify!($package), ".", stringify!($service), "/", stringify!($method));
             const IS_REPEATABLE: bool = $is_repeatable;
+            $(fn is_linearizable(&self) -> bool {
+                let test: fn(&Self) -> bool = $test;
+                test(self)
+            })?
         }
 
         impl Response for $package::$response {
@@ -30,7 +39,7 @@ macro_rules! calls {
 
 calls! {
     etcdserverpb;
-    KV Range RangeRequest RangeResponse true;
+    KV Range RangeRequest RangeResponse true linearizable |range| !range.serializable;
     KV Put PutRequest PutResponse false;
     KV DeleteRange DeleteRangeRequest DeleteRangeResponse false;
     KV Txn TxnRequest TxnResponse false;
@@ -40,12 +49,12 @@ calls! {
     Lease LeaseRevoke LeaseRevokeRequest LeaseRevokeResponse false;
     Lease LeaseKeepAlive LeaseKeepAliveRequest LeaseKeepAliveResponse true;
     Lease LeaseTimeToLive LeaseTimeToLiveRequest LeaseTimeToLiveResponse true;
-    Lease LeaseLeases LeaseLeasesRequest LeaseLeasesResponse true;
+    Lease LeaseLeases LeaseLeasesRequest LeaseLeasesResponse true linearizable |_| true;
     Cluster MemberAdd MemberAddRequest MemberAddResponse false;
     Cluster MemberRemove MemberRemoveRequest MemberRemoveResponse false;
     Cluster MemberUpdate MemberUpdateRequest MemberUpdateResponse false;
     Cluster MemberPromote MemberPromoteRequest MemberPromoteResponse false;
-    Cluster MemberList MemberListRequest MemberListResponse true;
+    Cluster MemberList MemberListRequest MemberListResponse true linearizable |list| list.linearizable;
     Maintenance Alarm AlarmRequest AlarmResponse true;
     Maintenance Status StatusRequest StatusResponse true;
     Maintenance Defragment DefragmentRequest DefragmentResponse false;
@@ -53,20 +62,20 @@ calls! {
     Maintenance Snapshot SnapshotRequest SnapshotResponse false;
     Maintenance MoveLeader MoveLeaderRequest MoveLeaderResponse false;
     Maintenance Downgrade DowngradeRequest DowngradeResponse false;
-    Auth Authenticate AuthenticateRequest AuthenticateResponse true;
+    Auth Authenticate AuthenticateRequest AuthenticateResponse true linearizable |_| true;
     Auth AuthEnable AuthEnableRequest AuthEnableResponse false;
     Auth AuthDisable AuthDisableRequest AuthDisableResponse false;
-    Auth AuthStatus AuthStatusRequest AuthStatusResponse true;
+    Auth AuthStatus AuthStatusRequest AuthStatusResponse true linearizable |_| true;
     Auth UserAdd AuthUserAddRequest AuthUserAddResponse false;
-    Auth UserGet AuthUserGetRequest AuthUserGetResponse true;
-    Auth UserList AuthUserListRequest AuthUserListResponse true;
+    Auth UserGet AuthUserGetRequest AuthUserGetResponse true linearizable |_| true;
+    Auth UserList AuthUserListRequest AuthUserListResponse true linearizable |_| true;
     Auth UserDelete AuthUserDeleteRequest AuthUserDeleteResponse false;
     Auth UserChangePassword AuthUserChangePasswordRequest AuthUserChangePasswordResponse false;
     Auth UserGrantRole AuthUserGrantRoleRequest AuthUserGrantRoleResponse false;
     Auth UserRevokeRole AuthUserRevokeRoleRequest AuthUserRevokeRoleResponse false;
     Auth RoleAdd AuthRoleAddRequest AuthRoleAddResponse false;
-    Auth RoleGet AuthRoleGetRequest AuthRoleGetResponse true;
-    Auth RoleList AuthRoleListRequest AuthRoleListResponse true;
+    Auth RoleGet AuthRoleGetRequest AuthRoleGetResponse true linearizable |_| true;
+    Auth RoleList AuthRoleListRequest AuthRoleListResponse true linearizable |_| true;
     Auth RoleDelete AuthRoleDeleteRequest AuthRoleDeleteResponse false;
     Auth RoleGrantPermission AuthRoleGrantPermissionRequest AuthRoleGrantPermissionResponse false;
     Auth RoleRevokePermission AuthRoleRevokePermissionRequest AuthRoleRevokePermissionResponse false;

@@ -303,13 +303,9 @@ impl Client {
         // The last pause ends before the deadline.
         let time = self.settings.access.call_time.saturating_sub(TICK);
         let mut retry = Retry::every(TICK).until(now() + time);
-        // A member without a leader holds a read until the deadline, unless the call requires a leader. Calls about the
-        // member itself stay there, and so does the attempt at the last endpoint.
-        let may_leave = R::IS_REPEATABLE
-            && self.settings.retries
-            && ["KV/", "Lease/", "Cluster/", "Auth/"]
-                .iter()
-                .any(|service| R::PATH.contains(service));
+        // A member without a leader holds a read until the deadline, unless the call requires a leader. The attempt at
+        // the last endpoint waits for one.
+        let may_leave = self.settings.retries && request.is_linearizable();
         let mut others = self.endpoints.len() - 1;
         loop {
             let requires_leader = (may_leave && others > 0).then_some(("hasleader", "true"));

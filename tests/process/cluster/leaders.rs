@@ -407,6 +407,8 @@ fn ctl_leaves_a_member_without_a_leader() {
     let second = healthy.options[0].client_address();
     let read = lost.ctl(0, &format!("--endpoints={second} get k"));
     assert_eq!(read.as_deref(), Ok("k\nv\n"));
+    let local = lost.ctl(0, &format!("--endpoints={second} get k --consistency=s"));
+    assert_eq!(local.as_deref(), Ok(""), "a serializable read stays");
     let failed_reads = lost.metric(0, "etcd_server_read_indexes_failed_total");
     assert_eq!(failed_reads, 0.0);
 }
