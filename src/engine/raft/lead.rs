@@ -163,6 +163,9 @@ impl Raft {
             }
             return;
         }
+        if self.has_stalled_links() {
+            return self.step_down(StepDown::EntriesStalled, outputs);
+        }
         self.abandon_expired_transfer(outputs);
         if self.leading.heartbeat_due <= self.now {
             self.leading.heartbeat_due = self.now + self.heartbeat_interval;

@@ -73,6 +73,8 @@ pub struct Progress {
     pub has_responded: bool,
     /// Sending time of the newest heartbeat that it answered, on the leader's clock; zero for none.
     pub(super) heartbeat_answered: Instant,
+    /// Time at which the connection for its entries was last reported as stalled.
+    pub(super) stalled_at: Instant,
     /// Whether it has answered a heartbeat since the last [roll call](super::Raft::call_roll), and counts.
     pub(super) is_present: bool,
     /// Sending time of the newest answered heartbeat that counts towards a lease.
@@ -112,6 +114,7 @@ impl Progress {
             last_heard_counted: now,
             has_responded: false,
             heartbeat_answered: Instant(0),
+            stalled_at: Instant(0),
             is_present: false,
             heartbeat_acked: Instant(0),
             sent_commit: Index(0),

@@ -1,5 +1,5 @@
 //! Transfer of leadership (dissertation, section 3.10): on request, on stopping, and away from a disk that does not
-//! complete its syncs.
+//! complete its syncs or from links that carry no entries.
 //!
 //! The leader takes no more entries, brings the target up to date, and asks it to campaign at once. If the target does
 //! not lead within an election timeout, the leader goes on. With a stalled disk it steps down instead, if the voters
@@ -27,6 +27,8 @@ use crate::base::{Index, Instant, MemberId};
 /// Configured timeouts until a follower's disk counts as better without evidence, if the follower cannot be sent entries
 /// that would give evidence.
 const UNPROVEN_DISK_TIMEOUTS: u32 = 4;
+/// Configured timeouts without a commit after which a leader with stalled connections steps down.
+const STALLED_LINK_TIMEOUTS: u32 = 2;
 /// Entries that a follower may lack for its priority to count. Writes wait while the successor catches up.
 const SUCCESSOR_LAG_MAX: u64 = 4_096;
 
@@ -166,6 +168,32 @@ impl Raft {
             return long && lately && progress.verified <= progress.matched;
         }
         progress.matched > stall.mark || stall.is_full && progress.matched == last
+    }
+
+    /// Notes that the connection that carries entries to a peer delivers nothing. A slow connection is not stalled.
+    pub fn peer_stalled(&mut self, peer: MemberId, now: Instant) {
+        self.observe(now);
+        if let Some(progress) = self.leading.progress.get_mut(&peer) {
+            progress.stalled_at = self.now;
+        }
+    }
+
+    /// Returns whether this leader should make way, because its entries cannot arrive. The voters without those entries
+    /// must be a majority by themselves, or none of them could be elected. A transfer would need the entries too.
+    pub(super) fn has_stalled_links(&self) -> bool {
+        let since = self.leading.commit_moved;
+        if !self.is_commit_stalled()
+            || self.now.since(since) < STALLED_LINK_TIMEOUTS * self.timeout_ceiling()
+        {
+            return false;
+        }
+        let starved = self.active_voters().filter(|(_, progress)| {
+            since < progress.stalled_at
+                && progress.stalled_at < progress.heartbeat_answered
+                && progress.verified <= self.hard_state.commit
+        });
+        let starved = starved.map(|(id, _)| id).collect();
+        self.membership().is_majority(&starved)
     }
 
     /// Returns the best of the recently active voters. A voter that

@@ -65,6 +65,11 @@ pub enum StepDown {
     /// The leader's disk does not complete a sync, and a transfer of leadership failed.
     #[error("a disk sync is stalled, and the leadership transfer failed")]
     SyncStalled,
+    /// A majority responds to heartbeats and receives no entries.
+    #[error(
+        "entries do not reach the followers, although heartbeats do: check the MTU of this member's links"
+    )]
+    EntriesStalled,
 }
 
 /// Reason to drop the messages of a sender.

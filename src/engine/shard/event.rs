@@ -55,6 +55,8 @@ pub enum Event<'a> {
     },
     /// The connection to another member was closed, or is a new one: what was on its way is lost.
     PeerDisconnected(MemberId),
+    /// The connection that carries entries to another member delivers nothing. Repeated while that lasts.
+    PeerStalled(MemberId),
     /// The file of [`Effects::known_members`] is on disk.
     KnownMembersStored(KnownMembers),
     /// Result of one of [`Effects::log_reads`].

@@ -347,6 +347,7 @@ impl Shard {
                     self.requests.forwards.leader_lost();
                 }
             }
+            Event::PeerStalled(peer) => self.raft.peer_stalled(peer, now),
             Event::KnownMembersStored(stored) => self.known_members_stored(&stored),
             Event::LogRead { read, bytes } => self.log_read(&read, &bytes),
             Event::Tick { memory_used_bytes } => {

@@ -475,6 +475,9 @@ impl Turns {
             self.hand_in(Event::Tick { memory_used_bytes }, now, steps);
         }
         if tick {
+            while let Some(peer) = self.group.peers.take_stalled() {
+                self.hand_in(Event::PeerStalled(peer), now, steps);
+            }
             self.reserve_checkpoint(now, steps);
             self.core.recorder.observe(&self.core.shard);
         }

@@ -143,6 +143,10 @@ impl Peers for Connections {
         self.transport.flush();
     }
 
+    fn take_stalled(&mut self) -> Option<MemberId> {
+        self.transport.take_stalled()
+    }
+
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<PeerEvent> {
         self.transport.poll_event(cx)
     }

@@ -118,6 +118,8 @@ pub(super) struct LinkShares {
     pub(super) waiting: Rc<RefCell<Waiting>>,
     /// Whether the shard knows that a connection ended, and nothing was received since.
     pub(super) lost: Rc<Cell<bool>>,
+    /// Set when the ordered connection in use is stalled.
+    pub(super) has_stalled: Rc<Cell<bool>>,
     /// Waker of the task that opens connections for this path.
     pub(super) dialer: Rc<Cell<Option<Waker>>>,
     pub(super) long_frame: LongFrame,
@@ -349,6 +351,9 @@ impl Link {
                 self.liveness.has_received.set(true);
             }
             self.liveness.check(backoff);
+            if self.is_stalled() && self.in_use.get() && self.terms.path == Path::Ordered {
+                self.shares.has_stalled.set(true);
+            }
             if self.is_stalled()
                 && let Some(dialer) = self.shares.dialer.take()
             {

@@ -257,6 +257,13 @@ impl Transport {
         self.shared.table.borrow_mut().flush(Some(peer));
     }
 
+    /// Returns the next peer whose ordered path has stalled since it was last returned.
+    pub fn take_stalled(&mut self) -> Option<MemberId> {
+        let table = self.shared.table.borrow();
+        let mut peers = table.peers.iter();
+        peers.find_map(|(&member, peer)| peer.has_stalled.take().then_some(member))
+    }
+
     /// Returns the next event, or wakes the caller when there is one.
     pub fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<TransportEvent> {
         self.shared.inbox.poll(cx)

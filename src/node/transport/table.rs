@@ -54,6 +54,8 @@ pub(super) struct Peer {
     lanes: [Lane; Path::ALL.len()],
     /// Whether the shard knows that a connection ended, and nothing was received since.
     lost: Rc<Cell<bool>>,
+    /// Whether the ordered path has stalled, and the shard does not know yet.
+    pub(super) has_stalled: Rc<Cell<bool>>,
     /// Whether a message was queued since the last flush.
     is_dirty: bool,
 }
@@ -211,6 +213,7 @@ impl Table {
         LinkShares {
             waiting: Rc::clone(&peer.lanes[lane_of(path)].waiting),
             lost: Rc::clone(&peer.lost),
+            has_stalled: Rc::clone(&peer.has_stalled),
             dialer: Rc::clone(&peer.lanes[lane_of(path)].dialer),
             long_frame: self.long_frame.clone(),
             sent_bytes: peer.meters.sent_bytes.clone(),
@@ -416,6 +419,7 @@ impl Peer {
             dialers: Vec::new(),
             lanes: Default::default(),
             lost: Rc::default(),
+            has_stalled: Rc::default(),
             is_dirty: false,
         }
     }

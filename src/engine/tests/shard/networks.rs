@@ -297,3 +297,30 @@ fn deaf_candidates_hold_up_no_election() {
     cluster.lose(move |_, to, _| deaf.contains(&to));
     cluster.call(followers[0], put("k", "v")).0.unwrap();
 }
+
+/// Goal: a leader whose connections for entries are stalled makes way, and its pending write completes once. It stays if
+/// they are only slow, or if the others could elect no leader.
+#[test]
+fn leader_with_stalled_links_steps_down() {
+    for (is_stalled, is_one_down) in [(true, false), (false, false), (true, true)] {
+        let mut cluster = adapted();
+        let (leader, followers) = (cluster.group.leader(), cluster.group.followers());
+        if is_one_down {
+            cluster.group.cut_off.insert(followers[1]);
+        }
+        cluster.lose(move |from, _, message| from == leader && has_entries(message));
+        let write = cluster.group.ask(followers[0], put("k", "v"));
+        for _ in 0..4 {
+            cluster.run(1_000);
+            for &id in followers.iter().filter(|_| is_stalled) {
+                cluster.group.member(leader).hand_in(Event::PeerStalled(id));
+            }
+        }
+        if is_stalled && !is_one_down {
+            cluster.wait(followers[0], write).0.unwrap();
+            assert_eq!(cluster.version(leader, false), 1);
+        } else {
+            assert_eq!(cluster.group.leader(), leader);
+        }
+    }
+}

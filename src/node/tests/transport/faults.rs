@@ -433,3 +433,14 @@ fn renewals_are_prompt() {
         }
     });
 }
+
+/// Goal: the shard learns of a stall of the ordered path.
+#[test]
+fn stall_is_reported() {
+    on_new_thread(|| async {
+        let (mut a, _b, proxy) = connected(patient).await;
+        proxy.greeted(ORDERED).await.set(Mode::Hold);
+        replaced(&proxy, ORDERED, 2).await;
+        assert_eq!(a.transport.take_stalled(), Some(B));
+    });
+}
