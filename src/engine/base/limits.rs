@@ -382,7 +382,7 @@ pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const PEER_HANDSHAKE_SLOW: Duration = Duration::from_secs(1);
 /// Timeout for each step of a join question that is optional or repeated: connection, TLS and response.
 pub const PEER_PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Time between two checks of a connection. A check sends a ping if nothing was sent since the previous one.
+/// Time between two checks of a connection. Each check sends a ping.
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Silence that ends a connection. It outlasts a gap of 5 seconds, which is etcd's timeout, with two ping intervals
 /// before it and a retransmission after it.
