@@ -108,6 +108,8 @@ const PEER_WEIGHTS: &[(FaultKind, u64)] = &[
 const UNMET_MEMBERS_MIN: usize = 4;
 /// Largest size that the operator gives a cluster with several first members.
 const GROUP_MAX: usize = 7;
+/// Shortest `--election-timeout`.
+pub(super) const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 
 /// Conditions of one run.
 #[derive(Clone, Debug)]
@@ -164,7 +166,9 @@ pub struct Conditions {
     pub unmet_max: Duration,
     /// Largest number of voters and learners that the operator makes.
     pub group_max: usize,
-    /// `--election-timeout` of every member.
+    /// Whether each start of a member draws its own flags.
+    pub has_mixed_flags: bool,
+    /// `--election-timeout`; the longest one if the flags are mixed.
     pub election_timeout: Duration,
     /// Limits on what is in flight to a follower. Small ones let a leader die between two messages; others are those of
     /// production.
@@ -209,7 +213,10 @@ impl Conditions {
 
     /// Draws the conditions of one seed.
     #[must_use]
-    pub fn of(members: usize, dice: &mut Dice) -> Conditions {
+    pub fn of(members: usize, seed: u64) -> Conditions {
+        let dice = &mut Dice::new(seed, 1);
+        // A stream of its own, so that these draws leave the other conditions of a seed as they are.
+        let extra = &mut Dice::new(seed, 10);
         let mut faults = Vec::new();
         // The operator may add members to a lone one.
         let grows = members == 1 && dice.below(2) == 0;
@@ -274,9 +281,10 @@ impl Conditions {
                 1 => dice.place(2) + 2,
                 _ => GROUP_MAX,
             },
+            has_mixed_flags: extra.below(2) == 0,
             election_timeout: match dice.below(5) {
                 // Terms change while disks are still busy with the previous one.
-                0 => dice.time(millis(200), millis(300)),
+                0 => dice.time(ELECTION_TIMEOUT_MIN, millis(300)),
                 _ => dice.time(millis(300), millis(1_500)),
             },
             windows: windows(dice),

@@ -156,11 +156,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the duration of a sync while all disks are slow: longer than an election timeout.
+    /// Returns the duration of a sync while all disks are slow: longer than the shortest election timeout. A leader
+    /// takes a disk that is slower still for a hung one.
     pub(super) fn slow_calm_sync(&mut self) -> Option<Duration> {
         let now = self.now;
         let slow = self.slow_in_calm.filter(|slow| now < slow.until)?;
-        let timeout = self.conditions.election_timeout;
+        let processes = self.members.iter().flat_map(|member| &member.process);
+        let timeout = processes
+            .map(|process| process.flags.election_timeout)
+            .min()?;
         let takes = self.dice.time(2 * timeout, 4 * timeout);
         Some(takes.min(slow.until.since(now)))
     }

@@ -20,6 +20,7 @@ pub mod disk;
 mod ending;
 mod estranged;
 mod faults;
+mod flags;
 mod hung;
 mod life;
 mod member;
@@ -49,7 +50,6 @@ use kontiki_engine::base::planted::Planted;
 
 use self::checker::{Promise, Violation};
 use self::conditions::Conditions;
-use self::dice::Dice;
 use self::report::Report;
 use self::shards::Shards;
 use self::trace::Keep;
@@ -94,7 +94,7 @@ impl Options {
     /// Returns the conditions that the seed draws.
     #[must_use]
     pub fn conditions(&self) -> Conditions {
-        Conditions::of(self.members, &mut Dice::new(self.seed, 1))
+        Conditions::of(self.members, self.seed)
     }
 }
 

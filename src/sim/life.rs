@@ -141,7 +141,7 @@ impl Cluster {
         self.disturb(number);
         let member = &self.members[number];
         let life = member.life;
-        let shard = &member.process.as_ref().expect("just started").shard;
+        let Process { shard, flags, .. } = member.process.as_ref().expect("just started");
         let last_index = shard.keyspace().applied_index();
         let commit = shard.keyspace().committed_index().0;
         self.line(
@@ -150,6 +150,8 @@ impl Cluster {
                 life,
                 last_index: last_index.0,
                 commit,
+                election_timeout: flags.election_timeout,
+                pre_vote: flags.pre_vote,
             },
         );
         if self.members.len() == 1 {

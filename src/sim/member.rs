@@ -31,6 +31,7 @@ use super::clock::{Clock, Moment};
 use super::conditions::Conditions;
 use super::dice::Dice;
 use super::disk::{Disk, Loss, Tear};
+use super::flags::Flags;
 use super::recovery::recover;
 use super::runbooks::Runbook;
 use super::trace::StartFailure;
@@ -117,6 +118,7 @@ pub(super) struct Trap {
 /// Running process of a member.
 pub(super) struct Process {
     pub(super) shard: Shard,
+    pub(super) flags: Flags,
     /// Whether it keeps the record of the held state. That second defence would hide planted defects of the first.
     records: bool,
     /// Write in progress.
@@ -424,7 +426,7 @@ impl Member {
         }
     }
 
-    fn settings(&self, seed: u64, planted: Planted) -> Settings {
+    fn settings(&self, flags: Flags, seed: u64, planted: Planted) -> Settings {
         let conditions = &self.conditions;
         // An emptied directory was not restored, and the operator has removed the flag by then.
         let is_emptied_founder = self.founders > 0 && (self.is_wiped() || self.adopted);
@@ -444,10 +446,10 @@ impl Member {
             initial_members: (0..self.founders).map(introduction).collect(),
             contacts: Vec::new(),
             membership: conditions.membership,
-            heartbeat_interval: conditions.election_timeout / 10,
+            heartbeat_interval: flags.heartbeat_interval,
             write_keys_max: WRITE_KEYS_DEFAULT,
-            lease_checkpoint_interval: conditions.lease_checkpoint_interval,
-            adapts_timeouts: conditions.adapts_timeouts,
+            lease_checkpoint_interval: flags.lease_checkpoint_interval,
+            adapts_timeouts: flags.adapts_timeouts,
             adapts_with_old_builds: false,
             retransmission_ms: RETRANSMISSION_MS_SHORT,
             // Another one with each start.
@@ -456,8 +458,8 @@ impl Member {
             } else {
                 PRIORITY_DEFAULT
             },
-            pre_vote: conditions.pre_vote,
-            windows: conditions.windows,
+            pre_vote: flags.pre_vote,
+            windows: flags.windows,
             recent_bytes_max: conditions.recent_bytes_max,
             checkpoints: conditions.checkpoints,
             version: (3, 7),
@@ -466,7 +468,7 @@ impl Member {
             token_ttl: std::time::Duration::from_mins(5),
             auto_compaction: None,
             memory_budget_bytes: u64::MAX,
-            election_timeout: conditions.election_timeout,
+            election_timeout: flags.election_timeout,
             seed,
             planted,
         }
@@ -557,7 +559,8 @@ impl Member {
             self.disk.held.resume(&replayed, of_file);
         }
         let appender = Appender::resume(self.disk.geometry(), self.log_identity(), recovered);
-        let shard = Shard::new(self.settings(seed, planted), appender, replayed);
+        let flags = Flags::of(&self.conditions, seed);
+        let shard = Shard::new(self.settings(flags, seed, planted), appender, replayed);
         let keyspace = shard.keyspace();
         let applied = keyspace.applied_index();
         let watched = Watched {
@@ -570,6 +573,7 @@ impl Member {
         };
         self.process = Some(Process {
             shard,
+            flags,
             records,
             job: None,
             waiting_for_room: None,

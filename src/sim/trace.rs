@@ -32,6 +32,8 @@ pub enum What {
         life: u32,
         last_index: u64,
         commit: u64,
+        election_timeout: Duration,
+        pre_vote: bool,
     },
     StartFailed(StartFailure),
     TornTail {
