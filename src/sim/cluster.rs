@@ -62,6 +62,8 @@ pub(super) enum Next {
     Disconnected(usize, usize),
     /// The same for a link that is down: a device between the members has closed the connection.
     Broken(usize, usize),
+    /// Some connection breaks.
+    Break,
     Known(usize, u32, Box<KnownMembers>),
     /// Request that lay in a paused member's sockets.
     Request(usize, u32, Box<ClientRequest>),
@@ -126,6 +128,8 @@ pub(super) struct Cluster {
     pub(super) phase: Phase,
     pub(super) network: Network,
     pub(super) network_dice: Dice,
+    /// Dice for broken connections and lasting faults.
+    pub(super) link_dice: Dice,
     pub(super) workload: Workload,
     pub(super) watchers: Watchers,
     pub(super) v2: Option<V2Clients>,
@@ -202,6 +206,7 @@ impl Cluster {
             phase: Phase::Runbook,
             network: Network::new(SIM_MEMBERS_MAX),
             network_dice: Dice::new(seed, 4),
+            link_dice: Dice::new(seed, 12),
             replicas,
             everything,
             history,
@@ -251,6 +256,7 @@ impl Cluster {
         self.schedule.plan(drain, Next::Drain);
         self.schedule.plan(drain.after(DRAIN_TIME), Next::Over);
         self.plan_in(self.conditions.fault_interval, Next::Fault);
+        self.plan_break();
         if self.v2.is_some() {
             self.schedule.plan(self.now, Next::V2);
         }
@@ -329,6 +335,10 @@ impl Cluster {
                 }
                 self.line(member, What::Disconnected { from: peer });
                 self.hand_in(member, Event::PeerDisconnected(member_id(peer)))
+            }
+            Next::Break => {
+                self.break_any();
+                Ok(())
             }
             Next::Known(member, life, known) => {
                 if self.process(member, life).is_none() {

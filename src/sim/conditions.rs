@@ -51,6 +51,8 @@ pub enum FaultKind {
     Blackout,
     /// Connections break, and are made again at once.
     Reset,
+    /// A connection breaks or falls silent, and loses messages.
+    Break,
     /// One member does not hear another one for a while.
     CutOff,
     /// The members fall into two groups for a while.
@@ -160,6 +162,8 @@ pub struct Conditions {
     pub slow_in_calm: bool,
     /// Longest network fault.
     pub network_fault_max: Duration,
+    /// Mean time between two broken connections, in half of the runs.
+    pub break_interval: Option<Duration>,
     /// Pairs of members whose links do not work from the beginning.
     pub unmet_pairs: usize,
     /// Longest time until such a link works.
@@ -272,6 +276,7 @@ impl Conditions {
             hangs_in_calm: dice.below(2) == 0,
             slow_in_calm: dice.below(2) == 0,
             network_fault_max: dice.time(millis(300), millis(8_000)),
+            break_interval: (extra.below(2) == 0).then(|| extra.time(millis(500), millis(4_000))),
             unmet_pairs: match members {
                 0..UNMET_MEMBERS_MIN => 0,
                 _ => [0, 1, 2, 2][dice.place(4)],

@@ -167,7 +167,8 @@ impl Cluster {
             | FaultKind::Pause
             | FaultKind::HungDisk
             | FaultKind::SyncFailure
-            // Estrangement is planned on its own.
+            // These are planned on their own.
+            | FaultKind::Break
             | FaultKind::Estrange => return false,
         }
         true

@@ -10,6 +10,7 @@
 //!                        `-> checkers
 //! ```
 
+mod breaks;
 pub mod checker;
 mod clients;
 pub mod clock;

@@ -6,12 +6,14 @@
 use kontiki_engine::base::planted::Defect;
 use kontiki_engine::base::{FeatureLevel, Incarnation, Term};
 use kontiki_engine::raft::{Body, Message};
-use kontiki_engine::shard::event::{Event, Greeting, PeerMessage, Rejection};
+use kontiki_engine::shard::event::{
+    Event, Greeting, LeaseRequest, LeaseResponse, PeerMessage, Rejection, Response, WriteRequest,
+};
 
 use super::checker::Verdict;
 use super::cluster::{Cluster, Next};
 use super::member::member_id;
-use super::network::Fate;
+use super::network::{Fate, Link, Path};
 use super::trace::What;
 
 /// Message in flight.
@@ -33,9 +35,10 @@ impl Cluster {
     pub(super) fn send(&mut self, from: usize, to: usize, message: PeerMessage) {
         let (what, term) = kind_of_message(&message);
         self.line(from, What::Sends { to, what, term });
+        let path = path_of(&message);
         let fate = self
             .network
-            .fate(from, to, self.now, &mut self.network_dice);
+            .fate(Link { from, to, path }, self.now, &mut self.network_dice);
         let greeting = self.greeting(from);
         if self.judge(from, self.greeting(to)).is_err() {
             self.statistics.greetings_refused += 1;
@@ -78,7 +81,10 @@ impl Cluster {
             is_refusal,
             mut message,
         } = delivery;
-        if self.network.is_cut(from, to) || self.process(to, life).is_none() {
+        let path = path_of(&message);
+        if !self.network.delivers(Link { from, to, path }, self.now)
+            || self.process(to, life).is_none()
+        {
             return Ok(());
         }
         if !is_refusal && let Err(rejection) = self.judge(to, greeting) {
@@ -129,9 +135,12 @@ impl Cluster {
 
     /// Tells a member that another directory belongs to its id.
     fn refuse(&mut self, number: usize, other: usize, life: u32, refused: Incarnation) {
-        let fate = self
-            .network
-            .fate(number, other, self.now, &mut self.network_dice);
+        let link = Link {
+            from: number,
+            to: other,
+            path: Path::Prompt,
+        };
+        let fate = self.network.fate(link, self.now, &mut self.network_dice);
         let (Fate::Once(at) | Fate::Twice(at, _)) = fate else {
             return;
         };
@@ -158,6 +167,27 @@ impl Cluster {
     }
 }
 
+/// Returns the path on which the server's transport sends a message.
+fn path_of(message: &PeerMessage) -> Path {
+    match message {
+        PeerMessage::Raft { message, .. } => match message.body {
+            Body::Append(_) | Body::AppendResponse(_) | Body::DurableNotice(_) => Path::Ordered,
+            _ => Path::Prompt,
+        },
+        PeerMessage::Late
+        | PeerMessage::Priority(_)
+        | PeerMessage::Forward {
+            body: WriteRequest::Lease(LeaseRequest::KeepAlive(_)),
+            ..
+        }
+        | PeerMessage::Forwarded {
+            result: Ok(Response::Lease(LeaseResponse::KeptAlive(_))),
+            ..
+        } => Path::Prompt,
+        _ => Path::Ordered,
+    }
+}
+
 /// Returns the kind and term of a message, for the trace.
 fn kind_of_message(message: &PeerMessage) -> (&'static str, u64) {
     let PeerMessage::Raft { message, .. } = message else {
@@ -167,7 +197,7 @@ fn kind_of_message(message: &PeerMessage) -> (&'static str, u64) {
             PeerMessage::Late => ("late", 0),
             PeerMessage::ForwardsOverdue(range) => ("forwards overdue", range.term.0),
             PeerMessage::ForwardsClosed { range, .. } => ("forwards closed", range.term.0),
-            PeerMessage::Forward { .. } => ("forward", 0),
+            PeerMessage::Forward { term, .. } => ("forward", term.unwrap_or_default().0),
             PeerMessage::CheckpointOffer { term, .. } => ("checkpoint offer", term.0),
             PeerMessage::CheckpointBlock { term, .. } => ("checkpoint block", term.0),
             PeerMessage::CheckpointPosition { term, .. } => ("checkpoint position", term.0),

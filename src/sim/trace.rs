@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::clock::Moment;
 use super::disk::{Damage, Loss, Tear};
+use super::network::Path;
 
 /// One event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -153,6 +154,11 @@ pub enum What {
     Fair,
     CutOff {
         to: usize,
+    },
+    Silent {
+        to: usize,
+        path: Path,
+        span: Duration,
     },
     Partition {
         group: u64,

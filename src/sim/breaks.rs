@@ -1,0 +1,81 @@
+//! Connections that break or fall silent while both members keep running.
+//!
+//! A break hits one path or both, in one direction or both. Messages are lost until the new connection works. Each end
+//! notices the break at a time of its own, or never. Messages of the old connection may arrive after those of the new.
+
+use std::time::Duration;
+
+use super::cluster::{Cluster, Next, Phase};
+use super::conditions::FaultKind;
+use super::network::{Link, Path, Silence};
+use super::trace::What;
+
+/// Upper bounds of a silence, from a reset to a gap in which the kernel gives up.
+const SILENCES_MAX_MS: [u64; 4] = [2, 50, 500, 2_200];
+/// Shortest silence. It outlasts the messages in flight.
+const SILENCE_MIN: Duration = Duration::from_millis(1);
+/// Longest time after a silence until an end notices it.
+const NOTICED_MAX: Duration = Duration::from_millis(100);
+
+impl Cluster {
+    /// Plans the next break among the random faults, in the runs that have them.
+    pub(super) fn plan_break(&mut self) {
+        if let Some(interval) = self.conditions.break_interval {
+            let after = self.link_dice.around(interval);
+            self.plan_in(after, Next::Break);
+        }
+    }
+
+    /// Breaks a connection, one of the leader if there is a leader.
+    pub(super) fn break_any(&mut self) {
+        if self.phase != Phase::Faults {
+            return;
+        }
+        self.plan_break();
+        let present = self.present();
+        let any = present[self.link_dice.place(present.len())];
+        let leader = present.into_iter().find(|&number| self.leads(number));
+        self.break_connection(leader.unwrap_or(any));
+    }
+
+    /// Breaks the connection between this member and a peer. Returns the duration of the silence.
+    pub(super) fn break_connection(&mut self, one: usize) -> Duration {
+        let peers = self.peers(one);
+        if peers.is_empty() {
+            return Duration::ZERO;
+        }
+        let dice = &mut self.link_dice;
+        let other = peers[dice.place(peers.len())];
+        let span_max = Duration::from_millis(SILENCES_MAX_MS[dice.place(SILENCES_MAX_MS.len())]);
+        let span = dice.time(SILENCE_MIN, span_max);
+        let ends = [(one, other), (other, one)];
+        let directions = one_or_both(&ends, dice.place(4));
+        let paths = one_or_both(&Path::ALL, dice.place(4));
+        let silence = Silence {
+            until: self.now.after(span),
+            late_per_million: [0, 0, 500_000][dice.place(3)],
+        };
+        for &(from, to) in directions {
+            for &path in paths {
+                self.network.silence(Link { from, to, path }, silence);
+                self.line(from, What::Silent { to, path, span });
+            }
+        }
+        for (member, peer) in ends {
+            let after = match self.link_dice.below(4) {
+                0 => continue,
+                1 => Duration::ZERO,
+                2 => span,
+                _ => self.link_dice.time(Duration::ZERO, span + NOTICED_MAX),
+            };
+            self.plan_in(after, Next::Disconnected(member, peer));
+        }
+        *self.statistics.faults.entry(FaultKind::Break).or_default() += 1;
+        span
+    }
+}
+
+/// Returns the element at `place`, or both if there is none.
+fn one_or_both<T>(both: &[T; 2], place: usize) -> &[T] {
+    both.get(place..=place).unwrap_or(both)
+}
