@@ -12,6 +12,7 @@ use super::checker::{Promise, Verdict, broken};
 use super::clock::Moment;
 use super::cluster::{Cluster, Next, Phase};
 use super::hung::CALM_HANG_BEGINS;
+use super::lasting;
 use super::operator::OPERATOR_CORE;
 use super::siblings::{SIBLING_CORE, lease_of};
 use super::trace::What;
@@ -19,13 +20,15 @@ use super::v2::V2_CORE;
 use super::workload::LEASES_USED;
 
 /// Grace period after the faults end; from then on every request must succeed.
-const CALM_GRACE: Duration = Duration::from_secs(10);
+pub(super) const CALM_GRACE: Duration = Duration::from_secs(10);
 
 /// Request without a response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
     pub(super) member: usize,
     pub(super) must_succeed: bool,
+    /// Whether it was made during lasting faults.
+    pub(super) is_lasting: bool,
     /// Time of the request.
     pub(super) at: Moment,
     /// Lease that the request uses or revokes.
@@ -50,7 +53,7 @@ impl Cluster {
         // In the calm only current members must serve.
         let members = match self.phase {
             Phase::Runbook | Phase::Faults => self.present(),
-            Phase::Calm { .. } | Phase::Quiet | Phase::Drain => self.serving(),
+            Phase::Calm { .. } | Phase::Lasting | Phase::Quiet | Phase::Drain => self.serving(),
         };
         for _ in 0..self.dice.between(1, self.conditions.burst_max) {
             let member = members[self.dice.place(members.len())];
@@ -91,14 +94,21 @@ impl Cluster {
         self.leases.asked(&request);
         self.statistics.operations += 1;
         self.line(number, What::Asked { operation, kind });
+        let is_lasting = self.phase == Phase::Lasting;
         let asked = Asked {
             member: number,
             must_succeed,
+            is_lasting,
             at: self.now,
             lease: lease_of(&request),
         };
         self.asked.insert(operation, asked);
-        let deadline = self.members[number].clock.read(self.now) + self.conditions.patience;
+        let patience = if is_lasting {
+            lasting::PATIENCE
+        } else {
+            self.conditions.patience
+        };
+        let deadline = self.members[number].clock.read(self.now) + patience;
         let ticket = Ticket {
             core: 0,
             connection: 0,
@@ -152,6 +162,9 @@ impl Cluster {
         if let Ok(response) = &answer.result {
             self.leases.answered(asked.at, revision, response);
         }
+        self.session_answered(number, operation, &answer.result)?;
+        let was_connected = self.was_connected_for(&asked);
+        self.statistics.connected_requests += u64::from(was_connected);
         match self.history.answer(operation, revision, &answer.result)? {
             Outcome::Done => self.statistics.done += 1,
             Outcome::Declined => self.statistics.declined += 1,
@@ -161,6 +174,15 @@ impl Cluster {
                         Promise::Liveness,
                         format_args!(
                             "request {operation} is refused though the faults have ended: {:?}",
+                            answer.result
+                        ),
+                    ));
+                }
+                if was_connected {
+                    return Err(broken(
+                        Promise::Liveness,
+                        format_args!(
+                            "request {operation} fails at connected member {number}: {:?}",
                             answer.result
                         ),
                     ));

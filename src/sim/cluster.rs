@@ -2,7 +2,8 @@
 //!
 //! One thread and one queue of planned events. Each step hands one event to a member, lets the checkers look at that
 //! member, and performs its effects one by one. A trap may end the member between any two effects. A run begins with
-//! faults; in the calm that follows, the cluster must serve again and agree.
+//! faults; in the calm that follows, the cluster must serve again. Then lasting faults test the members that stay
+//! connected, and at the end all members must agree.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,6 +31,7 @@ use super::dice::Dice;
 use super::disk::Tear;
 use super::estranged::Estranged;
 use super::hung::SlowCalm;
+use super::lasting::{Lasting, Step};
 use super::member::{Member, Process, member_id};
 use super::network::Network;
 use super::operator::Operator;
@@ -37,6 +39,7 @@ use super::post::Delivery;
 use super::report::Statistics;
 use super::runbooks::{Progress, Runbook};
 use super::schedule::Schedule;
+use super::sessions::Sessions;
 use super::siblings::Siblings;
 use super::trace::{Line, Trace, What};
 use super::v2::V2Clients;
@@ -105,6 +108,11 @@ pub(super) enum Next {
     Strike,
     /// All faults end.
     Calm,
+    /// Lasting faults begin, or else the end of the run.
+    CalmOver,
+    Lasting(Step),
+    /// The session at this member renews its lease.
+    Renew(usize),
     Crash(usize, u32, Option<Tear>),
     /// Clients stop asking.
     Quiet,
@@ -147,6 +155,8 @@ pub(super) struct Cluster {
     pub(super) hung_in_calm: Option<(usize, Moment)>,
     /// All disks are slow in the calm.
     pub(super) slow_in_calm: Option<SlowCalm>,
+    pub(super) lasting: Lasting,
+    pub(super) sessions: Sessions,
     pub(super) everything: KeyRange,
     /// Requests without a response, by number.
     pub(super) asked: BTreeMap<u32, Asked>,
@@ -163,6 +173,7 @@ pub(super) enum Phase {
     Runbook,
     Faults,
     Calm { since: Moment },
+    Lasting,
     Quiet,
     Drain,
 }
@@ -218,6 +229,8 @@ impl Cluster {
             agreed: BTreeMap::new(),
             hung_in_calm: None,
             slow_in_calm: None,
+            lasting: Lasting::default(),
+            sessions: Sessions::new(),
             asked: BTreeMap::new(),
             pledges: Pledges::default(),
             last_victim: None,
@@ -243,18 +256,13 @@ impl Cluster {
         self.begin_faults();
     }
 
-    /// Begins the faults, and plans the phases after them.
+    /// Begins the faults, and plans the calm after them.
     pub(super) fn begin_faults(&mut self) {
         self.phase = Phase::Faults;
         let calm = self.now.after(self.options.faults_for);
-        let quiet = calm.after(self.options.calm_for);
-        let last = quiet.after(self.conditions.patience * 2);
-        let drain = last.after(self.conditions.patience);
         self.schedule.plan(calm, Next::Calm);
-        self.schedule.plan(quiet, Next::Quiet);
-        self.schedule.plan(last, Next::LastReads);
-        self.schedule.plan(drain, Next::Drain);
-        self.schedule.plan(drain.after(DRAIN_TIME), Next::Over);
+        self.schedule
+            .plan(calm.after(self.options.calm_for), Next::CalmOver);
         self.plan_in(self.conditions.fault_interval, Next::Fault);
         self.plan_break();
         if self.v2.is_some() {
@@ -263,6 +271,15 @@ impl Cluster {
         if self.conditions.shard == ShardId::ROOT {
             self.plan_in(self.conditions.fault_interval, Next::Auth);
         }
+    }
+
+    /// Plans the end of the run: clients stop `after` this time.
+    pub(super) fn plan_end(&mut self, after: Duration) {
+        let patience = self.conditions.patience;
+        self.plan_in(after, Next::Quiet);
+        self.plan_in(after + 2 * patience, Next::LastReads);
+        self.plan_in(after + 3 * patience, Next::Drain);
+        self.plan_in(after + 3 * patience + DRAIN_TIME, Next::Over);
     }
 
     /// Lets the next event happen. Returns false at the end of the run.
@@ -455,6 +472,9 @@ impl Cluster {
                 Ok(())
             }
             Next::Calm => self.calm(),
+            Next::CalmOver => self.begin_lasting(),
+            Next::Lasting(step) => self.step_lasting(step),
+            Next::Renew(member) => self.renew_session(member),
             Next::Quiet => {
                 self.phase = Phase::Quiet;
                 Ok(())

@@ -55,6 +55,8 @@ pub(super) struct Member {
     pub(super) paused_until: Moment,
     /// Time on its own clock since which it could always seal its log.
     pub(super) undisturbed_since: Instant,
+    /// Time at which it last installed a checkpoint of a leader.
+    pub(super) installed_at: Moment,
     pub(super) faults: DiskFaults,
     /// Incarnation of the data directory.
     incarnation: Incarnation,
@@ -220,6 +222,7 @@ impl Member {
             life: 0,
             paused_until: Moment(0),
             undisturbed_since: Instant(0),
+            installed_at: Moment(0),
             faults: DiskFaults::default(),
             trap: None,
             last_voters: BTreeSet::new(),

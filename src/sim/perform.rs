@@ -138,6 +138,7 @@ impl Cluster {
                 }
                 Notice::Installed { id } => {
                     self.statistics.checkpoint_installs += 1;
+                    self.members[number].installed_at = self.now;
                     if let Some(process) = &mut self.members[number].process {
                         // The state was replaced, so observation starts anew, as after a restart.
                         let leads = process.watched.leads;

@@ -114,6 +114,13 @@ statistics! {
     calm_hangs,
     /// Periods of slow disks everywhere while nothing else was wrong; a member led.
     calm_slow,
+    /// Phases in which links stayed cut, and in which connections kept breaking.
+    lasting_cuts,
+    lasting_breaks,
+    /// Requests that had to succeed in those phases.
+    connected_requests,
+    /// Grants and renewals of sessions that succeeded in those phases.
+    session_renewals,
     /// Damaged checkpoints that were noticed, at a start or before a transfer.
     bad_checkpoints,
     /// Pairs of members that met after the cluster had begun.

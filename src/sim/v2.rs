@@ -206,7 +206,9 @@ impl V2Clients {
 impl Cluster {
     pub(super) fn ask_v2(&mut self) -> Verdict {
         let members = self.present();
-        let (Some(clients), Phase::Faults | Phase::Calm { .. }) = (&mut self.v2, self.phase) else {
+        let (Some(clients), Phase::Faults | Phase::Calm { .. } | Phase::Lasting) =
+            (&mut self.v2, self.phase)
+        else {
             return Ok(());
         };
         let (number, request) = (

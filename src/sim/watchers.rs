@@ -491,7 +491,7 @@ impl Cluster {
         self.plan_in(after, Next::Watchers);
         let members = match self.phase {
             Phase::Runbook | Phase::Faults => self.present(),
-            Phase::Calm { .. } | Phase::Quiet | Phase::Drain => self.serving(),
+            Phase::Calm { .. } | Phase::Lasting | Phase::Quiet | Phase::Drain => self.serving(),
         };
         for &member in &members {
             if let Some(process) = &mut self.members[member].process {

@@ -69,10 +69,11 @@ impl Leases {
         }
     }
 
-    /// Returns the leases that were granted last, some of which may have ended.
+    /// Returns the leases that were granted last, some of which may have ended. Sessions have negative ids, and are left out.
     #[must_use]
     pub fn newest(&self, count: usize) -> Vec<LeaseId> {
-        self.renewals.keys().rev().take(count).copied().collect()
+        let leases = self.renewals.range(LeaseId(1)..).map(|(id, _)| *id);
+        leases.rev().take(count).collect()
     }
 
     /// Checks the end of a lease by `revision`.

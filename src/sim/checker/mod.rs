@@ -48,6 +48,8 @@ pub enum Promise {
     OnceAndWhole,
     /// A lease lasts for its whole time after each renewal, and is not renewed after its end.
     LeaseTime,
+    /// A lease that is renewed at a connected member never ends, and its renewals succeed.
+    SessionKept,
     /// A watch gets changes in their order, and each once.
     WatchOrdered,
     /// A watch gets every change of its keys from its first revision on, and revisions as a whole, across all streams. If
@@ -59,7 +61,7 @@ pub enum Promise {
     DamageNoticed,
     /// A directory serves the member it was made for, and no other.
     OwnDirectory,
-    /// When the faults end, the cluster serves and its members agree.
+    /// When the faults end, the cluster serves and its members agree. Under lasting faults, connected members serve.
     Liveness,
     /// The product's own assertions hold.
     NoPanic,

@@ -77,7 +77,7 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 21] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 24] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("held appends", 10_000, |all| all.appends_held),
@@ -101,6 +101,11 @@ const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 21] = [
     ("times that all disks were slow in the calm", 10, |all| {
         all.calm_slow
     }),
+    ("phases of lasting cuts", 30, |all| all.lasting_cuts),
+    ("phases of breaking connections", 8, |all| {
+        all.lasting_breaks
+    }),
+    ("renewals of sessions", 800, |all| all.session_renewals),
     ("lost logs", 500, |all| all.lost_logs),
     ("damaged checkpoints noticed", 200, |all| {
         all.bad_checkpoints
@@ -433,6 +438,14 @@ impl Findings {
             statistics.adopted,
             statistics.grown,
             statistics.shrunk,
+        );
+        println!(
+            "lasting faults: {} times cuts, {} times breaking connections, {} requests at connected members, {} renewals \
+             of sessions",
+            statistics.lasting_cuts,
+            statistics.lasting_breaks,
+            statistics.connected_requests,
+            statistics.session_renewals,
         );
         println!(
             "watches: {} streams, {} events, {} times live ones missed changes, {} ended by a compaction",

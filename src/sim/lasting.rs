@@ -1,0 +1,208 @@
+//! Lasting faults: the network stays bad, and the members that it still connects must serve.
+//!
+//! This phase follows the calm, so it begins with whole members and a leader. Either links stay cut, or the leader's
+//! connections break again and again. A member is *connected* if it has a two-way link to a leader that has such links
+//! to a majority. Nothing is relayed through third members.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kontiki_engine::base::Term;
+use kontiki_engine::raft::{Raft, majority_size};
+
+use super::checker::{Promise, Verdict, broken};
+use super::clients::{Asked, CALM_GRACE};
+use super::clock::Moment;
+use super::cluster::{Cluster, Next, Phase};
+use super::cuts::{Cuts, Reach};
+use super::trace::What;
+
+/// Time limit of a request in this phase: that of a server with default flags.
+pub(super) const PATIENCE: Duration = Duration::from_secs(7);
+pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Time before the faults, in which sessions get their leases.
+const PRELUDE: Duration = Duration::from_secs(1);
+const FAULTS_FOR: Duration = Duration::from_secs(20);
+/// Election timeouts that the phase may spend without a leader, in total, while a member could be elected.
+const LEADERLESS_TIMEOUTS_MAX: u32 = 6;
+/// Most leaders after the first. Faults that stay need one, and each higher priority may add two.
+const ELECTIONS_MAX: u32 = 6;
+/// Shortest time between two breaks.
+const INTACT_MIN: Duration = Duration::from_secs(1);
+
+/// Steps of the phase.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Step {
+    Strike,
+    Break,
+    Look,
+    Over,
+}
+
+/// State of the phase.
+#[derive(Debug, Default)]
+pub(super) struct Lasting {
+    voters: Vec<usize>,
+    cuts: Cuts,
+    /// Term of the last leader with a majority, and the number of such terms.
+    term: Term,
+    terms: u32,
+    leaderless: Duration,
+    /// Time since which each member is connected, to one leader after the other.
+    connected: BTreeMap<usize, Moment>,
+}
+
+impl Cluster {
+    /// Begins the phase, or else the end of the run. Without pre-votes, a member that hears no leader deposes every one.
+    pub(super) fn begin_lasting(&mut self) -> Verdict {
+        let mut processes = self.members.iter().flat_map(|member| &member.process);
+        let is_possible =
+            self.options.shards == 1 && processes.all(|process| process.flags.pre_vote);
+        let Some(voters) = self.settled_voters().filter(|_| is_possible) else {
+            self.plan_end(Duration::ZERO);
+            return Ok(());
+        };
+        self.phase = Phase::Lasting;
+        self.lasting.voters = voters;
+        self.plan_in(PRELUDE, Next::Lasting(Step::Strike));
+        self.plan_in(PRELUDE + FAULTS_FOR, Next::Lasting(Step::Over));
+        self.open_sessions()
+    }
+
+    pub(super) fn step_lasting(&mut self, step: Step) -> Verdict {
+        match step {
+            _ if self.phase != Phase::Lasting => {}
+            Step::Strike => {
+                self.line(0, What::Says("lasting faults begin"));
+                if self.link_dice.below(4) == 0 {
+                    self.statistics.lasting_breaks += 1;
+                    self.plan_in(LOOK_INTERVAL, Next::Lasting(Step::Break));
+                } else {
+                    self.statistics.lasting_cuts += 1;
+                    self.lasting.cuts = self.cut_links(&self.lasting.voters.clone());
+                }
+                return self.look_at_links();
+            }
+            Step::Break => {
+                let leader = self.majority_leader();
+                let span = leader.map_or(Duration::ZERO, |leader| self.break_connection(leader));
+                self.plan_in(2 * span + INTACT_MIN, Next::Lasting(Step::Break));
+            }
+            Step::Look => return self.look_at_links(),
+            Step::Over => {
+                self.phase = Phase::Calm { since: self.now };
+                self.line(0, What::Calm);
+                let cuts = std::mem::take(&mut self.lasting.cuts);
+                self.end_cuts(&cuts);
+                self.plan_end(CALM_GRACE);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a request had to succeed, because its member has been connected since it was made.
+    pub(super) fn was_connected_for(&self, asked: &Asked) -> bool {
+        let since = self.lasting.connected.get(&asked.member);
+        // A checkpoint hides the entries that it covers, and so the outcome of a forwarded write.
+        let has_skipped = self.members[asked.member].installed_at >= asked.at;
+        asked.is_lasting && !has_skipped && since.is_some_and(|since| *since <= asked.at)
+    }
+
+    /// Notes which members are connected, and checks that there is a leader if there can be one.
+    fn look_at_links(&mut self) -> Verdict {
+        self.plan_in(LOOK_INTERVAL, Next::Lasting(Step::Look));
+        self.notice_cuts();
+        let Some(leader) = self.majority_leader() else {
+            return self.look_without_leader();
+        };
+        let raft = self.raft(leader).expect("a leader runs");
+        let (term, has_committed) = (raft.term(), raft.has_committed_in_term());
+        if std::mem::replace(&mut self.lasting.term, term) != term {
+            self.lasting.terms += 1;
+        }
+        if self.lasting.terms > ELECTIONS_MAX + 1 {
+            return Err(broken(
+                Promise::Liveness,
+                format_args!(
+                    "more than {ELECTIONS_MAX} elections under {:?}",
+                    self.lasting.cuts
+                ),
+            ));
+        }
+        let commits = self.has_majority(|voter| self.reach(leader, voter) == Reach::All);
+        for number in self.serving() {
+            let reach = self.reach(leader, number);
+            if commits && reach == Reach::All {
+                self.lasting.connected.entry(number).or_insert(self.now);
+            } else {
+                self.lasting.connected.remove(&number);
+            }
+            let can_renew = commits || has_committed && !self.renewal_needs_entry(leader, number);
+            self.look_at_session(number, reach >= Reach::Prompt && can_renew)?;
+        }
+        Ok(())
+    }
+
+    fn look_without_leader(&mut self) -> Verdict {
+        let mut voters = self.lasting.voters.iter().copied();
+        let Some(candidate) = voters.find(|&voter| self.may_win(voter)) else {
+            self.lasting.connected.clear();
+            return Ok(());
+        };
+        self.lasting.leaderless += LOOK_INTERVAL;
+        let rafts = self
+            .serving()
+            .into_iter()
+            .filter_map(|number| self.raft(number));
+        let timeout = rafts.map(Raft::timeout_ceiling).max().unwrap_or_default();
+        let Lasting {
+            leaderless, cuts, ..
+        } = &self.lasting;
+        if *leaderless > LEADERLESS_TIMEOUTS_MAX * timeout {
+            return Err(broken(
+                Promise::Liveness,
+                format_args!(
+                    "no leader for {leaderless:?}, though member {candidate} can win under {cuts:?}"
+                ),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the newest leader that exchanges heartbeats with a majority.
+    fn majority_leader(&self) -> Option<usize> {
+        let voters = self.lasting.voters.iter().copied();
+        voters
+            .filter(|&number| self.leads(number))
+            .filter(|&leader| self.has_majority(|voter| self.reach(leader, voter) >= Reach::Prompt))
+            .max_by_key(|&leader| self.raft(leader).map(Raft::term))
+    }
+
+    /// Returns whether a member exchanges all messages with a majority whose logs are not ahead of its own.
+    fn may_win(&self, candidate: usize) -> bool {
+        let last = |number| self.raft(number).map(|raft| raft.log().last());
+        self.has_majority(|voter| {
+            self.reach(candidate, voter) == Reach::All && last(voter) <= last(candidate)
+        })
+    }
+
+    fn has_majority(&self, counts: impl Fn(usize) -> bool) -> bool {
+        let voters = &self.lasting.voters;
+        voters.iter().filter(|&&voter| counts(voter)).count() >= majority_size(voters.len())
+    }
+
+    fn reach(&self, one: usize, other: usize) -> Reach {
+        self.lasting.cuts.reach(one, other)
+    }
+
+    /// Closes connections of faulty links now and then, as a transport does that notices their silence.
+    fn notice_cuts(&mut self) {
+        for (member, peer) in self.lasting.cuts.noticed(&mut self.link_dice) {
+            self.plan_in(Duration::ZERO, Next::Broken(member, peer));
+        }
+    }
+
+    fn raft(&self, number: usize) -> Option<&Raft> {
+        Some(self.members[number].process.as_ref()?.shard.raft())
+    }
+}
