@@ -91,8 +91,7 @@ impl Cluster {
         let Phase::Calm { since } = self.phase else {
             return;
         };
-        // A transfer to a higher priority may begin before any member can notice the slow disks.
-        if self.settled_voters().is_none() || self.awaits_preferred_leader() {
+        if self.settled_voters().is_none() {
             return;
         }
         let until = since.after(CALM_HANG_ENDS);
@@ -105,19 +104,6 @@ impl Cluster {
         self.line(0, What::Slow(until.since(self.now)));
         self.look_later();
         self.schedule.plan(until, Next::CalmSlowOver);
-    }
-
-    fn awaits_preferred_leader(&self) -> bool {
-        let mut processes = self
-            .members
-            .iter()
-            .filter_map(|member| member.process.as_ref());
-        processes.any(|process| {
-            let raft = process.shard.raft();
-            let mut voters = raft.membership().voters.iter();
-            raft.leader() == Some(raft.id())
-                && voters.any(|id| raft.priority(*id) > raft.priority(raft.id()))
-        })
     }
 
     fn look_later(&mut self) {
