@@ -26,7 +26,7 @@ impl Cluster {
         }
     }
 
-    /// Breaks a connection, one of the leader if there is a leader.
+    /// Breaks a connection of the leader, or of any member without one. Sometimes all its connections fall silent.
     pub(super) fn break_any(&mut self) {
         if self.phase != Phase::Faults {
             return;
@@ -35,7 +35,29 @@ impl Cluster {
         let present = self.present();
         let any = present[self.link_dice.place(present.len())];
         let leader = present.into_iter().find(|&number| self.leads(number));
-        self.break_connection(leader.unwrap_or(any));
+        if self.link_dice.below(4) == 0 {
+            self.isolate(leader.unwrap_or(any));
+        } else {
+            self.break_connection(leader.unwrap_or(any));
+        }
+    }
+
+    /// Drops all messages from and to a member for about an election timeout. No connection is closed.
+    fn isolate(&mut self, number: usize) {
+        let span = self.link_dice.around(self.conditions.election_timeout);
+        let silence = Silence {
+            until: self.now.after(span),
+            late_per_million: 0,
+        };
+        for peer in self.peers(number) {
+            for (from, to) in [(number, peer), (peer, number)] {
+                for path in Path::ALL {
+                    self.network.silence(Link { from, to, path }, silence);
+                }
+            }
+        }
+        self.line(number, What::Isolated(span));
+        *self.statistics.faults.entry(FaultKind::Break).or_default() += 1;
     }
 
     /// Breaks the connection between this member and a peer. Returns the duration of the silence.

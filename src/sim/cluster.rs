@@ -101,7 +101,7 @@ pub(super) enum Next {
     V2,
     /// The operator tries the next step.
     Runbook(Runbook),
-    /// The operator changes users or roles.
+    /// The operator changes users or roles, and may switch to lease reads.
     Auth,
     Fault,
     /// An extra fault, beside the planned ones.
@@ -456,6 +456,7 @@ impl Cluster {
             Next::Auth => {
                 if self.phase == Phase::Faults {
                     self.order_auth_change();
+                    self.order_lease_reads();
                 }
                 Ok(())
             }

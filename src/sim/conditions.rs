@@ -187,6 +187,8 @@ pub struct Conditions {
     pub operator_waits: bool,
     /// Whether the operator switches between lease reads and quorum reads.
     pub read_modes: bool,
+    /// Whether the operator switches lease reads on whenever they are off.
+    pub wants_lease_reads: bool,
     /// Whether candidates ask for pre-votes.
     pub pre_vote: bool,
     pub adapts_timeouts: bool,
@@ -311,6 +313,7 @@ impl Conditions {
                 delay_max: dice.time(millis(1), millis(100)),
                 held_max: dice.time(millis(10), millis(3_000)),
             },
+            wants_lease_reads: extra.below(4) == 0,
             adapts_timeouts: dice.below(2) == 0,
             sets_timeouts: dice.below(3) == 0,
             has_priorities: dice.below(4) == 0,

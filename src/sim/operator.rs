@@ -154,6 +154,31 @@ impl Cluster {
         self.order(at, request, Kind::Auth, "users and roles", at);
     }
 
+    /// Switches to lease reads, if the leader is without them and no other change is under way.
+    pub(super) fn order_lease_reads(&mut self) {
+        if !self.conditions.wants_lease_reads {
+            return;
+        }
+        let lacks_them = |&at: &usize| {
+            let process = self.members[at].process.as_ref();
+            process.is_some_and(|process| {
+                process.shard.raft().membership().read_mode == ReadMode::Quorum
+            })
+        };
+        let leader = (0..self.members.len()).find(|&number| self.leads(number));
+        if let Some(at) = leader.filter(lacks_them).filter(|_| self.is_unchanging()) {
+            self.operator.changes_until = self.now.after(self.conditions.patience);
+            let request = MembershipRequest::ReadMode(ReadMode::Lease);
+            self.order(
+                at,
+                Request::from(request),
+                Kind::ReadMode,
+                "lease reads",
+                at,
+            );
+        }
+    }
+
     fn order_step(&mut self, at: usize, group: &[Listed], step: Step) -> bool {
         let learner = group.iter().find(|member| member.is_learner);
         let (what, request, kind) = match step {

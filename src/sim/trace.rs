@@ -160,6 +160,7 @@ pub enum What {
         path: Path,
         span: Duration,
     },
+    Isolated(Duration),
     Partition {
         group: u64,
     },
