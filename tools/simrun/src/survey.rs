@@ -44,6 +44,7 @@ struct Found {
 pub(crate) struct Row {
     defect: Defect,
     members: usize,
+    faults_for: Duration,
     /// In the order of seeds, no more than were asked for.
     found: Vec<Found>,
     /// Seeds up to the last that was needed.
@@ -99,9 +100,11 @@ impl Survey<'_> {
             Some(last) if found.len() == self.found_by => last.seed + 1,
             _ => begun,
         };
+        let options = (self.options)(defect, self.seeds.start);
         Row {
             defect,
-            members: (self.options)(defect, self.seeds.start).members,
+            members: options.members,
+            faults_for: options.faults_for,
             found,
             tried: last - self.seeds.start,
         }
@@ -133,18 +136,30 @@ impl Row {
     }
 }
 
-/// Writes every seed that found a defect, the soonest first, for the test that they still do.
+/// Writes every seed that found a defect, the soonest first, for the test that they still do. The lines of other defects
+/// stay, so each defect can have the members and minutes that find it soonest.
 pub(crate) fn keep(rows: &[Row], path: &Path) -> io::Result<()> {
-    let mut text = String::from("defect\tmembers\tseed\tsimulated_ms\tpromise\n");
-    for row in rows {
+    let mut text = String::from("defect\tmembers\tminutes\tseed\tsimulated_ms\tpromise\n");
+    let before = fs::read_to_string(path).unwrap_or_default();
+    for defect in Defect::ALL {
+        let Some(row) = rows.iter().find(|row| row.defect == *defect) else {
+            let name = format!("{defect:?}\t");
+            text.extend(
+                before
+                    .split_inclusive('\n')
+                    .filter(|line| line.starts_with(&name)),
+            );
+            continue;
+        };
         let mut found = row.found.clone();
         found.sort_by_key(|found| found.after);
         for found in found {
             let _ = writeln!(
                 text,
-                "{:?}\t{}\t{}\t{}\t{:?}",
+                "{:?}\t{}\t{}\t{}\t{}\t{:?}",
                 row.defect,
                 row.members,
+                row.faults_for.as_secs() / 60,
                 found.seed,
                 found.after.as_millis(),
                 found.promise,

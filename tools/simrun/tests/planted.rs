@@ -9,7 +9,7 @@ use std::time::Duration;
 use kontiki_engine::base::planted::{Defect, Planted};
 use kontiki_sim::{Options, run};
 
-/// The columns: defect, members, seed, simulated milliseconds until it was found, promise that was broken. The
+/// The columns: defect, members, minutes of faults, seed, simulated milliseconds until it was found, promise that was broken. The
 /// soonest seed of a defect stands first.
 const KEPT: &str = include_str!("../planted.tsv");
 /// A seed has found its defect, or not, this long after it once did.
@@ -18,6 +18,7 @@ const SLACK: Duration = Duration::from_mins(1);
 struct Kept {
     name: String,
     members: usize,
+    faults_for: Duration,
     seed: u64,
     after: Duration,
 }
@@ -25,12 +26,13 @@ struct Kept {
 fn kept() -> Vec<Kept> {
     let parse = |line: &str| {
         let columns: Vec<&str> = line.split('\t').collect();
-        let [name, members, seed, millis, _] = columns[..] else {
+        let [name, members, minutes, seed, millis, _] = columns[..] else {
             panic!("{line:?} has other columns");
         };
         Kept {
             name: name.to_owned(),
             members: members.parse().expect("a number of members"),
+            faults_for: Duration::from_mins(minutes.parse().expect("a number of minutes")),
             seed: seed.parse().expect("a seed"),
             after: Duration::from_millis(millis.parse().expect("a time")),
         }
@@ -41,7 +43,8 @@ fn kept() -> Vec<Kept> {
 fn options(kept: &Kept, faults_for: Duration, planted: Planted) -> Options {
     Options {
         members: kept.members,
-        faults_for,
+        // A defect that shows after the faults needs them to end at the same time.
+        faults_for: faults_for.min(kept.faults_for),
         planted,
         ..Options::of_seed(kept.seed)
     }
