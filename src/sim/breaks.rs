@@ -35,10 +35,24 @@ impl Cluster {
         let present = self.present();
         let any = present[self.link_dice.place(present.len())];
         let leader = present.into_iter().find(|&number| self.leads(number));
-        if self.link_dice.below(4) == 0 {
-            self.isolate(leader.unwrap_or(any));
-        } else {
-            self.break_connection(leader.unwrap_or(any));
+        let number = leader.unwrap_or(any);
+        if self.link_dice.below(4) != 0 {
+            self.break_connection(number);
+            return;
+        }
+        self.isolate(number);
+        if self.conditions.has_mixed_flags && self.link_dice.below(2) == 0 {
+            self.restart_peers(number);
+        }
+    }
+
+    /// Restarts the peers of a member at once. They return with other flags than those of their last promises.
+    fn restart_peers(&mut self, number: usize) {
+        for peer in self.peers(number) {
+            if self.members[peer].process.is_some() {
+                self.crash(peer, None);
+                self.plan_in(SILENCE_MIN, Next::Start(peer));
+            }
         }
     }
 

@@ -321,6 +321,10 @@ impl Conditions {
                 .then(|| dice.time(millis(500), millis(5_000))),
             runbook: None,
         };
+        if conditions.has_mixed_flags {
+            // Long enough for other members to have a fraction of it.
+            conditions.election_timeout = extra.time(millis(900), millis(1_500));
+        }
         // With an even number of members, half of them are no minority.
         let has_minority = members > 1 && members % 2 == 1;
         let is_chosen = match members {
