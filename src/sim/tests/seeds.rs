@@ -8,6 +8,8 @@ use kontiki_sim::runbooks::Runbook;
 use kontiki_sim::trace::Keep;
 use kontiki_sim::{Options, run};
 
+/// Seeds within which the counts of a test must be met.
+const SEEDS_MAX: u64 = 60;
 /// Seeds of three shards that failed once.
 const KEPT_OF_SHARDS: &[u64] = &[
     // A lease ended in the last moment of the run.
@@ -59,82 +61,103 @@ fn passes(report: &Report) {
     }
 }
 
-/// Runs seeds, which must pass, and counts what happened.
-fn counted(members: usize, seeds: impl Iterator<Item = u64>) -> Statistics {
+/// Runs one seed after the other, until enough has happened in them. Each must pass.
+fn run_until<const N: usize>(
+    options: impl Fn(u64) -> Options,
+    counts_met: impl Fn(&Statistics) -> [bool; N],
+) {
     let mut all = Statistics::default();
-    for seed in seeds {
-        let report = run(Options {
-            members,
-            faults_for: Duration::from_mins(3),
-            ..Options::of_seed(seed)
-        });
+    for seed in 1..=SEEDS_MAX {
+        let report = run(options(seed));
         passes(&report);
         all += &report.statistics;
+        if counts_met(&all) == [true; N] {
+            return;
+        }
     }
-    let seconds = all.simulated_nanos / 1_000_000_000;
-    assert!(all.operations >= 20 * seconds, "{all:?}");
-    assert!(all.fault_count() >= seconds, "{all:?}");
-    assert!(all.done > all.operations / 2, "{all:?}");
-    assert!(all.compactions > 20, "{all:?}");
-    assert!(all.watch_events > 20 * seconds, "{all:?}");
-    assert!(all.watches_compacted > seconds / 60, "{all:?}");
-    all
+    panic!("too little happens: {:?} of {all:?}", counts_met(&all));
+}
+
+/// Runs seeds with three minutes of faults until the counts are met, and checks that the clients were busy.
+fn counted<const N: usize>(members: usize, counts_met: impl Fn(&Statistics) -> [bool; N]) {
+    let options = |seed| Options {
+        members,
+        faults_for: Duration::from_mins(3),
+        ..Options::of_seed(seed)
+    };
+    run_until(options, |all| {
+        let seconds = all.simulated_nanos / 1_000_000_000;
+        [
+            counts_met(all) == [true; N],
+            all.operations >= 20 * seconds,
+            all.fault_count() >= seconds,
+            all.done > all.operations / 2,
+            all.compactions > 20,
+            all.watch_events > 20 * seconds,
+            all.watches_compacted > seconds / 60,
+        ]
+    });
 }
 
 /// Goal: a lone member keeps every promise on a bad disk, and the disk is bad.
 #[test]
 fn one_member() {
-    let all = counted(1, 17..25);
-    assert!(all.crashes > 50 && all.leader_changes > 50, "{all:?}");
-    assert!(all.torn_tails > 0 && all.damage_found > 0, "{all:?}");
-    assert!(all.lost_logs > 0, "{all:?}");
-    assert!(all.checkpoints > 10 && all.bad_checkpoints > 0, "{all:?}");
-    assert!(all.grown > 2 && all.shrunk > 2, "{all:?}");
+    counted(1, |all| {
+        [
+            all.crashes > 50 && all.leader_changes > 50,
+            all.torn_tails > 0 && all.damage_found > 0,
+            all.lost_logs > 0,
+            all.checkpoints > 10 && all.bad_checkpoints > 0,
+            all.grown > 2 && all.shrunk > 2,
+        ]
+    });
 }
 
 /// Goal: three members keep every promise, and their leaders, logs and links are disturbed.
 #[test]
 fn three_members() {
-    let all = counted(3, 29..38);
-    assert!(all.crashes > 100 && all.leader_changes > 50, "{all:?}");
-    assert!(all.truncations > 20, "{all:?}");
-    assert!(
-        all.checkpoints > 100 && all.checkpoint_installs > 2,
-        "{all:?}"
-    );
-    assert!(all.damage_found > 20 && all.rebuilt > 20, "{all:?}");
-    assert!(all.lost_logs > 10 && all.lost_again > 5, "{all:?}");
-    assert!(all.membership_changes > 40, "{all:?}");
-    assert!(all.timeout_changes > 3, "{all:?}");
-    assert!(all.lease_switches > 3, "{all:?}");
-    assert!(all.removals > 10 && all.transfers > 20, "{all:?}");
-    assert!(all.foreign_directories > 5, "{all:?}");
-    assert!(all.hung_leaders_left > 5 && all.calm_hangs > 1, "{all:?}");
-    assert!(all.calm_slow > 0, "{all:?}");
-    assert!(all.bad_checkpoints > 5, "{all:?}");
-    assert!(all.greetings_refused > 5, "{all:?}");
-    assert!(all.durable_notices > 100, "{all:?}");
-    assert!(all.appends_held > 100 && all.auth_changes > 100, "{all:?}");
+    counted(3, |all| {
+        [
+            all.crashes > 100 && all.leader_changes > 50,
+            all.truncations > 20,
+            all.checkpoints > 100 && all.checkpoint_installs > 2,
+            all.damage_found > 20 && all.rebuilt > 20,
+            all.lost_logs > 10 && all.lost_again > 5,
+            all.membership_changes > 40,
+            all.timeout_changes > 3,
+            all.lease_switches > 3,
+            all.removals > 10 && all.transfers > 20,
+            all.foreign_directories > 5,
+            all.hung_leaders_left > 5 && all.calm_hangs > 1,
+            all.calm_slow > 0,
+            all.bad_checkpoints > 5,
+            all.greetings_refused > 5,
+            all.durable_notices > 100,
+            all.appends_held > 100 && all.auth_changes > 100,
+            all.faults.get(&FaultKind::Break) > Some(&100),
+            all.lasting_cuts > 2 && all.lasting_breaks > 0,
+            all.connected_requests > 1_000 && all.session_renewals > 50,
+        ]
+    });
 }
 
 /// Goal: under all faults, compare-and-swap of the v2 API is linearizable, no key expires early, and a waiter that resumes
 /// by index misses no event.
 #[test]
 fn v2_clients() {
-    let mut all = Statistics::default();
-    for (seed, members) in (1..).zip([1, 3, 3, 3, 3, 3, 5]) {
-        let report = run(Options {
-            members,
-            has_v2: true,
-            faults_for: Duration::from_mins(1),
-            ..Options::of_seed(seed)
-        });
-        passes(&report);
-        all += &report.statistics;
-    }
-    assert!(all.v2_swaps > 1_000 && all.v2_events > 1_000, "{all:?}");
-    assert!(all.v2_expired > 100 && all.truncations > 0, "{all:?}");
-    assert!(all.checkpoint_installs > 0 && all.crashes > 10, "{all:?}");
+    let options = |seed| Options {
+        members: [5, 1, 3, 3, 3][seed as usize % 5],
+        has_v2: true,
+        faults_for: Duration::from_mins(1),
+        ..Options::of_seed(seed)
+    };
+    run_until(options, |all| {
+        [
+            all.v2_swaps > 1_000 && all.v2_events > 1_000,
+            all.v2_expired > 100 && all.truncations > 0,
+            all.checkpoint_installs > 0 && all.crashes > 10,
+        ]
+    });
 }
 
 /// Goal: every runbook completes with three and with five members, and leaves a cluster that survives faults.
@@ -175,10 +198,12 @@ fn slow_kept_seeds() {
 /// Goal: five members keep every promise, also when some have not met and a deposed leader meets an empty directory.
 #[test]
 fn five_members() {
-    let all = counted(5, 1..7);
-    assert!(all.leader_changes > 20 && all.truncations > 5, "{all:?}");
-    let estranged = all.faults.get(&FaultKind::Estrange).copied();
-    assert!(all.meetings > 2 && estranged > Some(0), "{all:?}");
+    counted(5, |all| {
+        [
+            all.leader_changes > 20 && all.truncations > 5,
+            all.meetings > 2 && all.faults.contains_key(&FaultKind::Estrange),
+        ]
+    });
 }
 
 /// Goal: a run is a function of its seed: every line of the trace is the same, and another seed has others.
@@ -207,33 +232,30 @@ fn same_seed_same_trace() {
 /// Goal: three shards keep their own promises, and share leases, compactions and members.
 #[test]
 fn three_shards() {
-    let all = sharded(1..4);
-    assert!(all.crashes > 20 && all.compactions > 20, "{all:?}");
+    run_until(sharded, |all| [all.crashes > 20, all.compactions > 20]);
 }
 
 /// Goal: the same holds for more seeds, and for those that failed once.
 #[test]
 #[ignore = "takes long; tools/test slow runs it"]
 fn slow_three_shards() {
-    let all = sharded((1..7).chain(KEPT_OF_SHARDS.iter().copied()));
-    assert!(
-        all.crashes > 100 && all.compactions > 100 && all.membership_changes > 0,
-        "{all:?}"
-    );
+    run_until(sharded, |all| {
+        [
+            all.crashes > 100,
+            all.compactions > 100,
+            all.membership_changes > 0,
+        ]
+    });
+    for &seed in KEPT_OF_SHARDS {
+        passes(&run(sharded(seed)));
+    }
 }
 
-/// Runs seeds of three shards, which must pass, and counts what happened.
-fn sharded(seeds: impl Iterator<Item = u64>) -> Statistics {
-    let mut all = Statistics::default();
-    for seed in seeds {
-        let report = run(Options {
-            members: 3,
-            shards: 3,
-            faults_for: Duration::from_mins(1),
-            ..Options::of_seed(seed)
-        });
-        passes(&report);
-        all += &report.statistics;
+fn sharded(seed: u64) -> Options {
+    Options {
+        members: 3,
+        shards: 3,
+        faults_for: Duration::from_mins(1),
+        ..Options::of_seed(seed)
     }
-    all
 }
