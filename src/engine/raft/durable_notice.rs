@@ -68,10 +68,12 @@ impl Raft {
         self.has_stalled_notice() && !self.has_older_builds && !self.has_change_in_progress()
     }
 
-    /// Returns the followers that may have committed more than this leader, each with the highest such index.
+    /// Returns the followers that may have committed more than this leader, each with the highest such index. Learners
+    /// get no notices.
     pub(super) fn open_notices(&self) -> BTreeMap<MemberId, Index> {
         let followers = self.leading.progress.iter();
         followers
+            .filter(|(id, _)| self.membership().voters.contains(id))
             .map(|(&id, progress)| (id, progress.awaited.min(self.leading.notified)))
             .filter(|&(_, index)| index > self.hard_state.commit)
             .collect()

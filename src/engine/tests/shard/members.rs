@@ -16,7 +16,7 @@ use crate::group::{Group, settings_of};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn add(id: u64, is_learner: bool) -> Change {
+pub(crate) fn add(id: u64, is_learner: bool) -> Change {
     Change::Add {
         id: MemberId(id),
         peer_urls: vec![format!("http://m{id}:2380")],
@@ -30,7 +30,7 @@ impl Group {
     }
 
     /// Starts a member with an empty directory that joins.
-    fn join(&mut self, id: u64) {
+    pub(crate) fn join(&mut self, id: u64) {
         self.start_empty(id, Incarnation(u128::from(id)));
     }
 

@@ -13,6 +13,7 @@ use kontiki_engine::shard::event::{
 use crate::cluster::{Cluster, adapted, assert_renewed, get, renewal};
 use crate::driver::{everything, put};
 use crate::failover::has_entries;
+use crate::members::add;
 
 fn ids(cluster: &Cluster) -> Vec<MemberId> {
     cluster.group.members.keys().copied().collect()
@@ -138,6 +139,25 @@ fn reads_and_renewals_need_no_entries() {
             cluster.run(2_000);
         }
     }
+}
+
+/// Goal: a write at a learner stalls no read and no renewal while entries reach no voter.
+#[test]
+fn learner_has_no_notice_that_could_stall() {
+    let mut cluster = adapted();
+    cluster.grant(10);
+    let (leader, follower) = (cluster.group.leader(), cluster.group.followers()[0]);
+    let learner = MemberId(4);
+    cluster.call(leader, add(learner.0, true)).0.unwrap();
+    cluster.group.join(learner.0);
+    cluster.run(2_000);
+    cluster.lose(move |_, to, message| to != learner && has_entries(message));
+    for id in [learner, follower] {
+        cluster.group.ask(id, put("k", "v"));
+    }
+    cluster.run(10);
+    assert_eq!(cluster.version(leader, false), 0);
+    assert_renewed(cluster.call(leader, renewal()).0);
 }
 
 /// Starts a group whose follower has responded to a put. No acknowledgement has reached the leader.
