@@ -130,6 +130,10 @@ impl Cluster {
             ));
         }
         let commits = self.has_majority(|voter| self.reach(leader, voter) == Reach::All);
+        // A silent voter may have committed by a durable notice. Only a commit lets the leader pass that.
+        let mut voters = self.lasting.voters.iter();
+        let confirms =
+            has_committed && voters.all(|&voter| self.reach(leader, voter) >= Reach::Prompt);
         for number in self.serving() {
             let reach = self.reach(leader, number);
             if commits && reach == Reach::All {
@@ -137,7 +141,7 @@ impl Cluster {
             } else {
                 self.lasting.connected.remove(&number);
             }
-            let can_renew = commits || has_committed && !self.renewal_needs_entry(leader, number);
+            let can_renew = commits || confirms && !self.renewal_needs_entry(leader, number);
             self.look_at_session(number, reach >= Reach::Prompt && can_renew)?;
         }
         Ok(())
