@@ -517,6 +517,7 @@ impl Raft {
         self.hard_state.vote = vote;
         self.election.held_messages.clear();
         self.election.leaderless.votes = None;
+        self.election.successor_votes = None;
         self.election.leaderless.asking_since = None;
         self.election.leaderless.terms = self.election.leaderless.terms.saturating_add(1);
         self.following = Following::default();

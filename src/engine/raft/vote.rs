@@ -49,6 +49,8 @@ pub(super) struct Election {
     pub(super) leaderless: Leaderless,
     /// Members that granted their pre-vote in this round.
     granted: BTreeSet<MemberId>,
+    /// Voters that would elect this follower, since its leader asked it to take over in the present term.
+    pub(super) successor_votes: Option<BTreeSet<MemberId>>,
     /// Members that rejected the request.
     rejected: BTreeSet<MemberId>,
     /// Messages held until the present term and vote are durable. At most one per member.
@@ -294,6 +296,7 @@ impl Raft {
 
     fn reset_votes(&mut self) {
         self.election.granted.clear();
+        self.election.successor_votes = None;
         self.election.rejected.clear();
     }
 
@@ -466,6 +469,9 @@ impl Raft {
                 self.election.granted.insert(from);
                 self.count_pre_votes(outputs);
             }
+            (true, true, Role::Follower) if response.term == term.next() => {
+                self.count_successor_vote(from, outputs);
+            }
             (false, true, _) if response.term == term => self.count_vote(from, outputs),
             (false, false, Role::Candidate) if response.term == term => {
                 self.election.rejected.insert(from);
@@ -504,9 +510,31 @@ impl Raft {
         });
     }
 
-    /// Campaigns at the leader's request (dissertation, section 3.10). It needs no pre-vote, because the leader agrees.
+    /// Campaigns at the leader's request (dissertation, section 3.10).
+    ///
+    /// If the two are no majority, this follower asks for pre-votes first: its new term would depose the leader even if it
+    /// cannot reach enough voters. A leader that has left the group has nothing to lose.
     pub(super) fn on_timeout_now(&mut self, from: MemberId, outputs: &mut Vec<Output>) {
-        if self.role == Role::Follower && self.leader == Some(from) && self.may_campaign() {
+        if self.role != Role::Follower || self.leader != Some(from) || !self.may_campaign() {
+            return;
+        }
+        let (membership, agreeing) = (self.membership(), BTreeSet::from([self.id, from]));
+        if membership.is_majority(&agreeing) || !membership.voters.contains(&from) {
+            return self.campaign(true, outputs);
+        }
+        let request = self.vote_request(true, true);
+        for &to in membership.voters.difference(&agreeing) {
+            self.send(to, Body::VoteRequest(request), outputs);
+        }
+        self.election.successor_votes = Some(agreeing);
+    }
+
+    fn count_successor_vote(&mut self, from: MemberId, outputs: &mut Vec<Output>) {
+        let Some(votes) = &mut self.election.successor_votes else {
+            return;
+        };
+        votes.insert(from);
+        if self.memberships.in_force().is_majority(votes) && self.may_campaign() {
             self.campaign(true, outputs);
         }
     }

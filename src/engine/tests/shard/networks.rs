@@ -344,3 +344,20 @@ fn leader_with_stalled_links_steps_down() {
         }
     }
 }
+
+/// Goal: a hand-over to a member that reaches no majority leaves the leader in its term, and works once the links do.
+#[test]
+fn successor_without_a_majority_deposes_no_leader() {
+    let mut cluster = Cluster::start(5, |_| {});
+    let (term, leader) = (cluster.term(), cluster.group.leader());
+    let successor = cluster.group.followers()[0];
+    cluster.lose(move |from, to, _| from == successor && to != leader);
+    let move_leader = || LocalRequest::MoveLeader(successor);
+    cluster.call(leader, move_leader()).0.unwrap_err();
+    cluster.call(leader, put("k", "v")).0.unwrap();
+    assert_eq!((cluster.term(), cluster.group.leader()), (term, leader));
+    cluster.heal();
+    cluster.run(200);
+    cluster.call(leader, move_leader()).0.unwrap();
+    assert_eq!(cluster.group.leader(), successor);
+}
