@@ -29,6 +29,10 @@ pub(super) struct SlowCalm {
     /// Number of checks for a leader, and how many found none.
     looks: u32,
     leaderless: u32,
+    /// Time before which no member can have noticed the slow disks.
+    noticed: Moment,
+    /// Leader that has handed over before that time, until its successor leads.
+    leaving: Option<usize>,
 }
 
 impl SlowCalm {
@@ -99,11 +103,22 @@ impl Cluster {
             until,
             looks: 0,
             leaderless: 0,
+            noticed: self.now.after(self.conditions.election_timeout),
+            leaving: None,
         });
         self.statistics.calm_slow += 1;
         self.line(0, What::Slow(until.since(self.now)));
         self.look_later();
         self.schedule.plan(until, Next::CalmSlowOver);
+    }
+
+    /// Notes a hand-over to a higher priority. Once begun, its election needs up to four slow syncs.
+    pub(super) fn note_hand_over(&mut self, number: usize) {
+        if let Some(slow) = &mut self.slow_in_calm
+            && self.now < slow.noticed
+        {
+            slow.leaving = Some(number);
+        }
     }
 
     fn look_later(&mut self) {
@@ -112,13 +127,15 @@ impl Cluster {
 
     /// Checks whether any member leads while all disks are slow.
     pub(super) fn look_for_leader(&mut self) {
-        let led = (0..self.members.len()).any(|number| self.leads(number));
+        let leader = (0..self.members.len()).find(|&number| self.leads(number));
         let now = self.now;
         let Some(slow) = self.slow_in_calm.as_mut().filter(|slow| now < slow.until) else {
             return;
         };
+        slow.leaving
+            .take_if(|old| leader.is_some_and(|new| new != *old));
         slow.looks += 1;
-        slow.leaderless += u32::from(!led);
+        slow.leaderless += u32::from(leader.is_none() && slow.leaving.is_none());
         self.look_later();
     }
 

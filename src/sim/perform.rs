@@ -92,6 +92,7 @@ impl Cluster {
                 }
                 Notice::PreferredLeader(_) => {
                     self.statistics.priority_transfers += 1;
+                    self.note_hand_over(number);
                     self.line(number, What::Says("hands over to a higher priority"));
                     continue;
                 }
