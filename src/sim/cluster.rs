@@ -65,6 +65,8 @@ pub(super) enum Next {
     Disconnected(usize, usize),
     /// The same for a link that is down: a device between the members has closed the connection.
     Broken(usize, usize),
+    /// The first member notices that its ordered path to the second delivers nothing.
+    Stalled(usize, usize),
     /// Some connection breaks.
     Break,
     Known(usize, u32, Box<KnownMembers>),
@@ -352,6 +354,10 @@ impl Cluster {
                 }
                 self.line(member, What::Disconnected { from: peer });
                 self.hand_in(member, Event::PeerDisconnected(member_id(peer)))
+            }
+            Next::Stalled(member, peer) => {
+                self.line(member, What::Stalled { to: peer });
+                self.hand_in(member, Event::PeerStalled(member_id(peer)))
             }
             Next::Break => {
                 self.break_any();

@@ -11,7 +11,7 @@ use super::dice::Dice;
 use super::network::{Link, Path, Silence};
 use super::trace::What;
 
-/// Mean number of looks between two times that a member closes the connection of a faulty link.
+/// Mean number of looks between two times that a transport acts on a faulty link.
 const LOOKS_PER_NOTICE: u64 = 30;
 
 /// Messages that two members exchange in both directions.
@@ -22,6 +22,15 @@ pub(super) enum Reach {
     All,
 }
 
+/// Action of the members' transports on a faulty link.
+#[derive(Clone, Copy, Debug, Default)]
+enum Reaction {
+    #[default]
+    Nothing,
+    ReportStall,
+    Close,
+}
+
 /// Faults of links. A pair is a sender and a receiver.
 #[derive(Debug, Default)]
 pub(super) struct Cuts {
@@ -29,15 +38,14 @@ pub(super) struct Cuts {
     /// Links whose ordered path is stuck, as when large packets are dropped.
     stuck: BTreeSet<(usize, usize)>,
     stopped: Option<usize>,
-    /// Whether members close the connections of these links.
-    is_noticed: bool,
+    reaction: Reaction,
 }
 
 impl Cuts {
     /// Draws faults of single links, and often one of all the leader's links.
     fn draw(members: &[usize], leader: usize, dice: &mut Dice) -> Cuts {
         let mut cuts = Cuts {
-            is_noticed: dice.below(2) == 0,
+            reaction: [Reaction::Nothing, Reaction::ReportStall, Reaction::Close][dice.place(3)],
             ..Cuts::default()
         };
         let faulty_per_million = [150_000, 300_000, 500_000][dice.place(3)];
@@ -87,12 +95,16 @@ impl Cuts {
         }
     }
 
-    /// Draws the members that close a connection at this look, each with the peer.
-    pub(super) fn noticed(&self, dice: &mut Dice) -> Vec<(usize, usize)> {
+    /// Draws the events by which transports react at this look.
+    pub(super) fn noticed(&self, dice: &mut Dice) -> Vec<Next> {
         let links = self.cut.union(&self.stuck);
         links
-            .filter(|_| self.is_noticed && dice.below(LOOKS_PER_NOTICE) == 0)
-            .flat_map(|&(from, to)| [(from, to), (to, from)])
+            .filter(|_| dice.below(LOOKS_PER_NOTICE) == 0)
+            .flat_map(|&(from, to)| match self.reaction {
+                Reaction::Nothing => vec![],
+                Reaction::ReportStall => vec![Next::Stalled(from, to)],
+                Reaction::Close => vec![Next::Broken(from, to), Next::Broken(to, from)],
+            })
             .collect()
     }
 

@@ -111,7 +111,9 @@ impl Cluster {
     /// Notes which members are connected, and checks that there is a leader if there can be one.
     fn look_at_links(&mut self) -> Verdict {
         self.plan_in(LOOK_INTERVAL, Next::Lasting(Step::Look));
-        self.notice_cuts();
+        for next in self.lasting.cuts.noticed(&mut self.link_dice) {
+            self.plan_in(Duration::ZERO, next);
+        }
         let Some(leader) = self.majority_leader() else {
             return self.look_without_leader();
         };
@@ -197,13 +199,6 @@ impl Cluster {
 
     fn reach(&self, one: usize, other: usize) -> Reach {
         self.lasting.cuts.reach(one, other)
-    }
-
-    /// Closes connections of faulty links now and then, as a transport does that notices their silence.
-    fn notice_cuts(&mut self) {
-        for (member, peer) in self.lasting.cuts.noticed(&mut self.link_dice) {
-            self.plan_in(Duration::ZERO, Next::Broken(member, peer));
-        }
     }
 
     fn raft(&self, number: usize) -> Option<&Raft> {

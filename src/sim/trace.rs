@@ -160,6 +160,9 @@ pub enum What {
         path: Path,
         span: Duration,
     },
+    Stalled {
+        to: usize,
+    },
     Isolated(Duration),
     Partition {
         group: u64,
