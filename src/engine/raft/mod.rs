@@ -518,7 +518,7 @@ impl Raft {
         self.election.held_messages.clear();
         self.election.leaderless.votes = None;
         self.election.successor_votes = None;
-        self.election.leaderless.asking_since = None;
+        self.election.leaderless.insisting_since = None;
         self.election.leaderless.terms = self.election.leaderless.terms.saturating_add(1);
         self.following = Following::default();
         outputs.push(Output::PersistHardState(self.hard_state));

@@ -24,8 +24,8 @@ use crate::base::{Instant, MemberId, Term};
 pub(super) struct Leaderless {
     /// Rounds of pre-votes.
     pub(super) rounds: u32,
-    /// Time of the first of those rounds in the present term.
-    pub(super) asking_since: Option<Instant>,
+    /// Time of the first request of a lower rank that this pre-candidate has seen in the present term.
+    pub(super) insisting_since: Option<Instant>,
     pub(super) terms: u32,
     /// Terms in which storing the vote outlasted the timeout. Each doubles the timeout, so they are few. Empty with
     /// pre-votes, because voters reject those while they store a vote.
@@ -243,8 +243,6 @@ impl Raft {
     /// Asks for pre-votes. This changes no member's term or vote.
     fn pre_campaign(&mut self, outputs: &mut Vec<Output>) {
         self.schedule_retry();
-        let leaderless = &mut self.election.leaderless;
-        leaderless.asking_since.get_or_insert(self.now);
         self.election.has_yielded = false;
         self.role = Role::PreCandidate;
         self.set_leader(None, outputs);
@@ -346,6 +344,10 @@ impl Raft {
         request: VoteRequest,
         outputs: &mut Vec<Output>,
     ) {
+        // The leader has stepped down. Its last heartbeats may have been held up by a gap, and seem recent.
+        if self.leader == Some(from) && request.term > self.hard_state.term {
+            self.on_leader_disconnected(outputs);
+        }
         if request.pre {
             self.on_pre_vote(from, request, outputs);
         } else if request.term == sender_term {
@@ -384,16 +386,20 @@ impl Raft {
     /// Returns whether this pre-candidate insists on its own campaign.
     ///
     /// All followers notice the loss of their leader at once. To avoid split votes, the most complete log goes first,
-    /// then the highest priority, then the highest id. A member that has not won within a timeout may be unable to reach
-    /// a majority, so it gives way to any candidate with a complete log.
-    fn goes_before(&self, candidate: MemberId, request: &VoteRequest) -> bool {
-        let since = self.election.leaderless.asking_since;
-        let gives_way = since.is_some_and(|since| self.now.since(since) >= self.silence_max())
-            && self.is_up_to_date(request)
-            && !self.planted.has(Defect::RankRefusedForEver);
-        !gives_way
-            && (request.last, self.priority(candidate), candidate)
-                <= (self.terms.last(), self.priority(self.id), self.id)
+    /// then the highest priority, then the highest id. A member that has not won a timeout after the first request of a
+    /// lower rank may be unable to reach a majority, so it gives way to any candidate with a complete log. The time
+    /// before that request does not count: after a gap of all links, every member would give way at once.
+    fn goes_before(&mut self, candidate: MemberId, request: &VoteRequest) -> bool {
+        if (request.last, self.priority(candidate), candidate)
+            > (self.terms.last(), self.priority(self.id), self.id)
+        {
+            return false;
+        }
+        let leaderless = &mut self.election.leaderless;
+        let since = *leaderless.insisting_since.get_or_insert(self.now);
+        self.now.since(since) < self.silence_max()
+            || !self.is_up_to_date(request)
+            || self.planted.has(Defect::RankRefusedForEver)
     }
 
     /// Shortens the election timeout, because the first follower to miss the leader lacks entries and may not win. The time is

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_engine::base::{LeaseId, MemberId};
+use kontiki_engine::base::{LeaseId, MemberId, Term};
 use kontiki_engine::raft::{Body, Role};
 use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{
@@ -360,4 +360,23 @@ fn successor_without_a_majority_deposes_no_leader() {
     cluster.run(200);
     cluster.call(leader, move_leader()).0.unwrap();
     assert_eq!(cluster.group.leader(), successor);
+}
+
+/// Goal: after a gap of all links, whose messages arrive late as with TCP, one election restores service at once.
+#[test]
+fn one_election_follows_a_gap() {
+    for (members, gap_ms) in [(3, 1_300), (3, 3_000), (4, 1_900), (5, 1_900), (5, 4_000)] {
+        let mut cluster = Cluster::start(members, |_| {});
+        let term = cluster.term();
+        cluster.delay_ms = gap_ms;
+        cluster.run(gap_ms - 1);
+        cluster.delay_ms = 1;
+        for (arrival_ms, ..) in cluster.mail.values_mut().flatten() {
+            *arrival_ms = 0;
+        }
+        let (result, ms) = cluster.call(MemberId(1), put("k", "v"));
+        result.unwrap();
+        assert!(ms < 200, "{ms} ms for {members} members after {gap_ms} ms");
+        assert_eq!(cluster.term(), term.map(Term::next));
+    }
 }
