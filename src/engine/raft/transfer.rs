@@ -29,6 +29,9 @@ use crate::base::{Index, Instant, MemberId};
 const UNPROVEN_DISK_TIMEOUTS: u32 = 4;
 /// Configured timeouts without a commit after which a leader with stalled connections steps down.
 const STALLED_LINK_TIMEOUTS: u32 = 2;
+/// The same for a leader whose commits stopped within those timeouts after its election. The fault is then probably on
+/// all links, and another election would only interrupt reads and renewals.
+const STALLED_LINK_TIMEOUTS_OF_NEW_LEADER: u32 = 10;
 /// Entries that a follower may lack for its priority to count. Writes wait while the successor catches up.
 const SUCCESSOR_LAG_MAX: u64 = 4_096;
 
@@ -181,10 +184,15 @@ impl Raft {
     /// Returns whether this leader should make way, because its entries cannot arrive. The voters without those entries
     /// must be a majority by themselves, or none of them could be elected. A transfer would need the entries too.
     pub(super) fn has_stalled_links(&self) -> bool {
+        if !self.is_commit_stalled() {
+            return false;
+        }
         let since = self.leading.commit_moved;
-        if !self.is_commit_stalled()
-            || self.now.since(since) < STALLED_LINK_TIMEOUTS * self.timeout_ceiling()
-        {
+        let mut patience = STALLED_LINK_TIMEOUTS * self.timeout_ceiling();
+        if since.since(self.timing.leader_changed) < patience {
+            patience = STALLED_LINK_TIMEOUTS_OF_NEW_LEADER * self.timeout_ceiling();
+        }
+        if self.now.since(since) < patience {
             return false;
         }
         let starved = self.active_voters().filter(|(_, progress)| {

@@ -362,6 +362,26 @@ fn successor_without_a_majority_deposes_no_leader() {
     assert_eq!(cluster.group.leader(), successor);
 }
 
+/// Goal: if no link carries large entries, one leader steps down, and its successor stays.
+#[test]
+fn stalls_on_all_links_depose_one_leader() {
+    let mut cluster = adapted();
+    let term = cluster.term();
+    cluster.lose(|_, _, message| {
+        matches!(message, PeerMessage::Raft { records, .. } if records.iter().any(|record| record.len() > 2_000))
+    });
+    for _ in 0..16 {
+        for id in ids(&cluster) {
+            cluster.group.ask(id, put("k", vec![0; 3_000]));
+            for peer in ids(&cluster) {
+                cluster.group.member(id).hand_in(Event::PeerStalled(peer));
+            }
+        }
+        cluster.run(500);
+    }
+    assert_eq!(cluster.term(), term.map(Term::next));
+}
+
 /// Goal: after a gap of all links, whose messages arrive late as with TCP, one election restores service at once.
 #[test]
 fn one_election_follows_a_gap() {
