@@ -50,6 +50,27 @@ func (w *watchStream) next() (*pb.WatchResponse, error) {
 	return response, nil
 }
 
+// await records the responses to a move. Events of earlier moves that precede the response to a request do not count:
+// the next move would race with the request.
+func (w *watchStream) await(one move) error {
+	isPending := one.request != nil
+	for awaited := one.responses; awaited > 0; {
+		response, err := w.next()
+		if err != nil {
+			return err
+		}
+		if one.request.GetCreateRequest() != nil {
+			isPending = isPending && !response.Created
+		} else {
+			isPending = isPending && len(response.Events) > 0
+		}
+		if !isPending {
+			awaited--
+		}
+	}
+	return nil
+}
+
 // awaitFence records all messages up to the event of a last watch.
 func (w *watchStream) awaitFence(m *server) error {
 	last := &pb.WatchCreateRequest{Key: b("fence"), WatchId: fence}
@@ -99,8 +120,8 @@ func (m *server) askWatch(s step) (outcome, error) {
 			halfClosed = true
 			err = w.CloseSend()
 		}
-		for awaited := one.responses; awaited > 0 && err == nil; awaited-- {
-			_, err = w.next()
+		if err == nil {
+			err = w.await(one)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("move %d: %w, after %s", i, err, strings.Join(w.result.paths(), " "))
