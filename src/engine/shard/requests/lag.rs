@@ -16,7 +16,7 @@ use crate::shard::event::{Caller, ReadRequest};
 
 /// Requests that wait, in the order of their arrival. They count towards the limit of waiting reads.
 #[derive(Default)]
-pub(crate) struct Lagging(VecDeque<Waiting>);
+pub(crate) struct DelayedReads(VecDeque<Waiting>);
 
 struct Waiting {
     index: Index,
@@ -31,7 +31,7 @@ pub(super) enum Delayed {
     Backup,
 }
 
-impl Lagging {
+impl DelayedReads {
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }

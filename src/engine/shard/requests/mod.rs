@@ -29,7 +29,7 @@ use self::announcement::Announcement;
 use self::auth::{Checks, Unidentified};
 use self::forwards::Forwards;
 use self::forwards::overdue::ClosedForwards;
-use self::lag::Lagging;
+use self::lag::DelayedReads;
 use self::members::MemberRequests;
 use self::origin::{Origin, Outgoing};
 use self::pending::{Awaits, Pending, PendingRequest, RequestKey};
@@ -64,7 +64,7 @@ pub(crate) struct Requests {
     /// Changes of the members, and of the leader.
     pub(crate) members: MemberRequests,
     pub(crate) reads: Reads,
-    pub(crate) lagging: Lagging,
+    pub(crate) lagging: DelayedReads,
     v2: V2Requests,
     /// Responses that wait for a commit.
     pub(crate) waiters: Waiters,
@@ -92,7 +92,7 @@ impl Requests {
             closed: ClosedForwards::default(),
             members: MemberRequests::default(),
             reads: Reads::default(),
-            lagging: Lagging::default(),
+            lagging: DelayedReads::default(),
             v2: V2Requests::default(),
             waiters: Waiters::default(),
             physical: Vec::new(),

@@ -2,7 +2,7 @@
 //!
 //! A linearizable read waits here until a round that began after it came in has confirmed up to where it must
 //! be committed (Raft dissertation, section 6.4), and until that is committed here; on any member. A
-//! serializable one needs no round, and waits only briefly at a leader (`lag.rs`). No read waits for a write, or delays one by more than
+//! serializable one needs no round, and waits only briefly at a leader (`lag.rs`). No read delays a write by more than
 //! a slice; new reads have half of the slice, so that a short one passes the long ones.
 
 use std::collections::VecDeque;

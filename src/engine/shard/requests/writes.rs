@@ -169,13 +169,9 @@ impl Writes {
         if self.members_bytes == 0 {
             return Vec::new();
         }
-        self.remove(|write| write.member_bytes > 0)
-    }
-
-    fn remove(&mut self, is_removed: impl Fn(&QueuedWrite) -> bool) -> Vec<RequestKey> {
         let mut removed = Vec::new();
         self.retain(|write| {
-            let is_removed = is_removed(write);
+            let is_removed = write.member_bytes > 0;
             removed.extend(is_removed.then_some(write.key));
             !is_removed
         });
