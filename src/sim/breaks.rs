@@ -14,6 +14,8 @@ use super::trace::What;
 const SILENCES_MAX_MS: [u64; 4] = [2, 50, 500, 2_200];
 /// Shortest silence. It outlasts the messages in flight.
 const SILENCE_MIN: Duration = Duration::from_millis(1);
+/// Time from which a member takes the end of a connection for silence, and not for a reset.
+const LONG_SILENCE: Duration = Duration::from_secs(1);
 /// Longest time after a silence until an end notices it.
 const NOTICED_MAX: Duration = Duration::from_millis(100);
 
@@ -104,7 +106,12 @@ impl Cluster {
                 2 => span,
                 _ => self.link_dice.time(Duration::ZERO, span + NOTICED_MAX),
             };
-            self.plan_in(after, Next::Disconnected(member, peer));
+            let noticed = if after < LONG_SILENCE {
+                Next::Disconnected
+            } else {
+                Next::Silent
+            };
+            self.plan_in(after, noticed(member, peer));
         }
         *self.statistics.faults.entry(FaultKind::Break).or_default() += 1;
         span

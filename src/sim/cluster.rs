@@ -65,6 +65,8 @@ pub(super) enum Next {
     Disconnected(usize, usize),
     /// The same for a link that is down: a device between the members has closed the connection.
     Broken(usize, usize),
+    /// The first member closes a connection to the second that has been silent for long.
+    Silent(usize, usize),
     /// The first member notices that its ordered path to the second delivers nothing.
     Stalled(usize, usize),
     /// Some connection breaks.
@@ -355,6 +357,11 @@ impl Cluster {
                 self.line(member, What::Disconnected { from: peer });
                 self.hand_in(member, Event::PeerDisconnected(member_id(peer)))
             }
+            Next::Silent(member, _) if self.members[member].process.is_none() => Ok(()),
+            Next::Silent(member, peer) => {
+                self.line(member, What::Disconnected { from: peer });
+                self.hand_in(member, Event::PeerSilent(member_id(peer)))
+            }
             Next::Stalled(member, peer) => {
                 self.line(member, What::Stalled { to: peer });
                 self.hand_in(member, Event::PeerStalled(member_id(peer)))
@@ -514,6 +521,7 @@ impl Cluster {
             | Next::Release(member, _)
             | Next::Disconnected(member, _)
             | Next::Broken(member, _)
+            | Next::Silent(member, _)
             | Next::Request(member, ..)
             | Next::Answered(member, ..)
             | Next::Watches(member, _)

@@ -55,6 +55,8 @@ pub enum Event<'a> {
     },
     /// The connection to another member was closed, or is a new one: what was on its way is lost.
     PeerDisconnected(MemberId),
+    /// A connection to another member ended after a long silence. The member's other connections may work.
+    PeerSilent(MemberId),
     /// The connection that carries entries to another member delivers nothing. Repeated while that lasts.
     PeerStalled(MemberId),
     /// The file of [`Effects::known_members`] is on disk.

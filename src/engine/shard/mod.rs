@@ -64,7 +64,7 @@ use crate::base::limits::{
     SLICE_CHECKPOINT_STEPS, SLICE_READS_STEPS, SLICE_RECLAIM_STEPS,
 };
 use crate::base::planted::{Defect, Planted};
-use crate::base::{Feature, FeatureLevel, Incarnation, Index, Instant, ShardId, Term};
+use crate::base::{Feature, FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId, Term};
 use crate::keyspace::auth::AuthError;
 use crate::keyspace::request::KeyspaceError;
 use crate::keyspace::steps::Steps;
@@ -338,10 +338,12 @@ impl Shard {
                 self.note_level(from, incarnation, level);
                 self.take_peer_message(from, incarnation, message, now);
             }
-            Event::PeerDisconnected(peer) => {
-                self.group.peer_disconnected(peer);
-                self.delays.forget(peer);
-                self.requests.forwards.peer_disconnected(peer);
+            // Only the election timeout judges the silence of a leader.
+            Event::PeerSilent(peer) if self.raft.leader() == Some(peer) => {
+                self.forget_connection(peer)
+            }
+            Event::PeerDisconnected(peer) | Event::PeerSilent(peer) => {
+                self.forget_connection(peer);
                 self.raft.peer_disconnected(peer, now, &mut self.outputs);
                 if self.raft.leader() == Some(peer) {
                     self.requests.forwards.leader_lost();
@@ -505,6 +507,13 @@ impl Shard {
             *ttl_seconds = (*ttl_seconds).max(self.lease_seconds_min());
         }
         Ok(())
+    }
+
+    /// Forgets what was in flight to a peer, its delays and its build.
+    fn forget_connection(&mut self, peer: MemberId) {
+        self.group.peer_disconnected(peer);
+        self.delays.forget(peer);
+        self.requests.forwards.peer_disconnected(peer);
     }
 
     /// Returns the shortest time to live of a lease. An election must not take it up.

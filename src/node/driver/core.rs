@@ -402,7 +402,7 @@ impl Turns {
         for answer in std::mem::take(&mut self.gathered.answers) {
             self.hand_in(Event::Answered(answer), now, steps);
         }
-        while let Some(event) = self.group.next_event(self.core.shard.raft().leader()) {
+        while let Some(event) = self.group.next_event() {
             let is_last = self.group.event_count() == 0;
             if is_last {
                 self.hand_in(event, now, steps);

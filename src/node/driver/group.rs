@@ -4,7 +4,7 @@
 //! and the file about known members. Must never wait: slow work runs on background threads, and its results are events
 //! of a later turn.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -70,42 +70,12 @@ pub enum PeerEvent {
     Silent(MemberId),
 }
 
-/// Peers with a connection that ended in silence, and without a message since.
-///
-/// The shard must forget the build of such a peer, which may return with an older one. But a follower campaigns at once
-/// when its leader disconnects, and only the election timeout may judge silence. So a leader is reported after its term.
-#[derive(Default)]
-struct SilentPeers(BTreeSet<MemberId>);
-
-impl SilentPeers {
-    /// Returns the event, unless it reports silence.
-    fn filter(&mut self, event: PeerEvent) -> Option<PeerEvent> {
-        match &event {
-            PeerEvent::Silent(peer) => {
-                self.0.insert(*peer);
-                None
-            }
-            PeerEvent::Received { from: peer, .. } | PeerEvent::Disconnected(peer) => {
-                self.0.remove(peer);
-                Some(event)
-            }
-        }
-    }
-
-    /// Removes a peer that may be reported as disconnected.
-    fn pop(&mut self, leader: Option<MemberId>) -> Option<MemberId> {
-        let peer = *self.0.iter().find(|peer| Some(**peer) != leader)?;
-        self.0.take(&peer)
-    }
-}
-
 /// A member's side of its group.
 pub(super) struct Group {
     pub(super) peers: Box<dyn Peers>,
     clock: Clock,
     log_directory: PathBuf,
     events: VecDeque<PeerEvent>,
-    silent: SilentPeers,
     log_reads: LogReads,
     /// Parts of the log that were read, until the next turn.
     reads: VecDeque<(LogRead, Vec<u8>)>,
@@ -135,7 +105,6 @@ impl Group {
             log_reads: LogReads::start(log_directory.clone()),
             log_directory,
             events: VecDeque::new(),
-            silent: SilentPeers::default(),
             reads: VecDeque::new(),
             stored_sender,
             stored,
@@ -154,7 +123,7 @@ impl Group {
         while self.events.len() < PEER_EVENTS_PER_TURN_MAX
             && let Poll::Ready(event) = self.peers.poll_event(cx)
         {
-            self.events.extend(self.silent.filter(event));
+            self.events.push_back(event);
         }
         while let Poll::Ready(Some(stored)) = self.stored.poll_receive(cx) {
             self.stored_events.push_back(stored);
@@ -177,10 +146,9 @@ impl Group {
         self.events.len()
     }
 
-    /// Returns the next event for a shard that follows `leader`.
-    pub(super) fn next_event(&mut self, leader: Option<MemberId>) -> Option<Event<'static>> {
-        let event = self.events.pop_front();
-        if let Some(event) = event.or_else(|| self.silent.pop(leader).map(PeerEvent::Silent)) {
+    /// Returns the next event for the shard.
+    pub(super) fn next_event(&mut self) -> Option<Event<'static>> {
+        if let Some(event) = self.events.pop_front() {
             self.announcer.elections.note(&event);
             return Some(match event {
                 PeerEvent::Received {
@@ -194,9 +162,8 @@ impl Group {
                     level,
                     message,
                 },
-                PeerEvent::Disconnected(peer) | PeerEvent::Silent(peer) => {
-                    Event::PeerDisconnected(peer)
-                }
+                PeerEvent::Disconnected(peer) => Event::PeerDisconnected(peer),
+                PeerEvent::Silent(peer) => Event::PeerSilent(peer),
             });
         }
         if let Some(stored) = self.stored_events.pop_front() {
@@ -318,33 +285,5 @@ fn store_known_members(directory: &Path, known: &KnownMembers) {
             }
             Err(error) => fatal(error),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Goal: a silent peer is reported once, but not while it leads, and not after its next message.
-    #[test]
-    fn silent_leader_is_not_reported() {
-        let (leader, follower) = (MemberId(1), MemberId(2));
-        let mut silent = SilentPeers::default();
-        for peer in [leader, follower] {
-            assert!(silent.filter(PeerEvent::Silent(peer)).is_none());
-        }
-        assert_eq!(silent.pop(Some(leader)), Some(follower));
-        assert_eq!(silent.pop(Some(leader)), None);
-        assert_eq!(silent.pop(None), Some(leader));
-
-        silent.filter(PeerEvent::Silent(leader));
-        let received = PeerEvent::Received {
-            from: leader,
-            incarnation: Incarnation(1),
-            level: FeatureLevel::NEWEST,
-            message: PeerMessage::Late,
-        };
-        assert!(silent.filter(received).is_some());
-        assert_eq!(silent.pop(None), None);
     }
 }

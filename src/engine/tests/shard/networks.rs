@@ -77,6 +77,20 @@ fn patience_begins_with_a_closed_connection() {
     assert_eq!(loss, LeaderLoss::Brief);
 }
 
+/// Goal: followers keep their leader when one of its connections ends in silence.
+#[test]
+fn silent_connection_starts_no_election() {
+    let mut cluster = adapted();
+    let (term, leader) = (cluster.term(), cluster.group.leader());
+    for id in cluster.group.followers() {
+        let follower = cluster.group.member(id);
+        follower.hand_in(Event::PeerSilent(leader));
+        assert_eq!(follower.shard.raft().leader(), Some(leader));
+        cluster.call(id, put("k", "v")).0.unwrap();
+    }
+    assert_eq!(cluster.term(), term);
+}
+
 /// Goal: the only member that reaches a majority is elected, although it has the lowest rank.
 #[test]
 fn lowest_rank_wins_if_no_other_can() {
