@@ -166,11 +166,16 @@ impl Raft {
 
     /// Returns whether this member may ask for votes. A member whose removal is not committed may: if no other member
     /// has the entry that removes it, no other can be elected (dissertation, section 4.2.2).
-    fn may_campaign(&self) -> bool {
+    fn is_eligible(&self) -> bool {
         let committed = self.memberships.committed(self.hard_state.commit);
         let voter =
             self.membership().voters.contains(&self.id) || committed.voters.contains(&self.id);
-        voter && self.may_vote() && !self.waits_after_restart()
+        voter && self.may_vote()
+    }
+
+    /// Returns whether this member may ask for votes without a request of its leader.
+    fn may_campaign(&self) -> bool {
+        self.is_eligible() && !self.waits_after_restart()
     }
 
     fn is_only_voter(&self) -> bool {
@@ -221,10 +226,11 @@ impl Raft {
         request.transfer && request.term == self.hard_state.term.next()
     }
 
-    /// Returns whether every request for votes is rejected now, whatever the candidate's log.
+    /// Returns whether every request for votes is rejected now, whatever the candidate's log. A leader that hands over
+    /// has given up its lease, so no promise stands in the way of its successor.
     fn rejects_votes(&self, request: &VoteRequest) -> bool {
-        self.waits_after_restart()
-            || (self.has_active_leader() && !self.is_leader_transfer(request))
+        (self.waits_after_restart() || self.has_active_leader())
+            && !self.is_leader_transfer(request)
     }
 
     /// Returns whether a candidate's log is complete enough to lead (the election restriction; Raft paper, section
@@ -521,7 +527,7 @@ impl Raft {
     /// If the two are no majority, this follower asks for pre-votes first: its new term would depose the leader even if it
     /// cannot reach enough voters. A leader that has left the group has nothing to lose.
     pub(super) fn on_timeout_now(&mut self, from: MemberId, outputs: &mut Vec<Output>) {
-        if self.role != Role::Follower || self.leader != Some(from) || !self.may_campaign() {
+        if self.role != Role::Follower || self.leader != Some(from) || !self.is_eligible() {
             return;
         }
         let (membership, agreeing) = (self.membership(), BTreeSet::from([self.id, from]));
@@ -540,7 +546,7 @@ impl Raft {
             return;
         };
         votes.insert(from);
-        if self.memberships.in_force().is_majority(votes) && self.may_campaign() {
+        if self.memberships.in_force().is_majority(votes) && self.is_eligible() {
             self.campaign(true, outputs);
         }
     }

@@ -124,6 +124,24 @@ fn lease_reads_keep_the_configured_timeout() {
     cluster.check(1_000, TimeoutSource::LeaseReads);
 }
 
+/// Goal: under lease reads, members that have just restarted take over and vote in a hand-over.
+#[test]
+fn hand_over_after_restarts_under_lease_reads() {
+    for count in [3, 5] {
+        let mut cluster = Cluster::start(count, |_| {});
+        let (leader, followers) = (cluster.group.leader(), cluster.group.followers());
+        let lease_reads = MembershipRequest::ReadMode(ReadMode::Lease);
+        cluster.call(leader, lease_reads).0.unwrap();
+        cluster.run(500);
+        for &id in &followers {
+            cluster.restart(id, |_| {});
+        }
+        cluster.run(300);
+        let (moved, ms) = cluster.call(leader, LocalRequest::MoveLeader(followers[0]));
+        assert!(moved.is_ok() && ms < 50, "{moved:?} after {ms} ms");
+    }
+}
+
 /// Goal: no policy, priority or adapted timeout is logged while a member runs an older build.
 #[test]
 fn new_entries_need_a_level() {
