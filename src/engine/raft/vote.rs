@@ -47,6 +47,8 @@ pub(super) struct Election {
     /// Whether a granted pre-vote has postponed the next round. Only one may: the candidates may be unable to win.
     pub(super) has_yielded: bool,
     pub(super) leaderless: Leaderless,
+    /// Whether a leader asked for this member's last campaign.
+    was_transfer: bool,
     /// Members that granted their pre-vote in this round.
     granted: BTreeSet<MemberId>,
     /// Voters that would elect this follower, since its leader asked it to take over in the present term.
@@ -122,6 +124,12 @@ impl Raft {
     #[must_use]
     pub fn leader_silence(&self) -> Duration {
         self.now.since(self.election.heard.unwrap_or(self.now))
+    }
+
+    /// Returns whether this leader was elected because another one was missing, and not by a hand-over or as the only voter.
+    #[must_use]
+    pub fn has_failed_over(&self) -> bool {
+        !self.election.was_transfer && !self.is_only_voter()
     }
 
     /// Notes that the connection to the leader is closed: the lost leader no longer keeps this member from voting.
@@ -285,6 +293,7 @@ impl Raft {
     /// durable: after a crash the member must not campaign in the same term with another log.
     fn campaign(&mut self, transfer: bool, outputs: &mut Vec<Output>) {
         self.role = Role::Candidate;
+        self.election.was_transfer = transfer;
         self.set_leader(None, outputs);
         self.reset_votes();
         self.enter_term(self.hard_state.term.next(), Some(self.id), outputs);

@@ -4,6 +4,9 @@
 //! leases stands still while this process does: clients cannot renew then. Renewals are in the leader's memory only. A response to one
 //! leaves when a majority has confirmed the leader, as every response without an entry.
 //!
+//! Clients need time to find a new leader. So a lease that gets its whole time from that leader also gets an *extension*,
+//! which ends with its first renewal.
+//!
 //! A *checkpoint* logs how much time a lease has left, and a new leader starts from that. A renewal clears it by an entry,
 //! and its response waits for that entry's commit. With the gate `LeaseCheckpoint`, long leases get checkpoints at intervals.
 //!
@@ -36,6 +39,10 @@ const LEASE_STEPS: usize = 2;
 /// Leases that get their timers in one go.
 const LEASES_BEGUN_AT_ONCE: usize = 64;
 
+/// Configured timeouts by which a new leader extends leases, as in etcd.
+const EXTENSION_TIMEOUTS: u32 = 1;
+/// The same after a failover. etcd elects its leader up to two timeouts later, and counts no time until then.
+const FAILOVER_EXTENSION_TIMEOUTS: u32 = EXTENSION_TIMEOUTS + 2;
 /// Shortest time between an election and a checkpoint. Checkpoints hold whole seconds.
 const FIRST_CHECKPOINT_MS_MIN: u64 = 1_000;
 /// Grace periods that the previous term must have lasted for a new leader to grant another. Otherwise they could add more
@@ -77,15 +84,17 @@ impl LeaseClock {
     }
 }
 
-/// Settings of a leader for checkpoints of leases.
+/// Settings of a leader for leases.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct CheckpointTimes {
+pub(crate) struct LeaseTimes {
     /// Time between two checkpoints of a lease. `None` if this leader writes none.
     pub(crate) interval: Option<Duration>,
     /// Time that is added to a recorded remaining time, because clients cannot renew during an election.
     pub(crate) grace_seconds: i64,
     /// Whether leases get checkpoints after a short term.
     pub(crate) follow_elections: bool,
+    /// Time that is added to the whole time of a lease at the start of the term.
+    pub(crate) extension: Duration,
 }
 
 #[derive(Debug)]
@@ -96,6 +105,7 @@ struct Leading {
     /// Time between two checkpoints of a lease; `u64::MAX` for none.
     interval_ms: u64,
     grace_seconds: i64,
+    extension_ms: u64,
     /// Leases that wait for a checkpoint.
     to_checkpoint: Vec<LeaseId>,
     /// Leases up to this one have their timers. None for all of them.
@@ -120,10 +130,20 @@ impl Leading {
         self.since_ms + millis(seconds.min(lease.ttl_seconds))
     }
 
+    /// Adds the extension to the end of a lease, if it has its whole time from the start of this term.
+    fn extended_ms(&self, ttl_seconds: i64, ends_ms: u64) -> u64 {
+        if ends_ms == self.since_ms + millis(ttl_seconds) {
+            ends_ms + self.extension_ms
+        } else {
+            ends_ms
+        }
+    }
+
     /// Returns whether a lease is unrenewed in this term, and may outlast terms like the previous one.
     fn may_outlast_term(&self, ttl_seconds: i64, timer: &LeaseTimer) -> bool {
         let ttl_ms = millis(ttl_seconds);
-        timer.ends_ms <= self.since_ms + ttl_ms && self.previous_term_ms / 2 < ttl_ms
+        let counted_ms = self.previous_term_ms.saturating_sub(self.extension_ms);
+        timer.ends_ms <= self.since_ms + ttl_ms && counted_ms / 2 < ttl_ms
     }
 
     /// Schedules the next look at a lease: at its end, or at its next checkpoint.
@@ -139,7 +159,10 @@ impl Leading {
             let first_ms = FIRST_CHECKPOINT_MS_MIN.max(self.previous_term_ms / 4);
             interval_ms = interval_ms.min(first_ms.max(now_ms - self.since_ms));
         }
-        let at_ms = timer.ends_ms.min(now_ms.saturating_add(interval_ms));
+        // A renewal ends the extension, so the lease may be over a whole time from now.
+        interval_ms = interval_ms.min(millis(ttl_seconds.max(1)));
+        let ends_ms = self.extended_ms(ttl_seconds, timer.ends_ms);
+        let at_ms = ends_ms.min(now_ms + interval_ms);
         self.schedule(id, timer, at_ms);
     }
 
@@ -200,7 +223,7 @@ impl Leading {
             else {
                 continue;
             };
-            if timer.ends_ms <= now_ms {
+            if self.extended_ms(ttl, timer.ends_ms) <= now_ms {
                 self.due.push_back(id);
                 self.schedule(id, timer, now_ms + LEASE_RETRY_MS);
             } else {
@@ -230,7 +253,7 @@ impl LeaseTimers {
     }
 
     /// This member leads from now on.
-    pub(crate) fn lead(&mut self, times: CheckpointTimes, planted: Planted) {
+    pub(crate) fn lead(&mut self, times: LeaseTimes, planted: Planted) {
         let since_ms = if planted.has(Defect::LeasesEndWithTheLeader) {
             0
         } else {
@@ -256,6 +279,7 @@ impl LeaseTimers {
                 .interval
                 .map_or(u64::MAX, |interval| interval.as_millis() as u64),
             grace_seconds,
+            extension_ms: times.extension.as_millis() as u64,
             to_checkpoint: Vec::new(),
             begun: Some(None),
             slots: BTreeMap::new(),
@@ -304,7 +328,8 @@ impl LeaseTimers {
         std::iter::from_fn(|| due.pop_front()).find(|id| is_over(*id))
     }
 
-    /// Takes the leases whose checkpoint is due, each with its [`Lease::remaining_seconds`], rounded up.
+    /// Takes the leases whose checkpoint is due, each with its [`Lease::remaining_seconds`], rounded up. The extension
+    /// does not count, or short terms would record nothing.
     fn take_checkpoints(&mut self, keyspace: &Keyspace, planted: Planted) -> Vec<(LeaseId, i64)> {
         let Some(leading) = &mut self.leading else {
             return Vec::new();
@@ -314,7 +339,10 @@ impl LeaseTimers {
             leading.interval_ms,
         );
         let remaining = |id| {
-            let mut seconds = self.left_ms(keyspace, id).div_ceil(1_000).cast_signed();
+            let left_ms = self
+                .end_ms(keyspace, id)
+                .saturating_sub(self.clock.now_ms());
+            let mut seconds = left_ms.div_ceil(1_000).max(1).cast_signed();
             let ttl = keyspace.lease(id)?.ttl_seconds;
             if planted.has(Defect::ElapsedTimeRecorded) {
                 seconds = ttl - seconds;
@@ -351,7 +379,7 @@ impl LeaseTimers {
         ttl
     }
 
-    /// Returns the end of a lease on the lease clock. Zero on other members than the leader.
+    /// Returns the end of a lease on the lease clock, without its extension. Zero on other members than the leader.
     pub(crate) fn end_ms(&self, keyspace: &Keyspace, id: LeaseId) -> u64 {
         let lease = self.leading.as_ref().zip(keyspace.lease(id));
         // The timer may not be set yet.
@@ -360,10 +388,15 @@ impl LeaseTimers {
         })
     }
 
-    /// Returns the time that is left to a lease.
+    /// Returns the time that is left to a lease, and at most its whole time.
     fn left_ms(&self, keyspace: &Keyspace, id: LeaseId) -> u64 {
-        self.end_ms(keyspace, id)
-            .saturating_sub(self.clock.now_ms())
+        let lease = self.leading.as_ref().zip(keyspace.lease(id));
+        lease.map_or(0, |(leading, lease)| {
+            let ends_ms = leading.extended_ms(lease.ttl_seconds, self.end_ms(keyspace, id));
+            ends_ms
+                .saturating_sub(self.clock.now_ms())
+                .min(millis(lease.ttl_seconds))
+        })
     }
 }
 
@@ -381,7 +414,12 @@ impl Shard {
         if self.state.cluster.migration_at_head().is_copy() {
             return self.leases.step_down();
         }
-        let times = CheckpointTimes {
+        let extension_timeouts = match self.raft.has_failed_over() {
+            true => FAILOVER_EXTENSION_TIMEOUTS,
+            false => EXTENSION_TIMEOUTS,
+        };
+        let times = LeaseTimes {
+            extension: extension_timeouts * self.raft.timeout_ceiling(),
             interval: self.settings.lease_checkpoint_interval,
             grace_seconds: self.lease_seconds_min(),
             follow_elections: self.may_write(Feature::ElectionCheckpoints),
@@ -627,7 +665,7 @@ mod tests {
     impl Leader {
         fn new() -> Leader {
             let mut timers = LeaseTimers::default();
-            timers.lead(CheckpointTimes::default(), Planted::NOTHING);
+            timers.lead(LeaseTimes::default(), Planted::NOTHING);
             let mut leader = Leader {
                 keyspace: Keyspace::new(),
                 timers,

@@ -116,13 +116,13 @@ fn time_over_leaders() {
     group.grant_with_key(old, 8, "b");
     group.run(TTL - 3 * SECOND);
     group.cut_off.insert(old);
-    group.run(4 * SECOND);
+    group.run(7 * SECOND);
     let new = group.leader();
     assert_ne!(new, old);
     assert_eq!(group.keys(new), ["a", "b"]);
     assert_eq!(group.renew(new, 7), TTL_SECONDS);
     group.cut_off.clear();
-    // More than the whole time since the election, and less since the renewal.
+    // More than the extended time since the election, and less since the renewal.
     group.run(TTL - SECOND / 2);
     assert_eq!(group.keys(old), ["a"]);
     group.run(2 * SECOND);
@@ -167,7 +167,7 @@ fn time_over_leaders_with_checkpoints() {
         // The election takes up to two seconds, the recorded time is four, and two are added.
         group.run(9 * SECOND);
         assert_eq!(group.keys(follower), ["a"], "{restarts}");
-        group.run(5 * SECOND);
+        group.run(8 * SECOND);
         assert!(group.keys(follower).is_empty());
         group.assert_same();
     }
@@ -205,7 +205,7 @@ fn pause_ends_no_lease() {
     assert!(group.keys(only).is_empty());
 }
 
-/// Goal: leases outlive restarts, from the log and from a checkpoint, with their whole time.
+/// Goal: leases outlive restarts, from the log and from a checkpoint, with their whole time and one timeout.
 #[test]
 fn restarts() {
     let mut settings = settings();
@@ -238,7 +238,7 @@ fn restarts() {
     assert_eq!(kept.len(), 2_999);
     assert!(!kept.contains(&LeaseId(6)));
     assert_eq!(driver.contents().len(), 2);
-    for _ in 0..95 {
+    for _ in 0..105 {
         driver.now = driver.now + SECOND / 10;
         driver.tick();
         driver.settle();

@@ -167,7 +167,7 @@ fn own_data_is_kept() {
     group.check_step(start, Some(MigrationRefusal::NotEmpty));
 }
 
-/// Goal: a copied lease does not expire under any leader. At the promotion it gets its whole time.
+/// Goal: a copied lease does not expire under any leader. At the promotion it gets its whole time and an extension.
 #[test]
 fn leases_wait_for_the_promotion() {
     let mut group = Group::start(3, 1 << 20);
@@ -183,7 +183,7 @@ fn leases_wait_for_the_promotion() {
     group.run(15 * SECOND);
     group.check_step(MigrationStep::Hold { alarm_id: 1 }, None);
     group.check_step(promote(1, 2), None);
-    group.run(9 * SECOND);
+    group.run(12 * SECOND);
     assert_eq!(group.contents(group.leader()), [pair("a", "")]);
     group.run(2 * SECOND);
     assert_eq!(group.contents(group.leader()), []);

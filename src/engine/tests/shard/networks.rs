@@ -19,6 +19,19 @@ fn ids(cluster: &Cluster) -> Vec<MemberId> {
     cluster.group.members.keys().copied().collect()
 }
 
+fn kill_leader(cluster: &mut Cluster) {
+    let (leader, followers) = (cluster.group.leader(), cluster.group.followers());
+    cluster.group.cut_off.insert(leader);
+    for id in followers {
+        let follower = cluster.group.member(id);
+        follower.hand_in(Event::PeerDisconnected(leader));
+    }
+}
+
+fn has_lease(cluster: &mut Cluster, at: MemberId) -> bool {
+    cluster.group.member(at).shard.keyspace().lease_count() > 0
+}
+
 /// Goal: with a short timeout in force, reads, writes and renewals outlast a gap of all links at every member.
 #[test]
 fn calls_outlast_a_gap() {
@@ -95,14 +108,10 @@ fn silent_connection_starts_no_election() {
 #[test]
 fn lowest_rank_wins_if_no_other_can() {
     let mut cluster = Cluster::start(4, |_| {});
-    let (leader, followers) = (cluster.group.leader(), cluster.group.followers());
+    let followers = cluster.group.followers();
     let apart = [followers[1], followers[2]];
     cluster.lose(move |from, to, _| apart.contains(&from) && apart.contains(&to));
-    cluster.group.cut_off.insert(leader);
-    for &id in &followers {
-        let follower = cluster.group.member(id);
-        follower.hand_in(Event::PeerDisconnected(leader));
-    }
+    kill_leader(&mut cluster);
     cluster.run(4_000);
     assert_eq!(cluster.group.leader(), followers[0]);
 }
@@ -412,5 +421,59 @@ fn one_election_follows_a_gap() {
         result.unwrap();
         assert!(ms < 200, "{ms} ms for {members} members after {gap_ms} ms");
         assert_eq!(cluster.term(), term.map(Term::next));
+    }
+}
+
+/// Goal: an unrenewed lease lasts as long as in etcd: three timeouts beyond its TTL after a failover, one after a hand-over.
+#[test]
+fn new_leader_extends_leases() {
+    for (is_killed, lasts_ms) in [(true, 8_000), (false, 6_000)] {
+        let mut cluster = adapted();
+        cluster.grant(5);
+        let follower = cluster.group.followers()[0];
+        if is_killed {
+            kill_leader(&mut cluster);
+        } else {
+            let (moved, _) =
+                cluster.call(cluster.group.leader(), LocalRequest::MoveLeader(follower));
+            moved.unwrap();
+        }
+        cluster.run(lasts_ms - 100);
+        assert!(has_lease(&mut cluster, follower), "{is_killed}");
+        cluster.run(500);
+        assert!(!has_lease(&mut cluster, follower), "{is_killed}");
+    }
+}
+
+/// Goal: after a renewal, a lease has its TTL and no extension.
+#[test]
+fn renewal_ends_the_extension() {
+    for renewed_ms in [100, 2_500, 4_500] {
+        let mut cluster = adapted();
+        cluster.grant(2);
+        let follower = cluster.group.followers()[0];
+        kill_leader(&mut cluster);
+        cluster.run(renewed_ms);
+        assert_renewed(cluster.call(follower, renewal()).0);
+        cluster.run(1_900);
+        assert!(has_lease(&mut cluster, follower), "{renewed_ms}");
+        cluster.run(400);
+        assert!(!has_lease(&mut cluster, follower), "{renewed_ms}");
+    }
+}
+
+/// Goal: extensions keep no lease alive, although each leader fails before they end.
+#[test]
+fn failovers_keep_no_lease_alive() {
+    for term_ms in [1_500, 3_000, 4_500] {
+        let mut cluster = adapted();
+        cluster.grant(2);
+        for _ in 0..4 {
+            kill_leader(&mut cluster);
+            cluster.run(100);
+            cluster.heal();
+            cluster.run(term_ms);
+        }
+        assert!(!has_lease(&mut cluster, MemberId(1)), "{term_ms}");
     }
 }
