@@ -294,6 +294,7 @@ impl Raft {
             return false;
         }
         let withheld = probe && progress.lost_entries;
+        let is_repeated = probe && progress.has_probed;
         let mut prev = Index(progress.next.0 - 1);
         if withheld {
             // The log is not kept for this follower. Any later position can also tell whether its entries are back.
@@ -304,7 +305,7 @@ impl Raft {
             outputs.push(Output::NeedsCheckpoint { to });
             return false;
         };
-        let entries = if withheld {
+        let entries = if withheld || is_repeated {
             Entries::default()
         } else {
             self.terms.entries_after(prev, budget_bytes)
@@ -448,8 +449,12 @@ impl Raft {
         let known = progress.matched;
         if response.matched.durable > known {
             self.on_accepted(from, response.matched, outputs);
-        } else if response.matched.verified < known && progress.state == ProgressState::Replicate {
-            // The follower restarted and has not compared its log with this one yet.
+        } else if response.matched.verified < known
+            && progress.state == ProgressState::Replicate
+            && response.sent >= progress.matched_at
+        {
+            // The follower restarted and has not compared its log with this one yet. An earlier heartbeat proves
+            // nothing, because acknowledgements can overtake its response.
             progress.probe_from(known.next());
         }
         // The follower may have begun to count with this response.

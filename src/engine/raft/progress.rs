@@ -61,6 +61,8 @@ pub struct Progress {
     pub verified: Index,
     pub next: Index,
     pub state: ProgressState,
+    /// Whether a probe at `next` has left. Further ones carry no entries, whose copies would clog a slow link.
+    pub(super) has_probed: bool,
     /// Whether its acknowledgements count. They do not while it rebuilds a damaged log, or before its incarnation is
     /// confirmed.
     pub is_counted: bool,
@@ -109,6 +111,7 @@ impl Progress {
             verified: Index(0),
             next,
             state: ProgressState::Probe { waiting: false },
+            has_probed: false,
             is_counted: true,
             last_heard: now,
             last_heard_counted: now,
@@ -174,7 +177,7 @@ impl Progress {
     pub(super) fn sent(&mut self, last: Index, size_bytes: u64) {
         let empty = last < self.next;
         match &mut self.state {
-            ProgressState::Probe { waiting } => *waiting = true,
+            ProgressState::Probe { waiting } => (*waiting, self.has_probed) = (true, true),
             ProgressState::Replicate if !empty => {
                 self.inflight.push_back((last, size_bytes));
                 self.inflight_bytes += size_bytes;
@@ -216,6 +219,7 @@ impl Progress {
     pub(super) fn probe_from(&mut self, next: Index) {
         self.next = next.max(self.matched.next());
         self.state = ProgressState::Probe { waiting: false };
+        self.has_probed = false;
         self.forget_inflight();
     }
 

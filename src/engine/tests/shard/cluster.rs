@@ -15,12 +15,15 @@ use crate::driver::{Disk, Driver, everything, put};
 use crate::group::{Group, settings_of};
 
 type Loses = dyn FnMut(MemberId, MemberId, &mut PeerMessage) -> bool;
+type Delay = dyn Fn(MemberId, &PeerMessage) -> u64;
 
 /// Group with a delay on its links, whose members can be paused.
 pub(crate) struct Cluster {
     pub(crate) group: Group,
     pub(crate) now_ms: u64,
     pub(crate) delay_ms: u64,
+    /// Delay by sender and message, during which other messages overtake.
+    pub(crate) further_delay_ms: Box<Delay>,
     /// Time that each write of a log takes, and its progress at each member.
     pub(crate) sync_ms: u64,
     synced_ms: BTreeMap<MemberId, u64>,
@@ -45,6 +48,7 @@ impl Cluster {
             },
             now_ms: 0,
             delay_ms: 1,
+            further_delay_ms: Box::new(|_, _| 0),
             sync_ms: 0,
             synced_ms: BTreeMap::new(),
             paused: BTreeSet::new(),
@@ -96,10 +100,10 @@ impl Cluster {
             if (self.loses)(id, to, &mut message) {
                 continue;
             }
-            self.mail
-                .entry(to)
-                .or_default()
-                .push_back((self.now_ms + self.delay_ms, id, message));
+            let arrives_ms = self.now_ms + self.delay_ms + (self.further_delay_ms)(id, &message);
+            let inbox = self.mail.entry(to).or_default();
+            let place = inbox.partition_point(|(at, ..)| *at <= arrives_ms);
+            inbox.insert(place, (arrives_ms, id, message));
         }
     }
 

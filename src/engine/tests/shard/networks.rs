@@ -1,5 +1,6 @@
 //! Gaps, cut links, jumps of delay and lost entries: clients keep what they would keep with etcd.
 
+use std::sync::mpsc;
 use std::time::Duration;
 
 use kontiki_engine::base::{LeaseId, MemberId, Term};
@@ -475,5 +476,48 @@ fn failovers_keep_no_lease_alive() {
             cluster.run(term_ms);
         }
         assert!(!has_lease(&mut cluster, MemberId(1)), "{term_ms}");
+    }
+}
+
+/// Goal: a follower gets no flood of copies when one path to it is slower than the other.
+#[test]
+fn slow_path_causes_no_copies_of_entries() {
+    for is_prompt_slow in [true, false] {
+        let mut cluster = adapted();
+        let (leader, follower) = (cluster.group.leader(), cluster.group.followers()[0]);
+        let (sent, appends) = mpsc::channel();
+        cluster.lose(move |_, to, message| {
+            if to == follower
+                && let PeerMessage::Raft { message, .. } = message
+                && let Body::Append(append) = &message.body
+            {
+                sent.send(append.last().0 - append.prev.index.0).unwrap();
+            }
+            false
+        });
+        cluster.further_delay_ms = Box::new(move |from, message| match message {
+            PeerMessage::Raft { message, .. } => match message.body {
+                Body::HeartbeatResponse(_) if is_prompt_slow && from == follower => 400,
+                Body::Append(_) if is_prompt_slow => 100,
+                Body::Append(_) => 900,
+                _ => 0,
+            },
+            _ => 0,
+        });
+        cluster.group.ask(leader, put("k", "v"));
+        if !is_prompt_slow {
+            // The leader probes again.
+            let closed = Event::PeerDisconnected(follower);
+            cluster.group.member(leader).hand_in(closed);
+        }
+        for _ in 1..20 {
+            cluster.run(70);
+            cluster.group.ask(leader, put("k", "v"));
+        }
+        cluster.run(3_000);
+        assert_eq!(cluster.version(follower, true), 20);
+        let count = appends.try_iter().sum::<u64>();
+        // The adapted timeout adds a few entries.
+        assert!(count < 25, "{count} entries, {is_prompt_slow}");
     }
 }
