@@ -3,6 +3,7 @@
 use bytes::{Buf, Bytes};
 use kontiki_engine::base::{Instant, LeaseId, ShardId};
 use kontiki_engine::keyspace::request::RangeRequest;
+use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{Caller, Request};
 use kontiki_etcd::api::maintenance::Backup;
 use kontiki_etcd::api::method::{Method, Recipe, Shape};
@@ -30,6 +31,8 @@ pub(super) struct Call<S = State> {
     pub(super) shard: ShardId,
     /// Set if the call is to fail while there is no leader.
     pub(super) needs_leader: bool,
+    /// Time without a leader from which pending renewals are sent to another member.
+    pub(super) moves_at: Option<LeaderLoss>,
     /// Set once a write was submitted. From then on, no error of the connection may say that it was rejected.
     pub(super) is_write: bool,
     /// Content type of the response, if it is not the plain one.
@@ -71,6 +74,7 @@ impl<S> Call<S> {
             token: self.token,
             state: map(self.state),
             needs_leader: self.needs_leader,
+            moves_at: self.moves_at,
             is_write: self.is_write,
             content_type: self.content_type,
             has_begun: self.has_begun,

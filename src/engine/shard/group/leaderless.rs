@@ -12,6 +12,8 @@ use crate::raft::Raft;
 
 /// Configured timeouts of silence after which new calls are rejected.
 const CALL_TIMEOUTS: u32 = 2;
+/// Configured timeouts of silence after which etcd may end a stream, and so cause a login.
+const LOGIN_TIMEOUTS: u32 = 3;
 /// Configured timeouts of silence after which open streams end.
 const STREAM_TIMEOUTS: u32 = 5;
 /// Longest time between two ticks that counts. A paused member could not look for a leader.
@@ -24,16 +26,22 @@ pub enum LeaderLoss {
     None,
     /// Calls wait for the next leader.
     Brief,
+    /// An election has had a configured timeout, so this member may be cut off. Clients that lose nothing by it should
+    /// renew their leases at another member.
+    MovesRenewals,
     /// New calls are rejected.
     RejectsCalls,
+    /// Renewals move even if the client must log in again.
+    MovesLogins,
     /// Open streams end too.
     EndsStreams,
 }
 
-/// Time without a leader, with the silence before it was missed.
+/// Time without a leader, and the silence before it was missed.
 #[derive(Debug, Default)]
 pub(crate) struct Leaderless {
     span: Duration,
+    silence: Duration,
     /// Time of the last tick without a leader.
     ticked: Option<Instant>,
 }
@@ -43,10 +51,10 @@ impl Leaderless {
         if raft.leader().is_some() {
             return;
         }
-        self.span += match self.ticked.replace(now) {
-            Some(last) => now.since(last).min(GAP_MAX),
-            None => raft.leader_silence().min(raft.wanted_timeouts().election),
-        };
+        match self.ticked.replace(now) {
+            Some(last) => self.span += now.since(last).min(GAP_MAX),
+            None => self.silence = raft.leader_silence().min(raft.wanted_timeouts().election),
+        }
     }
 
     /// Notes that a leader is known.
@@ -58,10 +66,14 @@ impl Leaderless {
         if raft.leader().is_some() {
             return LeaderLoss::None;
         }
-        if self.span >= STREAM_TIMEOUTS * raft.timeout_ceiling() {
+        if self.silence + self.span >= STREAM_TIMEOUTS * raft.timeout_ceiling() {
             LeaderLoss::EndsStreams
-        } else if self.span >= CALL_TIMEOUTS * raft.timeout_ceiling() {
+        } else if self.silence + self.span >= LOGIN_TIMEOUTS * raft.timeout_ceiling() {
+            LeaderLoss::MovesLogins
+        } else if self.silence + self.span >= CALL_TIMEOUTS * raft.timeout_ceiling() {
             LeaderLoss::RejectsCalls
+        } else if self.span >= raft.timeout_ceiling() {
+            LeaderLoss::MovesRenewals
         } else {
             LeaderLoss::Brief
         }

@@ -67,15 +67,16 @@ fn patience_follows_the_configured_timeout() {
         cluster.run(ms);
         assert_eq!(cluster.group.member(follower).shard.leader_loss(), expected);
     };
-    check(&mut cluster, 1_800, LeaderLoss::Brief);
+    check(&mut cluster, 1_100, LeaderLoss::Brief);
+    check(&mut cluster, 700, LeaderLoss::MovesRenewals);
     check(&mut cluster, 500, LeaderLoss::RejectsCalls);
     cluster.pause(&[follower], 10_000);
-    check(&mut cluster, 2_300, LeaderLoss::RejectsCalls);
+    check(&mut cluster, 2_300, LeaderLoss::MovesLogins);
     check(&mut cluster, 500, LeaderLoss::EndsStreams);
     cluster.heal();
     check(&mut cluster, 200, LeaderLoss::None);
     cluster.group.cut_off.insert(follower);
-    check(&mut cluster, 1_800, LeaderLoss::Brief);
+    check(&mut cluster, 1_800, LeaderLoss::MovesRenewals);
 }
 
 /// Goal: a closed connection does not shorten that patience, although the leader is missed at once.
@@ -88,7 +89,7 @@ fn patience_begins_with_a_closed_connection() {
     cluster.group.member(follower).hand_in(closed);
     cluster.run(1_900);
     let loss = cluster.group.member(follower).shard.leader_loss();
-    assert_eq!(loss, LeaderLoss::Brief);
+    assert_eq!(loss, LeaderLoss::MovesRenewals);
 }
 
 /// Goal: followers keep their leader when one of its connections ends in silence.

@@ -2,6 +2,7 @@
 
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::limits::{KEEP_ALIVES_AT_ONCE, KEEP_ALIVES_WAITING_MAX};
+use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{Answer, LeaseRequest, LeaseResponse, Refusal, Response};
 use kontiki_etcd::api::lease;
 use kontiki_etcd::api::method::Method;
@@ -10,7 +11,19 @@ use kontiki_etcd::api::status;
 use super::{Calls, Sink};
 use crate::calls::call::{Body, KeepAlives, State};
 use crate::observe::counters;
-use crate::wire::grpc::Assembler;
+use crate::wire::grpc::{Assembler, Head, RequestFields};
+
+/// Returns when to send a call to another member, if it is the renewal stream of a Go client. After an error, that client
+/// opens a new stream at its next endpoint. Only `no leader` reaches its application.
+pub(super) fn moves_at(head: Head, fields: &RequestFields) -> Option<LeaderLoss> {
+    let is_go =
+        head.method == Method::LeaseKeepAlive && head.needs_leader && fields.client_minor > 0;
+    is_go.then_some(match fields.token {
+        // Each new stream costs a hash of the password, so a short gap must not move many at once.
+        Some(_) => LeaderLoss::MovesLogins,
+        None => LeaderLoss::MovesRenewals,
+    })
+}
 
 impl<S: Sink> Calls<S> {
     /// Makes a call a stream of renewals, with its first message.

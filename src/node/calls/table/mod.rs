@@ -243,6 +243,13 @@ impl<S: Sink> Calls<S> {
             (Method::Watch, Some(token)) => (Some(token.clone()), token.size_bytes()),
             _ => (None, 0),
         };
+        let moves_at = keep_alives::moves_at(head, fields);
+        // Such a stream may continue one that was sent away, and has the same patience.
+        let lacks_leader = if moves_at.is_some() {
+            Edge::ends_leaderless_streams
+        } else {
+            Edge::lacks_leader
+        };
         let slot = self.insert(Call {
             generation: 0,
             stream,
@@ -251,6 +258,7 @@ impl<S: Sink> Calls<S> {
             caller,
             token,
             needs_leader: head.needs_leader,
+            moves_at,
             content_type: fields.response_content_type(),
             deadline: head.timeout.map(|timeout| self.now + timeout),
             state: State::Receiving(assembler),
@@ -269,7 +277,7 @@ impl<S: Sink> Calls<S> {
             self.end(slot, &status::NO_SUCH_SHARD);
         } else if head.needs_leader
             && head.method.shape() != Shape::Unary
-            && self.edge.lacks_leader(ShardId::ROOT)
+            && lacks_leader(&self.edge, ShardId::ROOT)
         {
             self.end(slot, &status::NO_LEADER);
         } else if end {
@@ -625,6 +633,9 @@ impl<S: Sink> Calls<S> {
             let is_in_the_way = is_slow && is_contended && !call.is_write;
             let lacks_leader =
                 is_leaderless && call.needs_leader && call.method.shape() != Shape::Unary;
+            let should_move = call
+                .moves_at
+                .is_some_and(|loss| self.edge.config.leaders.has_reached(ShardId::ROOT, loss));
             match &call.state {
                 // Watch streams end by the shards of their watches.
                 State::Receiving(_) | State::Watching(_) if lacks_leader => {
@@ -632,6 +643,9 @@ impl<S: Sink> Calls<S> {
                 }
                 State::KeepAlives(stream) if lacks_leader && stream.body.frame.is_empty() => {
                     self.end(slot, &status::NO_LEADER);
+                }
+                State::KeepAlives(stream) if should_move && stream.is_asking => {
+                    self.end(slot, &status::RENEW_ELSEWHERE);
                 }
                 State::Recipe(call) if lacks_leader => call.recipe.end(status::NO_LEADER),
                 // The shard has the deadline, and responds.

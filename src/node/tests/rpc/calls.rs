@@ -666,6 +666,60 @@ fn streams_that_want_a_leader() {
     }
 }
 
+/// Goal: a member without a leader sends pending renewals of Go clients away early, and ends their sessions no sooner.
+#[test]
+fn go_clients_renew_elsewhere() {
+    let (go, token) = (
+        ("client-api-version", "3.7"),
+        ("token", "abcdefghijklmnop.9"),
+    );
+    let (moves, ends) = (Some("at another endpoint"), Some("etcdserver: no leader"));
+    for (loss, fields, has_renewal, expected) in [
+        (LeaderLoss::Brief, &[go][..], true, None),
+        (LeaderLoss::MovesRenewals, &[], true, None),
+        (LeaderLoss::MovesRenewals, &[go], false, None),
+        (LeaderLoss::MovesRenewals, &[go], true, moves),
+        (LeaderLoss::RejectsCalls, &[go], true, moves),
+        (LeaderLoss::RejectsCalls, &[go, token], true, None),
+        (LeaderLoss::MovesLogins, &[go, token], true, moves),
+        (LeaderLoss::EndsStreams, &[go], true, ends),
+    ] {
+        run(async {
+            let config = EdgeConfig::default();
+            config
+                .leaders
+                .observe(ShardId::ROOT, Term(7), loss, Instant(1));
+            let core = Core::start(config, |_| None);
+            let (mut client, _server) = core.client().await;
+            let mut request = head("/etcdserverpb.Lease/LeaseKeepAlive");
+            for &(name, value) in fields.iter().chain(&[("hasleader", "true")]) {
+                request.headers_mut().insert(name, value.parse().unwrap());
+            }
+            let (response, mut stream) = client.send_request(request, false).unwrap();
+            if has_renewal {
+                let renewal = frame(&pb::LeaseKeepAliveRequest { id: 7 });
+                stream.send_data(renewal, false).unwrap();
+            }
+            let ended = tokio::task::spawn_local(finish(response));
+            settle().await;
+            core.clock.advance(Duration::from_secs(2));
+            settle().await;
+            assert_eq!(
+                ended.is_finished(),
+                expected.is_some(),
+                "{loss:?} {fields:?}"
+            );
+            if let Some(text) = expected {
+                let reply = ended.await.unwrap().unwrap();
+                assert!(
+                    reply.code == 14 && reply.message.ends_with(text),
+                    "{loss:?}"
+                );
+            }
+        });
+    }
+}
+
 /// A shard that answers reads of "large" with that many keys of 1 KiB, and all others with nothing.
 fn many_keys(count: usize) -> impl FnMut(&Request) -> Option<Result<Response, Refusal>> {
     move |request| match request {
