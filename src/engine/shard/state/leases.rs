@@ -132,7 +132,10 @@ impl Leading {
 
     /// Adds the extension to the end of a lease, if it has its whole time from the start of this term.
     fn extended_ms(&self, ttl_seconds: i64, ends_ms: u64) -> u64 {
-        if ends_ms == self.since_ms + millis(ttl_seconds) {
+        let ttl_ms = millis(ttl_seconds);
+        // No checkpoint can shorten a lease of one second, so extensions would keep it through a run of elections.
+        let is_endless = ttl_seconds <= 1 && self.follows_short_term(ttl_ms);
+        if ends_ms == self.since_ms + ttl_ms && !is_endless {
             ends_ms + self.extension_ms
         } else {
             ends_ms
@@ -142,8 +145,11 @@ impl Leading {
     /// Returns whether a lease is unrenewed in this term, and may outlast terms like the previous one.
     fn may_outlast_term(&self, ttl_seconds: i64, timer: &LeaseTimer) -> bool {
         let ttl_ms = millis(ttl_seconds);
-        let counted_ms = self.previous_term_ms.saturating_sub(self.extension_ms);
-        timer.ends_ms <= self.since_ms + ttl_ms && counted_ms / 2 < ttl_ms
+        timer.ends_ms <= self.since_ms + ttl_ms && self.follows_short_term(ttl_ms)
+    }
+
+    fn follows_short_term(&self, ttl_ms: u64) -> bool {
+        self.previous_term_ms.saturating_sub(self.extension_ms) / 2 < ttl_ms
     }
 
     /// Schedules the next look at a lease: at its end, or at its next checkpoint.

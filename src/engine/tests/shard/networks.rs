@@ -467,9 +467,10 @@ fn renewal_ends_the_extension() {
 /// Goal: extensions keep no lease alive, although each leader fails before they end.
 #[test]
 fn failovers_keep_no_lease_alive() {
-    for term_ms in [1_500, 3_000, 4_500] {
-        let mut cluster = adapted();
-        cluster.grant(2);
+    for (ttl_seconds, term_ms) in [(2, 1_500), (2, 3_000), (2, 4_500), (1, 2_000)] {
+        let timeout = Duration::from_millis(500 * ttl_seconds);
+        let mut cluster = Cluster::start(3, |settings| settings.election_timeout = timeout);
+        cluster.grant(ttl_seconds.cast_signed());
         for _ in 0..4 {
             kill_leader(&mut cluster);
             cluster.run(100);
