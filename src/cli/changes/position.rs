@@ -1,6 +1,7 @@
 //! The place of a stream in the history of a shard, with the evidence that tells this history from any other.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::checksum::Crc32c;
@@ -19,6 +20,8 @@ const RECENT_COUNT_MAX: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub(crate) cluster: u64,
+    /// Founding number of the shard's history id at its last snapshot. An etcd and an older Kontiki report none.
+    pub(crate) history: Option<NonZeroU64>,
     pub(crate) shard: u32,
     pub(crate) prefix: String,
     /// Last revision before this position.

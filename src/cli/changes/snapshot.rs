@@ -6,8 +6,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use kontiki_etcd::api::maintenance::SnapshotRequest;
-use kontiki_etcd::api::pb::etcdserverpb::{self as pb, SnapshotResponse};
+use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
+use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_etcd::api::status::Code;
 use kontiki_etcd::backup::bbolt::{self, FileError};

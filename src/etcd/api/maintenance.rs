@@ -39,6 +39,23 @@ pub struct SnapshotRequest {
     pub is_of_all_shards: bool,
 }
 
+/// etcd's part of a snapshot, with a field that only `kontiki backup` gets. etcd leaves the header out too.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SnapshotResponse {
+    /// Bytes after this part, without the digest.
+    #[prost(uint64, tag = "2")]
+    pub remaining_bytes: u64,
+    /// Part of the file. The last message has the digest.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub blob: Bytes,
+    /// Version of etcd's storage.
+    #[prost(string, tag = "4")]
+    pub version: String,
+    /// In the last message, the founding number of the snapshot's history id. Zero if it is unknown.
+    #[prost(fixed64, tag = "10000")]
+    pub history: u64,
+}
+
 /// Decodes a request for a snapshot.
 ///
 /// # Errors
@@ -70,10 +87,13 @@ pub fn hash_kv(message: Bytes, _: &Context<'_>) -> Result<Call, RpcStatus> {
 ///
 /// # Errors
 /// The part is too large for gRPC.
-pub fn snapshot_response(blob: &[u8], remaining_bytes: u64) -> Result<Bytes, RpcStatus> {
-    // Without a header, as etcd's.
-    convert::frame(&pb::SnapshotResponse {
-        header: None,
+pub fn snapshot_response(
+    blob: &[u8],
+    remaining_bytes: u64,
+    history: u64,
+) -> Result<Bytes, RpcStatus> {
+    convert::frame(&SnapshotResponse {
+        history,
         remaining_bytes,
         blob: Bytes::copy_from_slice(blob),
         version: version::STORAGE.to_owned(),

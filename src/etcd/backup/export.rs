@@ -12,7 +12,10 @@ use std::ops::ControlFlow;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::limits::{BACKUP_VERSIONS_MAX, CHECKPOINT_BLOCK_BYTES};
 use kontiki_engine::checkpoint::scan::{Found, Place, Scanner, parse_version, parts_of_file};
-use kontiki_engine::checkpoint::{CheckpointError, Origin, TABLE_AUTH, leases_of_row, read_header};
+use kontiki_engine::checkpoint::{
+    CheckpointError, Origin, Restored, Row, TABLE_AUTH, TABLE_V2, leases_of_row, read_header,
+};
+use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::{AuthTable, Change};
 use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
@@ -141,6 +144,35 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
     #[must_use]
     pub fn origin(&self) -> &Origin {
         &self.origin
+    }
+
+    /// Returns the checkpoint without keys, leases and users: the state of its cluster, which no snapshot has.
+    ///
+    /// # Errors
+    /// [`ExportError`].
+    pub fn cluster_state(&self) -> Result<Restored, ExportError> {
+        let mut rows = Vec::new();
+        self.scan(&mut |found, _| {
+            match found {
+                Found::Version(_) => return Ok(ControlFlow::Break(())),
+                Found::Row { table, bytes }
+                    if ![TABLE_AUTH, TABLE_V2].contains(&table)
+                        && leases_of_row(table, bytes).next().is_none() =>
+                {
+                    let bytes = bytes.to_vec();
+                    rows.push(Row { table, bytes });
+                }
+                _ => {}
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(Restored {
+            origin: self.origin,
+            rows,
+            keyspace: Keyspace::default(),
+            size_bytes: self.size_bytes,
+            has_large_values: false,
+        })
     }
 
     /// Returns the layout of the snapshot, and with it its size.

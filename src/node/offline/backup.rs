@@ -2,14 +2,17 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::num::NonZeroU64;
 use std::ops::ControlFlow;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::SLICE_STEPS_MAX;
 use kontiki_engine::checkpoint::{Origin, Row, TABLE_AUTH, Writer};
 use kontiki_engine::keyspace::state::StateWalk;
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::Replayed;
 use kontiki_etcd::backup::export::Archive;
 use sha2::{Digest as _, Sha256};
@@ -26,16 +29,21 @@ impl Manifest {
     /// # Errors
     /// [`OfflineError`]. The caller removes the directory.
     pub fn save_stopped(config: &Config, directory: &Path) -> Result<Manifest, OfflineError> {
-        let mut shards = Vec::new();
+        let (mut shards, mut root) = (Vec::new(), Held::default());
         for member in Member::open(config)? {
             let path = Manifest::snapshot_path(directory, member.shard);
-            let saved = save(&member, member.replay()?, &path);
+            let state = member.replay()?;
+            if member.shard == ShardId::ROOT {
+                root.resume(&state, None);
+            }
+            let saved = save(&member, state, &path);
             shards.push(SavedShard {
                 prefix: member.identity.prefixes.text(member.shard).to_owned(),
                 sha256: saved.map_err(|source| OfflineError::Snapshot { path, source })?,
             });
         }
-        Ok(Manifest { shards })
+        let history = NonZeroU64::new(root.founding);
+        Ok(Manifest { shards, history })
     }
 }
 

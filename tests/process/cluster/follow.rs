@@ -1,5 +1,6 @@
 //! `kontiki backup --follow` into a directory, and restores of its points.
 
+mod histories;
 mod proofs;
 
 use std::fs::{self, File};

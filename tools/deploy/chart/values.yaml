@@ -92,7 +92,7 @@ serviceMonitor:
 backup:
   enabled: false
   schedule: "17 3 * * *"
-  # Number of backups to keep.
+  # Number of backups to keep. Those from before a restore or the loss of all volumes stay in addition.
   keep: 7
   # Existing PersistentVolumeClaim. If empty, the chart creates one, which outlasts the release.
   claimName: ""

@@ -27,6 +27,7 @@ mod verify;
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -270,6 +271,10 @@ impl Manifest {
     /// Returns the time at which the snapshot was requested. It has every earlier change of the users.
     pub(crate) fn begun_ms(&self) -> i64 {
         self.positions().next().map_or(0, |root| root.current_ms)
+    }
+
+    fn history(&self) -> Option<NonZeroU64> {
+        self.positions().next()?.history
     }
 
     /// Returns the objects with the file of a shard.

@@ -244,7 +244,8 @@ impl PointFlags {
                 ends.push(position);
             }
             self.check_point(replay, *taken_ms, manifest, &ends)?;
-            server::Manifest { shards }.store(directory)?;
+            let history = manifest.history();
+            server::Manifest { shards, history }.store(directory)?;
             say!(
                 "the point is revision {} of timeline {}; users and roles are those of {}",
                 revisions_text(&ends),

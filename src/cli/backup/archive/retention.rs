@@ -1,19 +1,21 @@
-//! Removal of old objects. Must never remove what a point after the cutoff needs, or a timeline of another cluster.
+//! Removal of old objects. Must never remove what a point after the cutoff needs, or a timeline of another history.
 
 use std::collections::BTreeSet;
 
 use super::{Archive, ArchiveError, Catalog, Manifest, Name, Result};
+use crate::changes::numbers_text;
 
 impl Archive {
     /// Removes what only the points before `cutoff_ms` need, and abandoned parts. Returns the number of removed objects.
     ///
-    /// `unfinished_ms` is the time of a snapshot that is being stored. `note` gets the error of each unreadable manifest.
+    /// `unfinished_ms` is the time of a snapshot that is being stored. `note` gets a warning for each unreadable manifest,
+    /// and one for the timelines that never expire.
     pub(crate) fn prune(
         &self,
         cutoff_ms: i64,
         unfinished_ms: Option<i64>,
         is_cancelled: impl Fn() -> bool,
-        note: impl Fn(ArchiveError),
+        note: impl Fn(&str),
     ) -> Result<usize> {
         let catalog = Catalog::list(self)?;
         let mut snapshots = Vec::new();
@@ -21,8 +23,18 @@ impl Archive {
             match self.read_manifest(timeline, taken_ms) {
                 Ok(manifest) => snapshots.push((timeline, taken_ms, manifest)),
                 Err(error @ ArchiveError::Bucket(_)) => return Err(error),
-                Err(fault) => note(fault),
+                Err(fault) => note(&format!(
+                    "{fault}; retention does not count on its snapshot"
+                )),
             }
+        }
+        let all = BTreeSet::from_iter(snapshots.iter().map(|snapshot| snapshot.0));
+        let others = numbers_text(all.difference(&own_timelines(&snapshots)).copied());
+        if !others.is_empty() {
+            note(&format!(
+                "retention keeps the timelines of another or an unknown history: {others}. When you no longer need a \
+                 timeline, delete the objects whose names begin with its id"
+            ));
         }
         // Manifests come first. So after a kill, no snapshot lacks its parts or its segments.
         let mut names = expired(&catalog, &snapshots, cutoff_ms);
@@ -56,21 +68,19 @@ pub(super) fn expired(
     snapshots: &[(i64, i64, Manifest)],
     cutoff_ms: i64,
 ) -> Vec<Name> {
-    let Some((_, newest_ms, newest)) = snapshots.last() else {
+    let Some((_, newest_ms, _)) = snapshots.last() else {
         return Vec::new();
     };
-    let is_own = |manifest| cluster_of(manifest) == cluster_of(newest);
+    let own = own_timelines(snapshots);
     let oldest_needed = oldest_needed(catalog, snapshots, cutoff_ms);
     let begin = oldest_needed.unwrap_or_default();
     let kept: Vec<_> = snapshots
         .iter()
-        .filter(|(timeline, taken_ms, manifest)| {
-            (*timeline, *taken_ms) >= begin || !is_own(manifest)
+        .filter(|(timeline, taken_ms, _)| {
+            (*timeline, *taken_ms) >= begin || !own.contains(timeline)
         })
         .collect();
-    // An unreadable manifest has the cluster of its timeline. If that is unknown, the whole timeline stays.
-    let own = snapshots.iter().filter(|snapshot| is_own(&snapshot.2));
-    let own: BTreeSet<_> = own.map(|snapshot| snapshot.0).collect();
+    // An unreadable manifest has the history of its timeline. If that is unknown, the whole timeline stays.
     let mut times = BTreeSet::from_iter(catalog.manifests());
     times.retain(|time| *time >= begin || !own.contains(&time.0));
     times.extend(kept.iter().map(|snapshot| (snapshot.0, snapshot.1)));
@@ -108,14 +118,22 @@ fn oldest_needed(
     snapshots: &[(i64, i64, Manifest)],
     cutoff_ms: i64,
 ) -> Option<(i64, i64)> {
-    let cluster = cluster_of(&snapshots.last()?.2);
+    let own = own_timelines(snapshots);
     let found = snapshots.iter().rfind(|(timeline, taken_ms, manifest)| {
         let parts = manifest.all_parts(*timeline, *taken_ms);
-        *taken_ms <= cutoff_ms && cluster_of(manifest) == cluster && catalog.require(&parts).is_ok()
+        *taken_ms <= cutoff_ms && own.contains(timeline) && catalog.require(&parts).is_ok()
     });
     found.map(|(timeline, taken_ms, _)| (*timeline, *taken_ms))
 }
 
-fn cluster_of(manifest: &Manifest) -> Option<u64> {
-    manifest.positions().next().map(|root| root.cluster)
+/// Returns the newest timeline, and those with its history id. The cluster id proves nothing: it comes from flags.
+fn own_timelines(snapshots: &[(i64, i64, Manifest)]) -> BTreeSet<i64> {
+    let Some((newest, _, manifest)) = snapshots.last() else {
+        return BTreeSet::new();
+    };
+    let history = manifest.history();
+    let own = snapshots.iter().filter(|(timeline, _, manifest)| {
+        timeline == newest || history.is_some() && manifest.history() == history
+    });
+    own.map(|snapshot| snapshot.0).collect()
 }

@@ -70,14 +70,15 @@ fn names() {
     assert_eq!(Name::parse("9223372036854775807-shard-4.head"), None);
 }
 
-/// Goal: retention keeps every point after the cutoff, an ended timeline until its successor is that old, and other clusters.
+/// Goal: retention keeps every point after the cutoff, an ended timeline until its successor is that old, and other histories.
 #[test]
 fn retention() {
-    // Timeline, time, cluster and revision.
+    // Timeline, time, history and revision.
     let taken = [
+        (3, 3, 0, 1),
         (5, 5, 9, 1),
         (10, 10, 1, 1),
-        (20, 20, 1, 1),
+        (20, 20, 0, 1),
         (20, 30, 1, 5),
         (20, 40, 1, 9),
     ];
@@ -94,10 +95,10 @@ fn retention() {
     ];
     names.extend([part(20, 35), part(20, 45)]);
     let mut snapshots = Vec::new();
-    for (timeline, time, cluster, revision) in taken {
+    for (timeline, time, history, revision) in taken {
         names.extend([manifest(timeline, time), part(timeline, time)]);
         let position = Position {
-            cluster,
+            history: NonZeroU64::new(history),
             revision,
             ..Position::default()
         };
@@ -138,6 +139,20 @@ fn retention() {
         segment(20, 2, 4),
     ];
     check("", 39, &[&manifests[..], &rest].concat());
+
+    // Without history ids, only the newest timeline expires.
+    for (_, _, manifest) in &mut snapshots {
+        manifest.shards[0].0.history = None;
+    }
+    let catalog = Catalog {
+        names: names.iter().filter_map(|name| Name::parse(name)).collect(),
+        ..Catalog::default()
+    };
+    let found = expired(&catalog, &snapshots, 39);
+    assert_eq!(
+        Vec::from_iter(found.into_iter().map(Name::timeline)),
+        [20; 4]
+    );
 }
 
 /// Goal: the index has at most one change of users between two snapshots. A snapshot lacks each change that was seen after it

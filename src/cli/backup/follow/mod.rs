@@ -14,6 +14,7 @@ mod users;
 
 use std::fmt::Display;
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicI64};
@@ -104,6 +105,8 @@ struct Follower<'a> {
 struct Timeline {
     id: i64,
     cluster: u64,
+    /// Set by the first snapshot that has a history id.
+    history: OnceLock<NonZeroU64>,
     lanes: Vec<Lane>,
     users: UserWatch,
     /// Time of the newest stored snapshot. While it is zero, no point of the timeline can be restored.
@@ -372,6 +375,7 @@ impl Timeline {
         Timeline {
             id,
             cluster: starts[0].cluster,
+            history: starts[0].history.map(OnceLock::from).unwrap_or_default(),
             lanes: starts.iter().map(lane).collect(),
             users,
             snapshot_ms: AtomicI64::new(snapshot_ms),
@@ -389,6 +393,21 @@ impl Timeline {
                 .get_or_init(|| Break::OtherCluster(cluster).to_string());
         }
         cluster == self.cluster
+    }
+
+    /// Returns whether a snapshot with this history id may join the timeline. Otherwise ends the timeline.
+    ///
+    /// The streams compare only the last revisions, which two histories may share.
+    fn accepts_history(&self, history: Option<NonZeroU64>) -> bool {
+        if let Some(history) = history {
+            self.history.get_or_init(|| history);
+        }
+        let is_same = self.history.get() == history.as_ref();
+        if !is_same {
+            self.end
+                .get_or_init(|| "the source has another history id".to_owned());
+        }
+        is_same
     }
 
     fn has_snapshot(&self) -> bool {

@@ -83,8 +83,8 @@ impl Follower<'_> {
     ) -> Option<Duration> {
         let (begun, known) = (now(), timeline.users.current());
         let checked = self.take_snapshot(source, &is_over)?;
-        let cluster = checked.snapshot.positions[0].cluster;
-        timeline.accepts(cluster).then_some(())?;
+        let root = &checked.snapshot.positions[0];
+        (timeline.accepts(root.cluster) && timeline.accepts_history(root.history)).then_some(())?;
         if Some(checked.users) < known {
             warn("a snapshot has older users than the source, so its member lags; will retry");
             wait(SNAPSHOT_PAUSE_MIN + now().since(begun), &is_over);
@@ -224,13 +224,8 @@ impl Follower<'_> {
     pub(super) fn prune(&self, unfinished_ms: Option<i64>) {
         self.needs_room.store(false, Relaxed);
         let is_over = || self.is_stopping();
-        let note = |fault| {
-            warn(&format!(
-                "{fault}; retention does not count on its snapshot"
-            ))
-        };
         let cutoff_ms = wall_ms().saturating_sub(milliseconds(self.flags.retention));
-        match self.archive.prune(cutoff_ms, unfinished_ms, is_over, note) {
+        match self.archive.prune(cutoff_ms, unfinished_ms, is_over, warn) {
             Ok(count) if count > 0 && !is_over() => {
                 log(&format!("removed {count} expired objects"));
             }

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Write as _};
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -124,11 +125,12 @@ pub(crate) fn take_snapshot(
             is_of_all_shards: true,
         };
         let is_late = |silence| is_cancelled() || silence >= SNAPSHOT_SILENCE_MAX;
-        receive_snapshot(client, request, is_late, |message| {
+        let last = receive_snapshot(client, request, is_late, |message| {
             (&file.0).write_all(&message.blob).map_err(scratch_error)
         })?;
         let mut position = Position {
             cluster,
+            history: NonZeroU64::new(last.history),
             shard,
             prefix,
             index_surplus,

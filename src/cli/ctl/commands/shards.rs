@@ -1,18 +1,16 @@
 //! `shards` and `backup`. A backup gets its name only when all its files are complete, durable and read back.
 
 use std::fs;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kontiki_engine::base::{ClusterId, Instant, ShardId};
+use kontiki_engine::base::{Instant, ShardId};
 use kontiki_etcd::api::maintenance::SnapshotRequest;
-use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_node::client::{Client, NEVER, now};
 use kontiki_node::config::{self, Invocation};
-use kontiki_node::datadir::directory::{DataDirectory, rename_durably};
-use kontiki_node::datadir::identity;
+use kontiki_node::datadir::directory::rename_durably;
 use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
 use super::snapshot::{download, file_error, require_single_endpoint};
@@ -20,13 +18,14 @@ use crate::changes::snapshot::list_shards;
 use crate::connect::flags::Flags;
 use crate::ctl::output::{Printer, Table, size};
 use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::output::print_error;
 use crate::terminal::{print_line, progress};
 
 #[derive(Args)]
 pub(crate) struct Backup {
     /// New directory for the snapshots, or the archive of --follow
     pub(in crate::ctl) directory: PathBuf,
-    /// Save into a new subdirectory backup-TIME of DIRECTORY, and then remove all but this many of this cluster's
+    /// Save into a new subdirectory backup-TIME of DIRECTORY, and then remove all but this many with the same history id
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     /// Read the data directory of a stopped member instead of an endpoint; needs no leader and no login
@@ -70,37 +69,27 @@ impl Backup {
         fs::create_dir_all(series).map_err(file_error(series))?;
         let newest = Manifest::next_in(series);
         self.save(flags, &newest)?;
-        Manifest::prune(series, &newest, keep).map_err(file_error(series))
+        let others = Manifest::prune(series, &newest, keep).map_err(file_error(series))?;
+        if let Some((first, last)) = others.first().zip(others.last()) {
+            print_error(format!(
+                "Warning: {} has {} older backups of another or an unknown history, from {first} to {last}. --keep \
+                 never removes them: delete them when you no longer need them",
+                series.display(),
+                others.len()
+            ));
+        }
+        Ok(())
     }
 
     fn save(&self, flags: &Flags, directory: &Path) -> Outcome {
         if let Some(data_dir) = &self.data_dir {
             let wal_dir = self.wal_dir.as_deref().unwrap_or_default();
-            return back_up(directory, |part| {
-                let manifest = save_stopped(data_dir, wal_dir, part)?;
-                self.label(part, || cluster_of_stopped(data_dir))?;
-                Ok(manifest)
-            });
+            return back_up(directory, |part| save_stopped(data_dir, wal_dir, part));
         }
         let mut client = flags.client()?;
         require_single_endpoint(&mut client)?;
         let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
-        back_up(directory, |part| {
-            self.label(part, || {
-                let header = client.call(&StatusRequest {})?.header;
-                Ok(header.map(|header| ClusterId(header.cluster_id)))
-            })?;
-            save_running(client, part, due)
-        })
-    }
-
-    /// With `--keep`, notes which cluster a backup is from.
-    fn label(&self, part: &Path, cluster: impl FnOnce() -> Outcome<Option<ClusterId>>) -> Outcome {
-        if self.keep.is_none() {
-            return Ok(());
-        }
-        let cluster = cluster()?.ok_or_else(|| Failure::error("the member has no cluster id"))?;
-        Manifest::label(part, cluster).map_err(Failure::error)
+        back_up(directory, |part| save_running(&mut client, part, due))
     }
 }
 
@@ -134,18 +123,22 @@ fn back_up(directory: &Path, save: impl FnOnce(&Path) -> Outcome<Manifest>) -> O
     print_line(format!("Backup saved at {}", directory.display()))
 }
 
-fn save_running(mut client: Client, directory: &Path, due: Instant) -> Outcome<Manifest> {
-    let mut shards = Vec::new();
-    for Shard { id, prefix, .. } in list_shards(&mut client)? {
+fn save_running(client: &mut Client, directory: &Path, due: Instant) -> Outcome<Manifest> {
+    let (mut shards, mut history) = (Vec::new(), None);
+    for Shard { id, prefix, .. } in list_shards(client)? {
         client.settings.shard = (ShardId(id) != ShardId::ROOT).then_some(id);
         let path = Manifest::snapshot_path(directory, ShardId(id));
         let request = SnapshotRequest {
             is_of_all_shards: true,
         };
-        let (_, sha256) = download(&mut client, request, &path, due)?;
+        let last = download(client, request, &path, due)?;
+        if ShardId(id) == ShardId::ROOT {
+            history = NonZeroU64::new(last.history);
+        }
+        let sha256 = format!("{:x}", last.blob);
         shards.push(SavedShard { prefix, sha256 });
     }
-    Ok(Manifest { shards })
+    Ok(Manifest { shards, history })
 }
 
 fn save_stopped(data_dir: &str, wal_dir: &str, directory: &Path) -> Outcome<Manifest> {
@@ -160,12 +153,6 @@ fn save_stopped(data_dir: &str, wal_dir: &str, directory: &Path) -> Outcome<Mani
     };
     progress::show_io("saving", || Manifest::save_stopped(&config, directory))
         .map_err(Failure::error)
-}
-
-fn cluster_of_stopped(data_dir: &str) -> Outcome<Option<ClusterId>> {
-    let directory = DataDirectory::open(Path::new(data_dir)).map_err(Failure::error)?;
-    let identity = identity::load(&directory).map_err(Failure::error)?;
-    Ok(identity.map(|identity| identity.cluster))
 }
 
 /// Returns the prefix shard with the keys that begin with `prefix`, if the cluster has such a shard.

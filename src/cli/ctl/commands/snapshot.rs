@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use clap::{Args, Subcommand};
 use kontiki_engine::base::{Instant, ShardId};
-use kontiki_etcd::api::maintenance::SnapshotRequest;
-use kontiki_etcd::api::pb::etcdserverpb::{self as pb, SnapshotResponse};
+use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
+use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
 use kontiki_etcd::backup::part::Part;
 use kontiki_node::client::{Client, NEVER, now};
@@ -76,11 +76,10 @@ pub(super) fn require_single_endpoint(client: &mut Client) -> Outcome {
 fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
     require_single_endpoint(&mut client)?;
     let part = path.with_added_extension("part");
-    let saved =
-        download(&mut client, SnapshotRequest::default(), &part, due).and_then(|(version, _)| {
-            rename_durably(&part, path).map_err(file_error(path))?;
-            Ok(version)
-        });
+    let saved = download(&mut client, SnapshotRequest::default(), &part, due).and_then(|last| {
+        rename_durably(&part, path).map_err(file_error(path))?;
+        Ok(last.version)
+    });
     // Ignore errors: the file may never have been created.
     let version = saved.inspect_err(|_| drop(fs::remove_file(&part)))?;
     print_line(format!("Snapshot saved at {}", path.display()))?;
@@ -108,14 +107,14 @@ fn is_without_leader(client: &mut Client) -> Outcome<bool> {
     Ok(shards.any(|shard| shard.id == id && shard.leader == 0))
 }
 
-/// Writes a snapshot, whose last message is the digest of the earlier ones. Returns the version of its storage, and
-/// the digest. Warns if the member has no leader.
+/// Writes a snapshot, whose last message is the digest of the earlier ones. Returns that message.
+/// Warns if the member has no leader.
 pub(super) fn download(
     client: &mut Client,
     request: SnapshotRequest,
     path: &Path,
     due: Instant,
-) -> Outcome<(String, String)> {
+) -> Outcome<SnapshotResponse> {
     let file = private_file().create(true).truncate(true).open(path);
     let mut file = file.map_err(file_error(path))?;
     let (received, remaining) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -145,7 +144,7 @@ pub(super) fn download(
             client.endpoint()
         );
     }
-    Ok((last.version, format!("{:x}", last.blob)))
+    Ok(last)
 }
 
 pub(super) fn file_error(path: &Path) -> impl Fn(io::Error) -> Failure {

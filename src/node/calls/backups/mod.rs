@@ -18,6 +18,7 @@ use kontiki_engine::base::limits::{
 };
 use kontiki_engine::base::{Index, ShardId};
 use kontiki_engine::shard::event::{Header, Identity};
+use kontiki_engine::shard::held::Held;
 use kontiki_etcd::api::maintenance::{self, Backup};
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_etcd::backup::ReadAt;
@@ -279,8 +280,10 @@ impl Work {
         let message = match backup {
             Backup::Snapshot { is_of_all_shards } => {
                 let archive = archive.of_shards(self.shard_count);
+                let state = archive.cluster_state()?;
+                let held = Held::of_checkpoint(&state).filter(|_| is_of_all_shards);
                 self.warn_of_missing_data(&archive, is_of_all_shards);
-                return self.snapshot(&archive);
+                return self.snapshot(&archive, held.map_or(0, |held| held.founding));
             }
             Backup::HashKv { revision } => {
                 let hash = self.hashes.hash_history(&archive, revision)?;
@@ -310,7 +313,11 @@ impl Work {
         }
     }
 
-    fn snapshot(&self, archive: &Archive<'_, WhileWanted<'_>>) -> Result<(), Failure> {
+    fn snapshot(
+        &self,
+        archive: &Archive<'_, WhileWanted<'_>>,
+        history: u64,
+    ) -> Result<(), Failure> {
         let layout = archive.measure()?;
         let size_bytes = layout.size_bytes();
         tracing::info!(size_bytes, "sending database snapshot to client");
@@ -323,7 +330,7 @@ impl Work {
             for blob in ready[..whole].chunks(SNAPSHOT_BLOB_BYTES) {
                 remaining_bytes -= blob.len() as u64;
                 digest.update(blob);
-                let message = || maintenance::snapshot_response(blob, remaining_bytes);
+                let message = || maintenance::snapshot_response(blob, remaining_bytes, 0);
                 if self.outbox.send(message).is_err() {
                     return ControlFlow::Break(());
                 }
@@ -332,7 +339,7 @@ impl Work {
             ControlFlow::Continue(())
         })?;
         self.outbox
-            .send(|| maintenance::snapshot_response(&digest.finalize(), 0))?;
+            .send(|| maintenance::snapshot_response(&digest.finalize(), 0, history))?;
         tracing::info!(size_bytes, "successfully sent database snapshot to client");
         Ok(())
     }

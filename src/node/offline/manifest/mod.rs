@@ -4,6 +4,7 @@ mod series;
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::ShardId;
@@ -14,12 +15,17 @@ use serde::{Deserialize, Serialize};
 use crate::datadir::directory::{DirectoryError, replace_file};
 
 pub(super) const FILE: &str = "manifest.json";
+/// File with [`Manifest::history`], as a line in hexadecimal. Released versions reject a further field in the manifest.
+const HISTORY_FILE: &str = "history-id";
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
     /// Shards in the order of their ids.
     pub shards: Vec<SavedShard>,
+    /// Founding number of the root shard's history id. Each bootstrap and each restore draws a new one.
+    #[serde(skip)]
+    pub history: Option<NonZeroU64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -35,6 +41,12 @@ impl Manifest {
     }
 
     pub fn store(&self, directory: &Path) -> Result<(), DirectoryError> {
+        if let Some(history) = self.history {
+            replace_file(
+                &directory.join(HISTORY_FILE),
+                format!("{history:016x}\n").as_bytes(),
+            )?;
+        }
         replace_file(
             &directory.join(FILE),
             &serde_json::to_vec_pretty(self).expect("texts always encode"),

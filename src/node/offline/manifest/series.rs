@@ -1,5 +1,5 @@
 //! A directory of periodic backups, each named by its time in UTC. Must never remove anything with another name,
-//! or a backup of another cluster: an empty cluster may have taken the place of a lost one.
+//! or a backup of another or an unknown history: an empty cluster may have taken the place and the id of a lost one.
 
 use std::fs;
 use std::io;
@@ -8,15 +8,11 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-use kontiki_engine::base::ClusterId;
 
-use super::Manifest;
-use crate::datadir::directory::{DirectoryError, replace_file};
+use super::{HISTORY_FILE, Manifest};
 use crate::io::clock;
 
 const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%S%.3fZ";
-/// File in a backup with the id of its cluster. Released versions reject a further field in the manifest.
-const CLUSTER: &str = "cluster-id";
 
 impl Manifest {
     /// Returns the path for a new backup in the directory `series`.
@@ -26,21 +22,14 @@ impl Manifest {
         series.join(now.strftime(NAME_FORMAT).to_string())
     }
 
-    /// Notes in a backup of a series which cluster it is from.
-    ///
-    /// # Errors
-    /// The file cannot be written.
-    pub fn label(backup: &Path, cluster: ClusterId) -> Result<(), DirectoryError> {
-        replace_file(&backup.join(CLUSTER), format!("{cluster}\n").as_bytes())
-    }
-
-    /// Removes the backups with the label of `newest` until `keep` are left, and all incomplete ones before it.
+    /// Removes the backups with the history of `newest` until `keep` are left, and all incomplete ones before it.
+    /// Returns the names of the older backups with another or an unknown history, oldest first.
     ///
     /// # Errors
     /// The directory cannot be listed, or a backup cannot be removed.
-    pub fn prune(series: &Path, newest: &Path, keep: NonZeroUsize) -> io::Result<()> {
+    pub fn prune(series: &Path, newest: &Path, keep: NonZeroUsize) -> io::Result<Vec<String>> {
         let is_backup = |name: &str| DateTime::strptime(NAME_FORMAT, name).is_ok();
-        let (cluster, mut complete) = (label_of(newest)?, Vec::new());
+        let (history, mut complete, mut others) = (history_of(newest)?, Vec::new(), Vec::new());
         for entry in series.read_dir()? {
             let entry = entry?;
             let (path, name) = (entry.path(), entry.file_name());
@@ -50,8 +39,12 @@ impl Manifest {
             }
             if name.strip_suffix(".part").is_some_and(is_backup) {
                 fs::remove_dir_all(path)?;
-            } else if is_backup(&name) && label_of(&path)? == cluster {
-                complete.push(path);
+            } else if is_backup(&name) {
+                if history.is_some() && history_of(&path)? == history {
+                    complete.push(path);
+                } else {
+                    others.push(name.into_owned());
+                }
             }
         }
         complete.sort();
@@ -61,12 +54,13 @@ impl Manifest {
             fs::rename(path, &part)?;
             fs::remove_dir_all(part)?;
         }
-        Ok(())
+        others.sort();
+        Ok(others)
     }
 }
 
-fn label_of(backup: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(backup.join(CLUSTER)) {
+fn history_of(backup: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(backup.join(HISTORY_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         label => label.map(Some),
     }
@@ -77,11 +71,12 @@ mod tests {
     use super::*;
 
     /// Goal: the oldest backups and abandoned parts go. The newest backups stay, and so do every other name and
-    /// the backups of another or an unknown cluster.
+    /// the backups of another or an unknown history. Two unknown histories are not equal.
     #[test]
     fn prunes_only_old_backups() {
         let root = tempfile::tempdir().expect("a directory");
         let newest = Manifest::next_in(root.path());
+        let label = |backup: &Path, id| fs::write(backup.join(HISTORY_FILE), id).expect("written");
         let gone = [
             "backup-20200101T000000.000Z",
             "backup-20200103T000000.000Z.part",
@@ -99,14 +94,19 @@ mod tests {
         for name in gone.iter().chain(&kept) {
             fs::create_dir_all(root.path().join(name).join("inner")).expect("made");
             if *name != unknown {
-                let cluster = ClusterId(if *name == foreign { 2 } else { 1 });
-                Manifest::label(&root.path().join(name), cluster).expect("labelled");
+                label(
+                    &root.path().join(name),
+                    if *name == foreign { "2" } else { "1" },
+                );
             }
         }
         fs::create_dir(&newest).expect("made");
-        Manifest::label(&newest, ClusterId(1)).expect("labelled");
+        let others = Manifest::prune(root.path(), &newest, NonZeroUsize::MIN).expect("pruned");
+        assert_eq!(others, [unknown, foreign, gone[0], kept[2]]);
+        label(&newest, "1");
         let two = NonZeroUsize::new(2).expect("not zero");
-        Manifest::prune(root.path(), &newest, two).expect("pruned");
+        let others = Manifest::prune(root.path(), &newest, two).expect("pruned");
+        assert_eq!(others, [unknown, foreign]);
         let exists = |name: &&str| root.path().join(name).exists();
         assert!(newest.exists() && kept.iter().all(exists));
         assert_eq!(

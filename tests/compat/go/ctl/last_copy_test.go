@@ -82,7 +82,7 @@ func TestBackupOfStoppedMember(t *testing.T) {
 	m.Kill(t)
 	execute(t, "--wal-dir", own.Binary, arguments...)
 	contains(t, execute(t, "", own.Binary, append(arguments, "--wal-dir", logOf(0))...), "Backup saved")
-	if files := member.Must(os.ReadDir(backup)); len(files) != 3 {
+	if files := member.Must(os.ReadDir(backup)); len(files) != 4 || files[0].Name() != "history-id" {
 		t.Errorf("the backup has %v", files)
 	}
 	execute(t, "", member.Etcdutl(t), "snapshot", "status", filepath.Join(backup, "shard-0.db"))
