@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::State;
 use super::cluster::ClusterChange;
 use super::entry::{ArchivedEntryBody, EntryBody, ForwardId};
+use super::migration::Migration;
 use crate::base::planted::Planted;
 use crate::base::{HardState, Index, MemberId};
 use crate::checkpoint::{Restored, Source};
@@ -38,6 +39,12 @@ impl Replayed {
     #[must_use]
     pub fn committed_revision(&self) -> i64 {
         self.state.keyspace.committed_revision()
+    }
+
+    /// Returns the committed state of the migration.
+    #[must_use]
+    pub fn migration(&self) -> Migration {
+        self.state.cluster.migration()
     }
 
     /// Returns the keyspace.
