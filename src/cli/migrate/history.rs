@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kontiki_engine::base::checksum::Crc32c;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
-use kontiki_engine::shard::event::{MigrationStep, NEVER_WHOLE, Refusal};
+use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, NEVER_WHOLE, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::{AuthStatusRequest, RangeRequest};
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
@@ -17,6 +17,7 @@ use kontiki_etcd::backup::import;
 use kontiki_node::client::identity::OtherCluster;
 use kontiki_node::client::{Client, ClientError, in_parallel};
 
+use super::note;
 use super::target::{Setback, Target};
 use crate::changes::snapshot::Database;
 use crate::changes::stream::read_header;
@@ -81,6 +82,13 @@ pub(super) fn check_stored(state: &MigrationResponse) -> Outcome {
 /// Stores a divergence, and returns the error of the command.
 pub(super) fn store(target: &mut Target, reason: &str) -> Failure {
     let state = target.state();
+    // The divergence replaces the record of the load, so no later snapshot is rejected for it.
+    if let Ok(state) = &state
+        && check_stored(state).is_ok()
+        && state.header.unwrap_or_default().revision < state.whole_from
+    {
+        note(&format!("Warning: {}", MigrationRefusal::Partial));
+    }
     let stored = state.and_then(|state| target.step(&MigrationStep::divergence(state.source)));
     let is_stored = |state: MigrationResponse| state.whole_from == NEVER_WHOLE;
     Failure::error(match stored {

@@ -32,6 +32,7 @@ pub mod log;
 mod log_file;
 pub mod marks;
 mod pace;
+pub mod partial;
 pub mod read;
 mod recycled;
 pub mod removed;

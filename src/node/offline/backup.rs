@@ -21,6 +21,7 @@ use super::member::{Member, OfflineError};
 use super::{Manifest, SavedShard};
 use crate::config::Config;
 use crate::datadir::checkpoint::PacedFile;
+use crate::datadir::partial::require_whole;
 
 impl Manifest {
     /// Saves each shard of the stopped member of `config` in the empty `directory`, and returns the list of the files.
@@ -33,6 +34,7 @@ impl Manifest {
         for member in Member::open(config)? {
             let path = Manifest::snapshot_path(directory, member.shard);
             let state = member.replay()?;
+            require_whole(&state, state.committed_revision())?;
             if member.shard == ShardId::ROOT {
                 root.resume(&state, None);
             }

@@ -23,6 +23,7 @@ use crate::datadir::directory::{
 };
 use crate::datadir::identity::{self, IdentityError};
 use crate::datadir::marks::Mark;
+use crate::datadir::partial::require_whole;
 
 /// Directory of a new cluster that is decided and not in place yet.
 pub(super) const DECIDED: &str = "new-cluster";
@@ -79,6 +80,7 @@ pub(crate) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
         tracing::info!("--force-new-cluster has nothing to do: this member is the only one");
         return Ok(());
     }
+    require_whole(&replayed[0], replayed[0].committed_revision()).map_err(OfflineError::from)?;
     let cluster = identity::random_cluster_id().map_err(ForceError::Random)?;
     let path = config.data_dir.join(DECIDED).with_extension("tmp");
     remove_directory(&path)?;

@@ -21,6 +21,7 @@ use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable, e
 use crate::datadir::held::HeldFile;
 use crate::datadir::identity::{self, Identity, IdentityError};
 use crate::datadir::known::{self, KnownError};
+use crate::datadir::partial::PartialCopy;
 use crate::datadir::restored;
 use crate::datadir::survey::{SurveyError, log_files, read_log, read_segments};
 use crate::driver::recovery::describe_loss;
@@ -53,6 +54,8 @@ pub enum OfflineError {
     Leftovers,
     #[error(transparent)]
     Unknown(#[from] UnknownRow),
+    #[error(transparent)]
+    Partial(#[from] PartialCopy),
     /// The log is not damaged, but this program cannot read it.
     #[error("{0}, so no data is lost: start the version of the program that wrote it")]
     Unreadable(Box<Damage>),

@@ -17,8 +17,10 @@ use kontiki_engine::base::limits::{
     BACKUP_VERSIONS_MAX, BACKUPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHOT_MESSAGES_WAITING_MAX,
 };
 use kontiki_engine::base::{Index, ShardId};
+use kontiki_engine::checkpoint::{Restored, Source};
 use kontiki_engine::shard::event::{Header, Identity};
 use kontiki_engine::shard::held::Held;
+use kontiki_engine::shard::replay::Replayed;
 use kontiki_etcd::api::maintenance::{self, Backup};
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_etcd::backup::ReadAt;
@@ -28,6 +30,7 @@ use sha2::{Digest, Sha256};
 
 use self::hashes::KnownHashes;
 use crate::datadir::checkpoint::{PacedFile, open_shared};
+use crate::datadir::partial::require_whole;
 use crate::io::background::spawn_background;
 use crate::io::heap;
 use crate::io::mailbox::{Receiver, Sender, mailbox};
@@ -161,6 +164,18 @@ fn versions_max(memory_budget_bytes: Option<u64>) -> usize {
     count.clamp(SORTED_VERSIONS_MIN, BACKUP_VERSIONS_MAX)
 }
 
+fn reject_partial_copy(checkpoint: Restored) -> Result<(), Failure> {
+    let revision = checkpoint.origin.mark.revision;
+    let state = Replayed::from_checkpoint(checkpoint, Source::Log);
+    let state = state.map_err(|error| Failure::Other(error.to_string()))?;
+    require_whole(&state, revision).map_err(|error| {
+        Failure::Status(Status::new(
+            Code::FailedPrecondition,
+            format!("kontiki: {error}"),
+        ))
+    })
+}
+
 enum Failure {
     /// The client has gone.
     Gone,
@@ -282,6 +297,7 @@ impl Work {
                 let archive = archive.of_shards(self.shard_count);
                 let state = archive.cluster_state()?;
                 let held = Held::of_checkpoint(&state).filter(|_| is_of_all_shards);
+                reject_partial_copy(state)?;
                 self.warn_of_missing_data(&archive, is_of_all_shards);
                 return self.snapshot(&archive, held.map_or(0, |held| held.founding));
             }

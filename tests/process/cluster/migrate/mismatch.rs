@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use bytes::Bytes;
 use kontiki_harness::messages::PutRequest;
 use kontiki_harness::messages::request_op::Request;
 
-use super::{Migration, key};
-use crate::cluster::group::{Group, wait_for_text};
+use super::{Migration, Start, key};
+use crate::cluster::group::{Group, program, wait_for_text};
 
 const OTHER_HISTORY: &str = "another history";
 
@@ -73,6 +74,11 @@ impl Migration {
             self.fails(words, "cannot be promoted");
         }
         assert_eq!(self.copied_keys(), keys);
+        let words = format!(
+            "--local snapshot save {}/copy.db",
+            self.copy.home().display()
+        );
+        self.copy.ctl(0, &words).expect("the advised remedy");
     }
 
     fn pass_to(&mut self, urls: &str) {
@@ -200,7 +206,7 @@ fn only_users_differ() {
     }
 }
 
-/// Goal: a copy that has met its quota names its side, and cannot be promoted until its load is complete.
+/// Goal: a copy that has met its quota names its side, and cannot be promoted or saved until its load is complete.
 #[test]
 fn half_loaded_copy() {
     check_half_loaded(false);
@@ -227,8 +233,24 @@ fn check_half_loaded(is_compacted: bool) {
     }
     migration.fails("start", "the new cluster has no room");
     migration.fails("status", "the new cluster has the alarm NOSPACE");
+    let saved = migration.copy.home().join("saved");
+    let save = |copy: &Group, words: &str| copy.ctl(0, &format!("{words} {}", saved.display()));
+    let check_rejected = |copy: &Group, words: &str| {
+        let error = save(copy, words).expect_err(words);
+        assert!(
+            error.contains("partly loaded copy") && !saved.exists(),
+            "{error}"
+        );
+    };
+    check_rejected(&migration.copy, "--local snapshot save");
+    check_rejected(&migration.copy, "--local backup");
     migration.source.kill(0);
     migration.copy.kill(0);
+    let stopped = format!(
+        "backup --data-dir={}",
+        migration.copy.options[0].data_dir.display()
+    );
+    check_rejected(&migration.copy, &stopped);
     migration.copy.options[0].extra.pop();
     migration.copy.start_missing();
     migration
@@ -241,6 +263,45 @@ fn check_half_loaded(is_compacted: bool) {
     let _start = migration.start();
     migration.await_same();
     migration.succeeds("status");
+    save(&migration.copy, "--local snapshot save").expect("the copy is whole");
+    fs::remove_file(&saved).expect("a snapshot");
+    migration.copy.kill(0);
+    save(&migration.copy, &stopped).expect("the copy is whole");
+}
+
+/// Goal: a member of a half-loaded copy does not become a cluster of its own. A later divergence names the missing keys.
+#[test]
+fn half_loaded_copy_founds_no_cluster() {
+    let mut migration = Migration::with_flags(&["--quota-backend-bytes=500000"]);
+    migration.write((0..800).map(super::put));
+    migration.fails("start", "the new cluster has no room");
+    let Migration { source, copy } = &mut migration;
+    let words = format!(
+        "member add b --learner --peer-urls=http://{}",
+        source.addresses()[0]
+    );
+    copy.ctl(0, &words).expect("a second member");
+    copy.kill(0);
+    let (own, log) = (&copy.options[0], copy.home().join("force.log"));
+    let forced = Command::new(program())
+        .args(["--force-new-cluster", "--data-dir"])
+        .arg(&own.data_dir)
+        .args(["listen", "advertise"].map(|verb| format!("--{verb}-client-urls={}", url(copy))))
+        .arg(format!(
+            "--listen-peer-urls=http://127.0.0.1:{}",
+            own.peer_port
+        ))
+        .stderr(fs::File::create(&log).expect("a log"))
+        .spawn();
+    let mut forced = Start(forced.expect("it runs"), log);
+    wait_for_text(&forced.1, "partly loaded copy");
+    assert!(!forced.0.wait().expect("it ends").success());
+
+    copy.start_missing();
+    source.kill(0);
+    fs::remove_dir_all(&source.options[0].data_dir).expect("the old data");
+    source.start_missing();
+    migration.fails("status", "so the copy lacks keys");
 }
 
 /// Goal: `--force` asks the members whether the source serves, and `status` fails while nothing copies.
