@@ -18,6 +18,10 @@ use sha2::{Digest as _, Sha256};
 
 use crate::terminal::failure::{Failure, Outcome};
 
+pub(crate) const CORRUPT_SOURCE: &str = "\
+the source has a CORRUPT alarm. After `kontiki migrate finish`, its data is stale: set --endpoints to the new cluster. \
+Otherwise check its members";
+
 pub(crate) type Database<'a> = bbolt::File<'a, PacedFile>;
 
 pub(crate) fn open_database(file: &PacedFile) -> Result<Database<'_>, FileError> {
@@ -30,6 +34,14 @@ pub(crate) fn list_shards(client: &mut Client) -> Outcome<Vec<Shard>> {
         Err(error) if error.cause().has_code(Code::Unimplemented) => Ok(vec![Shard::default()]),
         response => Ok(response?.shards),
     }
+}
+
+/// Returns whether a member knows of the alarm that a cut-over leaves behind. Needs no leader.
+pub(crate) fn has_corrupt_alarm(client: &mut Client) -> Outcome<bool> {
+    let errors = client.call(&pb::StatusRequest {})?.errors;
+    Ok(errors
+        .iter()
+        .any(|text| text.contains(pb::AlarmType::Corrupt.as_str_name())))
 }
 
 /// Passes each message of a snapshot to `write`, except the last. Returns that one, which has the verified digest.

@@ -88,6 +88,7 @@ pub(super) fn finish(
 
 /// Does all that can be done while clients write. Fails if the rest would take longer than `hold_max`.
 fn prepare(copier: &mut Copier, checks_hashes: bool, hold_max: Duration) -> Outcome {
+    copier.check_only_copy()?;
     let is_held = copier.target.alarm_id != 0;
     // Calls are held only after a comparison, and would wait for a second one.
     if checks_hashes && !is_held {
@@ -128,8 +129,8 @@ fn cut(copier: &mut Copier) -> Outcome<i64> {
     copier.copy_users()?;
     copier.copy_leases()?;
     copier.copy_floor()?;
-    let alarms = copier.call(&alarm(AlarmAction::Get, 0))?.alarms;
-    let is_stopped = alarms.iter().any(|alarm| alarm.member_id == alarm_id);
+    // Each cut-over raises its alarm before this check. So of two at once, at least one sees the other.
+    let is_stopped = copier.check_only_copy()?;
     if !is_stopped || copier.source_revision()? != revision {
         return Err(Failure::error(
             "the source accepts writes again: check what has disarmed its CORRUPT alarm",

@@ -10,7 +10,9 @@ use kontiki_engine::base::checksum::Crc32c;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, NEVER_WHOLE, Refusal};
-use kontiki_etcd::api::pb::etcdserverpb::{AuthStatusRequest, RangeRequest};
+use kontiki_etcd::api::pb::etcdserverpb::{
+    AlarmRequest, AlarmType, AuthStatusRequest, MemberListRequest, RangeRequest,
+};
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 use kontiki_etcd::backup::import;
@@ -76,6 +78,34 @@ pub(super) fn check_stored(state: &MigrationResponse) -> Outcome {
             "the source has another history, as after a restore. {DIVERGED}"
         ))),
         _ => Ok(()),
+    }
+}
+
+/// Returns the ids of the alarms by which cut-overs have stopped the source. Real corruption names a member, or zero.
+pub(super) fn cut_overs(source: &mut Client) -> Outcome<Vec<u64>> {
+    let mut alarms = source.call(&AlarmRequest::default())?.alarms;
+    alarms.retain(|alarm| alarm.alarm() == AlarmType::Corrupt && alarm.member_id != 0);
+    if !alarms.is_empty() {
+        let members = source.call(&MemberListRequest::default())?.members;
+        alarms.retain(|alarm| members.iter().all(|member| member.id != alarm.member_id));
+    }
+    Ok(alarms.iter().map(|alarm| alarm.member_id).collect())
+}
+
+/// Fails if one of the [`cut_overs`] belongs to another copy. That is not stored, because the other may be aborted.
+pub(super) fn check_only_copy(target: &mut Target, cut_overs: &[u64]) -> Outcome {
+    if cut_overs.iter().all(|id| *id == target.alarm_id) {
+        return Ok(());
+    }
+    // An id is stored before its alarm is raised, so the state must be read last.
+    let own = target.state()?.alarm_id;
+    match cut_overs.iter().find(|id| **id != own) {
+        None => Ok(()),
+        Some(id) => Err(Failure::error(format!(
+            "another cut-over has stopped the source (CORRUPT alarm {id}), so another cluster may have later writes. \
+             If that cluster serves, copy from it into empty data directories. Otherwise run `kontiki migrate abort` \
+             there, or `alarm disarm` at the source if that cluster is gone for good"
+        ))),
     }
 }
 

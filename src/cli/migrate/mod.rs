@@ -194,7 +194,8 @@ fn start(mut target: Target, mut source: Client, without_v2: bool, checks_hashes
         MigrationPhase::Unstarted | MigrationPhase::Aborted
     );
     let mut copier = Copier::new(source, target, starts);
-    let Err(failure) = copier.follow(checks_hashes);
+    let checked = copier.check_only_copy();
+    let Err(failure) = checked.and_then(|_| copier.follow(checks_hashes));
     match copier.target.state()?.phase() {
         MigrationPhase::Promoted => print_line(MigrationRefusal::Promoted.to_string()),
         MigrationPhase::Aborted if failure.is(refusal(MigrationRefusal::Aborted)) => {

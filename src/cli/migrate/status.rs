@@ -85,6 +85,8 @@ impl Findings {
                 return Err(history::store(target, &reason));
             }
             self.source_revision = Some(revision);
+            let cut_overs = history::cut_overs(source).map_err(history::unreadable)?;
+            history::check_only_copy(target, &cut_overs)?;
         }
         if state.phase() == MigrationPhase::Unstarted {
             return Ok(());

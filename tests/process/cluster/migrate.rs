@@ -20,13 +20,13 @@ mod mismatch;
 const KEY_BYTES: usize = 1_000;
 const KEY_COUNT: usize = 4_000;
 
-struct Migration {
-    source: Group,
-    copy: Group,
+pub(super) struct Migration {
+    pub(super) source: Group,
+    pub(super) copy: Group,
 }
 
 /// A running `kontiki migrate start`, which is killed when this is dropped.
-struct Start(Child, PathBuf);
+pub(super) struct Start(Child, PathBuf);
 
 impl Drop for Start {
     fn drop(&mut self) {
@@ -85,7 +85,7 @@ impl Migration {
     }
 
     /// Returns all that a command has printed, and whether it has succeeded.
-    fn run(&self, words: &str) -> (String, bool) {
+    pub(super) fn run(&self, words: &str) -> (String, bool) {
         let output = self.command(words).output().expect("the program runs");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         (text, output.status.success())
@@ -100,7 +100,7 @@ impl Migration {
         Start(command.stderr(file).spawn().expect("it runs"), log)
     }
 
-    fn start(&self) -> Start {
+    pub(super) fn start(&self) -> Start {
         let start = self.spawn("start");
         wait_for_text(&start.1, "Following from");
         start

@@ -4,11 +4,13 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_node::client::{now, wait};
+use kontiki_node::client::{Client, now, wait};
 
 use super::lane::lock;
-use super::{Follower, Timeline, Warnings};
+use super::{Follower, Timeline, Warnings, log, warn};
 use crate::backup::archive::{ArchiveError, Check};
+use crate::changes::snapshot::{CORRUPT_SOURCE, has_corrupt_alarm};
+use crate::terminal::failure::Outcome;
 
 /// Time between two checks, in segment intervals, and its limits.
 const CHECK_INTERVAL_FACTOR: u32 = 10;
@@ -72,6 +74,17 @@ impl Follower<'_> {
             }
             wait(interval, &is_done);
         }
+    }
+
+    /// Notes whether a cut-over has stopped the source. It still serves reads, so the streams notice nothing.
+    pub(super) fn check_alarm(&self, source: &mut Client) -> Outcome {
+        let has_alarm = has_corrupt_alarm(source)?;
+        match (self.metrics.has_alarm.swap(has_alarm, SeqCst), has_alarm) {
+            (false, true) => warn(CORRUPT_SOURCE),
+            (true, false) => log("the source no longer has a CORRUPT alarm"),
+            _ => {}
+        }
+        Ok(())
     }
 
     pub(super) fn set_proof(&self, timeline: &Timeline, proof: Proof) {

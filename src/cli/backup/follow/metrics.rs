@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -24,6 +24,8 @@ const LAG_MAX: Duration = Duration::from_mins(1);
 pub(super) struct Metrics {
     pub(super) timeline_count: AtomicU64,
     pub(super) error_count: AtomicU64,
+    /// Whether the source has a `CORRUPT` alarm, so that another cluster may have the newest state.
+    pub(super) has_alarm: AtomicBool,
     started_ms: i64,
     lag_ms_max: i64,
     held: Mutex<Held>,
@@ -67,6 +69,7 @@ impl Metrics {
         let metrics = Arc::new(Metrics {
             timeline_count: AtomicU64::new(0),
             error_count: AtomicU64::new(0),
+            has_alarm: AtomicBool::new(false),
             started_ms,
             lag_ms_max: milliseconds(LAG_MAX + 2 * segment_interval),
             held: Mutex::new(Held::nothing(1, started_ms)),
@@ -113,7 +116,9 @@ impl Metrics {
     /// Returns the status and the body of `/health`.
     fn health(&self) -> (&'static str, String) {
         let held = lock(&self.held).clone();
-        let fault = if !held.is_restorable {
+        let fault = if self.has_alarm.load(Relaxed) {
+            "the source has a CORRUPT alarm".to_owned()
+        } else if !held.is_restorable {
             "the newest point is not known to be restorable".to_owned()
         } else if held.lag_ms() > self.lag_ms_max {
             format!("the archive is {} s behind", held.lag_ms() / 1_000)
@@ -154,6 +159,7 @@ impl Metrics {
 
     fn page(&self) -> String {
         let held = lock(&self.held).clone();
+        let is_restorable = held.is_restorable && !self.has_alarm.load(Relaxed);
         let seconds = |time_ms: i64| format!("{}.{:03}", time_ms / 1_000, time_ms % 1_000);
         let mut page = String::new();
         let mut add = |name: &str, kind: &str, help: &str, values: &[String]| {
@@ -167,7 +173,7 @@ impl Metrics {
             "restorable",
             "gauge",
             "1 while the newest point in the archive is known to be restorable.",
-            &[format!(" {}", u8::from(held.is_restorable))],
+            &[format!(" {}", u8::from(is_restorable))],
         );
         add(
             "lag_seconds",

@@ -123,6 +123,7 @@ impl Follower<'_> {
             source.reload();
             // A fail-over to a foreign endpoint must not pass for a replaced source.
             let taken = source.check_one_cluster().and_then(|()| {
+                self.check_alarm(&mut source.client.fork())?;
                 take_snapshot(&source.client, || self.archive.scratch_file(), &is_over)
             });
             match taken.and_then(Checked::new) {

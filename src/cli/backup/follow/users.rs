@@ -66,7 +66,8 @@ impl UserWatch {
                 return;
             }
             let (request_count, begun_ms) = (lock(&self.0).request_count, wall_ms());
-            match source.client.call(&AuthStatusRequest {}) {
+            let checked = follower.check_alarm(&mut source.client);
+            match checked.and_then(|()| Ok(source.client.call(&AuthStatusRequest {})?)) {
                 Ok(status) => {
                     let users = Users {
                         revision: status.auth_revision.max(1),
@@ -77,7 +78,7 @@ impl UserWatch {
                     }
                 }
                 Err(failure) => {
-                    let (action, failure) = ("cannot check the users", failure.into());
+                    let action = "cannot check the users";
                     if source.rejects(&failure) {
                         follower.note_failure(&mut warnings, action, &source, &failure);
                     } else {

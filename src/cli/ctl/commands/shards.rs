@@ -14,7 +14,7 @@ use kontiki_node::datadir::directory::rename_durably;
 use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
 use super::snapshot::{download, file_error, require_single_endpoint};
-use crate::changes::snapshot::list_shards;
+use crate::changes::snapshot::{CORRUPT_SOURCE, has_corrupt_alarm, list_shards};
 use crate::connect::flags::Flags;
 use crate::ctl::output::{Printer, Table, size};
 use crate::terminal::failure::{Failure, Outcome};
@@ -89,7 +89,15 @@ impl Backup {
         let mut client = flags.client()?;
         require_single_endpoint(&mut client)?;
         let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
-        back_up(directory, |part| save_running(&mut client, part, due))
+        let is_corrupt = has_corrupt_alarm(&mut client)?;
+        back_up(directory, |part| save_running(&mut client, part, due))?;
+        // The backup may be the last copy of the data. But a periodic job must not pass, nor remove older backups.
+        if is_corrupt {
+            return Err(Failure::error(format!(
+                "the backup is saved, but {CORRUPT_SOURCE}"
+            )));
+        }
+        Ok(())
     }
 }
 

@@ -110,6 +110,7 @@ impl Copier {
                 floor_due = now() + FLOOR_INTERVAL;
             }
             if now() >= leases_due {
+                self.check_only_copy()?;
                 self.copy_leases()?;
                 if now() >= self.users_due {
                     self.copy_users()?;
@@ -126,6 +127,13 @@ impl Copier {
             self.advance(goal)?;
         }
         Ok(goal)
+    }
+
+    /// Fails if the cut-over of another copy has stopped the source. Returns whether that of this command has.
+    pub(super) fn check_only_copy(&mut self) -> Outcome<bool> {
+        let cut_overs = self.retry(history::cut_overs)?;
+        history::check_only_copy(&mut self.target, &cut_overs)?;
+        Ok(cut_overs.contains(&self.target.alarm_id))
     }
 
     /// Prepares for the time in which clients wait.

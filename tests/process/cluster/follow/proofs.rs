@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kontiki_harness::server::free_port;
 
 use super::*;
+use crate::cluster::migrate::Migration;
 
 const ENABLE_AUTH: [&str; 3] = [
     "user add root:secret",
@@ -338,4 +339,37 @@ fn the_parent_is_not_written() {
         assert_eq!(modified.expect("a time"), std::time::UNIX_EPOCH, "{flag}");
         assert!(files(&parent.join(name), ".point").is_empty());
     }
+}
+
+/// Goal: backups of a source that a cut-over has stopped are not healthy, although it serves reads and snapshots.
+#[test]
+fn source_is_cut_over() {
+    let (source, copy, port) = (
+        single("old", &[]),
+        single("new", &[]),
+        free_port().expect("a port"),
+    );
+    ctl(&source, &["put a 1"]);
+    let series = source.home().join("series");
+    let back_up = |source: &Group| source.ctl(0, &format!("backup --keep=1 {}", series.display()));
+    back_up(&source).expect("the source serves");
+    let listen = format!("--listen-metrics=127.0.0.1:{port}");
+    let follower = Follower::start(&source, &[&listen]).expect("saved a snapshot");
+    await_page(port, "/health", "200 OK");
+
+    let migration = Migration { source, copy };
+    drop(migration.start());
+    let (text, has_succeeded) = migration.run("finish --yes --max-hold=1m");
+    assert!(has_succeeded, "{text}");
+    let error = back_up(&migration.source).expect_err("its data is stale");
+    assert!(
+        error.contains("is saved, but the source has a CORRUPT"),
+        "{error}"
+    );
+    assert_eq!(files(&series, "Z").len(), 2);
+    await_page(port, "/health", "the source has a CORRUPT alarm");
+    await_page(port, "/metrics", "\nkontiki_backup_restorable 0");
+    let _follower = follower.expect("set --endpoints to the new cluster");
+    ctl(&migration.source, &["alarm disarm"]);
+    await_page(port, "/health", "200 OK");
 }

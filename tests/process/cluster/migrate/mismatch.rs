@@ -316,3 +316,34 @@ fn source_still_serves() {
     migration.fails("finish --yes --force --from=", "the source still serves");
     migration.fails("status", "the copy stays at revision 1 of 2");
 }
+
+/// Goal: after the cut-over of one copy, each command for another copy fails, until the source's alarm is cleared.
+#[test]
+fn second_copy_is_not_promoted() {
+    let (mut migration, mut other) = (Migration::new(), other_cluster());
+    migration.change("put a 1");
+    let mut standby = migration.start();
+    std::mem::swap(&mut migration.copy, &mut other);
+    drop(migration.start());
+    migration.succeeds("finish --yes --max-hold=1m");
+    std::mem::swap(&mut migration.copy, &mut other);
+
+    let (text, has_succeeded) = migration.run("finish --yes --max-hold=1m");
+    assert!(!has_succeeded && !text.contains("Holding calls"), "{text}");
+    wait_for_text(&standby.1, "another cut-over");
+    assert_eq!(standby.0.wait().expect("it ends").code(), Some(1));
+    for words in ["status", "start", "finish --yes"] {
+        migration.fails(words, "another cut-over");
+    }
+    migration.fails("finish --yes --force", "the source still serves");
+    migration.succeeds("abort");
+    migration
+        .source
+        .ctl(0, "put a 2")
+        .expect_err("the other alarm stays");
+
+    other.kill(0);
+    migration.change("alarm disarm");
+    drop(migration.start());
+    migration.succeeds("finish --yes --max-hold=1m");
+}
