@@ -23,6 +23,7 @@ use super::v2;
 use crate::calls::ask::ShardClient;
 use crate::calls::connections::{Client, Offer};
 use crate::calls::edge::Edge;
+use crate::calls::relay::check_can_migrate;
 use crate::io::pool::Pool;
 use crate::observe::counters::count;
 use crate::observe::metrics::RARE;
@@ -266,6 +267,9 @@ impl Pages {
 
     /// Reads of a prefix shard wait while the root shard catches up. That must not fail a probe of liveness.
     async fn probe(&self, shard: ShardId, serializable: bool) -> Result<(), RpcStatus> {
+        if !serializable && self.edge.migration_source().is_some() {
+            check_can_migrate(&self.shard).await?;
+        }
         let request = if serializable && shard != ShardId::ROOT {
             LocalRequest::Status.into()
         } else {

@@ -8,23 +8,44 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use kontiki_engine::base::{Instant, ShardId};
+use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_engine::shard::event::{
     Caller, Migration, MigrationPhase, ReadRequest, Request, Response,
 };
+use kontiki_etcd::api::status::{self, Status};
 
-use super::Task;
+use super::{Task, unavailable};
 use crate::calls::ask::ShardClient;
 use crate::calls::edge::Edge;
 
 /// Pause after a check that has held the calls.
 pub(super) const RETRY: Duration = Duration::from_millis(10);
 
+const UNSTARTED: &str =
+    "this member has --migrate-from, but no migration has begun: run `kontiki migrate start`";
+const OWN_DATA: &str = "\
+this member has --migrate-from, but its cluster has data of its own, as after a restore, so no migration can begin: \
+remove the flag, and restart this member";
+
+/// Fails if a member with `--migrate-from` can never serve a client.
+///
+/// An empty member passes, although it waits for `kontiki migrate start`. A failed probe would hide it from that command.
+pub(crate) async fn check_can_migrate(shard: &ShardClient) -> Result<(), Status> {
+    let (migration, revision) = read(shard).await?;
+    if migration.phase == MigrationPhase::Unstarted && revision > FIRST_MAIN {
+        return Err(unavailable(OWN_DATA));
+    }
+    Ok(())
+}
+
 pub(super) struct Gate {
     shard: Rc<ShardClient>,
-    check: Option<Task<Option<Migration>>>,
+    check: Option<Task<Option<(Migration, i64)>>>,
     paused_until: Instant,
     /// Cluster id of the source. Known once a check has passed a call.
     pub(super) source: u64,
+    /// Revision of this cluster at the last successful check.
+    revision: i64,
 }
 
 impl Gate {
@@ -34,6 +55,7 @@ impl Gate {
             check: None,
             paused_until: Instant::default(),
             source: 0,
+            revision: FIRST_MAIN,
         }
     }
 
@@ -47,15 +69,16 @@ impl Gate {
 
     pub(super) fn begin(&mut self) {
         let shard = Rc::clone(&self.shard);
-        self.check = Some(Box::pin(async move {
-            match shard
-                .ask_shard(ShardId::ROOT, Request::Read(ReadRequest::Migration))
-                .await
-            {
-                Ok((_, Response::Migration { migration, .. })) => Some(migration),
-                _ => None,
-            }
-        }));
+        self.check = Some(Box::pin(async move { read(&shard).await.ok() }));
+    }
+
+    /// Returns the error of a call whose check has found no migration.
+    pub(super) fn unstarted(&self) -> Status {
+        unavailable(if self.revision > FIRST_MAIN {
+            OWN_DATA
+        } else {
+            UNSTARTED
+        })
     }
 
     /// Ready with the result of a check, which is `None` if it has failed.
@@ -67,13 +90,24 @@ impl Gate {
         let Some(check) = &mut self.check else {
             return Poll::Pending;
         };
-        let migration = ready!(check.as_mut().poll(cx));
+        let found = ready!(check.as_mut().poll(cx));
         self.check = None;
-        self.source = migration.map_or(self.source, |migration| migration.source);
-        let phase = migration.map(|migration| migration.phase);
+        if let Some((migration, revision)) = found {
+            (self.source, self.revision) = (migration.source, revision);
+        }
+        let phase = found.map(|(migration, _)| migration.phase);
         if matches!(phase, None | Some(MigrationPhase::Holding)) {
             self.pause(now);
         }
         Poll::Ready(phase)
+    }
+}
+
+/// Returns the state of the migration, and the revision of this cluster.
+async fn read(shard: &ShardClient) -> Result<(Migration, i64), Status> {
+    let request = Request::Read(ReadRequest::Migration);
+    match shard.ask_shard(ShardId::ROOT, request).await? {
+        (header, Response::Migration { migration, .. }) => Ok((migration, header.revision)),
+        _ => Err(status::WRONG_ANSWER),
     }
 }

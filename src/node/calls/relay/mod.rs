@@ -33,6 +33,7 @@ use slab::Slab;
 use self::call::Call;
 pub(super) use self::call::Output;
 use self::gate::Gate;
+pub(crate) use self::gate::check_can_migrate;
 use self::link::Link;
 pub(super) use self::route::is_for_source;
 pub use self::source::MigrationSource;
@@ -230,7 +231,7 @@ impl Relay {
             }
             Some(MigrationPhase::Unstarted) => {
                 for call in self.calls.values_mut().filter(|call| call.is_checked()) {
-                    call.fail(unavailable(UNSTARTED), &mut self.links);
+                    call.fail(self.gate.unstarted(), &mut self.links);
                 }
             }
             Some(MigrationPhase::Promoted) => self.source.note_promotion(self.now),
@@ -414,8 +415,6 @@ impl Relay {
 }
 
 const OPEN: &str = "the relay has each passed call";
-const UNSTARTED: &str =
-    "this member has --migrate-from, but no migration has begun: run `kontiki migrate start`";
 const FOREIGN: &str =
     "--migrate-from names another cluster than the one that `kontiki migrate start` copies";
 

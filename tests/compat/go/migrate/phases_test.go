@@ -197,8 +197,11 @@ func TestStartRejects(t *testing.T) {
 	m.fails("cluster", "start", "--without-v2", "--from", list(other))
 
 	other[0].Stop(t)
-	m.target = single("--data-dir", other[0].DataDir, "--migrate-from", list(m.source))
-	m.fails("", "start", "--without-v2")
+	// This member never reports good health.
+	m.target = member.ClusterOf(t, member.Subject(t), 1, member.Options{AdvertiseOwnURL: true, MayFail: true,
+		Flags: []string{"--data-dir", other[0].DataDir, "--migrate-from", list(m.source)}})
+	m.target[0].AwaitReadyLine(t)
+	m.fails("has data of its own", "start", "--without-v2")
 
 	m.source = single("--shard-prefixes", "a/")
 	m.target = single("--migrate-from", list(m.source))

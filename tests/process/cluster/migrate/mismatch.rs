@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use bytes::Bytes;
+use kontiki_harness::client::block_on;
 use kontiki_harness::messages::PutRequest;
 use kontiki_harness::messages::request_op::Request;
 
 use super::{Migration, Start, key};
-use crate::cluster::group::{Group, program, wait_for_text};
+use crate::cluster::group::{Group, get, program, wait_for_text};
 
 const OTHER_HISTORY: &str = "another history";
 
@@ -346,4 +347,36 @@ fn second_copy_is_not_promoted() {
     migration.change("alarm disarm");
     drop(migration.start());
     migration.succeeds("finish --yes --max-hold=1m");
+}
+
+/// Goal: a member that keeps `--migrate-from` after a restore is not ready, and names the remedy. An empty one is ready.
+#[test]
+fn restored_member_keeps_the_flag() {
+    let mut migration = Migration::new();
+    migration.change("put a 1");
+    let (snapshot, copy) = (migration.save(), &mut migration.copy);
+    let await_page = |copy: &Group, path, text| {
+        block_on(copy.wait(|_| copy.page(0, path).contains(text).then_some(())));
+    };
+    await_page(copy, "/readyz", " 200 ");
+    copy.kill(0);
+    let directory = copy.options[0].data_dir.clone();
+    fs::remove_dir_all(&directory).expect("the old data");
+    copy.restore(0, &snapshot, &directory);
+    copy.start_missing();
+    for path in ["/readyz", "/health"] {
+        let page = copy.page(0, path);
+        assert!(page.contains(" 503 "), "{page}");
+        await_page(copy, path, "remove the flag");
+    }
+    await_page(copy, "/livez", " 200 ");
+    let error = block_on(async { get(&copy.client(0).await, "a").await });
+    assert!(
+        format!("{error:?}").contains("remove the flag"),
+        "{error:?}"
+    );
+
+    migration.pass_to("");
+    await_page(&migration.copy, "/readyz", " 200 ");
+    assert_eq!(migration.copy.ctl(0, "get a").as_deref(), Ok("a\n1\n"));
 }
