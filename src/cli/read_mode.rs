@@ -2,12 +2,16 @@
 //!
 //! Blocks the main thread and starts no server. `raft` defines the modes, `rpc` the calls.
 
-use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use kontiki_engine::raft::ReadMode;
-use kontiki_node::client::{self, ClientError};
-use kontiki_node::config::{ClientAccess, ConfigError, Given, Login, Place, Url, tidy_list};
+use std::path::Path;
 
-use crate::connect::flags::plain_endpoint;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use kontiki_engine::base::limits::CLIENT_CALL_TIME_MAX;
+use kontiki_engine::raft::ReadMode;
+use kontiki_node::client::{self, Client, ClientError, Settings};
+use kontiki_node::config::{ConfigError, Given, Place, Url};
+
+use crate::connect::flags::Flags;
+use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
 /// Upper bound of `--endpoints`; no cluster has more members.
@@ -31,24 +35,8 @@ pub struct ReadModeCommand {
     /// Mode to set for the whole cluster. Without it, prints the mode at each endpoint
     #[arg(value_parser = PossibleValuesParser::new(["index", "lease"]).map(mode_named))]
     mode: Option<ReadMode>,
-    /// Client URLs of members, comma-separated
-    #[arg(long, default_value = "127.0.0.1:2379")]
-    endpoints: String,
-    /// CA certificates of the members
-    #[arg(long, value_name = "FILE")]
-    cacert: Option<String>,
-    /// Certificate of this client
-    #[arg(long, value_name = "FILE")]
-    cert: Option<String>,
-    /// Key of that certificate
-    #[arg(long, value_name = "FILE")]
-    key: Option<String>,
-    /// User, or user:password
-    #[arg(long)]
-    user: Option<String>,
-    /// Password of the user
-    #[arg(long)]
-    password: Option<String>,
+    #[command(flatten)]
+    flags: Flags,
 }
 
 /// Reason why the mode was not printed or changed.
@@ -56,6 +44,9 @@ pub struct ReadModeCommand {
 pub enum ReadModeError {
     #[error(transparent)]
     Flags(#[from] ConfigError),
+    /// The password or the SRV records cannot be read.
+    #[error("{0}")]
+    Connection(String),
     /// A single member failed.
     #[error("{member}: {source}")]
     Member { member: Url, source: ClientError },
@@ -64,18 +55,28 @@ pub enum ReadModeError {
     Several { failed: usize, asked: usize },
 }
 
+impl From<Failure> for ReadModeError {
+    fn from(failure: Failure) -> ReadModeError {
+        ReadModeError::Connection(failure.to_string())
+    }
+}
+
 /// Changes the mode through the first member that accepts the call. Without a mode, prints that of each member, because
 /// a member that lags may still have the old one.
 pub fn run(command: &ReadModeCommand) -> Result<(), ReadModeError> {
-    let access = command.access()?;
-    let members = command.endpoints(access.files != Default::default())?;
+    let settings = command.settings()?;
+    let members = command.endpoints(settings.prefers_tls)?;
     let asked = members.len();
     let mut failures = Vec::new();
     for member in members {
-        let response = match command.mode {
-            Some(mode) => client::set_read_mode(&member, &access, mode),
-            None => client::read_mode(&member, &access),
-        };
+        let client = Client::new(settings.clone(), &[member.to_string()]);
+        let response =
+            client
+                .map_err(ClientError::from)
+                .and_then(|mut client| match command.mode {
+                    Some(mode) => client::set_read_mode(&mut client, mode),
+                    None => client::read_mode(&mut client),
+                });
         match response {
             Ok(mode) if command.mode.is_some() => {
                 say!("the whole cluster: {mode}");
@@ -96,39 +97,36 @@ pub fn run(command: &ReadModeCommand) -> Result<(), ReadModeError> {
 }
 
 impl ReadModeCommand {
-    fn access(&self) -> Result<ClientAccess, ConfigError> {
-        let needs = |flag, path, needed| ConfigError::Needs {
-            given: Given::flag(flag, path),
+    fn settings(&self) -> Result<Settings, ReadModeError> {
+        let needs = |flag, path: &Path, needed| ConfigError::Needs {
+            given: Given::flag(flag, path.display().to_string()),
             needed,
         };
-        let [user, password] = [&self.user, &self.password].map(Option::as_deref);
-        let mut access = ClientAccess {
-            login: Login::of(user.unwrap_or_default(), password.unwrap_or_default()),
-            ..ClientAccess::default()
-        };
-        access.files.ca_file = self.cacert.as_ref().map(Into::into);
-        access.files.own = match (&self.cert, &self.key) {
-            (Some(cert), Some(key)) => Some((cert.into(), key.into())),
-            (Some(cert), None) => return Err(needs("cert", cert, "key")),
-            (None, Some(key)) => return Err(needs("key", key, "cert")),
-            (None, None) => None,
-        };
-        Ok(access)
+        let mut flags = self.flags.clone();
+        flags.command_timeout.get_or_insert(CLIENT_CALL_TIME_MAX);
+        match (&flags.cert, &flags.key_file) {
+            (Some(cert), None) => Err(needs("cert", cert, "key").into()),
+            (None, Some(key)) => Err(needs("key", key, "cert").into()),
+            _ => Ok(Settings {
+                retries: false,
+                ..flags.settings()?
+            }),
+        }
     }
 
     /// Parses the endpoints, which may lack their scheme.
-    fn endpoints(&self, is_secure: bool) -> Result<Vec<Url>, ConfigError> {
-        let listed = tidy_list(&self.endpoints);
-        let count = listed.split(',').count();
+    fn endpoints(&self, is_secure: bool) -> Result<Vec<Url>, ReadModeError> {
+        let listed = self.flags.members()?;
+        let count = listed.len();
         if count > ENDPOINTS_MAX {
             return Err(ConfigError::OutOfRange {
                 given: Given::flag("endpoints", format!("{count} endpoints")),
                 bounds: format!("1 to {ENDPOINTS_MAX}"),
-            });
+            }
+            .into());
         }
-        let parse = |text: &str| {
-            let plain = plain_endpoint(text);
-            Url::parse_endpoint(plain.trim_end_matches('/'), is_secure).map_err(|fault| {
+        let parse = |text: &String| {
+            Url::parse_endpoint(text.trim_end_matches('/'), is_secure).map_err(|fault| {
                 ConfigError::Url {
                     place: Place::Flag("endpoints"),
                     url: text.to_owned(),
@@ -136,7 +134,7 @@ impl ReadModeCommand {
                 }
             })
         };
-        listed.split(',').map(parse).collect()
+        Ok(listed.iter().map(parse).collect::<Result<_, _>>()?)
     }
 }
 

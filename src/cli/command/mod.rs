@@ -59,7 +59,7 @@ Example:
     Timeouts(Box<ctl::timeouts::Timeouts>),
     /// Show or change how a cluster confirms linearizable reads
     #[command(after_help = read_mode::NOTES)]
-    ReadMode(read_mode::ReadModeCommand),
+    ReadMode(Box<read_mode::ReadModeCommand>),
     /// Save a snapshot of each shard of a member in a new directory, or follow a cluster and save every revision
     #[command(after_help = "Examples:
   kontiki backup /backups/monday --endpoints 10.0.0.1:2379
@@ -116,7 +116,10 @@ pub(crate) fn tree() -> clap::Command {
         .mut_subcommands(|command| match command.get_name() {
             "ctl" => ctl::with_examples(with_etcdctl_rules(command)),
             "backup" | "migrate" | "timeouts" | "tune" => with_etcdctl_rules(command),
-            "local-cluster" | "read-mode" | "restore" => command.mut_args(with_go_values),
+            // Here the last --endpoints counts, whereas etcdctl adds them up.
+            "read-mode" => with_etcdctl_rules(command)
+                .mut_arg("endpoints", |flag| flag.action(clap::ArgAction::Set)),
+            "local-cluster" | "restore" => command.mut_args(with_go_values),
             "inspect" | "verify" | "recover" => command.args(help::directory_flags()),
             _ => command,
         })

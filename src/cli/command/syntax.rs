@@ -16,6 +16,7 @@ pub(crate) fn normalize(words: &[String]) -> Vec<String> {
             Some(flag) if matches!(flag.split('=').next(), Some("h" | "help")) => {
                 normal.push("--help".to_owned());
             }
+            Some(flag) if flag.len() == 1 => normal.push(word),
             Some(flag) => {
                 normal.push(format!("--{flag}"));
                 let mut known = command.get_arguments();

@@ -114,6 +114,10 @@ pub(crate) enum Format {
 impl Flags {
     /// Returns a client, which connects at its first call.
     pub(crate) fn client(&self) -> Outcome<Client> {
+        Ok(Client::new(self.settings()?, &self.members()?)?)
+    }
+
+    pub(crate) fn settings(&self) -> Outcome<Settings> {
         if self.cert.is_some() != self.key_file.is_some() {
             return Err(Failure::arguments(
                 "a certificate and its key must be given together",
@@ -127,7 +131,7 @@ impl Flags {
         };
         let call_time = self.command_timeout.unwrap_or(COMMAND_TIME_DEFAULT);
         let size_or = |given, default| if given == 0 { default } else { given };
-        let settings = Settings {
+        Ok(Settings {
             prefers_tls: !self.insecure_transport || files != ClientFiles::default(),
             access: ClientAccess {
                 files,
@@ -151,8 +155,7 @@ impl Flags {
             logs_calls: self.debug,
             shard: self.shard,
             is_local: self.local,
-        };
-        Ok(Client::new(settings, &self.members()?)?)
+        })
     }
 
     /// Returns a client that asks for no password, for the pages that need none.
@@ -194,7 +197,7 @@ impl Flags {
     }
 
     /// Returns the endpoints of `--discovery-srv`, or else of `--endpoints`.
-    fn members(&self) -> Outcome<Vec<String>> {
+    pub(crate) fn members(&self) -> Outcome<Vec<String>> {
         let listed = tidy_list(&self.endpoints.join(","));
         match self.discovery_srv.as_deref() {
             None | Some("") => Ok(listed.split(',').map(plain_endpoint).collect()),
@@ -247,7 +250,7 @@ impl Flags {
 }
 
 /// Removes what etcdctl ignores in an endpoint: quotes, a URL's user and path, and brackets around a host that needs none.
-pub(crate) fn plain_endpoint(text: &str) -> String {
+fn plain_endpoint(text: &str) -> String {
     let text = text.trim_matches('"');
     let (scheme, rest) = text.split_at(text.find("://").map_or(0, |index| index + 3));
     let address = match scheme.to_ascii_lowercase().as_str() {

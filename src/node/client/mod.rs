@@ -40,20 +40,16 @@ use crate::wire::grpc;
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Returns a member's current mode of linearizable reads.
-pub fn read_mode(member: &Url, access: &ClientAccess) -> Result<ReadMode, ClientError> {
-    mode(Client::without_retries(member, access)?.call(&pb::ReadModeRequest {})?)
+pub fn read_mode(client: &mut Client) -> Result<ReadMode, ClientError> {
+    mode(client.call(&pb::ReadModeRequest {})?)
 }
 
 /// Changes that mode for the whole cluster. A retry is safe.
-pub fn set_read_mode(
-    member: &Url,
-    access: &ClientAccess,
-    wanted: ReadMode,
-) -> Result<ReadMode, ClientError> {
+pub fn set_read_mode(client: &mut Client, wanted: ReadMode) -> Result<ReadMode, ClientError> {
     let request = pb::SetReadModeRequest {
         mode: admin::number(wanted),
     };
-    mode(Client::without_retries(member, access)?.call(&request)?)
+    mode(client.call(&request)?)
 }
 
 fn mode(answer: pb::ReadModeResponse) -> Result<ReadMode, ClientError> {
@@ -284,7 +280,7 @@ mod tests {
                 call_time,
                 ..ClientAccess::default()
             };
-            read_mode(&member, &access)
+            read_mode(&mut Client::without_retries(&member, &access)?)
         };
         let talk = |noise: Vec<u8>| {
             let listener = listener.try_clone().expect("another handle");

@@ -127,3 +127,41 @@ fn switched_and_back() {
         assert!(group.log(follower).contains("read mode changed"));
     });
 }
+
+/// Goal: each command that calls a cluster takes its endpoints and login from the variables, and a flag overrides them.
+#[test]
+fn variables_of_etcdctl() {
+    let mut group = Group::prepare("variables", 1, &["--bcrypt-cost=4"]);
+    group.start_missing();
+    for words in [
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        group.ctl(0, words).expect(words);
+    }
+    let address = group.addresses()[0].to_string();
+    let check = |words: &str, endpoints: &str, expected: &str| {
+        let output = Command::new(program())
+            .current_dir(group.home())
+            .env("ETCDCTL_ENDPOINTS", endpoints)
+            .env("ETCDCTL_USER", "root")
+            .env("ETCDCTL_PASSWORD", "secret")
+            .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
+            .env("ETCDCTL_DIAL_TIMEOUT", "60s")
+            .args(words.split(' '))
+            .output()
+            .expect("it ends");
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            output.status.success() && text.contains(expected),
+            "{words}: {output:?}"
+        );
+    };
+    let with_flags = format!("read-mode lease -endpoints invalid --endpoints={address}");
+    check(&with_flags, "invalid", "the whole cluster: lease");
+    check("read-mode", &address, &format!("http://{address}: lease"));
+    check("timeouts show", &address, &address);
+    check("backup saved", &address, "Backup saved");
+    check("migrate status", &address, "unstarted");
+}
