@@ -77,6 +77,31 @@ func (m *migration) relayUntilAlarm() (string, <-chan struct{}) {
 	}), raised
 }
 
+// TestSimultaneousCutOver: `finish` does not promote if another cut-over raises its alarm just after this one. The alarm of a
+// corrupt member is no cut-over.
+func TestSimultaneousCutOver(t *testing.T) {
+	t.Parallel()
+	m := newMigration(t, member.Newest(t), 1, false)
+	m.start().kill()
+	source := m.connect(m.source, "")
+	raise := func(id uint64) error {
+		request := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_CORRUPT, MemberID: id}
+		return errorOf(pb.NewMaintenanceClient(source.ActiveConnection()).Alarm(m.ctx, request))
+	}
+	relay := m.relay(func(*http.Response) error {
+		if alarms, err := source.AlarmList(m.ctx); err != nil || len(alarms.Alarms) != 1 {
+			return err
+		}
+		return raise(7)
+	})
+	m.fails("another cut-over", "finish", "--yes", "--from", relay)
+	m.awaitStatus("holding", nil)
+
+	member.Must(source.AlarmDisarm(m.ctx, &clientv3.AlarmMember{MemberID: 7, Alarm: pb.AlarmType_CORRUPT}))
+	member.Must(0, raise(member.Must(source.MemberList(m.ctx)).Members[0].ID))
+	m.succeeds(m.spawn("finish", "--yes"))
+}
+
 // TestSlowSource: `finish` holds no call if the source is too slow for a short cut-over.
 func TestSlowSource(t *testing.T) {
 	t.Parallel()
