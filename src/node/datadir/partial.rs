@@ -1,7 +1,6 @@
-//! The check that a state is no partly loaded copy of a migration, before it becomes a backup or another cluster.
+//! The check that a state is not a partly loaded copy of a migration, before it becomes a backup or another cluster.
 
-use kontiki_engine::shard::event::NEVER_WHOLE;
-use kontiki_engine::shard::replay::Replayed;
+use kontiki_engine::shard::event::{Migration, NEVER_WHOLE};
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -14,8 +13,8 @@ pub struct PartialCopy {
 }
 
 /// Fails if `revision` is inside the load of a snapshot. A diverged copy passes: it may have what its source has lost.
-pub(crate) fn require_whole(state: &Replayed, revision: i64) -> Result<(), PartialCopy> {
-    let whole_from = state.migration().whole_from;
+pub(crate) fn require_whole(migration: Migration, revision: i64) -> Result<(), PartialCopy> {
+    let whole_from = migration.whole_from;
     if revision < whole_from && whole_from != NEVER_WHOLE {
         return Err(PartialCopy {
             revision,

@@ -34,7 +34,7 @@ impl Manifest {
         for member in Member::open(config)? {
             let path = Manifest::snapshot_path(directory, member.shard);
             let state = member.replay()?;
-            require_whole(&state, state.committed_revision())?;
+            require_whole(state.migration(), state.committed_revision())?;
             if member.shard == ShardId::ROOT {
                 root.resume(&state, None);
             }

@@ -80,7 +80,8 @@ pub(crate) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
         tracing::info!("--force-new-cluster has nothing to do: this member is the only one");
         return Ok(());
     }
-    require_whole(&replayed[0], replayed[0].committed_revision()).map_err(OfflineError::from)?;
+    require_whole(replayed[0].migration(), replayed[0].committed_revision())
+        .map_err(OfflineError::from)?;
     let cluster = identity::random_cluster_id().map_err(ForceError::Random)?;
     let path = config.data_dir.join(DECIDED).with_extension("tmp");
     remove_directory(&path)?;

@@ -12,7 +12,7 @@ use crate::keyspace::auth;
 use crate::shard::event::UnknownRow;
 
 /// Table of the cluster's state. Each row is an entry, as a log record; their changes together give the state.
-const TABLE_CLUSTER: u16 = 1;
+pub(super) const TABLE_CLUSTER: u16 = 1;
 
 impl State {
     /// Rows of the committed state, for a checkpoint that begins at `origin`.
@@ -65,7 +65,7 @@ impl State {
     }
 }
 
-fn cluster_changes(row: &Row) -> Option<Vec<ClusterChange>> {
+pub(super) fn cluster_changes(row: &Row) -> Option<Vec<ClusterChange>> {
     if row.table == TABLE_AUTH {
         return Some(vec![ClusterChange::Auth(auth::Change::decode(&row.bytes)?)]);
     }

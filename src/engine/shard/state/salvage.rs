@@ -10,11 +10,13 @@ use bytes::Bytes;
 
 use super::cluster::ClusterChange;
 use super::entry::{ArchivedEntryBody, EntryBody};
+use super::migration::Migration;
 use super::replay::Entry;
+use super::rows::{TABLE_CLUSTER, cluster_changes};
 use crate::base::limits::{SALVAGE_LEASE_SECONDS, SALVAGE_REVISION_BUMP};
 use crate::base::{Index, LeaseId, Term};
 use crate::checkpoint::scan::Found;
-use crate::checkpoint::{TABLE_AUTH, TABLE_V2, leases_of_row};
+use crate::checkpoint::{Row, TABLE_AUTH, TABLE_V2, leases_of_row};
 use crate::frame::{self, AccessError, Record, RecordKind};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::{AuthTable, Change};
@@ -39,6 +41,7 @@ pub struct Salvage {
     /// Users and roles; `None` if their rows are lost.
     auth: Option<AuthTable>,
     v2: v2::Store,
+    migration: Migration,
     revision: i64,
     /// Index and term up to which entries are applied or lost.
     applied: (Index, Term),
@@ -60,6 +63,7 @@ impl Salvage {
             attached: BTreeSet::new(),
             auth: Some(AuthTable::default()),
             v2: v2::Store::default(),
+            migration: Migration::default(),
             revision: FIRST_MAIN,
             applied: (index, Term(0)),
             committed: index,
@@ -87,6 +91,13 @@ impl Salvage {
                 bytes,
             } => {
                 let _is_valid = self.v2.restore(bytes);
+            }
+            Found::Row {
+                table: table @ TABLE_CLUSTER,
+                bytes,
+            } => {
+                let bytes = bytes.to_vec();
+                self.change_cluster(&cluster_changes(&Row { table, bytes }).unwrap_or_default());
             }
             Found::Row { table, bytes } => {
                 // A part of the row may be of another checkpoint.
@@ -176,6 +187,12 @@ impl Salvage {
         self.applied.1
     }
 
+    /// Returns the last intact state of the migration, and the revision that the salvage has reached.
+    #[must_use]
+    pub fn migration(&self) -> (Migration, i64) {
+        (self.migration, self.revision)
+    }
+
     /// Returns the leases that are known only from their keys.
     #[must_use]
     pub fn lost_leases(&self) -> BTreeSet<LeaseId> {
@@ -242,11 +259,7 @@ impl Salvage {
         {
             self.skip_to(entry.header.index);
             self.applied = (entry.header.index, entry.header.term);
-            for change in &entry.changes {
-                if let ClusterChange::Auth(change) = change {
-                    self.change_auth(change);
-                }
-            }
+            self.change_cluster(&entry.changes);
             match frame::access::<EntryBody>(&entry.body).expect("checked when it was taken") {
                 ArchivedEntryBody::Effects(effects) => self.apply(effects),
                 ArchivedEntryBody::Forwarded(forwarded) => self.apply(&forwarded.effects),
@@ -262,6 +275,16 @@ impl Salvage {
             self.applied.0 = Index(index.0 - 1);
             self.revision = self.revision.saturating_add_unsigned(index.0 - first.0);
             self.gaps.push(first..=self.applied.0);
+        }
+    }
+
+    fn change_cluster(&mut self, changes: &[ClusterChange]) {
+        for change in changes {
+            match change {
+                ClusterChange::Auth(change) => self.change_auth(change),
+                ClusterChange::Migration(migration) => self.migration = *migration,
+                _ => {}
+            }
         }
     }
 

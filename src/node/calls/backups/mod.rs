@@ -168,7 +168,7 @@ fn reject_partial_copy(checkpoint: Restored) -> Result<(), Failure> {
     let revision = checkpoint.origin.mark.revision;
     let state = Replayed::from_checkpoint(checkpoint, Source::Log);
     let state = state.map_err(|error| Failure::Other(error.to_string()))?;
-    require_whole(&state, revision).map_err(|error| {
+    require_whole(state.migration(), revision).map_err(|error| {
         Failure::Status(Status::new(
             Code::FailedPrecondition,
             format!("kontiki: {error}"),

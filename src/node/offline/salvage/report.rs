@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use kontiki_engine::base::limits::{SALVAGE_GAPS_SHOWN_MAX, SALVAGE_LEASE_SECONDS};
 
 use super::Salvaged;
+use crate::datadir::partial::require_whole;
 
 impl Salvaged {
     /// Appends the report to `lines`.
@@ -47,8 +48,13 @@ impl Salvaged {
                  clients renew them"
             );
         }
+        let (migration, revision) = self.state.migration();
+        let loaded = require_whole(migration, revision);
+        if let Err(partial) = &loaded {
+            let _ = writeln!(lines, "LOST        {partial}");
+        }
         let is_whole = self.has_whole_checkpoint() && self.gaps.is_empty() && log_damage.is_none();
-        let outcome = if is_whole {
+        let outcome = if is_whole && loaded.is_ok() {
             "none is known to be lost"
         } else {
             "keys, leases and permissions may be missing, out of date, or back after their deletion"

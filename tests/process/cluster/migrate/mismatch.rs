@@ -243,6 +243,10 @@ fn check_half_loaded(is_compacted: bool) {
             "{error}"
         );
     };
+    // The log has the state of the migration. After a request for a snapshot, a checkpoint has it.
+    migration.copy.kill(0);
+    check_salvage(&migration.copy, true);
+    migration.copy.start_missing();
     check_rejected(&migration.copy, "--local snapshot save");
     check_rejected(&migration.copy, "--local backup");
     migration.source.kill(0);
@@ -252,6 +256,7 @@ fn check_half_loaded(is_compacted: bool) {
         migration.copy.options[0].data_dir.display()
     );
     check_rejected(&migration.copy, &stopped);
+    check_salvage(&migration.copy, true);
     migration.copy.options[0].extra.pop();
     migration.copy.start_missing();
     migration
@@ -268,6 +273,27 @@ fn check_half_loaded(is_compacted: bool) {
     fs::remove_file(&saved).expect("a snapshot");
     migration.copy.kill(0);
     save(&migration.copy, &stopped).expect("the copy is whole");
+    check_salvage(&migration.copy, false);
+}
+
+#[track_caller]
+fn check_salvage(copy: &Group, is_partial: bool) {
+    let target = copy.home().join("salvaged");
+    let output = Command::new(program())
+        .args(["recover", "--salvage"])
+        .arg(&target)
+        .arg("--data-dir")
+        .arg(&copy.options[0].data_dir)
+        .output()
+        .expect("it runs");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(
+        text.contains("partly loaded copy"),
+        is_partial,
+        "{output:?}"
+    );
+    assert!(!is_partial || !text.contains("none is known"), "{text}");
+    fs::remove_dir_all(target).expect("a data directory");
 }
 
 /// Goal: a member of a half-loaded copy does not become a cluster of its own. A later divergence names the missing keys.
