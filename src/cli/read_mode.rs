@@ -2,13 +2,14 @@
 //!
 //! Blocks the main thread and starts no server. `raft` defines the modes, `rpc` the calls.
 
+use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use kontiki_engine::base::limits::CLIENT_CALL_TIME_MAX;
 use kontiki_engine::raft::ReadMode;
 use kontiki_node::client::{self, Client, ClientError, Settings};
-use kontiki_node::config::{ConfigError, Given, Place, Url};
+use kontiki_node::config::{ConfigError, Given, Login, Place, Url};
 
 use crate::connect::flags::Flags;
 use crate::terminal::failure::Failure;
@@ -105,13 +106,19 @@ impl ReadModeCommand {
         let mut flags = self.flags.clone();
         flags.command_timeout.get_or_insert(CLIENT_CALL_TIME_MAX);
         match (&flags.cert, &flags.key_file) {
-            (Some(cert), None) => Err(needs("cert", cert, "key").into()),
-            (None, Some(key)) => Err(needs("key", key, "cert").into()),
-            _ => Ok(Settings {
-                retries: false,
-                ..flags.settings()?
-            }),
+            (Some(cert), None) => return Err(needs("cert", cert, "key").into()),
+            (None, Some(key)) => return Err(needs("key", key, "cert").into()),
+            _ => {}
         }
+        // In a script, a missing password is empty. A prompt would consume the script's input.
+        let is_script = !io::stdin().is_terminal() && flags.auth_jwt_token.is_none();
+        let user = flags.login.take_if(|_| is_script);
+        let mut settings = flags.settings()?;
+        settings.retries = false;
+        if let Some(user) = user {
+            settings.access.login = Login::of(&user, &flags.password.unwrap_or_default());
+        }
+        Ok(settings)
     }
 
     /// Parses the endpoints, which may lack their scheme.

@@ -312,10 +312,13 @@ fn read_mode() {
     let output = kontiki(&["read-mode", "--help"]);
     assert!(output.status.success());
     assert!(String::from_utf8_lossy(&output.stdout).contains("CLOCK_BOOTTIME"));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("[default: 5s]"));
     check_refused(&["read-mode", "quorum"], 2, "possible values: index, lease");
     // No process listens on this port.
     let endpoint = "--endpoints=127.0.0.1:1";
     check_refused(&["read-mode", endpoint], 1, "http://127.0.0.1:1: ");
+    let output = kontiki(&["read-mode", "--user=root", "--endpoints=invalid"]);
+    assert!(output.stdout.is_empty(), "no prompt: {output:?}");
     check_refused(
         &["read-mode", "lease", "--endpoints=127.0.0.1:1,127.0.0.1:1"],
         1,

@@ -116,8 +116,9 @@ pub(crate) fn tree() -> clap::Command {
         .mut_subcommands(|command| match command.get_name() {
             "ctl" => ctl::with_examples(with_etcdctl_rules(command)),
             "backup" | "migrate" | "timeouts" | "tune" => with_etcdctl_rules(command),
-            // Here the last --endpoints counts, whereas etcdctl adds them up.
+            // Unlike in etcdctl, the last --endpoints counts, and a connection may take longer.
             "read-mode" => with_etcdctl_rules(command)
+                .mut_arg("dial_timeout", |flag| flag.default_value("5s"))
                 .mut_arg("endpoints", |flag| flag.action(clap::ArgAction::Set)),
             "local-cluster" | "restore" => command.mut_args(with_go_values),
             "inspect" | "verify" | "recover" => command.args(help::directory_flags()),
