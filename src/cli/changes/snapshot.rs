@@ -36,12 +36,10 @@ pub(crate) fn list_shards(client: &mut Client) -> Outcome<Vec<Shard>> {
     }
 }
 
-/// Returns whether a member knows of the alarm that a cut-over leaves behind. Needs no leader.
-pub(crate) fn has_corrupt_alarm(client: &mut Client) -> Outcome<bool> {
-    let errors = client.call(&pb::StatusRequest {})?.errors;
-    Ok(errors
-        .iter()
-        .any(|text| text.contains(pb::AlarmType::Corrupt.as_str_name())))
+/// Returns whether a member knows of the alarm that a cut-over leaves behind.
+pub(crate) fn has_corrupt_alarm(status: &pb::StatusResponse) -> bool {
+    let name = pb::AlarmType::Corrupt.as_str_name();
+    status.errors.iter().any(|text| text.contains(name))
 }
 
 /// Passes each message of a snapshot to `write`, except the last. Returns that one, which has the verified digest.

@@ -105,6 +105,8 @@ pub(crate) struct Manifest {
     pub(crate) shards: Vec<(Position, u32)>,
     /// `None` if the follower was too old to watch the users. Such a follower has written no index either.
     pub(crate) users: Option<Users>,
+    /// Id of the first of the timelines that seem to have this history. Stands in for a missing history id.
+    pub(crate) lineage: Option<i64>,
 }
 
 /// End of the stored segments of a shard. An older Kontiki reads and writes only the position.

@@ -126,14 +126,16 @@ fn oldest_needed(
     found.map(|(timeline, taken_ms, _)| (*timeline, *taken_ms))
 }
 
-/// Returns the newest timeline, and those with its history id. The cluster id proves nothing: it comes from flags.
+/// Returns the newest timeline, and those with its history id or lineage. The cluster id alone proves nothing.
 fn own_timelines(snapshots: &[(i64, i64, Manifest)]) -> BTreeSet<i64> {
     let Some((newest, _, manifest)) = snapshots.last() else {
         return BTreeSet::new();
     };
-    let history = manifest.history();
+    let (history, lineage) = (manifest.history(), manifest.lineage.unwrap_or(*newest));
     let own = snapshots.iter().filter(|(timeline, _, manifest)| {
-        timeline == newest || history.is_some() && manifest.history() == history
+        timeline == newest
+            || manifest.lineage.unwrap_or(*timeline) == lineage
+            || history.is_some() && manifest.history() == history
     });
     own.map(|snapshot| snapshot.0).collect()
 }

@@ -109,6 +109,7 @@ fn retention() {
             Manifest {
                 shards,
                 users: None,
+                lineage: None,
             },
         ));
     }
@@ -140,7 +141,7 @@ fn retention() {
     ];
     check("", 39, &[&manifests[..], &rest].concat());
 
-    // Without history ids, only the newest timeline expires.
+    // Without history ids and lineages, only the newest timeline expires.
     for (_, _, manifest) in &mut snapshots {
         manifest.shards[0].0.history = None;
     }
@@ -170,7 +171,14 @@ fn user_changes() {
             ..Position::default()
         };
         let (shards, users) = (vec![(root, 1)], None);
-        index.user_change_after(10, &Manifest { shards, users })
+        index.user_change_after(
+            10,
+            &Manifest {
+                shards,
+                users,
+                lineage: None,
+            },
+        )
     };
     let mut index = Index::default();
     index.snapshots.insert((10, 10));

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
+use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_node::client::{Client, now, wait};
 
 use super::lane::lock;
@@ -78,7 +79,7 @@ impl Follower<'_> {
 
     /// Notes whether a cut-over has stopped the source. It still serves reads, so the streams notice nothing.
     pub(super) fn check_alarm(&self, source: &mut Client) -> Outcome {
-        let has_alarm = has_corrupt_alarm(source)?;
+        let has_alarm = has_corrupt_alarm(&source.call(&StatusRequest {})?);
         match (self.metrics.has_alarm.swap(has_alarm, SeqCst), has_alarm) {
             (false, true) => warn(CORRUPT_SOURCE),
             (true, false) => log("the source no longer has a CORRUPT alarm"),

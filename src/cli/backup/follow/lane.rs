@@ -82,6 +82,9 @@ impl Lane {
                 Ok(revision) => self.push(revision, stream.position().current_ms),
                 Err(StreamError::Broken(reason)) => {
                     timeline
+                        .has_diverged
+                        .fetch_or(reason.is_other_history(), SeqCst);
+                    timeline
                         .end
                         .get_or_init(|| format!("in shard {}, {reason}", start.shard));
                 }

@@ -107,6 +107,10 @@ struct Timeline {
     cluster: u64,
     /// Set by the first snapshot that has a history id.
     history: OnceLock<NonZeroU64>,
+    /// Id of the first of the timelines that seem to have this history.
+    lineage: i64,
+    /// Whether a stream has found that the source has another history.
+    has_diverged: AtomicBool,
     lanes: Vec<Lane>,
     users: UserWatch,
     /// Time of the newest stored snapshot. While it is zero, no point of the timeline can be restored.
@@ -188,13 +192,14 @@ impl Follower<'_> {
         let tail = with_retries(|| catalog.tail(self.archive));
         drop(catalog);
         self.prune(None);
+        let mut previous = None;
         match tail {
             Ok(Some(tail)) => {
                 let (id, revisions) = (tail.timeline, revisions_text(&tail.positions));
                 log(&format!(
                     "resuming timeline {id} after revision {revisions}"
                 ));
-                self.run_timeline(source, &Timeline::resume(&tail), None);
+                self.run_timeline(source, previous.insert(Timeline::resume(&tail)), None);
             }
             Ok(None) => {}
             Err(error) if error.is_transient() => self.fail(error),
@@ -214,7 +219,12 @@ impl Follower<'_> {
             }
             log(&format!("starting timeline {id_max}"));
             self.metrics.timeline_count.fetch_add(1, Relaxed);
-            self.run_timeline(source, &Timeline::start(id_max, &first), Some(first));
+            let mut timeline = Timeline::start(id_max, &first);
+            if let Some(old) = previous.filter(|old| old.seems_continued_by(&timeline)) {
+                timeline.lineage = old.lineage;
+            }
+            self.run_timeline(source, &timeline, Some(first));
+            previous = Some(timeline);
             if now().since(begun) > SNAPSHOT_PAUSE_MAX {
                 retry = SNAPSHOT_RETRY;
             }
@@ -367,7 +377,10 @@ impl Timeline {
     fn resume(tail: &Tail) -> Timeline {
         let unsaved_ms = tail.user_change.map(|change| change.seen_ms);
         let users = UserWatch::new(tail.manifest.users, tail.users_checked_ms, unsaved_ms);
-        Timeline::new(tail.timeline, &tail.positions, users, tail.taken_ms)
+        Timeline {
+            lineage: tail.manifest.lineage.unwrap_or(tail.timeline),
+            ..Timeline::new(tail.timeline, &tail.positions, users, tail.taken_ms)
+        }
     }
 
     fn new(id: i64, starts: &[Position], users: UserWatch, snapshot_ms: i64) -> Timeline {
@@ -376,6 +389,8 @@ impl Timeline {
             id,
             cluster: starts[0].cluster,
             history: starts[0].history.map(OnceLock::from).unwrap_or_default(),
+            lineage: id,
+            has_diverged: AtomicBool::new(false),
             lanes: starts.iter().map(lane).collect(),
             users,
             snapshot_ms: AtomicI64::new(snapshot_ms),
@@ -384,6 +399,15 @@ impl Timeline {
             awaits_streams: AtomicBool::new(false),
             end: OnceLock::new(),
         }
+    }
+
+    /// Returns whether neither timeline has a history id, and nothing shows that the source was replaced between them.
+    fn seems_continued_by(&self, next: &Timeline) -> bool {
+        let mut pairs = self.stored().into_iter().zip(next.stored());
+        self.history.get().or(next.history.get()).is_none()
+            && !self.has_diverged.load(SeqCst)
+            && self.cluster == next.cluster
+            && pairs.all(|(end, start)| end.revision <= start.revision)
     }
 
     /// Returns whether the timeline belongs to this cluster. Otherwise ends it.
@@ -399,10 +423,8 @@ impl Timeline {
     ///
     /// The streams compare only the last revisions, which two histories may share.
     fn accepts_history(&self, history: Option<NonZeroU64>) -> bool {
-        if let Some(history) = history {
-            self.history.get_or_init(|| history);
-        }
-        let is_same = self.history.get() == history.as_ref();
+        // During a rolling upgrade, some members report no id.
+        let is_same = history.is_none_or(|id| *self.history.get_or_init(|| id) == id);
         if !is_same {
             self.end
                 .get_or_init(|| "the source has another history id".to_owned());
@@ -481,5 +503,28 @@ mod tests {
         for text in ["", "7", "d", "0d", "-1d", "1h1d", "1d-1h", "1d2", "99999w"] {
             assert!(positive(text).is_err(), "{text}");
         }
+    }
+
+    fn timeline(cluster: u64, history: u64, revision: i64) -> Timeline {
+        let start = Position {
+            cluster,
+            history: NonZeroU64::new(history),
+            revision,
+            ..Position::default()
+        };
+        Timeline::new(1, &[start], UserWatch::new(None, 0, None), 0)
+    }
+
+    /// Goal: each sign of a replaced source ends a lineage. A snapshot without a history id ends no timeline.
+    #[test]
+    fn compares_histories() {
+        let (unknown, known) = (timeline(1, 0, 5), timeline(1, 7, 5));
+        assert!(unknown.seems_continued_by(&unknown) && !known.seems_continued_by(&unknown));
+        for next in [&known, &timeline(2, 0, 5), &timeline(1, 0, 4)] {
+            assert!(!unknown.seems_continued_by(next));
+        }
+        unknown.has_diverged.store(true, SeqCst);
+        assert!(!unknown.seems_continued_by(&timeline(1, 0, 9)));
+        assert!(known.accepts_history(None) && !known.accepts_history(NonZeroU64::new(8)));
     }
 }

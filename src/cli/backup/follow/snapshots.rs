@@ -44,7 +44,7 @@ impl Follower<'_> {
     ) -> Option<()> {
         if let Some(first) = first {
             let is_stopping = || self.interrupt.is_raised() || self.is_stopping();
-            let manifest = self.write_parts(timeline.id, &first, is_stopping)?;
+            let manifest = self.write_parts(timeline, &first, is_stopping)?;
             self.write_manifest(timeline, first.snapshot.taken_ms, &manifest)?;
         }
         let is_over = || self.is_stopping() || timeline.end.get().is_some();
@@ -90,7 +90,7 @@ impl Follower<'_> {
             wait(SNAPSHOT_PAUSE_MIN + now().since(begun), &is_over);
             return None;
         }
-        let manifest = self.write_parts(timeline.id, &checked, &is_over)?;
+        let manifest = self.write_parts(timeline, &checked, &is_over)?;
         let (took, snapshot) = (now().since(begun), &checked.snapshot);
         // The source may have been replaced before the snapshot. Only streams that continue after it rule that out.
         let is_confirmed = || {
@@ -146,7 +146,7 @@ impl Follower<'_> {
 
     fn write_parts(
         &self,
-        timeline: i64,
+        timeline: &Timeline,
         Checked { snapshot, users }: &Checked,
         is_over: impl Fn() -> bool,
     ) -> Option<Manifest> {
@@ -155,7 +155,7 @@ impl Follower<'_> {
         for (position, file) in snapshot.positions.iter().zip(&snapshot.files) {
             let write = |part| {
                 let name = Name::Part {
-                    timeline,
+                    timeline: timeline.id,
                     taken_ms: snapshot.taken_ms,
                     shard: position.shard,
                     part,
@@ -172,8 +172,11 @@ impl Follower<'_> {
             }
             shards.push((position.clone(), count));
         }
-        let users = Some(*users);
-        Some(Manifest { shards, users })
+        Some(Manifest {
+            shards,
+            users: Some(*users),
+            lineage: Some(timeline.lineage),
+        })
     }
 
     fn write_manifest(

@@ -5,16 +5,20 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kontiki_engine::base::{Instant, ShardId};
+use kontiki_engine::base::{ClusterId, Instant, ShardId};
 use kontiki_etcd::api::maintenance::SnapshotRequest;
+use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_node::client::{Client, NEVER, now};
 use kontiki_node::config::{self, Invocation};
-use kontiki_node::datadir::directory::rename_durably;
+use kontiki_node::datadir::checkpoint::PacedFile;
+use kontiki_node::datadir::directory::{DataDirectory, rename_durably};
+use kontiki_node::datadir::identity;
 use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
 use super::snapshot::{download, file_error, require_single_endpoint};
-use crate::changes::snapshot::{CORRUPT_SOURCE, has_corrupt_alarm, list_shards};
+use crate::changes::Position;
+use crate::changes::snapshot::{CORRUPT_SOURCE, has_corrupt_alarm, list_shards, open_database};
 use crate::connect::flags::Flags;
 use crate::ctl::output::{Printer, Table, size};
 use crate::terminal::failure::{Failure, Outcome};
@@ -25,7 +29,7 @@ use crate::terminal::{print_line, progress};
 pub(crate) struct Backup {
     /// New directory for the snapshots, or the archive of --follow
     pub(in crate::ctl) directory: PathBuf,
-    /// Save into a new subdirectory backup-TIME of DIRECTORY, and then remove all but this many with the same history id
+    /// Save into a new subdirectory backup-TIME of DIRECTORY, and then remove all but this many of the same history
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     /// Read the data directory of a stopped member instead of an endpoint; needs no leader and no login
@@ -84,21 +88,56 @@ impl Backup {
     fn save(&self, flags: &Flags, directory: &Path) -> Outcome {
         if let Some(data_dir) = &self.data_dir {
             let wal_dir = self.wal_dir.as_deref().unwrap_or_default();
-            return back_up(directory, |part| save_stopped(data_dir, wal_dir, part));
+            return back_up(directory, |part| {
+                let manifest = save_stopped(data_dir, wal_dir, part)?;
+                self.label(part, &manifest, cluster_of_stopped(data_dir)?)?;
+                Ok(manifest)
+            });
         }
         let mut client = flags.client()?;
         require_single_endpoint(&mut client)?;
         let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
-        let is_corrupt = has_corrupt_alarm(&mut client)?;
-        back_up(directory, |part| save_running(&mut client, part, due))?;
+        let status = client.call(&StatusRequest {})?;
+        let cluster = status.header.map(|header| ClusterId(header.cluster_id));
+        back_up(directory, |part| {
+            let manifest = save_running(&mut client, part, due)?;
+            self.label(part, &manifest, cluster)?;
+            Ok(manifest)
+        })?;
         // The backup may be the last copy of the data. But a periodic job must not pass, nor remove older backups.
-        if is_corrupt {
+        if has_corrupt_alarm(&status) {
             return Err(Failure::error(format!(
                 "the backup is saved, but {CORRUPT_SOURCE}"
             )));
         }
         Ok(())
     }
+
+    /// With `--keep`, notes which cluster and which history a backup is from.
+    fn label(&self, part: &Path, manifest: &Manifest, cluster: Option<ClusterId>) -> Outcome {
+        if self.keep.is_none() {
+            return Ok(());
+        }
+        let cluster = cluster.ok_or_else(|| Failure::error("the member has no cluster id"))?;
+        Manifest::label(part, cluster).map_err(Failure::error)?;
+        if manifest.history.is_some() {
+            return Ok(());
+        }
+        let revisions = (0..)
+            .take(manifest.shards.len())
+            .map(|id| revision_of(&Manifest::snapshot_path(part, ShardId(id))))
+            .collect::<Outcome<_>>()?;
+        Manifest::infer_history(&self.directory, part, cluster, revisions)
+            .map_err(file_error(&self.directory))
+    }
+}
+
+fn revision_of(snapshot: &Path) -> Outcome<i64> {
+    let file = PacedFile(fs::File::open(snapshot).map_err(file_error(snapshot))?);
+    let database = open_database(&file).map_err(Failure::error)?;
+    let mut end = Position::default();
+    end.read_snapshot(&database).map_err(Failure::error)?;
+    Ok(end.revision)
 }
 
 /// Makes a new directory with the snapshots that `save` writes.
@@ -161,6 +200,12 @@ fn save_stopped(data_dir: &str, wal_dir: &str, directory: &Path) -> Outcome<Mani
     };
     progress::show_io("saving", || Manifest::save_stopped(&config, directory))
         .map_err(Failure::error)
+}
+
+fn cluster_of_stopped(data_dir: &str) -> Outcome<Option<ClusterId>> {
+    let directory = DataDirectory::open(Path::new(data_dir)).map_err(Failure::error)?;
+    let identity = identity::load(&directory).map_err(Failure::error)?;
+    Ok(identity.map(|identity| identity.cluster))
 }
 
 /// Returns the prefix shard with the keys that begin with `prefix`, if the cluster has such a shard.

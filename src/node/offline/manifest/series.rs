@@ -8,11 +8,33 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
+use kontiki_engine::base::ClusterId;
+use serde::{Deserialize, Serialize};
 
 use super::{HISTORY_FILE, Manifest};
+use crate::datadir::directory::replace_file;
 use crate::io::clock;
 
 const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%S%.3fZ";
+const CLUSTER_FILE: &str = "cluster-id";
+const LINEAGE_FILE: &str = "lineage.json";
+
+/// Substitute for the history id, if the source reports none.
+#[derive(Serialize, Deserialize)]
+struct Lineage {
+    /// Name of the first of the backups that seem to have this history.
+    first: String,
+    cluster: u64,
+    /// Revision of each shard in this backup.
+    revisions: Vec<i64>,
+}
+
+impl Lineage {
+    /// Returns `None` for a missing or damaged file, so that its backup is kept.
+    fn load(backup: &Path) -> Option<Lineage> {
+        serde_json::from_slice(&fs::read(backup.join(LINEAGE_FILE)).ok()?).ok()
+    }
+}
 
 impl Manifest {
     /// Returns the path for a new backup in the directory `series`.
@@ -22,46 +44,101 @@ impl Manifest {
         series.join(now.strftime(NAME_FORMAT).to_string())
     }
 
+    /// Notes in a backup of a series which cluster it is from.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn label(backup: &Path, cluster: ClusterId) -> io::Result<()> {
+        replace_file(
+            &backup.join(CLUSTER_FILE),
+            format!("{cluster}\n").as_bytes(),
+        )
+        .map_err(io::Error::other)
+    }
+
+    /// Labels a new backup without a history id. It continues the previous backup's history, unless the cluster id has
+    /// changed or a revision has decreased.
+    ///
+    /// # Errors
+    /// The directory cannot be listed, or the label cannot be written.
+    pub fn infer_history(
+        series: &Path,
+        newest: &Path,
+        cluster: ClusterId,
+        revisions: Vec<i64>,
+    ) -> io::Result<()> {
+        let names = directories_before(series, newest)?;
+        let previous = names.iter().rfind(|name| is_backup(name));
+        let previous = previous.and_then(|name| Lineage::load(&series.join(name)));
+        let continued = previous.filter(|old| {
+            let mut pairs = old.revisions.iter().zip(&revisions);
+            old.cluster == cluster.0 && pairs.all(|(old, new)| old <= new)
+        });
+        let name = newest.file_name().unwrap_or_default().to_string_lossy();
+        let first = continued.map_or_else(
+            || name.trim_end_matches(".part").to_owned(),
+            |old| old.first,
+        );
+        let lineage = Lineage {
+            first,
+            cluster: cluster.0,
+            revisions,
+        };
+        replace_file(&newest.join(LINEAGE_FILE), &serde_json::to_vec(&lineage)?)
+            .map_err(io::Error::other)
+    }
+
     /// Removes the backups with the history of `newest` until `keep` are left, and all incomplete ones before it.
     /// Returns the names of the older backups with another or an unknown history, oldest first.
     ///
     /// # Errors
     /// The directory cannot be listed, or a backup cannot be removed.
     pub fn prune(series: &Path, newest: &Path, keep: NonZeroUsize) -> io::Result<Vec<String>> {
-        let is_backup = |name: &str| DateTime::strptime(NAME_FORMAT, name).is_ok();
         let (history, mut complete, mut others) = (history_of(newest)?, Vec::new(), Vec::new());
-        for entry in series.read_dir()? {
-            let entry = entry?;
-            let (path, name) = (entry.path(), entry.file_name());
-            let name = name.to_string_lossy();
-            if path.as_path() >= newest || !entry.file_type()?.is_dir() {
-                continue;
-            }
+        for name in directories_before(series, newest)? {
+            let path = series.join(&name);
             if name.strip_suffix(".part").is_some_and(is_backup) {
                 fs::remove_dir_all(path)?;
             } else if is_backup(&name) {
                 if history.is_some() && history_of(&path)? == history {
                     complete.push(path);
                 } else {
-                    others.push(name.into_owned());
+                    others.push(name);
                 }
             }
         }
-        complete.sort();
         for path in complete.iter().rev().skip(keep.get() - 1) {
             // After a crash, a partly removed backup must not look complete.
             let part = path.with_added_extension("part");
             fs::rename(path, &part)?;
             fs::remove_dir_all(part)?;
         }
-        others.sort();
         Ok(others)
     }
 }
 
+fn is_backup(name: &str) -> bool {
+    DateTime::strptime(NAME_FORMAT, name).is_ok()
+}
+
+/// Returns the sorted names of the directories that precede `newest`.
+fn directories_before(series: &Path, newest: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in series.read_dir()? {
+        let entry = entry?;
+        if entry.path().as_path() < newest && entry.file_type()?.is_dir() {
+            names.extend(entry.file_name().into_string().ok());
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
 fn history_of(backup: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(backup.join(HISTORY_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Ok(Lineage::load(backup).map(|lineage| lineage.first.into_bytes()))
+        }
         label => label.map(Some),
     }
 }

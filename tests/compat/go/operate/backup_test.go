@@ -2,8 +2,10 @@ package operate
 
 import (
 	"crypto/sha256"
+	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -38,5 +40,45 @@ func TestBackupIsReadBack(t *testing.T) {
 	out, err := output(t, member.Subject(t).Binary, "backup", parent+"/backup", "--endpoints", listener.Addr().String())
 	if left := member.Must(os.ReadDir(parent)); err == nil || len(left) > 0 || !strings.Contains(out, "cannot be restored") {
 		t.Errorf("%v, %v: %s", err, left, out)
+	}
+}
+
+// TestRetentionWithoutHistoryID: old backups and timelines of an etcd expire. Those from before the loss of its data stay, also
+// after the new cluster has passed their revision.
+func TestRetentionWithoutHistoryID(t *testing.T) {
+	t.Parallel()
+	kontiki, source := member.Subject(t).Binary, member.Start(t, member.Newest(t), member.Options{})
+	series, archive := t.TempDir(), t.TempDir()
+	backUp := func(want int) {
+		t.Helper()
+		client, ctx := connect(t, source)
+		put := func() int64 { return member.Must(client.Put(ctx, "k", "v")).Header.Revision }
+		put()
+		put()
+		// The compaction ends the last timeline.
+		member.Must(client.Compact(ctx, put()))
+		command := []string{"backup", "--endpoints", source.Address, "--command-timeout=60s", "--dial-timeout=60s"}
+		printsAlone(t, "Backup saved", kontiki, append(command, "--keep=1", series)...)
+		follower := inBackground(t, kontiki,
+			append(command, "--follow", archive, "--segment-interval=20ms", "--snapshot-interval=1ms", "--retention=1ms")...)
+		follower.await(t, "saved a snapshot")
+		// Retention runs between two snapshots.
+		for range 2 {
+			follower.await(t, fmt.Sprint("saved a snapshot at revision ", put()))
+		}
+		follower.stop()
+		for _, pattern := range []string{series + "/*/shard-0.db", series + "/*/cluster-id", archive + "/*.head"} {
+			if found := member.Must(filepath.Glob(pattern)); len(found) != want {
+				t.Errorf("want %d of %s: %v", want, pattern, found)
+			}
+		}
+	}
+	backUp(1)
+	backUp(1)
+	source.Kill(t)
+	member.Must(0, os.RemoveAll(source.DataDir))
+	source.Restart(t)
+	for range 3 {
+		backUp(2)
 	}
 }

@@ -23,7 +23,7 @@ fn replace(source: &mut Group, backup: Option<&Path>) {
 fn series_keeps_other_histories() {
     let mut source = single("series", &[]);
     let series = source.home().join("series");
-    let back_up = |flag: &str, count| {
+    let back_up = |flag: &str, count: usize| {
         let mut command = Command::new(program());
         command.args([
             "backup",
@@ -35,6 +35,7 @@ fn series_keeps_other_histories() {
         let output = command.arg(&series).output().expect("it runs");
         assert!(output.status.success(), "{output:?}");
         assert_eq!(files(&series, "Z").len(), count, "{output:?}");
+        assert!(files(&series, "Z")[count - 1].join("cluster-id").exists());
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let running = format!("--endpoints={}", source.options[0].client_address());
