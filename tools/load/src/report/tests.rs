@@ -236,6 +236,14 @@ fn sentences_are_honest() {
     );
     check(&marred[..2], &["There is no complete pair"]);
     check(&[sample("a", 1_000), sample("b", 2_000)], &["may be noise"]);
+    let unordered = [(2_000, 3), (1_000, 1), (4_000, 2)].map(|(step_ns, seconds)| RunResult {
+        duration: Duration::from_secs(seconds),
+        ..sample("a", step_ns)
+    });
+    check(
+        &unordered,
+        &["1.98 ms at 1,000/s, 3.96 ms at 1,500/s and 990 us at 3,000/s"],
+    );
 }
 
 // Goal: a comparison opens with both sides' percentiles and their latency over throughput. A line never mixes shared

@@ -98,19 +98,24 @@ fn of_one(run: &RunResult) -> String {
     format!("{at} servers completed {rate} {what} per second, with p50 {p50} and p99 {p99}{of}")
 }
 
+/// Names the runs with the lowest and the highest rate, and that with the highest p99. Each rate stands with its own p99.
 fn of_unpaired(runs: &[RunResult]) -> String {
     let served = runs.iter().filter(|run| run.count() > 0);
-    let rates = range(Unit::Count, served.clone().map(RunResult::rate_per_second));
-    let p99s = served.map(|run| run.latency().quantile_ns(0.99) as f64);
-    let (Some(rates), Some(p99s)) = (rates, range(Unit::Nanoseconds, p99s)) else {
+    let mut loads =
+        Vec::from_iter(served.map(|run| (run.rate_per_second(), run.latency().quantile_ns(0.99))));
+    loads.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let Some(slowest) = loads.iter().max_by_key(|(_, p99_ns)| p99_ns) else {
         return "No operation succeeded".to_owned();
     };
-    if super::is_list_of_rates(runs) {
-        return format!("At {rates} operations per second, p99 was {p99s}");
-    }
+    let named = [loads[0], *slowest, loads[loads.len() - 1]]
+        .map(|(rate, p99_ns)| format!("{} at {}", time(p99_ns), Unit::PerSecond.format(rate)));
+    let noise = match super::is_list_of_rates(runs) {
+        true => "",
+        false => " (the runs are not paired, so a difference may be noise)",
+    };
     format!(
-        "The runs completed {rates} operations per second with p99 {p99s} (they are not paired, so a difference may \
-         be noise)"
+        "The p99 latency was {}{noise}",
+        listed(&pairs::distinct(named))
     )
 }
 
