@@ -9,7 +9,7 @@ use std::time::Duration;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::clean::clean;
-use super::outputs::RunOutputs;
+use super::outputs::{RunOutputs, check_distinct};
 use super::require::Requirement;
 use crate::connect::ConnectFlags;
 use crate::flags::{Failure, at_least, check_rate, duration, within};
@@ -253,6 +253,10 @@ impl LoadArguments {
             path.push("result.json");
         }
         let runs = ResultFile::read(&path)?.runs;
+        self.outputs.protect(&path, false)?;
+        if let Some(record) = &self.record {
+            check_distinct(&path, record)?;
+        }
         if runs.is_empty() || runs.iter().any(|run| run.pairing.is_some()) {
             return Err(format!(
                 "{} is not the result of one load; save one with --json",

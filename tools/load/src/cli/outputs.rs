@@ -132,6 +132,18 @@ impl RunOutputs {
         check_writable(&[&self.csv_intervals, &self.hlog])
     }
 
+    /// Fails if an output would replace the result file `input`. If the JSON `is_rewritten` unchanged, it may do so.
+    pub(super) fn protect(&self, input: &Path, is_rewritten: bool) -> Result<(), Failure> {
+        let files = &self.files;
+        files.make_directory()?;
+        let kept = files.out.as_ref().map(|out| out.join("result.json"));
+        let json = [&files.json, &kept].into_iter().filter(|_| !is_rewritten);
+        let others = [&files.html, &files.csv, &self.csv_intervals, &self.hlog];
+        json.chain(others)
+            .flatten()
+            .try_for_each(|output| check_distinct(input, output))
+    }
+
     /// Prints the report of these runs, and writes the requested files.
     pub(super) fn deliver(&self, runs: Vec<RunResult>) -> Result<(), Failure> {
         self.deliver_beside(runs, &[])
@@ -161,6 +173,18 @@ impl RunOutputs {
             }
         }
         Ok(printed?)
+    }
+}
+
+/// Fails if both paths lead to the same file.
+pub(super) fn check_distinct(input: &Path, output: &Path) -> Result<(), Failure> {
+    match (input.canonicalize(), output.canonicalize()) {
+        (Ok(read), Ok(written)) if read == written => Err(format!(
+            "the output would overwrite the saved result {}; write it to another path",
+            input.display()
+        )
+        .into()),
+        _ => Ok(()),
     }
 }
 

@@ -40,6 +40,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let mut runs = Vec::new();
     for file in &arguments.files {
         let (name, text) = (file.display().to_string(), read_whole(file)?);
+        arguments
+            .outputs
+            .protect(file, arguments.files.len() == 1 && !arguments.merge)?;
         match serde_json::from_str(&text).unwrap_or_default() {
             Marks { cells: Some(_), .. } => {
                 return experiment::<Failovers>(arguments, &name, &text);

@@ -51,3 +51,23 @@ fn errors_come_before_the_load() {
     }
     assert_eq!(cluster.metric("etcd_mvcc_put_total"), 0);
 }
+
+/// Goal: no output replaces a result that the same command reads.
+#[test]
+fn saved_results_are_not_overwritten() {
+    let cluster = Cluster::start(1);
+    cluster.measure("put --total 1 --out saved");
+    let saved = cluster.read("saved/result.json");
+    for line in [
+        "put --total 1 --baseline saved --out saved",
+        "put --total 1 --baseline saved/result.json --out new/../saved/",
+        "put --total 1 --baseline saved --json ./saved/result.json",
+        "put --total 1 --baseline saved --record saved/result.json",
+        "report result.json saved/result.json --out saved",
+        "report saved/result.json --html saved/result.json",
+    ] {
+        contains(&exits(1, &mut cluster.load(line)), "would overwrite");
+    }
+    assert_eq!(cluster.read("saved/result.json"), saved);
+    exits(0, &mut cluster.load("report saved/result.json --out saved"));
+}
