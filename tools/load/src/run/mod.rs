@@ -8,6 +8,7 @@ mod link;
 mod observe;
 mod ramp;
 mod record;
+mod spread;
 mod successes;
 mod target;
 mod worker;

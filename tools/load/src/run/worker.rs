@@ -26,6 +26,7 @@ use super::edges::Edges;
 use super::expected::ExpectedEvents;
 use super::link::{Destination, Link};
 use super::record::Recorder;
+use super::spread::{Spread, share};
 
 /// Limit of sockets handled in one turn.
 const EVENTS_MAX: usize = 256;
@@ -76,6 +77,10 @@ impl Plan {
         self.epoch.elapsed().as_nanos() as u64
     }
 
+    fn spread(&self) -> Spread {
+        Spread::new(self.connections, self.places.len())
+    }
+
     /// Returns the numbers of a thread's connections among all.
     pub(super) fn links_of(&self, worker: usize) -> Range<usize> {
         let own = |worker| share(self.connections, worker, self.worker_count);
@@ -123,7 +128,8 @@ pub(super) struct Worker {
     calls: CallTable,
     /// Connections with unsent data or free capacity in this turn.
     touched: Vec<usize>,
-    next_link: usize,
+    /// Item of the next operation of an open loop, which decides its connection.
+    next_item: usize,
     next_tick_ns: u64,
     /// Earliest start of the load.
     begin_ns: u64,
@@ -165,12 +171,12 @@ impl Worker {
         let spec = &plan.spec;
         let own = |whole| share(whole, number, plan.worker_count);
         let in_flight = match spec.shape {
-            Shape::Closed { in_flight } => own(in_flight),
+            Shape::Closed { in_flight } => in_flight,
             Shape::Open { .. } => 0,
         };
         let links = plan.links_of(number).enumerate().map(|(link, of_all)| {
             let place = plan.places[of_all % plan.places.len()].clone();
-            Link::new(link, place, share(in_flight, link, own(plan.connections)))
+            Link::new(link, place, plan.spread().items_of(of_all, in_flight).len())
         });
         let links: Vec<Link> = links.collect();
         let requests = RequestGenerator::new(
@@ -195,7 +201,7 @@ impl Worker {
             touched: (0..links.len()).collect(),
             links,
             plan,
-            next_link: 0,
+            next_item: 0,
             next_tick_ns: 0,
             begin_ns: 0,
             caught_up: false,
@@ -508,6 +514,7 @@ impl Worker {
             return u64::MAX;
         };
         let in_flight_max = share(in_flight_max, self.number, self.plan.worker_count);
+        let spread = Spread::new(self.links.len(), self.plan.places.len());
         for _ in 0..STARTS_MAX {
             let start_ns = schedule.next_ns();
             if start_ns >= until_ns || self.operations_left == 0 {
@@ -527,13 +534,14 @@ impl Worker {
             if self.calls.open_count >= in_flight_max {
                 return u64::MAX;
             }
-            let free = (0..self.links.len())
-                .map(|step| (self.next_link + step) % self.links.len())
-                .find(|number| self.can_start(*number));
-            let Some(number) = free else {
+            let free = (self.next_item..)
+                .take(spread.round())
+                .find(|item| self.can_start(spread.connection_of(*item)));
+            let Some(item) = free else {
                 return u64::MAX;
             };
-            self.next_link = number + 1;
+            self.next_item = item + 1;
+            let number = spread.connection_of(item);
             self.begin(number, start_ns, now_ns);
             self.touched.push(number);
             schedule.advance();
@@ -598,16 +606,11 @@ impl Worker {
     /// Creates the watchers of one connection.
     fn open_watches(&mut self, number: usize) {
         let spec = &self.plan.spec.workload;
-        let links = self.links.len();
-        let (worker, worker_count) = (self.number, self.plan.worker_count);
-        let own = share(
-            share(spec.watchers as usize, worker, worker_count),
-            number,
-            links,
-        );
-        let streams = (spec.watch_streams as usize).clamp(1, own.max(1));
+        let of_all = self.plan.links_of(self.number).start + number;
         // Watchers, numbered over all connections, take the keys in turn.
-        let mut next = number + worker * links;
+        let mut watchers = self.plan.spread().items_of(of_all, spec.watchers as usize);
+        let own = watchers.len();
+        let streams = (spec.watch_streams as usize).clamp(1, own.max(1));
         for stream in 0..streams {
             let wanted = share(own, stream, streams);
             if wanted == 0 {
@@ -616,11 +619,10 @@ impl Worker {
             let token = self.calls.open_watch(number, wanted);
             let connection = &mut self.links[number].connection;
             let mut on = None;
-            for _ in 0..wanted {
+            for next in watchers.by_ref().take(wanted) {
                 self.request.clear();
                 self.calls.requests.watch(next as u64, &mut self.request);
                 self.calls.watch_asked(token, next as u64, &self.request);
-                next += links * worker_count;
                 match on {
                     Some(stream) => connection.send(stream, &self.request),
                     None => match connection.start(Method::Watch, &self.request, false, token) {
@@ -649,9 +651,4 @@ impl Worker {
             .find_map(|link| link.down.as_ref())
             .map(|(_, why)| why.clone())
     }
-}
-
-/// Returns the size of one of `parts` nearly equal parts of `whole`.
-fn share(whole: usize, part: usize, parts: usize) -> usize {
-    whole / parts + usize::from(part < whole % parts)
 }

@@ -153,3 +153,18 @@ fn leases() {
         "lower --leases",
     );
 }
+
+/// Goal: three members get the same load from ten connections.
+#[test]
+fn members_share_the_load() {
+    let cluster = Cluster::start(3);
+    for line in [
+        "put --rate 300 --total 90",
+        "put --in-flight 90 --total 90",
+        "put --rate 300 --total 90 --threads 2",
+    ] {
+        let (run, _) = cluster.measure(line);
+        let counts = run.members.iter().map(|member| member.requests.count());
+        assert_eq!(Vec::from_iter(counts), [30; 3], "{line}");
+    }
+}
