@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use rustix::event::epoll;
+use rustix::event::{PollFd, PollFlags, epoll};
 use rustix::fd::{AsFd, OwnedFd};
 use rustls::ClientConfig;
 
@@ -65,6 +65,13 @@ impl Link {
     /// Returns whether calls may start.
     pub(super) fn is_up(&self) -> bool {
         self.state == State::Open && self.connection.is_ready()
+    }
+
+    /// Returns the events that the socket waits for; `None` without a socket.
+    pub(super) fn interest(&self) -> Option<PollFd<'_>> {
+        let mut flags = PollFlags::IN;
+        flags.set(PollFlags::OUT, self.stuck);
+        Some(PollFd::new(self.socket.as_ref()?, flags))
     }
 
     /// Reconnects a lost connection after the pause.

@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
-use rustix::event::{Timespec, epoll};
+use rustix::event::{Timespec, epoll, poll};
 use rustix::fd::OwnedFd;
+use rustix::io::Errno;
 
 use crate::measure::Sample;
 use crate::result::{LatencyParts, OpResult};
@@ -420,20 +421,46 @@ impl Worker {
             tv_sec: (wait_ns / SECOND_NS) as i64,
             tv_nsec: (wait_ns % SECOND_NS) as i64,
         };
-        self.events.clear();
-        let spare = rustix::buffer::spare_capacity(&mut self.events);
-        match epoll::wait(&self.poller, spare, Some(&timeout)) {
-            Ok(_) | Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
+        match self.wait(&timeout) {
+            Ok(()) | Err(Errno::INTR) => {}
+            Err(error) => {
+                return Err(io::Error::other(format!(
+                    "cannot wait for the connections: {error}"
+                )));
+            }
         }
-        self.touched.clear();
-        for place in 0..self.events.len() {
-            let number = self.events[place].data.u64() as usize;
+        for &number in &self.touched {
             let calls = &mut self.calls;
             let clock = || self.plan.now_ns();
             let mut sink = |event: Event<'_>, at_ns| calls.handle(number, event, at_ns);
             self.links[number].ready(&self.poller, &clock, &mut self.buffer, &mut sink);
-            self.touched.push(number);
+        }
+        Ok(())
+    }
+
+    /// Waits for sockets, and leaves the ready connections in `touched`.
+    fn wait(&mut self, timeout: &Timespec) -> Result<(), Errno> {
+        self.touched.clear();
+        self.events.clear();
+        let spare = rustix::buffer::spare_capacity(&mut self.events);
+        match epoll::wait(&self.poller, spare, Some(timeout)) {
+            Ok(_) => self
+                .touched
+                .extend(self.events.iter().map(|event| event.data.u64() as usize)),
+            // Linux before 5.11 and old container profiles lack `epoll_pwait2`. `ppoll` is as exact, but scans all sockets.
+            Err(Errno::NOSYS | Errno::PERM) => {
+                let links = self.links.iter().enumerate();
+                let (numbers, mut sockets): (Vec<usize>, Vec<_>) = links
+                    .filter_map(|(number, link)| Some((number, link.interest()?)))
+                    .unzip();
+                poll(&mut sockets, Some(timeout))?;
+                let ready = sockets
+                    .iter()
+                    .zip(numbers)
+                    .filter(|(socket, _)| !socket.revents().is_empty());
+                self.touched.extend(ready.map(|(_, number)| number));
+            }
+            Err(error) => return Err(error),
         }
         Ok(())
     }

@@ -168,3 +168,24 @@ fn members_share_the_load() {
         assert_eq!(Vec::from_iter(counts), [30; 3], "{line}");
     }
 }
+
+/// Goal: loads run on a kernel before 5.11, and in a container that forbids newer system calls.
+#[test]
+fn without_epoll_pwait2() {
+    /// Number of the system call on x86-64 and AArch64.
+    const EPOLL_PWAIT2: i64 = 441;
+    let cluster = Cluster::start(1);
+    for errno in [rustix::io::Errno::NOSYS, rustix::io::Errno::PERM] {
+        // The filter stays with its thread.
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                kontiki_harness::sandbox::refuse(EPOLL_PWAIT2, errno.raw_os_error())
+                    .expect("a filter");
+                assert_eq!(
+                    counted(&cluster, "put --rate 200 --total 20", [PUTS]).1,
+                    [20]
+                );
+            });
+        });
+    }
+}
