@@ -5,13 +5,15 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use kontiki_harness::messages::{DeleteRangeRequest, DeleteRangeResponse, KeyValue, RangeResponse};
+use kontiki_harness::messages::{
+    DeleteRangeRequest, DeleteRangeResponse, KeyValue, RangeResponse, StatusResponse,
+};
 
 use crate::connect::ConnectFlags;
 use crate::flags::Failure;
 use crate::output::note;
 use crate::report::number::counted;
-use crate::run::Survey;
+use crate::run::{Reached, Survey};
 use crate::wire::{Access, Endpoint, Method};
 use crate::workload::{PREFIX_DEFAULT, messages};
 
@@ -46,7 +48,35 @@ pub(super) fn clean(endpoints: &[Endpoint], access: &Access, prefix: &str) -> Re
         "Deleted {} with the prefix {prefix:?}",
         counted(count, "key")
     ));
+    let remedy = space_remedy(&survey.up[0], access, prefix)
+        .map_err(|error| format!("cannot check the alarms: {error}"))?;
+    if let Some(commands) = remedy {
+        note(format_args!(
+            "The cluster still rejects writes (alarm NOSPACE), because deleted keys take space until a compaction. \
+             To discard the history of all keys, run these with the same connection flags:\n{commands}"
+        ));
+    }
     Ok(())
+}
+
+/// Returns the commands that make a full cluster writable; `None` if it is not full.
+fn space_remedy(
+    member: &Reached,
+    access: &Access,
+    prefix: &str,
+) -> Result<Option<String>, Failure> {
+    let status: StatusResponse =
+        access.call(&member.endpoint, Method::Status, &(), CALL_TIME_MAX)?;
+    if !status.errors.iter().any(|error| error.contains("NOSPACE")) {
+        return Ok(None);
+    }
+    let revision = match member.prefix_shard(access, prefix, CALL_TIME_MAX)? {
+        Some(shard) => format!("--shard {} {}", shard.id, shard.revision),
+        None => status.header.unwrap_or_default().revision.to_string(),
+    };
+    Ok(Some(format!(
+        "  kontiki ctl compaction --physical {revision}\n  kontiki ctl defrag --cluster\n  kontiki ctl alarm disarm"
+    )))
 }
 
 fn delete_numbered(endpoint: &Endpoint, access: &Access, prefix: &str) -> Result<u64, Failure> {

@@ -263,7 +263,7 @@ fn run_told(
         (None, None) => Instant::now(),
     };
     let record = match &spec.record {
-        Some(record) => Some(record::start(record, spec, &places[0].endpoint)?),
+        Some(record) => Some(record::start(record, spec, &found.up[places[0].member])?),
         None => None,
     };
     let mut result = RunResult::begin(&spec.label);

@@ -8,18 +8,22 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use bytes::Bytes;
 use kontiki_harness::messages::watch_request::RequestUnion;
-use kontiki_harness::messages::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use kontiki_harness::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use prost::Message as _;
 
 use crate::history::{
     self, Answer, Base, Entry, Header, Operation, Outcome, RecordBuffer, RecordWriter, WatchEntry,
     WatchNotice,
 };
-use crate::wire::{End, Endpoint, Method, call};
+use crate::wire::{CallError, End, Method, call};
+use crate::workload::{Kind, messages};
 
-use super::{RunError, RunSpec};
+use super::{Reached, RunError, RunSpec};
+
+/// gRPC codes of a read of all keys by a restricted user, and across shards.
+const PERMISSION_DENIED: u32 = 7;
+const FAILED_PRECONDITION: u32 = 9;
 
 /// File and header of a record.
 #[derive(Clone, Debug)]
@@ -72,24 +76,36 @@ impl RecordSpec {
 pub(super) fn start(
     record: &RecordSpec,
     spec: &RunSpec,
-    endpoint: &Endpoint,
+    member: &Reached,
 ) -> Result<RecordWriter<File>, RunError> {
-    let writer = record.create()?;
-    let everything = RangeRequest {
-        key: Bytes::from_static(b"\0"),
-        range_end: Bytes::from_static(b"\0"),
-        ..RangeRequest::default()
+    let (writer, endpoint) = (record.create()?, &member.endpoint);
+    let read = |key: &[u8], end: &[u8]| {
+        let request = messages::range(key, end, false).encode_to_vec();
+        call(
+            endpoint,
+            spec.access.tls.as_ref(),
+            spec.access.token(),
+            Method::Range,
+            &request,
+            spec.timeout,
+        )
     };
-    let everything = everything.encode_to_vec();
-    let state = call(
-        endpoint,
-        spec.access.tls.as_ref(),
-        spec.access.token(),
-        Method::Range,
-        &everything,
-        spec.timeout,
-    )
-    .map_err(|error| RunError::Preparation(format!("reading the initial state: {error}")))?;
+    let prefix = &spec.workload.keys.prefix;
+    // Records with different prefixes can be checked together only if each begins with all keys.
+    let state = match read(b"\0", b"\0") {
+        Err(CallError::Refused {
+            code: PERMISSION_DENIED | FAILED_PRECONDITION,
+            ..
+        }) => {
+            check_leases(spec, member)?;
+            read(prefix.as_bytes(), &messages::prefix_end(prefix))
+        }
+        state => state,
+    };
+    let remedy = "--record needs a readable --prefix within one shard";
+    let state = state.map_err(|error| {
+        RunError::Preparation(format!("reading the initial state: {error}; {remedy}"))
+    })?;
     let state = history::answer(Method::Range.path(), &state[..]);
     let Some((revision, Answer::Range(state))) = state else {
         return Err(RunError::Preparation(
@@ -101,6 +117,25 @@ pub(super) fn start(
         kvs: state.kvs,
     }));
     Ok(writer)
+}
+
+/// Rejects leases beside the keys of a prefix shard. Their responses have revisions of the root shard, which the check
+/// would report as violations.
+fn check_leases(spec: &RunSpec, member: &Reached) -> Result<(), RunError> {
+    let workload = &spec.workload;
+    if ![Kind::Grant, Kind::Renew, Kind::Expiry]
+        .into_iter()
+        .any(|kind| workload.does(kind))
+    {
+        return Ok(());
+    }
+    Err(RunError::Preparation(
+        match member.prefix_shard(&spec.access, &workload.keys.prefix, spec.timeout) {
+            Ok(None) => return Ok(()),
+            Ok(Some(_)) => "--record with leases needs a --prefix in the root shard".to_owned(),
+            Err(error) => format!("cannot list the shards: {error}"),
+        },
+    ))
 }
 
 /// Recorder of one thread.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use kontiki_harness::messages::pb::kontiki::{Shard, ShardsResponse};
 use kontiki_harness::messages::{Member, MemberListResponse, StatusResponse};
 
 use crate::report::number::counted;
@@ -10,6 +11,9 @@ use crate::result::Target;
 use crate::wire::{Access, CallError, Endpoint, Method, Metrics};
 
 use super::RunError;
+
+/// gRPC code of a missing method.
+const UNIMPLEMENTED: u32 = 12;
 
 /// Result of the search.
 #[derive(Clone, Debug)]
@@ -47,6 +51,27 @@ impl Reached {
             (false, true) => "learner",
             (false, false) => "follower",
         }
+    }
+
+    /// Returns the shard of the keys with `prefix`; `None` for the root shard, and for a server without shards.
+    pub(crate) fn prefix_shard(
+        &self,
+        access: &Access,
+        prefix: &str,
+        time_max: Duration,
+    ) -> Result<Option<Shard>, CallError> {
+        let response: ShardsResponse =
+            match access.call(&self.endpoint, Method::Shards, &(), time_max) {
+                Err(CallError::Refused {
+                    code: UNIMPLEMENTED,
+                    ..
+                }) => return Ok(None),
+                response => response?,
+            };
+        Ok(response
+            .shards
+            .into_iter()
+            .find(|shard| shard.id != 0 && prefix.starts_with(&shard.prefix)))
     }
 
     fn cluster_id(&self) -> u64 {

@@ -45,6 +45,7 @@ pub enum Method {
     Authenticate,
     Timeouts,
     SetTimeouts,
+    Shards,
 }
 
 impl Method {
@@ -64,6 +65,7 @@ impl Method {
             Method::Authenticate => "/etcdserverpb.Auth/Authenticate",
             Method::Timeouts => "/kontiki.Admin/Timeouts",
             Method::SetTimeouts => "/kontiki.Admin/SetTimeouts",
+            Method::Shards => "/kontiki.Admin/Shards",
         }
     }
 }

@@ -110,3 +110,29 @@ fn clean_keeps_other_keys() {
     assert!(left.split_whitespace().eq(others), "{left}");
     exits(2, &mut cluster.load("clean --prefix="));
 }
+
+/// Goal: after a load has filled the quota of any shard, the printed commands make the cluster writable.
+#[test]
+fn clean_names_the_remedy_for_a_full_quota() {
+    let cluster = Cluster::start_with(
+        1,
+        false,
+        &["--quota-backend-bytes=1000000", "--shard-prefixes=/a/"],
+    );
+    for prefix in ["kontiki-load/", "/a/kontiki-load/"] {
+        let put = format!("put --clients 1 --keys 2 --value-size 100000 --prefix {prefix} --clean");
+        let text = exits(
+            1,
+            &mut cluster.load(&format!("{put} --total 20 --timeout 60s")),
+        );
+        contains(&text, "NOSPACE");
+        for line in text
+            .lines()
+            .filter_map(|line| line.strip_prefix("  kontiki "))
+        {
+            exits(0, cluster.kontiki(line).arg("--command-timeout=60s"));
+        }
+        let (_, text) = cluster.measure(&format!("{put} --total 2"));
+        assert!(!text.contains("NOSPACE"), "{text}");
+    }
+}

@@ -28,12 +28,12 @@ struct Cluster {
 
 impl Cluster {
     fn start(count: usize) -> Cluster {
-        Cluster::start_with(count, false)
+        Cluster::start_with(count, false, &[])
     }
 
     /// Starts members with TLS and passwords.
     fn start_secure(count: usize) -> Cluster {
-        let mut cluster = Cluster::start_with(count, true);
+        let mut cluster = Cluster::start_with(count, true, &[]);
         exits(
             0,
             cluster
@@ -48,7 +48,7 @@ impl Cluster {
         cluster
     }
 
-    fn start_with(count: usize, has_tls: bool) -> Cluster {
+    fn start_with(count: usize, has_tls: bool, flags: &[&str]) -> Cluster {
         let home = tempfile::tempdir().expect("a directory");
         let mut members = Members::prepare(&kontiki_program(), home, count).expect("free ports");
         // Empty variables count as missing.
@@ -67,6 +67,9 @@ impl Cluster {
                     "--bcrypt-cost=4".into(),
                 ]);
             }
+        }
+        for member in &mut members.options {
+            member.extra.extend(flags.iter().map(ToString::to_string));
         }
         members.start_missing().expect("members start");
         let ports = members

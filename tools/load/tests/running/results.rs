@@ -71,3 +71,35 @@ fn saved_results_are_not_overwritten() {
     assert_eq!(cluster.read("saved/result.json"), saved);
     exits(0, &mut cluster.load("report saved/result.json --out saved"));
 }
+
+/// Goal: a load within any one shard gives a record that passes the check, also on existing keys.
+#[test]
+fn records_with_shards() {
+    let cluster = Cluster::start_with(1, false, &["--shard-prefixes=/a/"]);
+    let mixed = "mixed --put 1 --get 1 --range 1 --txn 1 --delete 1";
+    for (load, prefix) in [
+        (mixed, "k/"),
+        (mixed, "/a/"),
+        ("kube", "k/"),
+        ("watch --watchers 2", "/a/"),
+    ] {
+        cluster.measure(&format!(
+            "{load} --keys 10 --total 100 --prefix {prefix} --record file --exclusive"
+        ));
+        exits(0, &mut cluster.load("check file"));
+    }
+    contains(
+        &exits(
+            1,
+            &mut cluster.load("kube --total 1 --prefix /a/ --record file"),
+        ),
+        "in the root shard",
+    );
+    contains(
+        &exits(
+            1,
+            &mut cluster.load("put --total 1 --prefix / --record file"),
+        ),
+        "within one shard",
+    );
+}
