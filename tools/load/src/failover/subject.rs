@@ -87,6 +87,14 @@ impl Subject<'_> {
         }
     }
 
+    /// Fails if another operator has changed the timeouts.
+    pub(super) fn check_policy(&self) -> Result<(), Failure> {
+        match self {
+            Subject::Local(_) => Ok(()),
+            Subject::Running(running, _) => running.check_policy(),
+        }
+    }
+
     /// Does the slow part of a fault, such as the login by ssh.
     pub(super) fn prepare_fault(&mut self, member: usize, fault: Fault) -> Result<(), Failure> {
         if let Subject::Running(running, guard) = self {

@@ -109,5 +109,6 @@ fn elections(cluster: &Subject<'_>, time: Duration, stop: &AtomicBool) -> Result
     while begin.elapsed() < time && !stop.load(Ordering::Relaxed) {
         std::thread::sleep(LOOK_INTERVAL.min(time));
     }
+    cluster.check_policy()?;
     Ok(cluster.wait_agreed()?.term().saturating_sub(before))
 }

@@ -205,6 +205,7 @@ impl<'a> Trials<'a> {
         cluster.prepare_fault(member, trial.fault)?;
         let is_running = matches!(cluster, Subject::Running(..));
         if is_running {
+            cluster.check_policy()?;
             // A login takes time, and a second fault would cost the quorum.
             served(&everywhere, clock.now_ns(), SERVE_TIME_MAX)
                 .ok_or_else(|| silent("before the fault"))?;
@@ -255,6 +256,7 @@ impl<'a> Trials<'a> {
         }
         cluster.log_in()?;
         served(&everywhere, healing_ns, SERVE_TIME_MAX).ok_or_else(|| silent("after the fault"))?;
+        cluster.check_policy()?;
         Ok((at_ns, healing_ns))
     }
 

@@ -208,3 +208,24 @@ fn tune_asks_before_it_proves() {
     contains(&text, STOP);
     contains(&text, "nothing was changed");
 }
+
+/// Goal: timeouts that another operator sets end a sweep and stay, even if the sweep would have tried them next.
+#[test]
+fn sweep_keeps_timeouts_of_another_operator() {
+    let cluster = Cluster::start(3);
+    let mut load = cluster.load(&format!("{TRIAL} {SWEEP} 900ms,1700ms --yes"));
+    load.env("KONTIKI", crate::kontiki_program());
+    let set = "timeouts set --heartbeat-interval 40 --election-timeout 1700";
+    let fault = format!("\"$KONTIKI\" {set} --force && {STOP}");
+    contains(
+        &exits(1, &mut with_fault(&cluster, load, &fault)),
+        &format!("another operator has run `kontiki {set}`"),
+    );
+    let (keys, timeouts) = state(&cluster);
+    assert_eq!(keys, "");
+    assert_eq!(
+        timeouts.matches("\"election_ms\":1700").count(),
+        3,
+        "{timeouts}"
+    );
+}

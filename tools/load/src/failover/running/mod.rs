@@ -8,6 +8,7 @@ mod guard;
 mod restore;
 mod timeouts;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -76,6 +77,8 @@ pub struct Running<'a> {
     access: Access,
     /// Policy to restore; `None` if the timeouts do not change.
     old_policy: Option<TimeoutPolicy>,
+    /// Policy that the trials have set, with the guard that undoes it.
+    tried: RefCell<Option<(TimeoutPolicy, Guard)>>,
     /// Part of all keys. The checks need keys that no earlier run has written.
     run_id: u32,
 }
@@ -98,6 +101,7 @@ impl<'a> Running<'a> {
             survey,
             access,
             old_policy: None,
+            tried: RefCell::default(),
             run_id: fastrand::u32(..),
         };
         running.check_access()?;
@@ -119,16 +123,17 @@ impl<'a> Running<'a> {
     pub(crate) fn measure(&self, stop: &AtomicBool) -> Result<Outcome<Failovers>, Failure> {
         if let Some(old) = self.old_policy {
             let remedy = "that needs the role root, and all members upgraded";
+            self.check_policy()?;
             // This changes nothing, but shows that the restore is permitted.
             self.set_policy(self.leader()?, old, true)
                 .map_err(|error| format!("cannot set timeouts: {error}; {remedy}"))?;
         }
-        let guard = Restore::arm(&self.spec.running.connect, self.run_id, self.old_policy)?;
+        let guard = Restore::keys(&self.spec.running.connect, self.run_id)?;
         let mut target = self.survey.target.clone();
         target.add("running cluster", self.survey.to_string());
         Outcome::of(self.spec, target, |found| {
             let tried = self.spec.run_on(Source::Running(self), found, stop);
-            match (tried, guard.end()) {
+            match (tried, self.restore_policy().and(guard.end())) {
                 (Err(first), Err(second)) => Err(format!("{first}; {second}").into()),
                 (Ok(()), Ok(())) if found.is_empty() => {
                     Err("all timeouts were rejected; choose longer ones".into())

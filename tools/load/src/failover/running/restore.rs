@@ -1,118 +1,138 @@
 //! End of the trials on a running cluster: its old timeouts return, and the keys of the trials are deleted.
 //!
-//! A [`Guard`] runs this as a hidden subcommand, after a normal end and after a kill alike.
+//! A [`Guard`] runs this as a hidden subcommand, after a normal end and after a kill alike. Must never replace timeouts that
+//! another operator has set.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kontiki_harness::messages::DeleteRangeRequest;
-use kontiki_harness::messages::pb::kontiki::{SetTimeoutsRequest, TimeoutPolicy};
+use kontiki_harness::messages::pb::kontiki::{SetTimeoutsRequest, TimeoutPolicy, TimeoutsResponse};
 
 use super::{CALL_TIME_MAX, Guard, POLL_INTERVAL, prefix, timeouts};
 use crate::cluster::AGREE_TIME_MAX;
 use crate::connect::ConnectFlags;
 use crate::flags::Failure;
-use crate::wire::{Access, CallError, Endpoint, Method};
+use crate::wire::{Access, Endpoint, Method};
 use crate::workload::messages::prefix_end;
 
 /// Command line of `kontiki-load after-failover`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Restore {
-    run_id: u32,
-    /// Kind, heartbeat interval and election timeout of the old policy, if it may have changed.
-    #[arg(num_args = 3)]
-    policy: Vec<u64>,
+    /// Run whose keys are deleted.
+    #[arg(long)]
+    run_id: Option<u32>,
+    /// Policy of the trials, and the policy before them.
+    #[arg(long, num_args = 2, value_parser = policy)]
+    policies: Vec<TimeoutPolicy>,
     #[command(flatten)]
     connect: ConnectFlags,
 }
 
 impl Restore {
-    /// Returns a guard that runs the subcommand at its end.
-    pub(super) fn arm(
+    /// Returns a guard that deletes the keys of a run at its end.
+    pub(super) fn keys(connect: &ConnectFlags, run_id: u32) -> Result<Guard, Failure> {
+        arm(
+            connect,
+            &format!("--run-id {run_id}"),
+            format!("the puts below {}", prefix(run_id)),
+        )
+    }
+
+    /// Returns a guard that sets the `old` policy at its end, if the cluster then has the `tried` policy.
+    pub(super) fn timeouts(
         connect: &ConnectFlags,
-        run_id: u32,
-        policy: Option<TimeoutPolicy>,
+        tried: TimeoutPolicy,
+        old: TimeoutPolicy,
     ) -> Result<Guard, Failure> {
-        // With the program in a variable, a kill by its name does not match the shell.
-        let mut undo = format!("\"$GUARD_PROGRAM\" after-failover {run_id}");
-        let mut what = format!("the puts below {}", prefix(run_id));
-        if let Some(old) = policy {
-            undo += &format!(" {} {} {}", old.kind, old.heartbeat_ms, old.election_ms);
-            what += &format!(" and the change of timeouts (`{}`)", timeouts::command(old));
-        }
-        let mut command = Command::new("sh");
-        command
-            .args(Guard::arguments("true", &undo, None))
-            .env("GUARD_PROGRAM", std::env::current_exe()?);
-        connect.export(&mut command)?;
-        let mut guard = Guard::start(&mut command, what)?;
-        guard.begin()?;
-        Ok(guard)
+        let words = [tried, old].map(|policy| {
+            format!(
+                "{},{},{}",
+                policy.kind, policy.heartbeat_ms, policy.election_ms
+            )
+        });
+        let what = format!("the change of timeouts (`{}`)", timeouts::command(old));
+        arm(connect, &format!("--policies {}", words.join(" ")), what)
     }
 
     pub(crate) fn run(&self) -> Result<(), Failure> {
         let (endpoints, access) = self.connect.resolve()?;
-        if let [kind, heartbeat_ms, election_ms] = self.policy[..] {
-            let policy = Some(TimeoutPolicy {
-                kind: kind.try_into()?,
-                heartbeat_ms,
-                election_ms,
-            });
-            let request = SetTimeoutsRequest {
-                policy,
-                force: true,
-            };
-            retry(
-                &endpoints,
-                &access,
-                Method::SetTimeouts,
-                &request,
-                AGREE_TIME_MAX,
-            )?;
+        if let [tried, old] = self.policies[..] {
+            retry(&endpoints, AGREE_TIME_MAX, |endpoint| {
+                let now: TimeoutsResponse =
+                    access.call(endpoint, Method::Timeouts, &(), CALL_TIME_MAX)?;
+                // Only a leader reports this limit. A follower may lack the newest policy.
+                if now.shortest_election_ms == 0 {
+                    return Err(format!("{endpoint} is not the leader").into());
+                }
+                if now.policy == Some(tried) {
+                    let request = SetTimeoutsRequest {
+                        policy: Some(old),
+                        force: true,
+                    };
+                    access.call::<()>(endpoint, Method::SetTimeouts, &request, CALL_TIME_MAX)?;
+                }
+                Ok(())
+            })?;
         }
-        let prefix = prefix(self.run_id);
-        let request = DeleteRangeRequest {
-            range_end: prefix_end(&prefix).into(),
-            key: prefix.into(),
-            prev_kv: false,
-        };
-        retry(
-            &endpoints,
-            &access,
-            Method::DeleteRange,
-            &request,
-            AGREE_TIME_MAX,
-        )?;
-        for endpoint in endpoints.chunks(1) {
-            // A member that was stopped may still forward old puts. One that is down has none.
-            let _ = retry(
-                endpoint,
-                &access,
-                Method::DeleteRange,
-                &request,
-                CALL_TIME_MAX,
-            );
-        }
-        Ok(())
+        self.run_id
+            .map_or(Ok(()), |id| delete_keys(&endpoints, &access, prefix(id)))
     }
+}
+
+/// Returns a guard that runs the subcommand with these flags at its end.
+fn arm(connect: &ConnectFlags, flags: &str, what: String) -> Result<Guard, Failure> {
+    // With the program in a variable, a kill by its name does not match the shell.
+    let undo = format!("\"$GUARD_PROGRAM\" after-failover {flags}");
+    let mut command = Command::new("sh");
+    command
+        .args(Guard::arguments("true", &undo, None))
+        .env("GUARD_PROGRAM", std::env::current_exe()?);
+    connect.export(&mut command)?;
+    let mut guard = Guard::start(&mut command, what)?;
+    guard.begin()?;
+    Ok(guard)
+}
+
+fn policy(text: &str) -> Result<TimeoutPolicy, &'static str> {
+    let parse = || {
+        let (kind, times) = text.split_once(',')?;
+        let (heartbeat, election) = times.split_once(',')?;
+        Some(TimeoutPolicy {
+            kind: kind.parse().ok()?,
+            heartbeat_ms: heartbeat.parse().ok()?,
+            election_ms: election.parse().ok()?,
+        })
+    };
+    parse().ok_or("expected KIND,HEARTBEAT,ELECTION")
+}
+
+fn delete_keys(endpoints: &[Endpoint], access: &Access, prefix: String) -> Result<(), Failure> {
+    let request = DeleteRangeRequest {
+        range_end: prefix_end(&prefix).into(),
+        key: prefix.into(),
+        prev_kv: false,
+    };
+    let delete = |endpoint: &Endpoint| {
+        Ok(access.call(endpoint, Method::DeleteRange, &request, CALL_TIME_MAX)?)
+    };
+    retry(endpoints, AGREE_TIME_MAX, delete)?;
+    for endpoint in endpoints.chunks(1) {
+        // A member that was stopped may still forward old puts. One that is down has none.
+        let _ = retry(endpoint, CALL_TIME_MAX, delete);
+    }
+    Ok(())
 }
 
 /// Calls the endpoints in turn until one call succeeds, because the cluster may be in an election.
 fn retry(
     endpoints: &[Endpoint],
-    access: &Access,
-    method: Method,
-    request: &impl prost::Message,
     time_max: Duration,
-) -> Result<(), CallError> {
+    call: impl Fn(&Endpoint) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let (start, mut turn) = (Instant::now(), 0);
     loop {
-        let result = access.call(
-            &endpoints[turn % endpoints.len()],
-            method,
-            request,
-            CALL_TIME_MAX,
-        );
+        let result = call(&endpoints[turn % endpoints.len()]);
         if result.is_ok() || start.elapsed() > time_max {
             return result;
         }

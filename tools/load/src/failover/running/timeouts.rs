@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use kontiki_harness::messages::pb::kontiki::timeout_policy::Kind;
 use kontiki_harness::messages::pb::kontiki::{SetTimeoutsRequest, TimeoutPolicy, TimeoutsResponse};
 
-use super::{CALL_TIME_MAX, POLL_INTERVAL, Running};
+use super::{CALL_TIME_MAX, POLL_INTERVAL, Restore, Running};
 use crate::cluster::Settings;
 use crate::flags::Failure;
 use crate::wire::{CallError, Method};
@@ -42,6 +42,26 @@ impl Running<'_> {
         )
     }
 
+    /// Fails if another operator has changed the timeouts. Trials would then measure other timeouts than they report.
+    pub(in crate::failover) fn check_policy(&self) -> Result<(), Failure> {
+        let tried = self.tried.borrow().as_ref().map(|(policy, _)| *policy);
+        let Some(expected) = tried.or(self.old_policy) else {
+            return Ok(());
+        };
+        match self.timeouts(self.leader()?)?.policy.unwrap_or_default() {
+            now if now == expected => Ok(()),
+            now => Err(format!(
+                "another operator has run `{}`; that stays in force, so repeat the trials later",
+                command(now)
+            )
+            .into()),
+        }
+    }
+
+    pub(super) fn restore_policy(&self) -> Result<(), Failure> {
+        self.tried.take().map_or(Ok(()), |(_, guard)| guard.end())
+    }
+
     /// Puts the settings in force at all members. The inner error is the reason why the cluster rejects them.
     pub(in crate::failover) fn set_timeouts(
         &self,
@@ -56,12 +76,18 @@ impl Running<'_> {
             heartbeat_ms,
             election_ms,
         };
+        self.check_policy()?;
+        self.restore_policy()?;
+        let old = self.old_policy.expect("it is read before any change");
+        let guard = Restore::timeouts(&self.spec.running.connect, policy, old)?;
+        self.check_policy()?;
         match self.set_policy(self.leader()?, policy, self.spec.running.force) {
             Err(CallError::Refused { message, .. }) if message.contains("too short") => {
                 return Ok(Err(format!("{message}; --force tries it")));
             }
             result => result?,
         }
+        self.tried.replace(Some((policy, guard)));
         let start = Instant::now();
         for (member, reached) in self.survey.up.iter().enumerate() {
             loop {
@@ -69,6 +95,7 @@ impl Running<'_> {
                 if (now.heartbeat_ms, now.election_ms) == (heartbeat_ms, election_ms) {
                     break;
                 }
+                self.check_policy()?;
                 if start.elapsed() > IN_FORCE_TIME_MAX {
                     return Ok(Err(format!(
                         "member {:?} keeps a timeout of {} ms (source: {})",
