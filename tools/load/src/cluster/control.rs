@@ -10,7 +10,7 @@ use kontiki_harness::client::{Client, block_on};
 use kontiki_harness::cluster::{member_name, status_of};
 use kontiki_harness::messages::{MOVE_LEADER, MoveLeaderRequest, MoveLeaderResponse};
 use kontiki_harness::server::{Server, ServerOptions};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
 use super::proxy::Proxies;
 use super::{
@@ -107,6 +107,17 @@ impl Cluster {
             ended.map_err(system(format!("member {}", member + 1)))?;
         }
         Ok(())
+    }
+
+    /// Waits until all threads of a member have stopped after SIGSTOP, or until it has exited.
+    pub fn wait_stopped(&self, member: usize) -> Result<(), ClusterError> {
+        let pid =
+            Pid::from_raw(self.server(member)?.pid().cast_signed()).expect("a child has an id");
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        let stopped = waitid(WaitId::Pid(pid), options).map_err(io::Error::from);
+        stopped
+            .map(drop)
+            .map_err(system(format!("member {}", member + 1)))
     }
 
     /// Drops all traffic between a member and the others. Clients still reach it. Needs `ClusterOptions::proxied`.

@@ -38,6 +38,16 @@ pub(super) fn blocks(found: &Failovers) -> Vec<Block> {
         Some(cell) => vec![faults(cell)],
         None => [Vec::from_iter(advice(found)), sweep(found)].concat(),
     };
+    if let count @ 1.. = found
+        .trials()
+        .filter(|trial| trial.lacks_election())
+        .count()
+    {
+        blocks.push(Block::Warning(format!(
+            "The times leave out {} in which the leader outlasted its fault without an election.",
+            counted(count as u64, "trial")
+        )));
+    }
     let total = |of: fn(&Trial) -> u64| whole(sum(found.trials().map(of)));
     let histories = found.cells.iter().filter_map(|cell| cell.history.as_ref());
     let histories = histories.map(|history| {
@@ -79,8 +89,8 @@ fn times(trials: &[&Trial]) -> Times {
 }
 
 fn of_trials(cell: &Cell) -> String {
-    let led = cell.trials.iter().any(|trial| trial.led);
-    let trials = cell.trials.iter().filter(|trial| trial.led == led);
+    let led = cell.timed().any(|trial| trial.led);
+    let trials = cell.timed().filter(|trial| trial.led == led);
     let count = trials.clone().count() as u64;
     if count == 0 {
         return "No trial was completed".to_owned();
@@ -102,7 +112,7 @@ fn of_trials(cell: &Cell) -> String {
 }
 
 fn faults(cell: &Cell) -> Block {
-    let rows = by_fault(cell.trials.iter()).map(|(name, trials)| (name, times(&trials)));
+    let rows = by_fault(cell.timed()).map(|(name, trials)| (name, times(&trials)));
     let rows: Vec<_> = rows.collect();
     let table = Table::of(&rows)
         .name("fault", |(name, _)| name.as_str())
@@ -126,9 +136,9 @@ fn of_sweep(rows: &[SweepRow<'_>]) -> String {
     let cells = || rows.iter().map(|(row, _)| row);
     let at = |ms: u64| {
         let here = cells().filter(move |(both, _)| both.election_ms == ms);
-        Times::new(here.flat_map(|(_, cell)| &cell.trials).map(failover_ns))
+        Times::new(here.flat_map(|(_, cell)| cell.timed()).map(failover_ns))
     };
-    let trials = cells().flat_map(|(_, cell)| &cell.trials);
+    let trials = cells().flat_map(|(_, cell)| cell.timed());
     let faults = distinct(trials.map(|trial| trial.fault.name())).join(" or ");
     let failover = format!("the median failover after {faults} was");
     let count = sum(cells().filter_map(|(_, cell)| spurious(cell)));
@@ -167,7 +177,7 @@ fn advice(found: &Failovers) -> Option<Block> {
         .cells
         .iter()
         .filter(|cell| cell.settings.is_some_and(|both| both.election_ms == ms));
-    let times = Times::new(cells.clone().flat_map(|cell| &cell.trials).map(failover_ns));
+    let times = Times::new(cells.clone().flat_map(Cell::timed).map(failover_ns));
     let elections = sum(cells.filter_map(spurious));
     let text = format!(
         "At the advised timeout of {ms} ms, the median failover was {}, with {}.",
@@ -339,5 +349,22 @@ mod tests {
         };
         assert_eq!(times.lines[0].points, [(100e6, 150e6), (500e6, 600e6)]);
         assert_eq!(elections.lines[0].points, [(100e6, 4.0), (500e6, 0.0)]);
+    }
+
+    /// Goal: a trial without an election is no failover, and a run of only such trials fails.
+    #[test]
+    fn trials_without_an_election() {
+        let mut cell = cell(100, &[1, 120], 0);
+        cell.trials[0].term_after = cell.trials[0].term_before;
+        for elections in [Some(0), None] {
+            cell.elections_quiet = elections;
+            let text = outcome(vec![cell.clone()]).report().to_text();
+            assert!(
+                text.contains("was 120 ms") && text.contains("leave out 1 trial"),
+                "{text}"
+            );
+        }
+        cell.trials.pop();
+        assert!(outcome(vec![cell]).failure().is_some());
     }
 }

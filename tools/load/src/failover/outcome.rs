@@ -104,6 +104,11 @@ impl Cell {
         }
     }
 
+    /// Returns the trials whose times count. If a leader has outlasted its fault, there was no failover.
+    pub(super) fn timed(&self) -> impl Iterator<Item = &Trial> + Clone {
+        self.trials.iter().filter(|trial| !trial.lacks_election())
+    }
+
     /// Returns the reasons why the check of the history covers less than it should.
     pub fn gaps(&self) -> impl Iterator<Item = &String> {
         self.history.iter().flat_map(|history| &history.gaps)
@@ -133,6 +138,10 @@ impl Trial {
     /// Returns whether the endpoints of all other members recovered in time.
     pub fn recovered(&self) -> bool {
         self.first_put_ns.is_some() && self.all_endpoints_ns.is_some()
+    }
+
+    pub(super) fn lacks_election(&self) -> bool {
+        self.led && self.recovered() && self.term_after == self.term_before
     }
 
     /// Returns the longest response time of a put through a follower; `Some(None)` if a put had no response, `None`
@@ -191,7 +200,12 @@ impl Found for Failovers {
         let half = count(|trial| !trial.recovered()) - stuck;
         let failed = || self.cells.iter().filter_map(|cell| cell.failed.as_ref());
         let cells = self.cells.len();
+        let is_untimed = |cell: &Cell| !cell.trials.is_empty() && cell.timed().next().is_none();
         let reasons = [
+            self.cells
+                .iter()
+                .any(is_untimed)
+                .then(|| "no fault caused an election; raise --after".to_owned()),
             (violations > 0).then(|| format!("{violations} lost or stale results")),
             (history > 0).then(|| format!("{history} violations in the recorded history")),
             (stuck > 0).then(|| format!("{stuck} trials without an acknowledged put in time")),

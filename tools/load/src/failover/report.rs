@@ -190,7 +190,7 @@ pub(super) fn by_fault<'a>(
 
 fn times_by_fault(cell: &Cell) -> Vec<Block> {
     let (mut rows, mut strips) = (Vec::new(), Vec::new());
-    for (fault, trials) in by_fault(cell.trials.iter()) {
+    for (fault, trials) in by_fault(cell.timed()) {
         for (name, charted, of) in FIGURES {
             let times = Times::new(trials.iter().copied().map(of));
             let never = match times.never {
@@ -257,7 +257,7 @@ pub(super) fn sweep_rows(
 ) -> Vec<((Settings, &Cell), Times)> {
     let cells = found.cells.iter().take(CELLS_MAX);
     let rows = cells.filter_map(|cell| {
-        let times = Times::new(cell.trials.iter().map(of));
+        let times = Times::new(cell.timed().map(of));
         Some(((cell.settings?, cell), times))
     });
     rows.collect()

@@ -46,6 +46,13 @@ pub(super) struct Trials<'a> {
     stop: &'a AtomicBool,
 }
 
+struct FaultTimes {
+    at_ns: u64,
+    /// Only later requests show a recovery. On a busy machine, a member serves for a while after SIGSTOP.
+    in_effect_ns: u64,
+    healing_ns: u64,
+}
+
 impl<'a> Trials<'a> {
     pub(super) fn new(
         spec: &'a Spec,
@@ -149,7 +156,11 @@ impl<'a> Trials<'a> {
         };
         // Record the puts of a failed trial too, because they may have taken effect.
         self.keep(&operations);
-        let (at_ns, healing_ns) = seen?;
+        let FaultTimes {
+            at_ns,
+            in_effect_ns,
+            healing_ns,
+        } = seen?;
         self.healed_ns = self.clock.now_ns();
         let mut members = self.members.clone();
         // Read through another member in each trial.
@@ -157,7 +168,7 @@ impl<'a> Trials<'a> {
         let pages = self.read_back(&members, &prefix)?;
         check(&operations, &pages, trial);
         let first = |puts: bool| {
-            let after = acknowledged(&operations, puts).filter(|each| each.invoked >= at_ns);
+            let after = acknowledged(&operations, puts).filter(|each| each.invoked >= in_effect_ns);
             after.map(|each| each.returned - at_ns).min()
         };
         trial.first_put_ns = first(true).filter(|ns| *ns <= whole_ns(self.spec.recovery_max));
@@ -172,8 +183,8 @@ impl<'a> Trials<'a> {
         Ok(Digest::new(&pages))
     }
 
-    /// Causes the fault under load, measures the recovery, and ends the fault. Returns the times of its begin and end.
-    fn fail_and_heal(&mut self, trial: &mut Trial, stream: &Stream) -> Result<(u64, u64), Failure> {
+    /// Causes the fault under load, measures the recovery, and ends the fault.
+    fn fail_and_heal(&mut self, trial: &mut Trial, stream: &Stream) -> Result<FaultTimes, Failure> {
         let (spec, clock, cluster) = (self.spec, self.clock, &mut self.cluster);
         let everywhere: Vec<usize> = (0..self.members.len()).collect();
         let served = |members: &[usize], since_ns, time_max| {
@@ -219,7 +230,12 @@ impl<'a> Trials<'a> {
         let at_ns = clock.now_ns();
         trial.command_ns = is_running.then_some(at_ns - before_ns);
         let sending = prepared.map(|puts| puts.begin(Instant::now()));
-        let mut all_served_ns = served(&others, at_ns, spec.recovery_max);
+        let mut in_effect_ns = at_ns;
+        if let (Fault::Stop, Subject::Local(cluster)) = (trial.fault, &*cluster) {
+            cluster.wait_stopped(member)?;
+            in_effect_ns = clock.now_ns();
+        }
+        let mut all_served_ns = served(&others, in_effect_ns, spec.recovery_max);
         if matches!(trial.fault, Fault::Kill | Fault::Terminate)
             && let Subject::Local(cluster) = cluster
         {
@@ -257,7 +273,11 @@ impl<'a> Trials<'a> {
         cluster.log_in()?;
         served(&everywhere, healing_ns, SERVE_TIME_MAX).ok_or_else(|| silent("after the fault"))?;
         cluster.check_policy()?;
-        Ok((at_ns, healing_ns))
+        Ok(FaultTimes {
+            at_ns,
+            in_effect_ns,
+            healing_ns,
+        })
     }
 
     /// Reads the puts of a trial once more, through every member. A later restart or checkpoint may have lost them,
