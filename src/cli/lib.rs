@@ -5,6 +5,13 @@
 //!
 //! A module uses only those in the groups below its own.
 
+/// Replaces the standard macro in all commands, because that panics if standard error is a closed pipe or a full disk.
+macro_rules! eprintln {
+    ($($format:tt)+) => {
+        $crate::terminal::output::print_error(format_args!($($format)+))
+    };
+}
+
 mod command;
 
 mod deploy;

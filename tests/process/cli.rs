@@ -45,6 +45,34 @@ fn printed(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
+/// Goal: a command keeps its exit code if the reader of its errors has closed the pipe.
+#[test]
+fn errors_into_a_closed_pipe() {
+    for line in [
+        "tune --cert=missing",
+        "ctl get --cert=missing --timeout=1s key",
+        "timeouts set",
+        "restore missing",
+        "--no-such-flag",
+    ] {
+        let arguments = Vec::from_iter(line.split(' '));
+        let directory = tempfile::tempdir().expect("a directory");
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        drop(reader);
+        let status = Command::new(env!("CARGO_BIN_EXE_kontiki"))
+            .current_dir(&directory)
+            .env_clear()
+            .args(&arguments)
+            .stderr(writer)
+            .status();
+        assert_eq!(
+            status.expect("the binary starts"),
+            kontiki(&arguments).status,
+            "{line}"
+        );
+    }
+}
+
 const COMMANDS: &str = "ctl local-cluster preflight deploy tune read-mode backup restore inspect verify recover \
                         completion manual version help";
 
