@@ -115,11 +115,16 @@ pub(crate) fn tree() -> clap::Command {
         .args(help::member_flags())
         .mut_subcommands(|command| match command.get_name() {
             "ctl" => ctl::with_examples(with_etcdctl_rules(command)),
-            "backup" | "migrate" | "timeouts" | "tune" => with_etcdctl_rules(command),
             // Unlike in etcdctl, the last --endpoints counts, and a connection may take longer.
             "read-mode" => with_etcdctl_rules(command)
                 .mut_arg("dial_timeout", |flag| flag.default_value("5s"))
                 .mut_arg("endpoints", |flag| flag.action(clap::ArgAction::Set)),
+            "backup" | "migrate" | "timeouts" => with_etcdctl_rules(command),
+            // By Go's rules, `--ssh --yes` would name the command `--yes`.
+            "tune" => with_etcdctl_rules(command).mut_args(|flag| match flag.is_global_set() {
+                true => flag,
+                false => flag.allow_hyphen_values(false),
+            }),
             "local-cluster" | "restore" => command.mut_args(with_go_values),
             "inspect" | "verify" | "recover" => command.args(help::directory_flags()),
             _ => command,
@@ -260,5 +265,16 @@ mod tests {
     #[test]
     fn the_tree_is_consistent() {
         super::tree().debug_assert();
+    }
+
+    /// Goal: no flag of an experiment takes the next flag as its value.
+    #[test]
+    fn tune_keeps_flags_apart() {
+        let parse = |line: &str| super::tree().try_get_matches_from(line.split(' '));
+        let matches = parse("kontiki tune --prove --ssh --yes --password -x").unwrap();
+        let tune = matches.subcommand_matches("tune").unwrap();
+        assert_eq!(tune.get_one::<String>("ssh").unwrap(), "ssh");
+        assert!(tune.get_flag("yes"));
+        assert!(parse("kontiki tune --prove --out --ssh").is_err());
     }
 }
