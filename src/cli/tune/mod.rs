@@ -2,9 +2,11 @@
 //!
 //! Only reads from that cluster, except with `--apply`, or with `--prove` and a way to fail its members.
 
+mod conclusion;
 mod prove;
 
 use std::io;
+use std::path::PathBuf;
 use std::process::ExitStatus;
 
 use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy};
@@ -12,6 +14,7 @@ use kontiki_node::client::{Client, in_parallel};
 use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::observe::advice::timeouts::{Delays, SHARES};
 
+use self::conclusion::{Conclusion, Present};
 use crate::connect::flags::Flags;
 use crate::ctl::timeouts;
 use crate::terminal::failure::Failure;
@@ -19,7 +22,7 @@ use crate::terminal::output::say;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Set the advised timeouts for the whole cluster, as `kontiki timeouts set` does
+    /// Set the advised timeouts for the whole cluster, as `kontiki timeouts set` does, unless the advice is to keep those in force
     #[arg(long, conflicts_with = "prove")]
     apply: bool,
     #[command(flatten)]
@@ -50,6 +53,8 @@ pub(crate) enum Error {
     NoLoadTool(io::Error),
     #[error("the experiment has failed ({0})")]
     Experiment(ExitStatus),
+    #[error("cannot read the conclusion in {0:?}; use the kontiki-load of this version")]
+    NoConclusion(PathBuf),
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
@@ -83,14 +88,19 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         say!("\n{recent}");
     }
     let advice = delays.advice().ok_or(Error::TooSlow)?;
-    say!("\n{advice}");
+    say!("\nShortest fixed timeouts that cover these delays:\n{advice}");
     if delays.lacks_samples() {
         say!(
             "Rare stalls may be missing so far, so the advice is at least 250 ms. Run this again after the cluster has served its usual load for ten minutes."
         );
     }
-    arguments.experiment.run(&advice, &arguments.flags)?;
-    if arguments.apply {
+    let present = Present::read(&pages);
+    let estimate = Conclusion::new(present.as_ref(), &advice, delays.lacks_samples());
+    let measured = arguments
+        .experiment
+        .run(present.as_ref(), &advice, &arguments.flags)?;
+    say!("\n{}", measured.unwrap_or(estimate.sentence));
+    if arguments.apply && !estimate.keeps {
         let fixed = FixedTimeouts::new(advice.heartbeat_ms, advice.election_ms)
             .expect("an advice is valid");
         timeouts::change(&arguments.flags, TimeoutPolicy::Fixed(fixed), false)?;

@@ -1,14 +1,16 @@
-//! The failover sweep of `kontiki-load`, around the advised timeout.
+//! The failover sweep of `kontiki-load`, at the timeouts in force and around the advised timeout.
 //!
 //! Its leaders are frozen. A killed leader closes its connections and is replaced at once, whatever the timeout is.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kontiki_engine::base::advice::{Advice, ELECTION_MS_MAX};
+use kontiki_engine::base::timeouts::TimeoutSource;
 
 use super::Error;
+use super::conclusion::Present;
 use crate::connect::flags::Flags;
 use crate::terminal::output::say;
 
@@ -18,8 +20,8 @@ const ELECTION_MS_DEFAULT: u64 = 1_000;
 #[derive(clap::Args)]
 #[command(next_help_heading = "Experiment")]
 pub(super) struct Experiment {
-    /// Measure failovers around the advice: on the cluster itself with --ssh or --fault-command, otherwise with three
-    /// temporary members on this machine.
+    /// Measure failovers at the timeouts in force and around the advice: on the cluster itself with --ssh or
+    /// --fault-command, otherwise with three temporary members on this machine.
     #[arg(long)]
     prove: bool,
     /// Freeze the cluster's leaders through ssh and systemctl. The value is the command, as in --ssh='ssh -l admin'.
@@ -59,10 +61,15 @@ pub(super) struct Experiment {
 }
 
 impl Experiment {
-    /// Runs the sweep, if `--prove` asks for it.
-    pub(super) fn run(self, advice: &Advice, flags: &Flags) -> Result<(), Error> {
+    /// Runs the sweep, if `--prove` asks for it. Returns its conclusion, which needs the `present` timeouts.
+    pub(super) fn run(
+        self,
+        present: Option<&Present>,
+        advice: &Advice,
+        flags: &Flags,
+    ) -> Result<Option<String>, Error> {
         if !self.prove {
-            return Ok(());
+            return Ok(None);
         }
         let server = std::env::current_exe().map_err(Error::NoLoadTool)?;
         let beside = Some(server.with_file_name(LOAD_TOOL)).filter(|path| path.exists());
@@ -79,7 +86,7 @@ impl Experiment {
                 command.args(value.map(|value| format!("--{name}={value}")));
             }
             command
-                .arg("--ends-with-parent")
+                .args(["--ends-with-parent", "--present"])
                 .args(self.yes.then_some("--yes"));
         } else {
             say!(
@@ -87,6 +94,15 @@ impl Experiment {
             );
             command.args(["--kontiki".into(), server]);
             command.args(["--data-dir".into(), self.out.join("data")]);
+            command.args(
+                present.map(|present| match present.is(TimeoutSource::Adaptive) {
+                    true => "--present".to_owned(),
+                    false => format!(
+                        "--present={}ms,{}ms",
+                        present.heartbeat_ms, present.election_ms
+                    ),
+                }),
+            );
         }
         let status = command
             .arg(format!("--advice={}ms", advice.election_ms))
@@ -101,8 +117,16 @@ impl Experiment {
         if !status.success() {
             return Err(Error::Experiment(status));
         }
-        Ok(())
+        let file = self.out.join("raw.json");
+        present
+            .map(|_| read_conclusion(&file).ok_or(Error::NoConclusion(file)))
+            .transpose()
     }
+}
+
+fn read_conclusion(file: &Path) -> Option<String> {
+    let result: serde_json::Value = serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
+    Some(result["conclusion"].as_str()?.to_owned())
 }
 
 /// Returns the advised timeout, its half, its double and the default, as far as they are valid.

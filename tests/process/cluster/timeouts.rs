@@ -129,6 +129,10 @@ fn priority_and_advice() {
             (group.metric(preferred, "kontiki_quorum_window_seconds") > 0.0).then_some(())
         }),
     );
+    // The advice would be to keep an adaptive timeout.
+    let slow = "timeouts set --heartbeat-interval 101 --election-timeout 50000";
+    block_on(group.wait(|_| group.command(slow).ok()));
+    group.await_series("kontiki_election_timeout_milliseconds", " 50000", 1);
     group.kill(first);
     let output = block_on(group.wait(|_| group.command("tune --apply").ok()));
     let (_, advice) = output.split_once("--heartbeat-interval=").expect(&output);

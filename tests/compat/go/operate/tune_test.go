@@ -49,6 +49,50 @@ func TestTuneAboveBuckets(t *testing.T) {
 	}
 }
 
+// TestTuneConclusion: the last line keeps a timeout that works, also after a long sync, and --apply then changes nothing.
+func TestTuneConclusion(t *testing.T) {
+	t.Parallel()
+	const set = "Run `kontiki timeouts set --heartbeat-interval "
+	for _, c := range []struct {
+		source                            string
+		timeout, syncMs, seconds, leaders int
+		want                              string
+	}{
+		{"adaptive", 250, 521, 60, 1, "Keep the adaptive timeout, now 250 ms (failover in about 250 ms, no election in the last 60 s) rather than a fixed 2090 ms (failover"},
+		{"adaptive", 1000, 1, 5, 1, "Keep the adaptive"},
+		{"adaptive", 250, 1, 590, 1, set + "5 --election-timeout 50`"},
+		{"set", 250, 521, 590, 4, "Keep the present"},
+		{"set", 250, 521, 60, 4, set + "209 --election-timeout 2090`"},
+		{"set", 60, 1, 590, 1, "Keep the present"},
+		{"flags", 1000, 1, 60, 1, set + "25 --election-timeout 250`"},
+		{"lease-reads", 1000, 1, 590, 1, "Keep the 1000 ms that lease reads need"},
+		{"back-off", 280, 1, 5, 9, set},
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprintf(w, `etcd_disk_wal_fsync_duration_seconds_bucket{le="+Inf"} 1
+etcd_network_peer_round_trip_time_seconds_bucket{To="a",le="+Inf"} 1
+kontiki_peer_retransmission_milliseconds 20
+kontiki_quorum_round_trip_usual_microseconds 200
+kontiki_quorum_round_trip_longest_microseconds 900
+kontiki_heartbeat_interval_milliseconds 10
+kontiki_timeout_source{source=%q} 1
+kontiki_election_timeout_milliseconds %d
+kontiki_quorum_sync_longest_microseconds %d000
+kontiki_quorum_window_seconds %d
+etcd_server_leader_changes_seen_total %d
+`, c.source, c.timeout, c.syncMs, c.seconds, c.leaders)
+		}))
+		// This server has no gRPC, so any change would fail.
+		apply := fmt.Sprint("--apply=", strings.HasPrefix(c.want, "Keep"))
+		out, err := output(t, member.Subject(t).Binary, "tune", apply, "--endpoints", server.URL)
+		server.Close()
+		lines := strings.Split(strings.TrimSpace(out), "\n")
+		if err != nil || !strings.HasPrefix(lines[len(lines)-1], c.want) {
+			t.Errorf("%+v: %v:\n%s", c, err, out)
+		}
+	}
+}
+
 // TestAdaptiveTimeouts: the followers use the timeout that the leader has measured.
 func TestAdaptiveTimeouts(t *testing.T) {
 	t.Parallel()

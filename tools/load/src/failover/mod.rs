@@ -8,6 +8,7 @@
 
 mod check;
 mod clients;
+mod conclusion;
 mod follower_puts;
 mod history;
 mod opening;
@@ -164,6 +165,10 @@ pub struct Spec {
     /// Election timeout that the report marks as the advice.
     #[arg(long, value_parser = duration, requires = "sweep", help_heading = "Sweep")]
     advice: Option<Duration>,
+    /// Measures Kontiki's timeouts in force first, and concludes whether to keep them. Temporary members get this
+    /// heartbeat interval and election timeout, or else their defaults.
+    #[arg(long, value_name = "HEARTBEAT,ELECTION", value_parser = duration, value_delimiter = ',', num_args = 0..=1, requires = "sweep", help_heading = "Sweep")]
+    present: Option<Vec<Duration>>,
     #[command(flatten)]
     setup: Setup,
     #[command(flatten)]
@@ -200,6 +205,16 @@ impl Spec {
                 "--follower-puts needs --fault kill, and a --victim that can be the leader".into(),
             );
         }
+        match self.present.as_deref() {
+            None | Some([]) => {}
+            Some([_, _]) if !self.has_running_cluster() => {}
+            Some(_) => {
+                return Err(
+                    "--present takes two times such as 100ms,1s, and none for a running cluster"
+                        .into(),
+                );
+            }
+        }
         if self.sweep && self.heartbeats.len() * self.elections.len() > CELLS_MAX {
             return Err(format!("a sweep has at most {CELLS_MAX} pairs of settings").into());
         }
@@ -215,7 +230,7 @@ impl Spec {
         found.recovery_max_ns = whole_ns(self.recovery_max);
         found.advice_ms = self.advice.map(|time| time.as_millis() as u64);
         if self.sweep {
-            return sweep::sweep(self, source, &mut found.cells, stop);
+            return sweep::sweep(self, source, found, stop);
         }
         let mut progress = Progress::start(self.setup.quiet);
         progress.plan(self.trials(), self.trial_time());

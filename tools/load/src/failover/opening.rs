@@ -27,6 +27,9 @@ pub(super) fn only_cell(found: &Failovers) -> Option<&Cell> {
 }
 
 pub(super) fn sentence(found: &Failovers) -> String {
+    if let Some(conclusion) = &found.conclusion {
+        return conclusion.trim_end_matches('.').to_owned();
+    }
     match only_cell(found) {
         Some(cell) => of_trials(cell),
         None => of_sweep(&sweep_rows(found, failover_ns)),
@@ -75,7 +78,7 @@ pub(super) fn blocks(found: &Failovers) -> Vec<Block> {
 }
 
 /// Returns the time for which a fault stopped the writes. A terminated member may serve for a while before it does.
-fn failover_ns(trial: &Trial) -> Option<u64> {
+pub(super) fn failover_ns(trial: &Trial) -> Option<u64> {
     match trial.fault {
         // The moment of the fault within its command is unknown.
         _ if trial.command_ns.is_some() => trial.first_put_ns.and(trial.longest_gap_ns),
@@ -121,7 +124,7 @@ fn faults(cell: &Cell) -> Block {
 }
 
 /// Returns the spurious elections of a cell; `None` if none were counted.
-fn spurious(cell: &Cell) -> Option<u64> {
+pub(super) fn spurious(cell: &Cell) -> Option<u64> {
     let phases = [cell.elections_quiet, cell.elections_loaded];
     phases.into_iter().flatten().reduce(u64::saturating_add)
 }
@@ -176,6 +179,7 @@ fn advice(found: &Failovers) -> Option<Block> {
     let cells = found
         .cells
         .iter()
+        .filter(|cell| cell.present_source.is_none())
         .filter(|cell| cell.settings.is_some_and(|both| both.election_ms == ms));
     let times = Times::new(cells.clone().flat_map(Cell::timed).map(failover_ns));
     let elections = sum(cells.filter_map(spurious));
@@ -204,8 +208,10 @@ fn sweep(found: &Failovers) -> Vec<Block> {
     let failover = Axis::new("median failover", Unit::Nanoseconds, Scale::Linear);
     let elections = Axis::new("spurious elections", Unit::Count, Scale::Linear);
     let table = Table::of(&rows)
-        .number("timeout", |((both, _), _)| {
-            let mark = if found.advice_ms == Some(both.election_ms) {
+        .number("timeout", |((both, cell), _)| {
+            let mark = if cell.present_source.is_some() {
+                "present: "
+            } else if found.advice_ms == Some(both.election_ms) {
                 "advice: "
             } else {
                 ""
@@ -275,11 +281,15 @@ fn over_timeout(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::super::report::tests::{outcome, trial};
     use super::*;
 
-    fn cell(election_ms: u64, failovers_ms: &[u64], elections: u64) -> Cell {
+    pub(in crate::failover) fn cell(
+        election_ms: u64,
+        failovers_ms: &[u64],
+        elections: u64,
+    ) -> Cell {
         let trials = failovers_ms.iter().map(|ms| trial(1, Some(ms * 1_000_000)));
         Cell {
             settings: Some(Settings {

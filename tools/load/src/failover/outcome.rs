@@ -17,6 +17,9 @@ pub struct Failovers {
     /// Advised election timeout, which the report marks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advice_ms: Option<u64>,
+    /// Sentence that says which timeouts to use. Only a successful sweep with `--present` has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conclusion: Option<String>,
     /// One cell of a run, or one for each pair of settings of a sweep.
     pub cells: Vec<Cell>,
 }
@@ -26,6 +29,9 @@ pub struct Failovers {
 pub struct Cell {
     /// `None` for the servers' defaults.
     pub settings: Option<Settings>,
+    /// Source of the timeouts, such as `adaptive`, if this is the cell of `--present`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub present_source: Option<String>,
     /// Trials in order.
     pub trials: Vec<Trial>,
     /// Result of the recorded load beside the trials, if any.

@@ -429,6 +429,7 @@ pub(super) mod tests {
         Outcome {
             found: Failovers {
                 advice_ms: None,
+                conclusion: None,
                 recovery_max_ns: 30_000_000_000,
                 cells,
             },
@@ -655,6 +656,7 @@ pub(super) mod tests {
             elections_quiet: first_put_ns.map(|_| 0),
             elections_loaded: first_put_ns.map(|_| 2),
             history: None,
+            present_source: None,
             refused: first_put_ns.is_none().then(|| "refused".to_owned()),
             failed: None,
         };
@@ -667,6 +669,7 @@ pub(super) mod tests {
         let chart = |cells: &[Cell], from_end: usize| {
             let blocks = grid(&Failovers {
                 advice_ms: None,
+                conclusion: None,
                 recovery_max_ns: 9,
                 cells: cells.to_vec(),
             });

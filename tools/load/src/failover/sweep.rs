@@ -4,17 +4,22 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use kontiki_harness::messages::pb::kontiki::TimeoutsResponse;
+
 use super::subject::{Source, Subject};
 use super::trial::Trials;
-use super::{Cell, Spec};
+use super::{Cell, Failovers, Spec, conclusion};
 use crate::cluster::Settings;
-use crate::experiment::check_stop;
+use crate::experiment::{Found as _, check_stop};
 use crate::flags::Failure;
 use crate::output::note;
 use crate::progress::Progress;
+use crate::wire::Method;
 
 /// Shortest election timeout in heartbeats. etcd refuses a shorter one.
 const HEARTBEATS_MIN: u64 = 5;
+/// Time in which the adaptive timeout of new members falls from its initial value.
+const ADAPTATION_TIME: Duration = Duration::from_secs(20);
 /// Interval of checks for `stop`.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -23,15 +28,29 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) fn sweep(
     spec: &Spec,
     source: Source<'_>,
-    cells: &mut Vec<Cell>,
+    found: &mut Failovers,
     stop: &AtomicBool,
 ) -> Result<(), Failure> {
-    let valid = settings(spec).filter(is_valid).count() as u32;
+    let valid = settings(spec).filter(is_valid).count() as u32 + u32::from(spec.present.is_some());
     let mut progress = Progress::start(spec.setup.quiet);
     progress.plan(valid, counting_time(spec));
     progress.plan(valid * spec.trials(), spec.trial_time());
+    if let Some(times) = &spec.present {
+        if !spec.setup.quiet {
+            note("timeouts in force");
+        }
+        let given = times
+            .first()
+            .zip(times.last())
+            .map(|(heartbeat, election)| pair(heartbeat, election));
+        let cell = found.cells.push_mut(Cell {
+            present_source: Some(String::new()),
+            ..Cell::of(given)
+        });
+        run_cell(spec, source, &mut progress, stop, cell)?;
+    }
     for both in settings(spec) {
-        let cell = cells.push_mut(Cell::of(Some(both)));
+        let cell = found.cells.push_mut(Cell::of(Some(both)));
         if !is_valid(&both) {
             let why = format!("the election timeout is below {HEARTBEATS_MIN} heartbeats");
             cell.refused = Some(why);
@@ -56,17 +75,33 @@ pub(super) fn sweep(
         progress.skip(spec.trials() - cell.trials.len() as u32, spec.trial_time());
         check_stop(stop)?;
     }
+    if found.failures().is_empty() {
+        let place = match source {
+            Source::Local(_) => "local members, without your network",
+            Source::Running(_) => "the cluster",
+        };
+        let method = format!(
+            "measured on {place}, with elections counted for {:?}",
+            counting_time(spec)
+        );
+        found.conclusion = conclusion::sentence(found, &method);
+    }
     Ok(())
 }
 
 pub(super) fn settings(spec: &Spec) -> impl Iterator<Item = Settings> {
-    let ms = |time: &Duration| time.as_millis() as u64;
-    spec.elections.iter().flat_map(move |election| {
-        spec.heartbeats.iter().map(move |heartbeat| Settings {
-            heartbeat_ms: ms(heartbeat),
-            election_ms: ms(election),
-        })
+    spec.elections.iter().flat_map(|election| {
+        spec.heartbeats
+            .iter()
+            .map(|heartbeat| pair(heartbeat, election))
     })
+}
+
+fn pair(heartbeat: &Duration, election: &Duration) -> Settings {
+    Settings {
+        heartbeat_ms: heartbeat.as_millis() as u64,
+        election_ms: election.as_millis() as u64,
+    }
 }
 
 pub(super) fn is_valid(both: &Settings) -> bool {
@@ -91,12 +126,31 @@ fn run_cell(
             return Ok(());
         }
     };
+    if let (Source::Local(_), None) = (source, cell.settings) {
+        // Waits for the adaptation. These elections do not count.
+        elections(&trials.cluster, ADAPTATION_TIME, stop)?;
+    }
     let quiet = elections(&trials.cluster, spec.quiet_phase, stop)?;
     cell.elections_quiet = Some(quiet);
     let load = trials.start_stream(&trials.prefix("elections"))?;
     let loaded = elections(&trials.cluster, spec.loaded_phase, stop)?;
     cell.elections_loaded = Some(loaded);
     drop(load);
+    if cell.present_source.is_some() {
+        // By now an adaptive timeout has had time to fall.
+        let member = &trials.members[0];
+        let now: TimeoutsResponse = member
+            .access
+            .call(&member.endpoint, Method::Timeouts, &(), spec.recovery_max)
+            .map_err(|error| {
+                format!("cannot read the timeouts in force: {error}; --present needs Kontiki")
+            })?;
+        cell.settings = Some(Settings {
+            heartbeat_ms: now.heartbeat_ms,
+            election_ms: now.election_ms,
+        });
+        cell.present_source = Some(now.source);
+    }
     let counts = format!("spurious elections: {quiet} without load, {loaded} under load");
     trials.progress.step(counting_time(spec), counts);
     trials.run(&mut cell.trials)

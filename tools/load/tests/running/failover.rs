@@ -72,7 +72,7 @@ fn state(cluster: &Cluster) -> (String, String) {
 fn sweep_restores_the_cluster() {
     let cluster = Cluster::start_secure(3);
     let mut load = cluster.load(&format!(
-        "{TRIAL} {SWEEP} 400ms,600ms --advice 600ms --yes --out out"
+        "{TRIAL} {SWEEP} 400ms,600ms --advice 600ms --present --yes --out out"
     ));
     load.env_remove("ETCDCTL_PASSWORD")
         .args(["--password", PASSWORD]);
@@ -82,7 +82,11 @@ fn sweep_restores_the_cluster() {
     );
     let outcome: Outcome<Failovers> =
         serde_json::from_str(&cluster.read("out/raw.json")).expect("a result");
-    assert_eq!(outcome.found.cells.len(), 2);
+    assert_eq!(outcome.found.cells.len(), 3);
+    assert!(outcome.found.cells[0].present_source.is_some());
+    let conclusion = outcome.found.conclusion.as_ref().expect("a conclusion");
+    contains(conclusion, "measured on the cluster");
+    contains(&cluster.read("out/report.html"), conclusion);
     for cell in &outcome.found.cells {
         let trial = &cell.trials[0];
         assert!(trial.term_after > trial.term_before, "{trial:?}");
@@ -228,4 +232,21 @@ fn sweep_keeps_timeouts_of_another_operator() {
         3,
         "{timeouts}"
     );
+}
+
+/// Goal: `tune --prove` has the timeouts in force measured, and ends with the conclusion of that sweep.
+#[test]
+fn tune_ends_with_the_measured_conclusion() {
+    let cluster = Cluster::start_with(
+        3,
+        false,
+        &["--heartbeat-interval=70", "--election-timeout=1700"],
+    );
+    state(&cluster);
+    // With `--load sh`, the subcommand names this script, which stands in for a sweep of several minutes.
+    let script = r#"echo "$@"; echo '{"conclusion": "Keep it."}' >raw.json"#;
+    std::fs::write(cluster.members.home().join("failover"), script).expect("written");
+    let text = exits(0, &mut cluster.kontiki("tune --prove --load sh --out ."));
+    contains(&text, "--present=70ms,1700ms");
+    assert!(text.ends_with("\nKeep it.\n"), "{text}");
 }

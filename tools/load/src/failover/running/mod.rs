@@ -218,7 +218,8 @@ impl<'a> Running<'a> {
         } else {
             Vec::from_iter(spec.timing.settings())
         };
-        let count = u64::from(spec.trials()) * settings.len().max(1) as u64;
+        let cells = settings.len() + usize::from(spec.present.is_some());
+        let count = u64::from(spec.trials()) * cells.max(1) as u64;
         note(format_args!("Target: {}", self.survey));
         note(format_args!(
             "This causes {} of {}. Clients of the cluster will see delays and errors.",

@@ -1,0 +1,129 @@
+//! Choice between the timeouts in force and the advised pair, from metrics alone.
+//!
+//! The advice covers the longest delay with a margin. A shorter timeout that has outlasted this delay is kept all the same.
+
+use kontiki_engine::base::advice::{Advice, WINDOW_MINUTES};
+use kontiki_engine::base::timeouts::TimeoutSource;
+use kontiki_node::observe::advice::metrics::Metrics;
+
+/// Highest share of the present timeout that justifies a shorter timeout.
+const TIMEOUT_SHARE_MAX: f64 = 0.8;
+
+/// Timeouts in force, and their record.
+pub(super) struct Present {
+    pub(super) heartbeat_ms: u64,
+    pub(super) election_ms: u64,
+    source: String,
+    /// Time for which the leader has measured delays; zero if no leader reports it.
+    leader_seconds: u64,
+    /// Leaders after the first, since the start of the members.
+    leader_changes: u64,
+}
+
+pub(super) struct Conclusion {
+    pub(super) keeps: bool,
+    pub(super) sentence: String,
+}
+
+impl Present {
+    /// Takes the shortest timeout, because that member campaigns first. Returns `None` if no member reports any, as with etcd.
+    pub(super) fn read(pages: &[(String, Metrics)]) -> Option<Present> {
+        // The first series is that of the root shard.
+        let first = |page: &Metrics, name: &str| Some(page.series(name).next()?.1 as u64);
+        let each = |name: &'static str| {
+            pages
+                .iter()
+                .filter_map(move |(_, page)| Some((first(page, name)?, page)))
+        };
+        let highest = |name| each(name).map(|(value, _)| value).max().unwrap_or(0);
+        let (election_ms, page) =
+            each("kontiki_election_timeout_milliseconds").min_by_key(|(ms, _)| *ms)?;
+        Some(Present {
+            heartbeat_ms: first(page, "kontiki_heartbeat_interval_milliseconds")?,
+            election_ms,
+            source: page.label("kontiki_timeout_source", "source")?.to_owned(),
+            leader_seconds: highest("kontiki_quorum_window_seconds"),
+            leader_changes: highest("etcd_server_leader_changes_seen_total").saturating_sub(1),
+        })
+    }
+
+    pub(super) fn is(&self, source: TimeoutSource) -> bool {
+        self.source == source.to_string()
+    }
+
+    /// Returns whether the leader is the first, or has lasted for a whole window.
+    fn is_stable(&self) -> bool {
+        self.leader_seconds >= 60 * (WINDOW_MINUTES as u64 - 1)
+            || (self.leader_seconds > 0 && self.leader_changes == 0)
+    }
+
+    fn is_kept(&self, advice: &Advice, lacks_samples: bool) -> bool {
+        let is_adaptive = self.is(TimeoutSource::Adaptive);
+        if self.is(TimeoutSource::BackOff) {
+            return false;
+        }
+        if advice.election_ms > self.election_ms {
+            // An adaptive timeout rises by itself after a needless election.
+            return is_adaptive || self.is_stable();
+        }
+        advice.election_ms as f64 > TIMEOUT_SHARE_MAX * self.election_ms as f64
+            || self.is(TimeoutSource::LeaseReads)
+            || (is_adaptive && lacks_samples)
+    }
+
+    fn describe(&self) -> String {
+        let Present {
+            election_ms: ms,
+            leader_seconds,
+            ..
+        } = self;
+        let name = if self.is(TimeoutSource::Adaptive) {
+            format!("the adaptive timeout, now {ms} ms")
+        } else if self.is(TimeoutSource::LeaseReads) {
+            format!("the {ms} ms that lease reads need")
+        } else {
+            format!("the present timeout of {ms} ms")
+        };
+        let elections = match leader_seconds {
+            0 => "no leader reports its last election".to_owned(),
+            _ if self.is_stable() => format!("no election in the last {leader_seconds} s"),
+            _ => format!("last election {leader_seconds} s ago"),
+        };
+        format!("{name} (failover in about {ms} ms, {elections})")
+    }
+}
+
+impl Conclusion {
+    pub(super) fn new(
+        present: Option<&Present>,
+        advice: &Advice,
+        lacks_samples: bool,
+    ) -> Conclusion {
+        let Advice {
+            heartbeat_ms,
+            election_ms,
+            ..
+        } = advice;
+        let flags = format!("--heartbeat-interval {heartbeat_ms} --election-timeout {election_ms}");
+        let cost = format!(
+            "failover in about {election_ms} ms, no needless election at the measured delays"
+        );
+        let keeps = present.is_some_and(|present| present.is_kept(advice, lacks_samples));
+        let is_advised = present.is_some_and(|present| present.election_ms == *election_ms);
+        let sentence = match present.map(Present::describe) {
+            None => format!(
+                "Start the members with `{flags}` ({cost}); they do not report their present timeouts."
+            ),
+            Some(present) if keeps && is_advised => {
+                format!("Keep {present}, which covers the measured delays.")
+            }
+            Some(present) if keeps => {
+                format!("Keep {present} rather than a fixed {election_ms} ms ({cost}).")
+            }
+            Some(present) => {
+                format!("Run `kontiki timeouts set {flags}` ({cost}) to replace {present}.")
+            }
+        };
+        Conclusion { keeps, sentence }
+    }
+}
