@@ -8,7 +8,7 @@ use crate::wire::{Access, Endpoint, Login, TlsOptions, client_config};
 
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection, also as variables such as ETCDCTL_ENDPOINTS")]
 pub(crate) struct ConnectFlags {
     /// Endpoints: http://host:port, https://host:port or host:port [default: 127.0.0.1:2379].
@@ -25,22 +25,37 @@ pub(crate) struct ConnectFlags {
     /// Password of the user.
     #[arg(long)]
     password: Option<String>,
+    /// Prefix of the variables.
+    #[arg(skip = "ETCDCTL")]
+    variables: &'static str,
 }
 
 impl ConnectFlags {
+    /// Returns the connection to a second cluster. It has its own variables, so that it never gets the first one's password.
+    pub(crate) fn against(endpoints: &[String]) -> ConnectFlags {
+        ConnectFlags {
+            endpoints: endpoints.to_vec(),
+            variables: "AGAINST",
+            ..ConnectFlags::default()
+        }
+    }
+
     /// Returns the endpoints and the credentials. Reads files, but does not connect.
     pub(crate) fn resolve(&self) -> Result<(Vec<Endpoint>, Access), Failure> {
         let file = |flag: &Option<PathBuf>, name| {
-            flag.clone().or_else(|| variable(name).map(PathBuf::from))
+            flag.clone()
+                .or_else(|| self.variable(name).map(PathBuf::from))
         };
         let tls = TlsOptions {
             cacert: file(&self.tls.cacert, "CACERT"),
             cert: file(&self.tls.cert, "CERT"),
             key: file(&self.tls.key, "KEY"),
             insecure_skip_tls_verify: self.tls.insecure_skip_tls_verify
-                || switch("INSECURE_SKIP_TLS_VERIFY")? == Some(true),
+                || self.switch("INSECURE_SKIP_TLS_VERIFY")? == Some(true),
         };
-        let insecure = self.insecure_transport.or(switch("INSECURE_TRANSPORT")?);
+        let insecure = self
+            .insecure_transport
+            .or(self.switch("INSECURE_TRANSPORT")?);
         let prefers_tls = tls != TlsOptions::default() || insecure == Some(false);
         let mut endpoints = Vec::new();
         for text in self.listed()?.trim().trim_end_matches(',').split(',') {
@@ -78,11 +93,25 @@ impl ConnectFlags {
         Ok(())
     }
 
+    /// Returns a variable. An empty variable counts as missing.
+    fn variable(&self, name: &str) -> Option<String> {
+        let value = std::env::var_os(format!("{}_{name}", self.variables))
+            .filter(|value| !value.is_empty())?;
+        Some(value.to_string_lossy().into_owned())
+    }
+
+    fn switch(&self, name: &str) -> Result<Option<bool>, String> {
+        let value = self.variable(name).map(|text| boolean(&text));
+        value
+            .transpose()
+            .map_err(|error| format!("{}_{name}: {error}", self.variables))
+    }
+
     fn listed(&self) -> Result<String, Failure> {
-        match variable("ENDPOINTS") {
+        match self.variable("ENDPOINTS") {
             _ if !self.endpoints.is_empty() => Ok(self.endpoints.join(",")),
             Some(listed) => Ok(listed),
-            None if variable("DISCOVERY_SRV").is_some() => {
+            None if self.variable("DISCOVERY_SRV").is_some() => {
                 Err("ETCDCTL_DISCOVERY_SRV is not supported; give --endpoints".into())
             }
             None => Ok(ENDPOINT_DEFAULT.to_owned()),
@@ -90,7 +119,7 @@ impl ConnectFlags {
     }
 
     fn login(&self) -> Result<Option<Login>, Failure> {
-        let user = self.user.clone().or_else(|| variable("USER"));
+        let user = self.user.clone().or_else(|| self.variable("USER"));
         let Some(user) = user.filter(|user| !user.is_empty()) else {
             return Ok(None);
         };
@@ -98,12 +127,12 @@ impl ConnectFlags {
         let password = self
             .password
             .clone()
-            .or_else(|| variable("PASSWORD").filter(|_| !has_both));
+            .or_else(|| self.variable("PASSWORD").filter(|_| !has_both));
         let (user, password) = match &password {
             Some(password) => (user.as_str(), password.as_str()),
-            None => user
-                .split_once(':')
-                .ok_or("the user has no password; set ETCDCTL_PASSWORD or --password")?,
+            None => user.split_once(':').ok_or_else(|| {
+                format!("the user has no password; set {}_PASSWORD", self.variables)
+            })?,
         };
         Ok(Some(Login {
             user: user.to_owned(),
@@ -145,19 +174,6 @@ fn without_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
     shown
 }
 
-/// Returns a variable of etcdctl. An empty variable counts as missing.
-fn variable(name: &str) -> Option<String> {
-    let value = std::env::var_os(format!("ETCDCTL_{name}")).filter(|value| !value.is_empty())?;
-    Some(value.to_string_lossy().into_owned())
-}
-
-fn switch(name: &str) -> Result<Option<bool>, String> {
-    let value = variable(name).map(|text| boolean(&text));
-    value
-        .transpose()
-        .map_err(|error| format!("ETCDCTL_{name}: {error}"))
-}
-
 fn boolean(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" => Ok(true),
@@ -167,7 +183,7 @@ fn boolean(text: &str) -> Result<bool, String> {
 }
 
 /// Checks an endpoint, but keeps its text, because a missing scheme depends on other flags.
-fn endpoint(text: &str) -> Result<String, crate::wire::EndpointError> {
+pub(crate) fn endpoint(text: &str) -> Result<String, crate::wire::EndpointError> {
     text.trim().parse::<Endpoint>().map(|_| text.to_owned())
 }
 

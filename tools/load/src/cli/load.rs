@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use super::against::Against;
 use super::clean::clean;
 use super::outputs::{RunOutputs, check_distinct};
 use super::require::Requirement;
@@ -23,6 +24,8 @@ use crate::workload::{KeySpec, Kind, ValueSpec, WorkloadSpec};
 const CONNECTIONS: usize = 10;
 /// Default duration of the measured part.
 const DURATION: Duration = Duration::from_secs(10);
+/// Default duration of each run of a comparison.
+const PAIRED_DURATION: Duration = Duration::from_secs(3);
 /// Longest duration of a run with a given number of operations.
 const TOTAL_DURATION_MAX: Duration = Duration::from_secs(3600);
 /// Limit of rates in a list.
@@ -41,6 +44,8 @@ pub(super) struct LoadArguments {
     time: Time,
     #[command(flatten)]
     keys: Keys,
+    #[command(flatten)]
+    against: Against,
     #[command(flatten)]
     outputs: RunOutputs,
     /// Name of this run in tables and legends.
@@ -139,7 +144,7 @@ struct ShapeArguments {
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Time")]
 struct Time {
-    /// Measured time; with --ramp, of each step [default: 10s; with --total at most 1h].
+    /// Measured time; with --ramp, of each step [default: 10s; with --against 3s; with --total at most 1h].
     #[arg(long, value_parser = duration)]
     duration: Option<Duration>,
     /// Time under load before the measurement.
@@ -206,7 +211,16 @@ impl LoadArguments {
     pub(super) fn span(&self) -> Option<Duration> {
         match self.time.total {
             Some(_) => None,
-            None => Some(self.time.warm_up + self.time.duration.unwrap_or(DURATION)),
+            None => Some(self.time.warm_up + self.duration()),
+        }
+    }
+
+    fn duration(&self) -> Duration {
+        match (self.time.duration, self.time.total) {
+            (Some(duration), _) => duration,
+            (None, Some(_)) => TOTAL_DURATION_MAX,
+            (None, None) if self.against.is_given() => PAIRED_DURATION,
+            (None, None) => DURATION,
         }
     }
 
@@ -224,21 +238,27 @@ impl LoadArguments {
         }
         let saved = self.saved()?;
         self.outputs.prepare()?;
-        let measured = self.measure(&spec, &stop_at_signals()?);
+        let sides = self.against.sides(spec, &self.label)?;
+        let stop = stop_at_signals()?;
+        let measured = match &sides[..] {
+            [spec] => self.measure(spec, &stop),
+            both => self.against.measure(both, &self.shape.rate, &stop),
+        };
         let may_have_written = matches!(
             measured,
             Ok(_) | Err(RunError::Preparation(_) | RunError::System(_))
         );
-        let judged = measured
+        let mut judged = measured
             .map_err(Failure::from)
             .and_then(|runs| self.judge(runs, &saved));
-        if self.keys.clean && may_have_written {
+        for spec in sides.iter().filter(|_| self.keys.clean && may_have_written) {
             match (
                 clean(&spec.endpoints, &spec.access, &spec.workload.keys.prefix),
                 &judged,
             ) {
                 (Err(error), Err(_)) => note(format_args!("kontiki-load: {error}")),
-                (cleaned, _) => cleaned?,
+                (Err(error), Ok(_)) => judged = Err(error),
+                (Ok(()), _) => {}
             }
         }
         judged
@@ -292,7 +312,9 @@ impl LoadArguments {
     /// Delivers the runs, and returns the exit code.
     fn judge(&self, mut runs: Vec<RunResult>, saved: &[RunResult]) -> Result<ExitCode, Failure> {
         let mut unmet = Vec::new();
-        for run in &mut runs {
+        // Bounds do not apply to the cluster of `--against`.
+        let ours = runs[0].label.clone();
+        for run in runs.iter_mut().filter(|run| run.label == ours) {
             let violations =
                 Vec::from_iter(self.require.iter().flat_map(|bound| bound.violations(run)));
             run.notes.extend_from_slice(&violations);
@@ -391,11 +413,7 @@ impl LoadArguments {
             } else {
                 self.time.warm_up
             },
-            duration: match (self.time.duration, self.time.total) {
-                (Some(duration), _) => duration,
-                (None, Some(_)) => TOTAL_DURATION_MAX,
-                (None, None) => DURATION,
-            },
+            duration: self.duration(),
             operations_max: self.time.total,
             timeout: self.time.timeout,
             send_timeout: self.time.send_timeout,

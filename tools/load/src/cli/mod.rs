@@ -11,6 +11,7 @@ use crate::{compare, elections, failover, slow};
 use load::LoadArguments;
 use outputs::{Outputs, RunOutputs};
 
+mod against;
 mod check;
 mod clean;
 mod cluster;

@@ -31,6 +31,11 @@ pub struct Comparison {
 pub type Row = (Figure, Unit, Vec<f64>);
 
 impl Comparison {
+    /// Returns whether the servers' processes were watched. Those of running clusters are not.
+    pub(super) fn has_costs(&self) -> bool {
+        self.row(MEMORY).is_some()
+    }
+
     pub(super) fn row(&self, name: &str) -> Option<&Row> {
         self.rows.iter().find(|(figure, ..)| figure.name == name)
     }

@@ -76,6 +76,7 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
             report.push(heading, pairs::blocks(comparison));
         }
         report.push("Operations", operations(&shown));
+        report.push("Members", members::table(&shown));
     }
     report.push(
         "Parts of the latency",

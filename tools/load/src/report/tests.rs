@@ -221,6 +221,11 @@ fn sentences_are_honest() {
     open.iter_mut()
         .for_each(|run| run.workload.parameters.clear());
     check(&open, &["kontiki had 0.500 times the p99 latency;"]);
+    open.iter_mut().for_each(|run| run.servers.clear());
+    check(
+        &open,
+        &["0.500 times the median latency and 0.500 times the p99 latency."],
+    );
     let mut others = pairs_at("d", &[10, 10, 10]);
     others.reverse();
     check(

@@ -103,3 +103,50 @@ fn records_with_shards() {
         "within one shard",
     );
 }
+
+/// Goal: two clusters get the same load in alternating runs, each with its own credentials, and both are cleaned.
+#[test]
+fn two_running_clusters() {
+    let (ours, theirs) = (Cluster::start(1), Cluster::start_secure(1));
+    let mut load = ours.load("put --rate 400,800 --total 10 --keys 1 --pairs 2 --label new --clean --timeout 60s --out out");
+    load.args(["--against", &theirs.variables[0].1]);
+    load.envs(
+        theirs
+            .variables
+            .iter()
+            .map(|(name, value)| (name.replace("ETCDCTL", "AGAINST"), value)),
+    );
+    contains(
+        &exits(1, load.env("AGAINST_PASSWORD", "wrong")),
+        "check AGAINST_USER",
+    );
+    assert_eq!(ours.metric("etcd_mvcc_put_total"), 0);
+    let text = exits(0, load.env("AGAINST_PASSWORD", crate::PASSWORD));
+    contains(&text, "Medians of new");
+    contains(
+        &ours.read("out/report.html"),
+        "Latency over throughput: put, ",
+    );
+    assert_eq!(text.matches("Deleted 1 key").count(), 2, "{text}");
+    for cluster in [&ours, &theirs] {
+        assert_eq!(cluster.metric("etcd_mvcc_put_total"), 40);
+    }
+    let file = crate::ResultFile::from_json("", &ours.read("out/result.json")).expect("a result");
+    assert!(
+        file.runs
+            .iter()
+            .map(|run| run.label == "new")
+            .eq([true, false, false, true].repeat(2))
+    );
+    let medians = file
+        .figures
+        .iter()
+        .filter(|figure| figure.name == "latency p50");
+    assert!(medians.map(|figure| figure.pairs).eq([2, 2]));
+
+    // The second cluster does not inherit the credentials of the first.
+    let mut load = theirs.load("put --total 1 --pairs 1 --against");
+    load.arg(&theirs.variables[0].1)
+        .env("AGAINST_CACERT", &theirs.variables[1].1);
+    contains(&exits(1, &mut load), "user name is empty");
+}

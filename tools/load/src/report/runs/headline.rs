@@ -10,9 +10,10 @@ use crate::result::{MemberResult, OpResult, RunResult, sum};
 use crate::workload::Kind;
 
 /// Figures for the sentence with their names in it, the most important first.
-const SPOKEN: [(&str, &str); 6] = [
+const SPOKEN: [(&str, &str); 7] = [
     (pairs::RATE, "rate"),
     (pairs::EXPIRIES, "rate of lease expiries"),
+    (pairs::P50, "median latency"),
     (pairs::P99, "p99 latency"),
     (pairs::CPU, "CPU time per operation"),
     (pairs::IDLE_CPU, "idle CPU time"),
@@ -29,6 +30,9 @@ const COLUMNS: [(&str, &[&str]); 4] = [
     ("CPU", &[pairs::CPU, pairs::IDLE_CPU]),
     ("memory", &[pairs::MEMORY]),
 ];
+
+const COLUMNS_WITHOUT_COSTS: [(&str, &[&str]); 3] =
+    [COLUMNS[0], ("p50", &[pairs::P50]), COLUMNS[1]];
 
 pub(super) fn sentence(runs: &[RunResult], comparisons: &[Comparison]) -> Block {
     let result = match (runs, comparisons) {
@@ -49,7 +53,14 @@ pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
         return Vec::new();
     };
     let mut table = Table::of(comparisons).name("load", |each| each.point.as_str());
-    for (heading, names) in COLUMNS {
+    let (columns, costs) = match comparisons.iter().any(Comparison::has_costs) {
+        true => (
+            &COLUMNS[..],
+            " CPU is that of all servers per operation, or their share of one CPU while idle.",
+        ),
+        false => (&COLUMNS_WITHOUT_COSTS[..], ""),
+    };
+    for (heading, names) in columns {
         let row = |each| names.iter().find_map(|name| Comparison::row(each, name));
         table = table
             .number(heading, |each| {
@@ -58,8 +69,7 @@ pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
             .number("ratio", |each| row(each).map_or("-".into(), ratio));
     }
     let explanation = format!(
-        "Medians of {ours}, and their ratios to {theirs}; ~ marks a ratio that cannot be told from noise. CPU is that \
-         of all servers per operation, or their share of one CPU while idle."
+        "Medians of {ours}, and their ratios to {theirs}; ~ marks a ratio that cannot be told from noise.{costs}"
     );
     vec![table.block(), Block::Text(explanation)]
 }
@@ -125,7 +135,8 @@ fn of_pairs(first: &Comparison, comparisons: &[Comparison]) -> String {
         // The rate of an open loop is a setting, and no result.
         let points = comparisons
             .iter()
-            .filter(|each| each.closed_loop || *figure != pairs::RATE);
+            .filter(|each| each.closed_loop || *figure != pairs::RATE)
+            .filter(|each| !each.has_costs() || *figure != pairs::P50);
         let rows: Vec<&Row> = points.filter_map(|each| each.row(figure)).collect();
         (!rows.is_empty()).then_some((*name, rows))
     });

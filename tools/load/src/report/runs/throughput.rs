@@ -106,7 +106,8 @@ fn chart<'a>(title: String, sides: impl IntoIterator<Item = (&'a str, Vec<Load>)
     }
 }
 
-/// Groups the closed loops by operation and connections. Without any, the first point with latencies stands alone.
+/// Groups the closed loops by operation and connections. Without any, returns the first point with latencies, and
+/// the other rates of its workload.
 fn series(comparisons: &[Comparison]) -> Vec<Series<'_>> {
     let served = comparisons
         .iter()
@@ -146,12 +147,24 @@ fn series(comparisons: &[Comparison]) -> Vec<Series<'_>> {
         all.push(Series { title, points });
     }
     if all.is_empty() {
-        all.extend(served.take(1).map(|point| Series {
-            title: point.point.clone(),
-            points: vec![point],
+        all.extend(served.clone().next().map(|first| {
+            let title = workload(&first.point);
+            let mut points = Vec::from_iter(served.filter(|each| workload(&each.point) == title));
+            points.sort_by_key(|each| each.row(pairs::RATE).map(|row| row.0.ours as u64));
+            Series {
+                title: title.to_owned(),
+                points,
+            }
         }));
     }
     all
+}
+
+/// Removes the rate from a point of `--against`, such as `100/s at equal intervals: put`.
+fn workload(point: &str) -> &str {
+    point
+        .split_once(" intervals: ")
+        .map_or(point, |(_, workload)| workload)
 }
 
 /// Parses `put, 64 in flight, 10 connections`. Result files identify a point only by this name.
