@@ -21,6 +21,9 @@ pub use chart::Chart;
 pub use number::Unit;
 pub use table::{Cell, Columns, Table};
 
+const MARK_NOTE: &str =
+    "* Too few samples: p99 needs 300 in each run, and p99.9 needs 3,000. Measure for longer.";
+
 /// Result for people, rendered as text or as a page.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Report {
@@ -90,7 +93,17 @@ impl Report {
         self.add(heading.into(), blocks, true);
     }
 
-    fn add(&mut self, heading: String, blocks: Vec<Block>, leads: bool) {
+    fn add(&mut self, heading: String, mut blocks: Vec<Block>, leads: bool) {
+        let has_marks = |block: &Block| matches!(block, Block::Table(table) if table.has_marks());
+        let mut shown = self
+            .sections
+            .iter()
+            .filter(|section| leads && section.leads);
+        if !shown.any(|section| section.blocks.iter().any(has_marks))
+            && let Some(at) = blocks.iter().position(has_marks)
+        {
+            blocks.insert(at + 1, Block::Text(MARK_NOTE.to_owned()));
+        }
         if !blocks.is_empty() {
             self.sections.push(Section {
                 heading,

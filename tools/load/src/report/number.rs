@@ -73,6 +73,12 @@ pub fn time(ns: u64) -> String {
     scaled_time(ns as f64)
 }
 
+/// Returns whether `count` samples are too few for a quantile: fewer than three lie above it. The true value then exceeds
+/// even the maximum in about one run of twenty, or more often.
+pub fn lacks_samples(count: u64, quantile: f64) -> bool {
+    count > 0 && quantile < 1.0 && count < (3.0 / (1.0 - quantile)).round() as u64
+}
+
 /// Formats a whole number with separators: `1,234,567`.
 pub fn whole(value: u64) -> String {
     let plain = value.to_string();

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::chart::{RatioChart, RatioRow};
+use super::number::lacks_samples;
 use super::{Block, Cell, Chart, Table, Unit};
 use crate::result::{Better, Figure, RunResult, us_per};
 use crate::workload::Kind;
@@ -25,6 +26,8 @@ pub struct Comparison {
     pub rows: Vec<Row>,
     /// Pairs with a missing, partial or empty run.
     pub pairs_left_out: usize,
+    /// Fewest latencies in a compared run.
+    pub samples_min: u64,
 }
 
 /// Figure with its unit, and the ratios of the pairs in order.
@@ -34,6 +37,20 @@ impl Comparison {
     /// Returns whether the servers' processes were watched. Those of running clusters are not.
     pub(super) fn has_costs(&self) -> bool {
         self.row(MEMORY).is_some()
+    }
+
+    /// Formats the median of one side, with a mark if it is a percentile of too few samples.
+    pub(super) fn cell(&self, (figure, unit, _): &Row, median: f64) -> Cell {
+        let quantile = match figure.name.as_str() {
+            P50 => 0.5,
+            P99 => 0.99,
+            P999 | P999_TO_P50 => 0.999,
+            _ => return unit.format(median).into(),
+        };
+        Cell::marked(
+            unit.format(median),
+            lacks_samples(self.samples_min, quantile),
+        )
     }
 
     pub(super) fn row(&self, name: &str) -> Option<&Row> {
@@ -51,6 +68,8 @@ pub(super) const RATE: &str = "operations per second";
 pub(super) const EXPIRIES: &str = "lease expiries per second";
 pub(super) const P50: &str = "latency p50";
 pub(super) const P99: &str = "latency p99";
+const P999: &str = "latency p99.9";
+const P999_TO_P50: &str = "latency p99.9 / p50";
 pub(super) const MEMORY: &str = "server memory";
 pub(super) const STREAM_MEMORY: &str = "server memory per idle watch stream";
 
@@ -67,11 +86,9 @@ const METRICS: [Metric; 16] = [
     (EXPIRIES, Unit::PerSecond, RunResult::expiries_per_second),
     (P50, Unit::Nanoseconds, |run| latency(run, 0.5)),
     (P99, Unit::Nanoseconds, |run| latency(run, 0.99)),
-    ("latency p99.9", Unit::Nanoseconds, |run| {
-        latency(run, 0.999)
-    }),
+    (P999, Unit::Nanoseconds, |run| latency(run, 0.999)),
     ("latency max", Unit::Nanoseconds, |run| latency(run, 1.0)),
-    ("latency p99.9 / p50", Unit::Ratio, |run| {
+    (P999_TO_P50, Unit::Ratio, |run| {
         Some(latency(run, 0.999)? / latency(run, 0.5)?)
     }),
     (
@@ -182,11 +199,13 @@ pub(super) fn blocks(comparison: &Comparison) -> Vec<Block> {
     )));
     let table = Table::of(rows)
         .name("figure", |(figure, ..)| figure.name.as_str())
-        .number(ours, |(figure, unit, _)| unit.format(figure.ours))
-        .number(theirs, |(figure, unit, _)| unit.format(figure.theirs))
-        .number("ratio", |(figure, _, ratios)| Cell {
-            text: Unit::Ratio.format(figure.value),
-            better: figure.wanted.verdict(ratios),
+        .number(ours, |row| comparison.cell(row, row.0.ours))
+        .number(theirs, |row| comparison.cell(row, row.0.theirs))
+        .number("ratio", |(figure, _, ratios)| {
+            Cell::compared(
+                Unit::Ratio.format(figure.value),
+                figure.wanted.verdict(ratios),
+            )
         })
         .figure("lowest", Unit::Ratio, |(figure, ..)| figure.lowest)
         .figure("highest", Unit::Ratio, |(figure, ..)| figure.highest)
@@ -273,5 +292,11 @@ fn compare_point(runs: &[RunResult], point: &str) -> Option<Comparison> {
         closed_loop: whole.iter().all(|(run, _)| run.workload.is_closed_loop()),
         rows: METRICS.into_iter().filter_map(row).collect(),
         pairs_left_out: pairs.len() - whole.len(),
+        samples_min: whole
+            .iter()
+            .flat_map(|(a, b)| [a, b])
+            .map(|run| run.latency().count())
+            .min()
+            .unwrap_or(0),
     })
 }

@@ -381,10 +381,10 @@ fn operations(shown: &Shown<'_>) -> Vec<Block> {
             run.result.per_second(done.count())
         })
         .time("mean", latency(|all| all.mean_ns))
-        .time("p50", latency(|all| all.p50_ns))
-        .time("p90", latency(|all| all.p90_ns))
-        .time("p99", latency(|all| all.p99_ns))
-        .time("p99.9", latency(|all| all.p999_ns))
+        .percentile(50.0, |(_, (_, all))| (all.p50_ns, all.count))
+        .percentile(90.0, |(_, (_, all))| (all.p90_ns, all.count))
+        .percentile(99.0, |(_, (_, all))| (all.p99_ns, all.count))
+        .percentile(99.9, |(_, (_, all))| (all.p999_ns, all.count))
         .time("max", latency(|all| all.max_ns));
     let total = |of: fn(&OpResult) -> u64| sum(rows.iter().map(|(_, (done, _))| of(done)));
     if total(|done| done.misses) > 0 {
@@ -430,8 +430,8 @@ fn parts(shown: &Shown<'_>) -> Option<Block> {
     let table = shown
         .table(&rows)
         .name("part of the latency", |(_, (name, _))| *name)
-        .time("p50", |(_, (_, all))| Some(all.p50_ns))
-        .time("p99", |(_, (_, all))| Some(all.p99_ns))
+        .percentile(50.0, |(_, (_, all))| (all.p50_ns, all.count))
+        .percentile(99.0, |(_, (_, all))| (all.p99_ns, all.count))
         .time("max", |(_, (_, all))| Some(all.max_ns));
     (!rows.is_empty()).then(|| table.block())
 }
@@ -503,9 +503,15 @@ fn steps(shown: &Shown<'_>) -> Vec<Block> {
         .figure("achieved", Unit::PerSecond, |(_, step)| {
             step.achieved_per_second
         })
-        .time("p50", |(_, step)| step.latency.summary().p50_ns)
-        .time("p99", |(_, step)| step.latency.summary().p99_ns)
-        .time("p99.9", |(_, step)| step.latency.summary().p999_ns)
+        .percentile(50.0, |(_, step)| {
+            (step.latency.summary().p50_ns, step.latency.summary().count)
+        })
+        .percentile(99.0, |(_, step)| {
+            (step.latency.summary().p99_ns, step.latency.summary().count)
+        })
+        .percentile(99.9, |(_, step)| {
+            (step.latency.summary().p999_ns, step.latency.summary().count)
+        })
         .time("max", |(_, step)| step.latency.summary().max_ns);
     // The opening has the chart of a ramp.
     if rows.iter().all(|(run, _)| run.result.pairing.is_none()) {

@@ -30,11 +30,35 @@ pub struct Cell {
     pub text: String,
     /// Whether the figure is better than the compared one, if that is known. Colours the cell on a page.
     pub better: Option<bool>,
+    /// Whether the text ends with the mark of a percentile that has too few samples.
+    is_marked: bool,
+}
+
+impl Cell {
+    pub fn compared(text: String, better: Option<bool>) -> Cell {
+        Cell {
+            text,
+            better,
+            is_marked: false,
+        }
+    }
+
+    /// Adds the mark of a percentile with too few samples, if it `lacks_samples`.
+    pub fn marked(mut text: String, lacks_samples: bool) -> Cell {
+        if lacks_samples {
+            text.push('*');
+        }
+        Cell {
+            text,
+            better: None,
+            is_marked: lacks_samples,
+        }
+    }
 }
 
 impl From<String> for Cell {
     fn from(text: String) -> Cell {
-        Cell { text, better: None }
+        Cell::compared(text, None)
     }
 }
 
@@ -75,6 +99,17 @@ impl<'a, T> Columns<'a, T> {
         })
     }
 
+    /// Adds the column of a percentile. `of` returns its nanoseconds and the number of samples.
+    pub fn percentile(self, percent: f64, of: impl Fn(&'a T) -> (u64, u64)) -> Self {
+        self.number(&format!("p{percent}"), |item| match of(item) {
+            (_, 0) => "-".into(),
+            (ns, count) => Cell::marked(
+                number::time(ns),
+                number::lacks_samples(count, percent / 100.0),
+            ),
+        })
+    }
+
     /// Adds a column of figures with a unit; NaN is shown as `-`.
     pub fn figure(self, name: &str, unit: Unit, of: impl Fn(&'a T) -> f64) -> Self {
         self.number(name, |item| unit.format(of(item)))
@@ -102,6 +137,10 @@ impl Table {
             rows: vec![Vec::new(); items.len()],
         };
         Columns { items, table }
+    }
+
+    pub(super) fn has_marks(&self) -> bool {
+        self.rows.iter().flatten().any(|cell| cell.is_marked)
     }
 
     /// Returns aligned lines, each with a line end.

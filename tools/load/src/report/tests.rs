@@ -535,3 +535,31 @@ fn csv_rows() {
         "0,etcd,,,,put,3,1.000,1000,5005.013,5001.215,9003.007,9904.127,9994.239,10002.431,0",
     );
 }
+
+// Goal: a percentile with too few samples is marked and explained, alone, beside a baseline and in a comparison.
+#[test]
+fn percentiles_of_few_samples_are_marked() {
+    for (count, marks) in [(29, 3), (299, 2), (300, 1), (2_999, 1), (3_000, 0)] {
+        let mut runs = paired();
+        for run in &mut runs {
+            let latency = &mut run.operations[0].latency;
+            latency.clear();
+            (0..count).for_each(|_| latency.record_ns(1_000_000));
+        }
+        let of_p99 = usize::from(count < 300);
+        for (report, marks) in [
+            (runs::report(&runs[..1]), marks),
+            (runs::report_beside(&runs[..1], &runs[1..2]), marks + of_p99),
+            (runs::report(&runs), of_p99),
+        ] {
+            let text = report.to_summary().replace('\n', " ");
+            assert_eq!(text.matches("ms*").count(), marks, "{text}");
+            assert_eq!(text.matches(MARK_NOTE).count(), marks.min(1), "{text}");
+            assert_eq!(
+                text.matches("p99 has too few samples").count(),
+                of_p99,
+                "{text}"
+            );
+        }
+    }
+}

@@ -51,8 +51,8 @@ pub(super) fn show(found: &Slowness, report: &mut Report) {
         .name("round", |sample| sample.round.to_string())
         .name("follower", |sample| sample.phase.name())
         .count("puts/s", |sample| sample.rate as u64)
-        .time("p50", |sample| sample.p50_ns)
-        .time("p99", |sample| sample.p99_ns)
+        .percentile(50.0, |sample| (sample.p50_ns, sample.puts))
+        .percentile(99.0, |sample| (sample.p99_ns, sample.puts))
         .time("max", |sample| sample.max_ns)
         .figure("RSS before", Unit::Bytes, |sample| sample.rss_before as f64)
         .figure("highest", Unit::Bytes, |sample| sample.rss_max as f64)
@@ -103,14 +103,20 @@ fn sorted(found: &Slowness, phase: Phase, figure: fn(&Sample) -> u64) -> Vec<u64
 
 fn latencies(found: &Slowness) -> Block {
     let middle = |figure| move |phase: &Phase| median(sorted(found, *phase, figure));
+    let quantile = |figure| {
+        move |phase: &Phase| {
+            let fewest = found.of(*phase).map(|sample| sample.puts).min();
+            middle(figure)(phase).zip(fewest).unwrap_or_default()
+        }
+    };
     let total = |figure| move |phase: &Phase| sum(sorted(found, *phase, figure).into_iter());
     let phases = found.phases();
     let table = Table::of(&phases)
         .name("follower", |phase| phase.name())
         .count("rounds", total(|_| 1))
         .count("puts/s", middle(|sample| sample.rate as u64))
-        .time("p50", middle(|sample| sample.p50_ns))
-        .time("p99", middle(|sample| sample.p99_ns))
+        .percentile(50.0, quantile(|sample| sample.p50_ns))
+        .percentile(99.0, quantile(|sample| sample.p99_ns))
         .number("p50 ratio", |phase| {
             ratio(found, *phase, |sample| sample.p50_ns)
         })

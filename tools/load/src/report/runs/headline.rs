@@ -3,7 +3,7 @@
 //! Must never name a difference without saying that it is within the noise, and never hide errors or an early end. A
 //! range covers all points that have the figure, whichever side they favour.
 
-use crate::report::number::{counted, listed, time};
+use crate::report::number::{counted, lacks_samples, listed, time};
 use crate::report::pairs::{self, Comparison, Row};
 use crate::report::{Block, Cell, Table, Unit};
 use crate::result::{MemberResult, OpResult, RunResult, sum};
@@ -64,7 +64,7 @@ pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
         let row = |each| names.iter().find_map(|name| Comparison::row(each, name));
         table = table
             .number(heading, |each| {
-                row(each).map_or("-".to_owned(), |(figure, unit, _)| unit.format(figure.ours))
+                row(each).map_or("-".into(), |row| each.cell(row, row.0.ours))
             })
             .number("ratio", |each| row(each).map_or("-".into(), ratio));
     }
@@ -77,18 +77,20 @@ pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
 fn ratio((figure, _, ratios): &Row) -> Cell {
     let better = figure.wanted.verdict(ratios);
     let mark = if better.is_some() { "" } else { "~" };
-    Cell {
-        text: format!("{mark}{}", Unit::Ratio.format(figure.value)),
+    Cell::compared(
+        format!("{mark}{}", Unit::Ratio.format(figure.value)),
         better,
-    }
+    )
+}
+
+fn slowest_kind(run: &RunResult) -> Option<&OpResult> {
+    let kinds = run.operations.iter().filter(|done| done.count() > 0);
+    kinds.max_by_key(|done| done.latency.quantile_ns(0.99))
 }
 
 fn of_one(run: &RunResult) -> String {
     let kinds = run.operations.iter().filter(|done| done.count() > 0);
-    let slowest = kinds
-        .clone()
-        .max_by_key(|done| done.latency.quantile_ns(0.99));
-    let Some(slowest) = slowest else {
+    let Some(slowest) = slowest_kind(run) else {
         return "No operation succeeded".to_owned();
     };
     let rate = Unit::Count.format(run.rate_per_second());
@@ -189,6 +191,11 @@ fn doubts(runs: &[RunResult], comparisons: &[Comparison]) -> Vec<String> {
             .max()
     }));
     let noted = runs.iter().any(|run| !run.notes.is_empty());
+    let samples = |run| match runs.len() {
+        1 => slowest_kind(run).map_or(0, |done| done.latency.count()),
+        _ => run.latency().count(),
+    };
+    let is_short = runs.iter().any(|run| lacks_samples(samples(run), 0.99));
     let doubts = [
         (errors > 0).then(|| format!("{} failed", counted(errors, "operation"))),
         frequent(|done| done.misses, "found no key"),
@@ -200,6 +207,7 @@ fn doubts(runs: &[RunResult], comparisons: &[Comparison]) -> Vec<String> {
         }),
         (left_out > 0).then(|| format!("{} had to be left out", counted(left_out as u64, "pair"))),
         noted.then(|| "the warnings below apply".to_owned()),
+        is_short.then(|| "p99 has too few samples".to_owned()),
     ];
     doubts.into_iter().flatten().collect()
 }

@@ -12,16 +12,19 @@ pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
     }
     let latency = |member: &MemberResult, share| {
         let all = &member.requests.latency;
-        (all.count() > 0).then(|| all.quantile_ns(share))
+        (all.quantile_ns(share), all.count())
     };
     let table = shown
         .table(&rows)
         .name("member", |(_, member)| member.name.as_str())
         .name("role", |(_, member)| member.role.as_str())
         .count("count", |(_, member)| member.requests.count())
-        .time("p50", |(_, member)| latency(member, 0.5))
-        .time("p99", |(_, member)| latency(member, 0.99))
-        .time("max", |(_, member)| latency(member, 1.0))
+        .percentile(50.0, |(_, member)| latency(member, 0.5))
+        .percentile(99.0, |(_, member)| latency(member, 0.99))
+        .time("max", |(_, member)| {
+            let (ns, count) = latency(member, 1.0);
+            (count > 0).then_some(ns)
+        })
         .count("errors", |(_, member)| member.requests.error_count())
         .figure("log sync", Unit::Nanoseconds, |(_, member)| {
             mean(member, |reading| reading.sync_mean_ns)

@@ -1,17 +1,23 @@
 //! Comparison of new runs with saved ones, for `--baseline`.
 
 use super::{Run, Shown, curves, stamp, target};
-use crate::report::{Block, Unit};
+use crate::report::number::lacks_samples;
+use crate::report::{Block, Cell, Unit};
 use crate::result::{OpResult, RunResult};
 
 type Figure = fn(&RunResult, &OpResult) -> f64;
 
-const FIGURES: [(&str, Unit, Figure); 3] = [
-    ("rate", Unit::PerSecond, |run, done| {
+/// Name, unit, quantile of a percentile, and value.
+const FIGURES: [(&str, Unit, Option<f64>, Figure); 3] = [
+    ("rate", Unit::PerSecond, None, |run, done| {
         run.per_second(done.count())
     }),
-    ("p50", Unit::Nanoseconds, |_, done| quantile(done, 0.5)),
-    ("p99", Unit::Nanoseconds, |_, done| quantile(done, 0.99)),
+    ("p50", Unit::Nanoseconds, Some(0.5), |_, done| {
+        quantile(done, 0.5)
+    }),
+    ("p99", Unit::Nanoseconds, Some(0.99), |_, done| {
+        quantile(done, 0.99)
+    }),
 ];
 
 pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
@@ -53,10 +59,12 @@ pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
     let mut table = shown
         .table(&rows)
         .name("operation", |(_, (done, ..))| done.name.as_str());
-    for (name, unit, of) in FIGURES {
+    for (name, unit, share, of) in FIGURES {
+        let is_marked =
+            |done: &OpResult| share.is_some_and(|share| lacks_samples(done.latency.count(), share));
         table = table
-            .figure(&format!("saved {name}"), unit, |(_, (_, old, before))| {
-                of(old, before)
+            .number(&format!("saved {name}"), |(_, (_, old, before))| {
+                Cell::marked(unit.format(of(old, before)), is_marked(before))
             })
             .number("change", |(run, (done, old, before))| {
                 change(of(run.result, done) / of(old, before))
