@@ -184,6 +184,10 @@ struct Keys {
     /// Deletes the keys afterwards, as `kontiki-load clean` does.
     #[arg(long)]
     clean: bool,
+    /// Compacts at this interval, so that a long run stays within the quota. Discards the older history of all keys,
+    /// also those of other programs.
+    #[arg(long, value_name = "INTERVAL", value_parser = duration)]
+    compact_every: Option<Duration>,
     /// Seed of all random choices.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -361,6 +365,9 @@ impl LoadArguments {
             .unwrap_or(CONNECTIONS.min(in_flight));
         at_least("--in-flight", in_flight, 1)?;
         at_least("--connections", connections, 1)?;
+        if let Some(every) = self.keys.compact_every {
+            at_least("--compact-every", every, Duration::from_millis(100))?;
+        }
         at_least("--threads", shape.threads, 1)?;
         within("the number of rates", shape.rate.len(), 0..=RATES_MAX)?;
         if shape.rate.len() > 1 && (shape.ramp || self.record.is_some()) {
@@ -420,6 +427,7 @@ impl LoadArguments {
             connect_timeout: self.time.connect_timeout,
             patience: self.time.patience,
             server_pids: self.server_pids.clone(),
+            compact_every: self.keys.compact_every,
             successes: None,
             record: self.record.clone().map(|path| RecordSpec {
                 path,

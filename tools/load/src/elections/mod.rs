@@ -5,7 +5,6 @@
 //! and counts; a pre-vote without an election does not. Never disturbs a member. The calling thread counts; load,
 //! compactions and stress have threads of their own.
 
-mod compact;
 mod count;
 mod report;
 
@@ -25,15 +24,16 @@ use crate::flags::{Failure, at_least, duration, within};
 use crate::output::note;
 use crate::progress::time_left;
 use crate::report::{Block, Facts, Report};
-use crate::run::{Background, RunSpec, SuccessCounter, WRONG_ANSWER, whole_ns};
+use crate::run::{Background, RunSpec, SuccessCounter, WRONG_ANSWER, compact_regularly, whole_ns};
 use crate::shape::Shape;
+use crate::wire::{Access, Endpoint};
 use crate::workload::WorkloadSpec;
 
-pub use compact::Compactions;
+pub use crate::run::Compactions;
 pub use count::{Count, Election};
 
-use compact::{KEPT_REVISIONS, compact_regularly};
-
+/// Number of revisions that stay readable.
+const KEPT_REVISIONS: i64 = 10_000;
 /// Limit of keys, because the members keep all of them in memory.
 const KEYS_MAX: u64 = 10_000_000;
 /// Limit of threads that burn CPU.
@@ -256,12 +256,20 @@ impl Spec {
         let successes = Arc::new(SuccessCounter::start());
         let load = Background::start(self.load(cluster, &successes), stop)?;
         let begun = Instant::now();
-        let (addresses, newest) = (&cluster.members.addresses(), &AtomicI64::new(0));
+        let (endpoints, newest) = (&cluster.endpoints(), &AtomicI64::new(0));
+        let wanted = |_: &Endpoint| Ok(newest.load(Ordering::Relaxed) - KEPT_REVISIONS);
         std::thread::scope(|scope| {
             // Dropping the sender ends the compactions, even during a panic.
             let (running, end) = mpsc::sync_channel(0);
-            let compactor =
-                scope.spawn(move || compact_regularly(addresses, self.compact_every, newest, &end));
+            let compactor = scope.spawn(move || {
+                compact_regularly(
+                    endpoints,
+                    &Access::default(),
+                    self.compact_every,
+                    wanted,
+                    &end,
+                )
+            });
             let stress: Vec<_> = (0..self.stress)
                 .map(|_| scope.spawn(|| burn(&load)))
                 .collect();

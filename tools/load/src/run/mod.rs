@@ -2,6 +2,7 @@
 //! servers and prints progress.
 
 mod calls;
+mod compact;
 mod edges;
 mod expected;
 mod link;
@@ -42,6 +43,8 @@ use record::Recorder;
 use worker::{Ending, Plan, Worker, WorkerEvent};
 
 pub(crate) use calls::WRONG_ANSWER;
+pub use compact::Compactions;
+pub(crate) use compact::compact_regularly;
 pub use ramp::ramp;
 pub use record::{RecordClock, RecordSpec};
 pub(crate) use successes::whole_ns;
@@ -97,6 +100,8 @@ pub struct RunSpec {
     pub patience: Duration,
     /// Server processes on this machine whose CPU time and memory are measured.
     pub server_pids: Vec<u32>,
+    /// Interval of compactions during the load.
+    pub compact_every: Option<Duration>,
     pub record: Option<RecordSpec>,
     /// Counter of every success, read by other threads. Ignored with a record, which has its own clock.
     pub successes: Option<Arc<SuccessCounter>>,
@@ -128,6 +133,7 @@ impl RunSpec {
             connect_timeout: Duration::from_secs(5),
             patience: Duration::from_secs(10),
             server_pids: Vec::new(),
+            compact_every: None,
             record: None,
             successes: None,
             progress: false,
@@ -255,6 +261,7 @@ fn run_told(
     for why in &found.down {
         note(format_args!("kontiki-load: skipping an endpoint: {why}"));
     }
+    compact::check(spec, &found)?;
     let mut watched = Watched::new(&spec.server_pids)?;
     let places = destinations(spec, &found)?;
     let epoch = match (&spec.record, &spec.successes) {
@@ -285,8 +292,10 @@ fn run_told(
         readings: Vec::new(),
     }));
     result.workload = describe(&plan);
-    observe::during(spec, &found, &mut result, |result| {
-        workers.measure(&plan, stop, &mut watched, result);
+    compact::during(spec, &found, &mut result, |result| {
+        observe::during(spec, &found, result, |result| {
+            workers.measure(&plan, stop, &mut watched, result);
+        });
     });
     if let Some(record) = record {
         record.finish()?;

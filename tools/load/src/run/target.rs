@@ -41,6 +41,10 @@ impl Reached {
         self.status.header.unwrap_or_default().member_id
     }
 
+    pub(super) fn revision(&self) -> i64 {
+        self.status.header.unwrap_or_default().revision
+    }
+
     pub(super) fn leads(&self) -> bool {
         self.status.leader != 0 && self.status.leader == self.id()
     }

@@ -34,6 +34,7 @@ pub enum Method {
     Range,
     DeleteRange,
     Txn,
+    Compact,
     /// Stream of messages in both directions.
     Watch,
     LeaseGrant,
@@ -56,6 +57,7 @@ impl Method {
             Method::Range => paths::RANGE,
             Method::DeleteRange => paths::DELETE_RANGE,
             Method::Txn => paths::TXN,
+            Method::Compact => paths::COMPACT,
             Method::Watch => paths::WATCH,
             Method::LeaseGrant => paths::LEASE_GRANT,
             Method::LeaseRevoke => paths::LEASE_REVOKE,

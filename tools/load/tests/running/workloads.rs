@@ -1,5 +1,8 @@
 //! Each workload does what it reports, by the counters of the server.
 
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
 use kontiki_load::result::{OpResult, RunResult};
 
 use crate::{Cluster, contains, exits};
@@ -188,4 +191,40 @@ fn without_epoll_pwait2() {
             });
         });
     }
+}
+
+/// Goal: a load compacts only on request, does so while it runs, and rejects a shard that it would leave uncompacted.
+#[test]
+fn compaction_on_request() {
+    const FLOOR: &str = "etcd_debugging_mvcc_compact_revision";
+    let cluster = Cluster::start_with(1, false, &["--shard-prefixes=/a/"]);
+    cluster.measure("put --total 10");
+    exits(0, &mut cluster.kontiki("ctl get k --rev 2"));
+    for (flags, error) in [
+        ("1s --prefix /a/", "lies in shard 1"),
+        ("0s", "at least 100ms"),
+    ] {
+        contains(
+            &exits(
+                1,
+                &mut cluster.load(&format!("put --total 1 --compact-every {flags}")),
+            ),
+            error,
+        );
+    }
+    let (run, _) = cluster.measure("put --total 10 --compact-every 1h");
+    assert!(run.notes.is_empty(), "{:?}", run.notes);
+    contains(
+        &exits(1, &mut cluster.kontiki("ctl get k --rev 10")),
+        "compacted",
+    );
+    exits(0, &mut cluster.kontiki("ctl get k --rev 11"));
+
+    let mut command =
+        cluster.load("put --rate 100 --warm-up 0s --duration 60s --compact-every 100ms");
+    let mut load = command.stderr(Stdio::piped()).spawn().expect("it runs");
+    let mut seconds = BufReader::new(load.stderr.take().expect("a pipe")).lines();
+    let has_compacted = seconds.any(|_| cluster.metric(FLOOR) > 50);
+    load.kill().and_then(|()| load.wait()).expect("it ends");
+    assert!(has_compacted);
 }

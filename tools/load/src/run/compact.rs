@@ -1,0 +1,148 @@
+//! Regular compactions through the public API, so that the store stays small during a long run.
+
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+use kontiki_harness::messages::{CompactionRequest, StatusResponse};
+use serde::{Deserialize, Serialize};
+
+use super::{RunError, RunSpec, Survey};
+use crate::report::number::counted;
+use crate::result::RunResult;
+use crate::wire::{Access, CallError, Endpoint, Method};
+
+/// Time limit of one compaction.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Compactions {
+    pub done: u64,
+    /// Highest compacted revision.
+    pub revision: i64,
+    /// Failed compactions, with those without a response in time.
+    pub failed: u64,
+    pub first_failure: Option<String>,
+}
+
+impl Compactions {
+    /// Compacts up to the `wanted` revision, unless that is done already.
+    fn advance(&mut self, endpoint: &Endpoint, access: &Access, wanted: Result<i64, CallError>) {
+        if wanted
+            .as_ref()
+            .is_ok_and(|revision| *revision <= self.revision)
+        {
+            return;
+        }
+        match wanted.and_then(|revision| compact(endpoint, access, revision).map(|()| revision)) {
+            Ok(revision) => {
+                self.done += 1;
+                self.revision = revision;
+            }
+            Err(error) => {
+                self.failed += 1;
+                self.first_failure.get_or_insert_with(|| error.to_string());
+            }
+        }
+    }
+}
+
+/// Compacts up to the `wanted` revision after every interval, through the members in turn, until the sender of `end` is
+/// dropped.
+pub(crate) fn compact_regularly(
+    endpoints: &[Endpoint],
+    access: &Access,
+    every: Duration,
+    mut wanted: impl FnMut(&Endpoint) -> Result<i64, CallError>,
+    end: &Receiver<()>,
+) -> Compactions {
+    let mut compactions = Compactions::default();
+    for endpoint in endpoints.iter().cycle() {
+        if end.recv_timeout(every) != Err(RecvTimeoutError::Timeout) {
+            break;
+        }
+        compactions.advance(endpoint, access, wanted(endpoint));
+    }
+    compactions
+}
+
+/// Fails if the run should compact, but cannot. Discards no history.
+pub(super) fn check(spec: &RunSpec, found: &Survey) -> Result<(), RunError> {
+    if spec.compact_every.is_none() {
+        return Ok(());
+    }
+    let member = &found.up[0];
+    let shard = compact(&member.endpoint, &spec.access, 0)
+        .and_then(|()| member.prefix_shard(&spec.access, &spec.workload.keys.prefix, PATIENCE));
+    Err(RunError::Preparation(match shard {
+        Ok(None) => return Ok(()),
+        Ok(Some(shard)) => format!(
+            "--compact-every compacts the root shard, but --prefix lies in shard {}; \
+             start the members with --auto-compaction-retention instead",
+            shard.id
+        ),
+        Err(error) => format!(
+            "cannot compact: {error}; use a user with the role root, or omit --compact-every"
+        ),
+    }))
+}
+
+/// Calls `load`. Meanwhile discards the history before the previous interval, so that watchers have time to read it.
+pub(super) fn during(
+    spec: &RunSpec,
+    found: &Survey,
+    result: &mut RunResult,
+    load: impl FnOnce(&mut RunResult),
+) {
+    let Some(every) = spec.compact_every else {
+        return load(result);
+    };
+    let endpoints = Vec::from_iter(found.up.iter().map(|member| member.endpoint.clone()));
+    let (access, mut previous) = (&spec.access, found.up[0].revision());
+    let compactions = std::thread::scope(|scope| {
+        let (running, end) = mpsc::sync_channel(0);
+        let compactor = scope.spawn(move || {
+            let wanted = |endpoint: &Endpoint| {
+                let status: StatusResponse =
+                    access.call(endpoint, Method::Status, &(), PATIENCE)?;
+                Ok(std::mem::replace(
+                    &mut previous,
+                    status.header.unwrap_or_default().revision,
+                ))
+            };
+            let mut compactions = compact_regularly(&endpoints, access, every, wanted, &end);
+            if compactions.done == 0 {
+                // Otherwise a series of runs that are shorter than the interval would never compact.
+                compactions.advance(&endpoints[0], access, Ok(previous));
+            }
+            compactions
+        });
+        load(result);
+        drop(running);
+        compactor.join().expect("compacting does not panic")
+    });
+    let Compactions {
+        done,
+        revision,
+        failed,
+        first_failure,
+    } = compactions;
+    result.workload.parameters.insert(
+        "compactions".to_owned(),
+        format!("{done}, every {every:?}, up to revision {revision}"),
+    );
+    result.notes.extend(
+        first_failure.map(|why| format!("{} failed, first: {why}", counted(failed, "compaction"))),
+    );
+}
+
+fn compact(endpoint: &Endpoint, access: &Access, revision: i64) -> Result<(), CallError> {
+    let request = CompactionRequest {
+        revision,
+        physical: false,
+    };
+    match access.call(endpoint, Method::Compact, &request, PATIENCE) {
+        // The cluster may also compact by itself.
+        Err(CallError::Refused { message, .. }) if message.contains("has been compacted") => Ok(()),
+        result => result,
+    }
+}
