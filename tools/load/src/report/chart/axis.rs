@@ -43,6 +43,17 @@ pub struct Axis {
 }
 
 impl Axis {
+    /// Formats any value of the axis, more exactly than a tick.
+    pub(super) fn format(&self, value: f64) -> String {
+        match self.scale {
+            Scale::Nines => {
+                let decimals = -(1.0 - value).log10() as usize;
+                format!("{:.decimals$}%", value * 100.0)
+            }
+            Scale::Linear | Scale::Log => self.unit.format(value),
+        }
+    }
+
     pub fn new(name: impl Into<String>, unit: Unit, scale: Scale) -> Axis {
         Axis {
             name: name.into(),

@@ -34,6 +34,11 @@ impl BarChart {
                 for (part, value) in bar.values.iter().enumerate() {
                     if drawable(value) {
                         canvas.rectangle([(end, y - 0.3), (end + value, y + 0.3)], series(part));
+                        let name = self.parts.get(part).unwrap_or(&bar.name);
+                        canvas.value(
+                            (end + value / 2.0, y),
+                            &format!("{name}: {}", self.unit.format(*value)),
+                        );
                         end += value;
                     }
                 }

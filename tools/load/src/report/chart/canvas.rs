@@ -3,11 +3,15 @@
 //! Plotters writes only fixed colours. The colours here are therefore keys, which `style.css` replaces by the colours
 //! of the light or dark page. Sizes are in half pixels, because plotters rounds coordinates to whole numbers.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use super::SERIES_COLOURS;
 use super::axis::Ruler;
+use crate::report::markup::Element;
 
 pub(super) const INK: RGBColor = RGBColor(0, 0, 0);
 pub(super) const SOFT: RGBColor = RGBColor(0, 0, 1);
@@ -32,6 +36,9 @@ pub(super) const NARROW: u32 = 800;
 
 /// Estimated width of a character: the reader's browser chooses the font.
 pub(super) const CHARACTER_WIDTH: u32 = 15;
+
+/// Side of the squares that each show one value under the pointer. Limits the size of a page with dense lines.
+const VALUE_SPACING: i32 = 16;
 
 const INFALLIBLE: &str = "drawing into a string does not fail";
 
@@ -78,31 +85,65 @@ pub(super) fn plot(
         .axis_desc_style(font(SOFT))
         .draw()
         .expect(INFALLIBLE);
-    marks(&Canvas(chart.plotting_area().clone()));
+    let canvas = Canvas {
+        area: chart.plotting_area().clone(),
+        width,
+        values: RefCell::default(),
+    };
+    marks(&canvas);
+    let values = Element::new("g")
+        .attribute("class", "values")
+        .children(canvas.values.take().into_values());
     // The backend closes the SVG when its last user is dropped.
-    drop((chart, root));
-    svg
+    drop((canvas, chart, root));
+    let end = svg.split_off(svg.rfind("</svg>").expect("the SVG is closed"));
+    values.write(&mut svg);
+    svg + &end
 }
 
 /// Area within the axes, in the coordinates of the values. A point beyond an axis is drawn at its end.
-pub(super) struct Canvas<'a>(DrawingArea<SVGBackend<'a>, Cartesian2d<Ruler, Ruler>>);
+pub(super) struct Canvas<'a> {
+    area: DrawingArea<SVGBackend<'a>, Cartesian2d<Ruler, Ruler>>,
+    width: u32,
+    /// Values under the pointer, by the row and column of their square.
+    values: RefCell<BTreeMap<(i32, i32), Element>>,
+}
 
 type Point = (f64, f64);
 
 impl Canvas<'_> {
+    /// Adds a text that the style sheet shows while the pointer is near `point`.
+    pub(super) fn value(&self, point: Point, text: &str) {
+        let (x, y) = self.area.map_coordinate(&point);
+        let half = (text.chars().count() as u32 * CHARACTER_WIDTH).min(self.width) / 2;
+        let middle = x.clamp(half as i32, (self.width - half) as i32);
+        let target = Element::new("circle")
+            .attribute("cx", x.to_string())
+            .attribute("cy", y.to_string())
+            .attribute("r", "7");
+        let label = Element::new("text")
+            .attribute("x", middle.to_string())
+            .attribute("y", (y - 20).to_string())
+            .text(text);
+        self.values.borrow_mut().insert(
+            (y / VALUE_SPACING, x / VALUE_SPACING),
+            Element::new("g").child(target).child(label),
+        );
+    }
+
     pub(super) fn line(&self, points: &[Point], colour: RGBColor, width: u32) {
         let line = PathElement::new(points, colour.stroke_width(width));
-        self.0.draw(&line).expect(INFALLIBLE);
+        self.area.draw(&line).expect(INFALLIBLE);
     }
 
     pub(super) fn dot(&self, point: Point, colour: RGBColor) {
         let dot = Circle::new(point, 6, colour.mix(0.6).filled());
-        self.0.draw(&dot).expect(INFALLIBLE);
+        self.area.draw(&dot).expect(INFALLIBLE);
     }
 
     pub(super) fn rectangle(&self, corners: [Point; 2], colour: RGBColor) {
         let rectangle = Rectangle::new(corners, colour.filled());
-        self.0.draw(&rectangle).expect(INFALLIBLE);
+        self.area.draw(&rectangle).expect(INFALLIBLE);
     }
 
     /// Writes right of the point if `offset.0` is positive, left of it if negative, else centred.
@@ -114,7 +155,7 @@ impl Canvas<'_> {
         };
         let style = font(colour).pos(Pos::new(anchor, VPos::Center));
         let text = EmptyElement::at(point) + Text::new(text.to_owned(), offset, style);
-        self.0.draw(&text).expect(INFALLIBLE);
+        self.area.draw(&text).expect(INFALLIBLE);
     }
 }
 

@@ -75,6 +75,15 @@ impl LineChart {
                     if piece.len() > 1 {
                         canvas.line(piece, colour, width);
                     }
+                    for &(x, y) in piece.iter().filter(|_| line.stroke != Stroke::Mark) {
+                        let text = format!(
+                            "{}: {} at {}",
+                            line.name,
+                            self.y.format(y),
+                            self.x.format(x)
+                        );
+                        canvas.value((x, y), &text);
+                    }
                     let has_dots =
                         line.stroke != Stroke::Mark && line.points.len() <= MARKED_POINTS_MAX;
                     if piece.len() == 1 || has_dots {

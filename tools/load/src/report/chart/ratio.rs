@@ -59,6 +59,7 @@ impl RatioRow {
         canvas.line(&[(low, y), (high, y)], SOFT, 2);
         for ratio in self.drawable() {
             canvas.dot((ratio, y), colour);
+            canvas.value((ratio, y), &Unit::Ratio.format(ratio));
         }
         canvas.line(&[(self.median, y - 0.3), (self.median, y + 0.3)], colour, 8);
         write(&Unit::Ratio.format(self.median));

@@ -36,6 +36,7 @@ impl StripChart {
         let lanes = [-0.16, -0.08, 0.0, 0.08, 0.16].into_iter().cycle();
         for (value, lane) in values.iter().copied().filter(drawable).zip(lanes) {
             canvas.dot((value, y + lane), series(row));
+            canvas.value((value, y + lane), &self.axis.format(value));
         }
         // The texts stand on the outer sides, because both marks may be close together.
         for (name, share, aside) in [("p50", 0.5, -8), ("p99", 0.99, 8)] {

@@ -65,7 +65,8 @@ fn gaps() {
         let [line, ..] = charts("a", Scale::Log, &values);
         let page = page(&line);
         assert_eq!(page.matches("stroke=\"#000101\"").count(), 2, "{page}");
-        assert_eq!(page.matches("<circle").count(), 1, "{page}");
+        let (drawing, _) = page.split_once("class=\"values\"").expect("values");
+        assert_eq!(drawing.matches("<circle").count(), 1, "{page}");
     }
 }
 
@@ -94,6 +95,42 @@ fn names_sizes_and_colours() {
             );
         }
     }
+}
+
+// Goal: each kind without printed figures has its values for the pointer, and a dense line has a bounded number of them.
+#[test]
+fn values_under_the_pointer() {
+    let values = |chart: &Chart| {
+        let page = page(chart);
+        let document = roxmltree::Document::parse(&page).expect("well-formed");
+        let group = document
+            .descendants()
+            .find(|node| node.attribute("class") == Some("values"));
+        let texts = group
+            .expect("values")
+            .children()
+            .filter_map(|value| value.last_child()?.text());
+        Vec::from_iter(texts.map(str::to_owned))
+    };
+    let expected = [
+        "<a>: 2.50 us at 2.50 us",
+        "2.50 us",
+        "<a>: 2.50 us",
+        "2,500",
+    ];
+    for (chart, text) in charts("<a>", Scale::Log, &[2_500.0]).iter().zip(expected) {
+        assert_eq!(values(chart), [text]);
+    }
+    let [dense, ..] = charts(
+        "a",
+        Scale::Linear,
+        &Vec::from_iter((0..5_000).map(f64::from)),
+    );
+    assert!((30..100).contains(&values(&dense).len()));
+    assert_eq!(
+        Axis::new("", Unit::Share, Scale::Nines).format(0.9968),
+        "99.68%"
+    );
 }
 
 // Goal: a chart without a drawable value says so.
