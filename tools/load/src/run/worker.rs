@@ -541,7 +541,7 @@ impl Worker {
             return u64::MAX;
         };
         let in_flight_max = share(in_flight_max, self.number, self.plan.worker_count);
-        let spread = Spread::new(self.links.len(), self.plan.places.len());
+        let spread = self.spread();
         for _ in 0..STARTS_MAX {
             let start_ns = schedule.next_ns();
             if start_ns >= until_ns || self.operations_left == 0 {
@@ -630,12 +630,22 @@ impl Worker {
         }
     }
 
+    /// Returns the division among the connections of this thread.
+    fn spread(&self) -> Spread {
+        Spread::new(self.links.len(), self.plan.places.len())
+    }
+
     /// Creates the watchers of one connection.
     fn open_watches(&mut self, number: usize) {
         let spec = &self.plan.spec.workload;
-        let of_all = self.plan.links_of(self.number).start + number;
+        let (worker, worker_count) = (self.number, self.plan.worker_count);
+        // Each thread needs its share: it sees its leases expire only through its own watcher.
+        let of_thread = share(spec.watchers as usize, worker, worker_count);
         // Watchers, numbered over all connections, take the keys in turn.
-        let mut watchers = self.plan.spread().items_of(of_all, spec.watchers as usize);
+        let mut watchers = self
+            .spread()
+            .items_of(number, of_thread)
+            .map(|item| item * worker_count + worker);
         let own = watchers.len();
         let streams = (spec.watch_streams as usize).clamp(1, own.max(1));
         for stream in 0..streams {

@@ -157,6 +157,18 @@ fn leases() {
     );
 }
 
+/// Goal: each thread has the watcher that sees its leases expire, also with several connections.
+#[test]
+fn expiries_with_threads() {
+    let cluster = Cluster::start(1);
+    let (run, _) = cluster.measure(
+        "lease --operation expire --ttl 10 --rate 100 --in-flight 4 --total 40 --duration 60s --threads 2",
+    );
+    let puts = cluster.metric(PUTS);
+    assert!(puts > 0);
+    assert_eq!(run.count_of("lease expiry"), puts);
+}
+
 /// Goal: three members get the same load from ten connections.
 #[test]
 fn members_share_the_load() {
