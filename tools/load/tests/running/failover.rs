@@ -220,7 +220,7 @@ fn sweep_keeps_timeouts_of_another_operator() {
     let mut load = cluster.load(&format!("{TRIAL} {SWEEP} 900ms,1700ms --yes"));
     load.env("KONTIKI", crate::kontiki_program());
     let set = "timeouts set --heartbeat-interval 40 --election-timeout 1700";
-    let fault = format!("\"$KONTIKI\" {set} --force && {STOP}");
+    let fault = format!("\"$KONTIKI\" {set} --force --command-timeout 60s && {STOP}");
     contains(
         &exits(1, &mut with_fault(&cluster, load, &fault)),
         &format!("another operator has run `kontiki {set}`"),
