@@ -9,10 +9,12 @@ use kontiki_node::observe::advice::metrics::Metrics;
 /// Highest share of the present timeout that justifies a shorter timeout.
 const TIMEOUT_SHARE_MAX: f64 = 0.8;
 
-/// Timeouts in force, and their record.
+/// Timeouts in force, and the elections under them.
 pub(super) struct Present {
     pub(super) heartbeat_ms: u64,
     pub(super) election_ms: u64,
+    /// Longest election timeout of any member.
+    longest_ms: u64,
     source: String,
     /// Time for which the leader has measured delays; zero if no leader reports it.
     leader_seconds: u64,
@@ -41,6 +43,7 @@ impl Present {
         Some(Present {
             heartbeat_ms: first(page, "kontiki_heartbeat_interval_milliseconds")?,
             election_ms,
+            longest_ms: highest("kontiki_election_timeout_milliseconds"),
             source: page.label("kontiki_timeout_source", "source")?.to_owned(),
             leader_seconds: highest("kontiki_quorum_window_seconds"),
             leader_changes: highest("etcd_server_leader_changes_seen_total").saturating_sub(1),
@@ -57,9 +60,13 @@ impl Present {
             || (self.leader_seconds > 0 && self.leader_changes == 0)
     }
 
+    fn has_unequal_flags(&self) -> bool {
+        self.is(TimeoutSource::Flags) && self.longest_ms > self.election_ms
+    }
+
     fn is_kept(&self, advice: &Advice, lacks_samples: bool) -> bool {
         let is_adaptive = self.is(TimeoutSource::Adaptive);
-        if self.is(TimeoutSource::BackOff) {
+        if self.is(TimeoutSource::BackOff) || self.has_unequal_flags() {
             return false;
         }
         if advice.election_ms > self.election_ms {
@@ -72,11 +79,11 @@ impl Present {
     }
 
     fn describe(&self) -> String {
-        let Present {
-            election_ms: ms,
-            leader_seconds,
-            ..
-        } = self;
+        let leader_seconds = self.leader_seconds;
+        let ms = match self.has_unequal_flags() {
+            true => format!("{} to {}", self.election_ms, self.longest_ms),
+            false => self.election_ms.to_string(),
+        };
         let name = if self.is(TimeoutSource::Adaptive) {
             format!("the adaptive timeout, now {ms} ms")
         } else if self.is(TimeoutSource::LeaseReads) {

@@ -22,7 +22,7 @@ use crate::terminal::output::say;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Set the advised timeouts for the whole cluster, as `kontiki timeouts set` does, unless the advice is to keep those in force
+    /// Set the advised timeouts for the whole cluster, as `kontiki timeouts set` does, unless the conclusion is to keep those in force
     #[arg(long, conflicts_with = "prove")]
     apply: bool,
     #[command(flatten)]
@@ -99,6 +99,11 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     let measured = arguments
         .experiment
         .run(present.as_ref(), &advice, &arguments.flags)?;
+    if arguments.apply && estimate.keeps {
+        say!(
+            "--apply changes nothing. To use these timeouts anyway, pass them to `kontiki timeouts set`."
+        );
+    }
     say!("\n{}", measured.unwrap_or(estimate.sentence));
     if arguments.apply && !estimate.keeps {
         let fixed = FixedTimeouts::new(advice.heartbeat_ms, advice.election_ms)

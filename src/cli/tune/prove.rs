@@ -76,7 +76,11 @@ impl Experiment {
         let mut command = Command::new(self.load.or(beside).unwrap_or(LOAD_TOOL.into()));
         command.args(["failover", "--sweep"]);
         command.args(self.fault_command.is_none().then_some("--fault=stop"));
-        if self.ssh.is_some() || self.fault_command.is_some() {
+        let is_on_cluster = self.ssh.is_some() || self.fault_command.is_some();
+        // Temporary members have no lease reads. Their sweep would choose a timeout that the cluster overrides.
+        let present =
+            present.filter(|present| is_on_cluster || !present.is(TimeoutSource::LeaseReads));
+        if is_on_cluster {
             flags.export(&mut command)?;
             for (name, value) in [
                 ("ssh", self.ssh),

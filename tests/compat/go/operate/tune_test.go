@@ -68,8 +68,41 @@ func TestTuneConclusion(t *testing.T) {
 		{"lease-reads", 1000, 1, 590, 1, "Keep the 1000 ms that lease reads need"},
 		{"back-off", 280, 1, 5, 9, set},
 	} {
-		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			fmt.Fprintf(w, `etcd_disk_wal_fsync_duration_seconds_bucket{le="+Inf"} 1
+		url := serveDelays(t, c.source, c.timeout, c.syncMs, c.seconds, c.leaders)
+		// This server has no gRPC, so any change would fail.
+		keeps := strings.HasPrefix(c.want, "Keep")
+		out, err := output(t, member.Subject(t).Binary, "tune", fmt.Sprint("--apply=", keeps), "--endpoints", url)
+		lines := strings.Split(strings.TrimSpace(out), "\n")
+		if err != nil || !strings.HasPrefix(lines[len(lines)-1], c.want) || keeps != strings.Contains(out, "--apply changes nothing") {
+			t.Errorf("%+v: %v:\n%s", c, err, out)
+		}
+	}
+}
+
+// TestTuneUnequalFlags: one member with the advised timeout does not hide the long timeout of another.
+func TestTuneUnequalFlags(t *testing.T) {
+	t.Parallel()
+	urls := serveDelays(t, "flags", 250, 1, 60, 1) + "," + serveDelays(t, "flags", 1000, 1, 60, 1)
+	out, err := output(t, member.Subject(t).Binary, "tune", "--endpoints", urls)
+	if err != nil || !strings.Contains(out, "to replace the present timeout of 250 to 1000 ms") {
+		t.Errorf("%v:\n%s", err, out)
+	}
+}
+
+// TestTuneProveWithLeaseReads: a sweep of local members does not decide about the timeout of lease reads.
+func TestTuneProveWithLeaseReads(t *testing.T) {
+	t.Parallel()
+	url := serveDelays(t, "lease-reads", 1000, 1, 590, 1)
+	out, err := output(t, member.Subject(t).Binary, "tune", "--prove", "--load=echo", "--out", t.TempDir(), "--endpoints", url)
+	if err != nil || strings.Contains(out, "--present") || !strings.Contains(out, "Keep the 1000 ms that lease reads need") {
+		t.Errorf("%v:\n%s", err, out)
+	}
+}
+
+// serveDelays returns the URL of a server with the metrics of a leader on a LAN.
+func serveDelays(t *testing.T, source string, timeout, syncMs, seconds, leaders int) string {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, `etcd_disk_wal_fsync_duration_seconds_bucket{le="+Inf"} 1
 etcd_network_peer_round_trip_time_seconds_bucket{To="a",le="+Inf"} 1
 kontiki_peer_retransmission_milliseconds 20
 kontiki_quorum_round_trip_usual_microseconds 200
@@ -80,17 +113,10 @@ kontiki_election_timeout_milliseconds %d
 kontiki_quorum_sync_longest_microseconds %d000
 kontiki_quorum_window_seconds %d
 etcd_server_leader_changes_seen_total %d
-`, c.source, c.timeout, c.syncMs, c.seconds, c.leaders)
-		}))
-		// This server has no gRPC, so any change would fail.
-		apply := fmt.Sprint("--apply=", strings.HasPrefix(c.want, "Keep"))
-		out, err := output(t, member.Subject(t).Binary, "tune", apply, "--endpoints", server.URL)
-		server.Close()
-		lines := strings.Split(strings.TrimSpace(out), "\n")
-		if err != nil || !strings.HasPrefix(lines[len(lines)-1], c.want) {
-			t.Errorf("%+v: %v:\n%s", c, err, out)
-		}
-	}
+`, source, timeout, syncMs, seconds, leaders)
+	}))
+	t.Cleanup(server.Close)
+	return server.URL
 }
 
 // TestAdaptiveTimeouts: the followers use the timeout that the leader has measured.
