@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::count::KEPT_MAX;
 use super::{Compactions, Count, Elections, Seen};
-use crate::report::number::{counted, time, whole};
+use crate::report::number::{counted, lacks_samples, time, whole};
 use crate::report::{Block, Facts, Report, Table, Unit, csv};
 use crate::result::sum;
 
@@ -88,7 +88,14 @@ fn facts(seen: &Seen, elections_max: Option<u64>) -> Facts {
         format!("{acknowledged} acknowledged, {rate}/s, {failed} failed"),
     );
     let [p50, p99, max] = [puts.p50_ns, puts.p99_ns, puts.max_ns].map(time);
-    facts.add("latency", format!("p50 {p50}, p99 {p99}, max {max}"));
+    let mark = |quantile| match lacks_samples(puts.acknowledged, quantile) {
+        true => " (too few samples)",
+        false => "",
+    };
+    facts.add(
+        "latency",
+        format!("p50 {p50}{}, p99 {p99}{}, max {max}", mark(0.5), mark(0.99)),
+    );
     let (gap, at) = (time(puts.longest_gap_ns), seconds(puts.longest_gap_at_ns));
     let gap = format!("{gap} without an acknowledged put, from {at} on");
     facts.add("longest gap", gap);
@@ -130,6 +137,17 @@ mod tests {
     use super::super::Election;
     use super::*;
     use crate::experiment::Outcome;
+
+    /// Goal: only percentiles with too few samples are marked.
+    #[test]
+    fn few_samples() {
+        for (puts, marks) in [(5, 2), (299, 1), (300, 0)] {
+            let mut seen = Seen::default();
+            seen.puts.acknowledged = puts;
+            let text = format!("{:?}", facts(&seen, None));
+            assert_eq!(text.matches("too few samples").count(), marks, "{text}");
+        }
+    }
 
     /// Goal: results are read back from JSON as they were, and shown with every election and every kind of failure.
     #[test]

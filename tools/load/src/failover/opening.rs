@@ -273,6 +273,7 @@ fn over_timeout(
         )
     }));
     Block::Chart(Chart::Line(LineChart {
+        note: None,
         title: format!("{what} over the election timeout"),
         x: Axis::new("election timeout", Unit::Nanoseconds, Scale::Linear),
         y,

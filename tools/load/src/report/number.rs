@@ -73,10 +73,13 @@ pub fn time(ns: u64) -> String {
     scaled_time(ns as f64)
 }
 
+/// Samples that must lie above a percentile.
+pub(super) const SAMPLES_ABOVE_MIN: f64 = 3.0;
+
 /// Returns whether `count` samples are too few for a quantile: fewer than three lie above it. The true value then exceeds
 /// even the maximum in about one run of twenty, or more often.
 pub fn lacks_samples(count: u64, quantile: f64) -> bool {
-    count > 0 && quantile < 1.0 && count < (3.0 / (1.0 - quantile)).round() as u64
+    count > 0 && quantile < 1.0 && count < (SAMPLES_ABOVE_MIN / (1.0 - quantile)).round() as u64
 }
 
 /// Formats a whole number with separators: `1,234,567`.

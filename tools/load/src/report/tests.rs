@@ -546,6 +546,16 @@ fn percentiles_of_few_samples_are_marked() {
             latency.clear();
             (0..count).for_each(|_| latency.record_ns(1_000_000));
         }
+        let page = runs::report(&runs).to_html();
+        assert_eq!(
+            page.contains("Too few samples for 2 of 2 p99 values."),
+            count < 300
+        );
+        let page = runs::report(&runs[..1]).to_html();
+        assert_eq!(
+            page.contains("Too few samples above 99.0"),
+            (299..=300).contains(&count)
+        );
         let of_p99 = usize::from(count < 300);
         for (report, marks) in [
             (runs::report(&runs[..1]), marks),

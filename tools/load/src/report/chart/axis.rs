@@ -44,7 +44,7 @@ pub struct Axis {
 
 impl Axis {
     /// Formats any value of the axis, more exactly than a tick.
-    pub(super) fn format(&self, value: f64) -> String {
+    pub(in crate::report) fn format(&self, value: f64) -> String {
         match self.scale {
             Scale::Nines => {
                 let decimals = -(1.0 - value).log10() as usize;

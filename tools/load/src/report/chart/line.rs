@@ -13,6 +13,8 @@ const MARKED_POINTS_MAX: usize = 8;
 #[derive(Clone, Debug, PartialEq)]
 pub struct LineChart {
     pub title: String,
+    /// Says which percentiles have too few samples.
+    pub note: Option<String>,
     /// Horizontal axis.
     pub x: Axis,
     /// Vertical axis.

@@ -19,6 +19,7 @@ pub use ratio::{RatioChart, RatioRow};
 pub use strip::{Strip, StripChart};
 
 use super::markup::Element;
+use super::number::lacks_samples;
 
 /// Colours of series before they repeat.
 pub const SERIES_COLOURS: usize = 8;
@@ -66,9 +67,17 @@ impl Chart {
             Chart::Line(_) if has_neighbour => "half",
             _ => "whole",
         };
+        let note = match self {
+            Chart::Line(chart) => chart.note.clone(),
+            Chart::Strips(chart) => {
+                p99_note(chart.strips.iter().map(|strip| strip.values.len() as u64))
+            }
+            Chart::Bars(_) | Chart::Ratios(_) | Chart::Heat(_) => None,
+        };
         let figure = Element::new("figure")
             .attribute("class", width)
             .child(Element::new("figcaption").text(self.title()))
+            .children(note.map(|text| Element::new("div").attribute("class", "legend").text(&text)))
             .children(drawing.as_ref().and(legend(&names)));
         match drawing {
             Some(svg) => figure.child(
@@ -84,6 +93,16 @@ impl Chart {
             ),
         }
     }
+}
+
+/// Returns the note for a chart of p99 values with these numbers of samples; `None` if all have enough.
+pub(super) fn p99_note(samples: impl IntoIterator<Item = u64>) -> Option<String> {
+    let samples = Vec::from_iter(samples.into_iter().filter(|count| *count > 0));
+    let few = samples
+        .iter()
+        .filter(|count| lacks_samples(**count, 0.99))
+        .count();
+    (few > 0).then(|| format!("Too few samples for {few} of {} p99 values.", samples.len()))
 }
 
 /// Draws names beside their colours; `None` for a single name, which the title already gives.

@@ -221,6 +221,7 @@ fn charts(name: &str, scale: Scale, values: &[f64]) -> [Chart; 5] {
     };
     [
         Chart::Line(LineChart {
+            note: None,
             title: title(),
             x: axis(),
             y: axis(),

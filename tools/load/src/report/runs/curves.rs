@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use super::{Run, Shown};
-use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke};
+use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke, p99_note};
+use crate::report::number::SAMPLES_ABOVE_MIN;
 use crate::report::pairs::{Comparison, distinct};
 use crate::report::{Block, Chart, Unit};
 use crate::result::{INTERVALS_MAX, Interval, Latency, OpResult, Packed, Pairing, RunResult, sum};
@@ -81,9 +82,16 @@ pub(super) fn percentiles_beside(run: &RunResult, saved: &RunResult) -> Block {
 }
 
 fn percentile_chart(load: &str, lines: Vec<Line>) -> Block {
+    let x = Axis::new("share of operations", Unit::Share, Scale::Nines);
+    // A curve ends one operation before 100 %.
+    let ends = lines.iter().filter_map(|line| Some(line.points.last()?.0));
+    let limit = ends
+        .reduce(f64::min)
+        .map(|end| (1.0 - SAMPLES_ABOVE_MIN * (1.0 - end)).max(0.0));
     Block::Chart(Chart::Line(LineChart {
         title: format!("Latency by percentile: {load}"),
-        x: Axis::new("share of operations", Unit::Share, Scale::Nines),
+        note: limit.map(|share| format!("Too few samples above {}.", x.format(share))),
+        x,
         y: Axis::new("latency", Unit::Nanoseconds, Scale::Log),
         lines,
     }))
@@ -98,8 +106,14 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
         let with_median = drawn.len() <= LINES_WITH_MEDIAN_MAX;
         let mut rates = Vec::new();
         let mut latencies = Vec::new();
+        let mut samples = Vec::new();
         for drawn in &drawn {
             let series = shortened(&drawn.operation.series, drawn.duration);
+            samples.extend(
+                series
+                    .iter()
+                    .map(|interval| interval.latency.summary().count),
+            );
             let line = |name: String, stroke: Stroke, of: fn(&Interval) -> f64| Line {
                 name,
                 colour: drawn.colour,
@@ -140,12 +154,21 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
                 Unit::PerSecond,
                 Scale::Linear,
                 rates,
+                None,
             ),
-            (kind, y, Unit::Nanoseconds, Scale::Log, latencies),
+            (
+                kind,
+                y,
+                Unit::Nanoseconds,
+                Scale::Log,
+                latencies,
+                p99_note(samples),
+            ),
         ];
-        for (kind, name, unit, scale, lines) in charts {
+        for (kind, name, unit, scale, lines, note) in charts {
             blocks.push(Block::Chart(Chart::Line(LineChart {
                 title: format!("{title}: {kind}"),
+                note,
                 x: Axis::new("time", Unit::Seconds, Scale::Linear),
                 y: Axis::new(name, unit, scale),
                 lines,

@@ -79,6 +79,7 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
         };
         has_values.then(|| {
             Block::Chart(Chart::Line(LineChart {
+                note: None,
                 title: format!("{title}{which}"),
                 x: Axis::new("time", Unit::Seconds, Scale::Linear),
                 y: Axis::new(name, unit, Scale::Linear),

@@ -3,14 +3,14 @@
 //! A line joins only loads that differ in their intensity. Partial runs are left out.
 
 use super::curves;
-use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke};
+use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke, p99_note};
 use crate::report::number::{counted, listed, time};
 use crate::report::pairs::{self, Comparison, distinct};
 use crate::report::{Block, Chart, Unit};
 use crate::result::RunResult;
 
-/// Rate, and the latencies at p50 and p99.
-type Load = (f64, [f64; 2]);
+/// Rate, the latencies at p50 and p99, and the number of samples.
+type Load = (f64, [f64; 2], u64);
 
 /// Points of a comparison that differ only in the operations in flight, by ascending load.
 struct Series<'a> {
@@ -30,7 +30,7 @@ pub(super) fn of_comparison(runs: &[RunResult], comparisons: &[Comparison]) -> V
             let load = |point: &&Comparison| {
                 let [rate, p50, p99] =
                     [pairs::RATE, pairs::P50, pairs::P99].map(|name| point.row(name).map(of));
-                Some((rate?, [p50?, p99?]))
+                Some((rate?, [p50?, p99?], point.samples_min))
             };
             points.iter().filter_map(load).collect()
         };
@@ -82,24 +82,26 @@ fn loads(run: &RunResult) -> Vec<Load> {
     }
     let served = loads.into_iter().filter(|(_, all)| all.count > 0);
     served
-        .map(|(rate, all)| (rate, [all.p50_ns as f64, all.p99_ns as f64]))
+        .map(|(rate, all)| (rate, [all.p50_ns as f64, all.p99_ns as f64], all.count))
         .collect()
 }
 
 fn chart<'a>(title: String, sides: impl IntoIterator<Item = (&'a str, Vec<Load>)>) -> LineChart {
-    let mut lines = Vec::new();
+    let (mut lines, mut samples) = (Vec::new(), Vec::new());
     for (colour, (side, loads)) in sides.into_iter().enumerate() {
+        samples.extend(loads.iter().map(|(.., count)| *count));
         for (at, name, stroke) in [(1, "p99", Stroke::Solid), (0, "p50", Stroke::Dashed)] {
             lines.push(Line {
                 name: format!("{side} {name}"),
                 colour,
                 stroke,
-                points: loads.iter().map(|(rate, ns)| (*rate, ns[at])).collect(),
+                points: loads.iter().map(|(rate, ns, _)| (*rate, ns[at])).collect(),
             });
         }
     }
     LineChart {
         title,
+        note: p99_note(samples),
         x: Axis::new("throughput", Unit::PerSecond, Scale::Linear),
         y: Axis::new("latency", Unit::Nanoseconds, Scale::Log),
         lines,
