@@ -94,7 +94,7 @@ function advice(state) {
   return section(
     html("pre", {}, flags),
     html("p", {}, reason, lacks_samples && " There are few samples so far, so rare stalls may be missing."),
-    html("p", "note", html("code", {}, "kontiki tune --apply"), " asks all members, and sets the advice."),
+    html("p", "note", html("code", {}, "kontiki tune --apply"), " asks all members, and sets the advice if it helps."),
   );
 }
 
