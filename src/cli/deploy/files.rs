@@ -35,6 +35,7 @@ pub(super) fn of_host(
         ("/etc/kontiki/peer-ca.crt", certificates.peers.pem.clone()),
         ("/etc/kontiki/server.pem", certificates.server(host)?),
         ("/etc/kontiki/peer.pem", certificates.peer(host)?),
+        ("/etc/kontiki/guard.sh", include_str!("guard.sh").into()),
         (DROP_IN_PATH, drop_in(&inventory.flags(host))),
     ];
     let follower = inventory.follower_on(host);
@@ -149,6 +150,8 @@ fn drop_in(flags: &[String]) -> String {
 [Service]
 EnvironmentFile=
 EnvironmentFile=/etc/kontiki/first-start.env
+ExecStartPre=/bin/sh /etc/kontiki/guard.sh check
+ExecStartPost=+/bin/sh /etc/kontiki/guard.sh started
 ExecStart=
 ExecStart={}
 ",

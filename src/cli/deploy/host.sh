@@ -3,7 +3,7 @@
 # Marks in /etc/kontiki:
 #   package    digest of the installed package
 #   changed    the member was not started since its files changed
-#   prepared   the member waits for its first start
+#   prepared   the member waits for its first start; guard.sh permits no other start without data
 #   started    a member has run here, so a missing data directory is a loss
 set -eu
 umask 022
@@ -12,7 +12,7 @@ units=/etc/systemd/system
 state=/var/lib/kontiki
 schedule_files="$etc/backup.sh $units/kontiki-backup.service $units/kontiki-backup.timer"
 follower_files="$etc/s3-credentials $units/kontiki-follower.service"
-member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf"
+member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf $etc/guard.sh"
 all_files="$etc/ca.crt $member_files $etc/backup.pem $schedule_files $follower_files"
 unit=/usr/lib/systemd/system/kontiki.service
 package_files="/usr/bin/kontiki /usr/bin/kontiki-load $unit"

@@ -146,7 +146,6 @@ impl Deployment<'_> {
     }
 
     pub(super) fn activate(&self, host: &Host) -> Result<(), Error> {
-        // Without a token, a member whose disk is missing exits instead of starting an empty cluster.
         let variables = files::first_start(None, [host].into_iter());
         self.ssh(host)
             .run(&format!("activate {}", quote(&variables)))

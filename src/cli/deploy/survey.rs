@@ -33,6 +33,8 @@ pub(super) enum Health {
     ReadOnly(String),
     Unhealthy(String),
     Unreachable(String),
+    /// A member has run here, and its data is missing.
+    NoData,
     Stopped,
     Absent,
 }
@@ -87,6 +89,7 @@ impl<'a> Deployment<'a> {
             (_, Some(Ok(Writes::Commit))) => Health::Healthy,
             (_, Some(Ok(Writes::Rejected(reason)))) => Health::ReadOnly(reason),
             (_, Some(Err(error))) => Health::Unhealthy(error.to_string()),
+            (_, None) if facts.has_started && !facts.has_data => Health::NoData,
             (_, None) if facts.is_installed => Health::Stopped,
             (_, None) => Health::Absent,
         };
@@ -155,6 +158,7 @@ impl State<'_> {
             Health::ReadOnly(_) => "read-only",
             Health::Unhealthy(_) => "unhealthy",
             Health::Unreachable(_) => "unreachable",
+            Health::NoData => "no data",
             Health::Stopped => "stopped",
             Health::Absent => "not installed",
         };

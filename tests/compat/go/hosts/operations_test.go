@@ -58,7 +58,7 @@ func TestOperationsOfTheManual(t *testing.T) {
 	s.apply()
 	s.program = ""
 	printed := s.once()
-	contains(t, printed, "Nothing to do")
+	contains(t, printed, "m0: guard.sh: added")
 	sh := func(script string) string { return member.Must(s.shell(printed, script)) }
 	sh(`for user in root ann; do kontiki ctl user add $user:secret; kontiki ctl user grant-role $user root; done
 		kontiki ctl auth enable; cp test.pki/root.pem leaked.pem`)
