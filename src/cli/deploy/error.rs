@@ -111,6 +111,18 @@ pub(crate) enum Error {
     NoLog(String),
     #[error("{0} has a newer log; use --recover {0}")]
     NewerLog(String),
+    #[error(
+        "{0} has a newer log in one shard and an older log in another, so either choice may lose writes. To recover without its data, mark it `retired: true`"
+    )]
+    NewerShard(String),
+    #[error(
+        "{0} may have a newer log, and the inventory's package is too old to tell; use the package of this version"
+    )]
+    NoTerms(String),
+    #[error(
+        "the backup {0} has revision {1}, and the survivor only {2}; use it with --restore. To recover without it, move that snapshot away, or take continuous-backup out of the inventory"
+    )]
+    NewerBackup(String, u64, u64),
     #[error("{1}\nTo recover without the data of {0}, mark it `retired: true`")]
     Uncompared(String, Box<Error>),
     #[error("{0}: {1}")]

@@ -7,6 +7,7 @@ use clap::Args as _;
 use serde::Deserialize;
 
 use super::inventory::{Fault, Inventory, check_line, check_name};
+use super::ssh::quote;
 use crate::backup::archive::{BucketError, locate};
 
 /// Path of the S3 credentials on the host.
@@ -25,7 +26,7 @@ pub(super) struct Follower {
     /// Name of the host that runs it.
     pub(super) host: String,
     /// `s3://BUCKET/PREFIX`, or a directory of that host.
-    archive: String,
+    pub(super) archive: String,
     /// File on this machine, in the format of `~/.aws/credentials`.
     pub(super) credentials: Option<PathBuf>,
     /// Flags of `kontiki backup`, by their names without dashes in front.
@@ -43,6 +44,14 @@ impl Follower {
             .map(|(name, value)| format!("--{name}={value}"));
         let command = ["backup", "--follow", &self.archive].map(String::from);
         command.into_iter().chain(flags).collect()
+    }
+
+    /// Returns the call of `host.sh` that lists the archive.
+    pub(super) fn list_call(&self, inventory: &Inventory) -> String {
+        let mut words = self.arguments(inventory);
+        words.retain(|word| *word == self.archive || word.starts_with("--s3-"));
+        let words: Vec<String> = words.iter().map(|word| quote(word)).collect();
+        format!("list_archive {}", words.join(" "))
     }
 
     /// Returns the archive's path, unless it is in a bucket.

@@ -10,6 +10,7 @@ umask 022
 etc=/etc/kontiki
 units=/etc/systemd/system
 state=/var/lib/kontiki
+backups=/var/lib/kontiki-backups
 schedule_files="$etc/backup.sh $units/kontiki-backup.service $units/kontiki-backup.timer"
 follower_files="$etc/s3-credentials $units/kontiki-follower.service"
 member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf $etc/guard.sh"
@@ -238,8 +239,29 @@ set_aside() {
     fi
 }
 
-verify_data() {
-    as_member /usr/bin/kontiki verify --data-dir $state/data
+# verify DIRECTORY
+verify() {
+    as_member /usr/bin/kontiki verify --data-dir "$1"
+}
+
+# Prints the path and the history of the last scheduled backup, and the status of each shard in it.
+newest_snapshot() {
+    for path in $backups/snapshot-*Z.db; do :; done
+    [ -e "$path" ] || return 0
+    echo "path $path"
+    print_history "$backups/.${path##*/}.history-id"
+    for file in "$path" "$path"/shard-?.db "$path"/shard-??.db; do
+        if [ -f "$file" ]; then as_member /usr/bin/kontiki ctl snapshot status --write-out fields "$file"; fi
+    done
+}
+
+print_history() {
+    if [ -e "$1" ]; then echo "history $(cat "$1")"; fi
+}
+
+# list_archive ARCHIVE FLAG...
+list_archive() {
+    as_member timeout --verbose 120 /usr/bin/kontiki restore --list "$@"
 }
 
 clear_staging() {
@@ -254,7 +276,10 @@ upload() {
 }
 
 back_up_data() {
+    clear_staging
     as_member /usr/bin/kontiki backup $staging/backup --data-dir $state/data
+    print_history $staging/backup/history-id
+    print_identity $state/data
 }
 
 # restore FLAG...

@@ -23,6 +23,7 @@ mod rounds;
 mod ssh;
 mod steps;
 mod survey;
+mod survivors;
 
 #[cfg(test)]
 mod tests;

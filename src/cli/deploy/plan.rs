@@ -4,8 +4,8 @@
 //! retired members that still serve, and then restart one member at a time.
 
 use Step::{
-    Activate, Add, AwaitAll, AwaitMember, Bootstrap, Check, CompareLogs, DeleteData, Install,
-    Preflight, Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
+    Activate, Add, AwaitAll, AwaitMember, Bootstrap, Check, DeleteData, Install, Preflight,
+    Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
 };
 use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_node::client::ClientError;
@@ -59,7 +59,6 @@ pub(super) enum Step {
     AwaitAll,
     Remove,
     Stop,
-    CompareLogs,
     Stage,
     Activate,
     SetAside,
@@ -82,8 +81,7 @@ impl Step {
             AwaitAll => "check that all members serve",
             Remove => "remove from the cluster",
             Stop => "stop",
-            CompareLogs => "check that no survivor has a newer log",
-            Stage => "make the data of a new cluster, beside the old data",
+            Stage => "make and check the data of a new cluster, beside the old data",
             Activate => "stop, set the old data aside, and use the new data",
             SetAside => "stop, and set the data aside",
             Uninstall => "stop and uninstall",
@@ -175,7 +173,7 @@ impl<'a> Plan<'a> {
             .ok_or_else(|| Error::NoLog(name.into()))?;
         if facts.has_data {
             plan.together(&survivors, &[Install, Stop]);
-            plan.push(first, &[CompareLogs, Stage]);
+            plan.push(first, &[Stage]);
         }
         plan.replace_cluster(hosts, first);
         Ok(plan)

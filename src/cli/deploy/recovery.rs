@@ -69,39 +69,11 @@ impl Deployment<'_> {
             .map_or("recovery", |backup| &backup.digest)
     }
 
-    /// Prints where the log of each stopped survivor ends. Fails if another log is newer than that of `chosen`.
-    pub(super) fn compare_logs(&self, chosen: &Host, states: &[State]) -> Result<(), Error> {
-        let read = |host: &Host| {
-            let report = self.ssh(host).run("verify_data")?;
-            let lines = report.lines().filter_map(|line| line.strip_prefix("log "));
-            lines.for_each(|line| say!("      {}: {}", host.name, line.trim()));
-            log_ends(&report).ok_or_else(|| Error::NoLog(host.name.clone()))
-        };
-        let own = read(chosen)?;
-        for State { host, facts, .. } in states {
-            if facts.has_data && !host.retired && host.name != chosen.name {
-                let other = read(host)
-                    .map_err(|error| Error::Uncompared(host.name.clone(), error.into()))?;
-                if is_newer(&other, &own) {
-                    return Err(Error::NewerLog(host.name.clone()));
-                }
-                if exceeds(&other, &own) {
-                    say!(
-                        "      Warning: {} may have writes that {} lacks",
-                        host.name,
-                        chosen.name
-                    );
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Makes the data directory of the new cluster beside the old data: from the backup, or else from that data.
     pub(super) fn stage(&self, host: &Host, states: &[State]) -> Result<(), Error> {
         let ssh = self.ssh(host);
-        ssh.run("clear_staging")?;
         if let Some(backup) = &self.backup {
+            ssh.run("clear_staging")?;
             for (path, name) in &backup.files {
                 ssh.feed(
                     &format!("upload {name}"),
@@ -109,7 +81,7 @@ impl Deployment<'_> {
                 )?;
             }
         } else {
-            ssh.run("back_up_data")?;
+            self.save_survivor(host, states)?;
         }
         // An earlier restore may have raised the revision since this backup.
         let headers = states
@@ -151,35 +123,4 @@ impl Deployment<'_> {
             .run(&format!("activate {}", quote(&variables)))
             .map(drop)
     }
-}
-
-/// Last index, commit index and term of a shard.
-type LogEnd = [u64; 3];
-
-/// Returns the end of each shard's log, from the output of `kontiki verify`.
-fn log_ends(report: &str) -> Option<Vec<LogEnd>> {
-    let lines = report.lines().filter(|line| line.starts_with("log "));
-    let words = lines.flat_map(|line| line.split([' ', ',']));
-    let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
-    let (ends, rest) = numbers.as_chunks();
-    (!ends.is_empty() && rest.is_empty()).then(|| ends.to_vec())
-}
-
-/// Returns whether `a` is the better source. Never true in both directions.
-pub(super) fn is_newer(a: &[LogEnd], b: &[LogEnd]) -> bool {
-    // Lost elections also raise a term, so missing committed entries decide first.
-    let commits_beyond = |a: &[LogEnd], b: &[LogEnd]| {
-        a.iter()
-            .zip(b)
-            .any(|([_, commit, _], [last, ..])| commit > last)
-    };
-    !commits_beyond(b, a) && (commits_beyond(a, b) || exceeds(a, b) && !exceeds(b, a))
-}
-
-/// Returns whether any index or term of `a` is higher than that of `b`.
-fn exceeds(a: &[LogEnd], b: &[LogEnd]) -> bool {
-    a.iter()
-        .flatten()
-        .zip(b.iter().flatten())
-        .any(|(a, b)| a > b)
 }

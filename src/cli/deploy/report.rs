@@ -1,4 +1,4 @@
-//! The output of `survey` in `host.sh`, and the settings and certificates in a host's files. No I/O.
+//! The output of `host.sh`, and the settings and certificates in a host's files. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +42,15 @@ impl Report {
     /// Returns the identity of the host's data, if that file is readable.
     pub(super) fn identity(&self) -> Option<Identity> {
         serde_json::from_str(self.value("identity")?).ok()
+    }
+
+    /// Returns the numbers in each line of a fact. Omits a line that has more or fewer.
+    pub(super) fn numbers<const COUNT: usize>(&self, fact: &str) -> Vec<[u64; COUNT]> {
+        let parse = |line: &str| {
+            let numbers = line.split([' ', ',']).filter_map(|word| word.parse().ok());
+            numbers.collect::<Vec<u64>>().try_into().ok()
+        };
+        self.values(fact).filter_map(parse).collect()
     }
 
     fn values<'a>(&'a self, fact: &str) -> impl Iterator<Item = &'a str> {

@@ -60,7 +60,6 @@ impl Deployment<'_> {
                 .try_for_each(|host| self.cluster.await_member(host)),
             Step::Remove => self.cluster.remove(host),
             Step::Stop => run("stop"),
-            Step::CompareLogs => self.compare_logs(host, states),
             Step::Stage => self.stage(host, states),
             Step::Activate => self.activate(host),
             Step::SetAside => run("set_aside"),

@@ -339,9 +339,7 @@ fn recovery_needs_a_loss() {
     let recover = |states: &[&str], expected: &str| check(states, "--recover a", expected);
     recover(
         &["data", "data", "retired", "retired", "started"],
-        &format!(
-            "a: Install b: Install a: Stop b: Stop a: CompareLogs Stage b: SetAside a: {ACTIVATE}"
-        ),
+        &format!("a: Install b: Install a: Stop b: Stop a: Stage b: SetAside a: {ACTIVATE}"),
     );
     recover(&["staged", "retired", "retired"], &format!("a: {ACTIVATE}"));
     recover(&["data", "voter retired", "voter retired"], "");
@@ -350,25 +348,11 @@ fn recovery_needs_a_loss() {
     recover(&["data", "data", "retired", ""], "MajorityHasData");
     recover(
         &["data", "retired", ""],
-        &format!("a: Install Stop CompareLogs Stage {ACTIVATE}"),
+        &format!("a: Install Stop Stage {ACTIVATE}"),
     );
     recover(&["started", "data", "retired"], "NoLog(a)");
     recover(&["data", "staged", "retired"], "Unfinished(b)");
     recover(&["other staged", "", ""], "Unfinished(a)");
-}
-
-/// Goal: neither a higher term nor a longer log in another shard outweighs committed entries.
-#[test]
-fn committed_entries_decide_the_survivor() {
-    for (a, b, expected) in [
-        ([[9, 8, 2], [5, 5, 2]], [[8, 8, 2], [5, 5, 2]], true),
-        ([[90, 90, 2], [5, 5, 2]], [[8, 8, 7], [5, 5, 2]], true),
-        ([[90, 90, 2], [5, 4, 2]], [[8, 8, 2], [6, 5, 2]], true),
-        ([[9, 9, 2], [5, 5, 2]], [[8, 8, 2], [6, 6, 2]], false),
-    ] {
-        assert_eq!(recovery::is_newer(&a, &b), expected, "{a:?} {b:?}");
-        assert!(!recovery::is_newer(&b, &a) && !recovery::is_newer(&a, &a));
-    }
 }
 
 /// Goal: two clusters that both serve never pass for one, and a stopped host of another cluster must leave or rejoin.

@@ -50,7 +50,16 @@ fn inspect_shard(member: &Member) -> Result<Report, OfflineError> {
             loss.first_lost, loss.last_known
         );
     } else if member.known.rebuild.is_none() {
-        let _ = writeln!(text, "nothing is lost");
+        // Frees its memory for the replay.
+        drop(found.checkpoint);
+        let mut state = member.replay_intact()?;
+        let _ = writeln!(
+            text,
+            "last entry  term {}, revision {}, keyspace of {} bytes\nnothing is lost",
+            state.position().term,
+            state.committed_revision(),
+            state.keyspace_mut().size_bytes()
+        );
     }
     Ok(Report {
         text,

@@ -168,6 +168,11 @@ impl Member {
         if self.known.rebuild.is_some() || self.examine()?.loss.is_some() {
             return Err(OfflineError::Damaged);
         }
+        self.replay_intact()
+    }
+
+    /// Like [`Self::replay`], for data in which [`Self::examine`] has found no loss.
+    pub(super) fn replay_intact(&self) -> Result<Replayed, OfflineError> {
         let loaded = self.load_checkpoint()?;
         let mut replayer = Replayer::default();
         let mut begin = (Index(0), None);

@@ -47,3 +47,49 @@ func TestMissingDisk(t *testing.T) {
 	s.waitsForItsDisk(h)
 	s.holds([]string{"kept"}, h)
 }
+
+// TestOperationsAfterACutLink: a leader that was cut off has the longest log, but its successor and the backups have
+// the acknowledged writes.
+func TestOperationsAfterACutLink(t *testing.T) {
+	hosts := bootHosts(t, 4)
+	s := newSite(t, hosts)
+	old, next := hosts[0], hosts[1]
+	s.more = "settings: {election-timeout: 2000}\nbackup: {schedule: '2099-01-01', keep: 1}\n" +
+		"continuous-backup: {host: m1, archive: /var/lib/kontiki/archive, settings: {segment-interval: 100ms}}"
+	s.apply()
+	client, ctx := s.connect(old), t.Context()
+	member.Await(t, func() (err error) {
+		id := member.Must(client.Status(ctx, endpoints(hosts)[0])).Header.MemberId
+		for _, h := range hosts {
+			if _, err = s.connect(h).MoveLeader(ctx, id); err == nil {
+				break
+			}
+		}
+		return err
+	})
+	old.run(`printf 'route add blackhole 10.0.0.%s\n' 2 3 4 | ip -batch -`)
+	for range 100 {
+		go func() { _, _ = client.Grant(ctx, 1000) }()
+	}
+	successor := s.connect(next)
+	member.Await(t, func() error {
+		_, err := successor.Grant(ctx, 1000)
+		return err
+	})
+	s.put(next, "kept")
+	next.run("systemctl start kontiki-backup")
+	next.await("kontiki restore /var/lib/kontiki/archive --to-revision 2 --data-dir /tmp/restored")
+	hosts[2].lose()
+	hosts[3].lose()
+	s.retired = hosts[2:]
+	s.fails("m1 has a newer log", "--recover", "m0")
+	old.run("ip route flush type blackhole")
+
+	next.run("mv /var/lib/kontiki/data /var/lib/unmounted")
+	s.fails("Z.db on m1 has revision", "--recover", "m0")
+	next.run("rm /var/lib/kontiki-backups/*.db")
+	s.fails("archive on m1 has revision", "--recover", "m0")
+	next.run("mv /var/lib/unmounted /var/lib/kontiki/data")
+	s.once("--recover", "m1")
+	s.holds([]string{"kept"}, old, next)
+}
