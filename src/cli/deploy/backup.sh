@@ -1,4 +1,5 @@
-# Saves a snapshot of the member at the URL $1, or a directory with one for each shard. After a success, keeps the newest $2.
+# Saves a snapshot of the member at the URL $1, or a directory with one for each shard.
+# After a success, keeps the newest $2 of its history. The file .NAME.history-id has the history of the backup NAME.
 set -eu
 cd "$STATE_DIRECTORY"
 export ETCDCTL_ENDPOINTS="$1" ETCDCTL_CACERT=/etc/kontiki/ca.crt ETCDCTL_CERT=/etc/kontiki/backup.pem ETCDCTL_KEY=/etc/kontiki/backup.pem
@@ -6,7 +7,27 @@ rm -rf incomplete incomplete.part
 kontiki backup incomplete
 saved=incomplete
 [ -e incomplete/shard-1.db ] || saved=incomplete/shard-0.db
-mv "$saved" "snapshot-$(date --utc +%Y%m%dT%H%M%S.%3NZ).db"
+new="snapshot-$(date --utc +%Y%m%dT%H%M%S.%3NZ).db"
+history=
+if [ -e incomplete/history-id ]; then
+    history=$(cat incomplete/history-id)
+    ln incomplete/history-id ".$new.history-id"
+fi
+mv "$saved" "$new"
 rm -rf incomplete
 sync .
-printf '%s\n' snapshot-*Z.db | head --lines "-$2" | xargs --delimiter '\n' rm -rf
+
+printf '%s\n' snapshot-*Z.db | sort --reverse | {
+    own=1 others=0
+    while read -r old; do
+        [ "$old" != "$new" ] || continue
+        if [ -n "$history" ] && [ "$(cat ".$old.history-id" 2>/dev/null)" = "$history" ]; then
+            own=$((own + 1))
+            [ $own -le "$2" ] || rm -rf "$old" ".$old.history-id"
+        else
+            others=$((others + 1)) first=$old last=${last:-$old}
+        fi
+    done
+    [ $others = 0 ] || echo "Warning: $PWD has $others backups of another or an unknown history, from $first to $last." \
+        "They are never removed: delete them when you no longer need them" >&2
+}

@@ -29,12 +29,12 @@ func (s *site) waitsForItsDisk(h *host) {
 	h.await("systemctl is-active kontiki")
 }
 
-// TestMissingDisk: a host that has served never starts empty by itself.
+// TestMissingDisk: a host that has served never starts empty by itself. A new history deletes no older backup.
 func TestMissingDisk(t *testing.T) {
 	s := newSite(t, bootHosts(t, 1))
 	h := s.hosts[0]
 	// The first start succeeds only after the deployment has failed.
-	s.more = "settings: {listen-metrics-urls: 'http://10.0.0.99:2381'}\n"
+	s.more = "settings: {listen-metrics-urls: 'http://10.0.0.99:2381'}\nbackup: {schedule: '2099-01-01', keep: 1}"
 	s.fails("m0 failed")
 	h.run("ip address add 10.0.0.99/24 dev eth0")
 	h.await("systemctl is-active kontiki")
@@ -46,6 +46,15 @@ func TestMissingDisk(t *testing.T) {
 	s.apply()
 	s.waitsForItsDisk(h)
 	s.holds([]string{"kept"}, h)
+
+	const backUp = "cd /var/lib/kontiki-backups; systemctl start kontiki-backup; "
+	h.run("systemctl start kontiki-backup")
+	unlabelled := h.run(backUp + "rm .*.history-id; ls")
+	earlier := h.run(backUp + "ls | tail -1")
+	s.apply("--remove", "--delete-data")
+	s.apply()
+	contains(t, h.run("systemctl reset-failed; "+backUp+backUp+"test $(ls | wc -l) = 3; ls"), unlabelled, earlier)
+	h.await("journalctl | grep 'has 2 backups of another or an unknown history'")
 }
 
 // TestOperationsAfterACutLink: a leader that was cut off has the longest log, but its successor and the backups have
