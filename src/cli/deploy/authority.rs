@@ -5,7 +5,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kontiki_node::datadir::directory::replace_file;
+use kontiki_node::datadir::directory::{exists, replace_file};
 use kontiki_node::io::clock;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue,
@@ -23,6 +23,13 @@ const AUTHORITY_DAYS: u32 = 20 * 365;
 pub(super) const CERTIFICATE_DAYS: u32 = 2 * 365;
 /// A run replaces a certificate that ends within this time.
 pub(super) const RENEWAL_DAYS: u32 = 365;
+
+/// Whether new keys and certificates are saved.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Mode {
+    Preview,
+    Store,
+}
 
 pub(super) struct Authority {
     /// Text of the certificate file. Hosts trust each certificate in it.
@@ -63,12 +70,15 @@ pub(crate) enum Flaw {
 
 impl Authority {
     /// Makes an authority, unless its files exist. Fails if they cannot serve a cluster.
-    pub(super) fn create(directory: &Path, name: &str) -> Result<Authority, Error> {
+    pub(super) fn create(directory: &Path, name: &str, mode: Mode) -> Result<Authority, Error> {
         let [path, key_path] = paths(directory, name);
-        if !path.try_exists().map_err(Error::file(&path))? {
-            if !key_path.try_exists().map_err(Error::file(&key_path))? {
-                store(&key_path, KeyPair::generate()?.serialize_pem())?;
-            }
+        let authority = if exists(&path)? {
+            Authority::open(directory, name)?
+        } else {
+            let key = match exists(&key_path)? {
+                true => read(&key_path)?,
+                false => KeyPair::generate()?.serialize_pem(),
+            };
             // During a rotation, some clients tell two authorities apart only by their names.
             let mut params = subject(
                 &format!("kontiki {name} {}", clock::wall().as_millis()),
@@ -77,14 +87,13 @@ impl Authority {
             );
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-            store(
-                &path,
-                params
-                    .self_signed(&KeyPair::from_pem(&read(&key_path)?)?)?
-                    .pem(),
-            )?;
-        }
-        let authority = Authority::open(directory, name)?;
+            let pem = params.self_signed(&KeyPair::from_pem(&key)?)?.pem();
+            if mode == Mode::Store {
+                store(&key_path, &key)?;
+                store(&path, &pem)?;
+            }
+            Authority::parse(path.clone(), pem, &key)?
+        };
         authority
             .flaw
             .map_or(Ok(authority), |flaw| Err(Error::Authority(path, flaw)))
@@ -92,12 +101,16 @@ impl Authority {
 
     pub(super) fn open(directory: &Path, name: &str) -> Result<Authority, Error> {
         let [path, key_path] = paths(directory, name);
-        let invalid = |flaw| Error::Authority(path.clone(), flaw);
         let pem = read(&path)?;
+        Authority::parse(path, pem, &read(&key_path)?)
+    }
+
+    fn parse(path: PathBuf, pem: String, key: &str) -> Result<Authority, Error> {
+        let invalid = |flaw| Error::Authority(path.clone(), flaw);
         if pem.contains("PRIVATE KEY") {
             return Err(invalid(Flaw::Secret));
         }
-        let key = KeyPair::from_pem(&read(&key_path)?).map_err(|_| invalid(Flaw::Key))?;
+        let key = KeyPair::from_pem(key).map_err(|_| invalid(Flaw::Key))?;
         let blocks = blocks(&pem);
         let certificate = certificate_for(&blocks, &key).ok_or_else(|| invalid(Flaw::Mismatch))?;
         let issuer = issuer_of(&certificate, key).ok_or_else(|| invalid(Flaw::Subject))?;
@@ -133,7 +146,12 @@ impl Authority {
     }
 
     /// Returns the certificate and key at `path`. Makes them anew if they are missing, end soon, or have another issuer.
-    pub(super) fn issue(&self, path: &Path, params: CertificateParams) -> Result<String, Error> {
+    pub(super) fn issue(
+        &self,
+        path: &Path,
+        params: CertificateParams,
+        mode: Mode,
+    ) -> Result<String, Error> {
         let key = KeyPair::generate()?;
         let new = params.signed_by(&key, &self.issuer)?.pem() + &key.serialize_pem();
         let renewal = (clock::wall() + RENEWAL_DAYS * DAY).as_secs().cast_signed();
@@ -143,7 +161,9 @@ impl Authority {
         {
             return Ok(old);
         }
-        store(path, &new)?;
+        if mode == Mode::Store {
+            store(path, &new)?;
+        }
         Ok(new)
     }
 }

@@ -9,7 +9,7 @@ use kontiki_node::tls::ClientFiles;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, SanType};
 
-use super::authority::{Authority, CERTIFICATE_DAYS, subject};
+use super::authority::{Authority, CERTIFICATE_DAYS, Mode, subject};
 use super::error::Error;
 use super::files::digest;
 use super::inventory::Host;
@@ -25,6 +25,7 @@ pub(super) struct Certificates {
     users: Authority,
     /// Texts of `ca.crt` that hosts may still have.
     earlier: Vec<String>,
+    mode: Mode,
 }
 
 impl Certificates {
@@ -34,20 +35,26 @@ impl Certificates {
 
     /// Reads the authorities. The first run makes those that the operator has not supplied.
     pub(super) fn open(directory: &Path) -> Result<Certificates, Error> {
-        // After the first certificate, a new authority would split the cluster.
-        if !Certificates::exist(directory) {
-            Authority::create(directory, "peer-ca")?;
-            Authority::create(directory, "ca")?;
-        }
-        let directory = directory.canonicalize().map_err(Error::file(directory))?;
+        Certificates::load(directory, Mode::Store)
+    }
+
+    /// Like [`Self::open`], but keeps all that it makes or renews in memory.
+    pub(super) fn preview(directory: &Path) -> Result<Certificates, Error> {
+        Certificates::load(directory, Mode::Preview)
+    }
+
+    fn load(directory: &Path, mode: Mode) -> Result<Certificates, Error> {
+        let directory = std::path::absolute(directory).map_err(Error::file(directory))?;
         let stage = Stage::read(&directory)?;
         let open = |name, signs_from| match stage {
             Some(stage) => stage.authority(&directory, name, signs_from),
-            None => Authority::open(&directory, name),
+            // After the first certificate, a new authority would split the cluster.
+            None if Certificates::exist(&directory) => Authority::open(&directory, name),
+            None => Authority::create(&directory, name, mode),
         };
         let (users, peers) = (open("ca", Stage::Clients)?, open("peer-ca", Stage::Hosts)?);
         peers.check_separate(&users)?;
-        if stage.is_some() {
+        if stage.is_some() && mode == Mode::Store {
             users.save(&directory, "ca")?;
             peers.save(&directory, "peer-ca")?;
         }
@@ -56,6 +63,7 @@ impl Certificates {
             earlier: rotation::earlier_texts(&directory)?,
             directory,
             stage,
+            mode,
             peers,
             users,
         })
@@ -75,8 +83,11 @@ impl Certificates {
     }
 
     pub(super) fn client(&self, user: &str, path: &Path) -> Result<ClientFiles, Error> {
-        self.users
-            .issue(path, subject(user, CERTIFICATE_DAYS, &[ClientAuth]))?;
+        self.users.issue(
+            path,
+            subject(user, CERTIFICATE_DAYS, &[ClientAuth]),
+            self.mode,
+        )?;
         Ok(ClientFiles {
             ca_file: Some(self.directory.join("ca.crt")),
             own: Some((path.into(), path.into())),
@@ -88,6 +99,7 @@ impl Certificates {
         self.clients.issue(
             &self.path(host, "server"),
             host_subject(host, &[ServerAuth]),
+            self.mode,
         )
     }
 
@@ -95,6 +107,7 @@ impl Certificates {
         self.peers.issue(
             &self.path(host, "peer"),
             host_subject(host, &[ServerAuth, ClientAuth]),
+            self.mode,
         )
     }
 
@@ -103,6 +116,7 @@ impl Certificates {
         self.clients.issue(
             &self.path(host, "backup"),
             subject("root", CERTIFICATE_DAYS, &[ClientAuth]),
+            self.mode,
         )
     }
 
@@ -267,7 +281,7 @@ mod tests {
         }
     }
 
-    /// Goal: a CA that replaces the CA of a dry run is checked too.
+    /// Goal: a CA that replaces the CA of a failed first run is checked too.
     #[test]
     fn replaced_authority_is_checked() {
         let (home, leaf) = (
@@ -301,7 +315,7 @@ mod tests {
             open()
                 .unwrap()
                 .clients
-                .issue(&path, subject("root", days, &[]))
+                .issue(&path, subject("root", days, &[]), Mode::Store)
                 .unwrap()
         };
         let (ending, renewed) = (issue(RENEWAL_DAYS - 1), issue(CERTIFICATE_DAYS));

@@ -29,7 +29,7 @@ mod survivors;
 mod tests;
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use certificates::Certificates;
@@ -97,10 +97,7 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     let path = &arguments.inventory;
-    let file = File::open(path).map_err(Error::file(path))?;
-    if let Err(std::fs::TryLockError::WouldBlock) = file.try_lock() {
-        return Err(Error::Locked(path.clone()));
-    }
+    let file = lock(path)?;
     let inventory =
         Inventory::read(&file, path).map_err(|fault| Error::Inventory(path.clone(), fault))?;
     if let Some(name) = arguments.rejoin.as_ref().or(arguments.recover.as_ref())
@@ -112,6 +109,8 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     if (arguments.issue.is_some() || arguments.rotate_ca) && !Certificates::exist(&directory) {
         return Err(Error::NoCertificates(directory));
     }
+    // An editor may replace the inventory, and a cluster may have several.
+    let mut held = directory.exists().then(|| lock(&directory)).transpose()?;
     if let Some(user) = &arguments.issue {
         return issue::run(
             &inventory,
@@ -127,7 +126,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
             files::read_credentials(&inventory)?,
         ),
     };
-    let certificates = Certificates::open(&directory)?;
+    let certificates = Certificates::preview(&directory)?;
     let client = certificates.operator()?;
     let patience = Duration::from_secs(arguments.patience.into());
     let mut deployment = Deployment {
@@ -152,12 +151,33 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     if arguments.remove {
         return converge(&deployment, &arguments).map(drop);
     }
+    if arguments.apply {
+        if !Certificates::exist(&directory) {
+            // The certificates may be lost. New CAs are saved only if no host has a member.
+            rounds::check_reachable(&deployment.survey()?)?;
+        }
+        if held.is_none() {
+            std::fs::create_dir_all(&directory).map_err(Error::file(&directory))?;
+            held.replace(lock(&directory)?);
+        }
+        deployment.certificates = Certificates::open(&directory)?;
+        deployment.certificates.operator()?;
+    }
     deploy(&mut deployment, &arguments, patience)?;
     if arguments.apply {
         say!("The cluster serves. For etcdctl, kontiki ctl, kontiki tune and kontiki-load:");
         print_variables(&inventory, &client);
     }
     Ok(())
+}
+
+/// Opens a file or directory, and excludes other runs from it.
+fn lock(path: &Path) -> Result<File, Error> {
+    let file = File::open(path).map_err(Error::file(path))?;
+    match file.try_lock() {
+        Err(std::fs::TryLockError::WouldBlock) => Err(Error::Locked(path.into())),
+        _ => Ok(file),
+    }
 }
 
 fn deploy(

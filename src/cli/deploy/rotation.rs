@@ -9,7 +9,7 @@ use std::path::Path;
 use kontiki_node::datadir::directory::{exists, rename_durably};
 use kontiki_node::io::clock;
 
-use super::authority::{Authority, read, store};
+use super::authority::{Authority, Mode, read, store};
 use super::error::Error;
 
 const NEXT: &str = "next";
@@ -87,6 +87,9 @@ pub(super) fn finish(directory: &Path) -> Result<(), Error> {
 /// Returns each text of `ca.crt` that a rotation has replaced.
 pub(super) fn earlier_texts(directory: &Path) -> Result<Vec<String>, Error> {
     let mut texts = Vec::new();
+    if !exists(directory)? {
+        return Ok(texts);
+    }
     for entry in fs::read_dir(directory).map_err(Error::file(directory))? {
         let path = entry.map_err(Error::file(directory))?.path();
         if let (Ok(old), Ok(new)) = (read(&path.join("old-ca.crt")), read(&path.join("ca.crt"))) {
@@ -100,8 +103,8 @@ pub(super) fn earlier_texts(directory: &Path) -> Result<Vec<String>, Error> {
 fn prepare(directory: &Path) -> Result<(), Error> {
     let next = directory.join(NEXT);
     let (clients, peers) = (
-        Authority::create(&next, "ca")?,
-        Authority::create(&next, "peer-ca")?,
+        Authority::create(&next, "ca", Mode::Store)?,
+        Authority::create(&next, "peer-ca", Mode::Store)?,
     );
     peers.check_separate(&clients)?;
     for name in ["ca", "peer-ca"] {

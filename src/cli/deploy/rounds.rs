@@ -197,7 +197,7 @@ pub(super) fn check_one_cluster(states: &[State], rejoin: Option<&str>) -> Resul
     checks::one_cluster(&hosts.collect::<Vec<_>>(), rejoin)
 }
 
-fn check_reachable(states: &[State]) -> Result<(), Error> {
+pub(super) fn check_reachable(states: &[State]) -> Result<(), Error> {
     states.iter().try_for_each(|state| match &state.health {
         Health::Unreachable(reason) if !state.host.retired => {
             Err(Error::Unreachable(state.host.name.clone(), reason.clone()))
