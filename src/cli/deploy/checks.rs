@@ -10,6 +10,10 @@ use super::plan::Facts;
 use super::report::{Report, unit_settings};
 use super::ssh::quote;
 
+const QUOTA: &str = "quota-backend-bytes";
+const BUDGET: &str = "memory-budget-bytes";
+/// Least `max-request-bytes`. A lower value was probably meant in another unit.
+pub(super) const REQUEST_BYTES_MIN: u64 = 1 << 10;
 /// Room that a lowered quota must leave above the data.
 const QUOTA_ROOM_BYTES: u64 = 1 << 20;
 /// Room that a lowered memory budget must leave above the data, for the rest of the process.
@@ -28,19 +32,30 @@ pub(super) fn limits(
         unit_settings(&report.text(DROP_IN_PATH)),
         inventory.config(host),
     );
-    let quota_default = QUOTA_BYTES_DEFAULT.unsigned_abs();
-    for (name, limit, default, room) in [
+    for (name, limit, default, needed) in [
         (
-            "quota-backend-bytes",
+            QUOTA,
             new.limits.quota_bytes,
-            quota_default,
-            QUOTA_ROOM_BYTES,
+            QUOTA_BYTES_DEFAULT.unsigned_abs(),
+            data_bytes + QUOTA_ROOM_BYTES,
         ),
         (
-            "memory-budget-bytes",
+            BUDGET,
             new.memory_budget_bytes,
             u64::MAX,
-            MEMORY_ROOM_BYTES,
+            data_bytes + MEMORY_ROOM_BYTES,
+        ),
+        (
+            "max-request-bytes",
+            Some(new.limits.request_size_bytes_max),
+            u64::MAX,
+            REQUEST_BYTES_MIN,
+        ),
+        (
+            "max-txn-ops",
+            Some(new.limits.txn_operations_max),
+            u64::MAX,
+            1,
         ),
     ] {
         let before = match old.get(name).map(|text| Value::parse(Kind::Uint, text)) {
@@ -49,19 +64,56 @@ pub(super) fn limits(
             // A negative quota is unlimited.
             Some(_) => u64::MAX,
         };
-        let needed = before.min(data_bytes + room);
-        if let Some(limit) = limit
-            && limit < needed
-        {
-            return Err(Error::Limit {
-                host: host.name.clone(),
-                name,
-                limit,
-                needed,
-            });
-        }
+        at_least(host, name, limit, before.min(needed))?;
     }
     Ok(())
+}
+
+/// Rejects limits under which a new cluster would begin full. `data` is the output of `kontiki verify`.
+pub(super) fn room(inventory: &Inventory, host: &Host, data: &Report) -> Result<(), Error> {
+    let mut sizes = Vec::from_iter(
+        data.numbers("last entry")
+            .into_iter()
+            .map(|[_, _, bytes]| bytes),
+    );
+    if sizes.is_empty() {
+        // Older programs print only the size of the file.
+        sizes.extend(
+            data.numbers("checkpoint")
+                .into_iter()
+                .map(|[_, _, _, bytes]| bytes),
+        );
+    }
+    let config = inventory.config(host);
+    // Each shard has the whole quota.
+    let largest = sizes
+        .iter()
+        .max()
+        .ok_or_else(|| Error::NoLog(host.name.clone()))?;
+    at_least(
+        host,
+        QUOTA,
+        config.limits.quota_bytes,
+        largest + QUOTA_ROOM_BYTES,
+    )?;
+    at_least(
+        host,
+        BUDGET,
+        config.memory_budget_bytes,
+        sizes.iter().sum::<u64>() + MEMORY_ROOM_BYTES,
+    )
+}
+
+fn at_least(host: &Host, name: &'static str, limit: Option<u64>, needed: u64) -> Result<(), Error> {
+    match limit {
+        Some(limit) if limit < needed => Err(Error::Limit {
+            host: host.name.clone(),
+            name,
+            limit,
+            needed,
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// Rejects other shard prefixes than the data has. As for a member, the setting may be left out.
@@ -94,13 +146,13 @@ pub(super) fn one_cluster(
     }
 }
 
-/// Returns the calls of `host.sh` that check the files which changed settings name.
+/// Returns the calls of `host.sh` that check the files which settings name, unless the member has started with them.
 pub(super) fn file_calls(inventory: &Inventory, host: &Host, report: &Report) -> String {
     let old = unit_settings(&report.text(DROP_IN_PATH));
     let mut calls = String::new();
     for (name, value) in inventory.settings_of(host) {
         let (access, paths) = match name.as_str() {
-            _ if old.get(&name) == Some(&value) => continue,
+            _ if old.get(&name) == Some(&value) && !report.has("changed") => continue,
             "audit-log" => ("write", vec![value.as_str()]),
             "log-outputs" => ("write", value.split(',').map(str::trim).collect()),
             "migrate-cert-file" | "migrate-key-file" => {

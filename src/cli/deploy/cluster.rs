@@ -8,6 +8,7 @@ use kontiki_node::client::{Client, ClientError, Request, Retry, now, page, shown
 use kontiki_node::config::{ClientAccess, Url};
 use kontiki_node::tls::ClientFiles;
 
+use super::checks::REQUEST_BYTES_MIN;
 use super::error::Error;
 use super::inventory::{Host, Inventory};
 
@@ -76,9 +77,13 @@ impl<'a> Cluster<'a> {
             ttl: PROBE_TTL_SECONDS,
             id: 0,
         };
-        let lease = match self.call(host, &grant) {
+        let lease = match self
+            .call(host, &idle_write())
+            .and_then(|_| self.call(host, &grant))
+        {
             Err(ClientError::Refused { code, message })
                 if code == Code::FailedPrecondition as u32
+                    || code == Code::InvalidArgument as u32
                     || message.contains("space exceeded") =>
             {
                 return Ok(Writes::Rejected(message));
@@ -183,6 +188,20 @@ impl<'a> Cluster<'a> {
 
     fn call<R: Request>(&self, host: &Host, request: &R) -> Result<R::Response, ClientError> {
         Ok(Client::without_retries(&url_of(host), &self.access)?.call(request)?)
+    }
+}
+
+/// Returns a write that must pass the limits of requests. Without a comparison, its only branch never runs.
+fn idle_write() -> pb::TxnRequest {
+    let delete = pb::DeleteRangeRequest {
+        key: format!("health{}", "-".repeat(REQUEST_BYTES_MIN as usize / 2)).into(),
+        ..Default::default()
+    };
+    pb::TxnRequest {
+        failure: vec![pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestDeleteRange(delete)),
+        }],
+        ..Default::default()
     }
 }
 

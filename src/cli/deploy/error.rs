@@ -6,6 +6,7 @@ use std::process::ExitStatus;
 
 use kontiki_node::client::ClientError;
 use kontiki_node::datadir::directory::{DirectoryError, permission};
+use kontiki_node::server::RestoreError;
 
 use super::authority::Flaw;
 use super::inventory::Fault;
@@ -70,9 +71,7 @@ pub(crate) enum Error {
     Unstable,
     #[error("gave up on {0}: {1}\nSee `journalctl -u kontiki` there, and run the command again")]
     Late(String, ClientError),
-    #[error(
-        "settings of {host}: with {name} at {limit}, writes could fail; set at least {needed} bytes"
-    )]
+    #[error("settings of {host}: with {name} at {limit}, writes could fail; set at least {needed}")]
     Limit {
         host: String,
         name: &'static str,
@@ -97,6 +96,12 @@ pub(crate) enum Error {
         "{0} is neither a snapshot nor a directory of `kontiki backup`; for a continuous backup, first run `kontiki restore ARCHIVE --save DIRECTORY`"
     )]
     NoBackup(PathBuf),
+    #[error(
+        "{0} has no checksum at its end, so it is truncated or not a snapshot; use another copy"
+    )]
+    Truncated(PathBuf),
+    #[error(transparent)]
+    Backup(#[from] Box<RestoreError>),
     #[error(
         "a --restore or --recover was interrupted on {0}; repeat that command. To abandon it, remove /var/lib/kontiki/deploy-staged there, and on each host without data rename the newest data-until-TIME to data"
     )]

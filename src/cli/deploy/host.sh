@@ -83,6 +83,11 @@ check_write() {
         fail "$1: the user kontiki cannot write the file $2; create its directory with that owner, or use a file in $state"
 }
 
+check_movable() {
+    [ -L $state/data ] || ! mountpoint --quiet $state/data ||
+        fail "$state/data is a mount point, so it cannot be set aside; mount the disk at $state, with the files in its directory data"
+}
+
 check_flags() {
     /usr/bin/kontiki "$@" --help >/dev/null || fail "the program of this package does not run here, or rejects a setting"
 }

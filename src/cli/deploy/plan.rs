@@ -4,8 +4,8 @@
 //! retired members that still serve, and then restart one member at a time.
 
 use Step::{
-    Activate, Add, AwaitAll, AwaitMember, Bootstrap, Check, DeleteData, Install, Preflight,
-    Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
+    Activate, Add, AwaitAll, AwaitMember, Bootstrap, Check, DeleteData, Install, Package,
+    Preflight, Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
 };
 use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_node::client::ClientError;
@@ -49,6 +49,7 @@ pub(super) enum Staged {
 pub(super) enum Step {
     Check,
     Update,
+    Package,
     Install,
     Preflight,
     Bootstrap,
@@ -71,6 +72,7 @@ impl Step {
         match self {
             Check => "check the settings",
             Update => "update and restart; roll back unless a write commits",
+            Package => "install the package",
             Install => "install package, certificates and settings",
             Preflight => "check the host",
             Bootstrap => "prepare a new cluster",
@@ -129,14 +131,11 @@ impl<'a> Plan<'a> {
         let mut plan = Plan::default();
         let mut members = hosts.iter().filter(|(host, _)| !host.retired);
         if staged(hosts).is_some() || !members.clone().any(|(_, facts)| facts.is_restored) {
-            let (first, facts) = staged(hosts)
+            let (first, _) = staged(hosts)
                 .or(members.next())
                 .expect("an inventory has a member");
-            // The check runs as the user of the package.
-            if facts.is_installed {
-                plan.push(first, &[Check]);
-            }
-            plan.push(first, &[Install, Preflight, Stage]);
+            plan.check_all(hosts, Package);
+            plan.push(first, &[Stage, Install]);
             plan.replace_cluster(hosts, first);
         }
         plan
@@ -172,11 +171,19 @@ impl<'a> Plan<'a> {
             .or(staged(hosts))
             .ok_or_else(|| Error::NoLog(name.into()))?;
         if facts.has_data {
-            plan.together(&survivors, &[Install, Stop]);
+            plan.check_all(hosts, Install);
+            plan.together(&survivors, &[Stop]);
             plan.push(first, &[Stage]);
         }
         plan.replace_cluster(hosts, first);
         Ok(plan)
+    }
+
+    /// Checks each member of a new cluster, while the old cluster still has its data. The checks need the package.
+    fn check_all(&mut self, hosts: &Survey<'a>, install: Step) {
+        for (host, _) in hosts.iter().filter(|(host, _)| !host.retired) {
+            self.push(host, &[install, Check, Preflight]);
+        }
     }
 
     /// Stops all old members before the new cluster starts, so that clients never reach both.

@@ -11,6 +11,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use kontiki_node::io::clock;
+use kontiki_node::server::{RestoreError, check_backup};
 use sha2::{Digest as _, Sha256};
 
 use super::error::Error;
@@ -21,6 +22,7 @@ use super::steps::Deployment;
 use super::survey::State;
 use super::{checks, files};
 use crate::terminal::output::say;
+use crate::terminal::progress;
 
 /// Least rise of the revision, so that clients never see two states of one revision.
 const REVISION_BUMP: i64 = 1_000_000_000;
@@ -48,6 +50,11 @@ impl Backup {
         } else {
             return Err(Error::NoBackup(path.into()));
         };
+        match progress::show_io("checking", || check_backup(path)) {
+            // Its own text names a flag that this command lacks.
+            Err(RestoreError::NoDigest { path }) => return Err(Error::Truncated(path)),
+            checked => checked.map_err(Box::new)?,
+        }
         let mut digest = Sha256::new();
         for (path, _) in &files {
             File::open(path)
@@ -71,6 +78,9 @@ impl Deployment<'_> {
 
     /// Makes the data directory of the new cluster beside the old data: from the backup, or else from that data.
     pub(super) fn stage(&self, host: &Host, states: &[State]) -> Result<(), Error> {
+        for state in states.iter().filter(|state| state.facts.has_data) {
+            self.ssh(state.host).run("check_movable")?;
+        }
         let ssh = self.ssh(host);
         if let Some(backup) = &self.backup {
             ssh.run("clear_staging")?;
@@ -113,7 +123,11 @@ impl Deployment<'_> {
         {
             say!("      {line}");
         }
-        checks::prefixes(self.inventory, host, &report)?;
+        let data = Report(ssh.run("verify $staging/data")?);
+        for member in self.inventory.members() {
+            checks::prefixes(self.inventory, member, &report)?;
+            checks::room(self.inventory, member, &data)?;
+        }
         ssh.run(&format!("stage {}", self.label())).map(drop)
     }
 

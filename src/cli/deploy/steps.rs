@@ -43,6 +43,7 @@ impl Deployment<'_> {
                 calls => run(calls),
             },
             Step::Update => self.update(state),
+            Step::Package => self.install_package(state),
             Step::Install => self.install(state),
             Step::Preflight => self.preflight(host),
             Step::Bootstrap => self.prepare(
@@ -105,8 +106,8 @@ impl Deployment<'_> {
         }
     }
 
-    /// Installs the package and the files, and checks that the program knows the flags.
-    fn install(&self, state: &State) -> Result<(), Error> {
+    /// Installs the package, and checks that its program knows the flags.
+    fn install_package(&self, state: &State) -> Result<(), Error> {
         let (host, ssh) = (state.host, self.ssh(state.host));
         if state.report.value("package") != Some(&self.package_digest) {
             ssh.feed(
@@ -114,14 +115,21 @@ impl Deployment<'_> {
                 self.package.as_slice(),
             )?;
         }
-        let files = self.files_of(host)?;
         let flags: Vec<String> = self
             .inventory
             .flags(host)
             .iter()
             .map(|flag| quote(flag))
             .collect();
-        let mut calls = format!("check_flags {}\n", flags.join(" "));
+        ssh.run(&format!("check_flags {}", flags.join(" ")))
+            .map(drop)
+    }
+
+    fn install(&self, state: &State) -> Result<(), Error> {
+        self.install_package(state)?;
+        let (host, ssh) = (state.host, self.ssh(state.host));
+        let files = self.files_of(host)?;
+        let mut calls = String::new();
         for (path, text) in &files {
             calls += &format!("put {path} {}\n", quote(text));
         }

@@ -30,7 +30,10 @@ impl Deployment<'_> {
             }
         }
         let saved = Report(self.ssh(chosen).run("back_up_data")?);
-        for State { host, .. } in states.iter().filter(|state| state.facts.is_installed) {
+        for State { host, .. } in states
+            .iter()
+            .filter(|state| state.facts.is_installed || !state.host.retired)
+        {
             for backup in [
                 self.newest_snapshot(host, &saved),
                 self.archive_end(host, &saved),

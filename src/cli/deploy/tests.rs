@@ -13,6 +13,8 @@ use super::*;
 const WELL: &str = "voter data serves current";
 const JOIN: &str = "Install Preflight Add Start Promote AwaitMember";
 const ACTIVATE: &str = "Activate Start AwaitMember";
+const PACKAGE: &str = "Package Check Preflight";
+const INSTALL: &str = "Install Check Preflight";
 const UPDATE: &str = "AwaitAll Update";
 
 fn read(hosts: &str) -> Result<Inventory, inventory::Fault> {
@@ -318,16 +320,15 @@ fn unreachable_host_gets_no_steps() {
 /// Goal: no data moves before the backup has been read. A repeated restore keeps the cluster that it has started.
 #[test]
 fn restore_continues() {
-    let stage = "Install Preflight Stage";
     check(
         &[WELL, "", "data retired"],
         "--restore f",
-        &format!("a: Check {stage} c: SetAside a: {ACTIVATE}"),
+        &format!("a: {PACKAGE} b: {PACKAGE} a: Stage Install c: SetAside a: {ACTIVATE}"),
     );
     check(
         &["data", "staged"],
         "--restore f",
-        &format!("b: {stage} a: SetAside b: {ACTIVATE}"),
+        &format!("a: {PACKAGE} b: {PACKAGE} Stage Install a: SetAside b: {ACTIVATE}"),
     );
     check(&["data restored", ""], "--restore f", "");
     check(&["staged", ""], "", "Unfinished(a)");
@@ -339,7 +340,9 @@ fn recovery_needs_a_loss() {
     let recover = |states: &[&str], expected: &str| check(states, "--recover a", expected);
     recover(
         &["data", "data", "retired", "retired", "started"],
-        &format!("a: Install b: Install a: Stop b: Stop a: Stage b: SetAside a: {ACTIVATE}"),
+        &format!(
+            "a: {INSTALL} b: {INSTALL} e: {INSTALL} a: Stop b: Stop a: Stage b: SetAside a: {ACTIVATE}"
+        ),
     );
     recover(&["staged", "retired", "retired"], &format!("a: {ACTIVATE}"));
     recover(&["data", "voter retired", "voter retired"], "");
@@ -348,7 +351,7 @@ fn recovery_needs_a_loss() {
     recover(&["data", "data", "retired", ""], "MajorityHasData");
     recover(
         &["data", "retired", ""],
-        &format!("a: Install Stop Stage {ACTIVATE}"),
+        &format!("a: {INSTALL} c: {INSTALL} a: Stop Stage {ACTIVATE}"),
     );
     recover(&["started", "data", "retired"], "NoLog(a)");
     recover(&["data", "staged", "retired"], "Unfinished(b)");
@@ -460,6 +463,9 @@ fn limits_leave_room() {
             true,
         ),
         ("", "", 3 << 30, true),
+        ("", "max-request-bytes: 10", 0, false),
+        ("", "max-request-bytes: 1024", 3 << 30, true),
+        ("", "max-txn-ops: 0", 0, false),
         ("", "quota-backend-bytes: 3e9", 5 << 30, true),
     ] {
         let report = deployed(pki.path(), &format!("settings: {{{old}}}"));

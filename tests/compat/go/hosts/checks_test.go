@@ -5,6 +5,7 @@ package hosts
 import (
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 
 	"kontiki/tests/member"
@@ -40,4 +41,41 @@ func TestStateDirectory(t *testing.T) {
 	}
 	s.fails("has no root.pem", "--issue", "ann")
 	run(t, "test", "!", "-e", s.pki(""))
+}
+
+// TestChecksAgainstTheCluster: a restore that cannot work stops no member, and the status shows what is in force.
+func TestChecksAgainstTheCluster(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h, printed := s.hosts[0], s.once()
+	sh := func(script string) string { return member.Must(s.shell(printed, script)) }
+	client, pid := s.connect(h), h.pid()
+	for _, key := range []string{"a", "b", "c"} {
+		member.Must(client.Put(t.Context(), key, strings.Repeat("v", 1e6)))
+	}
+	sh("kontiki ctl snapshot save whole.db; head --bytes 100000 whole.db >part.db")
+	_, err := s.try("--restore", s.directory+"/part.db")
+	contains(t, fmt.Sprint(err), "truncated")
+	s.more = "settings: {quota-backend-bytes: 2e6}"
+	for range 2 {
+		s.fails("quota-backend-bytes at 2000000", "--restore", s.directory+"/whole.db")
+	}
+	s.more = "settings: {max-request-bytes: 10}"
+	s.fails("set at least 1024")
+	if h.pid() != pid {
+		t.Fatal("the member was stopped")
+	}
+	// The next start must not use the rejected quota.
+	h.run("! grep quota /etc/systemd/system/kontiki.service.d/deploy.conf")
+
+	s.more = ""
+	h.addFlag("--max-request-bytes=10")
+	_, err = s.try("--status")
+	contains(t, fmt.Sprint(err), "request is too large")
+	s.apply()
+}
+
+// addFlag restarts the member with a flag that an older deployment may have set.
+func (h *host) addFlag(flag string) {
+	h.run(`sed -i '/^ExecStart=./a\  "` + flag + `" \\' /etc/systemd/system/kontiki.service.d/deploy.conf
+		systemctl daemon-reload; systemctl reset-failed; systemctl restart kontiki`)
 }

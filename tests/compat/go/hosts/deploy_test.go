@@ -292,12 +292,12 @@ func TestScheduledBackup(t *testing.T) {
 	s.fails("restore a backup")
 	backup := h.root + h.run(list+" | tail -1")
 	s.hosts = hosts
-	s.fails("m0 failed", "--restore", s.deb)
+	s.fails("use another copy", "--restore", s.deb)
 	// The second host cannot join, which interrupts the restore. Its repetition must keep the write in between.
-	hosts[1].run("touch /etc/kontiki")
+	hosts[1].run("mkdir -p /etc/kontiki/first-start.env.new")
 	s.fails("m1 failed", "--restore", backup)
 	member.Must(s.connect(h).Put(t.Context(), "later", "later"))
-	hosts[1].run("rm /etc/kontiki")
+	hosts[1].run("rm -r /etc/kontiki/first-start.env.new")
 	s.once("--restore", backup)
 	s.holds([]string{"kept", "later"}, hosts...)
 }

@@ -149,8 +149,10 @@ func TestOperationsWithTwoSurvivors(t *testing.T) {
 
 	// A mount point cannot be renamed.
 	hosts[1].run("mount --bind /var/lib/kontiki/data /var/lib/kontiki/data")
-	s.fails("cannot move", "--recover", "m1")
-	hosts[1].run("umount /var/lib/kontiki/data")
+	s.fails("is a mount point", "--recover", "m1")
+	hosts[1].run("umount /var/lib/kontiki/data; mkdir /etc/kontiki/first-start.env.new")
+	s.fails("Is a directory", "--recover", "m1")
+	hosts[1].run("rm -r /etc/kontiki/first-start.env.new")
 	s.fails("was interrupted on m1")
 	contains(t, s.once("--recover", "m1"), "writes that had not reached m1 are lost", "keep m2 off")
 	for _, key := range []string{"a/key", "key"} {
