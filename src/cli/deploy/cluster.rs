@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, Member};
+use kontiki_etcd::api::pb::kontiki::{TimeoutsRequest, TimeoutsResponse};
 use kontiki_etcd::api::status::Code;
 use kontiki_node::client::{Client, ClientError, Request, Retry, now, page, shown};
 use kontiki_node::config::{ClientAccess, Url};
@@ -64,6 +65,10 @@ impl<'a> Cluster<'a> {
 
     pub(super) fn status(&self, host: &Host) -> Result<pb::StatusResponse, ClientError> {
         self.call(host, &pb::StatusRequest {})
+    }
+
+    pub(super) fn timeouts(&self, host: &Host) -> Result<TimeoutsResponse, ClientError> {
+        self.call(host, &TimeoutsRequest {})
     }
 
     /// Grants and revokes a lease. That passes the quota and the log as a put does, but changes no key and no revision.

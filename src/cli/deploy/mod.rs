@@ -199,6 +199,7 @@ fn deploy(
     if arguments.rotate_ca {
         rotate(deployment, arguments)?;
     }
+    survey::warn_of_timeouts(deployment.inventory, &states);
     if !arguments.apply {
         return Ok(());
     }
@@ -222,6 +223,7 @@ fn deploy(
 fn print_status(deployment: &Deployment) -> Result<(), Error> {
     let states = deployment.survey()?;
     survey::print_table(&states);
+    survey::warn_of_timeouts(deployment.inventory, &states);
     rounds::check_one_cluster(&states, None)?;
     let mut members = states.iter().filter(|state| !state.host.retired);
     match members.find(|state| state.health != Health::Healthy) {

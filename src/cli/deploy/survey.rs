@@ -1,13 +1,15 @@
 //! The survey of all hosts, and the status table that shows it.
 
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
+use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
+use kontiki_etcd::api::pb::kontiki::timeout_policy::Kind;
 use kontiki_node::client::in_parallel;
 
 use super::cluster::Writes;
 use super::differences;
 use super::error::Error;
 use super::files::DROP_IN_PATH;
-use super::inventory::Host;
+use super::inventory::{Host, Inventory};
 use super::plan::{Facts, Staged};
 use super::report::{Report, expiry, unit_settings};
 use super::ssh::quote;
@@ -23,6 +25,7 @@ pub(super) struct State<'a> {
     pub(super) report: Report,
     pub(super) differences: Vec<String>,
     pub(super) status: Option<StatusResponse>,
+    timeouts: Option<TimeoutsResponse>,
     pub(super) health: Health,
 }
 
@@ -98,6 +101,9 @@ impl<'a> Deployment<'a> {
             facts,
             report,
             differences,
+            timeouts: status
+                .as_ref()
+                .and_then(|_| self.cluster.timeouts(host).ok()),
             status,
             health,
         })
@@ -122,7 +128,7 @@ impl<'a> Deployment<'a> {
 
 /// Prints a row for each host, and then the reason of each fault.
 pub(super) fn print_table(states: &[State]) {
-    let titles = "host, address, version, package, role, index, health, certificates until";
+    let titles = "host, address, version, package, role, index, health, certificates until, election timeout";
     print(
         &Table::new(titles, states.iter().map(State::row))
             .with_names_first()
@@ -141,6 +147,38 @@ pub(super) fn print_table(states: &[State]) {
             }
             _ => {}
         }
+    }
+}
+
+/// Warns if `kontiki timeouts` overrides a setting that the inventory has or removes.
+pub(super) fn warn_of_timeouts(inventory: &Inventory, states: &[State]) {
+    let policy = states
+        .iter()
+        .find_map(|state| state.timeouts.as_ref()?.policy)
+        .unwrap_or_default();
+    let in_force = match policy.kind() {
+        Kind::Fixed => format!(
+            "a heartbeat interval of {} ms and an election timeout of {} ms",
+            policy.heartbeat_ms, policy.election_ms
+        ),
+        Kind::Auto => "adaptive timeouts".into(),
+        _ => return,
+    };
+    let mut settings = states.iter().flat_map(|state| {
+        [
+            inventory.settings_of(state.host),
+            unit_settings(&state.report.text(DROP_IN_PATH)),
+        ]
+    });
+    let names = [
+        "adaptive-timeouts",
+        "election-timeout",
+        "heartbeat-interval",
+    ];
+    if settings.any(|settings| names.iter().any(|name| settings.contains_key(*name))) {
+        say!(
+            "Warning: {in_force} stay in force, and override the inventory until `kontiki timeouts reset`."
+        );
     }
 }
 
@@ -177,6 +215,9 @@ impl State<'_> {
                 .map_or("-".into(), |status| status.raft_index.to_string()),
             health.into(),
             end.map_or("-".into(), |end| end.strftime("%F").to_string()),
+            self.timeouts.as_ref().map_or("-".into(), |now| {
+                format!("{} ms ({})", now.election_ms, now.source)
+            }),
         ]
     }
 }

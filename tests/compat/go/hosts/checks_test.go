@@ -72,6 +72,16 @@ func TestChecksAgainstTheCluster(t *testing.T) {
 	_, err = s.try("--status")
 	contains(t, fmt.Sprint(err), "request is too large")
 	s.apply()
+
+	sh("kontiki timeouts set --force --heartbeat-interval 60 --election-timeout 600")
+	s.more = "settings: {election-timeout: 3000}"
+	for _, flags := range [][]string{{}, {"--apply"}, {"--status"}} {
+		contains(t, member.Must(s.try(flags...)), "600 ms (set)", "600 ms stay in force")
+	}
+	sh("kontiki timeouts reset")
+	if status := member.Must(s.try("--status")); strings.Contains(status, "in force") {
+		t.Error("the warning has outlasted the reset")
+	}
 }
 
 // addFlag restarts the member with a flag that an older deployment may have set.
