@@ -5,6 +5,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kontiki_node::datadir::directory::{exists, replace_file};
 use kontiki_node::io::clock;
 use rcgen::{
@@ -18,6 +19,7 @@ use x509_parser::prelude::{ParsedExtension, Pem, X509Certificate, parse_x509_pem
 use super::error::Error;
 use super::report::expiry;
 
+const PEM_LINE_BYTES: usize = 48;
 const DAY: Duration = Duration::from_hours(24);
 const AUTHORITY_DAYS: u32 = 20 * 365;
 pub(super) const CERTIFICATE_DAYS: u32 = 2 * 365;
@@ -34,6 +36,8 @@ pub(super) enum Mode {
 pub(super) struct Authority {
     /// Text of the certificate file. Hosts trust each certificate in it.
     pub(super) pem: String,
+    /// Intermediate certificates that lead from this authority towards its root.
+    pub(super) chain: String,
     path: PathBuf,
     issuer: Issuer<'static, KeyPair>,
     /// Reason why members would reject the certificates of this authority.
@@ -120,6 +124,7 @@ impl Authority {
             return Err(invalid(flaw));
         }
         Ok(Authority {
+            chain: chain_of(&certificate, &blocks),
             flaw,
             pem,
             path,
@@ -220,6 +225,27 @@ fn certificate_for<'a>(blocks: &'a [Pem], key: &KeyPair) -> Option<X509Certifica
     certificates.find(|certificate| {
         certificate.public_key().subject_public_key.data == key.public_key_raw()
     })
+}
+
+/// Returns `first` and its issuers among `blocks` as PEM, without a root.
+fn chain_of(first: &X509Certificate, blocks: &[Pem]) -> String {
+    let all = Vec::from_iter(blocks.iter().filter_map(|block| block.parse_x509().ok()));
+    let path = std::iter::successors(Some(first), |last| {
+        all.iter().find(|next| next.subject() == last.issuer())
+    });
+    let mut chain = String::new();
+    // Two authorities may have signed each other.
+    for link in path
+        .take(all.len())
+        .take_while(|link| link.subject() != link.issuer())
+    {
+        chain += "-----BEGIN CERTIFICATE-----\n";
+        for line in link.as_raw().chunks(PEM_LINE_BYTES) {
+            chain += &(BASE64_STANDARD.encode(line) + "\n");
+        }
+        chain += "-----END CERTIFICATE-----\n";
+    }
+    chain
 }
 
 /// Returns an issuer whose certificates name `certificate` byte for byte, as verifiers require.

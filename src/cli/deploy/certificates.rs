@@ -95,12 +95,10 @@ impl Certificates {
         })
     }
 
+    /// Includes the chain, for clients that trust only the root of an intermediate authority.
     pub(super) fn server(&self, host: &Host) -> Result<String, Error> {
-        self.clients.issue(
-            &self.path(host, "server"),
-            host_subject(host, &[ServerAuth]),
-            self.mode,
-        )
+        let (path, subject) = (self.path(host, "server"), host_subject(host, &[ServerAuth]));
+        Ok(self.clients.issue(&path, subject, self.mode)? + &self.clients.chain)
     }
 
     pub(super) fn peer(&self, host: &Host) -> Result<String, Error> {

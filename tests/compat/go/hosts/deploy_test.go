@@ -377,7 +377,7 @@ func TestHostWithoutDpkg(t *testing.T) {
 
 	contains(t, member.Must(s.try("--issue", "ann o'b", "--browser")), "ann o'b.p12")
 	own := s.pki("clients/ann o'b")
-	contains(t, run(t, "curl", "--silent", "--show-error", "--noproxy", "*", "--cacert", s.pki("ca.crt"), "--cert-type", "P12",
+	contains(t, run(t, "curl", "--silent", "--show-error", "--noproxy", "*", "--cacert", s.directory+"/top.crt", "--cert-type", "P12",
 		"--cert", own+".p12", "--pass", run(t, "cat", own+".password"), endpoints(s.hosts)[0]+"/health"), `"health":"true"`)
 
 	pid := h.pid()
