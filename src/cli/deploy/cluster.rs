@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
+use kontiki_engine::keyspace::auth::AuthError;
+use kontiki_engine::shard::event::{MigrationRefusal, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, Member};
-use kontiki_etcd::api::pb::kontiki::{TimeoutsRequest, TimeoutsResponse};
+use kontiki_etcd::api::pb::kontiki::{
+    MigrationPhase, MigrationRequest, MigrationResponse, TimeoutsRequest, TimeoutsResponse,
+};
 use kontiki_etcd::api::status::Code;
 use kontiki_node::client::{Client, ClientError, Request, Retry, now, page, shown};
 use kontiki_node::config::{ClientAccess, Url};
@@ -19,6 +23,10 @@ const PROBE_TTL_SECONDS: i64 = 30;
 
 pub(super) enum Writes {
     Commit,
+    /// The cluster is empty, and rejects clients until `kontiki migrate start`.
+    BeforeMigration,
+    /// The cluster is the copy of a migration, and takes no writes of its own.
+    Copied,
     /// Rejected until an operator acts, such as after an alarm.
     Rejected(String),
 }
@@ -55,12 +63,15 @@ impl<'a> Cluster<'a> {
 
     /// Makes a linearizable read. It succeeds if the member votes, reaches a majority, and has caught up.
     pub(super) fn probe(&self, host: &Host) -> Result<(), ClientError> {
-        let request = pb::RangeRequest {
-            key: "health".into(),
-            count_only: true,
-            ..Default::default()
-        };
-        self.call(host, &request).map(drop)
+        match self.call(host, &health_read()) {
+            // A copy rejects the read only after a majority has confirmed it.
+            Err(error) if is_copy(&error) => Ok(()),
+            response => response.map(drop),
+        }
+    }
+
+    pub(super) fn migration(&self, host: &Host) -> Result<MigrationResponse, ClientError> {
+        self.call(host, &MigrationRequest {})
     }
 
     pub(super) fn status(&self, host: &Host) -> Result<pb::StatusResponse, ClientError> {
@@ -86,6 +97,13 @@ impl<'a> Cluster<'a> {
             .call(host, &idle_write())
             .and_then(|_| self.call(host, &grant))
         {
+            Err(error) if is_copy(&error) => {
+                return match self.read_as_client(host) {
+                    // A standby passes no calls through.
+                    Err(error) if !is_copy(&error) => Err(error),
+                    _ => Ok(Writes::Copied),
+                };
+            }
             Err(ClientError::Refused { code, message })
                 if code == Code::FailedPrecondition as u32
                     || code == Code::InvalidArgument as u32
@@ -95,15 +113,32 @@ impl<'a> Cluster<'a> {
             }
             response => response?,
         };
-        self.call(host, &pb::LeaseRevokeRequest { id: lease.id })
-            .map(|_| Writes::Commit)
+        self.call(host, &pb::LeaseRevokeRequest { id: lease.id })?;
+        match self.read_as_client(host) {
+            Err(error)
+                if error.to_string().contains("--migrate-from")
+                    && !has_own_data(&self.migration(host)?) =>
+            {
+                Ok(Writes::BeforeMigration)
+            }
+            read => read.map(|()| Writes::Commit),
+        }
     }
 
-    /// Waits until a write through this member commits.
-    pub(super) fn await_write(&self, host: &Host) -> Result<(), Error> {
+    /// Makes a read that a member with `--migrate-from` passes to its source.
+    fn read_as_client(&self, host: &Host) -> Result<(), ClientError> {
+        match Client::without_retries(&url_of(host), &self.access)?.call(&health_read()) {
+            // The member has no certificate of the source's root.
+            Err(error) if error.is(AuthError::UserEmpty) => Ok(()),
+            response => Ok(response.map(drop)?),
+        }
+    }
+
+    /// Waits until a write through this member commits, unless a migration prevents that.
+    pub(super) fn await_write(&self, host: &Host) -> Result<Writes, Error> {
         match self.retry(host, |_| self.write(host))? {
-            Writes::Commit => Ok(()),
             Writes::Rejected(reason) => Err(Error::Writes(host.name.clone(), reason)),
+            writes => Ok(writes),
         }
     }
 
@@ -130,6 +165,8 @@ impl<'a> Cluster<'a> {
         )? {
             // With --listen-client-http-urls this port has no pages.
             (status, _) if status.is_success() || status.is_client_error() => self.probe(host),
+            // This flag permits no shards. If it is the fault, the next step may remove it.
+            (_, message) if message.contains("--migrate-from") => self.probe(host),
             (_, message) => Err(ClientError::Refused {
                 code: Code::Unavailable as u32,
                 message,
@@ -191,8 +228,29 @@ impl<'a> Cluster<'a> {
         Err(first_error.expect("an inventory has a member"))
     }
 
+    /// Calls the member itself, and never the source of its migration.
     fn call<R: Request>(&self, host: &Host, request: &R) -> Result<R::Response, ClientError> {
-        Ok(Client::without_retries(&url_of(host), &self.access)?.call(request)?)
+        let mut client = Client::without_retries(&url_of(host), &self.access)?;
+        client.settings.is_local = true;
+        Ok(client.call(request)?)
+    }
+}
+
+/// Returns whether a cluster has taken writes that no migration has copied.
+pub(super) fn has_own_data(state: &MigrationResponse) -> bool {
+    state.phase() == MigrationPhase::Unstarted
+        && state.header.is_none_or(|header| header.revision > 1)
+}
+
+fn is_copy(error: &ClientError) -> bool {
+    error.is(Refusal::from(MigrationRefusal::IsCopy))
+}
+
+fn health_read() -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: "health".into(),
+        count_only: true,
+        ..Default::default()
     }
 }
 

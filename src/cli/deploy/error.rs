@@ -83,6 +83,10 @@ pub(crate) enum Error {
     )]
     Prefixes(String, String),
     #[error(
+        "with migrate-from, a cluster with restored data or data of its own rejects all clients; remove the migrate- settings from the inventory"
+    )]
+    MigrateFrom,
+    #[error(
         "{0} rejects writes: {1}\n`kontiki ctl explain` shows the remedy. After you raise a quota, run `kontiki ctl alarm disarm`"
     )]
     Writes(String, String),

@@ -118,6 +118,12 @@ impl Inventory {
         self.hosts.iter().filter(|host| !host.retired)
     }
 
+    /// Returns a member with the setting `migrate-from`.
+    pub(super) fn migrating(&self) -> Option<&Host> {
+        self.members()
+            .find(|host| self.config(host).migration.is_some())
+    }
+
     /// Returns the continuous backup if this host runs it.
     pub(super) fn follower_on(&self, host: &Host) -> Option<&Follower> {
         let follower = self.follower.as_ref();

@@ -33,7 +33,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use certificates::Certificates;
-use cluster::Cluster;
+use cluster::{Cluster, Writes};
 use error::Error;
 use inventory::Inventory;
 use kontiki_node::tls::ClientFiles;
@@ -131,7 +131,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     let patience = Duration::from_secs(arguments.patience.into());
     let mut deployment = Deployment {
         inventory: &inventory,
-        cluster: Cluster::new(&inventory, client.clone(), patience),
+        cluster: Cluster::new(&inventory, client, patience),
         certificates,
         package_digest: files::digest(&package),
         package,
@@ -163,12 +163,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         deployment.certificates = Certificates::open(&directory)?;
         deployment.certificates.operator()?;
     }
-    deploy(&mut deployment, &arguments, patience)?;
-    if arguments.apply {
-        say!("The cluster serves. For etcdctl, kontiki ctl, kontiki tune and kontiki-load:");
-        print_variables(&inventory, &client);
-    }
-    Ok(())
+    deploy(&mut deployment, &arguments, patience)
 }
 
 /// Opens a file or directory, and excludes other runs from it.
@@ -203,7 +198,14 @@ fn deploy(
     if !arguments.apply {
         return Ok(());
     }
-    deployment.await_follower(patience)?;
+    let inventory = deployment.inventory;
+    let host = inventory.migrating().or(inventory.members().next());
+    let writes = deployment
+        .cluster
+        .await_write(host.expect("an inventory has a member"))?;
+    if !matches!(writes, Writes::BeforeMigration) {
+        deployment.await_follower(patience)?;
+    }
     // Last, because a repeated command would now begin again.
     for state in states.iter().filter(|state| !state.host.retired) {
         if state.report.value("restored").is_some() {
@@ -217,6 +219,13 @@ fn deploy(
     } else if arguments.rotate_ca {
         rotation::finish(&deployment.certificates.directory)?;
     }
+    let outcome = match writes {
+        Writes::BeforeMigration => "rejects clients and backups until `kontiki migrate start`",
+        Writes::Copied => "is a copy until `kontiki migrate finish`",
+        _ => "serves",
+    };
+    say!("The cluster {outcome}. For etcdctl, kontiki ctl, kontiki tune and kontiki-load:");
+    print_variables(inventory, &deployment.certificates.operator()?);
     Ok(())
 }
 
@@ -226,7 +235,7 @@ fn print_status(deployment: &Deployment) -> Result<(), Error> {
     survey::warn_of_timeouts(deployment.inventory, &states);
     rounds::check_one_cluster(&states, None)?;
     let mut members = states.iter().filter(|state| !state.host.retired);
-    match members.find(|state| state.health != Health::Healthy) {
+    match members.find(|state| !matches!(state.health, Health::Healthy | Health::Copy)) {
         Some(state) => Err(Error::Unhealthy(state.host.name.clone())),
         None => Ok(()),
     }

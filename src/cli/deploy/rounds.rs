@@ -1,6 +1,7 @@
 //! The rounds of a run. Each surveys the hosts, makes a plan and prints it. With `--apply`, it also performs the steps.
 
 use super::certificates::Certificates;
+use super::cluster::has_own_data;
 use super::error::Error;
 use super::inventory::{Host, Inventory};
 use super::plan::{Facts, Plan, check_listed};
@@ -26,6 +27,7 @@ pub(super) fn converge<'a>(
         if !arguments.remove {
             check_one_cluster(&states, arguments.rejoin.as_deref())?;
             review(deployment.inventory, &states)?;
+            check_migration(deployment, &states)?;
         }
         let plan = Plan::new(
             &facts_of(&states),
@@ -55,6 +57,9 @@ pub(super) fn replace_cluster(
     deployment: &Deployment,
     arguments: &Arguments,
 ) -> Result<bool, Error> {
+    if deployment.inventory.migrating().is_some() {
+        return Err(Error::MigrateFrom);
+    }
     let states = deployment.survey()?;
     survey::print_table(&states);
     check_reachable(&states)?;
@@ -186,6 +191,18 @@ fn review(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
         for serving in serving.clone() {
             checks::prefixes(inventory, state.host, &serving.report)?;
         }
+    }
+    Ok(())
+}
+
+/// Rejects `migrate-from` for a cluster that no migration can fill.
+fn check_migration(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
+    if deployment.inventory.migrating().is_some()
+        && let Some(state) = states.iter().find(|state| state.facts.serves)
+        && let Ok(migration) = deployment.cluster.migration(state.host)
+        && has_own_data(&migration)
+    {
+        return Err(Error::MigrateFrom);
     }
     Ok(())
 }

@@ -84,7 +84,7 @@ impl Deployment<'_> {
             if matches!(state.health, Health::ReadOnly(_)) {
                 Ok(())
             } else {
-                self.cluster.await_write(host)
+                self.cluster.await_write(host).map(drop)
             }
         };
         restart().map_err(|cause| self.roll_back(host, cause, true))?;

@@ -33,6 +33,8 @@ pub(super) struct State<'a> {
 pub(super) enum Health {
     /// A write through this member has committed.
     Healthy,
+    /// The member is part of a migration's copy, and reaches the source if it passes clients through.
+    Copy,
     ReadOnly(String),
     Unhealthy(String),
     Unreachable(String),
@@ -90,6 +92,10 @@ impl<'a> Deployment<'a> {
         let health = match (ssh_error, write) {
             (Some(reason), _) => Health::Unreachable(reason),
             (_, Some(Ok(Writes::Commit))) => Health::Healthy,
+            (_, Some(Ok(Writes::Copied))) => Health::Copy,
+            (_, Some(Ok(Writes::BeforeMigration))) => {
+                Health::Unhealthy("rejects clients until `kontiki migrate start`".into())
+            }
             (_, Some(Ok(Writes::Rejected(reason)))) => Health::ReadOnly(reason),
             (_, Some(Err(error))) => Health::Unhealthy(error.to_string()),
             (_, None) if facts.has_started && !facts.has_data => Health::NoData,
@@ -193,6 +199,7 @@ impl State<'_> {
         };
         let health = match self.health {
             Health::Healthy => "healthy",
+            Health::Copy => "copy",
             Health::ReadOnly(_) => "read-only",
             Health::Unhealthy(_) => "unhealthy",
             Health::Unreachable(_) => "unreachable",

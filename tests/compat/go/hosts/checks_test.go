@@ -84,6 +84,41 @@ func TestChecksAgainstTheCluster(t *testing.T) {
 	}
 }
 
+// TestMigrationIsDeployed: a cluster is deployed before its migration and updated during it. The setting causes no outage later.
+func TestMigrationIsDeployed(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h := s.hosts[0]
+	source := "http://" + h.address + ":2479"
+	s.more = "settings: {migrate-from: '" + source + "'}"
+	printed := s.once("--patience", "60")
+	contains(t, printed, "until `kontiki migrate start`")
+	_, err := s.try("--status")
+	contains(t, fmt.Sprint(err), "rejects clients until")
+
+	run(t, "cp", s.pki("root.pem"), h.root+"/root")
+	flags := " --from " + source + " --endpoints " + endpoints(s.hosts)[0] + " --cacert /etc/kontiki/ca.crt --cert /root/root.pem --key /root/root.pem"
+	h.run("systemd-run --service-type notify kontiki --cores 1 --data-dir /root/source --listen-client-urls " + source + " --advertise-client-urls " + source)
+	h.run("kontiki ctl --endpoints " + source + " put kept kept; systemd-run --property Restart=on-failure kontiki migrate start" + flags)
+	h.await("kontiki ctl" + strings.TrimPrefix(flags, " --from "+source) + " --local get kept --consistency s | grep kept")
+	s.more = "settings: {migrate-from: '" + source + "', max-txn-ops: 200}"
+	contains(t, s.once(), "is a copy until")
+	contains(t, member.Must(s.try("--status")), " copy ")
+	h.await("kontiki migrate finish --yes --max-hold 1m" + flags)
+	contains(t, s.once(), "The cluster serves")
+
+	member.Must(s.shell(printed, "kontiki backup saved"))
+	s.fails("remove the migrate- settings", "--restore", s.directory+"/saved")
+	corrected := *s
+	corrected.more = ""
+	corrected.once("--restore", s.directory+"/saved")
+	s.fails("remove the migrate- settings")
+	h.addFlag("--migrate-from=" + source)
+	_, err = corrected.try("--status")
+	contains(t, fmt.Sprint(err), "unhealthy")
+	corrected.apply()
+	s.holds([]string{"kept"}, h)
+}
+
 // addFlag restarts the member with a flag that an older deployment may have set.
 func (h *host) addFlag(flag string) {
 	h.run(`sed -i '/^ExecStart=./a\  "` + flag + `" \\' /etc/systemd/system/kontiki.service.d/deploy.conf
