@@ -104,7 +104,7 @@ func boot(t *testing.T, number int, keys string) *host {
 	member.Must(0, systemd.Start())
 	h := &host{t, fmt.Sprint("10.0.0.", number), directory + "/root", keys + "/config", systemd}
 	t.Cleanup(func() {
-		if t.Failed() {
+		if t.Failed() && systemd.ProcessState == nil {
 			journal, _ := h.try("journalctl --lines 25 --output cat --unit 'kontiki*'")
 			t.Logf("%s:\n%s", h.address, journal)
 		}

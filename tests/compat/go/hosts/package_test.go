@@ -11,7 +11,17 @@ import (
 	"kontiki/tests/member"
 )
 
-func makePackage(t *testing.T) string { return packageOf(t, member.Subject(t).Binary) }
+// packaged has the package of the program under test, which takes seconds to make.
+var packaged []byte
+
+func makePackage(t *testing.T) string {
+	if packaged == nil {
+		packaged = member.Must(os.ReadFile(packageOf(t, member.Subject(t).Binary)))
+	}
+	path := t.TempDir() + "/kontiki.deb"
+	member.Must(0, os.WriteFile(path, packaged, 0o644))
+	return path
+}
 
 // packageOf returns the path of a new package. Warnings of the packaging tools go to standard error.
 func packageOf(t *testing.T, program string) string {
