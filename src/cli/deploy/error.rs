@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 
 use kontiki_node::client::ClientError;
 use kontiki_node::datadir::directory::{DirectoryError, permission};
-use kontiki_node::server::RestoreError;
+use kontiki_node::server::{RestoreError, SettingFileError};
 
 use super::authority::Flaw;
 use super::inventory::Fault;
@@ -29,6 +29,8 @@ pub(crate) enum Error {
         "{0} must be UTF-8 text with a profile [default] that has aws_access_key_id and aws_secret_access_key"
     )]
     Credentials(PathBuf),
+    #[error(transparent)]
+    RootPassword(#[from] SettingFileError),
     #[error(
         "the continuous backup on {0} is not ready:\n{1}\nFix the cause or raise --patience, and run the command again"
     )]

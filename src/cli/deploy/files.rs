@@ -5,12 +5,13 @@ use std::io;
 use std::path::Path;
 
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
+use kontiki_node::server::read_root_password;
 use ring::digest::SHA256;
 
 use super::certificates::Certificates;
 use super::error::Error;
 use super::follower::CREDENTIALS_PATH;
-use super::inventory::{Backup, Host, Inventory};
+use super::inventory::{Backup, Host, Inventory, ROOT_PASSWORD_PATH};
 use super::ssh::quote;
 use crate::backup::archive::default_profile;
 use crate::terminal::read_at_most;
@@ -23,11 +24,18 @@ const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 /// Unit of the Debian package. The release archive has none.
 const UNIT: &str = include_str!("../../../tools/deploy/kontiki.service");
 
+#[derive(Default)]
+pub(super) struct Credentials {
+    pub(super) s3: Option<String>,
+    /// Password of the user root.
+    pub(super) root: Option<String>,
+}
+
 /// Returns paths and contents. `host.sh` lists the same paths.
 pub(super) fn of_host(
     inventory: &Inventory,
     certificates: &Certificates,
-    credentials: Option<&str>,
+    credentials: &Credentials,
     host: &Host,
 ) -> Result<Vec<(&'static str, String)>, Error> {
     let mut files = vec![
@@ -36,8 +44,15 @@ pub(super) fn of_host(
         ("/etc/kontiki/server.pem", certificates.server(host)?),
         ("/etc/kontiki/peer.pem", certificates.peer(host)?),
         ("/etc/kontiki/guard.sh", include_str!("guard.sh").into()),
-        (DROP_IN_PATH, drop_in(&inventory.flags(host))),
     ];
+    files.extend(
+        credentials
+            .root
+            .clone()
+            .map(|text| (ROOT_PASSWORD_PATH, text)),
+    );
+    // After the files that it names, in case of a crash.
+    files.push((DROP_IN_PATH, drop_in(inventory, host)));
     let follower = inventory.follower_on(host);
     if inventory.backup.is_some() || follower.is_some() {
         files.push(("/etc/kontiki/backup.pem", certificates.backup(host)?));
@@ -47,7 +62,7 @@ pub(super) fn of_host(
             "/etc/systemd/system/kontiki-follower.service",
             follower_service(&follower.arguments(inventory), follower.directory()),
         ));
-        files.extend(credentials.map(|text| (CREDENTIALS_PATH, text.into())));
+        files.extend(credentials.s3.clone().map(|text| (CREDENTIALS_PATH, text)));
     }
     if let Some(backup) = &inventory.backup {
         files.extend([
@@ -101,8 +116,19 @@ pub(super) fn install_call(package: &[u8], digest: &str) -> String {
     }
 }
 
+pub(super) fn read_credentials(inventory: &Inventory) -> Result<Credentials, Error> {
+    Ok(Credentials {
+        s3: read_s3_profile(inventory)?,
+        root: inventory
+            .root_password_file
+            .as_deref()
+            .map(read_root_password)
+            .transpose()?,
+    })
+}
+
 /// Returns the S3 credentials of the continuous backup, if it has any. Other profiles of the file stay on this machine.
-pub(super) fn read_credentials(inventory: &Inventory) -> Result<Option<String>, Error> {
+fn read_s3_profile(inventory: &Inventory) -> Result<Option<String>, Error> {
     let follower = inventory.follower.as_ref();
     let Some(path) = follower.and_then(|follower| follower.credentials.as_ref()) else {
         return Ok(None);
@@ -144,18 +170,23 @@ fn unit_word(word: &str) -> String {
     format!("\"{}\"", escaped.replace('%', "%%"))
 }
 
-fn drop_in(flags: &[String]) -> String {
+fn drop_in(inventory: &Inventory, host: &Host) -> String {
+    // Runs as root. A finding must not keep the member down.
+    let fix = match inventory.preflight_fix {
+        true => "ExecStartPre=-+/usr/bin/kontiki preflight --fix --seconds 0\n",
+        false => "",
+    };
     format!(
         "# kontiki deploy overwrites this file. Change the inventory instead.
 [Service]
 EnvironmentFile=
 EnvironmentFile=/etc/kontiki/first-start.env
 ExecStartPre=/bin/sh /etc/kontiki/guard.sh check
-ExecStartPost=+/bin/sh /etc/kontiki/guard.sh started
+{fix}ExecStartPost=+/bin/sh /etc/kontiki/guard.sh started
 ExecStart=
 ExecStart={}
 ",
-        command_line(flags)
+        command_line(&inventory.flags(host))
     )
 }
 

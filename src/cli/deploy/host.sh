@@ -13,7 +13,7 @@ state=/var/lib/kontiki
 backups=/var/lib/kontiki-backups
 schedule_files="$etc/backup.sh $units/kontiki-backup.service $units/kontiki-backup.timer"
 follower_files="$etc/s3-credentials $units/kontiki-follower.service"
-member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf $etc/guard.sh"
+member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf $etc/guard.sh $etc/root-credentials"
 all_files="$etc/ca.crt $member_files $etc/backup.pem $schedule_files $follower_files"
 unit=/usr/lib/systemd/system/kontiki.service
 package_files="/usr/bin/kontiki /usr/bin/kontiki-load $unit"
@@ -201,7 +201,9 @@ follower_status() {
     journalctl --unit kontiki-follower --lines 10 --output cat
 }
 
+# preflight [--fix]: a fix that fails leaves its warning, and does not stop the run.
 preflight() {
+    [ $# -eq 0 ] || kontiki preflight --data-dir $state --seconds 0 --fix >/dev/null 2>&1 || true
     kontiki preflight --data-dir $state --seconds 0
 }
 

@@ -13,6 +13,8 @@ use serde::Deserialize;
 use super::follower::Follower;
 use crate::terminal::read_at_most;
 
+/// Path of the password of the user root on a host.
+pub(super) const ROOT_PASSWORD_PATH: &str = "/etc/kontiki/root-credentials";
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 const NAME_CHARS_MAX: usize = 63;
@@ -40,6 +42,11 @@ pub(super) struct Inventory {
     pub(super) ssh_options: Vec<String>,
     #[serde(default)]
     settings: Settings,
+    /// Whether the unit runs `kontiki preflight --fix` before each start.
+    #[serde(default)]
+    pub(super) preflight_fix: bool,
+    /// File on this machine. The setting of the same name is a file on the host.
+    pub(super) root_password_file: Option<PathBuf>,
     pub(super) backup: Option<Backup>,
     #[serde(rename = "continuous-backup")]
     pub(super) follower: Option<Follower>,
@@ -109,6 +116,9 @@ impl Inventory {
         {
             *file = path.with_file_name(&file);
         }
+        if let Some(file) = &mut inventory.root_password_file {
+            *file = path.with_file_name(&file);
+        }
         inventory.check()?;
         Ok(inventory)
     }
@@ -133,7 +143,7 @@ impl Inventory {
     /// Returns the command line of a member. It names no other host, so a change of the members restarts none.
     pub(super) fn flags(&self, host: &Host) -> Vec<String> {
         let mut settings = self.settings_of(host);
-        settings.extend(host.fixed_settings());
+        settings.extend(self.fixed_settings(host));
         settings
             .iter()
             .map(|(name, value)| format!("--{name}={value}"))
@@ -152,6 +162,15 @@ impl Inventory {
     pub(super) fn config(&self, host: &Host) -> Box<Config> {
         self.parse(host)
             .expect("the check of the inventory has parsed it")
+    }
+
+    /// Returns the flags that `settings` must not have.
+    fn fixed_settings(&self, host: &Host) -> Settings {
+        let mut settings = host.fixed_settings();
+        if self.root_password_file.is_some() {
+            settings.insert("root-password-file".into(), ROOT_PASSWORD_PATH.into());
+        }
+        settings
     }
 
     fn check(&self) -> Result<(), Fault> {
@@ -178,7 +197,7 @@ impl Inventory {
     }
 
     fn check_settings(&self, host: &Host) -> Result<(), Fault> {
-        let fixed = host.fixed_settings();
+        let fixed = self.fixed_settings(host);
         for (name, value) in self.settings.iter().chain(&host.settings) {
             check_name(name)?;
             check_line(value)?;

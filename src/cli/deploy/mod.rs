@@ -120,7 +120,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         );
     }
     let (package, credentials) = match arguments.remove || arguments.status {
-        true => (Vec::new(), None),
+        true => Default::default(),
         false => (
             files::read_package(&inventory.package)?,
             files::read_credentials(&inventory)?,

@@ -74,6 +74,7 @@ pub(super) fn unit_settings(unit: &str) -> Settings {
                 .strip_prefix("--")
                 .and_then(|flag| flag.split_once('='))
                 .or(Some(("archive", word))),
+            None if line.contains("preflight --fix") => Some(("preflight-fix", "true")),
             None => line.split_once('='),
         };
         settings.extend(pair.map(|(name, value)| (name.into(), value.into())));

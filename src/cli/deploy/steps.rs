@@ -10,7 +10,7 @@ use super::cluster::{Cluster, member_at};
 use super::error::Error;
 use super::files;
 use super::follower::CREDENTIALS_PATH;
-use super::inventory::{Host, Inventory};
+use super::inventory::{Host, Inventory, ROOT_PASSWORD_PATH};
 use super::plan::Step;
 use super::recovery::Backup;
 use super::ssh::{Ssh, quote};
@@ -28,7 +28,7 @@ pub(super) struct Deployment<'a> {
     pub(super) cluster: Cluster<'a>,
     pub(super) package: Vec<u8>,
     pub(super) package_digest: String,
-    pub(super) credentials: Option<String>,
+    pub(super) credentials: files::Credentials,
     pub(super) backup: Option<Backup>,
 }
 
@@ -88,7 +88,16 @@ impl Deployment<'_> {
             }
         };
         restart().map_err(|cause| self.roll_back(host, cause, true))?;
-        ssh.run("drop_previous").map(drop)
+        ssh.run("drop_previous")?;
+        // The unit ignores a fix that fails.
+        if state
+            .differences
+            .iter()
+            .any(|line| line.starts_with("preflight-fix"))
+        {
+            self.preflight(host)?;
+        }
+        Ok(())
     }
 
     fn roll_back(&self, host: &Host, cause: Error, restarts: bool) -> Error {
@@ -139,7 +148,11 @@ impl Deployment<'_> {
         if self.inventory.follower_on(host).is_none() {
             calls += "remove_follower\n";
         }
-        for secret in ["/etc/kontiki/backup.pem", CREDENTIALS_PATH] {
+        for secret in [
+            "/etc/kontiki/backup.pem",
+            CREDENTIALS_PATH,
+            ROOT_PASSWORD_PATH,
+        ] {
             if files.iter().all(|(path, _)| *path != secret) {
                 calls += &format!("rm -f {secret}\n");
             }
@@ -148,8 +161,7 @@ impl Deployment<'_> {
     }
 
     pub(super) fn files_of(&self, host: &Host) -> Result<Vec<(&'static str, String)>, Error> {
-        let credentials = self.credentials.as_deref();
-        files::of_host(self.inventory, &self.certificates, credentials, host)
+        files::of_host(self.inventory, &self.certificates, &self.credentials, host)
     }
 
     /// Waits until the continuous backup, if there is one, follows the cluster and can be restored.
@@ -176,7 +188,12 @@ impl Deployment<'_> {
     }
 
     fn preflight(&self, host: &Host) -> Result<(), Error> {
-        let report = self.ssh(host).run("preflight")?;
+        let fix = if self.inventory.preflight_fix {
+            "--fix"
+        } else {
+            ""
+        };
+        let report = self.ssh(host).run(&format!("preflight {fix}"))?;
         let mut is_warning = false;
         for line in report.lines() {
             // Indented lines have the remedy of the finding above them.

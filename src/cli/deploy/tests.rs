@@ -231,6 +231,10 @@ fn mistakes_are_named() {
         ("- {name: ../b, address: 127.0.0.2}", "is not a valid name"),
         ("- {name: b, address: 0.0.0.0}", "not the address"),
         ("- {name: b, address: b}", "IP address"),
+        (
+            "root-password-file: a\nsettings: {root-password-file: /b}",
+            "reserved",
+        ),
         ("setings: {}", "unknown field"),
         ("settings: {name: b}", "reserved"),
         ("settings: {force-new-cluster: true}", "reserved"),
@@ -398,7 +402,10 @@ fn files_of(pki: &Path, more: &str, credentials: &str) -> Vec<(&'static str, Str
     files::of_host(
         &inventory,
         &certificates,
-        Some(credentials),
+        &files::Credentials {
+            s3: Some(credentials.into()),
+            root: None,
+        },
         &inventory.hosts[0],
     )
     .unwrap()

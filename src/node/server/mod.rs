@@ -139,7 +139,7 @@ pub enum ServerError {
 
 pub use discovery::DiscoveryError;
 pub use join::JoinFailure;
-pub use setting_file::SettingFileError;
+pub use setting_file::{SettingFileError, password as read_root_password};
 pub use settings::plan_memory;
 
 pub use crate::offline::*;

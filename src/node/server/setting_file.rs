@@ -36,7 +36,7 @@ pub(super) fn replicas(path: &Path) -> Result<usize, SettingFileError> {
 }
 
 /// Reads the password of the user root.
-pub(super) fn password(path: &Path) -> Result<String, SettingFileError> {
+pub fn password(path: &Path) -> Result<String, SettingFileError> {
     let bytes = read("root-password-file", path)?;
     let password = parse_password(&bytes).map(str::to_owned);
     password.ok_or_else(|| SettingFileError::Password(path.to_owned()))
