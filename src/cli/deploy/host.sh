@@ -282,6 +282,26 @@ upload() {
     as_member tee "$staging/$1" >/dev/null
 }
 
+# check_backup PATH: verifies and prints the checksum at the end of each snapshot. Needs no package.
+check_backup() {
+    if [ -f "$1/manifest.json" ]; then set -- "$1"/shard-*.db; fi
+    for file; do
+        [ -f "$file" ] || fail "$file is neither a snapshot nor a directory of kontiki backup"
+        sum=$(tail --bytes 32 "$file" | od -An -v -tx1 | tr -d ' \n')
+        [ "$(head --bytes -32 "$file" | sha256sum)" = "$sum  -" ] || fail "$file is truncated or corrupt; use another copy"
+        echo "sum $sum"
+    done
+}
+
+# copy_backup PATH
+copy_backup() {
+    if [ -d "$1" ]; then
+        for file in "$1/manifest.json" "$1"/shard-*.db; do upload "backup/${file##*/}" <"$file"; done
+    else
+        upload backup <"$1"
+    fi
+}
+
 back_up_data() {
     clear_staging
     as_member /usr/bin/kontiki backup $staging/backup --data-dir $state/data

@@ -56,7 +56,8 @@ pub(crate) struct Arguments {
     /// If this member does not serve, move its data aside and add it again.
     #[arg(long, value_name = "NAME", group = "task")]
     rejoin: Option<String>,
-    /// Replace the cluster's data with this snapshot or directory of `kontiki backup`. The old data is set aside.
+    /// Replace the cluster's data with this snapshot or directory of `kontiki backup`; NAME:/PATH is on a host. The old
+    /// data is set aside.
     #[arg(
         long,
         value_name = "BACKUP",
@@ -139,7 +140,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         backup: arguments
             .restore
             .as_deref()
-            .map(recovery::Backup::open)
+            .map(|source| recovery::Backup::open(source, &inventory))
             .transpose()?,
     };
     if deployment.certificates.stage.is_some() && !arguments.rotate_ca {

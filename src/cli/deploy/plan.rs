@@ -127,18 +127,23 @@ impl<'a> Plan<'a> {
     }
 
     /// Plans a new cluster from a backup. Has no steps if an interrupted run has already made that cluster.
-    pub(super) fn restore(hosts: &Survey<'a>) -> Plan<'a> {
+    /// If a host has the backup, `source` is its name.
+    pub(super) fn restore(hosts: &Survey<'a>, source: Option<&str>) -> Result<Plan<'a>, Error> {
+        let can_stage = |host: &Host| source.is_none_or(|name| name == host.name);
         let mut plan = Plan::default();
         let mut members = hosts.iter().filter(|(host, _)| !host.retired);
         if staged(hosts).is_some() || !members.clone().any(|(_, facts)| facts.is_restored) {
             let (first, _) = staged(hosts)
-                .or(members.next())
+                .or(members.find(|(host, _)| can_stage(host)))
                 .expect("an inventory has a member");
+            if !can_stage(first) {
+                return Err(Error::Unfinished(first.name.clone()));
+            }
             plan.check_all(hosts, Package);
             plan.push(first, &[Stage, Install]);
             plan.replace_cluster(hosts, first);
         }
-        plan
+        Ok(plan)
     }
 
     /// Plans a new cluster from the data of a survivor. Has no steps if a majority serves.

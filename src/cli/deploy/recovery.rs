@@ -15,9 +15,9 @@ use kontiki_node::server::{RestoreError, check_backup};
 use sha2::{Digest as _, Sha256};
 
 use super::error::Error;
-use super::inventory::Host;
+use super::inventory::{Host, Inventory};
 use super::report::Report;
-use super::ssh::quote;
+use super::ssh::{Ssh, quote};
 use super::steps::Deployment;
 use super::survey::State;
 use super::{checks, files};
@@ -28,15 +28,70 @@ use crate::terminal::progress;
 const REVISION_BUMP: i64 = 1_000_000_000;
 const MANIFEST: &str = "manifest.json";
 
-/// Snapshot, or directory of snapshots, on this machine.
+/// Snapshot, or directory of snapshots.
 pub(super) struct Backup {
-    /// Each file with its name in the upload directory of the host.
-    files: Vec<(PathBuf, String)>,
+    place: Place,
     digest: String,
 }
 
+enum Place {
+    /// Each file of this machine, with its name in the upload directory of the host.
+    Local(Vec<(PathBuf, String)>),
+    Host {
+        name: String,
+        path: String,
+    },
+}
+
 impl Backup {
-    pub(super) fn open(path: &Path) -> Result<Backup, Error> {
+    /// Checks a backup on this machine, or at `NAME:/PATH` on a member's host.
+    pub(super) fn open(source: &Path, inventory: &Inventory) -> Result<Backup, Error> {
+        let remote = source.to_str().and_then(|text| text.split_once(':'));
+        let Some((name, path)) =
+            remote.filter(|(_, path)| path.starts_with('/') && !source.exists())
+        else {
+            return Backup::open_local(source);
+        };
+        let host = inventory.members().find(|host| host.name == name);
+        let ssh = Ssh {
+            host: host.ok_or_else(|| Error::UnknownName(name.into()))?,
+            options: &inventory.ssh_options,
+        };
+        let check = || ssh.run(&format!("check_backup {}", quote(path)));
+        let report = Report(progress::show(
+            || format!("checking the backup on {name}"),
+            check,
+        )?);
+        Ok(Backup {
+            digest: files::digest(report.text("sum")),
+            place: Place::Host {
+                name: name.into(),
+                path: path.into(),
+            },
+        })
+    }
+
+    /// Returns the name of the host that has the backup.
+    pub(super) fn host(&self) -> Option<&str> {
+        match &self.place {
+            Place::Local(_) => None,
+            Place::Host { name, .. } => Some(name),
+        }
+    }
+
+    /// Puts the backup into the staging directory.
+    fn deliver(&self, ssh: &Ssh) -> Result<(), Error> {
+        ssh.run("clear_staging")?;
+        match &self.place {
+            Place::Host { path, .. } => ssh.run(&format!("copy_backup {}", quote(path))).map(drop),
+            Place::Local(files) => files.iter().try_for_each(|(path, name)| {
+                let file = File::open(path).map_err(Error::file(path))?;
+                ssh.feed(&format!("upload {name}"), file).map(drop)
+            }),
+        }
+    }
+
+    fn open_local(path: &Path) -> Result<Backup, Error> {
         let files = if path.join(MANIFEST).exists() {
             let shards = (0..).map(|shard| format!("shard-{shard}.db"));
             let names = shards
@@ -62,7 +117,7 @@ impl Backup {
                 .map_err(Error::file(path))?;
         }
         Ok(Backup {
-            files,
+            place: Place::Local(files),
             digest: format!("{:x}", digest.finalize()),
         })
     }
@@ -82,16 +137,9 @@ impl Deployment<'_> {
             self.ssh(state.host).run("check_movable")?;
         }
         let ssh = self.ssh(host);
-        if let Some(backup) = &self.backup {
-            ssh.run("clear_staging")?;
-            for (path, name) in &backup.files {
-                ssh.feed(
-                    &format!("upload {name}"),
-                    File::open(path).map_err(Error::file(path))?,
-                )?;
-            }
-        } else {
-            self.save_survivor(host, states)?;
+        match &self.backup {
+            Some(backup) => backup.deliver(&ssh)?,
+            None => self.save_survivor(host, states)?,
         }
         // An earlier restore may have raised the revision since this backup.
         let headers = states

@@ -5,6 +5,7 @@ use super::cluster::has_own_data;
 use super::error::Error;
 use super::inventory::{Host, Inventory};
 use super::plan::{Facts, Plan, check_listed};
+use super::recovery::Backup;
 use super::rotation::Stage;
 use super::steps::Deployment;
 use super::survey::{self, Health, State};
@@ -75,7 +76,7 @@ pub(super) fn replace_cluster(
             check_one_cluster(&states, None)?;
             Plan::recover(&hosts, name, members.is_ok())?
         }
-        None => Plan::restore(&hosts),
+        None => Plan::restore(&hosts, deployment.backup.as_ref().and_then(Backup::host))?,
     };
     match (&arguments.recover, plan.steps.is_empty()) {
         (Some(_), true) => say!("A majority serves, so its data stays."),

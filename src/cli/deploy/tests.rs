@@ -70,7 +70,7 @@ fn plan(states: &[&str], flags: &str) -> String {
     let arguments = Arguments::parse_from(format!("deploy file {flags}").split_whitespace());
     let plan = match (&arguments.recover, &arguments.restore) {
         (Some(name), _) => Plan::recover(&hosts, name, members().is_ok()),
-        (_, Some(_)) => Ok(Plan::restore(&hosts)),
+        (_, Some(source)) => Plan::restore(&hosts, source.to_str().unwrap().strip_suffix(":/f")),
         _ => Plan::new(&hosts, members, &arguments),
     };
     let plan = match plan {
@@ -334,6 +334,12 @@ fn restore_continues() {
         "--restore f",
         &format!("a: {PACKAGE} b: {PACKAGE} Stage Install a: SetAside b: {ACTIVATE}"),
     );
+    check(
+        &["data", "data"],
+        "--restore b:/f",
+        &format!("a: {PACKAGE} b: {PACKAGE} Stage Install a: SetAside b: {ACTIVATE}"),
+    );
+    check(&["staged", "data"], "--restore b:/f", "Unfinished(a)");
     check(&["data restored", ""], "--restore f", "");
     check(&["staged", ""], "", "Unfinished(a)");
 }

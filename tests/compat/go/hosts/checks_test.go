@@ -110,7 +110,8 @@ func TestMigrationIsDeployed(t *testing.T) {
 	s.fails("remove the migrate- settings", "--restore", s.directory+"/saved")
 	corrected := *s
 	corrected.more = ""
-	corrected.once("--restore", s.directory+"/saved")
+	run(t, "mv", s.directory+"/saved", h.root+"/root")
+	corrected.once("--restore", "m0:/root/saved")
 	s.fails("remove the migrate- settings")
 	h.addFlag("--migrate-from=" + source)
 	_, err = corrected.try("--status")

@@ -9,7 +9,7 @@ import (
 	"kontiki/tests/member"
 )
 
-// TestInventoryAlone: the inventory enables authentication and the fixes of preflight.
+// TestInventoryAlone: the inventory enables authentication and the fixes of preflight. A backup on a host restores the cluster.
 func TestInventoryAlone(t *testing.T) {
 	s := newSite(t, bootHosts(t, 2))
 	h := s.hosts[1]
@@ -19,7 +19,7 @@ func TestInventoryAlone(t *testing.T) {
 	for _, each := range s.hosts {
 		each.run("for tree in kernel/mm devices/system block; do mount -t tmpfs tmpfs /sys/$tree; done; " + resetKernel)
 	}
-	s.more = "preflight-fix: yes\nroot-password-file: password\n"
+	s.more = "preflight-fix: yes\nroot-password-file: password\nbackup: {schedule: '2099-01-01', keep: 1}"
 	write(s.directory+"/password", "")
 	s.fails("must hold one line")
 	write(s.directory+"/password", "\ufeffit's $ecret\r\n")
@@ -30,4 +30,15 @@ func TestInventoryAlone(t *testing.T) {
 	_, err := s.shell(member.Must(s.try("--issue", "ann")), "kontiki ctl get kept")
 	contains(t, fmt.Sprint(err), "permission denied")
 	contains(t, h.run(resetKernel+"systemctl restart kontiki; cat defrag"), "defer")
+
+	h.await("systemctl reset-failed; systemctl start kontiki-backup")
+	backup := h.run("ls /var/lib/kontiki-backups/*.db")
+	s.put(h, "mistake")
+	h.run("head --bytes -512 " + backup + ` >"/root/it's cut"`)
+	for source, reason := range map[string]string{"m1:/root/it's cut": "truncated", "m0:" + backup: "neither", "m2:/a": "no member m2"} {
+		_, err = s.try("--restore", source)
+		contains(t, fmt.Sprint(err), reason)
+	}
+	s.once("--restore", "m1:"+backup)
+	s.holds([]string{"kept"}, s.hosts...)
 }
