@@ -133,10 +133,16 @@ pub(super) fn one_cluster(
     rejoin: Option<&str>,
 ) -> Result<(), Error> {
     let keeps_data = |host: &Host| !host.retired && rejoin != Some(&host.name);
-    let mut known = hosts
+    let counted = hosts
         .iter()
-        .filter(|(host, facts, _)| facts.serves || keeps_data(host))
-        .filter_map(|(host, _, report)| Some((host, report.identity()?.cluster)));
+        .filter(|(host, facts, _)| facts.serves || keeps_data(host));
+    same_cluster(counted.map(|&(host, _, report)| (host, report)))
+}
+
+pub(super) fn same_cluster<'a>(
+    hosts: impl Iterator<Item = (&'a Host, &'a Report)>,
+) -> Result<(), Error> {
+    let mut known = hosts.filter_map(|(host, report)| Some((host, report.identity()?.cluster)));
     let Some((first, id)) = known.next() else {
         return Ok(());
     };

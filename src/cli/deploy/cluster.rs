@@ -148,6 +148,13 @@ impl<'a> Cluster<'a> {
         Ok(response.members)
     }
 
+    /// Waits until a member accepts this client. Needs no majority.
+    pub(super) fn await_response(&self, host: &Host) -> Result<(), Error> {
+        let retry = Retry::every(RETRY_PAUSE).until(now() + self.patience);
+        let status = retry.run(|_| true, || self.status(host).map(drop));
+        status.map_err(|error| Error::Late(host.name.clone(), error))
+    }
+
     /// Waits until a member serves. For a learner, waits only until the cluster does.
     pub(super) fn await_member(&self, host: &Host) -> Result<(), Error> {
         self.retry(host, |members| match member_at(&members, host) {

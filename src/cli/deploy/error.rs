@@ -46,7 +46,7 @@ pub(crate) enum Error {
     #[error("{0} failed ({1}):\n{2}\nFix the cause, and run the command again")]
     Script(String, ExitStatus, String),
     #[error(
-        "{0} has a member that was not deployed with {1}; check the address, or restore the cluster's certificates. Only --rotate-ca replaces a CA"
+        "{0} has a member that was not deployed with {1}; check the address, or restore the cluster's certificates. If they are lost, use --replace-ca"
     )]
     Foreign(String, PathBuf),
     #[error(

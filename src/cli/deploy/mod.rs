@@ -37,7 +37,7 @@ use cluster::{Cluster, Writes};
 use error::Error;
 use inventory::Inventory;
 use kontiki_node::tls::ClientFiles;
-use rounds::{converge, replace_cluster, rotate};
+use rounds::{converge, replace_ca, replace_cluster, rotate};
 use steps::Deployment;
 use survey::Health;
 
@@ -76,6 +76,9 @@ pub(crate) struct Arguments {
     /// Replace both CAs and all certificates, without downtime. Uses the CAs in CLUSTER.pki/next, or makes new ones.
     #[arg(long, group = "task")]
     rotate_ca: bool,
+    /// After the loss of CLUSTER.pki, give the hosts new CAs over ssh. All clients then need new certificates.
+    #[arg(long, group = "task", conflicts_with_all = ["delete_data", "pause", "browser"])]
+    replace_ca: bool,
     /// Stop the rotation while both CAs are trusted, so that clients can get new certificates.
     #[arg(long, requires = "rotate_ca", conflicts_with_all = ["status", "rejoin", "restore", "recover", "issue", "remove"])]
     pause: bool,
@@ -137,6 +140,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         package_digest: files::digest(&package),
         package,
         credentials,
+        replaces_ca: arguments.replace_ca,
         backup: arguments
             .restore
             .as_deref()
@@ -154,7 +158,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     }
     if arguments.apply {
         if !Certificates::exist(&directory) {
-            // The certificates may be lost. New CAs are saved only if no host has a member.
+            // The certificates may be lost. New CAs are saved only if the survey accepts all hosts.
             rounds::check_reachable(&deployment.survey()?)?;
         }
         if held.is_none() {
@@ -189,6 +193,9 @@ fn deploy(
         if has_steps && !arguments.apply {
             return Ok(());
         }
+    }
+    if arguments.replace_ca && replace_ca(deployment, arguments)? && !arguments.apply {
+        return Ok(());
     }
     // Also completes the current stage of a rotation.
     let states = converge(deployment, arguments)?;

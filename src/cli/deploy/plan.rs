@@ -4,7 +4,7 @@
 //! retired members that still serve, and then restart one member at a time.
 
 use Step::{
-    Activate, Add, AwaitAll, AwaitMember, Bootstrap, Check, DeleteData, Install, Package,
+    Activate, Add, AwaitAll, AwaitMember, Bootstrap, Certify, Check, DeleteData, Install, Package,
     Preflight, Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
 };
 use kontiki_etcd::api::pb::etcdserverpb::Member;
@@ -51,6 +51,7 @@ pub(super) enum Step {
     Update,
     Package,
     Install,
+    Certify,
     Preflight,
     Bootstrap,
     Add,
@@ -74,6 +75,7 @@ impl Step {
             Update => "update and restart; roll back unless a write commits",
             Package => "install the package",
             Install => "install package, certificates and settings",
+            Certify => "replace the CAs and certificates",
             Preflight => "check the host",
             Bootstrap => "prepare a new cluster",
             Add => "add to the cluster as a learner",

@@ -4,7 +4,7 @@ use super::certificates::Certificates;
 use super::cluster::has_own_data;
 use super::error::Error;
 use super::inventory::{Host, Inventory};
-use super::plan::{Facts, Plan, check_listed};
+use super::plan::{Facts, Plan, Step, check_listed};
 use super::recovery::Backup;
 use super::rotation::Stage;
 use super::steps::Deployment;
@@ -95,6 +95,28 @@ pub(super) fn replace_cluster(
             host.name
         );
     }
+    execute(deployment, &states, &plan, arguments)?;
+    Ok(true)
+}
+
+/// Runs the first round of `--replace-ca`. Returns whether it had steps.
+pub(super) fn replace_ca(deployment: &Deployment, arguments: &Arguments) -> Result<bool, Error> {
+    let states = deployment.survey()?;
+    check_reachable(&states)?;
+    let foreign = states
+        .iter()
+        .filter(|state| deployment.has_own_ca(&state.report) == Some(false));
+    let plan = Plan {
+        steps: foreign.map(|state| (state.host, Step::Certify)).collect(),
+        is_partial: true,
+    };
+    if plan.steps.is_empty() {
+        say!("No host has an unknown CA. --rotate-ca replaces the present CAs.");
+        return Ok(false);
+    }
+    say!(
+        "Warning: each client is locked out until it has the new ca.crt and a certificate from --issue."
+    );
     execute(deployment, &states, &plan, arguments)?;
     Ok(true)
 }

@@ -30,6 +30,8 @@ pub(super) struct Deployment<'a> {
     pub(super) package_digest: String,
     pub(super) credentials: files::Credentials,
     pub(super) backup: Option<Backup>,
+    /// Whether hosts may have the certificates of a lost directory.
+    pub(super) replaces_ca: bool,
 }
 
 impl Deployment<'_> {
@@ -45,6 +47,7 @@ impl Deployment<'_> {
             Step::Update => self.update(state),
             Step::Package => self.install_package(state),
             Step::Install => self.install(state),
+            Step::Certify => self.certify(state),
             Step::Preflight => self.preflight(host),
             Step::Bootstrap => self.prepare(
                 host,
@@ -158,6 +161,24 @@ impl Deployment<'_> {
             }
         }
         ssh.run(&calls).map(drop)
+    }
+
+    /// Replaces the certificates that a host has. A running member reloads them, and keeps its open connections.
+    fn certify(&self, state: &State) -> Result<(), Error> {
+        // A rollback must not bring the lost CAs back.
+        let mut calls = String::from("drop_previous\n");
+        let found = state.report.digests();
+        // `ca.crt` goes last, because it tells a repeated run that the host is done.
+        for (path, text) in self.files_of(state.host)?.iter().rev() {
+            if found.contains_key(path) && matches!(path.rsplit('.').next(), Some("crt" | "pem")) {
+                calls += &format!("put {path} {}\n", quote(text));
+            }
+        }
+        self.ssh(state.host).run(&calls)?;
+        match state.facts.is_running {
+            true => self.cluster.await_response(state.host),
+            false => Ok(()),
+        }
     }
 
     pub(super) fn files_of(&self, host: &Host) -> Result<Vec<(&'static str, String)>, Error> {

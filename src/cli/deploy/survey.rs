@@ -6,7 +6,6 @@ use kontiki_etcd::api::pb::kontiki::timeout_policy::Kind;
 use kontiki_node::client::in_parallel;
 
 use super::cluster::Writes;
-use super::differences;
 use super::error::Error;
 use super::files::DROP_IN_PATH;
 use super::inventory::{Host, Inventory};
@@ -14,6 +13,7 @@ use super::plan::{Facts, Staged};
 use super::report::{Report, expiry, unit_settings};
 use super::ssh::quote;
 use super::steps::Deployment;
+use super::{checks, differences};
 use crate::ctl::Table;
 use crate::terminal::output::{print, say};
 use crate::terminal::progress;
@@ -49,9 +49,14 @@ impl<'a> Deployment<'a> {
     pub(super) fn survey(&self) -> Result<Vec<State<'a>>, Error> {
         let survey = || {
             let states = in_parallel(&self.inventory.hosts, |host| self.survey_host(host));
-            states.into_iter().collect()
+            states.into_iter().collect::<Result<Vec<_>, _>>()
         };
-        progress::show(|| "surveying the hosts".into(), survey)
+        let states = progress::show(|| "surveying the hosts".into(), survey)?;
+        if self.replaces_ca {
+            // Without its CA, only the data shows that a host is of this cluster.
+            checks::same_cluster(states.iter().map(|state| (state.host, &state.report)))?;
+        }
+        Ok(states)
     }
 
     fn survey_host(&self, host: &'a Host) -> Result<State<'a>, Error> {
@@ -115,9 +120,16 @@ impl<'a> Deployment<'a> {
         })
     }
 
-    fn check_owner(&self, host: &Host, report: &Report) -> Result<(), Error> {
+    /// Returns whether a host's CA comes from this directory of certificates. `None` if it has no CA.
+    pub(super) fn has_own_ca(&self, report: &Report) -> Option<bool> {
         let authority = report.digests().remove("/etc/kontiki/ca.crt");
-        let is_ours = authority.is_some_and(|digest| self.certificates.is_own(digest));
+        authority.map(|digest| self.certificates.is_own(digest))
+    }
+
+    fn check_owner(&self, host: &Host, report: &Report) -> Result<(), Error> {
+        let is_ours = self
+            .has_own_ca(report)
+            .is_some_and(|is_own| is_own || self.replaces_ca);
         if !is_ours && (report.has("data") || report.has("running") || report.has("started")) {
             return Err(Error::Foreign(
                 host.name.clone(),

@@ -9,7 +9,8 @@ import (
 	"kontiki/tests/member"
 )
 
-// TestInventoryAlone: the inventory enables authentication and the fixes of preflight. A backup on a host restores the cluster.
+// TestInventoryAlone: the inventory enables authentication and the fixes of preflight. A backup on a host restores the cluster,
+// and lost certificates are replaced.
 func TestInventoryAlone(t *testing.T) {
 	s := newSite(t, bootHosts(t, 2))
 	h := s.hosts[1]
@@ -41,4 +42,17 @@ func TestInventoryAlone(t *testing.T) {
 	}
 	s.once("--restore", "m1:"+backup)
 	s.holds([]string{"kept"}, s.hosts...)
+
+	run(t, "mv", s.pki(""), s.directory+"/lost")
+	s.fails("use --replace-ca")
+	contains(t, member.Must(s.try("--replace-ca")), "m1: replace the CAs")
+	run(t, "test", "!", "-e", s.pki(""))
+	h.run(`cd /var/lib/kontiki/data; sed -i.own 's/"cluster":"/&0/' identity`)
+	s.fails("different clusters", "--replace-ca")
+	h.run("cd /var/lib/kontiki/data; mv identity.own identity")
+	s.interrupt("m1: replace the CAs", "--replace-ca")
+	s.apply("--replace-ca")
+	s.holds([]string{"kept"}, s.hosts...)
+	_, err = s.shell(printed, "ETCDCTL_CERT=lost/root.pem ETCDCTL_KEY=lost/root.pem kontiki ctl get kept")
+	contains(t, fmt.Sprint(err), "certificate")
 }
