@@ -4,13 +4,14 @@ package hosts
 
 import (
 	"fmt"
+	"regexp"
 	"testing"
 
 	"kontiki/tests/member"
 )
 
 // TestInventoryAlone: the inventory enables authentication and the fixes of preflight. A backup on a host restores the cluster,
-// and lost certificates are replaced.
+// lost certificates are replaced, and a lost majority is recovered.
 func TestInventoryAlone(t *testing.T) {
 	s := newSite(t, bootHosts(t, 2))
 	h := s.hosts[1]
@@ -55,4 +56,11 @@ func TestInventoryAlone(t *testing.T) {
 	s.holds([]string{"kept"}, s.hosts...)
 	_, err = s.shell(printed, "ETCDCTL_CERT=lost/root.pem ETCDCTL_KEY=lost/root.pem kontiki ctl get kept")
 	contains(t, fmt.Sprint(err), "certificate")
+
+	h.run("systemctl stop kontiki; rm -r /var/lib/kontiki/data")
+	s.hosts[0].run("systemctl stop kontiki")
+	if out := s.once("--recover", "m0"); !regexp.MustCompile(`m0: last term \d`).MatchString(out) {
+		t.Error("the recovery has not read the term of the last entry")
+	}
+	s.holds([]string{"kept"}, s.hosts...)
 }
