@@ -61,6 +61,8 @@ pub(crate) struct LeaseTimers {
     term: Option<(Term, u64)>,
     /// Time at which it last lost a leader.
     lost_ms: u64,
+    /// Length of the term before that one; zero if unknown.
+    earlier_term_ms: u64,
     /// Time at which the queue last had no renewal to evaluate beside a long write.
     searched_ms: u64,
 }
@@ -102,6 +104,8 @@ struct Leading {
     since_ms: u64,
     /// `u64::MAX` if unknown.
     previous_term_ms: u64,
+    /// Length of the longer of the last two terms.
+    longer_term_ms: u64,
     /// Time between two checkpoints of a lease; `u64::MAX` for none.
     interval_ms: u64,
     grace_seconds: i64,
@@ -152,6 +156,22 @@ impl Leading {
         self.previous_term_ms.saturating_sub(self.extension_ms) / 2 < ttl_ms
     }
 
+    /// Returns the time from the election to the first checkpoint of a lease that may outlast this term.
+    ///
+    /// After a checkpoint, a renewal needs a commit, which a bad network may hold up. Clients renew after a third of the
+    /// TTL. So the leader waits for half of it, unless two terms in a row were too short for that.
+    fn first_checkpoint_ms(&self, ttl_seconds: i64, timer: &LeaseTimer) -> u64 {
+        let ttl_ms = millis(ttl_seconds);
+        let is_whole = timer.ends_ms == self.since_ms + ttl_ms;
+        let may_wait = is_whole && self.longer_term_ms >= ttl_ms / 2 + FIRST_CHECKPOINT_MS_MIN;
+        let wait_ms = if may_wait {
+            ttl_ms / 2
+        } else {
+            self.previous_term_ms / 4
+        };
+        wait_ms.max(FIRST_CHECKPOINT_MS_MIN)
+    }
+
     /// Schedules the next look at a lease: at its end, or at its next checkpoint.
     fn schedule_next(
         &mut self,
@@ -162,7 +182,7 @@ impl Leading {
     ) {
         let mut interval_ms = self.interval_ms;
         if self.may_outlast_term(ttl_seconds, timer) {
-            let first_ms = FIRST_CHECKPOINT_MS_MIN.max(self.previous_term_ms / 4);
+            let first_ms = self.first_checkpoint_ms(ttl_seconds, timer);
             interval_ms = interval_ms.min(first_ms.max(now_ms - self.since_ms));
         }
         // A renewal ends the extension, so the lease may be over a whole time from now.
@@ -254,7 +274,11 @@ impl LeaseTimers {
         match term {
             None => self.lost_ms = now_ms,
             Some(term) if self.term.is_some_and(|(known, _)| known == term) => {}
-            Some(term) => self.term = Some((term, now_ms)),
+            Some(term) => {
+                let previous = self.term.replace((term, now_ms));
+                self.earlier_term_ms =
+                    previous.map_or(0, |(_, began_ms)| self.lost_ms.saturating_sub(began_ms));
+            }
         }
     }
 
@@ -281,6 +305,7 @@ impl LeaseTimers {
         self.leading = Some(Leading {
             since_ms,
             previous_term_ms,
+            longer_term_ms: previous_term_ms.max(self.earlier_term_ms),
             interval_ms: times
                 .interval
                 .map_or(u64::MAX, |interval| interval.as_millis() as u64),

@@ -523,3 +523,20 @@ fn slow_path_causes_no_copies_of_entries() {
         assert!(count < 25, "{count} entries, {is_prompt_slow}");
     }
 }
+
+/// Goal: one short term gives a healthy client's lease no checkpoint, so its renewal needs no entry.
+#[test]
+fn renewal_after_one_short_term_needs_no_entry() {
+    let mut cluster = adapted();
+    cluster.grant(10);
+    for term_ms in [1_000, 3_500] {
+        let (leader, next) = (cluster.group.leader(), cluster.group.followers()[0]);
+        cluster
+            .call(leader, LocalRequest::MoveLeader(next))
+            .0
+            .unwrap();
+        cluster.run(term_ms);
+    }
+    cluster.lose(|_, _, message| has_entries(message));
+    assert_renewed(cluster.call(MemberId(1), renewal()).0);
+}
