@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use super::membership::ReadMode;
 use super::message::{Body, VoteRequest, VoteResponse};
+use super::read::LEASE_PROMISE;
 use super::types::{Output, Role};
 use super::{Leading, Raft};
 use crate::base::planted::Defect;
-use crate::base::{Instant, MemberId, Term};
+use crate::base::{Index, Instant, MemberId, Term};
 
 /// Attempts since the last leader.
 #[derive(Debug, Default)]
@@ -79,6 +80,13 @@ impl Raft {
             return;
         }
         match self.election.deadline {
+            // After a restart of all members, clients wait. If there is a leader, pre-votes do not disturb it.
+            None if self.pre_vote
+                && self.leader.is_none()
+                && self.terms.last_index() > Index(0) =>
+            {
+                self.campaign_after(self.heartbeat_interval);
+            }
             None => self.campaign_after(self.timeout_ceiling()),
             // The vote of another term would take as long to store, so the candidate would never ask for any. And a
             // later term alone would depose a leader that was elected meanwhile.
@@ -207,9 +215,13 @@ impl Raft {
     /// candidate.
     fn waits_after_restart(&self) -> bool {
         let since_start = self.started.map_or(Duration::ZERO, |at| self.now.since(at));
+        let promise = match self.has_older_builds {
+            true => self.timeout_ceiling(),
+            false => LEASE_PROMISE,
+        };
         self.membership().read_mode == ReadMode::Lease
             && !self.is_only_committed_voter()
-            && since_start < self.timeout_ceiling()
+            && since_start < promise
     }
 
     /// Returns whether a leader sent a message within an election timeout, so that no other one is needed

@@ -279,7 +279,7 @@ pub const FLAGS: &[Flag] = &[
     works("strict-reconfig-check", Bool, "true", Clustering, "Reject membership changes that would leave fewer running members than a quorum."),
     works("heartbeat-interval", Uint, "100", Clustering, "Milliseconds between two heartbeats of a leader."),
     works("election-timeout", Uint, "1000", Clustering, "Milliseconds without a heartbeat before an election; at least 5 heartbeats, at most 50000. Request timeouts grow with it."),
-    no_meaning("initial-election-tick-advance", Bool, "true", Clustering, "a starting member waits one to two election timeouts before it campaigns; a single member campaigns at once"),
+    no_meaning("initial-election-tick-advance", Bool, "true", Clustering, "a restarted member asks for pre-votes after one to two heartbeat intervals; a single member campaigns at once"),
     works("pre-vote", Bool, "true", Clustering, "Run a pre-vote before each election, so that an isolated member cannot disrupt the leader."),
     works("max-learners", Int, "1", Clustering, "Maximum number of learners in the cluster."),
     works("auto-promote", Bool, "false", Clustering, "Promote each learner to a voter once it has caught up. The leader's setting applies, so set it on all members."),

@@ -8,7 +8,7 @@ use kontiki_engine::raft::ReadMode;
 use kontiki_engine::shard::event::{Event, LocalRequest, MembershipRequest, Refusal};
 
 use crate::cluster::{Cluster, adapted, fixed};
-use crate::driver::Driver;
+use crate::driver::{Driver, put};
 
 /// Goal: a silent leader is replaced after one timeout and a few round trips, in one term.
 #[test]
@@ -139,6 +139,28 @@ fn hand_over_after_restarts_under_lease_reads() {
         cluster.run(300);
         let (moved, ms) = cluster.call(leader, LocalRequest::MoveLeader(followers[0]));
         assert!(moved.is_ok() && ms < 50, "{moved:?} after {ms} ms");
+    }
+}
+
+/// Goal: after a restart of all members, the first election does not wait for a long timeout.
+#[test]
+fn restarted_cluster_elects_early() {
+    for (mode, expected_ms) in [(ReadMode::Quorum, 0..400), (ReadMode::Lease, 500..1_000)] {
+        let mut cluster = Cluster::start(3, |settings| settings.election_timeout *= 3);
+        cluster
+            .call(MemberId(1), MembershipRequest::ReadMode(mode))
+            .0
+            .unwrap();
+        cluster.run(500);
+        cluster.mail.clear();
+        for id in (1..=3).map(MemberId) {
+            cluster.restart(id, |_| {});
+        }
+        let (result, ms) = cluster.call(MemberId(1), put("k", "v"));
+        assert!(
+            result.is_ok() && expected_ms.contains(&ms),
+            "{mode:?}: {ms} ms"
+        );
     }
 }
 
