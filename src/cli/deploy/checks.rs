@@ -74,7 +74,7 @@ pub(super) fn room(inventory: &Inventory, host: &Host, data: &Report) -> Result<
     let mut sizes = Vec::from_iter(
         data.numbers("last entry")
             .into_iter()
-            .map(|[_, _, bytes]| bytes),
+            .map(|[_, _, _, bytes]| bytes),
     );
     if sizes.is_empty() {
         // Older programs print only the size of the file.

@@ -10,6 +10,7 @@ use kontiki_node::server::{RestoreError, SettingFileError};
 
 use super::authority::Flaw;
 use super::inventory::Fault;
+use super::survivors::Doubt;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -130,10 +131,12 @@ pub(crate) enum Error {
         "{0} may have a newer log, and the inventory's package is too old to tell; use the package of this version"
     )]
     NoTerms(String),
+    #[error("the backup {0} {1}\nTo recover without its writes, move it out of that directory")]
+    NewerSnapshot(String, Doubt),
     #[error(
-        "the backup {0} has revision {1}, and the survivor only {2}; use it with --restore. To recover without it, move that snapshot away, or take continuous-backup out of the inventory"
+        "the backup {0} {1}\nTo recover without its writes, take continuous-backup out of the inventory for this run"
     )]
-    NewerBackup(String, u64, u64),
+    NewerArchive(String, Doubt),
     #[error("{1}\nTo recover without the data of {0}, mark it `retired: true`")]
     Uncompared(String, Box<Error>),
     #[error("{0}: {1}")]

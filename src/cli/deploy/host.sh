@@ -251,19 +251,20 @@ verify() {
     as_member /usr/bin/kontiki verify --data-dir "$1"
 }
 
-# Prints the path and the history of the last scheduled backup, and the status of each shard in it.
+# newest_snapshot HISTORY: prints the path of the last scheduled backup that may have this history.
 newest_snapshot() {
-    for path in $backups/snapshot-*Z.db; do :; done
-    [ -e "$path" ] || return 0
-    echo "path $path"
-    print_history "$backups/.${path##*/}.history-id"
-    for file in "$path" "$path"/shard-?.db "$path"/shard-??.db; do
-        if [ -f "$file" ]; then as_member /usr/bin/kontiki ctl snapshot status --write-out fields "$file"; fi
-    done
+    for path in $backups/snapshot-*Z.db; do
+        [ -e "$path" ] || continue
+        history=$(grep -sx '[0-9a-f]\{16\}' "$backups/.${path##*/}.history-id" || true)
+        if [ -z "$1" ] || [ "${history:-$1}" = "$1" ]; then echo "path $path"; fi
+    done | tail --lines 1
 }
 
-print_history() {
-    if [ -e "$1" ]; then echo "history $(cat "$1")"; fi
+# snapshot_status PATH: prints the status of each shard.
+snapshot_status() {
+    for file in "$1" "$1"/shard-?.db "$1"/shard-??.db; do
+        if [ -f "$file" ]; then as_member /usr/bin/kontiki ctl snapshot status --write-out fields "$file"; fi
+    done
 }
 
 # list_archive ARCHIVE FLAG...
@@ -305,7 +306,7 @@ copy_backup() {
 back_up_data() {
     clear_staging
     as_member /usr/bin/kontiki backup $staging/backup --data-dir $state/data
-    print_history $staging/backup/history-id
+    if [ -e $staging/backup/history-id ]; then echo "history $(cat $staging/backup/history-id)"; fi
     print_identity $state/data
 }
 

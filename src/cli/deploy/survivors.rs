@@ -3,6 +3,7 @@
 use super::error::Error;
 use super::inventory::Host;
 use super::report::Report;
+use super::ssh::quote;
 use super::steps::Deployment;
 use super::survey::State;
 use crate::terminal::output::say;
@@ -12,13 +13,31 @@ struct LogEnd {
     index: u64,
     /// Highest index that the member knows to be committed.
     commit: u64,
-    /// Term of the last entry. Older programs print neither this nor the revision.
+    /// Term of the last entry. Older programs print neither this nor the revisions.
     term: Option<u64>,
-    revision: Option<u64>,
+    /// Revisions at `index` and at `commit`.
+    revisions: Option<(u64, u64)>,
+}
+
+/// Reason why a backup may have writes that the survivor lacks.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Doubt {
+    #[error("has revision {0}, and the survivor only {1}; use the backup with --restore")]
+    Newer(u64, u64),
+    #[error(
+        "has revision {0}, but the survivor's writes after revision {1} may be uncommitted and differ from it; use the backup with --restore"
+    )]
+    Uncommitted(u64, u64),
+    #[error(
+        "cannot be compared, because the inventory's package is too old; use the package of this version"
+    )]
+    OldPackage,
+    #[error("cannot be read, and may be newer than the survivor: {0}")]
+    Unreadable(String),
 }
 
 impl Deployment<'_> {
-    /// Saves the data of `chosen` as the backup to stage, unless a newer source exists. All survivors must be stopped.
+    /// Saves the data of `chosen` as the backup to stage, unless a source may be newer. All survivors must be stopped.
     pub(super) fn save_survivor(&self, chosen: &Host, states: &[State]) -> Result<(), Error> {
         let own = self.read_logs(chosen)?;
         for State { host, facts, .. } in states {
@@ -34,31 +53,8 @@ impl Deployment<'_> {
             .iter()
             .filter(|state| state.facts.is_installed || !state.host.retired)
         {
-            for backup in [
-                self.newest_snapshot(host, &saved),
-                self.archive_end(host, &saved),
-            ] {
-                match backup {
-                    Ok(None) => {}
-                    Ok(Some((path, revisions))) => {
-                        let place = format!("{path} on {}", host.name);
-                        if compare_backup(&own, &revisions, &place)? {
-                            say!(
-                                "      Warning: {place} may have writes that {} lacks",
-                                chosen.name
-                            );
-                        }
-                    }
-                    // The loss may have taken the archive's server too.
-                    Err(Error::Script(_, _, reason)) => {
-                        say!(
-                            "      Warning: a backup on {} cannot be read, and may be newer: {reason}",
-                            host.name
-                        );
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
+            self.check_snapshot(host, &own, &saved)?;
+            self.check_archive(host, &own, &saved)?;
         }
         Ok(())
     }
@@ -84,35 +80,40 @@ impl Deployment<'_> {
         }
     }
 
-    /// Returns the path of a host's last scheduled backup and the revision of each shard, unless its history differs.
-    fn newest_snapshot(
-        &self,
-        host: &Host,
-        saved: &Report,
-    ) -> Result<Option<(String, Vec<u64>)>, Error> {
-        let report = Report(self.ssh(host).run("newest_snapshot")?);
-        let histories = report.value("history").zip(saved.value("history"));
-        let path = report
-            .value("path")
-            .filter(|_| histories.is_none_or(|(a, b)| a == b));
-        Ok(path.map(|path| (path.into(), report.numbers::<1>("\"Revision\"").concat())))
+    /// Compares a host's last scheduled backup, except those that are known to have another history.
+    fn check_snapshot(&self, host: &Host, own: &[LogEnd], saved: &Report) -> Result<(), Error> {
+        let history = quote(saved.value("history").unwrap_or_default());
+        let found = Report(self.ssh(host).run(&format!("newest_snapshot {history}"))?);
+        let Some(path) = found.value("path") else {
+            return Ok(());
+        };
+        self.read_backup(host, &format!("snapshot_status {}", quote(path)))?
+            .and_then(|status| compare_backup(own, &status.numbers::<1>("\"Revision\"").concat()))
+            .map_err(|doubt| Error::NewerSnapshot(format!("{path} on {}", host.name), doubt))
     }
 
-    /// Returns the archive of a host's continuous backup, and the last revision of each shard.
-    fn archive_end(
-        &self,
-        host: &Host,
-        saved: &Report,
-    ) -> Result<Option<(String, Vec<u64>)>, Error> {
-        let (Some(follower), Some(identity)) = (self.inventory.follower_on(host), saved.identity())
-        else {
-            return Ok(None);
+    /// Compares the continuous backup, if this host runs it.
+    fn check_archive(&self, host: &Host, own: &[LogEnd], saved: &Report) -> Result<(), Error> {
+        let Some(follower) = self.inventory.follower_on(host) else {
+            return Ok(());
         };
-        let listing = self.ssh(host).run(&follower.list_call(self.inventory))?;
-        Ok(Some((
-            follower.archive.clone(),
-            last_revisions(&listing, &identity.cluster),
-        )))
+        let cluster = saved.identity().map(|identity| identity.cluster);
+        self.read_backup(host, &follower.list_call(self.inventory))?
+            .and_then(|listing| {
+                last_revisions(&listing.0, cluster.as_deref())
+                    .map_or(Ok(()), |revisions| compare_backup(own, &revisions))
+            })
+            .map_err(|doubt| {
+                Error::NewerArchive(format!("{} on {}", follower.archive, host.name), doubt)
+            })
+    }
+
+    /// Runs a call that reads a backup. The outer error is a failure of ssh.
+    fn read_backup(&self, host: &Host, call: &str) -> Result<Result<Report, Doubt>, Error> {
+        match self.ssh(host).run(call) {
+            Err(Error::Script(_, _, reason)) => Ok(Err(Doubt::Unreadable(reason))),
+            output => Ok(Ok(Report(output?))),
+        }
     }
 }
 
@@ -121,35 +122,33 @@ fn log_ends(report: &Report) -> Vec<LogEnd> {
     let mut entries = report.numbers("last entry").into_iter();
     // The line `log` ends with the member's current term, which says nothing about its entries.
     let end = |[index, commit, _]: [u64; 3]| {
-        let (term, revision) = entries
+        let (term, revisions) = entries
             .next()
-            .map(|[term, revision, _]| (term, revision))
+            .map(|[term, last, committed, _]| (term, (last, committed)))
             .unzip();
         LogEnd {
             index,
             commit,
             term,
-            revision,
+            revisions,
         }
     };
     report.numbers("log").into_iter().map(end).collect()
 }
 
-/// Parses the output of `kontiki restore --list`. Returns nothing if the last timeline is of another cluster.
-fn last_revisions(listing: &str, cluster: &str) -> Vec<u64> {
-    let timeline = Report(
-        listing
-            .rsplit("timeline ")
-            .next()
-            .unwrap_or_default()
-            .into(),
-    );
-    let id = |text| u64::from_str_radix(text, 16).ok();
-    if timeline.0.split_whitespace().nth(2).and_then(id) != id(cluster) {
-        return Vec::new();
-    }
+/// Returns the ends of the last timeline in the output of `kontiki restore --list`, except those of other clusters.
+fn last_revisions(listing: &str, cluster: Option<&str>) -> Option<Vec<u64>> {
+    let id = |text: &str| u64::from_str_radix(text, 16).ok();
+    let may_be_own = |timeline: &&str| {
+        let listed = timeline
+            .split(", cluster ")
+            .nth(1)
+            .and_then(|rest| id(rest.lines().next()?));
+        listed.zip(cluster.and_then(id)).is_none_or(|(a, b)| a == b)
+    };
+    let timeline = Report(listing.rsplit("\ntimeline ").find(may_be_own)?.into());
     let ranges = (0..).map_while(|shard| timeline.numbers(&format!("  shard {shard}:")).pop());
-    ranges.map(|[_, last]| last).collect()
+    Some(ranges.map(|[_, last]| last).collect())
 }
 
 /// Fails if the survivor `name` may have a committed entry that `own` lacks.
@@ -165,20 +164,22 @@ fn compare_logs(own: &[LogEnd], other: &[LogEnd], name: &str) -> Result<(), Erro
     }
 }
 
-/// Fails if a backup is newer than `own`. Returns whether it may be: a later leader may have replaced uncommitted entries.
-fn compare_backup(own: &[LogEnd], revisions: &[u64], place: &str) -> Result<bool, Error> {
-    let mut may_be_newer = false;
-    for (end, &saved) in own.iter().zip(revisions) {
-        may_be_newer |= match end.revision {
-            Some(last) if saved > last => {
-                return Err(Error::NewerBackup(place.into(), saved, last));
-            }
-            // An entry raises the revision by one at most.
-            Some(last) => saved + end.index > last + end.commit,
-            None => true,
-        };
+/// Fails unless `own` has committed each revision of a backup. A later leader may have replaced uncommitted entries.
+fn compare_backup(own: &[LogEnd], revisions: &[u64]) -> Result<(), Doubt> {
+    if revisions.len() != own.len() {
+        let (found, expected) = (revisions.len(), own.len());
+        return Err(Doubt::Unreadable(format!(
+            "found {found} shards instead of {expected}"
+        )));
     }
-    Ok(may_be_newer)
+    own.iter()
+        .zip(revisions)
+        .try_for_each(|(end, &saved)| match end.revisions {
+            None => Err(Doubt::OldPackage),
+            Some((last, _)) if saved > last => Err(Doubt::Newer(saved, last)),
+            Some((_, committed)) if saved > committed => Err(Doubt::Uncommitted(saved, committed)),
+            Some(_) => Ok(()),
+        })
 }
 
 impl LogEnd {
@@ -201,8 +202,9 @@ mod tests {
             text +=
                 &format!("log         up to index {index}, at least {commit} committed, term 9\n");
             if *term > 0 {
-                text +=
-                    &format!("last entry  term {term}, revision {index}, keyspace of 1 bytes\n");
+                text += &format!(
+                    "last entry  term {term}, revision {index}, at least {commit} committed, keyspace of 1 bytes\n"
+                );
             }
         }
         log_ends(&Report(text))
@@ -231,21 +233,32 @@ mod tests {
         check(&[[0, 90, 8]], &[[0, 19, 18]], ["NoTerms"; 2]);
     }
 
-    /// Goal: a backup beyond the log is rejected, and one within its uncommitted end is named.
+    /// Goal: a backup passes only if each shard is known to have committed its revision.
     #[test]
     fn backups_are_compared() {
         let own = logs(&[[2, 5, 5], [2, 90, 8]]);
-        let outcomes = [8, 9, 90, 91].map(|saved| compare_backup(&own, &[5, saved], "").ok());
-        assert_eq!(outcomes, [Some(false), Some(true), Some(true), None]);
+        let check = |own: &[LogEnd], saved: &[u64], expected| {
+            let outcome = format!("{:?}", compare_backup(own, saved));
+            assert!(outcome.contains(expected), "{saved:?}: {outcome}");
+        };
+        check(&own, &[5, 8], "Ok");
+        check(&own, &[5, 9], "Uncommitted");
+        check(&own, &[5, 90], "Uncommitted");
+        check(&own, &[5, 91], "Newer");
+        check(&own, &[5], "Unreadable");
+        check(&logs(&[[0, 5, 5]]), &[1], "OldPackage");
     }
 
-    /// Goal: only the last range of each shard counts, and only in a last timeline of this cluster.
+    /// Goal: only the last range of each shard counts, and only in the last timeline of this cluster.
     #[test]
     fn listing_is_parsed() {
         let listing = "timeline 1, cluster b\n  shard 0: revisions 1 to 99, times T to T\ntimeline 2, cluster a\n  \
             shard 0: revisions 1 to 3, times T to T\n  shard 0: revisions 5 to 7, times T to T\n  \
             shard 1: revisions 1 to 2, times T to T\n";
-        assert_eq!(last_revisions(listing, "0a"), [7, 2]);
-        assert!(last_revisions(listing, "b").is_empty());
+        assert_eq!(last_revisions(listing, Some("0a")), Some(vec![7, 2]));
+        assert_eq!(last_revisions(listing, None), Some(vec![7, 2]));
+        assert_eq!(last_revisions(listing, Some("b")), Some(vec![99]));
+        assert_eq!(last_revisions(listing, Some("c")), None);
+        assert_eq!(last_revisions("", Some("a")), Some(vec![]));
     }
 }

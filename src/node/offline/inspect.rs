@@ -52,10 +52,10 @@ fn inspect_shard(member: &Member) -> Result<Report, OfflineError> {
     } else if member.known.rebuild.is_none() {
         // Frees its memory for the replay.
         drop(found.checkpoint);
-        let mut state = member.replay_intact()?;
+        let (mut state, committed) = member.replay_intact()?;
         let _ = writeln!(
             text,
-            "last entry  term {}, revision {}, keyspace of {} bytes\nnothing is lost",
+            "last entry  term {}, revision {}, at least {committed} committed, keyspace of {} bytes\nnothing is lost",
             state.position().term,
             state.committed_revision(),
             state.keyspace_mut().size_bytes()

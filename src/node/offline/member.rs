@@ -168,11 +168,12 @@ impl Member {
         if self.known.rebuild.is_some() || self.examine()?.loss.is_some() {
             return Err(OfflineError::Damaged);
         }
-        self.replay_intact()
+        Ok(self.replay_intact()?.0)
     }
 
     /// Like [`Self::replay`], for data in which [`Self::examine`] has found no loss.
-    pub(super) fn replay_intact(&self) -> Result<Replayed, OfflineError> {
+    /// Also returns the highest revision that the member knows to be committed.
+    pub(super) fn replay_intact(&self) -> Result<(Replayed, i64), OfflineError> {
         let loaded = self.load_checkpoint()?;
         let mut replayer = Replayer::default();
         let mut begin = (Index(0), None);
@@ -197,10 +198,16 @@ impl Member {
         if let Outcome::Corrupt(_) = recovered.outcome {
             return Err(OfflineError::Damaged);
         }
-        Ok(replayer.finish(HardState {
+        let committed = replayer.finish(HardState {
+            commit: recovered.hard_state.commit.min(recovered.last_index),
+            ..recovered.hard_state
+        });
+        let revision = committed.committed_revision();
+        let whole = Replayer::after(committed).finish(HardState {
             commit: recovered.last_index,
             ..recovered.hard_state
-        }))
+        });
+        Ok((whole, revision))
     }
 
     fn load_checkpoint(&self) -> Result<Loaded, DirectoryError> {
