@@ -8,11 +8,18 @@ kontiki backup incomplete
 saved=incomplete
 [ -e incomplete/shard-1.db ] || saved=incomplete/shard-0.db
 new="snapshot-$(date --utc +%Y%m%dT%H%M%S.%3NZ).db"
-history=
 if [ -e incomplete/history-id ]; then
     history=$(cat incomplete/history-id)
-    ln incomplete/history-id ".$new.history-id"
+else
+    # An older package or a migration's source reports no id. A new data directory or a lower revision starts a history.
+    incarnation=$(grep -o '"incarnation":[^,}]*' /var/lib/kontiki/data/identity) || incarnation=$new
+    revision=$(kontiki ctl snapshot status --write-out fields incomplete/shard-0.db | sed -n 's/^"Revision" : //p')
+    [ -e .lineage ] && read -r history old_revision old_incarnation <.lineage &&
+        [ "$incarnation" = "$old_incarnation" ] && [ "$revision" -ge "$old_revision" ] || history=since-$new
+    echo "$history $revision $incarnation" >.lineage
 fi
+echo "$history" >".$new.history-id"
+sync ".$new.history-id"
 mv "$saved" "$new"
 rm -rf incomplete
 sync .
@@ -21,7 +28,7 @@ printf '%s\n' snapshot-*Z.db | sort --reverse | {
     own=1 others=0
     while read -r old; do
         [ "$old" != "$new" ] || continue
-        if [ -n "$history" ] && [ "$(cat ".$old.history-id" 2>/dev/null)" = "$history" ]; then
+        if [ "$(cat ".$old.history-id" 2>/dev/null)" = "$history" ]; then
             own=$((own + 1))
             [ $own -le "$2" ] || rm -rf "$old" ".$old.history-id"
         else

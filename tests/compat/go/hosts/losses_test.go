@@ -4,6 +4,7 @@ package hosts
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"kontiki/tests/member"
@@ -29,6 +30,13 @@ func (s *site) waitsForItsDisk(h *host) {
 	h.await("systemctl is-active kontiki")
 }
 
+// backUpWithoutID runs the backup script with `keep: 1`, as if the member reported no history id. It returns "COUNT kept".
+func (h *host) backUpWithoutID(times int) string {
+	return h.run(`export STATE_DIRECTORY=/root/backups; mkdir -p $STATE_DIRECTORY; set -- https://` + h.address + `:2379 1
+		kontiki() { /usr/bin/kontiki "$@"; rm -f incomplete/history-id; }
+		` + strings.Repeat(". /etc/kontiki/backup.sh; ", times) + `echo $(ls | wc -l) kept`)
+}
+
 // TestMissingDisk: a host that has served never starts empty by itself. A new history deletes no older backup.
 func TestMissingDisk(t *testing.T) {
 	s := newSite(t, bootHosts(t, 1))
@@ -51,10 +59,18 @@ func TestMissingDisk(t *testing.T) {
 	h.run("systemctl start kontiki-backup")
 	unlabelled := h.run(backUp + "rm .*.history-id; ls")
 	earlier := h.run(backUp + "ls | tail -1")
+	contains(t, h.backUpWithoutID(2), "1 kept")
 	s.apply("--remove", "--delete-data")
 	s.apply()
 	contains(t, h.run("systemctl reset-failed; "+backUp+backUp+"test $(ls | wc -l) = 3; ls"), unlabelled, earlier)
 	h.await("journalctl | grep 'has 2 backups of another or an unknown history'")
+
+	// The new cluster has passed the old revision.
+	s.put(h, "a", "b")
+	contains(t, h.backUpWithoutID(2), "2 kept")
+	// The source of a migration is replaced, so only the revision changes.
+	h.run("sed -i 's/ / 9/' /root/backups/.lineage")
+	contains(t, h.backUpWithoutID(2), "3 kept")
 }
 
 // TestOperationsAfterACutLink: a leader that was cut off has the longest log, but its successor and the backups have
@@ -78,7 +94,7 @@ func TestOperationsAfterACutLink(t *testing.T) {
 	})
 	old.run(`printf 'route add blackhole 10.0.0.%s\n' 2 3 4 | ip -batch -`)
 	for range 100 {
-		go func() { _, _ = client.Grant(ctx, 1000) }()
+		go func() { _, _ = client.Put(ctx, "uncommitted", "") }()
 	}
 	successor := s.connect(next)
 	member.Await(t, func() error {
@@ -92,13 +108,19 @@ func TestOperationsAfterACutLink(t *testing.T) {
 	hosts[3].lose()
 	s.retired = hosts[2:]
 	s.fails("m1 has a newer log", "--recover", "m0")
+	// No pending put may reach the new cluster.
+	_ = client.Close()
 	old.run("ip route flush type blackhole")
 
 	next.run("mv /var/lib/kontiki/data /var/lib/unmounted")
 	s.fails("Z.db on m1 has revision", "--recover", "m0")
+	next.run("truncate --size 100 /var/lib/kontiki-backups/*.db")
+	s.fails("Z.db on m1 cannot be read", "--recover", "m0")
 	next.run("rm /var/lib/kontiki-backups/*.db")
 	s.fails("archive on m1 has revision", "--recover", "m0")
-	next.run("mv /var/lib/unmounted /var/lib/kontiki/data")
+	next.run("mv /var/lib/unmounted /var/lib/kontiki/data; chmod 0 /var/lib/kontiki/archive")
+	s.fails("archive on m1 cannot be read", "--recover", "m1")
+	next.run("chmod 700 /var/lib/kontiki/archive")
 	s.once("--recover", "m1")
 	s.holds([]string{"kept"}, old, next)
 }
