@@ -54,11 +54,13 @@ func TestOperationsOfTheManual(t *testing.T) {
 	hosts := bootHosts(t, 5)
 	s := newSite(t, hosts[:3])
 	current := s.deb
+	s.more = "backup: {schedule: '2099-01-01', keep: 1}"
 	s.program, s.deb = released, packageOf(t, released)
 	s.apply()
 	s.program = ""
 	printed := s.once()
 	contains(t, printed, "m0: guard.sh: added")
+	contains(t, hosts[0].backUpWithoutID(2), "1 kept")
 	sh := func(script string) string { return member.Must(s.shell(printed, script)) }
 	sh(`for user in root ann; do kontiki ctl user add $user:secret; kontiki ctl user grant-role $user root; done
 		kontiki ctl auth enable; cp test.pki/root.pem leaked.pem`)
@@ -79,13 +81,12 @@ func TestOperationsOfTheManual(t *testing.T) {
 	})
 	// After the upgrade, so that this version measures and sets the timeouts.
 	step("tune", func() {
-		isSet := regexp.MustCompile(`\bset\b`).MatchString
-		before := sh("kontiki timeouts show")
+		contains(t, sh("kontiki timeouts set --heartbeat-interval 100 --election-timeout 20000; kontiki timeouts show"), "20000")
 		// The restarts have reset the measurements.
 		sh(`"$KONTIKI_LOAD_BIN" put --rate 200 --duration 15s --clean`)
-		t.Log(sh("kontiki tune --apply"))
-		if after := sh("kontiki timeouts show"); isSet(before) || !isSet(after) {
-			t.Fatalf("the timeouts were\n%s\nand are\n%s", before, after)
+		contains(t, sh("kontiki tune --apply"), "Committed")
+		if after := sh("kontiki timeouts show"); regexp.MustCompile(`\b20000\b`).MatchString(after) {
+			t.Fatalf("the timeouts are still\n%s", after)
 		}
 	})
 
