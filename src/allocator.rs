@@ -9,8 +9,10 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 ///
 /// Also lets an allocation of any size reuse freed pages. By default a run of them serves only requests above a 64th of its
 /// size. So after a large compaction, new values would take new pages while the freed ones are still resident.
+///
+/// The default of four arenas for each CPU would cost a large server memory, and time in each measurement of the heap.
 #[expect(unsafe_code, reason = "jemalloc finds its options by a symbol")]
 // SAFETY: jemalloc defines this symbol weakly, as a pointer to a C string, so that a program can replace it. A reference to
 // an array is a thin pointer, and the array ends with a zero.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &[u8; 39] = b"thp:always,lg_extent_max_active_fit:63\0";
+static OPTIONS: &[u8; 49] = b"thp:always,lg_extent_max_active_fit:63,narenas:8\0";

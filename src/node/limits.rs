@@ -80,6 +80,8 @@ pub const EDGE_WRITE_RESPONSES_FACTOR: u64 = 2;
 pub const EDGE_CORE_HELD_BYTES_DEFAULT: u64 = 512 * MIB;
 /// Client connections of a core, unless a flag says otherwise.
 pub const EDGE_CONNECTIONS_DEFAULT: usize = 16_384;
+/// Descriptors that client connections leave to the rings of each core beyond the second.
+pub const CORE_DESCRIPTORS: u64 = 8;
 /// From accept to the first bytes that tell the protocol.
 pub const EDGE_FIRST_BYTES_MS_MAX: u64 = 20_000;
 /// Without progress for this long, a half-sent request or a half-read answer is given up.

@@ -12,7 +12,9 @@ fn huge_pages_are_requested() {
         .expect("the program runs");
     let report = String::from_utf8_lossy(&output.stderr);
     assert!(
-        report.contains("variable malloc_conf): \"thp:always,lg_extent_max_active_fit:63\""),
+        report.contains(
+            "variable malloc_conf): \"thp:always,lg_extent_max_active_fit:63,narenas:8\""
+        ),
         "{report}"
     );
 }

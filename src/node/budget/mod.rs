@@ -193,9 +193,7 @@ impl Budget {
         let change = step.wrapping_sub(told.replace(step));
         if change != 0 {
             self.all.0[share as usize].fetch_add(change, Ordering::Relaxed);
-            let cores = self.loads.core_count() as u64;
-            let percent =
-                |share| 100 * cores * self.own_bytes(share) / self.bytes_max(share).max(1);
+            let percent = |share| 100 * self.own_bytes(share) / self.bytes_max(share).max(1);
             let bursty = [Share::Watches, Share::Listings, Share::Writes].map(percent);
             self.loads
                 .set_memory(self.core, bursty.into_iter().fold(0, u64::max));

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{REQUEST_SIZE_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT};
+use kontiki_engine::base::limits::{
+    REQUEST_SIZE_BYTES_DEFAULT, SHARDS_MAX, TXN_OPERATIONS_DEFAULT,
+};
 use kontiki_engine::shard::Prefixes;
 
 use super::backups::Backups;
@@ -124,7 +126,7 @@ impl Default for EdgeConfig {
             origins: Allowed::Any,
             hosts: Allowed::Any,
             is_learner: Arc::default(),
-            demand: Arc::default(),
+            demand: Arc::new(Demand::new(1, SHARDS_MAX)),
             leaders: Arc::default(),
             watch_notify_interval: Duration::from_secs(10 * 60),
             backups: Backups::default(),

@@ -257,7 +257,7 @@ impl Edge {
     pub fn core_for_new_connection(&self) -> Option<CoreId> {
         self.spread_round(self.clock.now());
         // A new connection has no calls, so it can always move.
-        self.spread.count_busy(|| true)
+        self.spread.count_busy(false, || true)
     }
 
     /// Returns the start of the present round of [`Spread`].

@@ -20,12 +20,12 @@ use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{
     Answer, ClientRequest, Effects, EndReason, Event, LogEffect, Notice, Refusal,
 };
-use kontiki_engine::shard::feed::{Batch, Feed};
+use kontiki_engine::shard::feed::Feed;
 use kontiki_engine::wal::{self, SegmentSequence};
 
 use super::active::LogBytes;
 use super::checkpoint_reserve::CheckpointReserve;
-use super::demand::Demand;
+use super::demand::{Demand, Offer};
 use super::group::{Group, Peers};
 use super::leaders::Leaders;
 use super::recorder::Recorder;
@@ -65,7 +65,7 @@ pub enum Mail {
     /// Responses for connections of the receiving core.
     Answers(Vec<Answer>),
     /// Committed changes, for watches of the receiving core.
-    Changes(Arc<Batch>),
+    Changes(Offer),
 }
 
 /// Parts of a shard's core.
@@ -159,12 +159,16 @@ pub struct Turns {
     rounds: WriteRounds,
     last_write: Instant,
     pause: Option<Sleep>,
-    /// Responses for other cores, gathered over a turn.
+    /// Responses for other cores, gathered over a turn. Ends with the last core that has any.
     outgoing: Vec<Vec<Answer>>,
     /// Responses for this core in this turn.
     local_answer_count: usize,
     reserve: CheckpointReserve,
     feed: Feed,
+    /// Changes of this turn, with the cores that get them.
+    offers: Vec<(CoreId, Offer)>,
+    /// Cores whose mailboxes had no room for their last batch.
+    lost: Vec<CoreId>,
     timing: Timing,
     /// Memory in use at the last measurement.
     memory_used_bytes: u64,
@@ -185,7 +189,6 @@ impl Turns {
     pub fn new(mut core: ShardCore, peers: Box<dyn Peers>) -> Turns {
         core.shard.report_to(core.stats.activity.clone());
         let group = Group::new(peers, core.clock, core.log_directory.clone());
-        let outgoing = core.cores.iter().map(|_| Vec::new()).collect();
         Turns {
             gathered: Gathered::default(),
             effects: Effects::default(),
@@ -196,10 +199,12 @@ impl Turns {
             rounds: WriteRounds::default(),
             last_write: Instant::default(),
             pause: None,
-            outgoing,
+            outgoing: Vec::new(),
             local_answer_count: 0,
             reserve: CheckpointReserve::default(),
             feed: Feed::default(),
+            offers: Vec::new(),
+            lost: Vec::new(),
             timing: Timing::default(),
             memory_used_bytes: 0,
             memory_measured_at: Instant::default(),
@@ -376,11 +381,13 @@ impl Turns {
         let shard = &self.core.shard;
         let (term, loss) = (shard.raft().term(), shard.leader_loss());
         self.core.leaders.observe(shard.id(), term, loss, now);
+        // First, so that a request for progress that follows a response finds the revision of that response.
+        self.offer_changes();
         self.mail_answers();
-        self.mail_changes();
         self.group
             .release_held(&mut self.core.shard, &mut self.effects, now);
         self.send_awaited();
+        self.mail_changes();
         // If the sync is complete already, its turn follows at once. That turn always flushes and does the bookkeeping.
         if has_synced || !self.core.writer.has_done() {
             self.group.peers.flush();
@@ -523,9 +530,8 @@ impl Turns {
     /// Does the bookkeeping of a turn, after its bytes have left.
     fn end_turn(&mut self, now: Instant) {
         self.give_up_segments();
-        let has_retries = self.feed.was_lost
-            || !self.needless.is_empty()
-            || self.outgoing.iter().any(|answers| !answers.is_empty());
+        let has_retries =
+            self.feed.was_lost || !self.needless.is_empty() || !self.outgoing.is_empty();
         let is_dormant = self.core.shard.is_dormant() && !has_retries;
         self.tick.set_dormant(is_dormant, now);
         // A tick takes longer than a put, so it comes early only while no request waits.
@@ -585,8 +591,8 @@ impl Turns {
         }
     }
 
-    /// Sends committed changes to all cores while there are watches.
-    fn mail_changes(&mut self) {
+    /// Reads the committed changes while there are watches, and chooses the cores that get them.
+    fn offer_changes(&mut self) {
         if self.core.shard.is_fenced() {
             self.feed = Feed::default();
             return;
@@ -596,12 +602,21 @@ impl Turns {
         let Some(batch) = self.feed.read(&self.core.shard, wants_previous, &mut steps) else {
             return;
         };
-        let batch = Arc::new(batch);
-        for core in self.core.cores.iter().flatten() {
-            let sent = core.send(Mail::Changes(Arc::clone(&batch)));
-            self.feed.was_lost |= sent.is_err();
+        self.core.demand.offer(batch, &self.lost, &mut self.offers);
+        self.lost.clear();
+    }
+
+    fn mail_changes(&mut self) {
+        for (core, offer) in self.offers.drain(..) {
+            let Some(mailbox) = &self.core.cores[core.0 as usize] else {
+                self.core.router.deliver_changes(offer);
+                continue;
+            };
+            if mailbox.send(Mail::Changes(offer)).is_err() {
+                self.lost.push(core);
+                self.feed.was_lost = true;
+            }
         }
-        self.core.router.deliver_changes(batch);
     }
 
     fn hand_in(&mut self, event: Event<'_>, now: Instant, steps: &mut Steps) {
@@ -731,7 +746,11 @@ impl Turns {
         }
         let mut answers = std::mem::take(&mut self.effects.answers);
         for answer in answers.extract_if(.., |answer| answer.ticket.core != own) {
-            self.outgoing[answer.ticket.core as usize].push(answer);
+            let core = answer.ticket.core as usize;
+            if self.outgoing.len() <= core {
+                self.outgoing.resize_with(core + 1, Vec::new);
+            }
+            self.outgoing[core].push(answer);
         }
         self.local_answer_count += answers.len();
         self.core.router.deliver(answers.drain(..));
@@ -774,5 +793,6 @@ impl Turns {
                 *answers = back;
             }
         }
+        while self.outgoing.pop_if(|answers| answers.is_empty()).is_some() {}
     }
 }

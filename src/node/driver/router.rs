@@ -7,7 +7,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use kontiki_engine::base::limits::{
@@ -15,9 +14,9 @@ use kontiki_engine::base::limits::{
 };
 use kontiki_engine::base::{CoreId, ShardId};
 use kontiki_engine::shard::event::{Answer, ClientRequest, Ticket};
-use kontiki_engine::shard::feed::Batch;
 use slab::Slab;
 
+use super::demand::Offer;
 use crate::limits::{EDGE_CONGESTED_REQUESTS, EDGE_FAIR_REQUESTS_MIN};
 
 pub use crate::io::doorbell::Doorbell;
@@ -77,7 +76,7 @@ pub struct Router {
     /// Open v2 waits. Each has one slot and one request, which do not count as congestion.
     parked: Cell<usize>,
     /// Changes for the watches of this core, and the task that takes them.
-    changes: RefCell<Vec<Arc<Batch>>>,
+    changes: RefCell<Vec<Offer>>,
     watcher: Doorbell,
     observer: RefCell<Option<Observe>>,
 }
@@ -160,18 +159,18 @@ impl Router {
     }
 
     /// Hands changes to the watches of this core.
-    pub fn deliver_changes(&self, batch: Arc<Batch>) {
+    pub fn deliver_changes(&self, offer: Offer) {
         let mut changes = self.changes.borrow_mut();
         if changes.len() >= FEED_BATCHES_MAX {
             // The gap tells the watches to catch up.
-            changes.retain(|older| older.shard != batch.shard);
+            changes.retain(|older| older.batch.shard != offer.batch.shard);
         }
-        changes.push(batch);
+        changes.push(offer);
         self.watcher.ring();
     }
 
     /// Takes the changes for watches. Pending while there are none.
-    pub fn poll_changes(&self, cx: &mut Context<'_>) -> Poll<Vec<Arc<Batch>>> {
+    pub fn poll_changes(&self, cx: &mut Context<'_>) -> Poll<Vec<Offer>> {
         self.watcher
             .poll_rung(cx)
             .map(|()| std::mem::take(&mut *self.changes.borrow_mut()))

@@ -2,7 +2,7 @@
 //!
 //! The kernel may take milliseconds to tell, so a background thread measures. It sleeps until a core asks.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ struct Measured {
     cpus: Vec<usize>,
     percent: Vec<AtomicU64>,
     ended: AtomicU64,
+    has_failed: AtomicBool,
 }
 
 impl CpuIdle {
@@ -38,10 +39,15 @@ impl CpuIdle {
         let measured = Arc::new(Measured {
             cpus: cpus.to_vec(),
             percent: cpus.iter().map(|_| AtomicU64::new(0)).collect(),
-            ended: AtomicU64::new(0),
+            ..Measured::default()
         });
         let requests = OnceLock::new();
         CpuIdle { measured, requests }
+    }
+
+    /// Returns whether the last measurement has failed.
+    pub fn is_unknown(&self) -> bool {
+        self.measured.has_failed.load(Ordering::Relaxed)
     }
 
     /// Returns the idle share of each CPU in percent, or nothing without a recent measurement. Asks for the next one.
@@ -50,9 +56,10 @@ impl CpuIdle {
             let (requests, requested) = bounded(1);
             let measured = Arc::clone(&self.measured);
             let measure = move || {
-                requested
-                    .iter()
-                    .for_each(|()| measured.renew().unwrap_or(()))
+                for () in requested {
+                    let has_failed = measured.renew().is_none();
+                    measured.has_failed.store(has_failed, Ordering::Relaxed);
+                }
             };
             let _no_measurement_without_it = spawn_background("cpu-idle", measure);
             requests

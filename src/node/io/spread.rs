@@ -5,6 +5,9 @@
 //! the least load. They return when all cores together would keep one less than half busy. Memory that the
 //! connections of a core hold counts as load too: many watches and large responses mean bursts of work.
 //!
+//! A *bulky* connection gets lists or many events, so the wakes matter little to it, and its long turns delay the shard.
+//! It leaves the first core at a lower load, if another CPU is free, and stays away while it is bulky.
+//!
 //! A core also passes connections on if other processes fill its CPU, while that of another core is mostly idle.
 //!
 //! Loads are sampled when a connection runs anyway, so an idle member has no timer for this.
@@ -14,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use kontiki_engine::base::limits::KIB;
 use kontiki_engine::base::{CoreId, Instant};
 
 use crate::io::clock;
@@ -24,7 +28,7 @@ use crate::io::stats::CoreStats;
 const ROUND: Duration = Duration::from_millis(100);
 /// Load, in percent, from which a core passes connections on. Its load is the share of its time in which it has work.
 const OVERLOADED: u64 = 80;
-/// Load from which a core looks at the idle time of the CPUs.
+/// Load from which a core looks at the idle time of the CPUs, and bulky connections leave the first core.
 const NOTICEABLE: u64 = 20;
 /// Idle time of a CPU, in percent, up to which it is full, and from which it is free.
 const CPU_FULL: u64 = 10;
@@ -37,6 +41,10 @@ const CALM: u64 = 45;
 const OVERLOADED_TIME: Duration = Duration::from_millis(200);
 /// Time of calm before connections return.
 const CALM_TIME: Duration = Duration::from_secs(2);
+
+/// Bytes that a bulky connection gets in a round, and further bytes for each call that it begins.
+const BULKY_BYTES: u64 = 64 * KIB;
+const BULKY_CALL_BYTES: u64 = 16 * KIB;
 
 /// Loads and connections of all cores.
 #[derive(Debug, Default)]
@@ -74,9 +82,9 @@ impl Loads {
         self.cores.len()
     }
 
-    /// Notes that a core uses `percent` of its even part of the fullest share. Half of it counts as a full load.
+    /// Notes that a core uses `percent` of the fullest share. A quarter counts as a full load.
     pub(crate) fn set_memory(&self, core: CoreId, percent: u64) {
-        let load = (2 * percent).min(100);
+        let load = (4 * percent).min(100);
         if let Some(CoreLoad { memory, .. }) = self.cores.get(core.0 as usize)
             && memory.load(Ordering::Relaxed) != load
         {
@@ -105,6 +113,34 @@ pub(crate) struct Spread {
 struct Exodus {
     to: usize,
     count: usize,
+    /// Set if only bulky connections leave, or only the others.
+    are_bulky: Option<bool>,
+}
+
+/// Recent traffic of a connection.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Traffic {
+    /// Start of the last round in which the connection has run.
+    round: Instant,
+    /// Sent bytes and new calls since then.
+    pub(crate) sent_bytes: u64,
+    pub(crate) calls: u64,
+    bulky_until: Instant,
+}
+
+impl Traffic {
+    /// At the first call for a round, returns whether the connection is bulky.
+    pub(crate) fn enter(&mut self, round: Instant) -> Option<bool> {
+        let last = std::mem::replace(&mut self.round, round);
+        if last == round {
+            return None;
+        }
+        if self.sent_bytes >= BULKY_BYTES + self.calls * BULKY_CALL_BYTES {
+            self.bulky_until = last + CALM_TIME;
+        }
+        (self.sent_bytes, self.calls) = (0, 0);
+        Some(round < self.bulky_until)
+    }
 }
 
 /// Measurements of one core in one round.
@@ -115,15 +151,18 @@ struct Round {
     cpu_share: u64,
     /// Load of its memory, in percent.
     memory: u64,
-    /// Idle time of the CPU of each core, in percent. Empty if it is unknown.
+    /// Idle time of the CPU of each core, in percent. Empty without a recent measurement.
     cpu_idle: Vec<u64>,
+    /// Set if the kernel does not report the idle time of these CPUs, as in some containers.
+    is_idle_unknown: bool,
     busy_count: usize,
 }
 
-/// Time for which a core has been overloaded, or calm, without a break.
+/// Time for which a core has been overloaded, noticeably loaded or calm, without a break.
 #[derive(Clone, Copy, Debug, Default)]
 struct Trend {
     overloaded: Duration,
+    loaded: Duration,
     calm: Duration,
 }
 
@@ -158,6 +197,7 @@ impl Spread {
                 true => all.cpu_idle.percent(now),
                 false => Vec::new(),
             },
+            is_idle_unknown: all.cpu_idle.is_unknown(),
             busy_count: self.busy_count.take(),
         };
         let exodus = trend.decide(own, &loads, round);
@@ -168,13 +208,17 @@ impl Spread {
     }
 
     /// Counts a connection, at its first turn in a round. Returns the core that it is to move to.
-    pub(crate) fn count_busy(&self, can_move: impl FnOnce() -> bool) -> Option<CoreId> {
+    pub(crate) fn count_busy(
+        &self,
+        is_bulky: bool,
+        can_move: impl FnOnce() -> bool,
+    ) -> Option<CoreId> {
         self.busy_count.update(|count| count + 1);
-        let Exodus { to, count } = self.exodus.get()?;
-        (count > 0 && can_move()).then(|| {
-            let count = count - 1;
-            self.exodus.set(Some(Exodus { to, count }));
-            CoreId(to as u32)
+        let exodus = self.exodus.get()?;
+        let count = exodus.count.checked_sub(1)?;
+        (exodus.are_bulky != Some(!is_bulky) && can_move()).then(|| {
+            self.exodus.set(Some(Exodus { count, ..exodus }));
+            CoreId(exodus.to as u32)
         })
     }
 }
@@ -186,18 +230,13 @@ impl Trend {
             true => before + round.length,
             false => Duration::ZERO,
         };
-        let is_full = |core: usize| {
-            round
-                .cpu_idle
-                .get(core)
-                .is_some_and(|idle| *idle <= CPU_FULL)
+        // Without the kernel's figures, the cores are taken to be alone on their CPUs.
+        let idle = |core: usize| match round.is_idle_unknown {
+            true => Some(100 - loads[core]),
+            false => round.cpu_idle.get(core).copied(),
         };
-        let is_free = |core: usize| {
-            round
-                .cpu_idle
-                .get(core)
-                .is_some_and(|idle| *idle >= CPU_FREE)
-        };
+        let is_full = |core| idle(core).is_some_and(|idle| idle <= CPU_FULL);
+        let is_free = |core| idle(core).is_some_and(|idle| idle >= CPU_FREE);
         // With `--busy-poll`, a core uses its CPU without any load.
         let is_overloaded = loads[own].min(round.cpu_share).max(round.memory) >= OVERLOADED;
         // A core that fills its CPU itself, by polling, is not displaced.
@@ -206,18 +245,35 @@ impl Trend {
             .filter(|&to| loads[to] < BUSY && (is_overloaded || is_displaced && is_free(to)))
             .min_by_key(|&to| loads[to]);
         self.overloaded = lasted(self.overloaded, to.is_some());
+        self.loaded = lasted(self.loaded, own == 0 && loads[0] >= NOTICEABLE);
         let total: u64 = loads.iter().sum();
         let would_be_displaced = total >= NOTICEABLE && is_full(0) && is_free(own);
         let is_calm = own != 0 && total < CALM && !would_be_displaced;
         self.calm = lasted(self.calm, is_calm);
         if self.calm >= CALM_TIME {
             let count = usize::MAX;
-            return Some(Exodus { to: 0, count });
+            return Some(Exodus {
+                to: 0,
+                count,
+                are_bulky: Some(false),
+            });
         }
-        let to = to.filter(|_| self.overloaded >= OVERLOADED_TIME)?;
         // A single connection gains only by leaving the shard's core.
         let count = (round.busy_count + usize::from(own == 0)) / 2;
-        Some(Exodus { to, count })
+        if let Some(to) = to.filter(|_| self.overloaded >= OVERLOADED_TIME) {
+            return Some(Exodus {
+                to,
+                count,
+                are_bulky: None,
+            });
+        }
+        let free = (1..loads.len()).filter(|&to| loads[to] < BUSY && is_free(to));
+        let to = free.min_by_key(|&to| loads[to])?;
+        (self.loaded >= OVERLOADED_TIME).then_some(Exodus {
+            to,
+            count,
+            are_bulky: Some(true),
+        })
     }
 }
 
@@ -235,6 +291,7 @@ mod tests {
             cpu_share: loads[own] - 10,
             memory: 0,
             cpu_idle: Vec::new(),
+            is_idle_unknown: false,
             busy_count: busy,
         };
         let last = (0..rounds).map(|_| trend.decide(own, loads, round.clone()));
@@ -265,15 +322,47 @@ mod tests {
                 cpu_share: 20,
                 memory: 0,
                 cpu_idle: cpu_idle.into(),
+                is_idle_unknown: false,
                 busy_count: 4,
             };
             let exodus = Trend::default().decide(own, &[20, 20], round);
-            exodus.map(|exodus| exodus.to)
+            exodus
+                .filter(|it| it.are_bulky != Some(true))
+                .map(|it| it.to)
         };
         assert_eq!(decide(0, [0, 70]), Some(1));
         assert_eq!([decide(0, [0, 30]), decide(0, [30, 70])], [None; 2]);
         assert_eq!([decide(1, [0, 70]), decide(1, [70, 70])], [None, Some(0)]);
         assert_eq!(decide(1, [0, 0]), Some(0), "both CPUs are full");
+    }
+
+    /// Goal: bulky connections leave the first core at a moderate load, but only for a free CPU. Many small responses
+    /// make no connection bulky.
+    #[test]
+    fn bulky_connections_leave_early() {
+        let decide = |load, cpu_idle: &[u64]| {
+            let round = Round {
+                length: OVERLOADED_TIME,
+                cpu_share: load,
+                memory: 0,
+                cpu_idle: cpu_idle.into(),
+                is_idle_unknown: cpu_idle.is_empty(),
+                busy_count: 1,
+            };
+            let exodus = Trend::default().decide(0, &[load, 0, 0], round);
+            exodus.map(|exodus| (exodus.to, exodus.are_bulky))
+        };
+        assert_eq!(decide(30, &[70, 30, 90]), Some((2, Some(true))));
+        assert_eq!(decide(30, &[]), Some((1, Some(true))));
+        assert_eq!([decide(30, &[70, 30, 30]), decide(10, &[])], [None; 2]);
+
+        let mut traffic = Traffic::default();
+        let mut is_bulky = |round: u32, sent_kib: u64, calls| {
+            (traffic.sent_bytes, traffic.calls) = (sent_kib * KIB, calls);
+            traffic.enter(Instant::default() + round * ROUND) == Some(true)
+        };
+        assert!(!is_bulky(1, 1_000, 1_000) && is_bulky(2, 1_000, 3));
+        assert!(is_bulky(10, 0, 1) && !is_bulky(30, 0, 1));
     }
 
     /// Goal: connections return after lasting calm, and not while the first core would have to pass them on again.

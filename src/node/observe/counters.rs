@@ -81,12 +81,18 @@ pub(crate) struct CallCounters {
     pub(crate) handled: [Counter; Code::Unauthenticated as usize + 1],
 }
 
+/// On the heap, because each copy on the stack of a core would stay resident.
 #[derive(Debug)]
-struct ByMethod([CallCounters; Method::ALL.len()]);
+struct ByMethod(Box<[CallCounters]>);
 
 impl Default for ByMethod {
     fn default() -> ByMethod {
-        ByMethod(std::array::from_fn(|_| CallCounters::default()))
+        ByMethod(
+            Method::ALL
+                .iter()
+                .map(|_| CallCounters::default())
+                .collect(),
+        )
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_lite::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use kontiki_engine::base::limits::{CONNECTION_DRAIN_SECONDS_MAX, HAND_OVER_SECONDS_MAX};
 use kontiki_engine::shard::event::{self, Identity};
@@ -165,7 +166,8 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
     spawn_local(Queue::Shard, mail).detach();
 
     let starts = shards.into_iter().zip(&own).map(|(shard, line)| {
-        shards::start(&core, &shared, shard, line.clone(), Rc::clone(&router))
+        // Boxed, so that a core without a shard does not touch the stack that this takes.
+        shards::start(&core, &shared, shard, line.clone(), Rc::clone(&router)).boxed_local()
     });
     // A signal counts from the first moment on: recovery may take long, and a full disk for ever.
     let told = async {

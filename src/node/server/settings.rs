@@ -23,11 +23,12 @@ use super::{CLUSTER_VERSION, ServerError};
 use crate::config::{AllowList, Config, FixedMemory, JwtSettings, MemoryPlan, texts};
 use crate::datadir::directory::permission;
 use crate::datadir::identity::Identity;
+use crate::driver::demand::Demand;
 use crate::io::clock;
 use crate::io::placement;
 use crate::limits::{
-    EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_HELD_BUDGET_DIVISOR,
-    EDGE_STREAMS_DEFAULT,
+    CORE_DESCRIPTORS, EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT,
+    EDGE_HELD_BUDGET_DIVISOR, EDGE_STREAMS_DEFAULT,
 };
 use crate::rpc::{
     Allowed, AuditLog, Backups, EdgeConfig, Loads, Metrics, MigrationSource, SignedTokens,
@@ -122,14 +123,12 @@ pub(super) fn shard_settings(
 
 /// Client connections of all cores, so that the log never lacks a descriptor because of them.
 fn connections_max(descriptors: Option<u64>, core_count: usize, shard_count: usize) -> usize {
-    let for_clients =
-        descriptors.map_or(usize::MAX, |descriptors| {
-            usize::try_from(descriptors.saturating_sub(
-                (DESCRIPTORS_RESERVED * shard_count as u64).min(descriptors / 4 * 3),
-            ))
-            .unwrap_or(usize::MAX)
-        });
-    for_clients.clamp(1, EDGE_CONNECTIONS_DEFAULT * core_count)
+    let reserved = DESCRIPTORS_RESERVED * shard_count as u64
+        + CORE_DESCRIPTORS * core_count.saturating_sub(2) as u64;
+    let for_clients = descriptors.map_or(u64::MAX, |all| all - reserved.min(all / 4 * 3));
+    usize::try_from(for_clients)
+        .unwrap_or(usize::MAX)
+        .clamp(1, EDGE_CONNECTIONS_DEFAULT * core_count)
 }
 
 pub(super) fn edge_config(
@@ -169,7 +168,7 @@ pub(super) fn edge_config(
         origins: allowed(&config.cors),
         hosts: allowed(&config.host_whitelist),
         is_learner: Arc::default(),
-        demand: Arc::default(),
+        demand: Arc::new(Demand::new(core_count, prefixes.shard_count())),
         leaders: Arc::default(),
         has_gateway: config.has_gateway,
         has_v2: config.has_v2,

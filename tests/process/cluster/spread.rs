@@ -10,8 +10,6 @@ use crate::cluster::group::{Group, TIME_MAX, put};
 
 /// Watches that hold more than half of their share of a budget of 128 MiB.
 const CROWD: usize = 5_000;
-/// Watches that keep a connection on its core.
-const ANCHOR: usize = 300;
 const RENEWAL: LeaseKeepAliveRequest = LeaseKeepAliveRequest { id: 7 };
 
 fn request(request: RequestUnion) -> WatchRequest {
@@ -108,7 +106,13 @@ fn connection_moves() {
     group.start_missing();
     let test = async {
         let (client, staying) = (group.client(0).await, group.client(0).await);
-        let _anchor = quiet_watches(&staying, ANCHOR).await;
+        // An election call keeps its connection on its core.
+        put(&staying, "election/1", "leader").await.expect("a put");
+        let observe = pb::v3electionpb::LeaderRequest {
+            name: "election".into(),
+        };
+        let anchor = staying.stream("/v3electionpb.Election/Observe", &observe);
+        let _anchor = anchor.await.expect("a stream");
         let grant = LeaseGrantRequest { id: 7, ttl: 3_600 };
         let granted = client.call::<LeaseGrantResponse>(LEASE_GRANT, &grant).await;
         let mut busy = Busy {

@@ -29,7 +29,7 @@ use kontiki_etcd::api::pb::etcdserverpb::WatchRequest;
 use kontiki_etcd::api::status::{self, Code, Status};
 use slab::Slab;
 
-pub(crate) use self::moving::MovingCalls;
+pub(crate) use self::moving::{Movable, MovingCalls};
 use super::call::{Body, Call, Question, State, Stream};
 use super::connections::Client;
 use super::edge::Edge;
@@ -38,6 +38,7 @@ use super::watches::Inbox;
 use crate::budget::semaphore::Semaphore;
 use crate::budget::{Held, Share, Urgency};
 use crate::driver::router::Session;
+use crate::io::spread::Traffic;
 use crate::limits::{
     EDGE_CALL_BYTES, EDGE_IDLE_CALLS_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
     EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
@@ -76,6 +77,7 @@ pub(crate) trait Sink {
 pub(crate) struct Calls<S: Sink> {
     edge: Rc<Edge>,
     pub(crate) client: Client,
+    pub(crate) traffic: Traffic,
     session: Session,
     pub(crate) sink: S,
     calls: Slab<Call>,
@@ -114,6 +116,7 @@ impl<S: Sink> Calls<S> {
     pub(crate) fn new(edge: Rc<Edge>, client: Client, sink: S, now: Instant) -> Calls<S> {
         Calls {
             client,
+            traffic: Traffic::default(),
             session: edge.router.open(),
             sink,
             calls: Slab::new(),
@@ -227,6 +230,7 @@ impl<S: Sink> Calls<S> {
                 .overload("too many cancelled calls on one connection");
             return self.sink.reject(stream, None, &status::TOO_MANY_REQUESTS);
         }
+        self.traffic.calls += 1;
         count(&self.edge.counters().of(head.method).started);
         let by_minor =
             &self.edge.counters().by_client[usize::from(head.method.shape() != Shape::Unary)];

@@ -1,72 +1,107 @@
 //! Calls on the way of their connection to another core.
 //!
-//! Responses of a shard return to the core that has asked. So calls move only while none has a question open, and
-//! nothing waits to be sent. Streams of watches and of renewals move between two messages.
+//! Responses of a shard return to the core that has sent the request. So calls move only while none has a pending
+//! request. Responses that wait for the client move with them.
 
 use std::rc::Rc;
 
-use kontiki_engine::base::Instant;
+use kontiki_engine::base::{CoreId, Instant};
 
 use super::{Calls, Sink};
 use crate::calls::call::{Body, Call, KeepAlives, State, Stream};
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
-use crate::calls::watches::MovingStream;
+use crate::calls::watches::{MovingStream, Watches};
+use crate::driver::demand::Arrival;
+use crate::io::spread::Traffic;
 use crate::wire::grpc::Assembler;
 
-/// Watches of a connection that can move. Each may have to read the changes that it has missed, and thousands of them
-/// would not catch up under load.
-const WATCHES_MAX: usize = 256;
+/// Watches of a connection that can move. They leave in one turn, which takes about a microsecond for each.
+const WATCHES_MAX: usize = 16_384;
+
+/// Time at which the calls of a connection can move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Movable {
+    Now,
+    /// When the shard has responded.
+    Soon,
+    /// When a large response has left, or new watches have begun. That may need input from the client.
+    Later,
+    /// Not before the client ends a call.
+    Never,
+}
 
 /// Calls of a connection, without anything of a core.
 pub(crate) struct MovingCalls<S> {
     client: Client,
+    traffic: Traffic,
     sink: S,
     calls: Vec<Call<MovingState>>,
+    arrival: Option<Arrival>,
 }
 
 enum MovingState {
     Receiving(Assembler),
-    Stream(Assembler, MovingStream),
+    Sending(Body),
+    Watching(Body),
+    Stream(Assembler, Body, Box<MovingStream>),
     KeepAlives(Box<KeepAlives>),
 }
 
 impl<S: Sink> Calls<S> {
-    /// Returns whether all calls can move, or will once the shard has responded.
-    pub(crate) fn can_move_soon(&self) -> bool {
-        let mut room = WATCHES_MAX;
-        if self.relay.is_some() {
-            return false;
+    pub(crate) fn movable(&self) -> Movable {
+        if self.relay.is_some() || self.watch_counts().flatten().sum::<usize>() > WATCHES_MAX {
+            return Movable::Never;
         }
-        self.calls.iter().all(|(_, call)| match &call.state {
-            State::Receiving(_) | State::Waiting | State::Cancelled => true,
-            State::Stream(stream) => {
-                stream.body.frame.is_empty()
-                    && self.edge.watches.fits_a_move(stream.number, &mut room)
+        let movable = |(_, call): (usize, &Call)| match &call.state {
+            State::Waiting | State::Cancelled => Movable::Soon,
+            State::KeepAlives(stream) if stream.is_asking => Movable::Soon,
+            State::Stream(stream) if self.edge.watches.movable_count(stream.number).is_none() => {
+                Movable::Later
             }
-            State::KeepAlives(stream) => stream.body.frame.is_empty(),
-            _ => false,
+            State::Large(_) => Movable::Later,
+            State::Recipe(_) | State::Backup(_) | State::Passed(_) => Movable::Never,
+            State::Receiving(_)
+            | State::Sending(_)
+            | State::Watching(_)
+            | State::Stream(_)
+            | State::KeepAlives(_) => Movable::Now,
+        };
+        self.calls.iter().map(movable).fold(Movable::Now, Ord::max)
+    }
+
+    fn watch_counts(&self) -> impl Iterator<Item = Option<usize>> {
+        self.calls.iter().map(|(_, call)| match &call.state {
+            State::Stream(stream) => self.edge.watches.movable_count(stream.number),
+            _ => None,
         })
     }
 
-    pub(crate) fn can_move_now(&self) -> bool {
-        let is_at_rest = |(_, call): (usize, &Call)| match &call.state {
-            _ if call.in_line => false,
-            State::Receiving(_) => true,
-            State::Stream(stream) => self.edge.watches.is_taken(stream.number),
-            State::KeepAlives(stream) => !stream.is_asking && stream.waiting.is_empty(),
-            _ => false,
-        };
-        self.calls.iter().all(is_at_rest) && self.can_move_soon()
+    /// Returns whether the watches can leave for core `to`. The first call sets `arrival`, if there are any.
+    pub(crate) fn can_watches_leave(
+        &self,
+        to: CoreId,
+        arrival: &mut Option<Arrival>,
+        may_wait: bool,
+    ) -> bool {
+        let count = self.watch_counts().flatten().sum();
+        count == 0 || {
+            let announce = || Watches::announce_move(&self.edge, to, count);
+            let arrival = arrival.get_or_insert_with(announce);
+            self.edge.watches.can_leave(&self.edge, arrival, may_wait)
+        }
     }
 
-    /// Takes all calls from this core. [`Self::can_move_now`] must hold.
-    pub(crate) fn pack(&mut self, unused: S) -> MovingCalls<S> {
+    /// Takes all calls from this core. [`Self::movable`] and [`Self::can_watches_leave`] must allow it.
+    pub(crate) fn pack(&mut self, unused: S, arrival: Option<Arrival>) -> MovingCalls<S> {
         let pack = |(_, call): (usize, Call)| {
             call.map_state(|state| match state {
                 State::Receiving(assembler) => MovingState::Receiving(assembler),
+                State::Sending(body) => MovingState::Sending(body),
+                State::Watching(body) => MovingState::Watching(body),
                 State::Stream(stream) => {
-                    MovingState::Stream(stream.assembler, self.edge.watches.pack(stream.number))
+                    let watches = Box::new(self.edge.watches.pack(stream.number));
+                    MovingState::Stream(stream.assembler, stream.body, watches)
                 }
                 State::KeepAlives(stream) => MovingState::KeepAlives(stream),
                 _ => unreachable!("the caller has checked that all calls can move"),
@@ -78,25 +113,35 @@ impl<S: Sink> Calls<S> {
                 .map(pack)
                 .collect(),
             client: std::mem::take(&mut self.client),
+            traffic: self.traffic,
             sink: std::mem::replace(&mut self.sink, unused),
+            arrival,
         }
     }
 
     /// Continues the calls of another core.
     pub(crate) fn unpack(edge: Rc<Edge>, moving: MovingCalls<S>, now: Instant) -> Calls<S> {
         let mut own = Calls::new(edge, moving.client, moving.sink, now);
+        own.traffic = moving.traffic;
+        let arrival = moving.arrival.as_ref();
         for call in moving.calls {
             let slot = super::slot_number(own.calls.vacant_key());
+            let Calls { edge, inbox, .. } = &own;
             let mut call = call.map_state(|state| match state {
                 MovingState::Receiving(assembler) => State::Receiving(assembler),
-                MovingState::Stream(assembler, stream) => State::Stream(Box::new(Stream {
-                    number: own.edge.watches.unpack(&own.edge, &own.inbox, slot, stream),
+                MovingState::Sending(body) => State::Sending(body),
+                MovingState::Watching(body) => State::Watching(body),
+                MovingState::Stream(assembler, body, stream) => State::Stream(Box::new(Stream {
+                    number: edge.watches.unpack(edge, inbox, slot, *stream, arrival),
                     assembler,
-                    body: Body::default(),
+                    body,
                 })),
                 MovingState::KeepAlives(stream) => State::KeepAlives(stream),
             });
             let (share, bytes) = (call.held.0, std::mem::take(&mut call.held.1));
+            // Any call may have something to send.
+            call.in_line = true;
+            own.waiting_for_room.push_back(slot);
             own.insert(call);
             own.account(slot, share, bytes);
         }

@@ -108,6 +108,13 @@ impl Watch {
 }
 
 impl Source {
+    /// Moves the live watches to `position`. No change before it concerns them.
+    pub(super) fn skip_to(&mut self, position: i64) {
+        self.position = self.position.max(position);
+        self.round_end = self.round_end.max(position);
+        self.header.revision = self.header.revision.max(position - 1);
+    }
+
     /// Returns a waiting watch that may ask now, and counts its question.
     pub(super) fn next_to_ask(&mut self) -> Option<u32> {
         let (waiting, asking) =
@@ -130,6 +137,14 @@ impl Hub {
         self.sources
             .iter()
             .any(|source| source.round_end > source.position)
+    }
+
+    /// Moves the live watches past the revisions that the shards have not sent to this core.
+    pub(super) fn pass_skipped(&mut self, edge: &Edge) {
+        let (demand, core) = (&edge.config.demand, edge.router.core());
+        for (shard, source) in edge.config.prefixes.shards().zip(&mut self.sources) {
+            source.skip_to(demand.position_after_skips(core, shard, source.position));
+        }
     }
 
     /// Returns the memory that is reserved for the response to a watch's question.

@@ -28,8 +28,8 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_engine::base::ShardId;
 use kontiki_engine::base::planted::Planted;
+use kontiki_engine::base::{CoreId, ShardId};
 use kontiki_engine::keyspace::events::EventsCompacted;
 use kontiki_engine::shard::event::{
     Answer, Caller, Changes, ClientRequest, Header, Refusal, Request, Response,
@@ -100,6 +100,7 @@ pub(super) struct Watches {
     hub: RefCell<Hub>,
     backlog: Backlog,
     demand: Arc<Demand>,
+    core: CoreId,
     session: Session,
     /// Rung when a stream opens or closes, or frees memory that watches wait for. Without streams, the task of the watches
     /// has no timer.
@@ -136,6 +137,7 @@ impl Watches {
             }),
             backlog: Backlog::default(),
             demand,
+            core: router.core(),
             session: router.open(),
             changed: Doorbell::default(),
         }
@@ -178,7 +180,7 @@ impl Watches {
             caller,
             source,
             end: None,
-            progress: Progress::Dropped,
+            progress: Progress::default(),
         };
         hub.streams.insert(number, stream);
         self.changed.ring();
@@ -222,12 +224,23 @@ impl Watches {
         stream.end.clone()
     }
 
+    fn count_demand(&self, watch: &Watch, change: i32) {
+        let Watch { shard, wanted, .. } = watch;
+        self.demand.count(
+            self.core,
+            *shard,
+            &wanted.range,
+            wanted.with_previous,
+            change,
+        );
+    }
+
     /// Removes a watch that its stream does not know any more.
     fn forget(&self, hub: &mut Hub, number: u32) -> Option<Box<Watch>> {
         hub.refusals.remove(&number);
         hub.release_reserved(number);
         let watch = hub.watches.remove(&number)?;
-        self.demand.remove(watch.shard, watch.wanted.with_previous);
+        self.count_demand(&watch, -1);
         if let Some(stream) = hub.streams.get_mut(&watch.stream) {
             stream.watch_bytes -= watch.size_bytes();
             stream.live.remove(number, &watch);
@@ -294,7 +307,7 @@ impl Watches {
                     self.cancel(edge, &mut hub, watch);
                 }
             }
-            Some(RequestUnion::ProgressRequest(_)) => hub.report_progress(edge, stream),
+            Some(RequestUnion::ProgressRequest(_)) => hub.request_progress(edge, stream),
             None => {}
         }
     }
@@ -328,6 +341,7 @@ impl Watches {
 
     /// Ends a watch, and tells its client the reason.
     fn cancel_because(&self, edge: &Edge, hub: &mut Hub, number: u32, cancel_reason: String) {
+        hub.pass_skipped(edge);
         if let Some((stream, watch_id, header)) = self.end(hub, number) {
             let response = pb::WatchResponse {
                 watch_id,
@@ -371,8 +385,6 @@ impl Watches {
         if refusal.is_none() {
             found.watches.insert(id, number);
         }
-        // Before the question for the current revision: from then on no change is missed.
-        self.demand.add(shard, wanted.with_previous);
         let watch = Watch {
             stream,
             shard,
@@ -383,6 +395,8 @@ impl Watches {
             was_live: false,
             is_cancelled: false,
         };
+        // Before the question for the current revision: from then on no change is missed.
+        self.count_demand(&watch, 1);
         hub.refusals
             .extend(refusal.map(|refusal| (number, refusal)));
         found.watch_bytes += watch.size_bytes();
@@ -611,8 +625,9 @@ impl Watches {
     }
 
     /// Begins a pass of notifications, unless the last one is still under way.
-    fn begin_notifying(&self) {
+    fn begin_notifying(&self, edge: &Edge) {
         let hub = &mut *self.hub.borrow_mut();
+        hub.pass_skipped(edge);
         if hub.notifying.is_empty() {
             hub.notifying.extend(hub.watches.keys());
             hub.notifying.sort_unstable_by(|one, other| other.cmp(one));
@@ -636,6 +651,8 @@ impl Watches {
         let mut hub = self.hub.borrow_mut();
         let hub = &mut *hub;
         hub.publish(edge.counters());
+        // If the next batch is lost, the watches read from this position. A compaction must not have passed it.
+        hub.pass_skipped(edge);
         hub.end_stalled_streams(edge);
         for question in std::mem::take(&mut hub.refused) {
             if hub.watches.contains_key(&question) {

@@ -10,17 +10,19 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::watch;
 
 use super::hub::{Hub, Watch};
+use super::stream::Stream;
 use crate::calls::edge::Edge;
 
-/// Treatment of requests for progress while watches of the stream are not live.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
-    /// A request gets no response, as in etcd.
-    Dropped,
-    /// The stream comes from another core. Its client was up to date, and expects a response.
-    Arriving,
-    /// A request waits until the watches of the moved stream are live, or until the end of a round.
-    Owed,
+/// Shard, watch id and header of a response with progress.
+type Report = (ShardId, i64, Header);
+
+/// Requests for progress of one stream.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Progress {
+    /// Requests that wait for the end of a round, or until the watches of a moved stream are live.
+    pub(super) owed: u8,
+    /// Set after a move to this core. The client was up to date, and expects a response.
+    pub(super) is_arriving: bool,
 }
 
 /// Live watches of a stream, by shard and by the revision at which they became live.
@@ -64,58 +66,76 @@ impl Hub {
         }
     }
 
-    /// Responds to a request for progress that has waited.
-    pub(super) fn report_owed_progress(&mut self, edge: &Edge, number: u32) {
-        let stream = self.streams.get(&number);
-        if stream.is_some_and(|stream| stream.progress == Progress::Owed) {
-            self.report_progress(edge, number);
+    /// Handles a request for progress. As in etcd, it gets no response unless all watches of the stream have caught up.
+    pub(super) fn request_progress(&mut self, edge: &Edge, number: u32) {
+        self.pass_skipped(edge);
+        let reports = self.reports(edge, number);
+        let Some(Stream { progress, .. }) = self.streams.get_mut(&number) else {
+            return;
+        };
+        if reports.is_some() || progress.is_arriving {
+            progress.owed = progress.owed.saturating_add(1);
+        }
+        // Until a batch in flight arrives, the position may be far behind.
+        let awaits_batch = |(shard, _, header): &Report| {
+            header.revision + 1 < edge.config.demand.mailed_end(edge.router.core(), *shard)
+        };
+        if reports.iter().flatten().any(awaits_batch) {
+            self.owed.insert(number);
+        } else {
+            self.report_owed_progress(edge, number);
         }
     }
 
-    /// Responds to a request for progress, if all watches of the stream have caught up. Otherwise see [`Progress`].
-    pub(super) fn report_progress(&mut self, edge: &Edge, number: u32) {
-        let is_in_round = self.is_in_round();
-        let Some(stream) = self.streams.get_mut(&number) else {
+    /// Responds to the waiting requests for progress of a stream, if that is possible now.
+    pub(super) fn report_owed_progress(&mut self, edge: &Edge, number: u32) {
+        let owed = self.streams.get(&number).map_or(0, |it| it.progress.owed);
+        if owed == 0 {
             return;
-        };
-        if stream.progress == Progress::Arriving {
-            stream.progress = Progress::Owed;
         }
+        if self.is_in_round() {
+            // Some watches have events beyond the position that they share.
+            self.owed.insert(number);
+            return;
+        }
+        self.pass_skipped(edge);
+        if let Some(reports) = self.reports(edge, number)
+            && let Some(stream) = self.streams.get_mut(&number)
+        {
+            stream.progress = Progress::default();
+            // A report for each watch is sent once, however many requests have waited.
+            let count = if reports.len() == 1 { owed } else { 1 };
+            for (_, watch_id, header) in reports.repeat(count.into()) {
+                self.respond_progress(edge, number, watch_id, header);
+            }
+        }
+    }
+
+    /// Returns the progress of a stream, if it has room and all its watches have caught up.
+    fn reports(&self, edge: &Edge, number: u32) -> Option<Vec<Report>> {
+        let stream = self.streams.get(&number)?;
         let LiveWatches { all, at_start } = &stream.live;
-        let (Some(oldest), Some(newest)) = (all.first(), all.last()) else {
-            return;
-        };
+        let (oldest, newest) = (all.first()?, all.last()?);
         if all.len() < stream.watches.len() || stream.is_full(edge) {
-            return;
+            return None;
         }
         let progress = |number: &u32| {
             let watch = self.watches.get(number)?;
-            Some((watch.id, watch.progress(&self.sources)?))
+            Some((watch.shard, watch.id, watch.progress(&self.sources)?))
         };
         let last_start = |shard| {
             at_start
                 .range((shard, i64::MIN, 0)..=(shard, i64::MAX, u32::MAX))
                 .next_back()
         };
-        let mut last_starts = edge.config.prefixes.shards().filter_map(last_start);
-        if last_starts.any(|(.., watch)| progress(watch).is_none()) {
-            return;
+        for (.., watch) in edge.config.prefixes.shards().filter_map(last_start) {
+            progress(watch)?;
         }
-        if is_in_round {
-            // Some watches have events beyond the position that they share.
-            stream.progress = Progress::Owed;
-            self.owed.insert(number);
-            return;
-        }
-        let responses: Vec<_> = if oldest.0 == newest.0 {
-            Vec::from_iter(progress(&oldest.2).map(|(_, header)| (-1, header)))
+        if oldest.0 == newest.0 {
+            progress(&oldest.2).map(|(shard, _, header)| vec![(shard, -1, header)])
         } else {
             // No revision holds for the watches of several shards.
-            stream.watches.values().filter_map(progress).collect()
-        };
-        stream.progress = Progress::Dropped;
-        for (watch_id, header) in responses {
-            self.respond_progress(edge, number, watch_id, header);
+            Some(stream.watches.values().filter_map(progress).collect())
         }
     }
 

@@ -4,7 +4,6 @@
 //! the changes of the round already.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use kontiki_engine::shard::feed::Batch;
 use kontiki_engine::shard::watch::Delivery;
@@ -13,6 +12,7 @@ use super::Watches;
 use super::hub::Hub;
 use super::stream::Encoded;
 use crate::calls::edge::Edge;
+use crate::driver::demand::Offer;
 use crate::limits::{
     CHANGES_BYTES_MIN, WATCH_ROUND_EVENTS_MAX, WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX,
 };
@@ -20,7 +20,7 @@ use crate::limits::{
 /// Batches that were taken from the router.
 #[derive(Default)]
 pub(super) struct Batches {
-    pub(super) queue: VecDeque<Arc<Batch>>,
+    pub(super) queue: VecDeque<Offer>,
     /// Place in the first batch at which the next round begins.
     place: usize,
     round: Option<Round>,
@@ -97,12 +97,16 @@ impl Round {
 impl Watches {
     /// Works on one round of the first batch.
     pub(super) fn distribute(&self, edge: &Edge, batches: &mut Batches, slice: &mut Slice) {
-        let Some(batch) = batches.queue.front() else {
+        let Some(Offer { skipped, batch }) = batches.queue.front() else {
             return;
         };
         let hub = &mut *self.hub.borrow_mut();
         hub.note_header(batch.shard, batch.header);
-        let position = hub.sources[batch.shard.place()].position;
+        let source = &mut hub.sources[batch.shard.place()];
+        if source.position >= skipped.start {
+            source.skip_to(skipped.end);
+        }
+        let position = source.position;
         let round = batches
             .round
             .get_or_insert_with(|| match batch.from > position {

@@ -19,7 +19,7 @@ pub async fn serve_watches(edge: Rc<Edge>) {
     let mut pause: Option<Pin<Box<dyn Future<Output = ()>>>> = None;
     let mut sweep_pause: Option<Pin<Box<dyn Future<Output = ()>>>> = None;
     let mut look: Option<Pin<Box<dyn Future<Output = ()>>>> = None;
-    let mut notify = edge.clock.sleep(edge.config.watch_notify_interval);
+    let mut notify: Option<Pin<Box<dyn Future<Output = ()>>>> = None;
     poll_fn(|cx| {
         let mut slice = Slice::default();
         loop {
@@ -39,7 +39,11 @@ pub async fn serve_watches(edge: Rc<Edge>) {
                 batches.queue.extend(changes);
                 progressed = true;
             }
-            if pause.is_none() && !batches.queue.is_empty() {
+            let has_batches = pause.is_none() && !batches.queue.is_empty();
+            if has_batches && watches.demand.is_held(watches.core) {
+                pause = Some(edge.clock.sleep(WATCH_ROUND_PAUSE));
+                progressed = true;
+            } else if has_batches {
                 watches.distribute(&edge, &mut batches, &mut slice);
                 let span = match slice.is_spent() {
                     true => Some(EDGE_PIECE_PAUSE),
@@ -73,9 +77,14 @@ pub async fn serve_watches(edge: Rc<Edge>) {
                     .then(|| edge.clock.sleep(WATCH_LEADER_LOOK));
                 progressed = true;
             }
-            if notify.as_mut().poll(cx).is_ready() {
-                watches.begin_notifying();
-                notify = edge.clock.sleep(edge.config.watch_notify_interval);
+            if notify.is_none() && look.is_some() {
+                notify = Some(edge.clock.sleep(edge.config.watch_notify_interval));
+            }
+            if notify
+                .take_if(|timer| timer.as_mut().poll(cx).is_ready())
+                .is_some()
+            {
+                watches.begin_notifying(&edge);
                 progressed = true;
             }
             if !progressed {

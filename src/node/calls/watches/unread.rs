@@ -30,6 +30,12 @@ pub(super) struct Unread {
     pub(super) memory: Rc<Memory>,
 }
 
+/// Unread responses on their way to another core.
+pub(super) struct MovingResponses {
+    full: VecDeque<(Vec<u8>, usize)>,
+    taken_bytes: usize,
+}
+
 /// Buffers for the pieces of the large response.
 pub(super) struct Pieces<'a>(pub(super) &'a mut Unread);
 
@@ -87,6 +93,24 @@ impl Unread {
         self.memory.held.add(size(&events));
         self.memory.held.release(size(&self.kept));
         std::mem::replace(&mut self.kept, events)
+    }
+
+    /// Takes the responses from this core. No large response may lack pieces.
+    pub(super) fn pack(mut self) -> MovingResponses {
+        self.close_last();
+        MovingResponses {
+            full: std::mem::take(&mut self.full),
+            taken_bytes: self.taken_bytes,
+        }
+    }
+
+    /// Adds the responses from another core, before any other.
+    pub(super) fn unpack(&mut self, moving: MovingResponses) {
+        self.bytes = moving.full.iter().map(|(joined, _)| joined.len()).sum();
+        self.responses = moving.full.iter().map(|(_, count)| count).sum();
+        self.memory.held.add(self.bytes);
+        self.full = moving.full;
+        self.set_taken(moving.taken_bytes);
     }
 
     /// Drops all responses.

@@ -4,6 +4,7 @@
 //! while others could go on, and never hold more than its budgets: a client that floods, stalls or breaks the protocol
 //! loses its connection or its call, and other clients do not notice.
 
+mod moving;
 mod pages;
 mod streams;
 
@@ -14,26 +15,23 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
-use kontiki_engine::base::{CoreId, Instant};
+use kontiki_engine::base::Instant;
 use kontiki_http2::FRAME_BYTES_MAX;
 
+use self::moving::Departure;
+pub use self::moving::Moving;
 use self::pages::PageStreams;
 use self::streams::{Connection, server_settings};
 use crate::budget::Share;
 use crate::calls::connections::Admission;
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
-use crate::calls::table::{Calls, MovingCalls};
+use crate::calls::table::Calls;
 use crate::limits::{
     EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
     EDGE_TICK_MS, EDGE_TURN_PASSES_MAX,
 };
 use crate::wire::{Liveness, Wire, time};
-
-/// Longest time for which a connection reads nothing, so that its calls end and it can move to another core.
-const MOVE_WAIT_MAX: Duration = Duration::from_millis(50);
-/// Time after a move that has failed before the next one may hold up the connection.
-const MOVE_RETRY: Duration = Duration::from_secs(5);
 
 /// Longest time for which the response to a ping waits for other output. The Go client pings after nearly each response.
 /// The limit is above the latency of a loaded cluster, and far below the timeout of a keepalive ping.
@@ -66,10 +64,7 @@ pub(super) struct Http2<IO> {
     counted: (u64, u64),
     /// End of the shutdown, once it has begun.
     drain_until: Option<Instant>,
-    /// Start of the last round of `spread` in which this connection has run.
-    round: Instant,
-    /// Core that the connection is to move to, and the end of its wait for that.
-    leaving: Option<(CoreId, Instant)>,
+    departure: Option<Box<Departure>>,
     stays_until: Instant,
 }
 
@@ -79,35 +74,6 @@ struct HeldPong {
     timer: Sleep,
     /// Bytes that the connection had sent before the ping.
     sent_total: u64,
-}
-
-/// A connection between two cores.
-pub struct Moving<IO> {
-    to: CoreId,
-    wire: (IO, Vec<u8>),
-    calls: MovingCalls<Connection>,
-}
-
-impl<IO: AsyncRead + AsyncWrite + Unpin> Moving<IO> {
-    /// Returns the core that is to serve it.
-    pub fn destination(&self) -> CoreId {
-        self.to
-    }
-
-    /// Returns its socket.
-    pub fn stream(&self) -> &IO {
-        &self.wire.0
-    }
-
-    /// Serves the connection on this core, as [`super::serve_connection`] does.
-    pub async fn resume(self, edge: Rc<Edge>) -> Option<Moving<IO>> {
-        let calls = Calls::unpack(Rc::clone(&edge), self.calls, edge.clock.now());
-        let wire = Wire::resume(self.wire, &edge.budget, calls.client.has_tls);
-        let admission = edge.admit_moved(&calls.client);
-        Box::new(Http2::with_calls(wire, edge, admission, calls))
-            .serve()
-            .await
-    }
 }
 
 type Sleep = Pin<Box<dyn Future<Output = ()>>>;
@@ -133,12 +99,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         wire: Wire<IO>,
         edge: Rc<Edge>,
         admission: Admission,
-        calls: Calls<Connection>,
+        mut calls: Calls<Connection>,
     ) -> Self {
         let now = edge.clock.now();
+        calls.traffic.enter(edge.spread_round(now));
         Http2 {
-            round: edge.spread_round(now),
-            leaving: None,
+            departure: None,
             stays_until: now,
             calls,
             edge,
@@ -156,43 +122,6 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             drain_until: None,
             counted: (0, 0),
         }
-    }
-
-    /// Serves the connection until it is over, or is to move.
-    pub(super) async fn serve(mut self: Box<Self>) -> Option<Moving<IO>> {
-        (&mut *self).await;
-        Some(Moving {
-            to: self.leaving?.0,
-            calls: self
-                .calls
-                .pack(Connection::server(Default::default(), Duration::ZERO)),
-            wire: self.wire.into_parts(),
-        })
-    }
-
-    /// Begins a move if this core wants one, and gives up one that takes too long.
-    fn plan_move(&mut self) {
-        let may_move = self.drain_until.is_none() && !self.closing;
-        if self
-            .leaving
-            .take_if(|(_, end)| *end <= self.now || !may_move)
-            .is_some()
-        {
-            self.stays_until = self.now + MOVE_RETRY;
-        }
-        let round = self.edge.spread_round(self.now);
-        if std::mem::replace(&mut self.round, round) == round {
-            return;
-        }
-        let to = self.edge.spread.count_busy(|| {
-            may_move
-                && self.leaving.is_none()
-                && self.stays_until <= self.now
-                && self.calls.sink.is_ready()
-                && self.pages.is_empty()
-                && self.calls.can_move_soon()
-        });
-        self.leaving = self.leaving.or(to.map(|to| (to, self.now + MOVE_WAIT_MAX)));
     }
 
     /// Returns the number of written bytes that the socket has not taken.
@@ -218,6 +147,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
     fn count_bytes(&mut self) {
         let totals = (self.wire.read_total, self.wire.sent_total);
         let before = std::mem::replace(&mut self.counted, totals);
+        self.calls.traffic.sent_bytes += totals.1 - before.1;
         let counters = self.edge.counters();
         counters.received_bytes.add((totals.0 - before.0) as usize);
         counters.sent_bytes.add((totals.1 - before.1) as usize);
@@ -234,7 +164,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
                 return Poll::Ready(Ok(()));
             }
             let mut progressed = false;
-            if self.calls.is_held_back() || self.leaving.is_some() {
+            if self.calls.is_held_back() || self.move_attempt_at().is_some() {
                 // Back-pressure: further requests wait in the socket.
             } else if self.wire.unread().len() >= FRAME_BYTES_MAX {
                 // Whole frames, read before the protocol was known.
@@ -297,7 +227,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
     fn pass_output(&mut self, cx: &mut Context<'_>) {
         let is_pong = self.calls.sink.has_only_a_measuring_pong();
         let output = self.calls.sink.output();
-        let mut is_due = self.leaving.is_some() || self.drain_until.is_some();
+        let mut is_due = self.departure.is_some() || self.drain_until.is_some();
         if is_pong {
             let gap = self
                 .now
@@ -343,8 +273,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             }
             self.timer = None;
             self.now = self.edge.clock.now();
-            if self.leaving.is_some() {
-                // The next turn gives the move up, and reads again.
+            if self.departure.is_some() {
+                // The next turn moves, or gives the move up.
                 cx.waker().wake_by_ref();
             }
             self.look()?;
@@ -353,8 +283,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
 
     /// Returns the time of the next deadline.
     fn next_look(&mut self) -> Instant {
-        if let Some((_, end)) = self.leaving.filter(|(_, end)| self.now < *end) {
-            return end;
+        if let Some(at) = self.move_attempt_at() {
+            return at;
         }
         if !self.calls.sink.is_ready() {
             return self.began + Duration::from_millis(EDGE_FIRST_BYTES_MS_MAX);
@@ -414,6 +344,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
         let this = &mut *self;
         this.begin_turn(cx);
         let mut result = this.poll_turn(cx);
+        if result.is_pending() && this.departure.is_some() && this.is_ready_to_move() {
+            this.count_bytes();
+            return Poll::Ready(());
+        }
         if result.is_pending() {
             let unsent = this.calls.sink.output().len();
             match this.poll_timer(cx) {
@@ -435,17 +369,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
             )));
         }
         this.count_bytes();
-        if result.is_pending()
-            && this.leaving.is_some()
-            && !this.closing
-            && this.unsent_bytes() == 0
-            && this.pages.is_empty()
-            && this.calls.can_move_now()
-        {
-            return Poll::Ready(());
-        }
         let result = ready!(result);
-        this.leaving = None;
+        this.departure = None;
         if let Err(Violation(reason)) = result {
             this.edge.notes.closed(this.calls.client.address, reason);
         }

@@ -185,8 +185,7 @@ fn lease_of_the_server() {
         rig.core.clock.advance(RECIPE_RENEWAL);
         rig.check_asked(&[]).await;
         assert_eq!(rig.core.edge.held_bytes(), 0);
-        let none = format!("{:?}", Demand::default());
-        assert_eq!(format!("{:?}", rig.demand), none);
+        assert!(!rig.demand.has_watches(kontiki_engine::base::ShardId::ROOT));
     });
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use kontiki_engine::base::Term;
+use kontiki_engine::base::{ShardId, Term};
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::keyspace::request::KeyValue;
 use kontiki_engine::keyspace::revision::Revision;
@@ -14,7 +14,7 @@ use kontiki_engine::shard::event::{Changes, Header, ReadRequest, Refusal, Reques
 use kontiki_engine::shard::feed::Batch;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
-use kontiki_node::driver::demand::Demand;
+use kontiki_node::driver::demand::{Demand, Offer};
 use kontiki_node::limits::{
     EDGE_PIECE_PAUSE, WATCH_BACKLOG_GRACE, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE,
     WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX, WATCH_STALL_MAX, WATCH_STREAM_BYTES_MAX,
@@ -92,6 +92,13 @@ impl Rig {
     }
 
     fn commit_values(&self, count: i64, value: &Bytes, is_lost: bool) {
+        if let Some(offer) = self.offer(b"k", count, value).filter(|_| !is_lost) {
+            self.core.router.deliver_changes(offer);
+        }
+    }
+
+    /// Commits changes of a key. Returns their batch, if the core is to get it.
+    fn offer(&self, key: &'static [u8], count: i64, value: &Bytes) -> Option<Offer> {
         let from = self.core.revision.get() + 1;
         let next = from + count;
         let events: Vec<Event> = (from..next)
@@ -99,7 +106,7 @@ impl Rig {
                 revision: Revision { main, sub: 0 },
                 deleted: false,
                 kv: KeyValue {
-                    key: Bytes::from_static(b"k"),
+                    key: Bytes::from_static(key),
                     value: value.clone(),
                     mod_revision: main,
                     ..KeyValue::default()
@@ -111,19 +118,20 @@ impl Rig {
         self.core.revision.set(next - 1);
         // The core may have sent events a moment ago.
         self.core.clock.advance(WATCH_ROUND_PAUSE);
-        if !is_lost {
-            self.core.router.deliver_changes(Arc::new(Batch {
-                shard: kontiki_engine::base::ShardId::ROOT,
-                from,
-                next,
-                header: Header {
-                    revision: next - 1,
-                    term: Term(7),
-                },
-                events,
-                ..Batch::default()
-            }));
-        }
+        let header = Header {
+            revision: next - 1,
+            term: Term(7),
+        };
+        let batch = Batch {
+            from,
+            next,
+            header,
+            events,
+            ..Batch::default()
+        };
+        let mut offers = Vec::new();
+        self.demand.offer(batch, &[], &mut offers);
+        offers.pop().map(|(_, offer)| offer)
     }
 
     /// Opens a stream with some watches, on a connection with HTTP/2's small default windows. It wants a leader.
@@ -174,8 +182,8 @@ impl Rig {
     /// Checks that no watch and no memory is left.
     async fn check_empty(&self, after: &str) {
         settle().await;
-        let none = format!("{:?}", Demand::default());
-        assert_eq!(format!("{:?}", self.demand), none, "after {after}");
+        assert!(!self.demand.has_watches(ShardId::ROOT), "after {after}");
+        assert!(!self.demand.wants_previous(ShardId::ROOT), "after {after}");
         assert_eq!(self.core.edge.held_bytes(), 0, "after {after}");
     }
 }
@@ -568,5 +576,42 @@ fn many_watches_in_slices() {
         assert!(rig.core.edge.held_bytes() > 0, "the second slice waits");
         rig.core.clock.advance(EDGE_PIECE_PAUSE);
         rig.check_empty("two slices").await;
+    });
+}
+
+/// Goal: a core gets no changes of other keys. It still reports their revisions, and its watches never read them from the
+/// shard, which may have compacted them.
+#[test]
+fn quiet_core_keeps_up() {
+    run(async {
+        let rig = Rig::start();
+        let mut watcher = rig.watch(0, 1).await;
+        rig.is_silent.set(true);
+        rig.commit(1, false);
+        watcher.check_changes(FIRST, FIRST + 1).await;
+        let skip = || assert!(rig.offer(b"other", 10, &Bytes::new()).is_none());
+        let progress = || RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+
+        skip();
+        send(&mut watcher.requests, progress());
+        assert_eq!(watcher.next().await.header.unwrap().revision, FIRST + 10);
+
+        // Each request for progress waits for a batch in flight.
+        skip();
+        let in_flight = rig.offer(b"k", 1, &Bytes::new()).unwrap();
+        skip();
+        send(&mut watcher.requests, progress());
+        send(&mut watcher.requests, progress());
+        settle().await;
+        rig.core.router.deliver_changes(in_flight);
+        watcher.check_changes(FIRST + 21, FIRST + 22).await;
+        for _ in 0..2 {
+            assert_eq!(watcher.next().await.header.unwrap().revision, FIRST + 31);
+        }
+
+        skip();
+        let cancel = pb::WatchCancelRequest { watch_id: 0 };
+        send(&mut watcher.requests, RequestUnion::CancelRequest(cancel));
+        assert_eq!(watcher.next().await.header.unwrap().revision, FIRST + 41);
     });
 }

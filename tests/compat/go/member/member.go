@@ -156,6 +156,8 @@ type Options struct {
 	Links *Links
 	// Flags are added to the command line.
 	Flags []string
+	// Launcher is a command that replaces itself with the server.
+	Launcher []string
 	// MayFail lets starts return before the member serves.
 	MayFail bool
 	// FlagsOf returns further flags for one member of a cluster.
@@ -424,9 +426,9 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 		t.Fatal(err)
 	}
 	member := &Member{PeerURL: at.listenURL, Kind: kind, DataDir: filepath.Join(dir, "data")}
-	var launcher []string
+	launcher := options.Launcher
 	if at.host != nil {
-		member.Address, launcher = at.host.clientIP+":2379", at.host.launcher()
+		member.Address, launcher = at.host.clientIP+":2379", append(at.host.launcher(), launcher...)
 	} else {
 		member.Address = FreeAddress(t)
 	}
