@@ -6,8 +6,7 @@ use kontiki_engine::base::advice::{Advice, WINDOW_MINUTES};
 use kontiki_engine::base::timeouts::TimeoutSource;
 use kontiki_node::observe::advice::metrics::Metrics;
 
-/// Highest share of the present timeout that justifies a shorter timeout.
-const TIMEOUT_SHARE_MAX: f64 = 0.8;
+use super::choice::{Alternative, is_clearly_faster, present_name};
 
 /// Timeouts in force, and the elections under them.
 pub(super) struct Present {
@@ -70,10 +69,10 @@ impl Present {
             return false;
         }
         if advice.election_ms > self.election_ms {
-            // An adaptive timeout rises by itself after a needless election.
+            // An adaptive timeout rises by itself after a spurious election.
             return is_adaptive || self.is_stable();
         }
-        advice.election_ms as f64 > TIMEOUT_SHARE_MAX * self.election_ms as f64
+        !is_clearly_faster(advice.election_ms, self.election_ms)
             || self.is(TimeoutSource::LeaseReads)
             || (is_adaptive && lacks_samples)
     }
@@ -84,13 +83,7 @@ impl Present {
             true => format!("{} to {}", self.election_ms, self.longest_ms),
             false => self.election_ms.to_string(),
         };
-        let name = if self.is(TimeoutSource::Adaptive) {
-            format!("the adaptive timeout, now {ms} ms")
-        } else if self.is(TimeoutSource::LeaseReads) {
-            format!("the {ms} ms that lease reads need")
-        } else {
-            format!("the present timeout of {ms} ms")
-        };
+        let name = present_name(&self.source, &ms);
         let elections = match leader_seconds {
             0 => "no leader reports its last election".to_owned(),
             _ if self.is_stable() => format!("no election in the last {leader_seconds} s"),
@@ -106,30 +99,26 @@ impl Conclusion {
         advice: &Advice,
         lacks_samples: bool,
     ) -> Conclusion {
-        let Advice {
-            heartbeat_ms,
+        let election_ms = advice.election_ms;
+        let advised = Alternative {
+            heartbeat_ms: advice.heartbeat_ms,
             election_ms,
-            ..
-        } = advice;
-        let flags = format!("--heartbeat-interval {heartbeat_ms} --election-timeout {election_ms}");
-        let cost = format!(
-            "failover in about {election_ms} ms, no needless election at the measured delays"
-        );
+            cost: format!(
+                "failover in about {election_ms} ms, no spurious election at the measured delays"
+            ),
+        };
         let keeps = present.is_some_and(|present| present.is_kept(advice, lacks_samples));
-        let is_advised = present.is_some_and(|present| present.election_ms == *election_ms);
+        let is_advised = present.is_some_and(|present| present.election_ms == election_ms);
         let sentence = match present.map(Present::describe) {
             None => format!(
-                "Start the members with `{flags}` ({cost}); they do not report their present timeouts."
+                "Start the members with `{}` ({}); they do not report their present timeouts.",
+                advised.flags(),
+                advised.cost
             ),
             Some(present) if keeps && is_advised => {
                 format!("Keep {present}, which covers the measured delays.")
             }
-            Some(present) if keeps => {
-                format!("Keep {present} rather than a fixed {election_ms} ms ({cost}).")
-            }
-            Some(present) => {
-                format!("Run `kontiki timeouts set {flags}` ({cost}) to replace {present}.")
-            }
+            Some(present) => advised.sentence(&present, keeps) + ".",
         };
         Conclusion { keeps, sentence }
     }

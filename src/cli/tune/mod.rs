@@ -2,6 +2,7 @@
 //!
 //! Only reads from that cluster, except with `--apply`, or with `--prove` and a way to fail its members.
 
+mod choice;
 mod conclusion;
 mod prove;
 

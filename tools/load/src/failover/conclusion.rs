@@ -1,23 +1,17 @@
 //! Choice between the present timeouts and the best pair of a sweep. Pure.
 
+use super::choice::{Alternative, is_clearly_faster, present_name};
 use super::opening::{failover_ns, spurious};
 use super::report::Times;
 use super::{Cell, Failovers};
 use crate::cluster::Settings;
 use crate::report::number::{counted, time};
 
-/// Highest share of the present failover time that justifies a change.
-const FAILOVER_SHARE_MAX: f64 = 0.8;
-
 /// Returns the sentence for a complete sweep; `None` unless it has measured the present timeouts. `method` ends it.
 pub(super) fn sentence(found: &Failovers, method: &str) -> Option<String> {
     let (first, rest) = found.cells.split_first()?;
     let (source, present) = (first.present_source.as_ref()?, Cost::of(first)?);
-    let ms = present.settings.election_ms;
-    let name = match source.as_str() {
-        "adaptive" => format!("the adaptive timeout, now {ms} ms"),
-        _ => format!("the present timeout of {ms} ms"),
-    };
+    let name = present_name(source, present.settings.election_ms);
     // A sweep is too short to meet the rare delays that the advice allows for.
     let others = rest.iter().filter_map(Cost::of).filter(|other| {
         Some(other.settings.election_ms) >= found.advice_ms && other.settings != present.settings
@@ -28,19 +22,13 @@ pub(super) fn sentence(found: &Failovers, method: &str) -> Option<String> {
             "Keep {name} ({present}), because no alternative was measured; {method}."
         ));
     };
-    let Settings {
-        heartbeat_ms,
-        election_ms,
-    } = best.settings;
-    Some(match best.is_below(&present) {
-        true => format!(
-            "Run `kontiki timeouts set --heartbeat-interval {heartbeat_ms} --election-timeout {election_ms}` ({best}) \
-             to replace {name} ({present}); {method}."
-        ),
-        false => format!(
-            "Keep {name} ({present}) rather than a fixed {election_ms} ms ({best}); {method}."
-        ),
-    })
+    let alternative = Alternative {
+        heartbeat_ms: best.settings.heartbeat_ms,
+        election_ms: best.settings.election_ms,
+        cost: best.to_string(),
+    };
+    let choice = alternative.sentence(&format!("{name} ({present})"), !best.is_below(&present));
+    Some(format!("{choice}; {method}."))
 }
 
 struct Cost {
@@ -64,7 +52,7 @@ impl Cost {
         if self.settings.election_ms >= other.settings.election_ms {
             return self.elections < other.elections;
         }
-        self.elections == 0 && self.median_ns as f64 <= FAILOVER_SHARE_MAX * other.median_ns as f64
+        self.elections == 0 && is_clearly_faster(self.median_ns, other.median_ns)
     }
 }
 
@@ -74,7 +62,7 @@ impl std::fmt::Display for Cost {
             f,
             "failover in {}, {}",
             time(self.median_ns),
-            counted(self.elections, "needless election")
+            counted(self.elections, "spurious election")
         )
     }
 }
@@ -84,7 +72,7 @@ mod tests {
     use super::super::opening::tests::cell;
     use super::*;
 
-    /// Takes the timeout and the needless elections of each cell, the present setting first.
+    /// Takes the timeout and the spurious elections of each cell, the present setting first.
     fn check(cells: &[(u64, u64)], advice_ms: u64, expected: &str) {
         let mut found = Failovers {
             advice_ms: Some(advice_ms),
@@ -106,8 +94,8 @@ mod tests {
         check(
             &[(250, 0), (1_045, 0), (2_090, 0)],
             2_090,
-            "Keep the adaptive timeout, now 250 ms (failover in 260 ms, 0 needless elections) rather than a fixed 2090 ms \
-             (failover in 2.10 s, 0 needless elections)",
+            "Keep the adaptive timeout, now 250 ms (failover in 260 ms, 0 spurious elections) rather than a fixed 2090 ms \
+             (failover in 2.10 s, 0 spurious elections)",
         );
         check(
             &[(250, 2), (500, 1), (1_000, 0)],
@@ -120,7 +108,8 @@ mod tests {
             "--election-timeout 250`",
         );
         check(&[(1_000, 0), (250, 1)], 250, "Keep");
-        check(&[(270, 0), (250, 0)], 250, "Keep");
+        check(&[(314, 0), (250, 0)], 250, "Keep");
+        check(&[(315, 0), (250, 0)], 250, "Run");
         check(&[(250, 0)], 250, "no alternative");
     }
 }

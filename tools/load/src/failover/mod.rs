@@ -7,6 +7,8 @@
 //! threads of their own.
 
 mod check;
+#[path = "../../../../src/cli/tune/choice.rs"]
+mod choice;
 mod clients;
 mod conclusion;
 mod follower_puts;
