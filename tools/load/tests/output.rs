@@ -102,6 +102,7 @@ fn rates_and_failover_of_8bc1c361() {
     assert!(has_line(&report, &["200/s", "41.8"]), "{report}");
     let report = printed(["report", "failover-2.json"]);
     assert!(has_line(&report, &["stop", "2", "1.09"]), "{report}");
+    assert!(has_line(&report, &["m3", "1.07", "s*"]), "{report}");
 }
 
 /// Goal: the result and the history of a mixed load, as b7585e21 wrote them, give the same figures.

@@ -82,7 +82,7 @@ pub(super) fn blocks(found: &Failovers) -> Vec<Block> {
             }
         })
         .count("trials", |(_, views)| views.len() as u64)
-        .number("gap p50", |(_, views)| gaps(views).at(0.5))
+        .number("gap p50", |(_, views)| gaps(views).percentile(0.5))
         .number("max", |(_, views)| gaps(views).at(1.0))
         .time("slowest put", |(_, views)| {
             views.iter().filter_map(|view| view.slowest_put_ns).max()

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::report::{Times, by_fault, quantiles, sweep_rows};
 use super::{Cell, Failovers, Fault, Trial};
 use crate::cluster::Settings;
-use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke};
+use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke, samples_note};
 use crate::report::number::{counted, listed, whole};
 use crate::report::pairs::distinct;
 use crate::report::{Block, Chart, Table, Unit};
@@ -221,20 +221,25 @@ fn sweep(found: &Failovers) -> Vec<Block> {
         .number("heartbeat", |((both, _), _)| {
             format!("{} ms", both.heartbeat_ms)
         })
-        .number("failover p50", |(_, times)| times.at(0.5))
+        .number("failover p50", |(_, times)| times.percentile(0.5))
         .number("max", |(_, times)| times.at(1.0))
         .count("trials", |(_, times)| times.count())
         .count("spurious, idle", |((_, cell), _)| cell.elections_quiet)
         .count("under load", |((_, cell), _)| cell.elections_loaded);
+    let failover = LineChart {
+        note: samples_note(50.0, rows.iter().map(|(_, times)| times.count())),
+        ..over_timeout(&rows, found.advice_ms, "Failover time", failover, median)
+    };
+    let elections = over_timeout(
+        &rows,
+        found.advice_ms,
+        "Spurious elections",
+        elections,
+        |((_, cell), _)| spurious(cell),
+    );
     vec![
-        over_timeout(&rows, found.advice_ms, "Failover time", failover, median),
-        over_timeout(
-            &rows,
-            found.advice_ms,
-            "Spurious elections",
-            elections,
-            |((_, cell), _)| spurious(cell),
-        ),
+        Block::Chart(Chart::Line(failover)),
+        Block::Chart(Chart::Line(elections)),
         table.block(),
     ]
 }
@@ -246,7 +251,7 @@ fn over_timeout(
     what: &str,
     y: Axis,
     of: impl Fn(&SweepRow<'_>) -> Option<u64>,
-) -> Block {
+) -> LineChart {
     let heartbeats: BTreeSet<u64> = rows
         .iter()
         .map(|((both, _), _)| both.heartbeat_ms)
@@ -272,13 +277,13 @@ fn over_timeout(
             [0.0, top].map(|y| (ms as f64 * 1e6, y)),
         )
     }));
-    Block::Chart(Chart::Line(LineChart {
+    LineChart {
         note: None,
         title: format!("{what} over the election timeout"),
         x: Axis::new("election timeout", Unit::Nanoseconds, Scale::Linear),
         y,
         lines,
-    }))
+    }
 }
 
 #[cfg(test)]
@@ -377,5 +382,28 @@ pub(super) mod tests {
         }
         cell.trials.pop();
         assert!(outcome(vec![cell]).failure().is_some());
+    }
+
+    /// Goal: tables, strips and heat maps mark exactly the percentiles with too few trials.
+    #[test]
+    fn percentiles_of_few_trials_are_marked() {
+        let marks = |cell: &Cell| {
+            let page = outcome(vec![cell.clone()]).report().to_html();
+            assert_eq!(page.contains("ms*"), page.contains("* Too few samples"));
+            let in_tables = page.matches("ms*</td>").count();
+            let notes = page.matches("1 of 1 p50 values").count();
+            [in_tables, page.matches("ms*").count() - in_tables, notes]
+        };
+        for count in [5, 6, 29, 30, 99, 100, 299, 300] {
+            let [p50, p90, p99] = [6, 30, 300].map(|needed| usize::from(count < needed));
+            let row = p50 + p90 + p99;
+            let mut cell = cell(100, &vec![120; count], 0);
+            // Below 100 trials, the second heat map shows the maximum.
+            let maps = p50 + usize::from((100..300).contains(&count));
+            assert_eq!(marks(&cell), [p50 + row, maps, p50], "{count}");
+            // Without a sweep, the page has five rows in milliseconds, and two strips.
+            cell.elections_quiet = None;
+            assert_eq!(marks(&cell), [5 * row, 2 * (p50 + p99), 0], "{count}");
+        }
     }
 }

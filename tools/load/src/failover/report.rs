@@ -8,8 +8,8 @@ use serde_json::json;
 use super::{CELLS_MAX, Cell, EXAMPLES_MAX, Failovers, Fault, FollowerPut, MOMENTS_MS, Trial};
 use crate::cluster::Settings;
 use crate::report::chart::{Axis, HeatCell, HeatMap, Scale, Strip, StripChart};
-use crate::report::number::{time, whole};
-use crate::report::{Block, Chart, Columns, Facts, Report, Table, Unit, csv};
+use crate::report::number::{lacks_samples, time, whole};
+use crate::report::{Block, Chart, Columns, Facts, Report, Table, Unit, csv, table};
 use crate::result::sum;
 
 const METHOD: &str = "Every endpoint gets a put and a linearizable read at a fixed interval, without waiting for earlier \
@@ -46,8 +46,8 @@ pub(super) fn show(found: &Failovers, report: &mut Report) {
     }
     report.push("Checks", checks(found));
     let percentiles = Block::Text(format!(
-        "Percentiles are values that occurred. \"= max\" means too few trials to tell one from the maximum. \
-         \"never\" means not within the trial, for puts within {}; it ranks above all times.",
+        "Percentiles are values that occurred. \"never\" means not within the trial, for puts within {}; \
+         it ranks above all times.",
         time(found.recovery_max_ns)
     ));
     let Some(cell) = super::opening::only_cell(found) else {
@@ -300,7 +300,9 @@ fn grid(found: &Failovers) -> Vec<Block> {
         blocks.extend(refused.map(|why| Block::Text(format!("{named}: {why}"))));
         blocks.extend(failed.map(|why| Block::Warning(format!("{named} failed: {why}"))));
     }
-    let few = rows.iter().all(|(_, times)| times.is_maximum(0.99));
+    let few = rows
+        .iter()
+        .all(|(_, times)| times.rank(0.99) == times.count());
     let highest = if few { ("maximum", 1.0) } else { ("p99", 0.99) };
     for quantile in [("p50", 0.5), highest] {
         let map = heat(&rows, quantile, found.recovery_max_ns);
@@ -332,6 +334,7 @@ fn heat(
         let notes: Vec<String> = never.into_iter().chain(spurious).collect();
         Some(HeatCell {
             value: ns.unwrap_or(recovery_max_ns) as f64,
+            lacks_samples: lacks_samples(times.count(), quantile),
             note: notes.join(", "),
         })
     };
@@ -355,14 +358,10 @@ fn heat(
 
 /// Adds the columns of the percentiles.
 pub(super) fn quantiles<T>(table: Columns<'_, (T, Times)>) -> Columns<'_, (T, Times)> {
-    let high = |times: &Times, quantile| match times.count() > 0 && times.is_maximum(quantile) {
-        true => "= max".to_owned(),
-        false => times.at(quantile),
-    };
     table
-        .number("p50", |(_, times)| times.at(0.5))
-        .number("p90", |(_, times)| high(times, 0.9))
-        .number("p99", |(_, times)| high(times, 0.99))
+        .number("p50", |(_, times)| times.percentile(0.5))
+        .number("p90", |(_, times)| times.percentile(0.9))
+        .number("p99", |(_, times)| times.percentile(0.99))
         .number("max", |(_, times)| times.at(1.0))
 }
 
@@ -400,16 +399,16 @@ impl Times {
         self.quantile(quantile).map_or("-".to_owned(), shown)
     }
 
+    /// Formats a quantile for a table, with a mark if it has too few trials.
+    pub(super) fn percentile(&self, quantile: f64) -> table::Cell {
+        table::Cell::marked(self.at(quantile), lacks_samples(self.count(), quantile))
+    }
+
     /// Returns whether each median lies outside the other sample's range. A single trial has no range, and never differs.
     pub(super) fn differs_from(&self, other: &Times) -> bool {
         let ns = |times: &Times, quantile| times.quantile(quantile).flatten().unwrap_or(u64::MAX);
         let is_outside = |a, b| !(ns(b, 0.0)..=ns(b, 1.0)).contains(&ns(a, 0.5));
         self.count().min(other.count()) > 1 && is_outside(self, other) && is_outside(other, self)
-    }
-
-    /// Returns whether this quantile is only the maximum, because there are too few trials.
-    fn is_maximum(&self, quantile: f64) -> bool {
-        self.rank(quantile) == self.count()
     }
 
     /// Returns the rank of a quantile, counted from one; zero without trials.
@@ -493,13 +492,13 @@ pub(super) mod tests {
             assert!(lines.iter().any(|each| each == line), "{line}: {lines:#?}")
         };
         let lines = shown(&trials);
-        has(&lines, "0 ms 1 1 0 0 60 ms = max = max 60 ms");
-        has(&lines, "5 ms 1 0 1 0 40 ms = max = max 40 ms");
+        has(&lines, "0 ms 1 1 0 0 60 ms* 60 ms* 60 ms* 60 ms");
+        has(&lines, "5 ms 1 0 1 0 40 ms* 40 ms* 40 ms* 40 ms");
         has(&lines, "20 ms 0 0 0 0 - - - -");
-        has(&lines, "all 2 1 1 0 40 ms = max = max 60 ms");
+        has(&lines, "all 2 1 1 0 40 ms* 60 ms* 60 ms* 60 ms");
         trials[1].follower_puts = vec![put(0, None, false)];
         let lines = shown(&trials);
-        has(&lines, "0 ms 2 1 0 1 60 ms = max = max never");
+        has(&lines, "0 ms 2 1 0 1 60 ms* never* never* never");
     }
 
     /// Goal: trials are read back from JSON as they were, and shown in table, page and CSV.
@@ -529,7 +528,7 @@ pub(super) mod tests {
             .find(|line| line.starts_with("kill first put "));
         assert_eq!(
             row.as_deref(),
-            Some("kill first put 2 1 1.50 ms 1.50 ms = max = max never")
+            Some("kill first put 2 1 1.50 ms 1.50 ms* never* never* never")
         );
         for expected in [
             "1.50 ms",
@@ -618,27 +617,22 @@ pub(super) mod tests {
     /// Goal: percentiles by nearest rank: values that occurred, also of few trials; those that never came are above all.
     #[test]
     fn percentiles_of_few() {
-        let check = |values: &[Option<u64>], quantile, expected: &str, maximum: bool| {
+        let check = |values: &[Option<u64>], quantile, expected: &str| {
             let times = Times::new(values.iter().copied());
             assert_eq!(times.at(quantile), expected, "{values:?} at {quantile}");
-            assert_eq!(
-                times.is_maximum(quantile),
-                maximum,
-                "{values:?} at {quantile}"
-            );
         };
-        check(&[], 0.5, "-", true);
-        check(&[Some(7)], 0.0, "7 ns", true);
-        check(&[Some(7)], 0.99, "7 ns", true);
-        check(&[Some(3), Some(1), Some(2)], 0.5, "2 ns", false);
-        check(&[Some(4), Some(3), Some(1), Some(2)], 0.5, "2 ns", false);
-        check(&[None, Some(1), Some(2)], 0.5, "2 ns", false);
-        check(&[None, Some(1), Some(2)], 0.9, "never", true);
-        check(&[None, Some(1), None], 0.5, "never", false);
+        check(&[], 0.5, "-");
+        check(&[Some(7)], 0.0, "7 ns");
+        check(&[Some(7)], 0.99, "7 ns");
+        check(&[Some(3), Some(1), Some(2)], 0.5, "2 ns");
+        check(&[Some(4), Some(3), Some(1), Some(2)], 0.5, "2 ns");
+        check(&[None, Some(1), Some(2)], 0.5, "2 ns");
+        check(&[None, Some(1), Some(2)], 0.9, "never");
+        check(&[None, Some(1), None], 0.5, "never");
         let hundred: Vec<Option<u64>> = (1..=100).map(Some).collect();
-        check(&hundred, 0.99, "99 ns", false);
-        check(&hundred[..99], 0.99, "99 ns", true);
-        check(&hundred, 1.0, "100 ns", true);
+        check(&hundred, 0.99, "99 ns");
+        check(&hundred[..99], 0.99, "99 ns");
+        check(&hundred, 1.0, "100 ns");
     }
 
     /// Goal: a sweep is a grid with a hole where servers refuse the settings.

@@ -534,7 +534,10 @@ fn steps(shown: &Shown<'_>) -> Vec<Block> {
     });
     let chart = LineChart {
         title: "p99 by offered rate".to_owned(),
-        note: super::chart::p99_note(rows.iter().map(|(_, step)| step.latency.summary().count)),
+        note: super::chart::samples_note(
+            99.0,
+            rows.iter().map(|(_, step)| step.latency.summary().count),
+        ),
         x: Axis::new("offered rate", Unit::PerSecond, Scale::Linear),
         y: Axis::new("p99", Unit::Nanoseconds, Scale::Log),
         lines: lines.collect(),

@@ -2,7 +2,7 @@
 
 use super::axis::{Ruler, bounds};
 use super::canvas::{INK, INVERSE, WIDE, heat, plot};
-use crate::report::Unit;
+use crate::report::{Cell, Unit};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct HeatMap {
@@ -20,6 +20,8 @@ pub struct HeatMap {
 pub struct HeatCell {
     /// Determines the colour.
     pub value: f64,
+    /// Whether the value is a percentile of too few samples.
+    pub lacks_samples: bool,
     /// Second line of the cell, for example a number of elections; may be empty.
     pub note: String,
 }
@@ -27,6 +29,11 @@ pub struct HeatCell {
 const SHADES: u8 = 7;
 
 impl HeatMap {
+    pub(super) fn has_marks(&self) -> bool {
+        let mut cells = self.cells.iter().flatten().flatten();
+        cells.any(|cell| cell.lacks_samples)
+    }
+
     pub(super) fn draw(&self) -> Option<String> {
         let values = self.cells.iter().flatten().flatten().map(|cell| cell.value);
         let (low, high) = bounds(values.filter(|value| value.is_finite()))?;
@@ -50,7 +57,8 @@ impl HeatMap {
                             .rectangle([(x - 0.495, y - 0.48), (x + 0.495, y + 0.48)], heat(shade));
                         let ink = if shade > SHADES / 2 { INVERSE } else { INK };
                         let up = if cell.note.is_empty() { 0 } else { -15 };
-                        canvas.text(&self.unit.format(cell.value), (x, y), (0, up), ink);
+                        let shown = Cell::marked(self.unit.format(cell.value), cell.lacks_samples);
+                        canvas.text(&shown.text, (x, y), (0, up), ink);
                         canvas.text(&cell.note, (x, y), (0, 15), ink);
                     }
                 }

@@ -18,6 +18,7 @@ pub use line::{Line, LineChart, Stroke};
 pub use ratio::{RatioChart, RatioRow};
 pub use strip::{Strip, StripChart};
 
+use super::MARK_NOTE;
 use super::markup::Element;
 use super::number::lacks_samples;
 
@@ -69,10 +70,9 @@ impl Chart {
         };
         let note = match self {
             Chart::Line(chart) => chart.note.clone(),
-            Chart::Strips(chart) => {
-                p99_note(chart.strips.iter().map(|strip| strip.values.len() as u64))
-            }
-            Chart::Bars(_) | Chart::Ratios(_) | Chart::Heat(_) => None,
+            Chart::Strips(chart) => chart.has_marks().then(|| MARK_NOTE.to_owned()),
+            Chart::Heat(chart) => chart.has_marks().then(|| MARK_NOTE.to_owned()),
+            Chart::Bars(_) | Chart::Ratios(_) => None,
         };
         let figure = Element::new("figure")
             .attribute("class", width)
@@ -95,14 +95,19 @@ impl Chart {
     }
 }
 
-/// Returns the note for a chart of p99 values with these numbers of samples; `None` if all have enough.
-pub(super) fn p99_note(samples: impl IntoIterator<Item = u64>) -> Option<String> {
+/// Returns the note for a chart of percentiles with these numbers of samples; `None` if all have enough.
+pub(crate) fn samples_note(percent: f64, samples: impl IntoIterator<Item = u64>) -> Option<String> {
     let samples = Vec::from_iter(samples.into_iter().filter(|count| *count > 0));
     let few = samples
         .iter()
-        .filter(|count| lacks_samples(**count, 0.99))
+        .filter(|count| lacks_samples(**count, percent / 100.0))
         .count();
-    (few > 0).then(|| format!("Too few samples for {few} of {} p99 values.", samples.len()))
+    (few > 0).then(|| {
+        format!(
+            "Too few samples for {few} of {} p{percent} values.",
+            samples.len()
+        )
+    })
 }
 
 /// Draws names beside their colours; `None` for a single name, which the title already gives.

@@ -3,6 +3,8 @@
 use super::Axis;
 use super::axis::Ruler;
 use super::canvas::{Canvas, INK, SOFT, WIDE, plot, series};
+use crate::report::Cell;
+use crate::report::number::{counted, lacks_samples};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct StripChart {
@@ -18,6 +20,12 @@ pub struct Strip {
 }
 
 impl StripChart {
+    pub(super) fn has_marks(&self) -> bool {
+        self.strips
+            .iter()
+            .any(|strip| lacks_samples(strip.values.len() as u64, 0.99))
+    }
+
     pub(super) fn draw(&self) -> Option<String> {
         let values = self.strips.iter().flat_map(|strip| &strip.values);
         let x = Ruler::fit(&self.axis, values.copied())?;
@@ -30,8 +38,8 @@ impl StripChart {
     fn draw_strip(&self, canvas: &Canvas<'_>, row: usize) {
         let (values, y) = (&self.strips[row].values, row as f64);
         let drawable = |value: &f64| self.axis.scale.accepts(*value);
-        let count = format!("{} values", values.len());
-        canvas.text(&count, (f64::MIN, y), (-16, 30), SOFT);
+        let count = values.len() as u64;
+        canvas.text(&counted(count, "value"), (f64::MIN, y), (-16, 30), SOFT);
         // Dots take turns in five lanes, so that equal values do not hide each other.
         let lanes = [-0.16, -0.08, 0.0, 0.08, 0.16].into_iter().cycle();
         for (value, lane) in values.iter().copied().filter(drawable).zip(lanes) {
@@ -43,7 +51,8 @@ impl StripChart {
             if let Some(value) = quantile(values, share).filter(drawable) {
                 canvas.line(&[(value, y - 0.45), (value, y + 0.23)], INK, 4);
                 let text = format!("{name} {}", self.axis.unit.format(value));
-                canvas.text(&text, (value, y), (aside, -42), INK);
+                let shown = Cell::marked(text, lacks_samples(count, share));
+                canvas.text(&shown.text, (value, y), (aside, -42), INK);
             }
         }
     }

@@ -216,6 +216,7 @@ fn charts(name: &str, scale: Scale, values: &[f64]) -> [Chart; 5] {
     let cell = |value: &f64| {
         Some(HeatCell {
             value: *value,
+            lacks_samples: false,
             note: name(),
         })
     };

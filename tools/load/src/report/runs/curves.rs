@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::{Run, Shown};
-use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke, p99_note};
+use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke, samples_note};
 use crate::report::number::SAMPLES_ABOVE_MIN;
 use crate::report::pairs::{Comparison, distinct};
 use crate::report::{Block, Chart, Unit};
@@ -162,7 +162,7 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
                 Unit::Nanoseconds,
                 Scale::Log,
                 latencies,
-                p99_note(samples),
+                samples_note(99.0, samples),
             ),
         ];
         for (kind, name, unit, scale, lines, note) in charts {

@@ -3,7 +3,7 @@
 //! A line joins only loads that differ in their intensity. Partial runs are left out.
 
 use super::curves;
-use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke, p99_note};
+use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke, samples_note};
 use crate::report::number::{counted, listed, time};
 use crate::report::pairs::{self, Comparison, distinct};
 use crate::report::{Block, Chart, Unit};
@@ -101,7 +101,7 @@ fn chart<'a>(title: String, sides: impl IntoIterator<Item = (&'a str, Vec<Load>)
     }
     LineChart {
         title,
-        note: p99_note(samples),
+        note: samples_note(99.0, samples),
         x: Axis::new("throughput", Unit::PerSecond, Scale::Linear),
         y: Axis::new("latency", Unit::Nanoseconds, Scale::Log),
         lines,
