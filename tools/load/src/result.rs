@@ -521,6 +521,9 @@ impl RunResult {
                 None => self.servers.push(server.clone()),
             }
         }
+        if let Some(parts) = &next.parts {
+            self.parts.get_or_insert_default().add(parts);
+        }
         member::append(&mut self.members, &next.members, f64::from(offset));
         self.generator = self.generator.plus(next.generator);
         self.steps.extend(next.steps.iter().cloned());

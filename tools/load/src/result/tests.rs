@@ -172,7 +172,14 @@ fn runs_append() {
     let mut all = run();
     let mut next = run();
     next.partial = None;
+    for each in [&mut all, &mut next] {
+        each.parts
+            .insert(LatencyParts::default())
+            .service
+            .record_ns(1);
+    }
     all.append(&next);
+    assert_eq!(all.parts.as_ref().expect("parts").service.count(), 2);
     assert_eq!(all.duration, Duration::from_secs(6));
     assert_eq!(all.count(), 6_000);
     assert_eq!(all.rate_per_second(), 1_000.0);
