@@ -73,6 +73,12 @@ fn results_of_released_versions() {
         assert!(read(&out.path().join("summary.txt")).starts_with(&title));
         assert!(read(&out.path().join("report.html")).contains(&title));
         assert_eq!(run_unread(&["report", paths[0], paths[0]]).code(), Some(1));
+        // A directory stands for its result, unless it has two.
+        assert!(printed(["report", paths[1]]).starts_with(&title));
+        for name in ["raw.json", "result.json"] {
+            std::fs::copy(&kept, out.path().join(name)).expect("a copy");
+        }
+        assert_eq!(run_unread(&["report", paths[1]]).code(), Some(1));
     }
 }
 

@@ -1,6 +1,6 @@
 //! `kontiki-load report`: renders kept results.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use serde::Deserialize;
@@ -18,6 +18,7 @@ use crate::slow::Slowness;
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Arguments {
     /// JSON results of loads or comparisons, shown side by side; or one result of failover, elections or slow-follower.
+    /// Each is a file of --json, or a directory of --out.
     #[arg(required = true)]
     files: Vec<PathBuf>,
     /// Adds all runs up, as if they had been one.
@@ -38,7 +39,8 @@ struct Marks {
 /// Partial and failed results in the files are no failure.
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let mut runs = Vec::new();
-    for file in &arguments.files {
+    for path in &arguments.files {
+        let file = &result_file(path)?;
         let (name, text) = (file.display().to_string(), read_whole(file)?);
         arguments
             .outputs
@@ -64,6 +66,21 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     arguments.outputs.deliver(runs)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the JSON file in a directory of `--out`, or any other path unchanged.
+fn result_file(path: &Path) -> Result<PathBuf, Failure> {
+    if !path.is_dir() {
+        return Ok(path.to_owned());
+    }
+    let [result, raw] = ["result.json", "raw.json"].map(|name| path.join(name));
+    let found = match (result.exists(), raw.exists()) {
+        (true, false) => return Ok(result),
+        (false, true) => return Ok(raw),
+        (true, true) => "both result.json and raw.json",
+        (false, false) => "neither result.json nor raw.json",
+    };
+    Err(format!("{} contains {found}; name the JSON file", path.display()).into())
 }
 
 fn experiment<F: Found>(

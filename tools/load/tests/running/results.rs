@@ -64,6 +64,7 @@ fn saved_results_are_not_overwritten() {
         "put --total 1 --baseline saved --json ./saved/result.json",
         "put --total 1 --baseline saved --record saved/result.json",
         "report result.json saved/result.json --out saved",
+        "report saved --merge --out saved",
         "report saved/result.json --html saved/result.json",
     ] {
         contains(&exits(1, &mut cluster.load(line)), "would overwrite");
