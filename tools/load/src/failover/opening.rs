@@ -244,7 +244,7 @@ fn sweep(found: &Failovers) -> Vec<Block> {
     ]
 }
 
-/// Draws one line for each heartbeat interval.
+/// Draws one line for each heartbeat interval, and a separate point for the present setting.
 fn over_timeout(
     rows: &[SweepRow<'_>],
     advice_ms: Option<u64>,
@@ -252,24 +252,26 @@ fn over_timeout(
     y: Axis,
     of: impl Fn(&SweepRow<'_>) -> Option<u64>,
 ) -> LineChart {
-    let heartbeats: BTreeSet<u64> = rows
-        .iter()
-        .map(|((both, _), _)| both.heartbeat_ms)
-        .collect();
+    let line_of =
+        |((both, cell), _): &SweepRow<'_>| (cell.present_source.is_some(), both.heartbeat_ms);
+    let groups: BTreeSet<_> = rows.iter().map(line_of).collect();
     let point = |row: &SweepRow<'_>| {
         let value = of(row).map_or(f64::NAN, |value| value as f64);
         (row.0.0.election_ms as f64 * 1e6, value)
     };
-    let line = |(colour, ms)| {
-        let alike = rows.iter().filter(|((both, _), _)| both.heartbeat_ms == ms);
+    let line = |(colour, group)| {
+        let alike = rows.iter().filter(|row| line_of(row) == group);
         Line {
-            name: format!("heartbeat {ms} ms"),
+            name: match group {
+                (true, _) => "present setting".to_owned(),
+                (false, ms) => format!("heartbeat {ms} ms"),
+            },
             colour,
             stroke: Stroke::Solid,
             points: alike.map(point).collect(),
         }
     };
-    let mut lines = Vec::from_iter(heartbeats.into_iter().enumerate().map(line));
+    let mut lines = Vec::from_iter(groups.into_iter().enumerate().map(line));
     let top = rows.iter().filter_map(&of).fold(1, u64::max) as f64;
     lines.extend(advice_ms.map(|ms| {
         Line::mark(
@@ -353,7 +355,9 @@ pub(super) mod tests {
     /// Goal: a sweep opens with both charts over the timeout, in whatever order the timeouts were given.
     #[test]
     fn charts_of_a_sweep() {
-        let report = outcome(vec![cell(500, &[600], 0), cell(100, &[150], 4)]).report();
+        let mut present = cell(250, &[300], 0);
+        present.present_source = Some("adaptive".to_owned());
+        let report = outcome(vec![present, cell(500, &[600], 0), cell(100, &[150], 4)]).report();
         let [
             _,
             Block::Chart(Chart::Line(times)),
@@ -364,6 +368,8 @@ pub(super) mod tests {
             panic!("{report:?}");
         };
         assert_eq!(times.lines[0].points, [(100e6, 150e6), (500e6, 600e6)]);
+        assert_eq!(times.lines[1].name, "present setting");
+        assert_eq!(times.lines[1].points, [(250e6, 300e6)]);
         assert_eq!(elections.lines[0].points, [(100e6, 4.0), (500e6, 0.0)]);
     }
 

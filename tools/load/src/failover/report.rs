@@ -284,10 +284,10 @@ fn grid(found: &Failovers) -> Vec<Block> {
         .count("trials", |(_, times)| times.count())
         .count("never", |(_, times)| times.never);
     let table = quantiles(table)
-        .count("spurious elections, quiet", |((_, cell), _)| {
+        .count("spurious elections, idle", |((_, cell), _)| {
             cell.elections_quiet
         })
-        .count("loaded", |((_, cell), _)| cell.elections_loaded)
+        .count("under load", |((_, cell), _)| cell.elections_loaded)
         .count("lost or stale", |((_, cell), _)| cell.violations());
     let text = Block::Text("Times are those to the first put.".to_owned());
     let mut blocks = vec![text, table.block()];

@@ -46,7 +46,7 @@ fn section(section: &Section) -> Element {
 
 fn block(block: &Block, has_neighbour: bool) -> Element {
     match block {
-        Block::Headline(text) => Element::new("p").attribute("class", "headline").text(text),
+        Block::Headline(text) => headline(text),
         Block::Text(text) => Element::new("p").text(text),
         Block::Warning(text) => Element::new("p")
             .attribute("class", "warning")
@@ -62,5 +62,20 @@ fn block(block: &Block, has_neighbour: bool) -> Element {
         }
         Block::Table(table) => table.to_element(),
         Block::Chart(chart) => chart.to_element(has_neighbour),
+    }
+}
+
+/// Sets the command of a conclusion apart, so that one click selects it.
+fn headline(text: &str) -> Element {
+    let paragraph = Element::new("p").attribute("class", "headline");
+    match text
+        .strip_prefix("Run `")
+        .and_then(|rest| rest.split_once('`'))
+    {
+        Some((command, rest)) => paragraph
+            .text("Run ")
+            .child(Element::new("code").text(command))
+            .text(rest),
+        None => paragraph.text(text),
     }
 }

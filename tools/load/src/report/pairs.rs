@@ -194,19 +194,14 @@ pub(super) fn blocks(comparison: &Comparison) -> Vec<Block> {
         return blocks;
     }
     blocks.push(Block::Text(format!(
-        "{ours} / {theirs}: medians of both sides; median, lowest and highest ratio of the pairs. \
+        "{ours} / {theirs}: medians of both sides; median, lowest and highest ratio of the pairs; ~ marks noise. \
          Latency ratios are comparable only where both sides had the same rate or the same number in flight."
     )));
     let table = Table::of(rows)
         .name("figure", |(figure, ..)| figure.name.as_str())
         .number(ours, |row| comparison.cell(row, row.0.ours))
         .number(theirs, |row| comparison.cell(row, row.0.theirs))
-        .number("ratio", |(figure, _, ratios)| {
-            Cell::compared(
-                Unit::Ratio.format(figure.value),
-                figure.wanted.verdict(ratios),
-            )
-        })
+        .number("ratio", ratio)
         .figure("lowest", Unit::Ratio, |(figure, ..)| figure.lowest)
         .figure("highest", Unit::Ratio, |(figure, ..)| figure.highest)
         .count("pairs", |(figure, ..)| figure.pairs as u64);
@@ -222,6 +217,16 @@ pub(super) fn blocks(comparison: &Comparison) -> Vec<Block> {
         rows: rows.collect(),
     })));
     blocks
+}
+
+/// Formats the median ratio, with a mark if it is within the noise.
+pub(super) fn ratio((figure, _, ratios): &Row) -> Cell {
+    let better = figure.wanted.verdict(ratios);
+    let mark = if better.is_some() { "" } else { "~" };
+    Cell::compared(
+        format!("{mark}{}", Unit::Ratio.format(figure.value)),
+        better,
+    )
 }
 
 /// Returns the median; the mean of the two middle values of an even number; `None` without values.

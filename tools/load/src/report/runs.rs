@@ -145,17 +145,24 @@ impl<'a> Shown<'a> {
     fn new(results: &'a [RunResult]) -> Shown<'a> {
         let sides = results.iter().filter_map(|run| run.pairing.as_ref());
         let sides = pairs::distinct(sides.map(|pairing| pairing.side.as_str()));
-        let by_rate = is_list_of_rates(results);
-        let mut runs: Vec<Run<'a>> = Vec::with_capacity(results.len());
-        for (index, result) in results.iter().enumerate() {
-            let label = if result.label.is_empty() {
+        let by_rate =
+            pairs::distinct(results.iter().filter_map(|run| run.workload.rate())).len() > 1;
+        let label = |run: &RunResult| {
+            let label = if run.label.is_empty() {
                 "run"
             } else {
-                result.label.as_str()
+                &run.label
             };
-            let alike = results[..index]
-                .iter()
-                .filter(|other| other.label == result.label);
+            match run.workload.rate().filter(|_| by_rate) {
+                Some(rate) => format!("{label} at {rate}"),
+                None => label.to_owned(),
+            }
+        };
+        let labels = Vec::from_iter(results.iter().map(label));
+        let mut runs: Vec<Run<'a>> = Vec::with_capacity(results.len());
+        for (index, result) in results.iter().enumerate() {
+            let label = &labels[index];
+            let alike = labels[..index].iter().filter(|other| *other == label);
             let (name, group, colour) = match &result.pairing {
                 Some(pairing) => {
                     let name = format!("{} {}", pairing.side, pairing.pair + 1);
@@ -164,10 +171,7 @@ impl<'a> Shown<'a> {
                 }
                 None => {
                     let name = match alike.count() {
-                        _ if by_rate => {
-                            format!("{label} at {}", result.workload.rate().unwrap_or_default())
-                        }
-                        0 => label.to_owned(),
+                        0 => label.clone(),
                         before => format!("{label} ({})", before + 1),
                     };
                     (name.clone(), name, index + sides.len())

@@ -335,6 +335,8 @@ fn pairs_as_ratios() {
     let text = runs::report(&runs).to_text();
     assert!(text.contains("Compared: put, 64 in flight"), "{text}");
     assert!(text.contains("1 of the pairs left out"), "{text}");
+    let is_noise = |line: &str| line.starts_with("server memory") && line.contains("~1");
+    assert!(text.lines().any(is_noise), "{text}");
 }
 
 // Goal: result files get every compared figure, with its direction.
@@ -572,4 +574,37 @@ fn percentiles_of_few_samples_are_marked() {
             );
         }
     }
+}
+
+// Goal: runs of several commands are named by their rates, and a baseline that matches none of them names its load.
+#[test]
+fn unlike_runs_are_named() {
+    let runs = [100, 200, 100].map(|rate| {
+        let mut run = sample("put", 1_000);
+        run.workload.summary = format!("{rate}/s at equal intervals");
+        let shape = ("shape".to_owned(), run.workload.summary.clone());
+        run.workload.parameters.extend([shape]);
+        run
+    });
+    let text = runs::report_beside(&runs, &[sample("old", 1_000)]).to_text();
+    for part in [
+        "put at 200/s  ",
+        "put at 100/s (2)",
+        "baseline was: put, 64 in flight",
+    ] {
+        assert!(text.contains(part), "{part} is not in: {text}");
+    }
+    assert!(!text.contains("saved rate"), "{text}");
+}
+
+// Goal: the command of a conclusion is set apart, and stays text.
+#[test]
+fn command_in_a_headline() {
+    let mut report = Report::new("");
+    report.lead("", vec![Block::Headline("Run `a <b>` now.".to_owned())]);
+    assert!(
+        report
+            .to_html()
+            .contains(">Run <code>a &lt;b&gt;</code> now.<")
+    );
 }

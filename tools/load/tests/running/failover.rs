@@ -86,7 +86,9 @@ fn sweep_restores_the_cluster() {
     assert!(outcome.found.cells[0].present_source.is_some());
     let conclusion = outcome.found.conclusion.as_ref().expect("a conclusion");
     contains(conclusion, "measured on the cluster");
-    contains(&cluster.read("out/report.html"), conclusion);
+    for part in conclusion.split('`') {
+        contains(&cluster.read("out/report.html"), part);
+    }
     for cell in &outcome.found.cells {
         let trial = &cell.trials[0];
         assert!(trial.term_after > trial.term_before, "{trial:?}");

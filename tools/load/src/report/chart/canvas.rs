@@ -54,6 +54,9 @@ pub(super) fn plot(
     let room = |ruler: &Ruler| if ruler.name.is_empty() { 0 } else { 40 };
     let characters = y.ticks.iter().map(|tick| tick.1.chars().count() as u32);
     let left = characters.fold(4, u32::max) * CHARACTER_WIDTH + 20 + room(&y);
+    // A label is centred on its tick, which may be at the end of the axis.
+    let labels = x.ticks.iter().map(|tick| tick.1.chars().count() as u32 + 1);
+    let right = right.max((labels.max().unwrap_or(0) * CHARACTER_WIDTH / 2).min(width / 8));
     x.thin(width.saturating_sub(left + right + 16));
     let bottom = 44 + room(&x);
     let mut svg = String::new();

@@ -72,7 +72,8 @@ impl Chart {
             Chart::Line(chart) => chart.note.clone(),
             Chart::Strips(chart) => chart.has_marks().then(|| MARK_NOTE.to_owned()),
             Chart::Heat(chart) => chart.has_marks().then(|| MARK_NOTE.to_owned()),
-            Chart::Bars(_) | Chart::Ratios(_) => None,
+            Chart::Ratios(_) => Some(ratio::COLOURS_NOTE.to_owned()),
+            Chart::Bars(_) => None,
         };
         let figure = Element::new("figure")
             .attribute("class", width)

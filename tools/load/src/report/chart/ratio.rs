@@ -6,6 +6,9 @@ use super::{Axis, Scale};
 use crate::report::Unit;
 use crate::result::Better;
 
+pub(super) const COLOURS_NOTE: &str =
+    "Green: the first side is better. Red: it is worse. Grey: within the noise.";
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct RatioChart {
     pub title: String,

@@ -5,7 +5,7 @@
 
 use crate::report::number::{counted, lacks_samples, listed, time};
 use crate::report::pairs::{self, Comparison, Row};
-use crate::report::{Block, Cell, Table, Unit};
+use crate::report::{Block, Table, Unit};
 use crate::result::{MemberResult, OpResult, RunResult, sum};
 use crate::workload::Kind;
 
@@ -66,21 +66,12 @@ pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
             .number(heading, |each| {
                 row(each).map_or("-".into(), |row| each.cell(row, row.0.ours))
             })
-            .number("ratio", |each| row(each).map_or("-".into(), ratio));
+            .number("ratio", |each| row(each).map_or("-".into(), pairs::ratio));
     }
     let explanation = format!(
         "Medians of {ours}, and their ratios to {theirs}; ~ marks a ratio that cannot be told from noise.{costs}"
     );
     vec![table.block(), Block::Text(explanation)]
-}
-
-fn ratio((figure, _, ratios): &Row) -> Cell {
-    let better = figure.wanted.verdict(ratios);
-    let mark = if better.is_some() { "" } else { "~" };
-    Cell::compared(
-        format!("{mark}{}", Unit::Ratio.format(figure.value)),
-        better,
-    )
 }
 
 fn slowest_kind(run: &RunResult) -> Option<&OpResult> {

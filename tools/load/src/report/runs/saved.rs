@@ -70,7 +70,13 @@ pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
                 change(of(run.result, done) / of(old, before))
             });
     }
-    blocks.push(table.block());
+    blocks.push(match rows.is_empty() {
+        true => Block::Text(format!(
+            "The first load of the baseline was: {}.",
+            first.workload.summary
+        )),
+        false => table.block(),
+    });
     blocks.push(Block::Text(format!(
         "Saved {}, of {}. A change between single runs may be noise.",
         stamp(first.started),
