@@ -24,6 +24,7 @@ use kontiki_engine::shard::feed::Feed;
 use kontiki_engine::wal::{self, SegmentSequence};
 
 use super::active::LogBytes;
+use super::bulk_writes::BulkWrites;
 use super::checkpoint_reserve::CheckpointReserve;
 use super::demand::{Demand, Offer};
 use super::group::{Group, Peers};
@@ -111,6 +112,8 @@ pub struct ShardCore {
     pub scrubbed: Rc<Scrubbed>,
     /// Memory the process has allocated, in bytes.
     pub memory_used_bytes: Box<dyn Fn() -> u64>,
+    /// Memory for the clients of all cores. Their requests have a quarter of it.
+    pub client_bytes_max: u64,
     /// Open watches of all cores.
     pub demand: Arc<Demand>,
     /// Leaders and term, as the connections of all cores read them.
@@ -157,6 +160,7 @@ pub struct Turns {
     needless: VecDeque<PathBuf>,
     tick: Tick,
     rounds: WriteRounds,
+    bulk: BulkWrites,
     last_write: Instant,
     pause: Option<Sleep>,
     /// Responses for other cores, gathered over a turn. Ends with the last core that has any.
@@ -197,6 +201,7 @@ impl Turns {
             needless: VecDeque::new(),
             tick: Tick::default(),
             rounds: WriteRounds::default(),
+            bulk: BulkWrites::new(core.client_bytes_max / 2),
             last_write: Instant::default(),
             pause: None,
             outgoing: Vec::new(),
@@ -299,7 +304,7 @@ impl Turns {
             gathered.requests.append(&mut batch);
             core.stats.count_mail();
         }
-        ready |= !gathered.requests.is_empty();
+        ready |= !gathered.requests.is_empty() || self.bulk.is_due();
         ready |= self
             .session
             .poll_answers(cx, &mut gathered.answers)
@@ -346,6 +351,14 @@ impl Turns {
             &self.core.shard,
             self.core.demand.has_watches(self.core.shard.id()),
         );
+        let is_stopping = self.core.ending.stopping.get();
+        let rejected = self
+            .bulk
+            .exchange(&mut self.gathered.requests, is_stopping, now);
+        if !rejected.is_empty() {
+            self.effects.answers.extend(rejected);
+            self.perform();
+        }
         let waiting = self.core.shard.queued_write_count();
         let holds_writes = self.rounds.may_hold(waiting)
             && self.core.shard.is_busy(now)
@@ -476,6 +489,7 @@ impl Turns {
         if std::mem::take(&mut self.gathered.deadline) || tick {
             if tick {
                 self.measure_memory(now);
+                self.bulk.expire(&mut self.effects.answers, now);
             }
             let memory_used_bytes = self.memory_used_bytes;
             self.core.shard.set_wall_time(crate::io::clock::wall());
@@ -623,6 +637,7 @@ impl Turns {
         self.timing.note_event(&event, &self.core.shard, now);
         self.core.shard.handle(event, now, steps, &mut self.effects);
         self.timing.note_effects(&self.effects, now);
+        self.bulk.observe(&self.effects.answers, now);
         self.perform();
     }
 

@@ -5,6 +5,7 @@
 
 pub mod active;
 mod announce;
+mod bulk_writes;
 mod checkpoint_reserve;
 pub mod core;
 pub mod demand;

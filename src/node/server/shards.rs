@@ -292,6 +292,7 @@ async fn recover_shard(
             heap::allocated_bytes().saturating_sub(clients.held_bytes())
         }),
         leaders: Arc::clone(&shared.edge.leaders),
+        client_bytes_max: shared.edge.held_bytes_max,
         demand: Arc::clone(&shared.edge.demand),
     };
     Ok(Turns::new(shard_core, peers))

@@ -1,0 +1,275 @@
+//! Turns of large writes in front of a shard, so that a small write or a renewal never waits behind many of them.
+//!
+//! A window limits their bytes from here to the response: in the shard's queue, in forwards, in the log and on the way
+//! to the followers. It grows while that adds little latency, so a slow disk or a long link stays busy. Waiting writes
+//! take turns by bytes. Pure: time is an argument.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kontiki_engine::base::Instant;
+use kontiki_engine::base::limits::{KIB, MIB};
+use kontiki_engine::shard::event::{Answer, ClientRequest, Refusal, Request, Ticket, WriteRequest};
+use kontiki_engine::shard::size::request_bytes;
+
+/// Size from which a write is large.
+const LARGE_BYTES: u64 = 16 * KIB;
+/// Limits of the window. It is soft by one write.
+const WINDOW_BYTES_MIN: u64 = 2 * MIB;
+const WINDOW_BYTES_MAX: u64 = 64 * MIB;
+/// The window grows while a write takes less than this multiple of the shortest latency, plus the slack.
+const LATENCY_FACTOR: u32 = 3;
+const LATENCY_SLACK: Duration = Duration::from_millis(5);
+/// Time without large writes after which the shortest latency is measured anew.
+const IDLE: Duration = Duration::from_secs(1);
+
+/// Wait for a turn from which the window grows at any latency. The link may have become slower, and writes must not expire.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Core, connection, and class of size. So the smaller writes of a connection pass its larger ones.
+type Flow = (u32, u32, u32);
+
+/// Large writes of this member's clients.
+#[derive(Default)]
+pub(super) struct BulkWrites {
+    /// Writes with their sizes and times of arrival, by their turn and their number.
+    waiting: BTreeMap<(u64, u64), (ClientRequest, u64, Instant)>,
+    waiting_bytes: u64,
+    /// Limit of these bytes. The memory budget does not count the writes of closed connections.
+    waiting_bytes_max: u64,
+    arrivals: u64,
+    /// Turn of the last write that has left, in bytes that a flow could have sent.
+    turn: u64,
+    /// Time for which that write has waited.
+    last_wait: Duration,
+    /// Turn of the last waiting write of each flow.
+    flows: BTreeMap<Flow, u64>,
+    /// Size and start of each write that the shard has.
+    in_flight: BTreeMap<[u32; 4], (u64, Instant)>,
+    in_flight_bytes: u64,
+    /// Bytes of the window above its minimum.
+    growth_bytes: u64,
+    /// Shortest latency of each class of size.
+    latencies_min: BTreeMap<u32, Duration>,
+    last_response: Instant,
+}
+
+impl BulkWrites {
+    pub(super) fn new(waiting_bytes_max: u64) -> BulkWrites {
+        BulkWrites {
+            waiting_bytes_max,
+            ..BulkWrites::default()
+        }
+    }
+
+    /// Returns whether a waiting write has room in the window.
+    pub(super) fn is_due(&self) -> bool {
+        !self.waiting.is_empty() && self.in_flight_bytes < WINDOW_BYTES_MIN + self.growth_bytes
+    }
+
+    /// Takes the large writes out of `requests`, and appends those whose turn it is. `is_stopping` appends all. Returns
+    /// the responses to rejected writes.
+    pub(super) fn exchange(
+        &mut self,
+        requests: &mut Vec<ClientRequest>,
+        is_stopping: bool,
+        now: Instant,
+    ) -> Vec<Answer> {
+        let mut rejected = Vec::new();
+        for request in requests.extract_if(.., |request| size_of_write(request) >= LARGE_BYTES) {
+            if self.waiting_bytes >= self.waiting_bytes_max {
+                rejected.push(Answer::refused(request.ticket, Refusal::TooManyRequests));
+                continue;
+            }
+            let size = size_of_write(&request);
+            let turn = self
+                .flows
+                .entry(flow(request.ticket, size))
+                .or_insert(self.turn);
+            *turn += size;
+            self.arrivals += 1;
+            self.waiting_bytes += size;
+            self.waiting
+                .insert((*turn, self.arrivals), (request, size, now));
+        }
+        while (self.is_due() || is_stopping)
+            && let Some(((turn, _), (request, size, arrived))) = self.waiting.pop_first()
+        {
+            if self.in_flight.is_empty() && now.since(self.last_response) >= IDLE {
+                (self.latencies_min, self.growth_bytes) = Default::default();
+            }
+            (self.turn, self.last_wait) = (turn, now.since(arrived));
+            self.waiting_bytes -= size;
+            leave_flow(&mut self.flows, flow(request.ticket, size), turn);
+            let replaced = self.in_flight.insert(key(request.ticket), (size, now));
+            self.in_flight_bytes += size;
+            self.in_flight_bytes -= replaced.map_or(0, |(size, _)| size);
+            requests.push(request);
+        }
+        rejected
+    }
+
+    /// Notes responses of the shard.
+    pub(super) fn observe(&mut self, answers: &[Answer], now: Instant) {
+        if self.in_flight.is_empty() {
+            return;
+        }
+        for answer in answers {
+            let Some((size, began)) = self.in_flight.remove(&key(answer.ticket)) else {
+                continue;
+            };
+            self.in_flight_bytes -= size;
+            self.last_response = now;
+            if answer.result.is_ok() {
+                self.adapt(size, now.since(began));
+            }
+        }
+    }
+
+    /// Responds to the waiting writes whose deadline has passed.
+    pub(super) fn expire(&mut self, answers: &mut Vec<Answer>, now: Instant) {
+        self.waiting.retain(|(turn, _), (request, size, _)| {
+            if request.deadline <= now {
+                self.waiting_bytes -= *size;
+                leave_flow(&mut self.flows, flow(request.ticket, *size), *turn);
+                answers.push(Answer::refused(request.ticket, Refusal::TimedOut));
+            }
+            now < request.deadline
+        });
+    }
+
+    fn adapt(&mut self, size: u64, latency: Duration) {
+        let shortest = self
+            .latencies_min
+            .entry(size_class(size))
+            .or_insert(latency);
+        *shortest = latency.min(*shortest);
+        if latency > LATENCY_FACTOR * *shortest + LATENCY_SLACK && self.last_wait < WAIT_MAX {
+            self.growth_bytes = self.growth_bytes.saturating_sub(size / 2);
+        } else if !self.waiting.is_empty() {
+            self.growth_bytes =
+                (self.growth_bytes + size / 2).min(WINDOW_BYTES_MAX - WINDOW_BYTES_MIN);
+        }
+    }
+}
+
+/// Returns zero for other requests. The steps of a migration must keep their order.
+fn size_of_write(request: &ClientRequest) -> u64 {
+    match &request.request {
+        Request::Write(
+            write @ (WriteRequest::Put(_) | WriteRequest::Txn(_) | WriteRequest::V2(_)),
+        ) => request_bytes(write),
+        _ => 0,
+    }
+}
+
+fn flow(ticket: Ticket, size: u64) -> Flow {
+    (ticket.core, ticket.connection, size_class(size))
+}
+
+fn size_class(size: u64) -> u32 {
+    size.ilog2() / 2
+}
+
+fn leave_flow(flows: &mut BTreeMap<Flow, u64>, flow: Flow, turn: u64) {
+    if flows.get(&flow) == Some(&turn) {
+        flows.remove(&flow);
+    }
+}
+
+fn key(ticket: Ticket) -> [u32; 4] {
+    [
+        ticket.core,
+        ticket.connection,
+        ticket.generation,
+        ticket.request,
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use bytes::Bytes;
+    use kontiki_engine::keyspace::request::PutRequest;
+    use kontiki_engine::shard::event::Response;
+
+    use super::*;
+
+    static VALUE: [u8; MIB as usize] = [0; MIB as usize];
+
+    fn at(millis: u64) -> Instant {
+        Instant::default() + Duration::from_millis(millis)
+    }
+
+    fn put(connection: u32, request: u32, size: u64) -> ClientRequest {
+        let value = Bytes::from_static(&VALUE[..size as usize]);
+        ClientRequest {
+            ticket: Ticket {
+                core: 0,
+                connection,
+                generation: 0,
+                request,
+            },
+            deadline: at(7_000),
+            caller: Default::default(),
+            request: PutRequest {
+                value,
+                ..PutRequest::default()
+            }
+            .into(),
+        }
+    }
+
+    /// Goal: small writes pass at once. Smaller writes and other connections pass the queue of a connection. Each write
+    /// leaves at the stop, or gets a response at its deadline.
+    #[test]
+    fn writes_take_turns() {
+        let mut bulk = BulkWrites::new(5 * MIB);
+        let mut exchange = |mut requests: Vec<ClientRequest>, is_stopping| {
+            bulk.exchange(&mut requests, is_stopping, at(0));
+            Vec::from_iter(requests.iter().map(|request| request.ticket.request))
+        };
+        let burst = || (0..5).map(|number| put(1, number, MIB)).collect();
+        assert_eq!(exchange(burst(), false), [0, 1]);
+        let later = vec![put(2, 10, MIB), put(1, 11, LARGE_BYTES), put(1, 12, 100)];
+        assert_eq!(exchange(later, false), [12]);
+        assert_eq!(exchange(Vec::new(), true), [11, 2, 10, 3, 4]);
+        assert_eq!(exchange(burst(), false), [0; 0]);
+        let rejected = bulk.exchange(&mut vec![put(3, 20, MIB)], false, at(0));
+        assert_eq!(rejected.len(), 1, "the queue is full");
+        let mut answers = Vec::new();
+        bulk.expire(&mut answers, at(6_999));
+        assert!(answers.is_empty());
+        bulk.expire(&mut answers, at(7_000));
+        assert_eq!(
+            (answers.len(), bulk.waiting_bytes, bulk.flows.len()),
+            (5, 0, 0)
+        );
+    }
+
+    /// Goal: a disk that takes 4 ms for each write stays busy behind a short and a long link. Its queue stays short.
+    #[test]
+    fn window_follows_the_link() {
+        for link_ms in [0, 10, 100] {
+            let mut bulk = BulkWrites::new(u64::MAX);
+            let mut requests = Vec::from_iter((0..100).map(|number| put(1, number, MIB)));
+            let (mut pipe, mut now, mut free_at) = (VecDeque::new(), 0, 0);
+            for _ in 0..3_000 {
+                bulk.exchange(&mut requests, false, at(now));
+                for request in requests.drain(..) {
+                    free_at = now.max(free_at) + 4;
+                    pipe.push_back((free_at + link_ms, request));
+                }
+                assert!(free_at - now <= 32 + 4 * link_ms, "{} ms", free_at - now);
+                let (done_at, request) = pipe.pop_front().unwrap();
+                let mut answer = Answer::refused(request.ticket, Refusal::TimedOut);
+                answer.result = Ok(Response::Put(Default::default()));
+                now = done_at;
+                bulk.observe(&[answer], at(now));
+                requests.push(request);
+            }
+            assert!(now * 9 <= 3_000 * 4 * 10, "{now} ms");
+        }
+    }
+}
