@@ -25,7 +25,7 @@ use slab::Slab;
 use super::callers::CheckedTokens;
 use super::config::EdgeConfig;
 use super::large::Turns;
-use super::recipes::Recipes;
+use super::recipes::{LoginTurns, Recipes};
 use super::relay::MigrationSource;
 use super::watches::Watches;
 use crate::budget::{Budget, Held, Share};
@@ -54,6 +54,7 @@ pub struct Edge {
     pub(crate) spread: Spread,
     /// Users of the v2 API by the digest of their credentials. The shard rejects one whose password has changed since.
     pub(crate) logins: RefCell<BTreeMap<TokenDigest, Principal>>,
+    pub(crate) login_turns: LoginTurns,
     pub(super) checked_tokens: RefCell<CheckedTokens>,
     pub(crate) notes: Notes,
     /// Source of ids that clients leave to the server.
@@ -100,6 +101,7 @@ impl Edge {
                 seed,
             ),
             spread: Spread::default(),
+            login_turns: LoginTurns::default(),
             logins: RefCell::default(),
             notes: Notes::new(&budget, &clock, config.slow_request),
             checked_tokens: RefCell::default(),

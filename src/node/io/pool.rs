@@ -37,6 +37,10 @@ impl Pool {
         }
     }
 
+    pub(crate) fn thread_count() -> usize {
+        (cpu_count() / 2).clamp(1, POOL_THREADS_MAX)
+    }
+
     /// Runs `work` on a thread of the pool. If the future is dropped before the work begins, the work is freed at once.
     pub async fn run<T: Send + 'static>(
         &self,
@@ -64,7 +68,7 @@ impl Pool {
 
     fn start(&self) -> Sender<Job> {
         let (sender, jobs) = bounded::<Job>(POOL_JOBS_MAX);
-        for _ in 0..(cpu_count() / 2).clamp(1, POOL_THREADS_MAX) {
+        for _ in 0..Pool::thread_count() {
             let jobs = jobs.clone();
             let started = spawn_background(self.name, move || {
                 // Linux applies it to this thread alone. Without it the pool works all the same.

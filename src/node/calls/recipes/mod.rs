@@ -5,6 +5,7 @@
 
 mod election;
 mod lock;
+mod login_turns;
 mod passwords;
 mod queue;
 mod usage;
@@ -33,6 +34,7 @@ use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_etcd::api::{form, forward};
 
+pub(crate) use self::login_turns::LoginTurns;
 pub(crate) use self::passwords::{HASHING, hash_password, is_password};
 use super::ask::ShardClient;
 use super::edge::Edge;

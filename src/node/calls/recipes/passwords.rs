@@ -109,6 +109,13 @@ impl Run {
         let (header, Response::Auth(AuthResponse::Password { hash, revision })) = answer else {
             return Err(status::WRONG_ANSWER);
         };
+        let turn =
+            self.edge
+                .login_turns
+                .take(user, self.shard.source.address, Pool::thread_count());
+        let _turn = self
+            .until_ended(async { turn.await.ok_or_else(|| self.busy()) })
+            .await?;
         let compare = move || is_password(&password, &hash);
         Ok(self
             .in_background(compare)
@@ -149,14 +156,15 @@ impl Run {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let busy = |_| {
-            self.edge
-                .notes
-                .overload("too many passwords wait to be hashed");
-            status::TOO_MANY_REQUESTS
-        };
-        self.until_ended(async { HASHING.run(work).await.map_err(busy) })
+        self.until_ended(async { HASHING.run(work).await.map_err(|_| self.busy()) })
             .await
+    }
+
+    fn busy(&self) -> Status {
+        self.edge
+            .notes
+            .overload("too many passwords wait to be hashed");
+        status::TOO_MANY_REQUESTS
     }
 }
 

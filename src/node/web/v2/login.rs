@@ -12,6 +12,7 @@ use kontiki_etcd::api::status::Status;
 use super::Call;
 use crate::calls::ask::ShardClient;
 use crate::calls::recipes::{HASHING, is_password};
+use crate::io::pool::Pool;
 use crate::limits::V2_LOGINS_MAX;
 use crate::observe::observer::{Source, UNOBSERVED};
 
@@ -80,6 +81,11 @@ impl Call {
         let Response::Auth(AuthResponse::Password { hash, revision }) = response else {
             return Err(AuthError::LoginFailed.into());
         };
+        let turns = &self.edge.login_turns;
+        let _turn = turns
+            .take(user, self.shard.source.address, Pool::thread_count())
+            .await
+            .ok_or(Refusal::TooManyRequests)?;
         match HASHING.run(move || is_password(&password, &hash)).await {
             Ok(true) => Ok(revision),
             Ok(false) => Err(AuthError::LoginFailed.into()),
