@@ -168,6 +168,8 @@ pub struct Connection<F> {
     pub(crate) is_server: bool,
     pub(crate) phase: Phase,
     pub(crate) settings: Settings,
+    /// Window of a new stream as it was last announced. The largest one so far is in `settings`, and is enforced.
+    pub(crate) stream_window_bytes: u32,
     /// Set once the peer has acknowledged the settings. Until then it may fill the initial windows.
     pub(crate) is_acknowledged: bool,
     pub(crate) decoder: Decoder<F>,
@@ -258,6 +260,7 @@ impl<F: Fields> Connection<F> {
         Connection {
             is_server,
             phase: Phase::Preface,
+            stream_window_bytes: settings.stream_window_bytes,
             is_acknowledged: false,
             decoder: Decoder::new(settings.header_list_bytes_max as usize),
             encoder: Encoder::new(),

@@ -192,12 +192,40 @@ impl<F: Fields> Connection<F> {
 
     /// Lets the peer send as many bytes again on a stream, because the program keeps them no longer.
     pub fn release(&mut self, id: u32, bytes: usize) {
-        let half = self.settings.stream_window_bytes / 2;
+        self.add_to_window(id, bytes, self.stream_window_bytes / 2);
+    }
+
+    /// Lets the peer send `bytes` more on a stream, and tells it at once.
+    pub fn extend_window(&mut self, id: u32, bytes: usize) {
+        self.add_to_window(id, bytes, 0);
+    }
+
+    /// Changes the window of all streams, open and future. The peer is not held to a smaller window than before.
+    pub fn set_stream_windows(&mut self, bytes: u32) {
+        if std::mem::replace(&mut self.stream_window_bytes, bytes) == bytes {
+            return;
+        }
+        frame::put_settings(
+            &mut self.out,
+            &[(frame::setting::INITIAL_WINDOW_SIZE, bytes)],
+        );
+        let more = bytes.saturating_sub(self.settings.stream_window_bytes);
+        self.settings.stream_window_bytes += more;
+        for stream in self.streams.open.values_mut() {
+            stream.receive_window += i64::from(more);
+        }
+        // Released bytes that the peer does not know of may exceed the new window.
+        for id in Vec::from_iter(self.streams.open.keys().copied()) {
+            self.release(id, 0);
+        }
+    }
+
+    fn add_to_window(&mut self, id: u32, bytes: usize, update_bytes_min: u32) {
         let Some(stream) = self.streams.open.get_mut(&id) else {
             return;
         };
         stream.released += bytes as u32;
-        if stream.released >= half && !stream.received_end {
+        if stream.released >= update_bytes_min.max(1) && !stream.received_end {
             stream.receive_window += i64::from(stream.released);
             let released = std::mem::take(&mut stream.released);
             frame::put_number(&mut self.out, kind::WINDOW_UPDATE, id, released);

@@ -18,8 +18,8 @@ pub const READ_WHOLE_BYTES_SHORT: u32 = 16 * KIB as u32;
 pub const EDGE_CURSOR_PAGES_BYTES_MAX: u64 = 64 * MIB;
 /// Memory of a large response beside its keys: its task and its cursors.
 pub const EDGE_LARGE_BYTES: usize = 4 * KIB as usize;
-/// Time between two attempts of a large sorted read to get memory.
-pub const EDGE_SORT_RETRY: Duration = Duration::from_millis(10);
+/// Time between two attempts to get memory that other cores may have freed.
+pub const EDGE_MEMORY_RETRY: Duration = Duration::from_millis(10);
 /// Lines about slow requests of one core: one in this time.
 pub const EDGE_SLOW_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Lines about requests that a core refuses for want of room: one in this time.
@@ -53,9 +53,16 @@ pub const EDGE_HELD_STEP_BYTES: u64 = 64 * KIB;
 pub const EDGE_HELD_BUDGET_DIVISOR: u64 = 4;
 /// Multiple of that memory up to which all its shares together admit new connections and large sorted reads.
 pub const EDGE_SPARE_FACTOR: u64 = 2;
-/// HTTP/2 flow control: what one stream may send before it is read.
-/// Larger than a request, so that unary calls need no window updates of their own.
-pub const EDGE_STREAM_WINDOW_BYTES: u32 = 2 * MIB as u32;
+/// HTTP/2 flow control: what one stream may send before its memory is booked.
+pub const EDGE_STREAM_WINDOW_BYTES: u32 = 64 * KIB as u32;
+/// The same for connections that send large requests. It exceeds a request, which then needs no window update.
+pub const EDGE_STREAM_WINDOW_BYTES_WIDE: u32 = 2 * MIB as u32;
+/// The same while requests of the connection wait for memory.
+pub const EDGE_STREAM_WINDOW_BYTES_NARROW: u32 = 4 * KIB as u32;
+/// Largest request or response that passes the calls that wait for memory.
+pub const EDGE_LIGHT_BYTES_MAX: u64 = 4 * KIB;
+/// Open calls of a connection from which it keeps no watch stream that can never have a watch again.
+pub const EDGE_SPENT_STREAMS_MAX: usize = 128;
 /// HTTP/2 flow control: what all streams of a connection may send before they are read.
 pub const EDGE_CONNECTION_WINDOW_BYTES: u32 = 4 * MIB as u32;
 /// The largest set of request headers, decoded.
@@ -71,7 +78,7 @@ pub const EDGE_STREAMS_MAX: u32 = 32_768;
 pub const EDGE_PAGES_MAX: usize = 256;
 /// Memory a call takes beside its bytes: its state here and in HTTP/2.
 pub const EDGE_CALL_BYTES: u64 = 1_024;
-/// Bytes of requests that one connection holds, and as many again of large responses. Above it: `too many requests`.
+/// Bytes of requests that one connection holds, and as many again of large responses. Further calls wait.
 pub const EDGE_CONNECTION_HELD_BYTES_MAX: u64 = 64 * MIB;
 /// Unread responses to writes may reach this multiple of their budget, because writes in flight can no longer be
 /// rejected. Above it: `outcome unknown`.
@@ -117,8 +124,8 @@ pub const RECIPE_RENEWAL: Duration = Duration::from_secs(20);
 /// Time in which a call that has ended tries to leave its queue. Its lease ends later, if it ends at all.
 pub const RECIPE_LEAVE_TIME_MAX: Duration = Duration::from_secs(60);
 const _: () = assert!(EDGE_HTTP1_LINGER_MS_MAX < CONNECTION_DRAIN_SECONDS_MAX * 1_000);
-const _: () = assert!(EDGE_STREAM_WINDOW_BYTES <= EDGE_CONNECTION_WINDOW_BYTES);
-const _: () = assert!((EDGE_STREAM_WINDOW_BYTES as u64) < EDGE_CONNECTION_HELD_BYTES_MAX);
+const _: () = assert!(EDGE_STREAM_WINDOW_BYTES_WIDE <= EDGE_CONNECTION_WINDOW_BYTES);
+const _: () = assert!((EDGE_STREAM_WINDOW_BYTES_WIDE as u64) < EDGE_CONNECTION_HELD_BYTES_MAX);
 /// Clients of one core that begin a TLS connection at the same time.
 pub const HANDSHAKES_MAX: usize = 2_048;
 /// Addresses that it takes to fill that number: each may have its share of it.

@@ -3,6 +3,7 @@
 //! All cores draw on one budget. Each core counts exactly, and tells the others in steps, so that a small call touches no
 //! shared cache line for writing. [`Budget::admits`] is the only test for room, and [`Held`] the only way to book bytes.
 
+pub(crate) mod fairness;
 pub(crate) mod semaphore;
 
 use std::cell::{Cell, RefCell};
@@ -12,11 +13,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_engine::base::CoreId;
 
+use self::fairness::{GroupMemory, Groups, Lines};
 use crate::io::spread::Loads;
 use crate::limits::{
-    EDGE_BUFFERS_SHORT_DIVISOR, EDGE_CONNECTIONS_BYTES_MIN, EDGE_HELD_STEP_BYTES,
-    EDGE_IDLE_BUFFERS_MAX, EDGE_OUTPUT_BYTES_MAX, EDGE_OUTPUT_BYTES_SHORT, EDGE_READ_BUFFER_BYTES,
-    EDGE_SPARE_FACTOR, EDGE_URGENT_BYTES, EDGE_WRITE_RESPONSES_FACTOR,
+    EDGE_BUFFERS_SHORT_DIVISOR, EDGE_CONNECTION_WINDOW_BYTES, EDGE_CONNECTIONS_BYTES_MIN,
+    EDGE_HELD_STEP_BYTES, EDGE_IDLE_BUFFERS_MAX, EDGE_OUTPUT_BYTES_MAX, EDGE_OUTPUT_BYTES_SHORT,
+    EDGE_READ_BUFFER_BYTES, EDGE_SPARE_FACTOR, EDGE_URGENT_BYTES, EDGE_WRITE_RESPONSES_FACTOR,
 };
 
 /// Share of the memory of clients. Each kind of use has its own, so that clients that read slowly leave room for all
@@ -37,6 +39,8 @@ pub(crate) enum Share {
     Sorts,
     /// Threads of snapshots and hashes. They never wait for room: their number and their sorts have limits.
     Backups,
+    /// Calls that wait for room in another share, with the bytes that have arrived.
+    Waiting,
     /// State of connections, with that of TLS.
     Connections,
     /// Bytes that connections have read and not handled, or written and not sent.
@@ -55,6 +59,7 @@ impl Share {
         (Share::Writes, "writes"),
         (Share::Sorts, "sorts"),
         (Share::Backups, "backups"),
+        (Share::Waiting, "waiting"),
         (Share::Connections, "connections"),
         (Share::Buffers, "buffers"),
     ];
@@ -72,20 +77,25 @@ pub(crate) enum Urgency {
 
 /// Bytes that the clients of all cores hold.
 #[derive(Debug, Default)]
-pub struct ClientMemory([AtomicU64; Share::COUNT]);
+pub struct ClientMemory {
+    shares: [AtomicU64; Share::COUNT],
+    groups: GroupMemory,
+    /// Has a further reference for each connection with a wide window.
+    wide_windows: Arc<()>,
+}
 
 impl ClientMemory {
     /// Returns the bytes of all shares.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
-        self.0
+        self.shares
             .iter()
             .map(|bytes| bytes.load(Ordering::Relaxed))
             .sum()
     }
 
     pub(crate) fn share_bytes(&self, share: Share) -> u64 {
-        self.0[share as usize].load(Ordering::Relaxed)
+        self.shares[share as usize].load(Ordering::Relaxed)
     }
 }
 
@@ -100,6 +110,7 @@ pub(crate) struct Budget {
     /// The memory of a core counts as its load.
     loads: Arc<Loads>,
     core: CoreId,
+    lines: Lines,
     pub(crate) buffers: Buffers,
 }
 
@@ -117,6 +128,7 @@ impl Budget {
             told: Default::default(),
             loads,
             core,
+            lines: Lines::default(),
             buffers: Buffers::default(),
         })
     }
@@ -126,6 +138,7 @@ impl Budget {
         Held {
             budget: Rc::clone(self),
             share,
+            groups: None,
             bytes: Cell::new(0),
         }
     }
@@ -135,6 +148,7 @@ impl Budget {
         let bytes_max = self.bytes_max(share);
         let bytes_max = match (urgency, share) {
             (Urgency::High, Share::Calls) => bytes_max + EDGE_URGENT_BYTES,
+            (Urgency::High, Share::Watches) => bytes_max + self.reserve_bytes(share),
             (Urgency::High, Share::Writes) => EDGE_WRITE_RESPONSES_FACTOR * bytes_max,
             (Urgency::High, Share::Buffers) => bytes_max + bytes_max / EDGE_BUFFERS_SHORT_DIVISOR,
             _ => bytes_max,
@@ -143,6 +157,19 @@ impl Budget {
             && (!matches!(urgency, Urgency::Low)
                 || self.total_bytes() + more
                     <= EDGE_SPARE_FACTOR * self.bytes_max(Share::Connections))
+    }
+
+    /// Returns the bytes of a share that heavy clients leave to light ones.
+    pub(crate) fn reserve_bytes(&self, share: Share) -> u64 {
+        self.bytes_max(share) / 4
+    }
+
+    /// Returns the permission for a wide window, if all that such connections can have in flight could wait.
+    pub(crate) fn wide_window(&self) -> Option<Arc<()>> {
+        let count_max =
+            self.bytes_max(Share::Waiting) / 2 / u64::from(EDGE_CONNECTION_WINDOW_BYTES);
+        let all = &self.all.wide_windows;
+        (Arc::strong_count(all) as u64 <= count_max).then(|| Arc::clone(all))
     }
 
     pub(crate) fn is_half_full(&self, share: Share) -> bool {
@@ -165,7 +192,7 @@ impl Budget {
             Share::Listings | Share::Writes => self.held_bytes_max / 2,
             Share::Sorts | Share::Backups => self.held_bytes_max,
             Share::Connections => self.held_bytes_max.max(EDGE_CONNECTIONS_BYTES_MIN),
-            Share::Buffers => self.bytes_max(Share::Connections) / 2,
+            Share::Buffers | Share::Waiting => self.bytes_max(Share::Connections) / 2,
         }
     }
 
@@ -188,11 +215,14 @@ impl Budget {
     fn account(&self, share: Share, before: u64, now: u64) {
         let (held, told) = (&self.held[share as usize], &self.told[share as usize]);
         held.set(held.get() - before + now);
+        if now < before {
+            self.lines.wake_first(share);
+        }
         // Rounded down, so that nothing stays behind when the core holds nothing.
         let step = held.get() - held.get() % EDGE_HELD_STEP_BYTES;
         let change = step.wrapping_sub(told.replace(step));
         if change != 0 {
-            self.all.0[share as usize].fetch_add(change, Ordering::Relaxed);
+            self.all.shares[share as usize].fetch_add(change, Ordering::Relaxed);
             let percent = |share| 100 * self.own_bytes(share) / self.bytes_max(share).max(1);
             let bursty = [Share::Watches, Share::Listings, Share::Writes].map(percent);
             self.loads
@@ -205,6 +235,7 @@ impl Budget {
 pub(crate) struct Held {
     budget: Rc<Budget>,
     share: Share,
+    groups: Option<Groups>,
     bytes: Cell<usize>,
 }
 
@@ -215,9 +246,9 @@ impl Held {
 
     /// Counts `bytes` from now on. Returns false, and changes nothing, if the share has no room for them.
     pub(crate) fn try_set(&self, bytes: usize) -> bool {
-        // A write has been applied before its response is counted.
+        // A write has been applied before its response is counted. A leak of watches must not stop HTTP streams.
         let urgency = match self.share {
-            Share::Writes => Urgency::High,
+            Share::Writes | Share::Watches => Urgency::High,
             _ => Urgency::Normal,
         };
         let more = bytes.saturating_sub(self.bytes()) as u64;
@@ -233,6 +264,7 @@ impl Held {
         let before = self.bytes.replace(bytes);
         if before != bytes {
             self.budget.account(self.share, before as u64, bytes as u64);
+            self.count_for_groups(before, bytes);
         }
     }
 

@@ -13,6 +13,7 @@ use super::large::LargeResponse;
 use super::recipes::Handle;
 use crate::budget::{Held, Share};
 use crate::io::mailbox::Receiver;
+use crate::limits::EDGE_CALL_BYTES;
 use crate::wire::grpc::Assembler;
 use crate::wire::grpc::Token;
 
@@ -26,6 +27,10 @@ pub(super) struct Call<S = State> {
     pub(super) caller: Caller,
     /// Token of a watch stream. It may expire before a later watch is created.
     pub(super) token: Option<Token>,
+    /// Set if the call waits for memory. Other calls are rejected when their share is full.
+    pub(super) may_wait: bool,
+    /// Request of a read, until its response has room.
+    pub(super) message: Option<Bytes>,
     pub(super) state: S,
     /// Shard that was asked. Before that, the one that the client names for a snapshot, a hash or a compaction.
     pub(super) shard: ShardId,
@@ -51,6 +56,11 @@ pub(super) struct Call<S = State> {
 }
 
 impl Call {
+    /// Returns whether the call holds this many bytes in a share, beside what every call costs.
+    pub(super) fn has_booked(&self, share: Share, bytes: u64) -> bool {
+        self.held.0 == share && self.held.1 >= EDGE_CALL_BYTES + bytes
+    }
+
     pub(super) fn token_bytes(&self) -> u64 {
         self.token.as_ref().map_or(0, Token::size_bytes)
     }
@@ -72,6 +82,8 @@ impl<S> Call<S> {
             shard: self.shard,
             caller: self.caller,
             token: self.token,
+            may_wait: self.may_wait,
+            message: self.message,
             state: map(self.state),
             needs_leader: self.needs_leader,
             moves_at: self.moves_at,
@@ -91,6 +103,8 @@ impl<S> Call<S> {
 pub(super) enum State {
     /// The rest of its message.
     Receiving(Assembler),
+    /// Memory for its message, or for its response.
+    Queued(Box<Queued>),
     /// The shard's response to a unary call.
     Waiting,
     /// The next piece of a large response or a streamed read, or windows for the present one.
@@ -125,6 +139,17 @@ pub(super) enum Question {
     Backup(Backup),
 }
 
+/// Call that waits for memory.
+pub(super) struct Queued {
+    pub(super) share: Share,
+    /// Place in the queue of its connection: its turn, and the number of its arrival.
+    pub(super) key: (u64, u64),
+    pub(super) assembler: Assembler,
+    /// Bytes of the request that the assembler has not got, and whether they are the last.
+    pub(super) received: Vec<u8>,
+    pub(super) has_ended: bool,
+}
+
 /// Stream of watches.
 pub(super) struct Stream {
     /// Number among the watch streams of the core.
@@ -132,6 +157,8 @@ pub(super) struct Stream {
     /// Further messages of the client.
     pub(super) assembler: Assembler,
     pub(super) body: Body,
+    /// Set once the client sends no further message.
+    pub(super) has_ended: bool,
 }
 
 /// Stream of renewals.

@@ -24,7 +24,7 @@ use super::edge::Edge;
 use crate::budget::semaphore::{Permit, Semaphore};
 use crate::budget::{Budget, Held, Share, Urgency};
 use crate::limits::{
-    EDGE_CURSOR_PAGES_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_PIECE_PAUSE, EDGE_SORT_RETRY,
+    EDGE_CURSOR_PAGES_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_MEMORY_RETRY, EDGE_PIECE_PAUSE,
     V2_LISTINGS_BYTES_MAX,
 };
 use crate::observe::counters::count;
@@ -232,7 +232,7 @@ impl Sender {
         let edge = &self.edge;
         let bytes = edge.budget.bytes_max(Share::Sorts).min(bytes as u64);
         while bytes > 0 && !edge.budget.admits(Share::Sorts, bytes, Urgency::Low) {
-            edge.clock.sleep(EDGE_SORT_RETRY).await;
+            edge.clock.sleep(EDGE_MEMORY_RETRY).await;
         }
         let held = edge.budget.hold(Share::Sorts);
         held.set(bytes as usize);

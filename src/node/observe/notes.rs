@@ -52,10 +52,23 @@ impl Notes {
     /// Counts a call that was refused for want of room, and logs the reason now and then.
     #[cold]
     pub(crate) fn overload(&self, reason: &'static str) {
+        self.overload_of(None, None, reason);
+    }
+
+    /// Does the same, and names the client by its address and its certificate.
+    #[cold]
+    pub(crate) fn overload_of(
+        &self,
+        address: Option<SocketAddr>,
+        common_name: Option<&str>,
+        reason: &'static str,
+    ) {
         count(&self.counters.overloaded);
         if let Some(unlogged) = self.overloads.may_log(self.clock.now()) {
             tracing::warn!(
                 reason,
+                remote_addr = address.map(tracing::field::display),
+                common_name,
                 unlogged,
                 held_bytes = self.budget.total_bytes(),
                 held_bytes_max = self.budget.held_bytes_max,

@@ -443,7 +443,24 @@ impl Assembler {
         self.partial.len()
     }
 
-    /// Removes that part.
+    /// Returns the size of the message that `received` begins or continues. `None` while its prefix is incomplete.
+    pub(crate) fn next_size(&self, received: &[u8]) -> Option<u64> {
+        if let &[_, a, b, c, d, ..] = received
+            && self.partial.is_empty()
+        {
+            return Some(u32::from_be_bytes([a, b, c, d]).into());
+        }
+        let mut prefix = self.partial.iter().chain(received).skip(1);
+        (1..FRAME_PREFIX_BYTES).try_fold(0, |size, _| Some(size << 8 | u64::from(*prefix.next()?)))
+    }
+
+    /// Allocates the memory for a message of this size.
+    pub(crate) fn reserve(&mut self, size: usize) {
+        self.partial
+            .reserve_exact(FRAME_PREFIX_BYTES + size - self.partial.len());
+    }
+
+    /// Removes the part of a message that has arrived.
     pub(crate) fn take_partial(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.partial)
     }

@@ -362,7 +362,10 @@ impl Watch<'_> {
         let request = pb::WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(request)),
         };
-        self.edge.watches.receive(self.edge, self.stream, request);
+        // The memory of the call includes its watch.
+        self.edge
+            .watches
+            .receive(self.edge, self.stream, request, true);
     }
 
     async fn next(&self) -> Result<pb::WatchResponse, Status> {

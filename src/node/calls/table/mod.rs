@@ -8,8 +8,11 @@ mod keep_alives;
 mod large;
 mod moving;
 mod passed;
+mod queued;
 mod recipes;
 mod sending;
+mod watches;
+mod windows;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -22,19 +25,21 @@ use kontiki_engine::shard::event::{
     Answer, Caller, ClientRequest, LeaseResponse, LocalRequest, Refusal, Request, Response,
     WriteRequest,
 };
-use kontiki_etcd::api::form;
+use kontiki_etcd::api::convert::FRAME_PREFIX_BYTES;
 use kontiki_etcd::api::large::{self as large_message, Returned};
 use kontiki_etcd::api::method::{self, Method, Shape};
-use kontiki_etcd::api::pb::etcdserverpb::WatchRequest;
 use kontiki_etcd::api::status::{self, Code, Status};
 use slab::Slab;
 
 pub(crate) use self::moving::{Movable, MovingCalls};
-use super::call::{Body, Call, Question, State, Stream};
+use self::queued::Queues;
+use self::windows::Windows;
+use super::call::{Body, Call, Question, State};
 use super::connections::Client;
 use super::edge::Edge;
 use super::relay::Relay;
 use super::watches::Inbox;
+use crate::budget::fairness::Groups;
 use crate::budget::semaphore::Semaphore;
 use crate::budget::{Held, Share, Urgency};
 use crate::driver::router::Session;
@@ -55,6 +60,10 @@ pub(crate) trait Sink {
 
     /// Notes the slot by which the inputs of a stream name its call.
     fn bind(&mut self, _stream: u32, _slot: u32) {}
+    /// Lets the client send more bytes on a stream.
+    fn extend_window(&mut self, _stream: u32, _bytes: usize) {}
+    /// Changes the window of all streams.
+    fn set_stream_windows(&mut self, _bytes: u32) {}
     /// Begins a response that has messages.
     fn head(&mut self, _stream: u32, _content_type: Option<&[u8]>) {}
     /// Returns the number of bytes taken. If some are left, [`Sink::next_writable`] returns the call later.
@@ -86,6 +95,11 @@ pub(crate) struct Calls<S: Sink> {
     generation: u16,
     /// Bytes counted for all calls, by [`Share`].
     held: [Held; Share::COUNT],
+    /// Set while calls wait for memory.
+    queues: Option<Box<Queues>>,
+    windows: Windows,
+    /// Bytes that small requests may take in this turn without a further check.
+    plenty_bytes: u64,
     /// Bytes of large messages that may still be sent in this pass.
     room: usize,
     /// Bytes of compressed messages that were unpacked in this turn.
@@ -114,6 +128,10 @@ pub(crate) struct Calls<S: Sink> {
 
 impl<S: Sink> Calls<S> {
     pub(crate) fn new(edge: Rc<Edge>, client: Client, sink: S, now: Instant) -> Calls<S> {
+        let groups = Groups::of(
+            client.address.map(|it| it.ip()),
+            client.common_name.as_deref(),
+        );
         Calls {
             client,
             traffic: Traffic::default(),
@@ -122,7 +140,10 @@ impl<S: Sink> Calls<S> {
             calls: Slab::new(),
             relay: None,
             generation: 0,
-            held: Share::ALL.map(|(share, _)| edge.budget.hold(share)),
+            held: Share::ALL.map(|(share, _)| edge.budget.hold(share).of(groups)),
+            queues: None,
+            plenty_bytes: 0,
+            windows: Windows::default(),
             room: 0,
             unpacked_bytes: 0,
             output_bytes_max: 0,
@@ -143,6 +164,7 @@ impl<S: Sink> Calls<S> {
     pub(crate) fn begin_turn(&mut self, now: Instant) {
         self.now = now;
         self.unpacked_bytes = 0;
+        self.plenty_bytes = 0;
         self.output_bytes_max = self.edge.budget.output_bytes_max();
     }
 
@@ -225,9 +247,7 @@ impl<S: Sink> Calls<S> {
     ) {
         // Cancelled calls stay until the shard's response, hence twice.
         if self.calls.len() >= 2 * self.edge.streams_max as usize {
-            self.edge
-                .notes
-                .overload("too many cancelled calls on one connection");
+            self.note_overload("too many cancelled calls on one connection");
             return self.sink.reject(stream, None, &status::TOO_MANY_REQUESTS);
         }
         self.traffic.calls += 1;
@@ -254,7 +274,11 @@ impl<S: Sink> Calls<S> {
         } else {
             Edge::lacks_leader
         };
+        let may_wait = !(S::MAY_PAUSE
+            || matches!(head.method.shape(), Shape::BothStreams)
+            || head.method.is_urgent());
         let slot = self.insert(Call {
+            may_wait,
             generation: 0,
             stream,
             method: head.method,
@@ -265,6 +289,7 @@ impl<S: Sink> Calls<S> {
             moves_at,
             content_type: fields.response_content_type(),
             deadline: head.timeout.map(|timeout| self.now + timeout),
+            message: None,
             state: State::Receiving(assembler),
             is_write: false,
             has_begun: false,
@@ -273,10 +298,13 @@ impl<S: Sink> Calls<S> {
             held: (Share::Calls, 0),
             in_line: false,
         });
-        if !self.admits(slot, EDGE_CALL_BYTES + token_bytes) {
+        let is_held = match may_wait {
+            true => self.hold_head(slot),
+            false => self.try_hold(slot, token_bytes),
+        };
+        if !is_held {
             return self.refuse(slot, CALLS_FULL);
         }
-        self.hold(slot, Share::Calls, token_bytes);
         if fields.shard.place() >= self.edge.config.prefixes.shard_count() {
             self.end(slot, &status::NO_SUCH_SHARD);
         } else if head.needs_leader
@@ -304,15 +332,20 @@ impl<S: Sink> Calls<S> {
 
     /// Takes part of a call's message. What follows the message of a unary call is ignored.
     pub(crate) fn receive(&mut self, slot: u32, mut data: &[u8], end: bool) {
+        self.book_message(slot, data);
         let size_max = self.edge.message_size_bytes_max();
         let call = &mut self.calls[slot as usize];
         let assembler = match &mut call.state {
             State::Receiving(assembler) => {
-                call.touched = self.now;
+                // A trickle must not keep the memory of a whole message.
+                if assembler.received_bytes() == 0 || data.len() as u64 >= EDGE_CALL_BYTES {
+                    call.touched = self.now;
+                }
                 assembler
             }
+            State::Queued(_) => return self.receive_queued(slot, data, end),
             State::Passed(_) => return self.receive_passed(slot, data, end),
-            State::Stream(_) => return self.receive_stream(slot, data),
+            State::Stream(_) => return self.receive_stream(slot, data, end),
             State::KeepAlives(_) => return self.receive_keep_alives(slot, data, end),
             _ => return,
         };
@@ -321,6 +354,7 @@ impl<S: Sink> Calls<S> {
                 if assembler.is_gzip() {
                     self.unpacked_bytes += message.len();
                 }
+                call.touched = self.now;
                 self.dispatch(slot, message);
                 if (end || !data.is_empty()) && self.calls.contains(slot as usize) {
                     self.receive(slot, data, end);
@@ -331,89 +365,35 @@ impl<S: Sink> Calls<S> {
                 self.end(slot, &status);
             }
             Ok(None) => {
-                let held = assembler.held_bytes() as u64 + call.token_bytes();
-                self.hold_or_refuse(slot, held);
+                let held = assembler.held_bytes().saturating_sub(FRAME_PREFIX_BYTES) as u64;
+                if !call.has_booked(Share::Calls, held) {
+                    let held = held + call.token_bytes();
+                    self.hold_or_refuse(slot, held);
+                }
             }
             Err(status) => self.end(slot, &status),
         }
     }
 
-    /// Takes messages of a watch stream. Its watches go on after the last one.
-    fn receive_stream(&mut self, slot: u32, mut data: &[u8]) {
-        let size_max = self.edge.message_size_bytes_max();
-        let call = &self.calls[slot as usize];
-        if let (State::Stream(stream), Some(token)) = (&call.state, &call.token) {
-            let caller = self.edge.caller(Some(token), None);
-            self.edge.watches.set_caller(stream.number, caller);
-        }
-        while !data.is_empty() {
-            let State::Stream(stream) = &mut self.calls[slot as usize].state else {
-                return;
-            };
-            let request = match stream.assembler.take(&mut data, size_max) {
-                Ok(Some(message)) => form::decode(message),
-                Ok(None) => break,
-                Err(status) => Err(status),
-            };
-            count(&self.edge.counters().of(Method::Watch).messages_received);
-            match request {
-                Ok(request) => self
-                    .edge
-                    .watches
-                    .receive(&self.edge, stream.number, request),
-                Err(status) => return self.end(slot, &status),
-            }
-        }
-        self.hold_stream(slot);
-    }
-
-    /// Counts what a watch stream holds. Without room its watches wait, so that is no reason to end it.
-    fn hold_stream(&mut self, slot: u32) {
-        let call = &self.calls[slot as usize];
-        if let State::Stream(stream) = &call.state {
-            let watches = self.edge.watches.held_bytes(stream.number) + call.token_bytes();
-            let held = watches + stream.body.held_bytes() + stream.assembler.held_bytes() as u64;
-            self.hold(slot, Share::Watches, held);
-        }
-    }
-
-    /// Opens a watch stream with its first message.
-    fn open_stream(&mut self, slot: u32, request: WatchRequest, assembler: Assembler) {
-        let call = &mut self.calls[slot as usize];
-        if let Some(token) = &call.token {
-            call.caller = self.edge.caller(Some(token), None);
-        }
-        let watches = &self.edge.watches;
-        let source = Source::new(Method::Watch.path(), self.client.address);
-        let client = (
-            call.caller.clone(),
-            self.edge.observer.with_user(source, &call.caller),
-        );
-        let number = watches.open(&self.inbox, slot, call.needs_leader, client);
-        call.state = State::Stream(Box::new(Stream {
-            number,
-            assembler,
-            body: Body::default(),
-        }));
-        watches.receive(&self.edge, number, request);
-        self.hold_stream(slot);
-    }
-
     /// Acts on a complete message.
     fn dispatch(&mut self, slot: u32, message: Bytes) {
         let size = message.len() as u64;
-        if !self.admits(slot, size) {
+        if !self.try_hold(slot, size) {
             return self.refuse(slot, CALLS_FULL);
         }
-        self.hold(slot, Share::Calls, size);
         let call = &mut self.calls[slot as usize];
         let method = call.method;
         count(&self.edge.counters().of(method).messages_received);
+        let kept = (!S::MAY_PAUSE && matches!(method, Method::Range | Method::Txn))
+            .then(|| message.clone());
         let question = match self.edge.read(method, message) {
             Ok(asked) if self.edge.is_learner() && !asked.suits_learner() => {
                 return self.end(slot, &status::NOT_FOR_LEARNERS);
             }
-            Ok(method::Call::Ask(request)) => Question::Unary(request),
+            Ok(method::Call::Ask(request)) => {
+                call.message = kept.filter(|_| matches!(request, Request::Read(_)));
+                Question::Unary(request)
+            }
             Ok(method::Call::Pages(range)) => Question::Pages(range),
             Ok(method::Call::Backup(backup)) => Question::Backup(backup),
             Ok(method::Call::Respond(frame)) => return self.respond(slot, frame),
@@ -561,6 +541,7 @@ impl<S: Sink> Calls<S> {
                 self.advance(*slot);
             }
         }
+        are_ready |= self.queues.is_some() && self.admit_queued(cx);
         are_ready || !streams.is_empty()
     }
 
@@ -597,6 +578,12 @@ impl<S: Sink> Calls<S> {
                 };
                 let (is_ok, address) = (answer.result.is_ok(), self.client.address);
                 self.edge.notes.stages(call.method, is_ok, stages, address);
+                let is_large =
+                    matches!(&answer.result, Ok(response) if large_message::is_large(response));
+                if call.message.is_some() && !self.book_response(slot, &answer.result, is_large) {
+                    return;
+                }
+                self.calls[slot as usize].message = None;
                 let response = match answer.result {
                     Ok(response) => response,
                     Err(refusal) => return self.end(slot, &refusal.into()),
@@ -604,7 +591,7 @@ impl<S: Sink> Calls<S> {
                 if let Response::Lease(LeaseResponse::Granted { ttl_seconds, .. }) = response {
                     RARE.lease_seconds.observe(ttl_seconds as f64);
                 }
-                if large_message::is_large(&response) {
+                if is_large {
                     return self.begin_large(slot, answer.header, response);
                 }
                 match method::encode(&self.edge.identity, &answer.header, response) {
@@ -624,6 +611,10 @@ impl<S: Sink> Calls<S> {
         self.now = now;
         let stall = Duration::from_millis(EDGE_STALL_MS_MAX);
         let is_leaderless = self.edge.ends_leaderless_streams(ShardId::ROOT);
+        let is_upload_in_the_way = self.edge.budget.is_half_full(Share::Calls)
+            && !self.is_held_back()
+            && now.since(self.windows.last_large) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
+        self.restore_windows();
         for slot in self.find(|_| true) {
             let call = &self.calls[slot as usize];
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);
@@ -654,6 +645,13 @@ impl<S: Sink> Calls<S> {
                 State::Recipe(call) if lacks_leader => call.recipe.end(status::NO_LEADER),
                 // The shard has the deadline, and responds.
                 State::Waiting | State::Cancelled => {}
+                State::Queued(queued) => self.end_if_overdue(slot, queued.share),
+                State::Receiving(assembler)
+                    if is_slow && is_upload_in_the_way && assembler.received_bytes() > 0 =>
+                {
+                    self.note_overload("a client does not send the rest of its request");
+                    self.abandon(slot);
+                }
                 // The relay has the deadline.
                 State::Passed(passed) => {
                     let is_unread = !passed.1.frame.is_empty()
@@ -724,8 +722,19 @@ impl<S: Sink> Calls<S> {
 
     /// Ends a call for want of room.
     fn refuse(&mut self, slot: u32, reason: &'static str) {
-        self.edge.notes.overload(reason);
+        self.note_overload(reason);
         self.end(slot, &status::TOO_MANY_REQUESTS);
+    }
+
+    fn note_overload(&self, reason: &'static str) {
+        let Client {
+            address,
+            common_name,
+            ..
+        } = &self.client;
+        self.edge
+            .notes
+            .overload_of(*address, common_name.as_deref(), reason);
     }
 
     /// Ends a call with a status.
@@ -788,6 +797,7 @@ impl<S: Sink> Calls<S> {
         self.edge.config.metrics.observe(method, took);
         match &call.state {
             State::Stream(stream) => self.edge.watches.close(stream.number),
+            State::Queued(queued) => self.queues.iter_mut().for_each(|it| it.remove(queued)),
             State::Passed(_) => self.relay().close(slot),
             _ => {}
         }
@@ -796,8 +806,12 @@ impl<S: Sink> Calls<S> {
 
     /// Returns whether the connection and the core may hold this many bytes more.
     fn has_room(&self, share: Share, more: u64) -> bool {
-        self.held[share as usize].bytes() as u64 + more <= self.edge.connection_bytes_max(share)
-            && self.edge.budget.admits(share, more, Urgency::Normal)
+        let held = &self.held[share as usize];
+        held.bytes() as u64 + more <= self.edge.connection_bytes_max(share)
+            && match share {
+                Share::Watches => held.has_fair_room(more),
+                _ => self.edge.budget.admits(share, more, Urgency::Normal),
+            }
     }
 
     /// Returns whether a write is rejected while the responses to writes fill their budget. Unread responses of another
@@ -826,20 +840,35 @@ impl<S: Sink> Calls<S> {
 
     /// Sets the memory of a call in the share of calls. If the growth does not fit, ends the call.
     fn hold_or_refuse(&mut self, slot: u32, bytes: u64) {
-        let more = bytes.saturating_sub(self.calls[slot as usize].held.1);
-        if self.admits(slot, more) {
-            self.hold(slot, Share::Calls, bytes);
-        } else {
+        if !self.try_hold(slot, bytes) {
             self.refuse(slot, CALLS_FULL);
         }
+    }
+
+    /// Sets the memory of a call in the share of calls. Returns false if the growth does not fit.
+    fn try_hold(&mut self, slot: u32, bytes: u64) -> bool {
+        let (share, before) = self.calls[slot as usize].held;
+        if matches!(share, Share::Calls) && before == EDGE_CALL_BYTES + bytes {
+            return true;
+        }
+        let more = (EDGE_CALL_BYTES + bytes).saturating_sub(before);
+        let fits = more == 0 || self.admits(slot, more);
+        if fits {
+            self.hold(slot, Share::Calls, bytes);
+        }
+        fits
     }
 
     /// Sets what is counted for a call.
     fn account(&mut self, slot: u32, share: Share, bytes: u64) {
         let held = &mut self.calls[slot as usize].held;
         let (share_before, before) = std::mem::replace(held, (share, bytes));
+        let held = &self.held[share as usize];
+        if share == share_before {
+            return held.set(held.bytes() - before as usize + bytes as usize);
+        }
         self.held[share_before as usize].release(before as usize);
-        self.held[share as usize].add(bytes as usize);
+        held.add(bytes as usize);
     }
 }
 

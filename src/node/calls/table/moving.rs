@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use kontiki_engine::base::{CoreId, Instant};
 
-use super::{Calls, Sink};
+use super::{Calls, Sink, Windows};
 use crate::calls::call::{Body, Call, KeepAlives, State, Stream};
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
@@ -35,6 +35,7 @@ pub(crate) enum Movable {
 pub(crate) struct MovingCalls<S> {
     client: Client,
     traffic: Traffic,
+    windows: Windows,
     sink: S,
     calls: Vec<Call<MovingState>>,
     arrival: Option<Arrival>,
@@ -44,7 +45,7 @@ enum MovingState {
     Receiving(Assembler),
     Sending(Body),
     Watching(Body),
-    Stream(Assembler, Body, Box<MovingStream>),
+    Stream(Box<Stream>, Box<MovingStream>),
     KeepAlives(Box<KeepAlives>),
 }
 
@@ -59,7 +60,7 @@ impl<S: Sink> Calls<S> {
             State::Stream(stream) if self.edge.watches.movable_count(stream.number).is_none() => {
                 Movable::Later
             }
-            State::Large(_) => Movable::Later,
+            State::Large(_) | State::Queued(_) => Movable::Later,
             State::Recipe(_) | State::Backup(_) | State::Passed(_) => Movable::Never,
             State::Receiving(_)
             | State::Sending(_)
@@ -101,7 +102,7 @@ impl<S: Sink> Calls<S> {
                 State::Watching(body) => MovingState::Watching(body),
                 State::Stream(stream) => {
                     let watches = Box::new(self.edge.watches.pack(stream.number));
-                    MovingState::Stream(stream.assembler, stream.body, watches)
+                    MovingState::Stream(stream, watches)
                 }
                 State::KeepAlives(stream) => MovingState::KeepAlives(stream),
                 _ => unreachable!("the caller has checked that all calls can move"),
@@ -114,6 +115,7 @@ impl<S: Sink> Calls<S> {
                 .collect(),
             client: std::mem::take(&mut self.client),
             traffic: self.traffic,
+            windows: std::mem::take(&mut self.windows),
             sink: std::mem::replace(&mut self.sink, unused),
             arrival,
         }
@@ -122,7 +124,7 @@ impl<S: Sink> Calls<S> {
     /// Continues the calls of another core.
     pub(crate) fn unpack(edge: Rc<Edge>, moving: MovingCalls<S>, now: Instant) -> Calls<S> {
         let mut own = Calls::new(edge, moving.client, moving.sink, now);
-        own.traffic = moving.traffic;
+        (own.traffic, own.windows) = (moving.traffic, moving.windows);
         let arrival = moving.arrival.as_ref();
         for call in moving.calls {
             let slot = super::slot_number(own.calls.vacant_key());
@@ -131,11 +133,10 @@ impl<S: Sink> Calls<S> {
                 MovingState::Receiving(assembler) => State::Receiving(assembler),
                 MovingState::Sending(body) => State::Sending(body),
                 MovingState::Watching(body) => State::Watching(body),
-                MovingState::Stream(assembler, body, stream) => State::Stream(Box::new(Stream {
-                    number: edge.watches.unpack(edge, inbox, slot, *stream, arrival),
-                    assembler,
-                    body,
-                })),
+                MovingState::Stream(mut stream, watches) => {
+                    stream.number = edge.watches.unpack(edge, inbox, slot, *watches, arrival);
+                    State::Stream(stream)
+                }
                 MovingState::KeepAlives(stream) => State::KeepAlives(stream),
             });
             let (share, bytes) = (call.held.0, std::mem::take(&mut call.held.1));

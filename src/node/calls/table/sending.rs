@@ -25,14 +25,15 @@ impl<S: Sink> Calls<S> {
         } else {
             (
                 Share::Listings,
-                self.has_room(Share::Listings, 0),
+                self.calls[slot as usize].has_booked(Share::Listings, 0)
+                    || self.has_room(Share::Listings, 0),
                 LISTINGS_FULL,
             )
         };
         if has_room {
             self.hold(slot, share, bytes);
         } else {
-            self.edge.notes.overload(reason);
+            self.note_overload(reason);
             self.drop_response(slot, &status::TOO_MANY_REQUESTS);
         }
         has_room
@@ -63,9 +64,7 @@ impl<S: Sink> Calls<S> {
                 return self.end(slot, &status::OK);
             }
         }
-        // Unread responses leave half of the share to requests.
-        let fits = self.has_room(Share::Calls, 0) && !self.edge.budget.is_half_full(Share::Calls);
-        if is_small && (fits || size as u64 <= EDGE_CALL_BYTES) {
+        if is_small && self.fits_beside_requests(size as u64) {
             self.hold(slot, Share::Calls, body.held_bytes());
         } else if !self.hold_large(slot, body.held_bytes()) {
             return;
@@ -76,6 +75,14 @@ impl<S: Sink> Calls<S> {
         if !waits_for_window {
             self.advance(slot);
         }
+    }
+
+    /// Returns whether a small response counts in the share of calls. Unread responses leave half of it to requests.
+    pub(super) fn fits_beside_requests(&self, size: u64) -> bool {
+        let own = self.held[Share::Calls as usize].bytes() as u64;
+        size <= EDGE_CALL_BYTES
+            || own <= self.edge.connection_bytes_max(Share::Calls) / 2
+                && !self.edge.budget.is_half_full(Share::Calls)
     }
 
     /// Sends what waits for windows or room.
@@ -131,7 +138,7 @@ impl<S: Sink> Calls<S> {
                             return false;
                         }
                         Output::Nothing => {
-                            self.hold_stream(slot);
+                            self.rest_stream(slot);
                             return false;
                         }
                     }

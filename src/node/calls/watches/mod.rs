@@ -52,7 +52,7 @@ pub use self::serve::serve_watches;
 use self::stream::{Encoded, Stream};
 use self::unread::Unread;
 use super::edge::Edge;
-use crate::budget::{Budget, Share, Urgency};
+use crate::budget::{Budget, Share};
 use crate::driver::demand::Demand;
 use crate::driver::router::{Doorbell, Router, Session};
 use crate::limits::{WATCH_SLICE_WATCHES_MAX, WATCHES_PER_STREAM_MAX, WATCHES_READING_MAX};
@@ -294,12 +294,18 @@ impl Watches {
         }
     }
 
-    /// Handles a message of a stream.
-    pub(super) fn receive(&self, edge: &Edge, stream: u32, request: pb::WatchRequest) {
+    /// Handles a message of a stream. Without `has_room`, a new watch is rejected.
+    pub(super) fn receive(
+        &self,
+        edge: &Edge,
+        stream: u32,
+        request: pb::WatchRequest,
+        has_room: bool,
+    ) {
         let mut hub = self.hub.borrow_mut();
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                self.create(edge, &mut hub, stream, create);
+                self.create(edge, &mut hub, stream, create, has_room);
             }
             Some(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })) => {
                 let found = hub.streams.get(&stream);
@@ -354,7 +360,14 @@ impl Watches {
         }
     }
 
-    fn create(&self, edge: &Edge, hub: &mut Hub, stream: u32, create: pb::WatchCreateRequest) {
+    fn create(
+        &self,
+        edge: &Edge,
+        hub: &mut Hub,
+        stream: u32,
+        create: pb::WatchCreateRequest,
+        has_room: bool,
+    ) {
         let wished_id = create.watch_id;
         let number = hub.next_number();
         let Some(found) = hub.streams.get_mut(&stream) else {
@@ -363,9 +376,7 @@ impl Watches {
         let mut wanted = watch::check(create);
         if found.watches.contains_key(&wished_id) && wished_id != 0 {
             wanted = wanted.and(Err(WatchRefusal::DuplicateId));
-        } else if found.watches.len() >= WATCHES_PER_STREAM_MAX
-            || !edge.budget.admits(Share::Watches, 0, Urgency::Normal)
-        {
+        } else if found.watches.len() >= WATCHES_PER_STREAM_MAX || !has_room {
             wanted = wanted.and(Err(WatchRefusal::TooMany));
         }
         let placed = wanted.and_then(|wanted| {

@@ -290,6 +290,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             return self.began + Duration::from_millis(EDGE_FIRST_BYTES_MS_MAX);
         }
         let busy = !self.calls.is_empty()
+            || !self.calls.has_usual_windows()
             || !self.pages.is_empty()
             || self.unsent_bytes() > 0
             || self.drain_until.is_some();

@@ -88,11 +88,14 @@ pub(super) fn receive(
             } => (stream, token, data, end),
             Event::Trailers { stream, token, .. } => (stream, token, &[][..], true),
         };
-        // The budgets count these bytes from here on.
-        calls.sink.release(stream, data.len());
+        calls.note_frame(data.len());
         match token {
             PAGE => pages.receive(edge, &calls.client, &mut calls.sink, stream, data, end),
             slot => calls.receive(slot as u32, data, end),
+        }
+        // The budgets count these bytes from here on.
+        if !end && !calls.is_queued(token as u32) {
+            calls.sink.release(stream, data.len());
         }
     }
     calls.end_input();
@@ -118,6 +121,14 @@ impl Sink for Connection {
 
     fn bind(&mut self, stream: u32, slot: u32) {
         self.set_token(stream, slot.into());
+    }
+
+    fn extend_window(&mut self, stream: u32, bytes: usize) {
+        Connection::extend_window(self, stream, bytes);
+    }
+
+    fn set_stream_windows(&mut self, bytes: u32) {
+        Connection::set_stream_windows(self, bytes);
     }
 
     fn head(&mut self, stream: u32, content_type: Option<&[u8]>) {

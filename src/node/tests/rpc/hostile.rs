@@ -459,8 +459,8 @@ async fn pass_time_until(core: &Core, happened: impl Fn() -> bool) {
     }
 }
 
-/// Goal: clients that do not read a list of many keys cost neither their own puts nor other clients. Further lists are
-/// refused with etcd's status, until the first ones are read or given up.
+/// Goal: clients that do not read a list of many keys cost neither their own puts nor other clients. Further lists wait,
+/// and get etcd's status unless the first ones are read or given up in time.
 #[test]
 fn unread_lists() {
     run(async {
@@ -509,7 +509,11 @@ fn unread_lists() {
             for _ in 0..100 {
                 assert_eq!(call(client, PUT, &put()).await.code, 0);
             }
-            let refused = call(client, RANGE, &request).await;
+            let wait = async {
+                settle().await;
+                core.clock.advance(EdgeConfig::default().request_timeout);
+            };
+            let (refused, ()) = tokio::join!(call(client, RANGE, &request), wait);
             assert_eq!(
                 (refused.code, &*refused.message),
                 (2, "etcdserver: too many requests")
@@ -612,7 +616,10 @@ fn half_messages() {
             settle().await;
             streams.push((response, stream));
         }
-        assert!(core.edge.held_bytes() <= 100_000);
+        // One message is booked whole. The second waits with its part, and the third with a narrow window.
+        let held = core.edge.held_bytes();
+        assert!((109_000..115_000).contains(&held), "{held}");
+        core.clock.advance(EdgeConfig::default().request_timeout);
         let (refused, _) = streams.pop().unwrap();
         let reply = finish(refused).await.unwrap();
         assert_eq!(

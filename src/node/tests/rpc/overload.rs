@@ -89,10 +89,13 @@ fn renewals_and_probes_have_a_reserve() {
             flood(&core, 1, 1).await;
         }
         let (client, _) = core.client().await;
-        assert_eq!(
-            call(&client, PUT, &put("modest")).await.message,
-            "etcdserver: too many requests"
-        );
+        let wait = async {
+            settle().await;
+            core.clock.advance(EdgeConfig::default().request_timeout);
+        };
+        let modest = put("modest");
+        let (refused, ()) = tokio::join!(call(&client, PUT, &modest), wait);
+        assert_eq!(refused.message, "etcdserver: too many requests");
         call(
             &client,
             "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -108,4 +111,51 @@ fn renewals_and_probes_have_a_reserve() {
         .await
         .message::<pb::StatusResponse>();
     });
+}
+
+/// Goal: large puts above the budget wait by their streams' windows, on one connection and on many. Meanwhile the same
+/// connection renews leases and writes small values. All puts succeed, within the budget.
+#[test]
+fn large_puts_wait() {
+    const PUTS: usize = 48;
+    const HELD_BYTES_MAX: u64 = 16 << 20;
+    for connections in [1, PUTS] {
+        run(async {
+            let core = congested(EdgeConfig {
+                held_bytes_max: HELD_BYTES_MAX,
+                ..EdgeConfig::default()
+            });
+            let mut clients = Vec::new();
+            for _ in 0..connections {
+                clients.push(core.client().await.0);
+            }
+            let large = pb::PutRequest {
+                value: vec![7; 500_000].into(),
+                ..put("flood")
+            };
+            let send = |number: usize| {
+                let (client, large) = (clients[number % connections].clone(), large.clone());
+                tokio::task::spawn_local(async move { call(&client, PUT, &large).await.code })
+            };
+            let codes = Vec::from_iter((0..PUTS).map(send));
+            for _ in 0..PUTS {
+                settle().await;
+                while core.unanswered.borrow().is_empty() {
+                    assert_eq!(core.edge.counters().overloaded.get(), 0);
+                    settle().await;
+                }
+                let held = core.edge.held_bytes();
+                assert!(held < HELD_BYTES_MAX / 4 * 3, "{held} bytes");
+                assert_eq!(call(&clients[0], PUT, &put("modest")).await.code, 0);
+                let renewal = pb::LeaseKeepAliveRequest { id: 1 };
+                let renewed = call(&clients[0], "/etcdserverpb.Lease/LeaseKeepAlive", &renewal);
+                assert_eq!(renewed.await.code, 0);
+                core.answer_oldest(Ok(Response::Put(Default::default())));
+            }
+            for code in codes {
+                assert_eq!(code.await.unwrap(), 0);
+            }
+            assert_eq!(core.edge.held_bytes(), 0);
+        });
+    }
 }

@@ -1,0 +1,211 @@
+//! Order in which clients get memory: the client that holds the most is the first to wait, or to be rejected.
+//!
+//! The last quarter of a share is a reserve. A request must leave a part of it free, which grows with the bytes of its
+//! connection, its address and its certificate, and with its own size. So a lighter client always finds room.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, Hash};
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::Waker;
+
+use foldhash::quality::FixedState;
+
+use super::{Budget, Held, Share, Urgency};
+
+/// Groups of clients. Addresses and names whose hashes collide share a group.
+const GROUPS: usize = 1_024;
+/// Step in which the bytes of a connection count for its groups, so that a small call writes no shared memory.
+const GROUP_STEP_BYTES: usize = 16 << 10;
+
+/// Groups of a connection: that of its address, and that of its certificate's name.
+#[derive(Clone, Copy)]
+pub(crate) struct Groups([u16; 2]);
+
+impl Groups {
+    pub(crate) fn of(address: Option<IpAddr>, name: Option<&str>) -> Groups {
+        fn place(value: impl Hash) -> u16 {
+            (FixedState::default().hash_one(value) % GROUPS as u64) as u16
+        }
+        Groups([place(address), place(name)])
+    }
+}
+
+/// Steps of memory that each group holds on all cores.
+#[derive(Debug)]
+pub(super) struct GroupMemory(Box<[[AtomicU32; Share::COUNT]]>);
+
+impl Default for GroupMemory {
+    fn default() -> GroupMemory {
+        GroupMemory((0..GROUPS).map(|_| Default::default()).collect())
+    }
+}
+
+impl Held {
+    /// Returns this booking as that of a connection. It must be empty.
+    pub(crate) fn of(mut self, groups: Groups) -> Held {
+        self.groups = Some(groups);
+        self
+    }
+
+    /// Returns whether the connection may hold `more` bytes, and leave room for lighter clients.
+    pub(crate) fn has_fair_room(&self, more: u64) -> bool {
+        self.has_fair_room_beside(u64::MAX, more)
+    }
+
+    /// Returns the same, but counts at most `own_bytes_max` of the connection against it.
+    pub(crate) fn has_fair_room_beside(&self, own_bytes_max: u64, more: u64) -> bool {
+        let (budget, share) = (&self.budget, self.share);
+        let reserve = budget.reserve_bytes(share);
+        let margin = (4 * own_bytes_max.min(self.bytes() as u64)).min(reserve / 2)
+            + (16 * more).min(reserve / 4)
+            + self.groups_weight().min(reserve / 4);
+        let urgency = match share {
+            // A new watch cannot wait. So a client alone gets the whole share, and the reserve lies above it.
+            Share::Watches => Urgency::High,
+            Share::Waiting => Urgency::Low,
+            _ => Urgency::Normal,
+        };
+        budget.admits(share, more + margin, urgency)
+    }
+
+    /// Returns whether no connection that is as light as this one waits for the share.
+    pub(crate) fn may_pass_line(&self) -> bool {
+        let line = self.budget.lines.of(self.share).borrow();
+        line.keys().next().is_none_or(|first| self.rank() < first.0)
+    }
+
+    pub(super) fn count_for_groups(&self, before: usize, now: usize) {
+        let change = (now / GROUP_STEP_BYTES).wrapping_sub(before / GROUP_STEP_BYTES);
+        if change != 0 {
+            for steps in self.group_steps() {
+                steps.fetch_add(change as u32, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn group_steps(&self) -> impl Iterator<Item = &AtomicU32> {
+        let groups = self.groups.iter().flat_map(|groups| groups.0);
+        groups.map(|group| &self.budget.all.groups.0[usize::from(group)][self.share as usize])
+    }
+
+    /// Returns a weight that reaches a quarter of the reserve when both groups hold the whole share.
+    fn groups_weight(&self) -> u64 {
+        let steps = self.group_steps().map(|it| it.load(Ordering::Relaxed));
+        steps.map(u64::from).sum::<u64>() * GROUP_STEP_BYTES as u64 / 32
+    }
+
+    /// Connections within a factor of two are equal, and so take turns.
+    fn rank(&self) -> u32 {
+        ((self.bytes() as u64 + self.groups_weight()) / GROUP_STEP_BYTES as u64 + 1).ilog2()
+    }
+}
+
+/// Wakers of waiting connections, by rank and then by arrival.
+type Line = RefCell<BTreeMap<(u32, u64), Option<Waker>>>;
+
+/// Connections of one core that wait for memory, by share.
+#[derive(Default)]
+pub(super) struct Lines {
+    lines: [Line; Share::COUNT],
+    arrivals: Cell<u64>,
+}
+
+impl Lines {
+    fn of(&self, share: Share) -> &Line {
+        &self.lines[share as usize]
+    }
+
+    pub(super) fn wake_first(&self, share: Share) {
+        let mut line = self.of(share).borrow_mut();
+        if !line.is_empty()
+            && let Some(waker) = line.values_mut().next().and_then(Option::take)
+        {
+            waker.wake();
+        }
+    }
+}
+
+/// Place of a connection in a line, until it is dropped.
+pub(crate) struct Place {
+    budget: Rc<Budget>,
+    share: Share,
+    key: (u32, u64),
+}
+
+impl Place {
+    pub(crate) fn new(held: &Held) -> Place {
+        let lines = &held.budget.lines;
+        lines.arrivals.update(|count| count + 1);
+        let key = (held.rank(), lines.arrivals.get());
+        lines.of(held.share).borrow_mut().insert(key, None);
+        Place {
+            budget: Rc::clone(&held.budget),
+            share: held.share,
+            key,
+        }
+    }
+
+    /// Returns whether the connection is first. `waker` is woken when it becomes first, and then when this core frees
+    /// memory. A connection at its own limit comes last.
+    pub(crate) fn is_first(&mut self, held: &Held, is_at_limit: bool, waker: &Waker) -> bool {
+        let (lines, before) = (&self.budget.lines, self.key);
+        lines.of(self.share).borrow_mut().remove(&before);
+        self.key.0 = if is_at_limit {
+            u32::MAX
+        } else {
+            before.0.min(held.rank())
+        };
+        if self.key > before {
+            lines.wake_first(self.share);
+        }
+        let mut line = lines.of(self.share).borrow_mut();
+        line.insert(self.key, Some(waker.clone()));
+        line.keys().next() == Some(&self.key)
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let lines = &self.budget.lines;
+        lines.of(self.share).borrow_mut().remove(&self.key);
+        lines.wake_first(self.share);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kontiki_engine::base::CoreId;
+
+    use super::*;
+
+    /// Goal: however many connections fill a share, there is room for a lighter connection, for one at another address,
+    /// for one with another certificate, and for a smaller request.
+    #[test]
+    fn lighter_clients_find_room() {
+        const STEP: u64 = 20_000;
+        for share in [Share::Calls, Share::Watches, Share::Listings] {
+            for count in [1, 30, 10_000] {
+                let budget = Budget::new(Arc::default(), 100 << 20, CoreId(0), Arc::default());
+                let connect = |host, name| {
+                    let groups = Groups::of(Some([10, 0, 0, host].into()), Some(name));
+                    budget.hold(share).of(groups)
+                };
+                let heavy = Vec::from_iter((0..count).map(|_| connect(1, "heavy")));
+                let with_room = heavy.iter().cycle();
+                for held in with_room.take_while(|held| held.has_fair_room(STEP)) {
+                    held.add(STEP as usize);
+                }
+                assert!(budget.own_bytes(share) >= budget.bytes_max(share) / 4 * 3);
+                assert!(heavy[0].has_fair_room(1_000));
+                assert!(connect(2, "heavy").has_fair_room(STEP));
+                assert!(connect(1, "light").has_fair_room(STEP));
+                assert_eq!(connect(1, "heavy").has_fair_room(STEP), count < 10_000);
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+// Package greedy runs clients that send bursts or leak, with the official Go client, at a member with little memory.
+package greedy
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"go.uber.org/zap"
+
+	"kontiki/tests/member"
+)
+
+// start returns a member with 16 MiB for requests and for watches, and a context that ends a test that hangs.
+func start(t *testing.T, flags ...string) (*member.Member, context.Context) {
+	t.Parallel()
+	// A long election timeout gives requests time on a busy machine.
+	flags = append(flags, "--memory-budget-bytes=268435456", "--election-timeout=20000")
+	m := member.Start(t, member.Subject(t), member.Options{Flags: flags})
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	t.Cleanup(cancel)
+	return m, ctx
+}
+
+func connect(t *testing.T, m *member.Member) *clientv3.Client {
+	client := member.Must(clientv3.New(clientv3.Config{Endpoints: []string{m.Address}, Logger: zap.NewNop()}))
+	t.Cleanup(func() { _ = client.Close() })
+	return client
+}
+
+func atOnce(t *testing.T, name string, count int, call func(number int) (any, error)) {
+	var calls sync.WaitGroup
+	failures := make(chan error, count)
+	for number := range count {
+		calls.Go(func() {
+			if _, err := call(number); err != nil {
+				failures <- err
+			}
+		})
+	}
+	calls.Wait()
+	if failed := len(failures); failed > 0 {
+		t.Errorf("%d of %d %s failed: %v", failed, count, name, <-failures)
+	}
+}
+
+func create(key string) *pb.WatchRequest {
+	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}}}
+}
+
+// Goal: bursts of puts and gets that exceed the memory of clients succeed, on one connection and on many.
+func TestBurstsWait(t *testing.T) {
+	for _, burst := range []struct{ connections, puts, gets, size int }{
+		{1, 32, 100, 1_000_000},
+		{1, 300, 1_000, 100_000},
+		{1, 1_000, 2_000, 20_000},
+		{16, 48, 100, 1_000_000},
+	} {
+		t.Run(fmt.Sprint(burst), func(t *testing.T) {
+			m, ctx := start(t)
+			clients, value := make([]*clientv3.Client, burst.connections), strings.Repeat("v", burst.size)
+			for i := range clients {
+				clients[i] = connect(t, m)
+			}
+			atOnce(t, "puts", burst.puts, func(i int) (any, error) { return clients[i%len(clients)].Put(ctx, "key", value) })
+			atOnce(t, "gets", burst.gets, func(i int) (any, error) {
+				got, err := clients[i%len(clients)].Get(ctx, "key")
+				if err == nil && string(got.Kvs[0].Value) != value {
+					err = fmt.Errorf("get %d has another value", i)
+				}
+				return nil, err
+			})
+		})
+	}
+}
+
+// Goal: a connection that leaks watches gets no further ones, and the log names it. Another client watches and locks.
+func TestLeakedWatches(t *testing.T) {
+	m, ctx := start(t)
+	leak := member.Must(pb.NewWatchClient(connect(t, m).ActiveConnection()).Watch(ctx))
+	// Long keys fill the share with few watches, and short ones fill the rest.
+	for _, size := range []int{20_000, 1} {
+		for isFull := false; !isFull; {
+			member.Must(0, leak.Send(create(strings.Repeat("k", size))))
+			isFull = member.Must(leak.Recv()).Canceled
+		}
+	}
+	other := connect(t, m)
+	watches := member.Must(pb.NewWatchClient(other.ActiveConnection()).Watch(ctx))
+	for number := range 500 {
+		member.Must(0, watches.Send(create(fmt.Sprint("key", number))))
+		if created := member.Must(watches.Recv()); created.Canceled {
+			t.Fatalf("watch %d: %s", number, created.CancelReason)
+		}
+	}
+	member.Must(other.Put(ctx, "key7", ""))
+	if changed := member.Must(watches.Recv()); changed.WatchId != 7 || len(changed.Events) != 1 {
+		t.Errorf("got %v", changed)
+	}
+	member.Must(v3lockpb.NewLockClient(other.ActiveConnection()).Lock(ctx, &v3lockpb.LockRequest{Name: []byte("lock")}))
+	m.AwaitLog(t, `"reason":"watches exceed their memory budget","remote_addr":"127.0.0.1:`, func() {})
+}
+
+// Goal: streams whose client has cancelled their watch and ended its side do not use up the streams of a connection. A
+// half-closed stream with a watch keeps getting events.
+func TestSpentWatchStreams(t *testing.T) {
+	m, ctx := start(t, "--max-concurrent-streams=100")
+	client := connect(t, m)
+	open := func(requests ...*pb.WatchRequest) pb.Watch_WatchClient {
+		stream := member.Must(pb.NewWatchClient(client.ActiveConnection()).Watch(ctx))
+		for _, request := range requests {
+			member.Must(0, stream.Send(request))
+		}
+		member.Must(0, stream.CloseSend())
+		for range requests {
+			member.Must(stream.Recv())
+		}
+		return stream
+	}
+	for range 300 {
+		open(create("key"), &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{}}})
+	}
+	kept := open(create("key"))
+	member.Must(client.Put(ctx, "key", ""))
+	if changed := member.Must(kept.Recv()); len(changed.Events) != 1 {
+		t.Errorf("got %v", changed)
+	}
+}
