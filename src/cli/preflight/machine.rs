@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use kontiki_node::io::topology;
+
 pub(super) struct Machine {
     root: PathBuf,
 }
@@ -50,6 +52,13 @@ impl Machine {
     pub(super) fn real_name(&self, path: &str) -> Option<String> {
         let real = self.locate(path).canonicalize().ok()?;
         Some(real.file_name()?.to_str()?.to_owned())
+    }
+
+    /// Returns the number of physical cores of each NUMA node that has any.
+    pub(super) fn node_sizes(&self) -> Vec<usize> {
+        let numbers: Vec<usize> = topology::nodes(&self.root).into_keys().collect();
+        let cpus = topology::read(&self.root, &numbers);
+        topology::cores_by_node(&cpus).into_values().collect()
     }
 
     fn locate(&self, path: &str) -> PathBuf {

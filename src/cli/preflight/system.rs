@@ -112,8 +112,8 @@ fn idle_states(topic: &'static str, machine: &Machine) -> Option<Finding> {
 }
 
 fn numa(topic: &'static str, machine: &Machine) -> Option<Finding> {
-    let nodes = machine.list("/sys/devices/system/node", "node");
-    let cpus = machine.read(&format!("{}/cpulist", nodes.first()?))?;
+    let nodes = machine.node_sizes();
+    let core_count = nodes.iter().max()?;
     if nodes.len() == 1 {
         return Some(Finding::good(topic, "one node"));
     }
@@ -121,7 +121,7 @@ fn numa(topic: &'static str, machine: &Machine) -> Option<Finding> {
     let path = "/proc/sys/kernel/numa_balancing";
     let is_balancing = machine.read(path).is_some_and(|mode| mode != "0");
     let text = format!(
-        "{} nodes; --cores {cpus} keeps a member on the first",
+        "{} nodes; a member fills one first, and --cores {core_count} keeps all its threads there",
         nodes.len()
     );
     Some(Finding::good(topic, text).wants("0", is_balancing.then_some(path)))

@@ -30,6 +30,8 @@ sys/devices/system/cpu/cpu0/cpuidle/state1/latency=2
 sys/devices/system/cpu/cpu0/cpuidle/state1/disable=0
 sys/devices/system/cpu/cpu0/cpuidle/state2/latency=170
 sys/devices/system/cpu/cpu0/cpuidle/state2/disable=1
+sys/devices/system/cpu/cpu1/topology/thread_siblings_list=0-1
+sys/devices/system/cpu/cpu9/topology/thread_siblings_list=8-9
 sys/devices/system/node/node0/cpulist=0-7
 sys/devices/system/node/node1/cpulist=8-15
 sys/devices/system/clocksource/clocksource0/current_clocksource=tsc
@@ -125,6 +127,17 @@ fn other_faults_stay() {
     ] {
         let line = format!("1 0 253:0 / / rw - {mount}");
         check("mountinfo", &line, topic, verdict);
+    }
+}
+
+/// Goal: the advice counts the physical cores of the largest node. A node with only memory does not count.
+#[test]
+fn numa_advice_follows_placement() {
+    for (cpus, advice) in [("0-3", "--cores 7 keeps"), ("", "one node")] {
+        let (_root, machine) = host("node0/cpulist", cpus);
+        let findings = check_settings(&machine, Path::new("/my data"));
+        let numa = findings.iter().find(|f| f.topic == "NUMA").unwrap();
+        assert!(numa.to_string().contains(advice), "{numa}");
     }
 }
 

@@ -1,9 +1,7 @@
 //! `--cores`: CPUs that run an executor.
 
 use super::Cores;
-
-/// Highest CPU number that Linux supports.
-pub const CPU_NUMBER_MAX: usize = 8_191;
+pub use crate::io::topology::CPU_NUMBER_MAX;
 
 impl Cores {
     /// Reads `all`, a number of cores, or a list of CPU numbers and ranges such as `0,2-3`.

@@ -1,25 +1,52 @@
 //! Background threads for slow work, such as filling a segment.
 //!
 //! A thread inherits the CPU of the thread that starts it. Started by a pinned core, it would share the core's CPU and
-//! delay its turns by milliseconds. So every background thread starts here: it may run on all CPUs that the process had
-//! at its start, except that of the core that starts it if there is another.
+//! delay its turns by milliseconds. So every background thread starts here: it may run on the CPUs that placement has
+//! chosen, except that of the core that starts it if there is another.
 
 use std::io;
 use std::sync::OnceLock;
 use std::thread::{Builder, JoinHandle};
 
 use crossbeam::channel::{Receiver, Sender, bounded};
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
 use super::mailbox::mailbox;
 
 /// The CPUs of this process before any thread was pinned.
 static ALLOWED: OnceLock<CpuSet> = OnceLock::new();
 
+/// The CPUs of background threads, once they are confined.
+static CONFINED: OnceLock<CpuSet> = OnceLock::new();
+
 /// Stores the CPUs of the calling thread as those of the process. Must be called before the first core is pinned.
 pub fn remember_cpus() {
     if let Ok(allowed) = sched_getaffinity(None) {
         ALLOWED.get_or_init(|| allowed);
+    }
+}
+
+/// Confines all present threads and all later background threads to `cpus`. Must be called before the first core starts.
+pub fn confine(cpus: &[usize]) {
+    let mut set = CpuSet::new();
+    for &cpu in cpus {
+        set.set(cpu);
+    }
+    if let Err(error) = sched_setaffinity(None, &set) {
+        return tracing::warn!(?cpus, %error, "cannot set the CPUs of background threads; they run on any");
+    }
+    CONFINED.get_or_init(|| set);
+    // The threads of logging and of the allocator are running already.
+    let tasks = std::fs::read_dir("/proc/self/task").into_iter().flatten();
+    let threads: Vec<Pid> = tasks
+        .filter_map(|task| Pid::from_raw(task.ok()?.file_name().to_str()?.parse().ok()?))
+        .collect();
+    // If /proc belongs to another PID namespace, its numbers mean other processes here.
+    if threads.contains(&rustix::thread::gettid()) {
+        for thread in threads {
+            // Ignore errors: the thread has exited.
+            let _set = sched_setaffinity(Some(thread), &set);
+        }
     }
 }
 
@@ -36,9 +63,10 @@ pub fn spawn_background(
     name: &str,
     work: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
-    let cpus = ALLOWED.get().map(|allowed| match sched_getaffinity(None) {
-        Ok(own) => background_cpus(allowed, &own),
-        Err(_) => *allowed,
+    let allowed = CONFINED.get().or_else(|| ALLOWED.get());
+    let cpus = allowed.map(|allowed| match sched_getaffinity(None) {
+        Ok(own) if own.count() == 1 => background_cpus(allowed, &own),
+        _ => *allowed,
     });
     Builder::new().name(name.into()).spawn(move || {
         if let Some(cpus) = cpus {

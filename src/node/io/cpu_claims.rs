@@ -1,4 +1,4 @@
-//! Claims on CPUs, which keep the shards of different members on one host apart.
+//! Claims on physical cores, which keep the shards of different members on one host apart.
 //!
 //! A claim is the name of an abstract Unix socket that never listens, so it ends with its process. Members in different
 //! network namespaces, such as pods, do not see each other's claims. They only begin their search at different CPUs.
@@ -6,6 +6,8 @@
 use std::os::fd::OwnedFd;
 
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, socket_with};
+
+use super::topology::Cpu;
 
 /// Claims on one CPU that count. Further members share CPUs by chance.
 const CLAIMS_PER_CPU_MAX: usize = 16;
@@ -19,31 +21,20 @@ pub struct CpuClaims {
 }
 
 impl CpuClaims {
-    /// Claims `count` of `cpus`, those with the fewest claims, and moves them to the front. `seed` breaks ties.
-    #[must_use]
-    pub fn take(cpus: &mut [usize], count: usize, seed: usize) -> CpuClaims {
-        CpuClaims::take_in("kontiki", cpus, count, seed)
-    }
-
-    fn take_in(scope: &str, cpus: &mut [usize], count: usize, seed: usize) -> CpuClaims {
-        // CPU 0 usually has the most interrupts. Of two CPUs, both are needed.
-        let avoided = usize::from(cpus.len() > 2 && cpus[0] == 0);
-        cpus.rotate_left(avoided);
-        let preferred = cpus.len() - avoided;
-        cpus[..preferred].rotate_left(seed % preferred);
-        let mut claims = CpuClaims {
+    pub(super) fn new(scope: &str) -> CpuClaims {
+        CpuClaims {
             scope: scope.to_owned(),
             sockets: Vec::new(),
-        };
-        for rank in 0..CLAIMS_PER_CPU_MAX {
-            for place in claims.sockets.len()..cpus.len() {
-                let taken = claims.sockets.len();
-                if taken < count && claims.claim(cpus[place], rank).is_ok() {
-                    cpus[taken..=place].rotate_right(1);
-                }
-            }
         }
-        claims
+    }
+
+    /// Claims the first of the CPUs whose physical cores have the fewest claims. Returns its index, or 0 if all claims fail.
+    pub(super) fn take(&mut self, cpus: &[Cpu]) -> usize {
+        let with_rank = |rank| {
+            cpus.iter()
+                .position(|cpu| self.claim(cpu.physical, rank).is_ok())
+        };
+        (0..CLAIMS_PER_CPU_MAX).find_map(with_rank).unwrap_or(0)
     }
 
     fn claim(&mut self, cpu: usize, rank: usize) -> rustix::io::Result<()> {
@@ -67,22 +58,26 @@ impl CpuClaims {
 mod tests {
     use super::*;
 
-    /// Goal: members take free CPUs, CPU 0 last, and share a CPU only when none is free. No CPU is lost from the list.
+    /// Goal: members share a physical core only when none is free, even through different hardware threads.
     #[test]
-    fn members_take_different_cpus() {
+    fn members_take_different_cores() {
         let scope = format!("kontiki-test-{}", std::process::id());
-        let check = |count, seed, expected| {
-            let mut cpus = [0, 1, 2, 3];
-            let claims = CpuClaims::take_in(&scope, &mut cpus, count, seed);
-            assert_eq!(cpus, expected);
+        let check = |numbers: [usize; 2], expected| {
+            let cpus = numbers.map(|number| Cpu {
+                number,
+                physical: number % 4,
+                ..Cpu::default()
+            });
+            let mut claims = CpuClaims::new(&scope);
+            assert_eq!(numbers[claims.take(&cpus)], expected);
             claims
         };
         let _held = [
-            check(1, 1, [2, 3, 1, 0]),
-            check(2, 0, [1, 3, 2, 0]),
-            check(2, 0, [0, 1, 2, 3]),
-            check(1, 0, [2, 1, 3, 0]),
-            check(9, 0, [3, 0, 1, 2]),
+            check([1, 2], 1),
+            check([5, 6], 6),
+            check([1, 2], 1),
+            check([1, 2], 2),
+            check([1, 3], 3),
         ];
     }
 }

@@ -3,6 +3,7 @@
 //! Owns the start of the cores and of the watchdog. CPUs are chosen from the affinity mask (containers, taskset).
 
 use std::error::Error;
+use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -12,10 +13,12 @@ use kontiki_engine::base::checksum::crc32c;
 
 use super::backend::Backend;
 use super::cpu_claims::CpuClaims;
+use super::cpu_order::{self, Demand};
 use super::executor::{Queue, spawn_local};
 use super::fatal::fatal;
 use super::scheduler::{Executor, Settings};
 use super::stats::CoreStats;
+use super::topology::{self, Cpu};
 use super::watchdog::Watchdog;
 
 /// CPUs that the operator requests.
@@ -73,27 +76,33 @@ fn list(cpus: &[usize]) -> String {
     cpus.join(",")
 }
 
-/// Chooses CPUs that this process may use.
+/// CPUs of a member.
+#[derive(Debug)]
+pub struct MemberCpus {
+    /// CPUs of the cores, by core id. Those of the shards come first.
+    pub cores: Vec<usize>,
+    /// CPUs of the background threads.
+    pub background: Vec<usize>,
+    /// Keeps the shards of other members away until it is dropped.
+    pub claims: CpuClaims,
+}
+
+/// Chooses CPUs that this process may use, node by node.
 ///
 /// # Errors
 /// [`PlacementError`] with the allowed CPUs.
 pub fn choose(request: &CoreRequest) -> Result<Vec<usize>, PlacementError> {
-    let mut allowed: Vec<usize> = core_affinity::get_core_ids()
-        .ok_or(PlacementError::Unreadable)?
-        .iter()
-        .map(|core| core.id)
-        .collect();
-    allowed.sort_unstable();
-    let physical = allowed
-        .iter()
-        .filter(|&&cpu| is_first_allowed_thread(cpu, &allowed))
-        .copied()
-        .collect();
-    pick(request, allowed, physical)
+    let (cpus, core_count) = candidates(request, &allowed_cpus()?)?;
+    let demand = Demand {
+        core_count,
+        shard_count: 1,
+        seed: None,
+    };
+    Ok(numbers(&cpu_order::order(&cpus, demand, |_| 0)))
 }
 
-/// Chooses the CPUs of a member, those for its shards first. Unless the request is a list, the shards avoid the CPUs of
-/// other members on this host. `name` must differ between members.
+/// Chooses the CPUs of a member. Unless the request is a list, the shards avoid the physical cores of other members on
+/// this host. `name` must differ between members.
 ///
 /// # Errors
 /// As for [`choose`].
@@ -101,92 +110,74 @@ pub fn choose_for_member(
     request: &CoreRequest,
     shard_count: usize,
     name: &str,
-) -> Result<(Vec<usize>, CpuClaims), PlacementError> {
-    let mut cpus = choose(request)?;
-    let mut count = cpus.len();
-    match request {
-        CoreRequest::List(_) => {
-            let mut of_shards = cpus[..shard_count.min(count)].to_vec();
-            return Ok((cpus, CpuClaims::take(&mut of_shards, shard_count, 0)));
-        }
-        CoreRequest::Count(_) => {
-            cpus = std::cmp::max_by_key(cpus, choose(&CoreRequest::All)?, Vec::len)
-        }
-        CoreRequest::All => count = available_count(),
+) -> Result<MemberCpus, PlacementError> {
+    let allowed = allowed_cpus()?;
+    let (cpus, mut core_count) = candidates(request, &allowed)?;
+    if *request == CoreRequest::All {
+        core_count = within_quota(core_count);
     }
-    let claims = CpuClaims::take(
-        &mut cpus,
-        shard_count.min(count),
-        crc32c(name.as_bytes()) as usize,
-    );
-    cpus.truncate(count);
-    Ok((cpus, claims))
+    let is_list = matches!(request, CoreRequest::List(_));
+    let demand = Demand {
+        core_count,
+        shard_count,
+        seed: (!is_list).then(|| crc32c(name.as_bytes()) as usize),
+    };
+    let mut claims = CpuClaims::new("kontiki");
+    let cores = cpu_order::order(&cpus, demand, |best| {
+        claims.take(if is_list { &best[..1] } else { best })
+    });
+    let shards = &cores[..shard_count.min(core_count)];
+    Ok(MemberCpus {
+        background: numbers(&cpu_order::background(&allowed, shards)),
+        cores: numbers(&cores),
+        claims,
+    })
 }
 
 /// Returns the number of cores of a member with [`CoreRequest::All`].
 pub(crate) fn available_count() -> usize {
-    let physical = choose(&CoreRequest::All).map_or(1, |cpus| cpus.len());
-    // More busy cores than a container's quota allows are all paused together, the shard's too.
-    std::thread::available_parallelism().map_or(physical, |quota| physical.min(quota.get()))
+    within_quota(choose(&CoreRequest::All).map_or(1, |cpus| cpus.len()))
 }
 
-/// Returns whether no lower allowed CPU shares `cpu`'s physical core. Without information from the kernel, no CPUs
-/// share a core.
-fn is_first_allowed_thread(cpu: usize, allowed: &[usize]) -> bool {
-    let path = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
-    let siblings = std::fs::read_to_string(path).unwrap_or_default();
-    let first = parse_cpu_list(siblings.trim())
-        .into_iter()
-        .find(|sibling| allowed.contains(sibling));
-    first.is_none_or(|first| first == cpu)
+/// More busy cores than a container's quota allows are all paused together, the shard's too.
+fn within_quota(count: usize) -> usize {
+    std::thread::available_parallelism().map_or(count, |quota| count.min(quota.get()))
 }
 
-/// Parses the kernel's notation, such as `0-3,8,10-11`. Skips parts that are invalid.
-fn parse_cpu_list(text: &str) -> Vec<usize> {
-    let mut cpus: Vec<usize> = text
-        .split(',')
-        .filter_map(|part| {
-            let (first, last) = part.split_once('-').unwrap_or((part, part));
-            Some(first.parse().ok()?..=last.parse().ok()?)
-        })
-        .flatten()
-        .collect();
-    cpus.sort_unstable();
-    cpus
+fn allowed_cpus() -> Result<Vec<Cpu>, PlacementError> {
+    let mask = core_affinity::get_core_ids().ok_or(PlacementError::Unreadable)?;
+    let mut numbers: Vec<usize> = mask.iter().map(|core| core.id).collect();
+    numbers.sort_unstable();
+    Ok(topology::read(Path::new("/"), &numbers))
 }
 
-fn pick(
-    request: &CoreRequest,
-    allowed: Vec<usize>,
-    physical: Vec<usize>,
-) -> Result<Vec<usize>, PlacementError> {
-    match request {
-        CoreRequest::All => Ok(physical),
-        CoreRequest::Count(0) => Err(PlacementError::NoCore),
-        &CoreRequest::Count(asked) if asked > allowed.len() => {
-            Err(PlacementError::TooMany { asked, allowed })
-        }
-        &CoreRequest::Count(count) => {
-            let second = allowed.iter().filter(|cpu| !physical.contains(cpu));
-            let mut chosen: Vec<usize> =
-                physical.iter().chain(second).copied().take(count).collect();
-            chosen.sort_unstable();
-            Ok(chosen)
-        }
-        CoreRequest::List(cpus) => {
-            for (position, &cpu) in cpus.iter().enumerate() {
+fn numbers(cpus: &[Cpu]) -> Vec<usize> {
+    cpus.iter().map(|cpu| cpu.number).collect()
+}
+
+/// Returns the CPUs to choose from, and the number to choose.
+fn candidates(request: &CoreRequest, cpus: &[Cpu]) -> Result<(Vec<Cpu>, usize), PlacementError> {
+    let (mut cpus, allowed) = (cpus.to_vec(), numbers(cpus));
+    let asked = match request {
+        CoreRequest::All => topology::cores_by_node(&cpus).values().sum(),
+        CoreRequest::Count(count) => *count,
+        CoreRequest::List(listed) => {
+            for (position, &cpu) in listed.iter().enumerate() {
                 if !allowed.contains(&cpu) {
                     return Err(PlacementError::NotAllowed { cpu, allowed });
                 }
-                if cpus[..position].contains(&cpu) {
+                if listed[..position].contains(&cpu) {
                     return Err(PlacementError::Twice { cpu });
                 }
             }
-            if cpus.is_empty() {
-                return Err(PlacementError::NoCore);
-            }
-            Ok(cpus.clone())
+            cpus.retain(|cpu| listed.contains(&cpu.number));
+            listed.len()
         }
+    };
+    match asked {
+        0 => Err(PlacementError::NoCore),
+        _ if asked > allowed.len() => Err(PlacementError::TooMany { asked, allowed }),
+        _ => Ok((cpus, asked)),
     }
 }
 
@@ -344,36 +335,32 @@ mod tests {
     /// Goal: every request selects its CPUs, or is refused with the allowed ones.
     #[test]
     fn picks() {
-        let check = |request: CoreRequest, expected: Result<&[usize], &str>| {
+        let check = |request: CoreRequest, expected: Result<(&[usize], usize), &str>| {
             // CPUs 2 and 6 share a core, as do 3 and 7; 4 is alone.
-            let picked = pick(&request, vec![2, 3, 4, 6, 7], vec![2, 3, 4]);
-            match (picked, expected) {
-                (Ok(cpus), Ok(expected)) => assert_eq!(cpus, expected, "{request:?}"),
+            let allowed = [2, 3, 4, 6, 7].map(|number| Cpu {
+                number,
+                physical: number % 4,
+                ..Cpu::default()
+            });
+            match (candidates(&request, &allowed), expected) {
+                (Ok((cpus, count)), Ok(expected)) => {
+                    assert_eq!((&*numbers(&cpus), count), expected)
+                }
                 (Err(error), Err(text)) => assert!(error.to_string().contains(text), "{error}"),
                 (picked, expected) => panic!("{request:?}: {picked:?}, expected {expected:?}"),
             }
         };
-        check(CoreRequest::All, Ok(&[2, 3, 4]));
-        check(CoreRequest::Count(1), Ok(&[2]));
-        check(CoreRequest::Count(4), Ok(&[2, 3, 4, 6]));
+        check(CoreRequest::All, Ok((&[2, 3, 4, 6, 7], 3)));
+        check(CoreRequest::Count(4), Ok((&[2, 3, 4, 6, 7], 4)));
         check(
             CoreRequest::Count(6),
             Err("6 cores are requested, but this process is allowed CPUs 2,3,4,6,7"),
         );
         check(CoreRequest::Count(0), Err("at least one"));
-        check(CoreRequest::List(vec![7, 2]), Ok(&[7, 2]));
+        check(CoreRequest::List(vec![7, 2]), Ok((&[2, 7], 2)));
         check(CoreRequest::List(vec![0]), Err("CPU 0 cannot be used"));
         check(CoreRequest::List(vec![2, 2]), Err("CPU 2 is listed twice"));
         check(CoreRequest::List(vec![]), Err("at least one"));
-    }
-
-    /// Goal: the kernel's lists of CPUs are parsed, and invalid parts are skipped.
-    #[test]
-    fn cpu_lists() {
-        assert_eq!(parse_cpu_list("0-2,8,10-11"), [0, 1, 2, 8, 10, 11]);
-        assert_eq!(parse_cpu_list("5"), [5]);
-        assert!(parse_cpu_list("").is_empty());
-        assert!(parse_cpu_list("x-3").is_empty());
     }
 
     /// Goal: each core runs its work with its input, on its CPU, and ends. A failure is reported unchanged.

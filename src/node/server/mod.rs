@@ -157,8 +157,9 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     let process = prepare_process(&config)?;
     let name = format!("{} {:?}", config.name, config.urls.advertise_peer);
     let shard_count = prefixes_of(&config).shard_count();
-    let (cpus, _claims) =
-        placement::choose_for_member(&config.placement.cores, shard_count, &name)?;
+    let placed = placement::choose_for_member(&config.placement.cores, shard_count, &name)?;
+    background::confine(&placed.background);
+    let (cpus, _claims) = (placed.cores, placed.claims);
     let systemd = Systemd::start(cpus.len()).map_err(system("start a thread"))?;
     let signed_tokens = config
         .auth
