@@ -16,6 +16,7 @@ use kontiki_engine::shard::figures::Figures;
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::Code;
 use kontiki_etcd::api::version;
+use prometheus::core::Collector as _;
 use prometheus::proto::MetricType::{COUNTER, GAUGE};
 use prometheus::proto::{self, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{HistogramOpts, HistogramVec, TextEncoder};
@@ -276,7 +277,12 @@ impl Sheet {
     fn encode(self) -> String {
         LazyLock::force(&METERS);
         LazyLock::force(&RARE);
-        let families: Vec<_> = self.0.into_values().chain(prometheus::gather()).collect();
+        let mut families: Vec<_> = self.0.into_values().chain(prometheus::gather()).collect();
+        // etcd's alerts and dashboards watch the commits of its database. Here the log is all that a write commits to.
+        for mut commits in METERS.log_sync.collect() {
+            commits.set_name("etcd_disk_backend_commit_duration_seconds".into());
+            families.push(commits);
+        }
         TextEncoder::new()
             .encode_to_string(&families)
             .expect("each family has a name and a series")

@@ -66,7 +66,7 @@ func TestPrometheus(t *testing.T) {
 	for _, expression := range alerts {
 		expect("vector(1) or "+expression, true)
 		for _, name := range regexp.MustCompile(`(\w+)\{`).FindAllStringSubmatch(expression, -1) {
-			expect(name[1], !strings.Contains(name[1], "backend_commit"))
+			expect(name[1], true)
 		}
 	}
 	for at, name := range []string{"etcdMembersDown", "etcdNoLeader"} {

@@ -67,7 +67,7 @@ func awaitSeries(t *testing.T, m *member.Member, series string, least, most floa
 const many = 1e15
 
 // ofEtcdOnly matches the metrics of parts that kontiki does not have. docs/reference/compatibility.md lists them.
-var ofEtcdOnly = regexp.MustCompile(`^go_|^promhttp_|_go_version|_grpc_proxy_|_debugging_store_|_backend_commit_|_pause_duration_|_marshalling_|_watch_send_loop_|_feature_enabled|^process_network_|^process_virtual_memory_max`)
+var ofEtcdOnly = regexp.MustCompile(`^go_|^promhttp_|_go_version|_grpc_proxy_|_debugging_store_|_debugging_disk_backend_commit_|_pause_duration_|_marshalling_|_watch_send_loop_|_feature_enabled|^process_network_|^process_virtual_memory_max`)
 
 // TestKnownLoad: after the same requests, kontiki and etcd show the same values, under the same names, labels and types.
 func TestKnownLoad(t *testing.T) {
@@ -137,6 +137,7 @@ func TestKnownLoad(t *testing.T) {
 			awaitSeries(t, m, series, 10, many)
 		}
 	}
+	awaitSeries(t, members[1], `etcd_disk_backend_commit_duration_seconds_bucket{le="+Inf"}`, 10, many)
 	awaitSeries(t, members[1], `kontiki_errors_total{error="etcdserver: key is not provided"}`, 1, 1)
 	awaitSeries(t, members[1], `kontiki_call_stage_seconds_count{stage="executing"}`, 18, 18)
 	theirs, ours := scrape(members[0].URL()), scrape(members[1].URL())
