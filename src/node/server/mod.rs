@@ -25,11 +25,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_engine::base::limits::MAILBOX_BATCHES_MAX;
 use kontiki_engine::base::{ClusterId, MemberId, ShardId};
 use kontiki_engine::shard::Prefixes;
 use kontiki_etcd::api::jwt::KeyError;
+use socket2::TcpKeepalive;
 
 use self::clients::ARRIVALS_MAX;
 use self::member::{Countdown, Part, Shared, StoppedEarly, core_main};
@@ -59,6 +61,11 @@ use crate::tls::{Tls, TlsError};
 
 /// Version of the API that the members agree on.
 const CLUSTER_VERSION: (u32, u32) = (3, 7);
+
+/// Probes that close the idle connections of clients that have vanished. They begin as early as etcd's.
+const CLIENT_KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(30))
+    .with_interval(Duration::from_secs(30));
 
 /// Error that keeps a member from starting.
 #[derive(Debug, thiserror::Error)]
@@ -439,6 +446,8 @@ impl Sockets {
                 continue;
             }
             let socket = open_socket(url, config.reuse_port)?;
+            // Accepted sockets inherit it. Ignore errors: Unix sockets and some sandboxes lack the option.
+            let _set = socket.socket().set_tcp_keepalive(&CLIENT_KEEPALIVE);
             if offer == for_clients {
                 let file = url.socket_file().map(str::to_owned);
                 sockets

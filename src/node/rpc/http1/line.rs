@@ -45,11 +45,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Read for Line<IO> {
         cx: &mut Context<'_>,
         mut into: hyper::rt::ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        let is_idle = self.progress.phase.get() == Phase::Idle;
-        let wire = &mut self.wire;
+        let Line { wire, progress, .. } = &mut *self;
         wire.begin_turn();
         ready!(wire.poll_unread(cx))?;
-        if is_idle
+        progress.has_request.set(true);
+        if progress.phase.get() == Phase::Idle
             && let Some((size, line)) = escape_v2_target(wire.unread())
             && line.len() <= into.remaining()
         {

@@ -1,8 +1,9 @@
 //! One HTTP/1.1 connection, for people, probes and load balancers.
 //!
 //! Runs as one task on the core that accepted it, one request at a time. The library has no timers of its own; a
-//! connection that finishes no request within a limit is closed. Requests that no path sees, such as malformed ones, end
-//! their connection with etcd's response. After an upgrade, the connection carries one call as a WebSocket.
+//! connection whose request stalls is closed. An idle one stays, unless connections are scarce. Requests that no path
+//! sees, such as malformed ones, end their connection with etcd's response. After an upgrade, the connection carries one
+//! call as a WebSocket.
 
 mod body;
 mod line;
@@ -90,7 +91,7 @@ where
     let short = Duration::from_millis(EDGE_STALL_MS_SHORT);
     let mut timer = edge.clock.sleep(short);
     let (mut finished, mut quiet_since) = (0, edge.clock.now());
-    let mut stopping = false;
+    let (mut stopping, mut is_parked) = (false, false);
     let ended = poll_fn(|cx| {
         if !stopping && admission.is_stopping(cx.waker()) {
             stopping = true;
@@ -99,17 +100,26 @@ where
         if let Poll::Ready(ended) = Pin::new(&mut connection).poll(cx) {
             return Poll::Ready(Some(ended));
         }
+        let progress = &requests.progress;
+        if is_parked && !progress.is_between_requests() {
+            // The time of a request begins with its first byte.
+            (is_parked, quiet_since) = (false, edge.clock.now());
+            timer = edge.clock.sleep(short);
+        }
         while timer.as_mut().poll(cx).is_ready() {
-            let (progress, now) = (&requests.progress, edge.clock.now());
+            let now = edge.clock.now();
             if progress.count() != finished || progress.waits_for_server() {
                 (finished, quiet_since) = (progress.count(), now);
             }
             let is_in_the_way = progress.is_blocked.get()
                 && (edge.budget.is_half_full(Share::Buffers) || edge.has_waiting_readers());
-            if now.since(quiet_since) >= if is_in_the_way { short } else { idle } {
+            is_parked = progress.is_between_requests();
+            // A close races with the client's next request, which many clients do not retry.
+            let may_stay = is_parked && !are_connections_scarce(&edge);
+            if !may_stay && now.since(quiet_since) >= if is_in_the_way { short } else { idle } {
                 return Poll::Ready(None);
             }
-            timer = edge.clock.sleep(short);
+            timer = edge.clock.sleep(if is_parked { idle } else { short });
         }
         Poll::Pending
     })
@@ -141,6 +151,12 @@ where
     };
     let linger = Duration::from_millis(EDGE_HTTP1_LINGER_MS_MAX);
     futures_lite::future::or(closing, edge.clock.sleep(linger)).await;
+}
+
+/// Returns whether more than half of the connections, or of their memory, are in use.
+fn are_connections_scarce(edge: &Edge) -> bool {
+    edge.connections_free() < edge.config.connections_max / 2
+        || edge.budget.is_half_full(Share::Connections)
 }
 
 /// Returns the response to a request that was refused; none when the connection broke.

@@ -10,6 +10,8 @@ pub(super) struct Progress {
     pub(super) responses: Cell<u64>,
     /// Writes that the wire has taken.
     pub(super) writes: Cell<u64>,
+    /// Set from the first byte of a request until its response.
+    pub(super) has_request: Cell<bool>,
     /// Set while the socket takes no more.
     pub(super) is_blocked: Cell<bool>,
 }
@@ -30,6 +32,11 @@ impl Progress {
         self.responses.get() + self.writes.get()
     }
 
+    /// Returns whether all responses are sent, and the next request has not begun.
+    pub(super) fn is_between_requests(&self) -> bool {
+        self.phase.get() == Phase::Idle && !self.has_request.get() && !self.is_blocked.get()
+    }
+
     pub(super) fn waits_for_server(&self) -> bool {
         self.phase.get() == Phase::Calling && !self.is_blocked.get()
     }
@@ -48,6 +55,7 @@ impl Serving {
 impl Drop for Serving {
     fn drop(&mut self) {
         self.0.phase.set(Phase::Idle);
+        self.0.has_request.set(false);
         self.0.responses.update(|count| count + 1);
     }
 }

@@ -469,13 +469,45 @@ fn half_closed() {
     });
 }
 
-/// Goal: connections without a finished request end by the clock: idle ones, half-sent heads and half-sent bodies.
+/// Goal: an idle connection stays as in etcd, and its next request gets the full time. It ends once connections are scarce.
 #[test]
-fn idle_connections_end() {
+fn idle_connections_stay() {
+    run(async {
+        let config = EdgeConfig {
+            connections_max: 2,
+            ..EdgeConfig::default()
+        };
+        let core = Core::start(config, healthy);
+        let pass = async |seconds| {
+            for _ in 0..seconds / 10 {
+                settle().await;
+                core.clock.advance(Duration::from_secs(10));
+            }
+            settle().await;
+        };
+        let mut client = Client::connect(&core);
+        client.is_kept().await;
+        pass(600).await;
+        client.send(&VERSION[..5]).await;
+        pass(20).await;
+        client.send(&VERSION[5..]).await;
+        assert_eq!(client.response(true).await.body, VERSION_BODY);
+        pass(600).await;
+
+        let mut other = Client::connect(&core);
+        other.is_kept().await;
+        pass(30).await;
+        assert!(client.server.is_finished());
+        other.is_kept().await;
+    });
+}
+
+/// Goal: half-sent heads and half-sent bodies end by the clock.
+#[test]
+fn stalled_requests_end() {
     with_core(async |core| {
         let idle = Duration::from_millis(EDGE_HTTP1_IDLE_MS_MAX);
         for half in [
-            "",
             "GET / HTTP/1.1\r\n",
             "POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nab",
         ] {
