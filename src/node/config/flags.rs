@@ -234,14 +234,15 @@ const OWN_CLIENT: &str = "a member never connects to its own client port";
 const DISCOVERY: &str =
     "v2 discovery was removed in etcd 3.7; use --discovery-token and --discovery-endpoints";
 const DISCOVERY_PINGS: &str = "each request to the discovery service uses a new connection";
-const TRACING: &str = "distributed tracing is not implemented; remove the option";
-const TRACING_DETAIL: &str = "distributed tracing is not implemented";
+const TRACING: &str = "distributed tracing is not implemented";
 
 /// Reason why corruption checks need no option.
 pub(super) const ALWAYS_COMPARED: &str =
     "always on: each member compares its state with the leader's, and exits on a mismatch";
 /// Reason why checkpoints of leases need no second option.
 pub(super) const ALWAYS_PERSISTED: &str = "checkpoints of leases are always stored with the leases";
+/// Reason why the source address needs no option.
+pub(super) const LOCAL_ADDRESS: &str = "the kernel chooses the address of outgoing connections";
 const NO_BACKEND: &str = "there is no bbolt backend";
 /// Reason why defragmentation needs no option.
 pub(super) const NO_DEFRAG: &str = "there is nothing to defragment";
@@ -384,11 +385,11 @@ pub const FLAGS: &[Flag] = &[
     no_meaning("enable-pprof", Bool, "false", Observability, "there is no Go runtime to profile; use `perf`"),
     works("enable-log-rotation", Bool, "false", Observability, "Rotate the files of --log-outputs and --audit-log when they are full. Rotated files have the UTC time in their names."),
     works("log-rotation-config-json", Text, "", Observability, "Rotation settings as JSON: maxsize (MiB per file, default 100), maxage (days), maxbackups (0 keeps all), compress."),
-    not_yet("enable-distributed-tracing", Bool, "false", Observability, TRACING),
-    no_meaning("distributed-tracing-address", Text, "localhost:4317", Observability, TRACING_DETAIL),
-    no_meaning("distributed-tracing-service-name", Text, "etcd", Observability, TRACING_DETAIL),
-    no_meaning("distributed-tracing-instance-id", Text, "", Observability, TRACING_DETAIL),
-    no_meaning("distributed-tracing-sampling-rate", Int, "0", Observability, TRACING_DETAIL),
+    no_meaning("enable-distributed-tracing", Bool, "false", Observability, TRACING),
+    no_meaning("distributed-tracing-address", Text, "localhost:4317", Observability, TRACING),
+    no_meaning("distributed-tracing-service-name", Text, "etcd", Observability, TRACING),
+    no_meaning("distributed-tracing-instance-id", Text, "", Observability, TRACING),
+    no_meaning("distributed-tracing-sampling-rate", Int, "0", Observability, TRACING),
 
     works("cores", Text, "all", Kontiki, "CPUs to use: all (within a container's quota, and at most one per 160 MiB of memory), a count, or a list such as 0,2-3 (2-2 for CPU 2 alone)."),
     works("discovery-dns-server", Text, "", Kontiki, "Name server for --discovery-srv, as IP:port; those of /etc/resolv.conf by default."),
@@ -434,13 +435,13 @@ pub const FLAGS: &[Flag] = &[
     renamed("experimental-max-learners", Int, "max-learners"),
     older("experimental-wait-cluster-ready-timeout", Duration, "a member waits 5 seconds for a leader and then serves without one"),
     older("experimental-snapshot-catchup-entries", Uint, OWN_LOG),
-    older("experimental-set-member-localaddr", Bool, "the kernel chooses the address of outgoing connections"),
+    older("experimental-set-member-localaddr", Bool, LOCAL_ADDRESS),
     renamed("experimental-peer-skip-client-san-verification", Bool, "peer-skip-client-san-verification"),
     older("experimental-enable-distributed-tracing", Bool, TRACING),
-    older("experimental-distributed-tracing-address", Text, TRACING_DETAIL),
-    older("experimental-distributed-tracing-service-name", Text, TRACING_DETAIL),
-    older("experimental-distributed-tracing-instance-id", Text, TRACING_DETAIL),
-    older("experimental-distributed-tracing-sampling-rate", Int, TRACING_DETAIL),
+    older("experimental-distributed-tracing-address", Text, TRACING),
+    older("experimental-distributed-tracing-service-name", Text, TRACING),
+    older("experimental-distributed-tracing-instance-id", Text, TRACING),
+    older("experimental-distributed-tracing-sampling-rate", Int, TRACING),
     older("experimental-enable-v2v3", Text, V2),
     older("v2-deprecation", Text, V2),
     works("debug", Bool, "false", Older, "Same as --log-level=debug, unless that is set."),

@@ -1,7 +1,7 @@
 //! `--feature-gates`: etcd's gates, and what a value means for each.
 
 use super::error::ConfigError;
-use super::flags::{ALWAYS_COMPARED, ALWAYS_PERSISTED, NO_DEFRAG};
+use super::flags::{ALWAYS_COMPARED, ALWAYS_PERSISTED, LOCAL_ADDRESS, NO_DEFRAG};
 use super::given::Given;
 use super::report::Report;
 use super::sources::no_effect;
@@ -22,11 +22,9 @@ pub enum Effect {
     Works,
     /// Accepted without effect. The text is the reason.
     NoMeaning(&'static str),
-    /// Refused, because the feature is not built. The text is advice to the operator.
-    NotYet(&'static str),
 }
 
-use Effect::{NoMeaning, NotYet, Works};
+use Effect::{NoMeaning, Works};
 
 const fn gate(name: &'static str, default: bool, effect: Effect) -> Gate {
     Gate {
@@ -44,18 +42,17 @@ pub const GATES: &[Gate] = &[
     gate(LEASE_CHECKPOINT, false, Works),
     gate("LeaseCheckpointPersist", false, NoMeaning(ALWAYS_PERSISTED)),
     gate("TxnModeWriteWithSharedBuffer", true, NoMeaning(TUNES_ETCD)),
-    gate("SetMemberLocalAddr", false, NotYet(LOCAL_ADDRESS)),
+    gate("SetMemberLocalAddr", false, NoMeaning(LOCAL_ADDRESS)),
     gate("FastLeaseKeepAlive", true, NoMeaning(FAST_RENEWALS)),
     gate("PriorityRequest", false, NoMeaning(TUNES_ETCD)),
-    gate("AllAlpha", false, NotYet("enable the gates individually")),
+    gate(ALL_ALPHA, false, Works),
     gate("AllBeta", false, NoMeaning("all beta gates of etcd are on")),
 ];
 
-pub(super) const LEASE_CHECKPOINT: &str = "LeaseCheckpoint";
+const ALL_ALPHA: &str = "AllAlpha";
+const LEASE_CHECKPOINT: &str = "LeaseCheckpoint";
 const FAST_RENEWALS: &str = "a renewal always sees every earlier write, and adds no wait for that";
 const TUNES_ETCD: &str = "it tunes parts of etcd that kontiki does not have";
-const LOCAL_ADDRESS: &str =
-    "the kernel chooses the address of outgoing connections; remove SetMemberLocalAddr";
 
 /// Returns the parts of the flag's text, each with its gate and value if it is valid.
 fn parse(text: &str) -> impl Iterator<Item = (&str, Option<(&'static Gate, bool)>)> {
@@ -72,8 +69,13 @@ fn parse(text: &str) -> impl Iterator<Item = (&str, Option<(&'static Gate, bool)
     })
 }
 
+/// Returns whether the flag's text enables lease checkpoints, which are an alpha feature; `None` if it does not say.
+pub(super) fn checkpoints_leases(text: &str) -> Option<bool> {
+    value(text, LEASE_CHECKPOINT).or_else(|| value(text, ALL_ALPHA).filter(|is_on| *is_on))
+}
+
 /// Returns the last value that the flag's text gives to a gate.
-pub(super) fn value(text: &str, name: &str) -> Option<bool> {
+fn value(text: &str, name: &str) -> Option<bool> {
     let values = parse(text).filter_map(|(_, value)| value);
     let (_, value) = values.filter(|(gate, _)| gate.name == name).last()?;
     Some(value)
@@ -99,7 +101,6 @@ pub(super) fn check(given: &Given, report: &mut Report) {
         match gate.effect {
             Works => {}
             NoMeaning(why) => report.notices.push(no_effect(&given, why)),
-            NotYet(remedy) => report.errors.push(ConfigError::NotYet { given, remedy }),
         }
     }
 }
@@ -144,7 +145,9 @@ mod tests {
     #[test]
     fn lease_checkpoints() {
         check("LeaseCheckpoint=true", &[], &[]);
-        let given = |text| value(text, LEASE_CHECKPOINT);
+        let given = checkpoints_leases;
+        assert_eq!(given("AllAlpha=true"), Some(true));
+        assert_eq!(given("LeaseCheckpoint=false,AllAlpha=true"), Some(false));
         assert_eq!(given("AllBeta=true, LeaseCheckpoint=true"), Some(true));
         assert_eq!(
             given("LeaseCheckpoint=true,LeaseCheckpoint=false"),
@@ -153,7 +156,7 @@ mod tests {
         assert_eq!(given("LeaseCheckpointPersist=true"), None);
     }
 
-    /// Goal: naming defaults is silent, asking for what is not built and nonsense are errors, all told at once.
+    /// Goal: naming defaults is silent, a gate without effect is logged, and all invalid ones are reported at once.
     #[test]
     fn gates() {
         check("", &[], &[]);
@@ -164,9 +167,8 @@ mod tests {
         );
         check(
             "SetMemberLocalAddr=true,InitialCorruptCheck,NoSuchGate=true,AllBeta=perhaps",
-            &[],
+            &["--feature-gates=SetMemberLocalAddr=true"],
             &[
-                "--feature-gates=SetMemberLocalAddr=true is not supported",
                 "--feature-gates: \"InitialCorruptCheck\" is not a known gate",
                 "--feature-gates: \"NoSuchGate=true\" is not",
                 "--feature-gates: \"AllBeta=perhaps\" is not",

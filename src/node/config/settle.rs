@@ -30,6 +30,8 @@ use super::{
 
 type UrlParser = fn(&str) -> Result<Url, UrlFault>;
 
+/// etcd's default of `--initial-cluster`, which templates spell out. For a member with another name, it counts as unset.
+const INITIAL_CLUSTER_OF_ETCD: &str = "default=http://localhost:2380";
 /// etcd's bound for `--election-timeout`, in milliseconds.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 /// Shortest time between two empty responses of a watch, as in etcd.
@@ -94,19 +96,12 @@ impl Checker<'_> {
             has_v2: settings.bool("enable-v2"),
             has_gateway: settings.bool("enable-grpc-gateway"),
             has_console: settings.bool("console"),
-            has_extensive_metrics: self.choose("metrics", "basic, extensive", |word| match word {
-                "basic" | "" => Some(false),
-                "extensive" => Some(true),
-                _ => None,
-            }),
+            has_extensive_metrics: self.has_extensive_metrics(),
             slow_request: self.positive_span("warning-unary-request-duration"),
             watch_notify_interval: self.watch_notify_interval(),
             auto_compaction: self.auto_compaction(),
-            checkpoints_leases: gates::value(
-                &settings.text("feature-gates"),
-                gates::LEASE_CHECKPOINT,
-            )
-            .unwrap_or_else(|| settings.bool("experimental-enable-lease-checkpoint")),
+            checkpoints_leases: gates::checkpoints_leases(&settings.text("feature-gates"))
+                .unwrap_or_else(|| settings.bool("experimental-enable-lease-checkpoint")),
             placement: self.placement(),
             memory_budget_bytes: Some(settings.uint("memory-budget-bytes"))
                 .filter(|bytes| *bytes > 0),
@@ -121,6 +116,24 @@ impl Checker<'_> {
 
     fn refuse(&mut self, error: ConfigError) {
         self.report.errors.push(error);
+    }
+
+    fn warn(&mut self, flag: &'static str, message: &'static str) {
+        let given = self.settings.given(flag).to_string();
+        let notice = Notice::warning(message, &[("option", &given)]);
+        self.report.notices.push(notice);
+    }
+
+    fn has_extensive_metrics(&mut self) -> bool {
+        let detail = self.settings.text("metrics");
+        if !["", "basic", "extensive"].contains(&detail.as_str()) {
+            // etcd starts all the same.
+            self.warn(
+                "metrics",
+                "--metrics is neither basic nor extensive: using basic",
+            );
+        }
+        detail == "extensive"
     }
 
     fn urls(&mut self) -> Urls {
@@ -245,8 +258,12 @@ impl Checker<'_> {
             },
         );
         let token = self.settings.text("initial-cluster-token");
+        let mut text = self.settings.text("initial-cluster");
+        if text == INITIAL_CLUSTER_OF_ETCD && name != "default" {
+            text.clear();
+        }
         let initial = InitialMembers {
-            text: self.settings.text("initial-cluster"),
+            text,
             place: self.settings.place("initial-cluster"),
             allows_unnamed: state == ClusterState::Existing,
         };
@@ -447,8 +464,8 @@ impl Checker<'_> {
         let mut level = self.choose("log-level", levels, |word| {
             match &*word.to_ascii_lowercase() {
                 "debug" => Some(LogLevel::Debug),
-                "info" => Some(LogLevel::Info),
-                "warn" => Some(LogLevel::Warn),
+                "info" | "" => Some(LogLevel::Info),
+                "warn" | "warning" => Some(LogLevel::Warn),
                 "error" | "dpanic" | "panic" | "fatal" => Some(LogLevel::Error),
                 _ => None,
             }
@@ -457,7 +474,7 @@ impl Checker<'_> {
             level = LogLevel::Debug;
         }
         let format = self.choose("log-format", "json, console", |word| match word {
-            "json" => Some(LogFormat::Json),
+            "json" | "" => Some(LogFormat::Json),
             "console" => Some(LogFormat::Console),
             _ => None,
         });
@@ -562,7 +579,9 @@ impl Checker<'_> {
 
     fn busy_poll(&mut self) -> Duration {
         let time = self.span("busy-poll-time");
-        if time > BUSY_POLL_MAX {
+        if self.settings.nanos("busy-poll-time") < 0 {
+            self.out_of_range("busy-poll-time", "zero or more");
+        } else if time > BUSY_POLL_MAX {
             self.out_of_range("busy-poll-time", "at most 1s");
         }
         match self.settings.bool("busy-poll") {
@@ -602,11 +621,11 @@ impl Checker<'_> {
         default.expect("the default of a flag is among its choices")
     }
 
-    /// Returns a duration that must not be negative.
+    /// Returns a duration. A negative one counts as zero, because etcd starts with it.
     fn span(&mut self, flag: &'static str) -> Duration {
         let nanos = u64::try_from(self.settings.nanos(flag));
         if nanos.is_err() {
-            self.out_of_range(flag, "zero or more");
+            self.warn(flag, "a negative duration counts as 0");
         }
         Duration::from_nanos(nanos.unwrap_or_default())
     }

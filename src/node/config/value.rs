@@ -137,7 +137,7 @@ fn split_sign(text: &str) -> (bool, &str) {
 }
 
 /// Parses a decimal number, or one with a prefix: `0x` hexadecimal, `0o` or `0` octal, `0b` binary.
-/// `_` may separate digits after a prefix.
+/// `_` may separate digits.
 fn parse_uint(text: &str) -> Result<u64, ValueError> {
     let lower = text.to_ascii_lowercase();
     let (radix, digits) = if let Some(rest) = lower.strip_prefix("0x") {
@@ -151,11 +151,10 @@ fn parse_uint(text: &str) -> Result<u64, ValueError> {
     } else {
         (10, lower.as_str())
     };
-    let digits = if radix == 10 {
-        digits.to_owned()
-    } else {
-        digits.replace('_', "")
-    };
+    if radix == 10 && digits.split('_').any(str::is_empty) {
+        return Err(ValueError::NotNumber);
+    }
+    let digits = digits.replace('_', "");
     if digits.is_empty() || !digits.chars().all(|digit| digit.is_digit(radix)) {
         return Err(ValueError::NotNumber);
     }
@@ -246,7 +245,8 @@ mod tests {
         check(Kind::Uint, "010", Ok(Value::Uint(8)));
         check(Kind::Uint, "0b11", Ok(Value::Uint(3)));
         check(Kind::Uint, "0x1_0", Ok(Value::Uint(16)));
-        check(Kind::Uint, "1_0", Err(ValueError::NotNumber));
+        check(Kind::Uint, "1_0", Ok(Value::Uint(10)));
+        check(Kind::Uint, "10_", Err(ValueError::NotNumber));
         check(Kind::Uint, "+1", Err(ValueError::NotNumber));
         check(Kind::Uint, "-1", Err(ValueError::NotNumber));
         check(Kind::Uint, "", Err(ValueError::NotNumber));

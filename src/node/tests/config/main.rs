@@ -248,8 +248,8 @@ fn refusals() {
         1,
     );
     check_refused(
-        "--grpc-keepalive-timeout=-1s",
-        "--grpc-keepalive-timeout=-1s is out of range: it must be zero or more",
+        "--busy-poll-time=-1s",
+        "--busy-poll-time=-1s is out of range: it must be zero or more",
         1,
     );
 }
@@ -381,7 +381,7 @@ fn every_flag_keeps_its_promise() {
 #[test]
 fn all_mistakes_are_told_at_once() {
     check_refused(
-        "--proxy=on --nmae m1 --heartbeat-interval=fast --key-file=/a.key --grpc-keepalive-timeout=-5s \
+        "--proxy=on --nmae m1 --heartbeat-interval=fast --key-file=/a.key --busy-poll-time=-5s \
          --listen-peer-urls=https://10.0.0.1:2380 --max-request-bytes=0",
         "the configuration has 7 errors\n\
          - flag provided but not defined: -nmae\n\
@@ -389,9 +389,9 @@ fn all_mistakes_are_told_at_once() {
          - the v2 proxy was removed in etcd 3.6; let clients connect to the members:\n    \
              --proxy=on\n\
          - --max-request-bytes=0 is out of range: it must be 1 to 15728640 (the largest entry of the log)\n\
-         - --grpc-keepalive-timeout=-5s is out of range: it must be zero or more\n\
          - --key-file=/a.key needs --cert-file\n\
-         - --listen-peer-urls=https://10.0.0.1:2380 needs --peer-cert-file",
+         - --listen-peer-urls=https://10.0.0.1:2380 needs --peer-cert-file\n\
+         - --busy-poll-time=-5s is out of range: it must be zero or more",
         2,
     );
     let variables = [("ETCD_ELECTION_TIMEOUT", "300"), ("ETCD_SHARDS", "x")];

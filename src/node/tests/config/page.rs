@@ -48,7 +48,6 @@ fn tables() -> String {
         let name = format!("gate `{}`", gate.name);
         match gate.effect {
             Effect::Works => {}
-            Effect::NotYet(remedy) => rejected.push((name, remedy)),
             Effect::NoMeaning(why) => accepted.push((name, why)),
         }
     }
