@@ -178,6 +178,7 @@ fn spellings_and_exit_codes() {
         ),
         ("restore a --bump-revision x", 1, "out of range"),
         ("restore a --initial-cluster a=http://x:1", 1, "local name"),
+        ("restore a --initial-cluster default=http://x:1", 1, "ports"),
         ("restore a --initial-advertise-peer-urls x", 1, "-peer-urls"),
         ("ctl snapshot restore a --bump-revision x", 128, "range"),
         ("backup", 128, "<DIRECTORY>"),

@@ -83,6 +83,7 @@ impl Arguments {
             &advertised,
             &self.initial_cluster_token,
         )?;
+        server::check_advertised(&founding, &advertised)?;
         let path = |text: Option<String>| text.filter(|text| !text.is_empty()).map(PathBuf::from);
         Ok(RestoreCommand {
             file: self.file.into(),

@@ -110,13 +110,13 @@ pub enum ConfigError {
     )]
     NotInInitialCluster { place: Place, name: String },
     #[error(
-        "{place} gives this member the peer URLs \"{listed}\", --initial-advertise-peer-urls \"{advertised}\": \
-         they must match exactly"
+        "--initial-cluster gives this member the peer URLs \"{listed}\", --initial-advertise-peer-urls \"{advertised}\": \
+         {reason}"
     )]
     PeerUrlsDiffer {
-        place: Place,
         listed: String,
         advertised: String,
+        reason: String,
     },
     #[error("initial cluster {listed} has duplicate url {url}")]
     DuplicateUrl { listed: String, url: String },

@@ -1,8 +1,8 @@
 //! The first members of a cluster, from `--initial-cluster`.
 //!
 //! Every first member computes the same list, the same ids and so the same first log entry from its own flags, without
-//! messages between members. The rules are etcd's, except that URLs are compared letter by letter, because ids are
-//! computed from the letters.
+//! messages between members. The rules are etcd's. The comparison with the advertised URLs may need DNS, so the caller
+//! makes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +14,13 @@ use super::given::Place;
 use super::{Config, FirstMember, Founding, Url, cluster_id, member_id};
 
 impl Founding {
+    /// Returns the peer URLs with which this member is listed.
+    #[must_use]
+    pub fn own_urls(&self) -> &[Url] {
+        let own = self.members.iter().find(|one| one.id == self.member_id);
+        own.map_or(&[], |own| &own.peer_urls)
+    }
+
     /// Returns a cluster whose only member is that of `config`.
     #[must_use]
     pub fn alone(cluster_id: ClusterId, member_id: MemberId, config: &Config) -> Founding {
@@ -55,7 +62,6 @@ pub(super) fn founding(
     for urls in urls_by_name.values_mut() {
         urls.sort();
     }
-    initial.check_own(urls_by_name.get(name), name, advertised)?;
     initial.check_distinct(&urls_by_name)?;
     let mut members: Vec<FirstMember> = urls_by_name
         .into_iter()
@@ -79,7 +85,10 @@ pub(super) fn founding(
     let own = members
         .iter()
         .find(|member| member.name == name)
-        .expect("`check_own` has found this member");
+        .ok_or_else(|| ConfigError::NotInInitialCluster {
+            place: place.clone(),
+            name: name.to_owned(),
+        })?;
     Ok(Founding {
         cluster_id: cluster_id(members.iter().map(|member| member.id)),
         member_id: own.id,
@@ -133,28 +142,6 @@ impl InitialMembers {
         Ok(urls_by_name)
     }
 
-    fn check_own(
-        &self,
-        listed: Option<&Vec<Url>>,
-        name: &str,
-        advertised: &[Url],
-    ) -> Result<(), ConfigError> {
-        let Some(listed) = listed else {
-            return Err(ConfigError::NotInInitialCluster {
-                place: self.place.clone(),
-                name: name.to_owned(),
-            });
-        };
-        if listed != advertised {
-            return Err(ConfigError::PeerUrlsDiffer {
-                place: self.place.clone(),
-                listed: joined(listed),
-                advertised: joined(advertised),
-            });
-        }
-        Ok(())
-    }
-
     /// Refuses a URL that is listed twice, for two members or for one.
     fn check_distinct(&self, urls_by_name: &BTreeMap<String, Vec<Url>>) -> Result<(), ConfigError> {
         let mut seen = BTreeSet::new();
@@ -168,10 +155,6 @@ impl InitialMembers {
         }
         Ok(())
     }
-}
-
-fn joined(urls: &[Url]) -> String {
-    urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",")
 }
 
 /// Returns URLs as they are stored and sent.

@@ -11,6 +11,7 @@ use kontiki_engine::shard::event::Member;
 
 use super::discovery::discover;
 use super::join::{Place, cluster_of_others, find_place};
+use super::peer_urls::{check_advertised, is_listed_at_host};
 use super::{JoinFailure, ServerError};
 use crate::config::{ClusterState, Config, texts};
 use crate::datadir::directory::{DataDirectory, exists, files_in};
@@ -58,10 +59,14 @@ pub(super) fn load_or_create_identity(
         None => config.initial.founding.clone()?,
     };
     let (place, contacts) = match config.initial.state {
-        ClusterState::New => (
-            Origin::bootstrap(founding, config.placement.prefixes.clone()),
-            Vec::new(),
-        ),
+        ClusterState::New => {
+            // Discovery has found this member by its advertised URLs.
+            if config.initial.discovery.is_none() && !is_listed_at_host(&founding, &config.urls) {
+                check_advertised(&founding, &config.urls.advertise_peer)?;
+            }
+            let prefixes = config.placement.prefixes.clone();
+            (Origin::bootstrap(founding, prefixes), Vec::new())
+        }
         ClusterState::Existing => join(find_place(config, &founding, peer_tls)?)?,
     };
     Ok((create_identity(place, config, directory)?, contacts))

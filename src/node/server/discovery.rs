@@ -5,7 +5,7 @@
 //! the name server, and no passing fault.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use kontiki_engine::base::limits::RAFT_MEMBERS_MAX;
@@ -13,6 +13,7 @@ use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kontiki_etcd::api::pb::etcdserverpb::{PutRequest, RangeRequest};
 use kontiki_etcd::api::status::Code;
 
+use super::peer_urls::is_among;
 use crate::config::texts;
 use crate::config::{self, ClientAccess, Config, ConfigError, Discovery, Founding, Url};
 use crate::io::dns::{Resolver, is_refusal};
@@ -108,7 +109,7 @@ fn by_srv(
     let own = urls.iter().find(|url| advertised.contains(url));
     let own = own.or_else(|| {
         urls.iter()
-            .find(|url| advertised.iter().any(|own| is_same_socket(own, url)))
+            .find(|url| is_among(url, advertised).unwrap_or(false))
     });
     let own = own.ok_or_else(|| DiscoveryError::NotListed {
         names: names.join(" and "),
@@ -125,16 +126,6 @@ fn by_srv(
         std::slice::from_ref(own),
         &config.initial.token,
     )?)
-}
-
-fn is_same_socket(one: &Url, other: &Url) -> bool {
-    let addresses = |url: &Url| {
-        (url.host(), url.port())
-            .to_socket_addrs()
-            .unwrap_or_default()
-    };
-    (one.is_secure(), one.port()) == (other.is_secure(), other.port())
-        && addresses(one).any(|one| addresses(other).any(|other| one == other))
 }
 
 /// Returns the members in the form of `--initial-cluster`. Tries the endpoints in turn while they fail.

@@ -13,11 +13,12 @@ use kontiki_engine::base::limits::{
 use kontiki_engine::base::{ClusterId, MemberId};
 use kontiki_engine::shard::PrefixError;
 
-use crate::config::{Config, Founding, texts};
+use super::peer_urls::are_same_sockets;
+use crate::config::{Config, Founding, Url, texts};
 use crate::io::clock::Clock;
 use crate::io::executor::{self, ExecutorError, sleep, timeout};
 use crate::tls::Tls;
-use crate::transport::join::{ClusterView, JoinError, ask};
+use crate::transport::join::{ClusterView, JoinError, ListedMember, ask};
 
 /// Default of `--initial-cluster-token`. `etcdctl member add` does not print the token, so a new member of any cluster
 /// may have the default.
@@ -81,7 +82,7 @@ pub enum JoinFailure {
 /// Flags of the new member.
 struct Newcomer {
     name: String,
-    peer_urls: Vec<String>,
+    peer_urls: Vec<Url>,
     token: String,
 }
 
@@ -97,7 +98,11 @@ pub(super) fn find_place(
     }
     let newcomer = Newcomer {
         name: config.name.clone(),
-        peer_urls: texts(&config.urls.advertise_peer),
+        // As in etcd, the entry in --initial-cluster identifies a member that joins.
+        peer_urls: match config.initial.discovery {
+            None => founding.own_urls().to_vec(),
+            Some(_) => config.urls.advertise_peer.clone(),
+        },
         token: config.initial.token.clone(),
     };
     executor::run(wait_for_place(&newcomer, &others, tls))?
@@ -243,8 +248,9 @@ impl Newcomer {
                 token: self.token.clone(),
             });
         }
-        let (name, urls) = (self.name.clone(), self.peer_urls.join(","));
-        match view.member_at(&self.peer_urls) {
+        let own = texts(&self.peer_urls);
+        let (name, urls) = (self.name.clone(), own.join(","));
+        match view.member_at(&own).or_else(|| self.alias_in(&view)) {
             None => Err(JoinFailure::NotAdded {
                 cluster,
                 name,
@@ -261,6 +267,21 @@ impl Newcomer {
                 view,
             }),
         }
+    }
+
+    /// Returns the only unstarted member whose URLs lead to this member's sockets.
+    fn alias_in<'a>(&self, view: &'a ClusterView) -> Option<&'a ListedMember> {
+        let is_alias = |member: &&ListedMember| {
+            let urls = member.peer_urls.iter().map(|url| Url::parse(url));
+            let urls: Result<Vec<Url>, _> = urls.collect();
+            // After a failed lookup, the next attempt to join repeats it.
+            urls.is_ok_and(|urls| are_same_sockets(&urls, &self.peer_urls).unwrap_or(false))
+        };
+        let members = view.members.iter().chain(&view.uncommitted_members);
+        let mut found = members
+            .filter(|member| !member.has_started)
+            .filter(is_alias);
+        found.next().filter(|_| found.next().is_none())
     }
 
     /// Returns whether this member's token, if one was given, leads to the ids of the first members.

@@ -11,6 +11,7 @@ mod clients;
 mod discovery;
 mod join;
 mod member;
+mod peer_urls;
 mod peers;
 mod repair;
 mod root_password;
@@ -146,6 +147,7 @@ pub enum ServerError {
 
 pub use discovery::DiscoveryError;
 pub use join::JoinFailure;
+pub use peer_urls::check_advertised;
 pub use setting_file::{SettingFileError, password as read_root_password};
 pub use settings::plan_memory;
 

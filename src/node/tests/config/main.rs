@@ -314,19 +314,14 @@ fn unsound_initial_clusters() {
         "--initial-cluster: URL scheme must be http, https, unix, or unixs: \"b:2380\"; write \"http://b:2380\"",
     );
     check(
-        "--initial-cluster=default=http://127.0.0.1:2380",
-        "--initial-cluster gives this member the peer URLs \"http://127.0.0.1:2380\", \
-         --initial-advertise-peer-urls \"http://localhost:2380\": they must match exactly",
-    );
-    check(
         "--initial-cluster=default=http://localhost:2380,b=http://b:1,c=http://b:1",
         "initial cluster default=http://localhost:2380,b=http://b:1,c=http://b:1 has duplicate url http://b:1",
     );
     check(
         "--initial-cluster=default=http://localhost:2380,default=http://localhost:2380 \
          --initial-advertise-peer-urls=http://localhost:2380,http://localhost:2380",
-        "--initial-cluster gives this member the peer URLs \"http://localhost:2380,http://localhost:2380\", \
-         --initial-advertise-peer-urls \"http://localhost:2380\": they must match exactly",
+        "initial cluster default=http://localhost:2380,default=http://localhost:2380 has duplicate url \
+         http://localhost:2380",
     );
     let many: Vec<_> = (0..65).map(|n| format!("m{n}=http://m{n}:1")).collect();
     check(
