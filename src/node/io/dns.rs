@@ -201,7 +201,14 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok(addresses)
 }
 
-/// Returns whether an error of [`resolve`] says that the name has no address, and not that the lookup failed.
+/// Returns the domains that complete a short name. There are none without a readable configuration, as in the C library.
+pub(crate) async fn search_domains() -> io::Result<Vec<String>> {
+    let read = || Resolver::new(None).map(|system| system.search);
+    Ok(run_background("resolver", read).await?.unwrap_or_default())
+}
+
+/// Returns whether an error of [`resolve`] says that the name has no address, and not that the lookup failed. This is
+/// reliable only for absolute names: glibc hides the failure in one search domain behind the result of another query.
 #[must_use]
 pub(crate) fn is_unknown_name(error: &io::Error) -> bool {
     // The standard library keeps only the text of `EAI_NONAME` and `EAI_NODATA`. These are glibc's and musl's.

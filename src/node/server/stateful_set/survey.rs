@@ -9,7 +9,7 @@ use kontiki_engine::base::limits::PEER_PROBE_TIMEOUT;
 
 use super::plan::{History, Listed, Obstacle, Pod, View};
 use crate::config::StatefulSet;
-use crate::io::dns::{is_unknown_name, resolve};
+use crate::io::dns::{is_unknown_name, resolve, search_domains};
 use crate::io::executor::timeout;
 use crate::tls::Tls;
 use crate::transport::join::{ClusterView, JoinError, probe};
@@ -34,14 +34,22 @@ impl Survey {
             let response =
                 response.unwrap_or_else(|late| Err(JoinError::Resolve(io::Error::other(late))));
             let pod = classify(set, ordinal, &response);
-            if pod == Pod::Unreachable {
-                let lookup = async |name: String| resolve(&name, 0).await.map(drop);
-                let absence = absence(&set.hosts[ordinal], &set.hosts[set.ordinal], lookup);
-                if let Ok(Some(error)) = timeout(PROBE_TIME_MAX, absence).await {
-                    return (Pod::Unresolved, Err(JoinError::Resolve(error)));
-                }
+            if pod != Pod::Unreachable {
+                return (pod, response);
             }
-            (pod, response)
+            let seems_unknown =
+                matches!(&response, Err(JoinError::Resolve(error)) if is_unknown_name(error));
+            let check = async {
+                let lookup = async |name: String| resolve(&name, 0).await.map(drop);
+                let (host, own) = (&set.hosts[ordinal], &set.hosts[set.ordinal]);
+                find_name(host, own, &search_domains().await?, lookup).await
+            };
+            match timeout(PROBE_TIME_MAX, check).await {
+                Ok(Ok(Name::Absent(error))) => (Pod::Unresolved, Err(JoinError::Resolve(error))),
+                Ok(Ok(Name::NotInDns)) if seems_unknown => (Pod::Unresolved, response),
+                Ok(Err(error)) if seems_unknown => (pod, Err(JoinError::Resolve(error))),
+                _ => (pod, response),
+            }
         };
         let (pods, responses) = join_all((0..count).map(ask)).await.into_iter().unzip();
         Survey { pods, responses }
@@ -58,23 +66,41 @@ impl Survey {
     }
 }
 
-/// Returns the error for `host` if it is unknown as an absolute name. A search domain may fail, or give an address even to
-/// pods that do not exist. If this pod's `own` host is no absolute name either, the error proves nothing.
-async fn absence(
+/// State of a pod's name in DNS.
+#[derive(Debug)]
+enum Name {
+    Present,
+    /// Unknown in the domain that has this pod's own name.
+    Absent(io::Error),
+    /// Unknown in all domains, like this pod's own name. A hosts file may have both.
+    NotInDns,
+}
+
+/// Looks `host` up as an absolute name, and then in each search domain. Only the domain that has this pod's `own` host
+/// proves an absence. Another one may fail, or give an address even to pods that do not exist.
+async fn find_name(
     host: &str,
     own: &str,
+    search: &[String],
     lookup: impl AsyncFn(String) -> io::Result<()>,
-) -> Option<io::Error> {
-    let absolute = |host: &str| format!("{}.", host.trim_end_matches('.'));
-    let error = lookup(absolute(host)).await.err().filter(is_unknown_name)?;
-    lookup(absolute(own)).await.is_ok().then_some(error)
+) -> io::Result<Name> {
+    let mut outcome = Ok(Name::NotInDns);
+    let search = search.iter().filter(|_| !host.ends_with('.'));
+    for domain in std::iter::once("").chain(search.map(String::as_str)) {
+        let absolute = |host| format!("{}.", format!("{host}.{domain}").trim_end_matches('.'));
+        match lookup(absolute(host)).await {
+            Ok(()) => return Ok(Name::Present),
+            Err(error) if !is_unknown_name(&error) => outcome = Err(error),
+            Err(error) if lookup(absolute(own)).await.is_ok() => return Ok(Name::Absent(error)),
+            Err(_) => {}
+        }
+    }
+    outcome
 }
 
 fn classify(set: &StatefulSet, ordinal: usize, response: &Result<ClusterView, JoinError>) -> Pod {
-    let view = match response {
-        Ok(view) => view,
-        Err(JoinError::Resolve(error)) if is_unknown_name(error) => return Pod::Unresolved,
-        Err(_) => return Pod::Unreachable,
+    let Ok(view) = response else {
+        return Pod::Unreachable;
     };
     if view.first_members.is_empty() {
         // A cached name may lead to an address that another pod has by now. All pods have the same certificate.
@@ -104,23 +130,30 @@ fn classify(set: &StatefulSet, ordinal: usize, response: &Result<ClusterView, Jo
 mod tests {
     use super::*;
 
-    /// Goal: a pod that only a wildcard resolves is absent. Pods whose names need a search domain, or whose lookup
-    /// fails, are not.
+    /// Goal: for long and short names, only the pods' own domain decides. A wildcard or a failure elsewhere does not,
+    /// and a failure there is no absence.
     #[test]
-    fn wildcard_in_search_domain() {
+    fn search_domains_prove_nothing() {
         let lookup = async |name: String| {
-            let exists = !name.ends_with('.') || ["a-0.b.local.", "a-1.b.local."].contains(&&*name);
-            let text = match &*name {
-                "a-3.b.local." => "Temporary failure in name resolution",
-                _ => "Name or service not known",
+            let exists =
+                name.ends_with(".wild.") || ["a-0.b.local.", "a-1.b.local."].contains(&&*name);
+            let text = match name == "a-3.b.local." || name.ends_with(".broken.") {
+                true => "Temporary failure in name resolution",
+                false => "Name or service not known",
             };
             exists.then_some(()).ok_or(io::Error::other(text))
         };
-        let is_absent =
-            |host, own| futures_lite::future::block_on(absence(host, own, &lookup)).is_some();
-        assert!(is_absent("a-2.b.local", "a-0.b.local"));
-        assert!(!is_absent("a-1.b.local", "a-0.b.local"));
-        assert!(!is_absent("a-3.b.local", "a-0.b.local"));
-        assert!(!is_absent("a-1.b", "a-0.b"));
+        let find = |ordinal: usize, domain: &str, search: &str| {
+            let [host, own] = [ordinal, 0].map(|ordinal| format!("a-{ordinal}.{domain}"));
+            let search: Vec<_> = search.split(' ').map(str::to_owned).collect();
+            futures_lite::future::block_on(find_name(&host, &own, &search, &lookup))
+        };
+        for domain in ["b", "b.local", "b.local."] {
+            let search = "broken local. wild";
+            assert!(matches!(find(1, domain, search), Ok(Name::Present)));
+            assert!(matches!(find(2, domain, search), Ok(Name::Absent(_))));
+            assert!(find(3, domain, "local other").is_err());
+        }
+        assert!(matches!(find(1, "c", "local ."), Ok(Name::NotInDns)));
     }
 }

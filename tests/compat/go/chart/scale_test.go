@@ -208,8 +208,8 @@ func foundsNoSecondCluster(t *testing.T, k *kubernetes) {
 	r.start(0, 1)
 	foundsNothing := func() {
 		t.Helper()
-		// Two surveys suffice for a bootstrap. Pod 0 asks for this name once in each.
-		r.names.awaitQueries(t, r.pods[0].address, r.host(8), 4)
+		// Two surveys suffice for a bootstrap. Pod 0 asks for this name twice in each.
+		r.names.awaitQueries(t, r.pods[0].address, r.host(8), 8)
 		for ordinal := range 2 {
 			if _, err := os.Stat(r.volume(ordinal) + "/data/identity"); !os.IsNotExist(err) {
 				t.Fatalf("pod %d has become a member: %v", ordinal, err)
