@@ -19,7 +19,7 @@ use kontiki_engine::base::url::{Url, UrlFault};
 
 use super::Shared;
 use super::greet::{GreetError, Greeted, complain_of_link, greet};
-use super::hello::Path;
+use super::hello::{Path, Refusal};
 use super::link::LinkError;
 use super::peer_socket::{self, PeerSocket};
 use crate::io::clock::Clock;
@@ -243,6 +243,7 @@ impl Dialer {
             greet(shared, socket, *peer, *path, rank).await
         };
         let greeted = greeting.await;
+        self.note_foreign(greeted.as_ref().err());
         let greeted = greeted
             .map_err(|error| self.complain(&url.to_string(), &error.into()))
             .ok()?;
@@ -252,6 +253,26 @@ impl Dialer {
             tracing::debug!(%peer, %path, %url, "connected to peer");
         }
         Some(greeted)
+    }
+
+    /// Logs etcd's error once peers of another cluster leave no quorum. Start scripts then delete this member's data, so
+    /// a foreign minority must not cause it.
+    fn note_foreign(&self, error: Option<&GreetError>) {
+        let is_foreign = match error {
+            Some(GreetError::Refused(why) | GreetError::RefusedByPeer(why)) => {
+                matches!(why, Refusal::OtherCluster | Refusal::OtherHistory)
+            }
+            Some(_) => return,
+            None => false,
+        };
+        let mut table = self.shared.table.borrow_mut();
+        if table.note_foreign(self.peer, is_foreign) {
+            tracing::warn!(
+                error = "cluster ID mismatch",
+                "no quorum is possible, because most peers are in another cluster; to join it, add this member \
+                 there and start it with an empty data directory"
+            );
+        }
     }
 
     fn complain(&self, url: &str, error: &DialError) {

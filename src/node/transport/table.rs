@@ -56,6 +56,8 @@ pub(super) struct Peer {
     lost: Rc<Cell<bool>>,
     /// Whether the ordered path has stalled, and the shard does not know yet.
     pub(super) has_stalled: Rc<Cell<bool>>,
+    /// Whether the last handshake has reached another cluster, or another history of this one.
+    is_foreign: bool,
     /// Whether a message was queued since the last flush.
     is_dirty: bool,
 }
@@ -219,6 +221,17 @@ impl Table {
             sent_bytes: peer.meters.sent_bytes.clone(),
             received_bytes: peer.meters.received_bytes.clone(),
         }
+    }
+
+    /// Notes the outcome of a handshake. Returns true if foreign peers have just become half of all members.
+    pub(super) fn note_foreign(&mut self, member: MemberId, is_foreign: bool) -> bool {
+        let Some(peer) = self.peers.get_mut(&member) else {
+            return false;
+        };
+        let was_foreign = std::mem::replace(&mut peer.is_foreign, is_foreign);
+        let known = || self.peers.values().filter(|peer| peer.urls.is_some());
+        let foreign_count = known().filter(|peer| peer.is_foreign).count();
+        is_foreign && !was_foreign && foreign_count == known().count() / 2 + 1
     }
 
     /// Returns the hosts in the URLs of all peers.
@@ -420,6 +433,7 @@ impl Peer {
             lanes: Default::default(),
             lost: Rc::default(),
             has_stalled: Rc::default(),
+            is_foreign: false,
             is_dirty: false,
         }
     }
