@@ -11,6 +11,7 @@ mod rotation;
 use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal as _, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use file::LogFile;
 use kontiki_engine::base::limits::{LOG_LINES_QUEUED_MAX, LOG_VALUE_BYTES_MAX};
@@ -26,6 +27,7 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::registry::LookupSpan;
 
 use crate::config::{LogFormat, LogLevel, LogOutput, LogSettings, Notice};
+use crate::io::fatal::FATAL_TARGET;
 
 /// Permissions of a new file, before the umask.
 const FILE_MODE: u32 = 0o666;
@@ -55,7 +57,7 @@ pub enum LoggingError {
 /// Handle of the writing thread. Dropping it writes the queued lines.
 #[must_use = "dropping it ends the writing of log lines"]
 pub struct Logging {
-    _thread: WorkerGuard,
+    thread: Arc<WritingThread>,
     lost: ErrorCounter,
 }
 
@@ -70,13 +72,25 @@ impl Logging {
 impl Drop for Logging {
     fn drop(&mut self) {
         let lost = self.lost_lines();
-        if lost > 0 {
+        // Lines after a fatal one are dropped on purpose.
+        if self.thread.finish() && lost > 0 {
             // Directly, because the queue was full. A failure cannot be reported anywhere.
             let _ = writeln!(
                 io::stderr(),
                 "kontiki: {lost} log lines were dropped, the outputs were too slow"
             );
         }
+    }
+}
+
+struct WritingThread(Mutex<Option<WorkerGuard>>);
+
+impl WritingThread {
+    /// Ends the thread after the queued lines, and waits for that a limited time. The lock makes a second caller wait too.
+    /// Returns whether the thread was running.
+    fn finish(&self) -> bool {
+        let end = |mut thread: MutexGuard<'_, Option<_>>| thread.take().map(drop).is_some();
+        self.0.lock().is_ok_and(end)
     }
 }
 
@@ -154,6 +168,7 @@ fn layer(settings: &LogSettings, outputs: impl Write + Send + 'static) -> (LineL
         .lossy(true)
         .thread_name("log")
         .finish(outputs);
+    let thread = Arc::new(WritingThread(Mutex::new(Some(thread))));
     let lost = writer.error_counter();
     let level = match settings.level {
         LogLevel::Debug => Level::DEBUG,
@@ -166,11 +181,9 @@ fn layer(settings: &LogSettings, outputs: impl Write + Send + 'static) -> (LineL
             level,
             format: settings.format,
             writer,
+            thread: Arc::clone(&thread),
         },
-        Logging {
-            _thread: thread,
-            lost,
-        },
+        Logging { thread, lost },
     )
 }
 
@@ -223,6 +236,7 @@ struct LineLayer {
     level: Level,
     format: LogFormat,
     writer: NonBlocking,
+    thread: Arc<WritingThread>,
 }
 
 impl LineLayer {
@@ -267,6 +281,10 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LineLayer {
         );
         // Never fails; a full queue counts the line as lost.
         let _ = self.writer.clone().write_all(line.as_bytes());
+        if event.metadata().target() == FATAL_TARGET {
+            // The process may exit without running destructors.
+            self.thread.finish();
+        }
     }
 }
 
@@ -277,6 +295,7 @@ fn line(event: &Event<'_>, mut values: Values, format: LogFormat, now: jiff::Tim
         Level::TRACE | Level::DEBUG => "debug",
         Level::INFO => "info",
         Level::WARN => "warn",
+        Level::ERROR if metadata.target() == FATAL_TARGET => "fatal",
         Level::ERROR => "error",
     };
     let time = now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ");
@@ -408,8 +427,6 @@ fn quoted(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
-
     use super::*;
 
     /// Output in memory.

@@ -13,6 +13,7 @@ use kontiki_node::config::{
     self, Config, ConfigError, ConfigErrors, ConfigFile, Invocation, Notice,
 };
 use kontiki_node::datadir::directory::permission;
+use kontiki_node::io::fatal::FATAL_TARGET;
 use kontiki_node::logging::{self, LoggingError};
 use kontiki_node::server;
 
@@ -58,8 +59,11 @@ pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
         tracing::warn!("{shortage}");
     }
     let outcome = server::run(config);
-    if let Err(error) = &outcome {
-        tracing::error!("{error}");
+    match &outcome {
+        // Bitnami's start script deletes the data directory after a fatal line.
+        Err(error) if error.protects_other_data() => tracing::error!("{error}"),
+        Err(error) => tracing::error!(target: FATAL_TARGET, "{error}"),
+        Ok(()) => {}
     }
     // Flushes the buffered lines.
     drop(logging);

@@ -1,7 +1,7 @@
 //! End of a process that must not go on.
 //!
 //! Ends the member after a failed sync, a stuck core or a panic. The message is written to standard
-//! error directly, because log lines go through another thread. Nothing is retried or flushed, and no destructor runs:
+//! error directly, because log lines go through another thread. No data is retried or flushed, and no destructor runs:
 //! every acknowledged write is on disk already.
 
 use std::fmt::Display;
@@ -14,6 +14,10 @@ pub const EXIT_CODE_FATAL: i32 = 3;
 /// The exit code of a member that was removed from its cluster: no restart helps.
 pub const EXIT_CODE_REMOVED: i32 = 4;
 
+/// Target of the last log line of a process. The line gets the level `fatal`, and its caller waits up to about a second
+/// until it is written.
+pub const FATAL_TARGET: &str = "kontiki::fatal";
+
 /// Reports `message` and ends the process. Works on any thread.
 pub fn fatal(message: impl Display) -> ! {
     fatal_with(EXIT_CODE_FATAL, message)
@@ -21,7 +25,7 @@ pub fn fatal(message: impl Display) -> ! {
 
 /// Does the same as [`fatal`] with another exit code.
 pub(crate) fn fatal_with(code: i32, message: impl Display) -> ! {
-    tracing::error!(%message, "fatal");
+    tracing::error!(target: FATAL_TARGET, "{message}");
     write_stderr(&format!("kontiki: fatal: {message}\n"));
     std::process::exit(code);
 }

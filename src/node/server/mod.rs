@@ -145,6 +145,21 @@ pub enum ServerError {
     },
 }
 
+impl ServerError {
+    /// Returns whether the data directory has etcd's data, or is in use by another process.
+    #[must_use]
+    pub fn protects_other_data(&self) -> bool {
+        use DirectoryError::{EtcdData, ImportUnfinished, Locked, TwoStores};
+        matches!(
+            self,
+            ServerError::Import(_)
+                | ServerError::Directory(
+                    EtcdData { .. } | ImportUnfinished { .. } | TwoStores { .. } | Locked { .. }
+                )
+        )
+    }
+}
+
 pub use discovery::DiscoveryError;
 pub use join::JoinFailure;
 pub use peer_urls::check_advertised;

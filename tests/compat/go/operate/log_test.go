@@ -2,6 +2,10 @@ package operate
 
 import (
 	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -9,10 +13,16 @@ import (
 	"kontiki/tests/member"
 )
 
+// Texts that Bitnami's start script waits for. After all but the first, it deletes the data directory.
+const (
+	belongs  = "established TCP streaming connection with remote peer"
+	mismatch = `"error":"cluster ID mismatch"`
+	fatal    = `"level":"fatal"`
+)
+
 // TestLinesOfStartScripts: Bitnami's script starts a member, and reads its log to learn whether it still belongs to the cluster.
 func TestLinesOfStartScripts(t *testing.T) {
 	t.Parallel()
-	const belongs = "established TCP streaming connection with remote peer"
 	members := member.ClusterOf(t, member.Subject(t), 3, member.Options{MayFail: true})
 	for _, m := range members {
 		m.AwaitLog(t, belongs, func() {})
@@ -33,10 +43,62 @@ func TestLinesOfStartScripts(t *testing.T) {
 			return nil
 		})
 		log := members[2].Log()[before:]
-		if strings.Contains(log, belongs) || !strings.Contains(log, "the member has been permanently removed from the cluster") {
+		if strings.Contains(log, belongs) || !strings.Contains(log, fatal) || !strings.Contains(log, "the member has been permanently removed from the cluster") {
 			t.Error(log)
 		}
 	}
+}
+
+// TestLineOfFailedStart: a failed start is fatal, as in etcd. On etcd's data it is not, so that no script deletes that.
+func TestLineOfFailedStart(t *testing.T) {
+	t.Parallel()
+	isFile := func(directory string, _ []string) { member.Must(0, os.WriteFile(directory, nil, 0o600)) }
+	for _, m := range member.Group(t, member.Options{MayFail: true, Prepare: isFile}, member.Newest(t), member.Subject(t)) {
+		m.AwaitLog(t, fatal, func() {})
+	}
+	ofEtcd := func(directory string, _ []string) {
+		member.Must(0, os.MkdirAll(filepath.Join(directory, "member/snap"), 0o700))
+	}
+	m := member.Start(t, member.Subject(t), member.Options{MayFail: true, Prepare: ofEtcd})
+	m.AwaitLog(t, "kontiki: "+m.DataDir, func() {})
+	if strings.Contains(m.Log(), fatal) {
+		t.Error(m.Log())
+	}
+}
+
+// TestLineOfOtherCluster: a member of another cluster, or of a former one with the same id, logs a mismatch. Its peers do not.
+func TestLineOfOtherCluster(t *testing.T) {
+	t.Parallel()
+	check := func(members []*member.Member) {
+		members[0].AwaitLog(t, mismatch, func() {})
+		for _, m := range members[1:] {
+			m.AwaitLog(t, "rejected", func() {})
+			m.Kill(t)
+			if strings.Contains(m.Log(), mismatch) {
+				t.Error(m.Log())
+			}
+		}
+	}
+	tokenOf := func(number int) []string { return []string{"--initial-cluster-token", []string{"a", "b", "b"}[number]} }
+	check(member.ClusterOf(t, member.Subject(t), 3, member.Options{MayFail: true, FlagsOf: tokenOf}))
+
+	members := member.ClusterOf(t, member.Subject(t), 3, member.Options{})
+	// The snapshot of a cluster is restored into two of its members.
+	snapshot, cluster := filepath.Join(t.TempDir(), "snapshot"), "--initial-cluster="
+	member.Must(exec.Command(members[0].Kind.Binary, "ctl", "--endpoints", members[0].Address, "snapshot", "save", snapshot).Output())
+	for number, m := range members {
+		m.Kill(t)
+		cluster += fmt.Sprintf("m%d=%s,", number, m.PeerURL)
+	}
+	for number, m := range members {
+		if number > 0 {
+			member.Must(0, os.RemoveAll(m.DataDir))
+			member.Must(exec.Command(m.Kind.Binary, "restore", snapshot, cluster, "--data-dir", m.DataDir,
+				fmt.Sprint("--name=m", number), "--initial-advertise-peer-urls", m.PeerURL).Output())
+		}
+		m.Relaunch(t)
+	}
+	check(members)
 }
 
 // TestLogLevel: between two signals each call is logged with its stages, and without its key or value.
