@@ -266,10 +266,12 @@ fn form_fault(text: String) -> Fault {
     missing.map_or(Fault::Form(text), Fault::Missing)
 }
 
-/// Returns a setting in the syntax of a flag, which lacks YAML's `yes`, `off`, `1_000` and `8e9`.
+/// Returns a setting in the syntax of a flag, which lacks YAML's `yes`, `off` and `8e9`.
 fn flag_value(name: &str, text: &str) -> String {
     let kind = config::flags::find(name).map(|flag| flag.kind);
-    let kind = kind.filter(|kind| Value::parse(*kind, text).is_err());
+    // Older members reject `1_000`.
+    let has_separator = text.contains('_') && !text.starts_with('0');
+    let kind = kind.filter(|kind| has_separator || Value::parse(*kind, text).is_err());
     match kind.map(|kind| Value::parse_yaml(kind, text)) {
         Some(Ok(Value::Bool(value))) => value.to_string(),
         Some(Ok(Value::Int(number))) => number.to_string(),
