@@ -179,6 +179,8 @@ pub struct Conditions {
     pub windows: Windows,
     /// Bytes of recent entries that a member keeps in memory for its followers.
     pub recent_bytes_max: usize,
+    /// Whether half of the damage to logs is read errors.
+    pub has_read_errors: bool,
     /// When checkpoints are taken.
     pub checkpoints: CheckpointLimits,
     /// Checks before a change of the membership.
@@ -271,6 +273,7 @@ impl Conditions {
             sync_time: dice.time(Duration::from_micros(50), millis(4)),
             slow_sync_time: dice.time(millis(20), millis(400)),
             segment_size_bytes,
+            has_read_errors: Dice::new(seed, 13).below(3) == 0,
             value_long_max: usize::try_from(value_long_max).expect("far below a segment"),
             turn_steps: [7, 64, 2_048, 2_048][dice.place(4)],
             down_max: dice.time(millis(20), millis(2_000)),

@@ -2,17 +2,18 @@
 //!
 //! Synced bytes are in a file's content. Unsynced writes survive the death of the process, because they are in the page
 //! cache. A power cut loses or tears them: whole pages or single sectors, in any combination. Checkpoints are in
-//! `checkpoints`, damage at rest is in `loss`. The disk decides nothing by itself.
+//! `checkpoints`, damage at rest is in `loss` and `unreadable`. The disk decides nothing by itself.
 
 mod checkpoints;
 mod loss;
+mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use kontiki_engine::base::{Index, Instant};
 use kontiki_engine::shard::held::Held;
-use kontiki_engine::wal::{Cut, Geometry, SegmentFile, SegmentSequence};
+use kontiki_engine::wal::{Cut, Geometry, SegmentFile, SegmentSequence, UnreadablePages};
 
 pub use self::checkpoints::CheckpointName;
 use self::loss::LostFiles;
@@ -35,6 +36,8 @@ pub struct Disk {
     placed: Vec<Placed>,
     /// Original bytes under the damage.
     damage: Vec<Write>,
+    /// Pages that return a read error, even after a write.
+    unreadable: UnreadablePages,
     /// Files of the log that are gone.
     lost: Option<LostFiles>,
     /// Content of released segments: the next segments reuse these files.
@@ -97,6 +100,7 @@ impl Disk {
             unsynced: Vec::new(),
             placed: Vec::new(),
             damage: Vec::new(),
+            unreadable: UnreadablePages::new(),
             lost: None,
             recycled: Vec::new(),
             has_begun: false,
@@ -245,7 +249,7 @@ impl Disk {
         }
     }
 
-    /// Cuts the log as the product does. A crash `in_between` leaves the damaged segment itself as it is.
+    /// Cuts the log as the product does. A crash `in_between` leaves the commits of the damaged segment.
     pub fn cut(&mut self, cut: Cut, in_between: bool) {
         // The former content is not restored after a cut.
         self.lost = None;
@@ -261,6 +265,10 @@ impl Disk {
         }
         self.placed.retain(|placed| placed.segment < first_gone);
         self.damage.retain(|write| write.segment < first_gone);
+        self.unreadable.retain(|&segment, _| segment < first_gone);
+        if let Some((segment, _)) = zeros {
+            self.replace_unreadable(segment);
+        }
         let Some((segment, offset)) = zeros.filter(|_| !in_between) else {
             return;
         };

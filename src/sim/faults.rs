@@ -362,10 +362,21 @@ impl Cluster {
             return false;
         }
         let member = &mut self.members[number];
-        if member.process.is_none() || !member.disk.spoil(damage, before, &mut self.dice) {
+        if member.process.is_none() {
             return false;
         }
-        self.line(number, What::Spoiled(damage));
+        if self.conditions.has_read_errors
+            && self.dice.below(2) == 0
+            && let Some((segment, offset)) = member.disk.make_unreadable(&mut self.dice)
+        {
+            self.statistics.unreadable += 1;
+            let segment = segment.0;
+            self.line(number, What::Unreadable { segment, offset });
+        } else if member.disk.spoil(damage, before, &mut self.dice) {
+            self.line(number, What::Spoiled(damage));
+        } else {
+            return false;
+        }
         self.crash(number, None);
         true
     }

@@ -601,6 +601,9 @@ impl Member {
     }
 
     fn repair(&mut self, recovered: &Recovered) -> Option<(u64, u64)> {
+        for &segment in recovered.unreadable.keys() {
+            self.disk.replace_unreadable(segment);
+        }
         for (segment, offset, page) in repairs(recovered) {
             self.disk.repair(segment, offset, &page);
         }

@@ -118,7 +118,7 @@ fn walk(
             pieces.extend(Piece::new(replayed)?);
             Ok(())
         };
-        recovery.segment(disk.read(segment), &mut visit)?;
+        recovery.segment_from(&mut disk.source(segment), &mut visit)?;
         take(pieces);
     }
     Ok(recovery.finish())

@@ -72,6 +72,8 @@ statistics! {
     durable_notices,
     /// Torn tails that were cut at a start.
     torn_tails,
+    /// Places of a log that became unreadable.
+    unreadable,
     /// Damage that a member found when it started.
     damage_found,
     /// Logs that had lost whole files; part of the damage found.

@@ -200,6 +200,11 @@ pub enum What {
     },
     Calm,
     Over,
+    /// Pages of the log return a read error, from this one on.
+    Unreadable {
+        segment: u64,
+        offset: u64,
+    },
 }
 
 /// Reason why a member did not start.

@@ -86,7 +86,8 @@ pub enum Step {
     /// Store [`Restart::known`], store [`Restart::held`], set aside what the loss names, and begin again, in this order.
     /// Otherwise a crash could make the cut look like a torn tail, and the member would vote.
     Cut(Box<Loss>),
-    /// Set aside the corrupt checkpoints from other members, write the [`repairs`], sync all files, and continue the log.
+    /// Set aside the corrupt checkpoints from other members, replace the unreadable pages, write the [`repairs`], sync all
+    /// files, and continue the log.
     Resume(Box<Recovered>),
     /// Do not start. Nothing was changed in this pass.
     Stop(Failure),

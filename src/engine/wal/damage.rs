@@ -226,6 +226,12 @@ pub enum Evidence {
         /// Bytes of a segment.
         expected: u64,
     },
+    /// No readable page proves that the log ends before this one.
+    #[error("the unreadable page at offset {offset} may hold an acknowledged write")]
+    Unreadable {
+        /// Offset in the segment.
+        offset: u64,
+    },
     /// A checkpoint only ever covers what is durable.
     #[error("a checkpoint covers index {0}")]
     Checkpoint(Index),

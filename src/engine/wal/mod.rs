@@ -44,7 +44,7 @@ pub use recover::{Checkpoint, Recovered, Recovery, Replayed, SegmentFile};
 pub use retain::{Location, SegmentSummary};
 pub use scrub::{SealedDamage, SealedSegment, check_sealed, check_sealed_from};
 pub use segment::{Geometry, LogIdentity, SegmentHeader, SegmentSequence};
-pub use source::SegmentSource;
+pub use source::{InMemory, SegmentSource, UnreadablePages};
 pub use stage::StageError;
 
 pub use crate::base::HardState;

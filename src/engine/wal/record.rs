@@ -208,9 +208,10 @@ pub(crate) fn check_commit<'a>(
         });
     }
     let body = &bytes[COMMIT_HEADER_BYTES..COMMIT_HEADER_BYTES + header.body_length as usize];
-    let holds = expected
-        .previous_checksum
-        .is_none_or(|previous| chained(previous, body) == u32_at(bytes, BODY_CHECKSUM_OFFSET));
+    let holds = match expected.previous_checksum {
+        Some(previous) => chained(previous, body) == u32_at(bytes, BODY_CHECKSUM_OFFSET),
+        None => super::read::records(body).count() == header.record_count as usize,
+    };
     if !holds && !expected.planted.has(Defect::CommitBodyUnchecked) {
         return Err(CommitError::BodyChecksum);
     }
@@ -255,6 +256,9 @@ pub enum CommitError {
     /// The records are not what was written after the commit before.
     #[error("commit body checksum mismatch")]
     BodyChecksum,
+    /// The disk returns an error for a page of the commit, or for the page where it would begin.
+    #[error("disk read error")]
+    Unreadable,
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@
 //! ```
 
 mod replay;
+mod unreadable;
 
 use crate::base::limits::PAGE_SIZE_BYTES;
 use crate::base::planted::{Defect, Planted};
@@ -25,7 +26,7 @@ use crate::wal::damage::{Cause, Damage, Evidence, Outcome, Refusal, RefusalReaso
 use crate::wal::record::{COMMIT_HEADER_BYTES, CommitError, CommitHeader, CommitSequence};
 use crate::wal::retain::Catalog;
 use crate::wal::segment::{Geometry, HeaderError, LogIdentity, SegmentHeader, SegmentSequence};
-use crate::wal::source::{InMemory, SegmentSource};
+use crate::wal::source::{InMemory, SegmentSource, UnreadablePages};
 
 /// File in the log's directory with the name of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +101,9 @@ pub struct Recovery {
     hard_state_commit: CommitSequence,
     /// The newest commit that there has been, as far as anything tells.
     newest_commit: CommitSequence,
+    /// Newest commit that unreadable pages may hold.
+    hidden_commit: CommitSequence,
+    unreadable: UnreadablePages,
     sealed: bool,
     entry_count: u64,
     entry_bytes: u64,
@@ -110,8 +114,8 @@ pub struct Recovery {
     damage: Option<Damage>,
     /// Damage behind which the log goes on, while it is not known from which index.
     gap: Option<Damage>,
-    /// File that was too short, while it is not known whether commits are gone.
-    short_file: Option<Damage>,
+    /// Segment whose end is cut off or unreadable, while it is not known whether commits are gone.
+    unproven_end: Option<Damage>,
     covered: Option<Damage>,
     planted: Planted,
 }
@@ -142,6 +146,8 @@ pub struct Recovered {
     pub damaged_headers: Vec<HeaderRepair>,
     /// First damage to entries that the checkpoint holds. Nothing is lost with them.
     pub covered: Option<Damage>,
+    /// Pages that the outcome accounts for. The caller replaces them with zeros before it continues the log.
+    pub unreadable: UnreadablePages,
     pub(crate) end: LogEnd,
 }
 
@@ -252,6 +258,8 @@ impl Recovery {
             hard_state_copies: u8::MAX,
             hard_state_commit: CommitSequence(0),
             newest_commit: CommitSequence(0),
+            hidden_commit: CommitSequence(0),
+            unreadable: UnreadablePages::new(),
             sealed: true,
             entry_count: 0,
             entry_bytes: 0,
@@ -261,7 +269,7 @@ impl Recovery {
             damaged_headers: Vec::new(),
             damage: None,
             gap: None,
-            short_file: None,
+            unproven_end: None,
             covered: None,
             planted: Planted::NOTHING,
         })
@@ -335,6 +343,9 @@ impl Recovery {
         self.files_read += 1;
         let (found, expected) = (file.size_bytes(), self.geometry.segment_size_bytes());
         self.whole_segment(name, file, visit)?;
+        if !file.unreadable().is_empty() {
+            self.unreadable.insert(name, file.unreadable().clone());
+        }
         // Unless the next segment begins where this one ends, commits may be gone without a trace.
         let (offset, cause, needed) = match &self.active {
             Some((header, offset)) if header.sequence == name => {
@@ -346,7 +357,7 @@ impl Recovery {
         if found >= needed {
             return Ok(());
         }
-        self.short_file = Some(Damage {
+        self.unproven_end = Some(Damage {
             segment: name,
             offset,
             index: self.last_index.next(),
@@ -370,9 +381,13 @@ impl Recovery {
                 } else {
                     self.walk(&header, file, visit);
                 }
+                self.note_unreadable_end(&header, file);
             }
             Contents::Spare => self.spares.push(name),
-            Contents::HeaderLost(evidence) => self.corrupt(name, 0, Cause::HeaderLost, evidence),
+            Contents::HeaderLost(evidence) => {
+                self.corrupt(name, 0, Cause::HeaderLost, evidence);
+                self.note_unreadable_file(file);
+            }
         }
         Ok(())
     }
@@ -411,7 +426,7 @@ impl Recovery {
         );
         self.check_beginning();
         // Nothing tells that the checkpoint has all that is lost.
-        self.damage = self.damage.or(self.gap).or(self.short_file);
+        self.damage = self.damage.or(self.gap).or(self.unproven_end);
         let (segment, offset) = match &self.active {
             Some((header, offset)) => (header.sequence, *offset),
             None => (SegmentSequence(0), 0),
@@ -439,7 +454,8 @@ impl Recovery {
         }
         let unknown = |damage: Damage| {
             let behind = matches!(damage.evidence, Evidence::Checkpoint(_));
-            behind || damage.cause == Cause::Missing
+            let is_hidden = self.hidden_commit.0 > self.hard_state_commit.0 + 1;
+            behind || is_hidden || damage.cause == Cause::Missing
         };
         let term_lost =
             self.damage.is_some_and(unknown) || self.newest_commit.0 > self.hard_state_commit.0 + 1;
@@ -466,6 +482,7 @@ impl Recovery {
             spares: self.spares,
             damaged_headers: self.damaged_headers,
             covered: self.covered,
+            unreadable: self.unreadable,
             end: LogEnd {
                 active: self.active,
                 last_index: self.last_index,
@@ -564,7 +581,9 @@ impl Recovery {
                 offset,
                 commit: header.sequence,
             }),
-            None => Contents::Spare,
+            None => self
+                .unreadable_beginning(file)
+                .map_or(Contents::Spare, Contents::HeaderLost),
         })
     }
 
@@ -618,7 +637,7 @@ impl Recovery {
             self.chain = header.previous_checksum;
         }
         if header.first_commit == self.next_commit {
-            self.short_file = None;
+            self.unproven_end = None;
         }
         if header.first_commit > self.next_commit {
             self.corrupt(

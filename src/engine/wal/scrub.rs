@@ -44,6 +44,9 @@ pub enum SealedCause {
     /// A header page.
     #[error(transparent)]
     Header(HeaderError),
+    /// The disk returns an error for a header page.
+    #[error("disk read error in the segment header")]
+    UnreadableHeader,
     /// A header page that is another log's, or another life's.
     #[error("the header belongs to another segment")]
     Foreign,
@@ -95,8 +98,11 @@ pub fn check_sealed_from(
     }
     let mut chain = 0;
     for offset in geometry.header_offsets() {
-        let page = SegmentHeader::parse(file.page(offset))
-            .map_err(|error| damage(offset, SealedCause::Header(error)))?;
+        let page = SegmentHeader::parse(file.page(offset));
+        if file.unreadable().contains(&offset) {
+            return Err(damage(offset, SealedCause::UnreadableHeader));
+        }
+        let page = page.map_err(|error| damage(offset, SealedCause::Header(error)))?;
         if (page.identity, page.sequence, page.salt) != (identity, sequence, salt) {
             return Err(damage(offset, SealedCause::Foreign));
         }

@@ -31,6 +31,9 @@ pub(super) fn render(line: &impl Serialize) -> Vec<u8> {
 /// Parses both lines. Refuses a format above `newest`.
 pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8], newest: u32) -> Result<T, CheckedError> {
     let damaged = CheckedError::Damaged;
+    if bytes.is_empty() {
+        return Err(damaged("it is empty or unreadable"));
+    }
     let text = std::str::from_utf8(bytes).map_err(|_| damaged("it is not text"))?;
     let (line, checksum) = text
         .strip_suffix('\n')

@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::limits::{CUT_RECORDS_MAX, PAGE_SIZE_BYTES};
-use kontiki_engine::wal::{Cut, Geometry, SegmentSequence};
+use kontiki_engine::wal::{Cut, Geometry, SegmentSequence, UnreadablePages};
 
 use super::damaged::set_aside;
 use super::directory::{DirectoryError, explain, may_exist, read_file, replace_file};
@@ -28,12 +28,22 @@ const ZEROS_BYTES: usize = 256 * PAGE_SIZE_BYTES as usize;
 ///
 /// # Errors
 /// [`DirectoryError`]: the cut is incomplete and must be repeated.
-pub fn cut_log(directory: &Path, geometry: Geometry, cut: Cut) -> Result<u64, DirectoryError> {
+pub fn cut_log(
+    directory: &Path,
+    geometry: Geometry,
+    cut: Cut,
+    unreadable: &UnreadablePages,
+) -> Result<u64, DirectoryError> {
     let (zeros, first_gone) = match cut {
         Cut::At { segment, offset } => (Some((segment, offset)), segment.next()),
         Cut::From(segment) => (None, segment),
         Cut::Everything => (None, SegmentSequence(0)),
     };
+    if let Some((segment, pages)) =
+        zeros.and_then(|(segment, _)| unreadable.get_key_value(&segment))
+    {
+        super::unreadable::replace(&directory.join(segment.file_name()), pages)?;
+    }
     let zeros = zeros.map(|(segment, offset)| (directory.join(segment.file_name()), offset));
     // The newest first, so that no gap appears.
     let files = segment_files(directory)?.into_iter().rev();
@@ -122,9 +132,9 @@ mod tests {
         let check = |cut: Cut, kept: &[u64], bytes: u64, zeros: Option<(u64, usize)>| {
             let root = log(&[4, 5, 6]);
             let geometry = Geometry::new(SIZE as u64);
-            let gone = cut_log(root.path(), geometry, cut).expect("cut");
+            let gone = cut_log(root.path(), geometry, cut, &[].into()).expect("cut");
             assert_eq!(gone, bytes, "{cut:?}");
-            cut_log(root.path(), geometry, cut).expect("again");
+            cut_log(root.path(), geometry, cut, &[].into()).expect("again");
             for segment in 4..=6 {
                 let file = std::fs::read(root.path().join(SegmentSequence(segment).file_name()));
                 let Ok(file) = file else {

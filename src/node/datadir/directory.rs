@@ -253,8 +253,23 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), DirectoryError> {
     write().map_err(|source| explain_in(directory, &temporary, "replace the file", source))
 }
 
-/// Reads a small file. Returns `None` only if the file is known to be absent.
+/// Reads a small file. Returns `None` only if the file is known to be absent. After a media error the content is empty,
+/// which the caller treats like other damage.
 pub fn read_file(path: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
+    match exists(path)?.then(|| std::fs::read(path)).transpose() {
+        Err(error) if is_media_error(&error) => {
+            tracing::warn!(
+                "{}: cannot read the file, so it counts as damaged: {error}. Check the disk",
+                path.display()
+            );
+            Ok(Some(Vec::new()))
+        }
+        read => read.map_err(|source| failed(path, "read the file", source)),
+    }
+}
+
+/// Like [`read_file`], for a file whose content nothing can replace: a media error is an error.
+pub(super) fn read_intact_file(path: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
     let read = exists(path)?.then(|| std::fs::read(path)).transpose();
     read.map_err(|source| failed(path, "read the file", source))
 }
@@ -316,6 +331,15 @@ pub(super) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
+}
+
+/// Returns whether the device or the file system has lost the data. Other errors, such as a lack of permission, file
+/// descriptors or memory, say nothing about the data and must never count as damage.
+pub(super) fn is_media_error(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN | libc::ENODATA)
     )
 }
 
@@ -410,6 +434,20 @@ mod tests {
         assert!(!may_exist(&mark));
         std::os::unix::fs::symlink(&mark, &mark).expect("a loop");
         assert!(exists(&mark).is_err() && may_exist(&mark));
+    }
+
+    /// Goal: only errors about the data itself are media errors.
+    #[test]
+    fn media_errors() {
+        let check = |code| is_media_error(&io::Error::from_raw_os_error(code));
+        assert_eq!(
+            [libc::EIO, libc::EBADMSG, libc::EUCLEAN, libc::ENODATA].map(check),
+            [true; 4]
+        );
+        assert_eq!(
+            [libc::EACCES, libc::EMFILE, libc::ENOMEM, libc::ESTALE].map(check),
+            [false; 4]
+        );
     }
 
     /// Goal: a replaced file has the new bytes and leaves nothing beside it.

@@ -14,7 +14,9 @@ use kontiki_engine::shard::held::{Fingerprint, Held};
 use serde::{Deserialize, Serialize};
 
 use super::checked;
-use super::directory::{DirectoryError, explain, read_file, sync_directory};
+use super::directory::{
+    DirectoryError, explain, is_media_error, read_file, replace_file, sync_directory,
+};
 
 const FILE: &str = "held";
 const FORMAT_VERSION: u32 = 1;
@@ -90,7 +92,13 @@ impl HeldFile {
             }
             Ok(file)
         };
-        write().map_err(|source| explain(&self.path, "write the file", source))
+        let mut written = write();
+        // A write of less than a block reads that block first.
+        if written.as_ref().is_err_and(is_media_error) {
+            replace_file(&self.path, &bytes)?;
+            written = File::open(&self.path);
+        }
+        written.map_err(|source| explain(&self.path, "write the file", source))
     }
 
     fn render(&self, held: &Held) -> Vec<u8> {

@@ -205,7 +205,9 @@ pub fn restore_from_copy(
     let copy = match read(directory.path().join(COPY)) {
         Ok(Some(copy)) => copy,
         // Otherwise the directory could pass for a new one.
-        Err(error @ IdentityError::Directory(_)) if load(directory)?.is_none() => {
+        Err(error @ (IdentityError::Directory(_) | IdentityError::Damaged { .. }))
+            if load(directory)?.is_none() =>
+        {
             return Err(error);
         }
         Ok(None) | Err(_) => return Ok(()),

@@ -39,3 +39,4 @@ pub mod removed;
 pub mod restored;
 pub mod segments;
 pub mod survey;
+pub mod unreadable;

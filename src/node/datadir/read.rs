@@ -3,6 +3,7 @@
 //! Everything here blocks: call it on background threads only. Recovery and the scrub must read the disk and not the
 //! page cache, because after a failed sync the cache shows bytes that never reached the disk.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -16,7 +17,7 @@ use kontiki_engine::wal::SegmentSource;
 use memmap2::MmapMut;
 use rustix::fs::{Advice, fadvise};
 
-use super::directory::{DirectoryError, failed};
+use super::directory::{DirectoryError, failed, is_media_error};
 use super::pace;
 use crate::io::background::spawn_background;
 use crate::io::mmap;
@@ -40,12 +41,13 @@ pub fn read_from_disk(path: &Path, buffer: &mut Vec<u8>) -> Result<(), Directory
         .map_err(|source| failed(path, "read the file", source))
 }
 
-/// Lets `walk` read a segment from the disk in parts, and returns its result.
+/// Lets `walk` read a segment or a checkpoint from the disk in parts, and returns its result.
 ///
 /// Uses direct reads. A file system without them is read through the page cache, after the file's pages were dropped.
 ///
 /// # Errors
-/// [`DirectoryError`]. After a failed read `walk` sees zeros, so the caller must discard all that it concluded.
+/// [`DirectoryError`]. A media error is none: `walk` learns of it. After any other failed read `walk` sees zeros, so
+/// the caller must discard all that it concluded.
 pub(crate) fn read_segment<T>(
     path: &Path,
     walk: impl FnOnce(&mut dyn SegmentSource) -> T,
@@ -57,6 +59,7 @@ pub(crate) fn read_segment<T>(
         file,
         buffer: read_buffer(READ_BYTES).map_err(unreadable)?,
         held: 0..0,
+        unreadable: BTreeSet::new(),
         failure: None,
     };
     let result = walk(&mut window);
@@ -72,7 +75,9 @@ struct Window {
     buffer: MmapMut,
     /// Offsets of the bytes at the start of `buffer`.
     held: Range<usize>,
-    /// First error, and the zeros that all reads return from then on.
+    /// Offsets of the pages with a media error. They are not read again, because each attempt may take seconds.
+    unreadable: BTreeSet<u64>,
+    /// First other error, and the zeros that all reads return from then on.
     failure: Option<(io::Error, Vec<u8>)>,
 }
 
@@ -97,7 +102,9 @@ impl Window {
             let piece = &mut self.buffer[filled..length.min(filled + pace::step_bytes())];
             let count = piece.len().min(stored - filled);
             let offset = (wanted.start + filled) as u64;
-            pace::step(count, || read_at_least(&self.file, piece, offset, count))?;
+            pace::step(count, || {
+                read_or_zero(&self.file, piece, offset, count, &mut self.unreadable)
+            })?;
             filled += count;
         }
         self.buffer[stored..length].fill(0);
@@ -125,6 +132,39 @@ impl SegmentSource for Window {
             None => &self.buffer[start - self.held.start..][..length],
         }
     }
+
+    fn unreadable(&self) -> &BTreeSet<u64> {
+        &self.unreadable
+    }
+}
+
+/// Reads like [`read_at_least`]. After a media error it reads page by page. Pages that fail again become zeros, and are
+/// added to `unreadable`.
+fn read_or_zero(
+    file: &File,
+    piece: &mut [u8],
+    offset: u64,
+    length: usize,
+    unreadable: &mut BTreeSet<u64>,
+) -> io::Result<()> {
+    const PAGE: usize = PAGE_SIZE_BYTES as usize;
+    let is_read =
+        |piece: &mut [u8], offset, length| match read_at_least(file, piece, offset, length) {
+            Err(error) if is_media_error(&error) => Ok(false),
+            read => read.map(|()| true),
+        };
+    let mut known = unreadable.range(offset..offset + length as u64);
+    if known.next().is_none() && is_read(piece, offset, length)? {
+        return Ok(());
+    }
+    for (start, page) in (0..length).step_by(PAGE).zip(piece.chunks_mut(PAGE)) {
+        let at = offset + start as u64;
+        if unreadable.contains(&at) || !is_read(page, at, PAGE.min(length - start))? {
+            unreadable.insert(at);
+            page.fill(0);
+        }
+    }
+    Ok(())
 }
 
 /// Shows a file from the disk in pieces of 1 MiB, while another thread reads the next ones.
@@ -178,7 +218,11 @@ fn open_past_cache(path: &Path) -> io::Result<File> {
         .read(true)
         .custom_flags(libc::O_DIRECT)
         .open(path);
-    match direct.and_then(|file| read_once(&file, &mut page, 0).map(|_| file)) {
+    let probe = |file| match read_once(&file, &mut page, 0) {
+        Err(error) if !is_media_error(&error) => Err(error),
+        _ => Ok(file),
+    };
+    match direct.and_then(probe) {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             let file = File::open(path)?;
             fadvise(&file, 0, None, Advice::DontNeed)?;
@@ -214,7 +258,7 @@ fn read_once(file: &File, piece: &mut [u8], offset: u64) -> io::Result<usize> {
 }
 
 /// Reads `size` bytes at `offset` from a mapping, fewer where the file ends: for followers, which need what was written
-/// lately.
+/// lately. Unreadable pages are zeros, so the entries before them still reach the follower.
 ///
 /// # Errors
 /// [`DirectoryError`].
@@ -223,19 +267,20 @@ pub fn read_part(path: &Path, offset: u64, size: usize) -> Result<Vec<u8>, Direc
     if let Ok(bytes) = mmap::copy_out(&file, offset, size) {
         return Ok(bytes);
     }
-    // A mapping reports no cause of an error.
-    let mut bytes = vec![0; size];
-    let mut length = 0;
-    while length < size {
-        let count = read_once(&file, &mut bytes[length..], offset + length as u64)
-            .map_err(|source| failed(path, "read the file", source))?;
-        if count == 0 {
-            break;
-        }
-        length += count;
+    // A mapping reports neither the cause of an error nor its page.
+    read_segment(path, |file| copy_of(file, offset, size))
+}
+
+/// Returns `size` bytes at any `offset`, fewer where the file ends.
+pub(crate) fn copy_of(file: &mut dyn SegmentSource, offset: u64, size: usize) -> Vec<u8> {
+    let end = file.size_bytes().clamp(offset, offset + size as u64);
+    let mut bytes = Vec::with_capacity((end - offset) as usize);
+    for start in (offset - offset % PAGE_SIZE_BYTES..end).step_by(PAGE_SIZE_BYTES as usize) {
+        let wanted =
+            offset.saturating_sub(start) as usize..PAGE_SIZE_BYTES.min(end - start) as usize;
+        bytes.extend_from_slice(&file.read(start, PAGE_SIZE_BYTES as usize)[wanted]);
     }
-    bytes.truncate(length);
-    Ok(bytes)
+    bytes
 }
 
 /// Makes everything written to the files durable: the end of recovery, before which no index counts as durable.

@@ -18,8 +18,8 @@ use kontiki_engine::base::limits::{
 };
 use rustix::fs::statvfs;
 
-use super::bulk;
 use super::directory::{files_in, is_out_of_space, may_exist};
+use super::{bulk, unreadable};
 
 /// Last part of the name of a recycled file.
 const EXTENSION: &str = "free";
@@ -165,8 +165,13 @@ impl Recycled {
 
 /// Frees the name `from` durably. Returns whether this call gave its file the name `to`.
 fn rename_or_remove(from: &Path, to: &Path) -> io::Result<bool> {
-    let is_renamed = match std::fs::rename(from, to) {
-        Ok(()) => true,
+    let freed = if unreadable::is_retired(from) {
+        std::fs::remove_file(from).map(|()| false)
+    } else {
+        std::fs::rename(from, to).map(|()| true)
+    };
+    let is_renamed = match freed {
+        Ok(is_renamed) => is_renamed,
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         // A full btrfs may refuse a new name, and still remove files.
         Err(error) if is_out_of_space(&error) => std::fs::remove_file(from).map(|()| false)?,
@@ -206,6 +211,22 @@ mod tests {
         check(8, Duration::ZERO, RECYCLED_ROOM_BYTES_MIN - 1, least);
         check(most + 3, Duration::ZERO, u64::MAX, most);
         check(1, RECYCLED_KEPT, 0, 1);
+    }
+
+    /// Goal: a segment with an unreadable page leaves the log, and is not reused.
+    #[test]
+    fn unreadable_is_not_reused() {
+        let root = tempfile::tempdir().expect("a directory");
+        let (path, now) = (root.path().join("1.wal"), Instant::default());
+        std::fs::write(&path, "commits").expect("written");
+        unreadable::retire(&path, &[0].into());
+        let mut recycled = Recycled::find(root.path(), now);
+        recycled.add(path, now);
+        assert!(recycled.take(now).is_none());
+        assert_eq!(
+            files_in(root.path()).expect("listed"),
+            [root.path().join("1.unreadable")]
+        );
     }
 
     /// Goal: a segment that cannot be renamed keeps the later ones in the log, until it can.

@@ -10,7 +10,7 @@ use kontiki_engine::base::ShardId;
 use kontiki_engine::checkpoint::{CheckpointId, Source};
 use kontiki_engine::shard::FirstState;
 
-use super::directory::{DataDirectory, DirectoryError, files_in, set_aside};
+use super::directory::{DataDirectory, DirectoryError, files_in, read_intact_file, set_aside};
 use super::identity::{self, Identity, IdentityError};
 use super::known;
 use super::marks::Mark;
@@ -29,7 +29,7 @@ pub fn set_leftovers_aside(
     directory: &DataDirectory,
     identity: &Identity,
 ) -> Result<(), IdentityError> {
-    let Some(marked) = Mark::RESTORED.read(directory.path())? else {
+    let Some(marked) = read_intact_file(&Mark::RESTORED.path(directory.path()))? else {
         return Ok(());
     };
     // `--force-new-cluster` may have replaced the restored member.

@@ -34,7 +34,7 @@ pub(super) const SPACE_RETRY: Duration = Duration::from_secs(1);
 /// Free blocks that ext4 keeps for itself, even from root.
 const INTERNAL_BLOCKS_MAX: u64 = 4_096;
 /// File name of a segment that is being filled.
-const UNFINISHED: &str = "unfinished.tmp";
+pub(super) const UNFINISHED: &str = "unfinished.tmp";
 
 /// Segment that is ready for commits: of full length, and written in full.
 #[derive(Debug)]

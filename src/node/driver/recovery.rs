@@ -29,9 +29,9 @@ use crate::datadir::checkpoint::{Loaded, Unusable, load_newest};
 use crate::datadir::cut::{cut_log, record_cut, set_checkpoints_aside, was_ever_cut};
 use crate::datadir::directory::{DirectoryError, failed};
 use crate::datadir::held::HeldFile;
-use crate::datadir::known;
 use crate::datadir::read::sync_files;
 use crate::datadir::survey::{log_files, read_segments};
+use crate::datadir::{known, unreadable};
 use crate::io::background::{run_background, spawn_background};
 use crate::io::clock::Clock;
 use crate::io::executor::yield_to_io;
@@ -327,7 +327,7 @@ async fn cut(
         )?;
         set_checkpoints_aside(&places.checkpoints, &removed)?;
         if let Some(cut) = loss.cut() {
-            cut_log(&places.log, geometry, cut)?;
+            cut_log(&places.log, geometry, cut, &loss.found.unreadable)?;
         }
         Ok(())
     })
@@ -476,7 +476,15 @@ async fn repair(
         }
     }
     let (pages, directory) = (repairs(recovered), directory.to_owned());
+    let replaced = recovered.unreadable.clone();
     on_thread(move || {
+        for (segment, pages) in replaced {
+            match unreadable::replace(&directory.join(segment.file_name()), &pages) {
+                // Nothing is lost, so a full disk must not stop the start.
+                Err(error) if error.is_out_of_space() => tracing::warn!("{error}"),
+                result => result?,
+            }
+        }
         for path in cut_spares {
             std::fs::remove_file(&path)
                 .map_err(|source| failed(&path, "remove the file", source))?;

@@ -15,6 +15,7 @@ use kontiki_engine::wal::{Geometry, LogIdentity, SealedDamage, SealedSegment, ch
 use super::router::Doorbell;
 use crate::datadir::checkpoint::damaged_checkpoint;
 use crate::datadir::read::read_segment;
+use crate::datadir::unreadable;
 use crate::io::background::run_background;
 use crate::io::executor::sleep;
 
@@ -111,7 +112,11 @@ pub async fn check(
     let path = directory.join(segment.summary.sequence.file_name());
     let checked = run_background("scrub", move || {
         read_segment(&path, |file| {
-            check_sealed_from(geometry, identity, &segment, file).err()
+            let damage = check_sealed_from(geometry, identity, &segment, file).err();
+            if !file.unreadable().is_empty() {
+                unreadable::retire(&path, file.unreadable());
+            }
+            damage
         })
     });
     let reason = match checked.await {

@@ -62,7 +62,7 @@ impl Member {
         HeldFile::beside(&self.checkpoints, self.identity.incarnation).store(&self.held)?;
         set_checkpoints_aside(&self.checkpoints, &loss.unusable)?;
         let bytes = match loss.found.cut() {
-            Some(cut) => cut_log(&self.log, self.geometry, cut)?,
+            Some(cut) => cut_log(&self.log, self.geometry, cut, &loss.found.found.unreadable)?,
             None => 0,
         };
         let (first, last) = (loss.first_lost, loss.last_known);

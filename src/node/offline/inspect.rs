@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use super::member::{Found, Member, OfflineError};
 use crate::config::Config;
+use crate::datadir::unreadable;
 
 /// Findings about the data of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +39,13 @@ fn inspect_shard(member: &Member) -> Result<Report, OfflineError> {
             text,
             "damage      {damage}. No data is lost: the checkpoint covers that part"
         );
+    }
+    for (segment, pages) in &found.unreadable {
+        let pages = unreadable::describe(&member.log.join(segment.file_name()), pages);
+        let _ = writeln!(text, "damage      {pages}. Check the disk");
+    }
+    for file in found.unusable.iter().filter(|_| found.loss.is_none()) {
+        let _ = writeln!(text, "damage      {file}. The log does not need this file");
     }
     if let Some(loss) = &found.loss {
         let _ = writeln!(text, "DAMAGE      {}", loss.what);

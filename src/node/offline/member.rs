@@ -13,7 +13,7 @@ use kontiki_engine::shard::event::{KnownMembers, UnknownRow};
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::{Replayed, Replayer};
 use kontiki_engine::shard::restart::{self, Cause, Failure, Restart, Step};
-use kontiki_engine::wal::{Damage, Geometry, LogIdentity, Outcome, Recovered};
+use kontiki_engine::wal::{Damage, Geometry, LogIdentity, Outcome, Recovered, UnreadablePages};
 
 use crate::config::Config;
 use crate::datadir::checkpoint::{Loaded, Unusable, load_newest};
@@ -81,6 +81,9 @@ pub(super) struct Found {
     pub(super) last_index: Index,
     /// Damage that costs nothing, because the checkpoint has what was there.
     pub(super) covered: Option<Damage>,
+    pub(super) unreadable: UnreadablePages,
+    /// Damaged checkpoints that are newer than the intact one.
+    pub(super) unusable: Vec<Unusable>,
     pub(super) loss: Option<Loss>,
 }
 
@@ -233,8 +236,15 @@ impl Member {
         let mut restart =
             Restart::without_cuts(self.identity.member, self.known.clone(), self.held);
         let mut step = restart.begin(files, checkpoints);
-        let found = |log: &Recovered| (log.hard_state, log.last_index, log.covered);
-        let ((hard_state, last_index, covered), loss) = loop {
+        let found = |log: &Recovered| {
+            (
+                log.hard_state,
+                log.last_index,
+                log.covered,
+                log.unreadable.clone(),
+            )
+        };
+        let ((hard_state, last_index, covered, unreadable), loss) = loop {
             match step {
                 Step::Replay(recovery) | Step::Survey(recovery) => {
                     let result = read_segments(&self.log, *recovery, &mut drop)?;
@@ -259,6 +269,8 @@ impl Member {
             hard_state,
             last_index,
             covered,
+            unreadable,
+            unusable: loaded.unusable,
             loss,
         })
     }

@@ -181,11 +181,15 @@ impl Disk {
     /// Returns whether damage exists that is neither undone nor accepted.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
-        !self.damage.is_empty() || self.spoiled.is_some() || self.lost.is_some()
+        !self.damage.is_empty()
+            || self.spoiled.is_some()
+            || self.lost.is_some()
+            || !self.unreadable.is_empty()
     }
 
     /// Restores the original bytes, as an operator does with a directory.
     pub fn undo_damage(&mut self) {
+        self.unreadable.clear();
         while let Some(write) = self.damage.pop() {
             self.put(write.segment, write.offset, &write.bytes);
         }

@@ -106,7 +106,7 @@ fn one_member() {
         [
             all.crashes > 50 && all.leader_changes > 50,
             all.torn_tails > 0 && all.damage_found > 0,
-            all.lost_logs > 0,
+            all.lost_logs > 0 && all.unreadable > 3,
             all.checkpoints > 10 && all.bad_checkpoints > 0,
             all.grown > 2 && all.shrunk > 2,
         ]
@@ -130,7 +130,7 @@ fn three_members() {
             all.foreign_directories > 5,
             all.hung_leaders_left > 5 && all.calm_hangs > 1,
             all.calm_slow > 0,
-            all.bad_checkpoints > 5,
+            all.bad_checkpoints > 5 && all.unreadable > 3,
             all.greetings_refused > 5,
             all.durable_notices > 100,
             all.appends_held > 100 && all.auth_changes > 100,

@@ -189,7 +189,7 @@ pub(crate) fn wait_for_text(log: &Path, text: &str) {
 
 /// Returns a memory file system if it has room. Each member fills 128 MiB of segments at its start, so on a disk these
 /// tests mostly wait for each other. The tests of `crash` always use the disk.
-fn scratch_directory() -> &'static str {
+pub(crate) fn scratch_directory() -> &'static str {
     const FREE_BYTES_MIN: u64 = 8 << 30;
     match rustix::fs::statvfs("/dev/shm") {
         Ok(space) if space.f_bavail * space.f_frsize >= FREE_BYTES_MIN => "/dev/shm",

@@ -4,6 +4,7 @@
 
 mod alone;
 mod backends;
+mod bad_disk;
 mod birth;
 mod certificates;
 mod damaged_files;
@@ -16,6 +17,7 @@ mod lost_state;
 mod members;
 mod migrate;
 mod peak_memory;
+mod read_errors;
 mod read_mode;
 mod readers;
 mod released;

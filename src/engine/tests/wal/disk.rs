@@ -6,9 +6,9 @@ use std::ops::Range;
 use kontiki_engine::base::{ClusterId, Incarnation, Index, MemberId, ShardId, Term};
 use kontiki_engine::frame::access;
 use kontiki_engine::wal::{
-    Appender, Checkpoint, Commit, CommitStep, Durable, Geometry, LogIdentity, Outcome,
+    Appender, Checkpoint, Commit, CommitStep, Durable, Geometry, InMemory, LogIdentity, Outcome,
     PreparedSegment, Recovered, Recovery, Refusal, Replayed, SegmentFile, SegmentOpening,
-    SegmentSequence,
+    SegmentSequence, UnreadablePages,
 };
 
 /// The body of every entry in these tests.
@@ -221,6 +221,23 @@ pub(crate) fn recover_after(
     start: u64,
     checkpoint: Option<Checkpoint>,
 ) -> Result<Found, Refusal> {
+    recover_without(
+        geometry,
+        identity,
+        files,
+        (start, checkpoint),
+        &UnreadablePages::new(),
+    )
+}
+
+/// Recovers from a disk that cannot read some pages.
+pub(crate) fn recover_without(
+    geometry: Geometry,
+    identity: LogIdentity,
+    files: &BTreeMap<u64, Vec<u8>>,
+    (start, checkpoint): (u64, Option<Checkpoint>),
+    unreadable: &UnreadablePages,
+) -> Result<Found, Refusal> {
     let list: Vec<SegmentFile> = files
         .iter()
         .map(|(name, bytes)| SegmentFile {
@@ -234,7 +251,9 @@ pub(crate) fn recover_after(
     }
     let mut entries: Vec<Entry> = Vec::new();
     while let Some(name) = recovery.next_file() {
-        recovery.segment(&files[&name.0], &mut |replayed| {
+        let pages = unreadable.get(&name).cloned().unwrap_or_default();
+        let mut file = InMemory::with_unreadable(&files[&name.0], pages);
+        recovery.segment_from(&mut file, &mut |replayed| {
             match replayed {
                 Replayed::Entry(record) => {
                     assert_eq!(

@@ -11,3 +11,4 @@ mod model;
 mod rebuild;
 mod scrub;
 mod sectors;
+mod unreadable;

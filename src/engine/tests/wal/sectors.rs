@@ -15,7 +15,7 @@ enum Damage {
 }
 
 /// Three live segments, all with an earlier life, and a spare with one.
-fn log(sealed: bool) -> (Disk, u64) {
+pub(crate) fn log(sealed: bool) -> (Disk, u64) {
     let mut disk = Disk::new(32 * 1024);
     for _ in 0..28 {
         disk.commit(1, &[3000]);

@@ -14,6 +14,7 @@ use rustix::fs::{Advice, fadvise};
 use super::load::checkpoints_in;
 use super::shared::open_shared;
 use crate::datadir::bulk;
+use crate::datadir::directory::is_media_error;
 
 const BLOCKS_PER_READ: usize = 16;
 
@@ -53,20 +54,20 @@ pub fn damaged_checkpoint(directory: &Path) -> Option<Index> {
     let (index, _, path) = checkpoints_in(directory).ok()?.into_iter().next()?;
     // Shared, because the file of an old checkpoint becomes the room for the next one.
     let file = open_shared(directory, index).transpose()?;
-    match file.and_then(|file| is_sound(&file)) {
-        Ok(true) => None,
-        Ok(false) => {
-            tracing::error!(
-                "{}: the checkpoint is damaged. This member still has the state in memory, and writes a new \
-                 checkpoint. Check the disk",
-                path.display()
-            );
-            Some(index)
-        }
-        // Errors are no sign of damage, or the next pass finds them again.
+    let cause = match file.and_then(|file| is_sound(&file)) {
+        Ok(true) => return None,
+        Ok(false) => "invalid or missing block".to_owned(),
+        Err(error) if is_media_error(&error) => error.to_string(),
+        // The next pass tries again.
         Err(error) => {
             tracing::warn!("{}: cannot verify the checkpoint: {error}", path.display());
-            None
+            return None;
         }
-    }
+    };
+    tracing::error!(
+        "{}: the checkpoint is damaged: {cause}. This member still has the state in memory, and writes a new \
+         checkpoint. Check the disk",
+        path.display()
+    );
+    Some(index)
 }

@@ -6,13 +6,11 @@
 mod report;
 
 use std::fmt::Write as _;
-use std::fs::File;
 use std::io;
 use std::ops::RangeInclusive;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use kontiki_engine::base::limits::{CHECKPOINT_BLOCK_BYTES, PAGE_SIZE_BYTES};
+use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
 use kontiki_engine::base::{Index, Term};
 use kontiki_engine::checkpoint::salvage::{Losses, Salvager};
 use kontiki_engine::checkpoint::scan::Found;
@@ -26,8 +24,9 @@ use super::member::{Member, OfflineError};
 use super::restore::{FIRST, FirstState, NewMember, RestoreError, refuse_content};
 use crate::config::{Config, Founding};
 use crate::datadir::checkpoint::checkpoints_in;
-use crate::datadir::directory::{DataDirectory, DirectoryError, failed};
+use crate::datadir::directory::{DataDirectory, DirectoryError};
 use crate::datadir::identity;
+use crate::datadir::read::{copy_of, read_segment};
 use crate::datadir::survey::{read_log, segment_files};
 
 /// Nothing was salvaged. The log and the checkpoints are as they were.
@@ -222,14 +221,11 @@ impl Member {
     }
 
     fn salvage_log(&self, state: &mut Salvage) -> Result<(), SalvageError> {
-        let mut bytes = Vec::new();
+        let size = self.geometry.segment_size_bytes() as usize;
         for file in segment_files(&self.log)? {
             let path = self.log.join(file.sequence.file_name());
-            bytes.resize(
-                file.size_bytes.min(self.geometry.segment_size_bytes()) as usize,
-                0,
-            );
-            read_or_zero(&open(&path)?.0, 0, &mut bytes);
+            // Unreadable pages become zeros, which no checksum accepts.
+            let bytes = read_segment(&path, |file| copy_of(file, 0, size))?;
             wal::salvage::commits(&bytes, file.sequence, self.geometry, self.log_identity())
                 .try_for_each(|(committed, records)| state.take_commit(committed, records))
                 .map_err(|_| SalvageError::Entry { path })?;
@@ -242,14 +238,8 @@ impl Member {
         path: PathBuf,
         state: &mut Salvage,
     ) -> Result<Losses, SalvageError> {
-        let (file, size_bytes) = open(&path)?;
-        let (mut salvager, mut block) = (Salvager::new(state.index()), Vec::new());
-        for offset in (0..size_bytes).step_by(CHECKPOINT_BLOCK_BYTES) {
-            block.resize(
-                (size_bytes - offset).min(CHECKPOINT_BLOCK_BYTES as u64) as usize,
-                0,
-            );
-            read_or_zero(&file, offset, &mut block);
+        let mut salvager = Salvager::new(state.index());
+        let mut push = |mut block: Vec<u8>| {
             let mut is_own = Ok(());
             let pushed = salvager.push(&mut block, &mut |item| {
                 if let Found::Origin(origin) = &item {
@@ -257,37 +247,17 @@ impl Member {
                 }
                 state.take_item(item);
             });
-            if let Err(source) = pushed.and(is_own) {
-                return Err(SalvageError::Checkpoint { path, source });
-            }
-        }
+            pushed.and(is_own)
+        };
+        let pushed = read_segment(&path, |file| {
+            let mut offsets = (0..file.size_bytes()).step_by(CHECKPOINT_BLOCK_BYTES);
+            offsets.try_for_each(|offset| push(copy_of(file, offset, CHECKPOINT_BLOCK_BYTES)))
+        })?;
+        pushed.map_err(|source| SalvageError::Checkpoint { path, source })?;
         let losses = salvager.finish(&mut |item| state.take_item(item));
         if losses.has_lost_rows {
             state.forget_auth();
         }
         Ok(losses)
-    }
-}
-
-/// Returns a file and its size.
-fn open(path: &Path) -> Result<(File, u64), SalvageError> {
-    let opened = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
-    let (size_bytes, file) = opened.map_err(|source| failed(path, "open the file", source))?;
-    Ok((file, size_bytes))
-}
-
-/// Fills `into`. Pages that the disk cannot read become zeros, which no checksum accepts.
-fn read_or_zero(file: &File, offset: u64, into: &mut [u8]) {
-    if file.read_exact_at(into, offset).is_ok() {
-        return;
-    }
-    let page_bytes = PAGE_SIZE_BYTES as usize;
-    for (page, offset) in into
-        .chunks_mut(page_bytes)
-        .zip((offset..).step_by(page_bytes))
-    {
-        if file.read_exact_at(page, offset).is_err() {
-            page.fill(0);
-        }
     }
 }
