@@ -691,6 +691,8 @@ impl Turns {
                     self.submit(LogBytes::Opening(opening).into_job());
                 }
                 LogEffect::PrepareSegment(sequence) => {
+                    // First, so that the disk thread can reuse one of them.
+                    self.give_up_segments();
                     let path = self.core.log_directory.join(sequence.file_name());
                     if let Err(error) = self.core.disk.prepare(sequence.0, path) {
                         fatal(error);
