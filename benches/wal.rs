@@ -76,6 +76,7 @@ impl Log {
         };
         let (sender, answers) = mailbox::mailbox(4);
         let settings = DiskSettings {
+            is_in_memory: false,
             directory: directory.to_owned(),
             segment_size_bytes: geometry.segment_size_bytes(),
             mode,
@@ -398,6 +399,7 @@ impl BlockingPage {
         let path = directory.join("yardstick");
         let (sender, mut answers) = mailbox::mailbox(1);
         let settings = DiskSettings {
+            is_in_memory: false,
             directory: directory.to_owned(),
             segment_size_bytes: scale.segment_size_bytes,
             mode: WriteMode::Mapped,

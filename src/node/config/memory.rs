@@ -7,12 +7,15 @@
 //! | staging | recent entries | buffers of connections |  budget  | slack |
 //! '----------- fixed: needed with any data ----------'    3/4      1/4
 //! ```
+//!
+//! Files on a memory file system come out of the same limit: see [`FilesInMemory`].
 
 use std::fmt;
 
 use kontiki_engine::base::limits::{
-    CORE_FIXED_BYTES, KIB, MEMORY_BUDGET_BYTES_FALLBACK, MEMORY_BUDGET_BYTES_MIN,
-    MEMORY_BUDGET_SHARE_DIVISOR, MIB, RECENT_ENTRIES_BYTES_MAX, SHARD_STAGED_BYTES_MAX,
+    CHECKPOINT_RESERVE_HEADROOM_BYTES, CORE_FIXED_BYTES, KIB, MEMORY_BUDGET_BYTES_FALLBACK,
+    MEMORY_BUDGET_BYTES_MIN, MEMORY_BUDGET_SHARE_DIVISOR, MIB, RECENT_ENTRIES_BYTES_MAX,
+    SEGMENT_SIZE_BYTES, SHARD_STAGED_BYTES_MAX,
 };
 
 use super::Cores;
@@ -45,7 +48,40 @@ pub fn memory_limit<'a>(
 
 /// Memory that a member needs whatever data it holds: staged and recent entries, and the buffers of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FixedMemory(u64);
+pub struct FixedMemory {
+    bytes: u64,
+    files: FilesInMemory,
+}
+
+/// Files of a member that are on a memory file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FilesInMemory {
+    pub log: bool,
+    pub checkpoints: bool,
+}
+
+impl FilesInMemory {
+    /// Returns the size of a shard's files with any data: two segments, and the headroom for a checkpoint.
+    fn fixed_bytes(self) -> u64 {
+        2 * (u64::from(self.log) * SEGMENT_SIZE_BYTES
+            + u64::from(self.checkpoints) * CHECKPOINT_RESERVE_HEADROOM_BYTES)
+    }
+
+    /// Returns their further size in thirds of the budget: two checkpoints, and the log between them.
+    fn budget_thirds(self) -> u64 {
+        2 * u64::from(self.log) + 6 * u64::from(self.checkpoints)
+    }
+
+    /// Returns the log that a leader keeps for a follower, of the `asked_bytes` of `--checkpoint-log-bytes`.
+    #[must_use]
+    pub fn log_bytes_max(self, asked_bytes: u64, budget_bytes: u64) -> u64 {
+        if self.log {
+            asked_bytes.min((budget_bytes / 3 * 2).max(4 * SEGMENT_SIZE_BYTES))
+        } else {
+            asked_bytes
+        }
+    }
+}
 
 impl FixedMemory {
     /// Fixed part for a number of cores.
@@ -54,13 +90,30 @@ impl FixedMemory {
         let buffers_bytes = SHARD_STAGED_BYTES_MAX
             + RECENT_ENTRIES_BYTES_MAX as u64
             + core_count * CORE_FIXED_BYTES;
-        FixedMemory(buffers_bytes)
+        FixedMemory {
+            bytes: buffers_bytes,
+            files: FilesInMemory::default(),
+        }
     }
 
     /// Adds the buffers of prefix shards.
     #[must_use]
     pub fn with_prefixes(self, count: usize) -> FixedMemory {
-        FixedMemory(self.0 + count as u64 * FixedMemory::new(0).0)
+        let bytes = self.bytes + count as u64 * FixedMemory::new(0).bytes;
+        FixedMemory { bytes, ..self }
+    }
+
+    /// Adds the files of all shards.
+    #[must_use]
+    pub fn with_files(self, files: FilesInMemory, shard_count: usize) -> FixedMemory {
+        let bytes = self.bytes + shard_count as u64 * files.fixed_bytes();
+        FixedMemory { bytes, files }
+    }
+
+    /// Memory of a member that has used up `budget`, without slack.
+    fn full_bytes(self, budget: u64) -> u64 {
+        let files = (budget / 3).saturating_mul(self.files.budget_thirds());
+        self.bytes.saturating_add(budget).saturating_add(files)
     }
 
     /// Smallest limit that leaves the least budget a member can work with.
@@ -71,7 +124,7 @@ impl FixedMemory {
     /// Limit of which `budget` is the share.
     fn limit_for(self, budget: u64) -> u64 {
         let slack = budget / (MEMORY_BUDGET_SHARE_DIVISOR - 1);
-        self.0.saturating_add(budget).saturating_add(slack)
+        self.full_bytes(budget).saturating_add(slack)
     }
 }
 
@@ -116,12 +169,15 @@ impl MemoryPlan {
                 shortage: None,
             };
         };
-        let rest = limit_bytes.saturating_sub(fixed.0);
+        let rest = limit_bytes.saturating_sub(fixed.bytes);
+        // The budget and its slack are four thirds of the budget.
+        let thirds = fixed.files.budget_thirds();
+        let rest = rest - rest / (4 + thirds) * thirds;
         let share = rest - rest / MEMORY_BUDGET_SHARE_DIVISOR;
         let budget_bytes = asked_bytes.unwrap_or(share.max(MEMORY_BUDGET_BYTES_MIN));
         // The operator may use the slack, but not more.
         let needed_bytes = match asked_bytes {
-            Some(asked) => fixed.0.saturating_add(asked),
+            Some(asked) => fixed.full_bytes(asked),
             None => fixed.limit_min(),
         };
         let shortage = MemoryShortage {
@@ -189,7 +245,7 @@ mod tests {
         let fixed = FixedMemory::new(2);
         let plan = MemoryPlan::new(Some(limit), fixed, None);
         assert_eq!(plan.shortage, None);
-        let free = limit - fixed.0 - plan.budget_bytes;
+        let free = limit - fixed.bytes - plan.budget_bytes;
         assert!(free >= plan.budget_bytes / 4, "{plan:?}");
         assert!(plan.budget_bytes >= 2 * MEMORY_BUDGET_BYTES_MIN, "{plan:?}");
     }
@@ -213,6 +269,29 @@ mod tests {
         assert!(text.contains("lower --memory-budget-bytes"), "{text}");
         let unknown = MemoryPlan::new(None, fixed, None);
         assert_eq!(unknown.budget_bytes, MEMORY_BUDGET_BYTES_FALLBACK);
+    }
+
+    /// Goal: on tmpfs, a full member fits into its limit with its files, and a budget that does not is reported.
+    #[test]
+    fn files_in_memory() {
+        let limit = Some(2_048 * MIB);
+        for (log, checkpoints, budget_mib, log_mib) in [
+            (false, false, 1_470, 2_048),
+            (true, false, 916, 610),
+            (false, true, 583, 2_048),
+            (true, true, 454, 302),
+        ] {
+            let files = FilesInMemory { log, checkpoints };
+            let fixed = FixedMemory::new(2).with_files(files, 1);
+            let plan = MemoryPlan::new(limit, fixed, None);
+            assert_eq!((plan.budget_bytes / MIB, plan.shortage), (budget_mib, None));
+            assert_eq!(
+                files.log_bytes_max(2_048 * MIB, plan.budget_bytes) / MIB,
+                log_mib
+            );
+            let asked = MemoryPlan::new(limit, fixed, Some(1_400 * MIB));
+            assert_eq!(asked.shortage.is_some(), log || checkpoints);
+        }
     }
 
     /// Goal: a pod of 1 GiB has room for 500 MB and a third more for their overhead, however many CPUs it sees.

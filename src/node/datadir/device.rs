@@ -14,6 +14,9 @@ use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 
 use crate::io::clock::Clock;
 
+/// Types of tmpfs and ramfs, from statfs(2).
+const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+
 /// Synced writes that are timed.
 const PROBE_WRITES: u64 = 15;
 
@@ -98,6 +101,16 @@ impl fmt::Display for DeviceReport {
             None => write!(f, "unknown"),
         }
     }
+}
+
+/// Returns whether files in `directory` take memory. The directory need not exist yet.
+#[must_use]
+pub fn is_in_memory(directory: &Path) -> bool {
+    let directory = std::path::absolute(directory).unwrap_or_default();
+    let found = directory
+        .ancestors()
+        .find_map(|path| rustix::fs::statfs(path).ok());
+    found.is_some_and(|found| IN_MEMORY.contains(&(found.f_type as u32)))
 }
 
 fn attribute(queue: &Path, name: &str) -> Option<String> {

@@ -24,6 +24,9 @@ use super::{bulk, unreadable};
 /// Last part of the name of a recycled file.
 const EXTENSION: &str = "free";
 
+/// Time for which a file in memory is kept: enough for the request of a spare that has waited for it.
+const KEPT_IN_MEMORY: Duration = Duration::from_millis(500);
+
 /// File for reuse.
 pub(super) struct Kept {
     pub(super) path: PathBuf,
@@ -43,6 +46,7 @@ pub(super) struct Recycled {
     kept: VecDeque<Kept>,
     /// File without a name that still takes space.
     removed: Option<File>,
+    is_in_memory: bool,
 }
 
 impl Recycled {
@@ -62,6 +66,23 @@ impl Recycled {
             has_warned: false,
             kept: kept.collect(),
             removed: None,
+            is_in_memory: false,
+        }
+    }
+
+    /// Sets whether the files take memory. None is kept for long then.
+    pub(super) fn in_memory(self, is_in_memory: bool) -> Recycled {
+        Recycled {
+            is_in_memory,
+            ..self
+        }
+    }
+
+    fn kept_min(&self) -> usize {
+        if self.is_in_memory {
+            0
+        } else {
+            SEGMENTS_RECYCLED_MIN
         }
     }
 
@@ -113,15 +134,13 @@ impl Recycled {
 
     /// Returns whether [`Self::free_step`] has nothing to do, now or later, until another segment is added.
     pub(super) fn is_settled(&self) -> bool {
-        self.kept.len() <= SEGMENTS_RECYCLED_MIN
-            && self.removed.is_none()
-            && self.leaving.is_empty()
+        self.kept.len() <= self.kept_min() && self.removed.is_none() && self.leaving.is_empty()
     }
 
     /// Frees a part of a surplus file. Returns the pause before the next step, or `None` if no file is surplus.
     pub(super) fn free_step(&mut self, now: Instant) -> Option<Duration> {
         self.rename_leaving(now);
-        if self.kept.len() <= SEGMENTS_RECYCLED_MIN && self.removed.is_none() {
+        if self.kept.len() <= self.kept_min() && self.removed.is_none() {
             return None;
         }
         let room_bytes = statvfs(&self.directory)
@@ -138,14 +157,17 @@ impl Recycled {
                 self.removed = None;
             }
         } else {
-            let has_spare = self.kept.len() > SEGMENTS_RECYCLED_MIN;
-            let is_surplus = |kept: &mut Kept| {
-                has_spare && (is_urgent || now.since(kept.since) >= RECYCLED_KEPT)
+            let has_spare = self.kept.len() > self.kept_min();
+            let age_max = match (self.is_in_memory, is_urgent) {
+                (true, _) => KEPT_IN_MEMORY,
+                (false, true) => Duration::ZERO,
+                (false, false) => RECYCLED_KEPT,
             };
+            let is_surplus = |kept: &mut Kept| has_spare && now.since(kept.since) >= age_max;
             let oldest = self.kept.pop_front_if(is_surplus)?;
             self.remove(&oldest.path);
         }
-        Some(if is_urgent {
+        Some(if is_urgent || self.is_in_memory {
             Duration::ZERO
         } else {
             RECYCLED_FREE_PAUSE
@@ -211,6 +233,19 @@ mod tests {
         check(8, Duration::ZERO, RECYCLED_ROOM_BYTES_MIN - 1, least);
         check(most + 3, Duration::ZERO, u64::MAX, most);
         check(1, RECYCLED_KEPT, 0, 1);
+    }
+
+    /// Goal: a file in memory waits for a moment, however little room there is, and is then removed.
+    #[test]
+    fn none_stays_in_memory() {
+        let root = tempfile::tempdir().expect("a directory");
+        let (path, start) = (root.path().join("1.wal"), Instant::default());
+        std::fs::write(&path, "commits").expect("written");
+        let mut recycled = Recycled::find(root.path(), start).in_memory(true);
+        recycled.add(path, start);
+        assert!(recycled.free_step_with(0, start).is_none() && !recycled.is_settled());
+        while recycled.free_step(start + KEPT_IN_MEMORY).is_some() {}
+        assert!(recycled.is_settled() && files_in(root.path()).expect("listed").is_empty());
     }
 
     /// Goal: a segment with an unreadable page leaves the log, and is not reused.

@@ -105,6 +105,8 @@ pub struct DiskSettings {
     pub segment_size_bytes: u64,
     /// Method by which commits will be written to the segments.
     pub mode: WriteMode,
+    /// Whether the files take memory.
+    pub is_in_memory: bool,
 }
 
 /// Handle of a disk thread. Dropping it ends the thread after the queued requests.
@@ -122,7 +124,8 @@ impl DiskThread {
     ) -> io::Result<DiskThread> {
         let thread = RequestThread::start("disk", DISK_REQUESTS_MAX, move |requests| {
             let worker = Worker {
-                recycled: Recycled::find(&settings.directory, Clock::new().now()),
+                recycled: Recycled::find(&settings.directory, Clock::new().now())
+                    .in_memory(settings.is_in_memory),
                 settings,
                 answers,
             };
@@ -377,6 +380,7 @@ mod tests {
             directory: directory.to_owned(),
             segment_size_bytes: SIZE,
             mode: WriteMode::Written,
+            is_in_memory: false,
         };
         (
             DiskThread::start(settings, answers).expect("a thread"),

@@ -20,7 +20,10 @@ use kontiki_etcd::api::jwt::{Jwt, KeyError};
 
 use super::bootstrap::contact;
 use super::{CLUSTER_VERSION, ServerError};
-use crate::config::{AllowList, Config, FixedMemory, JwtSettings, MemoryPlan, texts};
+use crate::config::{
+    AllowList, Config, FilesInMemory, FixedMemory, JwtSettings, MemoryPlan, texts,
+};
+use crate::datadir::device::is_in_memory;
 use crate::datadir::directory::permission;
 use crate::datadir::identity::Identity;
 use crate::driver::demand::Demand;
@@ -41,7 +44,23 @@ pub fn plan_memory(config: &mut Config, limit_bytes: Option<u64>) -> MemoryPlan 
     let core_count = cores.fit(placement::available_count(), limit_bytes);
     let prefix_count = super::prefixes_of(config).texts().len();
     let fixed = FixedMemory::new(core_count as u64).with_prefixes(prefix_count);
+    let files = files_in_memory(config);
+    if files != FilesInMemory::default() {
+        tracing::info!(
+            log = files.log,
+            checkpoints = files.checkpoints,
+            "files are on a memory file system; the default memory budget leaves room for them"
+        );
+    }
+    let fixed = fixed.with_files(files, 1 + prefix_count);
     MemoryPlan::new(limit_bytes, fixed, config.memory_budget_bytes)
+}
+
+fn files_in_memory(config: &Config) -> FilesInMemory {
+    FilesInMemory {
+        log: is_in_memory(config.wal_dir.as_ref().unwrap_or(&config.data_dir)),
+        checkpoints: is_in_memory(&config.data_dir),
+    }
 }
 
 /// The shard's settings; `seed` decides its random choices, `known` is what is stored beside its log, and `contacts`
@@ -64,6 +83,9 @@ pub(super) fn shard_settings(
         Some(_) => first_members.collect(),
         None => Vec::new(),
     };
+    let files = files_in_memory(config);
+    let budget_bytes = config.memory_budget_bytes.unwrap_or(u64::MAX);
+    let shard_budget_bytes = budget_bytes / identity.prefixes.shards().count() as u64;
     Settings {
         shard,
         prefixes: identity.prefixes.clone(),
@@ -97,7 +119,7 @@ pub(super) fn shard_settings(
         quota_bytes: config.limits.quota_bytes,
         write_keys_max: config.limits.write_keys_max,
         auto_compaction: config.auto_compaction,
-        memory_budget_bytes: config.memory_budget_bytes.unwrap_or(u64::MAX),
+        memory_budget_bytes: budget_bytes,
         election_timeout: config.raft.election_timeout,
         heartbeat_interval: config.raft.heartbeat_interval,
         adapts_timeouts: config.raft.adapts_timeouts,
@@ -109,8 +131,10 @@ pub(super) fn shard_settings(
         recent_bytes_max: RECENT_ENTRIES_BYTES_MAX,
         checkpoints: CheckpointLimits {
             payload_bytes_min: config.placement.checkpoint_payload_bytes,
-            log_bytes_max: config.placement.checkpoint_log_bytes,
-            states_bytes_max: config.memory_budget_bytes.unwrap_or(u64::MAX),
+            log_bytes_max: files
+                .log_bytes_max(config.placement.checkpoint_log_bytes, shard_budget_bytes),
+            states_bytes_max: budget_bytes,
+            is_log_in_memory: files.log,
         },
         lease_checkpoint_interval: config
             .checkpoints_leases

@@ -216,6 +216,7 @@ async fn recover_shard(
             directory: directory.clone(),
             segment_size_bytes: SEGMENT_SIZE_BYTES,
             mode: shared.mode,
+            is_in_memory: settings.checkpoints.is_log_in_memory,
         },
         answers,
     )?;

@@ -43,6 +43,7 @@ fn room_comes_later() {
                 directory: path.clone(),
                 segment_size_bytes: SIZE,
                 mode: WriteMode::Written,
+                is_in_memory: false,
             };
             let disk = DiskThread::start(settings, sender).expect("a thread");
             let ballast = path.join("ballast");

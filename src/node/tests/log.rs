@@ -108,6 +108,7 @@ impl Log {
             directory: directory.to_owned(),
             segment_size_bytes: SEGMENT_SIZE_BYTES,
             mode,
+            is_in_memory: false,
         };
         Log {
             appender,

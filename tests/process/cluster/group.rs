@@ -39,9 +39,18 @@ impl DerefMut for Group {
 impl Group {
     /// Options of as many members with free ports; nothing runs yet.
     pub(crate) fn prepare(name: &str, count: usize, flags: &[&str]) -> Group {
+        Group::prepare_in(scratch_directory(), name, count, flags)
+    }
+
+    /// Like [`Self::prepare`], for tests that need a long log. On tmpfs, each full segment brings a checkpoint.
+    pub(crate) fn prepare_on_disk(name: &str, count: usize, flags: &[&str]) -> Group {
+        Group::prepare_in(env!("CARGO_TARGET_TMPDIR"), name, count, flags)
+    }
+
+    fn prepare_in(directory: &str, name: &str, count: usize, flags: &[&str]) -> Group {
         let home = tempfile::Builder::new()
             .prefix(name)
-            .tempdir_in(scratch_directory())
+            .tempdir_in(directory)
             .expect("a directory");
         let mut members = Members::prepare(&program(), home, count).expect("free ports");
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);

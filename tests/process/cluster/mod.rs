@@ -10,6 +10,7 @@ mod certificates;
 mod damaged_files;
 mod follow;
 mod group;
+mod in_memory;
 mod leaders;
 mod local;
 mod locks;

@@ -149,7 +149,7 @@ async fn read_deletion(stream: &mut CallStream, scale: Scale, count: usize) -> u
 #[test]
 fn large_revision_was_built_whole() {
     let scale = Scale::new(128);
-    let mut group = Group::prepare("large-revision", 1, &[&scale.budget_flag(), QUOTA]);
+    let mut group = Group::prepare_on_disk("large-revision", 1, &[&scale.budget_flag(), QUOTA]);
     group.start_missing();
     block_on(async {
         let client = group.client(0).await;
@@ -218,7 +218,8 @@ fn large_revision_was_built_whole() {
 fn follower_held_two_states() {
     let scale = Scale::new(72);
     // The members fill with another budget, because their buffers are large beside this little data.
-    let mut group = Group::start("two-states", &[QUOTA]);
+    let mut group = Group::prepare_on_disk("two-states", 3, &[QUOTA]);
+    group.start_missing();
     block_on(async {
         let (leader, _) = group.leader().await;
         let late = (leader + 1) % 3;
@@ -269,7 +270,8 @@ fn follower_held_two_states() {
 #[ignore = "takes long; tools/test slow runs it"]
 fn slow_maintenance_needs_fixed_memory() {
     let scale = Scale::new(192);
-    let mut group = Group::start("maintenance", &[&scale.budget_flag()]);
+    let mut group = Group::prepare_on_disk("maintenance", 3, &[&scale.budget_flag()]);
+    group.start_missing();
     let check = |group: &Group, member, after: &str| {
         let peak = peak_mib(group, member);
         println!("peak of {peak} MiB after {after}");
@@ -313,7 +315,7 @@ fn slow_maintenance_needs_fixed_memory() {
 /// Goal: a restart holds neither a whole segment nor many entries in memory, so it needs about as much as serving.
 #[test]
 fn restart_needed_more_than_serving() {
-    let mut group = Group::prepare("restart-peak", 1, &[]);
+    let mut group = Group::prepare_on_disk("restart-peak", 1, &[]);
     group.start_missing();
     block_on(async {
         let client = group.client(0).await;

@@ -42,6 +42,8 @@ pub struct CheckpointLimits {
     pub log_bytes_max: u64,
     /// Memory up to which a follower loads a received checkpoint beside its old state.
     pub states_bytes_max: u64,
+    /// Whether the log is on a memory file system, where checkpoints are cheap and each segment takes memory.
+    pub is_log_in_memory: bool,
 }
 
 impl Default for CheckpointLimits {
@@ -50,6 +52,7 @@ impl Default for CheckpointLimits {
             payload_bytes_min: CHECKPOINT_PAYLOAD_BYTES_MIN,
             log_bytes_max: LOG_BYTES_MAX,
             states_bytes_max: u64::MAX,
+            is_log_in_memory: false,
         }
     }
 }
@@ -270,6 +273,19 @@ impl Storage {
         bytes.min(self.log.log_size_bytes())
     }
 
+    /// Whether a checkpoint at `index` frees enough of a log in memory: a segment, and half the size of the state.
+    fn frees_memory(&self, index: Index, state_bytes: u64) -> bool {
+        if !self.checkpoints.limits.is_log_in_memory {
+            return false;
+        }
+        let covered = self.checkpoints.last_index().next()..=index;
+        let successors = self.log.segments().skip(1);
+        let count = successors
+            .filter(|next| covered.contains(&next.first_index))
+            .count();
+        count as u64 * self.log.segment_size_bytes() > state_bytes / 2
+    }
+
     /// Whether the log must get shorter even if a follower needs it.
     pub(in crate::shard) fn log_is_too_long(&self) -> bool {
         let is_long = self.log.log_size_bytes() > self.checkpoints.limits.log_bytes_max;
@@ -353,6 +369,7 @@ impl Shard {
         let wanted = wanted
             || self.storage.repair.wants_checkpoint()
             || self.wants_backup()
+            || self.storage.frees_memory(index, state)
             || self.storage.needs_checkpoint(index);
         (payload >= payload_min || log_is_long || wanted) && together
     }

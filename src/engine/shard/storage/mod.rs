@@ -72,6 +72,13 @@ impl Storage {
         if self.spare.is_some() || self.preparing || self.log.is_opening() {
             return None;
         }
+        // In memory, the spare waits for the file that the next checkpoint frees, while the active segment has room.
+        if self.checkpoints.limits().is_log_in_memory
+            && self.log.segments().nth(1).is_some()
+            && self.log.room_bytes() > self.log.segment_size_bytes() / 2
+        {
+            return None;
+        }
         self.preparing = true;
         Some(LogEffect::PrepareSegment(self.log.next_segment()))
     }

@@ -262,6 +262,21 @@ fn a_long_log_of_few_entries() {
     assert!((4..=16).contains(&taken), "{taken} checkpoints");
 }
 
+/// Goal: a small state in memory has two segments, the spare included, and takes one checkpoint for each.
+#[test]
+fn a_log_in_memory() {
+    let mut settings = settings();
+    settings.checkpoints.is_log_in_memory = true;
+    let mut driver = Driver::start(Disk::default(), settings);
+    let mut taken = std::collections::BTreeSet::new();
+    for _ in 0..1_000 {
+        write(&mut driver, "key", 1);
+        taken.extend(driver.shard.last_checkpoint().map(|last| last.id.index));
+        assert!(driver.disk.log_size_bytes() <= 2 * SEGMENT_SIZE_BYTES);
+    }
+    assert!((taken.len() as u64) < driver.shard.log().next_segment().0);
+}
+
 /// Goal: damage in a segment that is not written any more is repaired by a checkpoint, before one is due: nothing
 /// damaged is left of the log, and the alarm, which ends writes meanwhile, is taken back.
 #[test]

@@ -20,6 +20,7 @@ pub(crate) const LIMITS: CheckpointLimits = CheckpointLimits {
     payload_bytes_min: 200_000,
     log_bytes_max: 8 * SEGMENT_SIZE_BYTES,
     states_bytes_max: u64::MAX,
+    is_log_in_memory: false,
 };
 /// No received state fits beside the old one.
 const TIGHT_LIMITS: CheckpointLimits = CheckpointLimits {

@@ -45,7 +45,12 @@ func outgrown(t *testing.T) (*member.Member, clientv3.LeaseID) {
 	member.Must(client.Delete(ctx, "gone"))
 	member.Must(client.Put(ctx, "a/k", "v", clientv3.WithLease(lease)))
 	member.Must(client.AuthEnable(ctx))
-	member.Await(t, func() error { return errorOf(os.Stat(m.DataDir + "/shard-0/wal/0000000000000001.free")) })
+	member.Await(t, func() error {
+		if _, err := os.Stat(m.DataDir + "/shard-0/wal/0000000000000001.wal"); !os.IsNotExist(err) {
+			return fmt.Errorf("the first segment is not recycled: %v", err)
+		}
+		return nil
+	})
 	m.Stop(t)
 	return m, lease
 }
