@@ -16,10 +16,10 @@ import (
 	"google.golang.org/grpc"
 
 	"kontiki/tests/member"
+	"kontiki/tests/model"
 )
 
 const (
-	rootPassword = "secret"
 	// etcdRequestBytesMax lets an etcd store values that Kontiki does not accept from a client.
 	etcdRequestBytesMax = 32 << 20
 )
@@ -156,10 +156,10 @@ func (l *life) discard(nodes ...*node) {
 }
 
 // replaceCluster kills the serving cluster, and lets another one take its place.
-func (l *life) replaceCluster(c cluster, s *state) {
+func (l *life) replaceCluster(c cluster, s *model.State) {
 	l.kill(l.cluster...)
 	l.discard(l.retired...)
-	l.retired, l.cluster, l.state = l.cluster, c, s
+	l.retired, l.cluster, l.State = l.cluster, c, s
 }
 
 // withClient connects as root. The context ends when the member exits.
@@ -174,7 +174,7 @@ func (n *node) withClientOf(user string, use func(context.Context, *clientv3.Cli
 	config := clientv3.Config{Endpoints: []string{n.clientURL}, Context: ctx, Logger: zap.NewNop(), DialOptions: options,
 		MaxCallSendMsgSize: etcdRequestBytesMax, MaxUnaryRetries: 2}
 	if user != "" {
-		config.Username, config.Password = user, rootPassword
+		config.Username, config.Password = user, model.RootPassword
 	}
 	client, err := clientv3.New(config)
 	if err != nil {
@@ -198,19 +198,19 @@ func (l *life) clusterID(c cluster) (id uint64) {
 }
 
 // check expects that all members have the same one of these states, and returns it.
-func (l *life) check(c cluster, states ...*state) *state {
+func (l *life) check(c cluster, states ...*model.State) *model.State {
 	for _, n := range c {
 		found := l.servedState(n, states...)
 		if found == nil {
 			l.fail("a member has exited without a fault: %v", n.process)
 		}
-		states = []*state{found}
+		states = []*model.State{found}
 	}
 	return states[0]
 }
 
 // servedState expects that a member has one of these states, and returns it. Returns nil if the member exits with an error.
-func (l *life) servedState(n *node, states ...*state) *state {
+func (l *life) servedState(n *node, states ...*model.State) *model.State {
 	if !l.becomesReady(n) {
 		return nil
 	}
@@ -218,7 +218,7 @@ func (l *life) servedState(n *node, states ...*state) *state {
 	for _, want := range states {
 		err := l.await(func() error {
 			err := n.compare(want)
-			if err == nil || n.hasExited() && !errors.As(err, new(mismatch)) {
+			if err == nil || n.hasExited() && !errors.As(err, new(model.Mismatch)) {
 				return nil
 			}
 			return fmt.Errorf("%s: %w", n.directory, err)
@@ -236,10 +236,10 @@ func (l *life) servedState(n *node, states ...*state) *state {
 	return nil
 }
 
-func (n *node) compare(want *state) error {
+func (n *node) compare(want *model.State) error {
 	return n.withClient(func(_ context.Context, root *clientv3.Client) error {
 		return n.withClientOf("", func(ctx context.Context, anonymous *clientv3.Client) error {
-			return observer{ctx, root, anonymous, want}.compareAll()
+			return model.Observer{Context: ctx, Root: root, Anonymous: anonymous, Want: want}.CompareAll()
 		})
 	})
 }

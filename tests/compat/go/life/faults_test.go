@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kontiki/tests/member"
+	"kontiki/tests/model"
 )
 
 // fault is what goes wrong in a step.
@@ -35,7 +36,7 @@ func (f fault) isDamage() bool { return f == removeFile || f == shortenFile || f
 // awaitMoment returns at a drawn moment in the work of a process, at the latest when that exits or serves. It counts the
 // changes of its output and of the files below a path, so the moment hardly depends on the speed of the machine.
 func (l *life) awaitMoment(p *process, path string) {
-	left, delay := 1+l.random.IntN(6), time.Duration(l.random.IntN(2000))*time.Microsecond
+	left, delay := 1+l.Random.IntN(6), time.Duration(l.Random.IntN(2000))*time.Microsecond
 	l.note("  wait for %d signs of progress, and %v", left, delay)
 	progress := func() string { return fmt.Sprint(filesBelow(path), p.output()) }
 	tick := time.NewTicker(time.Millisecond)
@@ -72,7 +73,7 @@ func (l *life) interruptStart(n *node) {
 func (l *life) killDuring(call func() error) error {
 	result := make(chan error)
 	go func() { result <- call() }()
-	<-time.After(time.Duration(l.random.IntN(3000)) * time.Microsecond)
+	<-time.After(time.Duration(l.Random.IntN(3000)) * time.Microsecond)
 	l.kill(l.cluster...)
 	return <-result
 }
@@ -90,7 +91,7 @@ func (l *life) damageFile(file string, donors ...string) (repair func()) {
 	case removeFile:
 		l.note("remove %s", file)
 	case shortenFile:
-		kept := max(0, oneOf(l, 0, size/2, size-1, l.random.Int64N(min(size, 64<<10)+1)-1))
+		kept := max(0, oneOf(l, 0, size/2, size-1, l.Random.Int64N(min(size, 64<<10)+1)-1))
 		l.note("shorten %s from %d to %d bytes", file, size, kept)
 		copyFile(original, file, kept)
 	default:
@@ -111,7 +112,7 @@ func (l *life) drawFileOfEachKind(path string) (drawn []string) {
 	for _, file := range filesBelow(path) {
 		kinds[kindOf(file)] = append(kinds[kindOf(file)], file)
 	}
-	for _, kind := range sortedKeys(kinds) {
+	for _, kind := range model.SortedKeys(kinds) {
 		files := kinds[kind]
 		drawn = append(drawn, oneOf(l, oneOf(l, files...), files[len(files)-1]))
 	}
@@ -188,15 +189,15 @@ func (l *life) strangerCluster() cluster {
 	if l.stranger != nil {
 		return l.stranger
 	}
-	own, ownState := l.cluster, l.state
-	defer func() { l.cluster, l.state = own, ownState }()
-	l.cluster, l.state = cluster{l.newNode(l.kontiki)}, newState()
+	own, ownState := l.cluster, l.State
+	defer func() { l.cluster, l.State = own, ownState }()
+	l.cluster, l.State = cluster{l.newNode(l.kontiki)}, model.NewState()
 	l.start(l.cluster...)
 	for range oneOf(l, 1, 5, 25) {
-		l.perform(put(change{key: "stranger", value: l.drawValue(8)}))
+		l.perform(model.Put("stranger", l.DrawValue(8)))
 	}
 	l.mustSucceed(l.command(asRoot(l.cluster, "ctl", "snapshot", "save", l.newPath("stranger"))...))
-	l.stranger, l.strangerState = l.cluster, l.state
+	l.stranger, l.strangerState = l.cluster, l.State
 	return l.stranger
 }
 
@@ -206,7 +207,7 @@ func (l *life) startDamaged(n *node) {
 	repair := l.damage(n.directory, l.otherDirectories(n)...)
 	isVerified := l.succeeded(l.command("verify", "--data-dir", n.directory))
 	l.launch(n)
-	if l.servedState(n, l.state) != nil {
+	if l.servedState(n, l.State) != nil {
 		return
 	}
 	if isVerified {

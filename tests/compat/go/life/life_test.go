@@ -4,31 +4,27 @@
 // must equal a model. A command or a start may fail only after a fault, and must then name a cause and keep the earlier
 // data. A command that exits with 0 must have told the truth.
 //
-//	life -> plan -> steps_* -> faults, operations -> cluster -> observe -> model
-//	                                                         -> process
+//	life -> plan -> steps_* -> faults, perform -> cluster -> process, package model
 package life
 
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"kontiki/tests/member"
+	"kontiki/tests/model"
 )
-
-// seedsVariable selects other seeds than defaultSeeds, as FROM..TO or as one number.
-const seedsVariable = "KONTIKI_LIFE_SEEDS"
 
 // defaultSeeds must be chosen again if drawPlan changes.
 var defaultSeeds = []uint64{1, 2, 4}
 
 // TestLife: no sequence of steps and faults loses or changes data without an error.
 func TestLife(t *testing.T) {
-	for _, seed := range selectedSeeds(t) {
+	for _, seed := range model.Seeds(t, defaultSeeds...) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			newLife(t, seed).run()
@@ -56,48 +52,27 @@ func TestDefaultSeedsDrawEverything(t *testing.T) {
 	}
 }
 
-func selectedSeeds(t *testing.T) (seeds []uint64) {
-	text := os.Getenv(seedsVariable)
-	if text == "" {
-		return defaultSeeds
-	}
-	if !strings.Contains(text, "..") {
-		text += ".." + text
-	}
-	var first, last uint64
-	if _, err := fmt.Sscanf(text, "%d..%d", &first, &last); err != nil || first > last {
-		t.Fatalf("%s must be a seed, or a range such as 1..300", seedsVariable)
-	}
-	for seed := first; seed <= last; seed++ {
-		seeds = append(seeds, seed)
-	}
-	return seeds
-}
-
 // life is the run of one seed. Only the goroutine of its test uses it.
 type life struct {
+	model.Generator
 	t             *testing.T
 	seed          uint64
 	kontiki, etcd member.Kind
 	// directory has all files, and host is the loopback address of all listeners.
 	directory, host string
 
-	// cluster serves the clients, and must have state.
+	// cluster serves the clients, and must have State.
 	cluster cluster
-	state   *state
 	// retired is the stopped cluster that served before. Its files are swapped in as those of another member.
 	retired   cluster
 	snapshots []snapshot
 	archive   archive
 	// stranger is an unrelated cluster for commands to name by mistake. It starts at its first use.
 	stranger      cluster
-	strangerState *state
+	strangerState *model.State
 
-	// random and fault belong to the running step.
-	random *rand.Rand
-	fault  fault
-	// serial is the last number that was given to a name or a lease.
-	serial    int
+	// fault belongs to the running step.
+	fault     fault
 	processes []*process
 	// journal has the steps so far, each with its actions.
 	journal []string
@@ -114,25 +89,25 @@ func newLife(t *testing.T, seed uint64) *life {
 
 func (l *life) run() {
 	l.begin(0, "start a new cluster", noFault)
-	l.cluster, l.state = cluster{l.newNode(l.kontiki)}, newState()
+	l.cluster, l.State = cluster{l.newNode(l.kontiki)}, model.NewState()
 	l.start(l.cluster...)
 	l.write()
-	if l.oneIn(3) {
+	if l.OneIn(3) {
 		l.changeAuth()
 	}
 	for i, step := range drawPlan(l.seed) {
 		l.begin(i+1, step.String(), step.fault)
 		step.kind.run(l)
-		l.check(l.cluster, l.state)
-		if l.oneIn(2) {
-			l.perform(l.drawPut())
+		l.check(l.cluster, l.State)
+		if l.OneIn(2) {
+			l.perform(l.DrawPut())
 		}
 	}
 }
 
 // begin gives each step its own random numbers, so that the timing of a kill does not change the later steps.
 func (l *life) begin(number int, title string, fault fault) {
-	l.random, l.fault = rand.New(rand.NewPCG(l.seed, uint64(number))), fault
+	l.Random, l.fault = rand.New(rand.NewPCG(l.seed, uint64(number))), fault
 	l.journal = append(l.journal, fmt.Sprintf("step %d: %s", number, title))
 }
 
@@ -163,7 +138,7 @@ func (l *life) end() {
 		l.t.Log(l.shortened(p.String()))
 	}
 	l.t.Logf("seed %d:\n%s\nRepeat it with: %s=%d go -C tests/compat/go test -count=1 ./life",
-		l.seed, l.shortened(strings.Join(l.journal, "\n")), seedsVariable, l.seed)
+		l.seed, l.shortened(strings.Join(l.journal, "\n")), model.SeedsVariable, l.seed)
 }
 
 // shortened removes what is equal in all paths and URLs.
@@ -171,16 +146,9 @@ func (l *life) shortened(text string) string {
 	return strings.NewReplacer(l.directory+"/", "", "http://"+l.host, "").Replace(text)
 }
 
-func (l *life) nextSerial() int {
-	l.serial++
-	return l.serial
-}
-
 // newPath returns a path that was not used before.
 func (l *life) newPath(name string) string {
-	return filepath.Join(l.directory, fmt.Sprintf("%s-%d", name, l.nextSerial()))
+	return filepath.Join(l.directory, fmt.Sprintf("%s-%d", name, l.NextSerial()))
 }
 
-func (l *life) oneIn(count int) bool { return l.random.IntN(count) == 0 }
-
-func oneOf[T any](l *life, choices ...T) T { return choices[l.random.IntN(len(choices))] }
+func oneOf[T any](l *life, choices ...T) T { return model.OneOf(l.Random, choices...) }

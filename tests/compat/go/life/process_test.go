@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"kontiki/tests/member"
+	"kontiki/tests/model"
 )
 
 const (
@@ -57,7 +58,7 @@ func (l *life) command(arguments ...string) *process {
 
 // asRoot adds the flags with which a command reaches a cluster.
 func asRoot(c cluster, arguments ...string) []string {
-	return append(arguments, "--endpoints", c.urls(), "--user=root:"+rootPassword, "--dial-timeout=60s", "--command-timeout=60s")
+	return append(arguments, "--endpoints", c.urls(), "--user=root:"+model.RootPassword, "--dial-timeout=60s", "--command-timeout=60s")
 }
 
 func (p *process) hasExited() bool { return p.running.Err() != nil }
@@ -121,7 +122,7 @@ func (l *life) await(attempt func() error) error {
 	deadline := time.Now().Add(waitTimeout)
 	for interval := time.Millisecond; ; interval = min(interval*3/2, intervalMax) {
 		err := attempt()
-		if err == nil || errors.As(err, new(mismatch)) {
+		if err == nil || errors.As(err, new(model.Mismatch)) {
 			return err
 		}
 		if time.Now().After(deadline) {

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"kontiki/tests/model"
 )
 
 // archive is the model of the directory of `kontiki backup --follow`. It outlives the clusters that it follows.
@@ -20,13 +22,13 @@ type archive struct {
 	// points were all reported as restorable. The last one is the newest.
 	points []point
 	// accesses has each state of authentication that a snapshot may have.
-	accesses []access
+	accesses []model.Access
 }
 
 type point struct {
 	timeline string
 	time     time.Time
-	state    *state
+	state    *model.State
 }
 
 // follower is a running `kontiki backup --follow`.
@@ -42,38 +44,38 @@ var (
 
 // follow runs a follower while the cluster changes. Before that, a compaction may end the last timeline.
 func (l *life) follow() {
-	if len(l.archive.points) > 0 && !l.oneIn(3) {
-		l.perform(l.drawPut(), l.drawPut())
-		l.perform(compaction(l.state.revision))
+	if len(l.archive.points) > 0 && !l.OneIn(3) {
+		l.perform(l.DrawPut(), l.DrawPut())
+		l.perform(model.Compaction(l.State.Revision))
 	}
-	l.archive.accesses = append(l.archive.accesses, l.state.access)
-	if l.fault == kill && l.oneIn(3) {
+	l.archive.accesses = append(l.archive.accesses, l.State.Access)
+	if l.fault == kill && l.OneIn(3) {
 		l.interrupt(l.startFollower(l.cluster).process, l.archive.directory)
 	}
 	f := l.startFollower(l.cluster)
-	if l.archive.isOfAnother(l.clusterID(l.cluster)) && !l.catchesUp(f, l.state) {
+	if l.archive.isOfAnother(l.clusterID(l.cluster)) && !l.catchesUp(f, l.State) {
 		l.mustSucceed(l.command("restore", l.archive.directory, "--verify"))
-		l.archive = archive{directory: l.newPath("archive"), accesses: []access{l.state.access}}
+		l.archive = archive{directory: l.newPath("archive"), accesses: []model.Access{l.State.Access}}
 		f = l.startFollower(l.cluster)
 	}
 	l.archive.cluster = l.clusterID(l.cluster)
-	l.recordPoint(f, l.state)
-	draws := []func() operation{l.drawWrite}
-	if l.oneIn(4) {
-		draws = append(draws, l.drawAuthChange, l.drawAuthChange)
+	l.recordPoint(f, l.State)
+	draws := []func() model.Operation{l.DrawWrite}
+	if l.OneIn(4) {
+		draws = append(draws, l.DrawAuthChange, l.DrawAuthChange)
 	}
-	for range 2 + l.random.IntN(5) {
+	for range 2 + l.Random.IntN(5) {
 		l.perform(oneOf(l, draws...)())
-		l.archive.accesses = append(l.archive.accesses, l.state.access)
+		l.archive.accesses = append(l.archive.accesses, l.State.Access)
 	}
-	if l.fault == kill && l.oneIn(2) {
-		l.performKilled(l.drawWrite())
+	if l.fault == kill && l.OneIn(2) {
+		l.performKilled(l.DrawWrite())
 	} else if l.fault == kill {
 		l.note("kill the follower")
 		f.kill()
 		f = l.startFollower(l.cluster)
 	}
-	l.recordPoint(f, l.state)
+	l.recordPoint(f, l.State)
 	l.terminate(f.process)
 	if l.fault == wrongCluster {
 		l.followStranger()
@@ -88,7 +90,7 @@ func (a archive) isOfAnother(cluster uint64) bool { return a.cluster != 0 && a.c
 func (l *life) followStranger() {
 	f := l.startFollower(l.strangerCluster())
 	if l.catchesUp(f, l.strangerState) {
-		l.archive.accesses = append(l.archive.accesses, l.strangerState.access)
+		l.archive.accesses = append(l.archive.accesses, l.strangerState.Access)
 		l.recordPoint(f, l.strangerState)
 		l.terminate(f.process)
 	}
@@ -97,7 +99,7 @@ func (l *life) followStranger() {
 	}
 }
 
-func (a archive) newest() *state { return a.points[len(a.points)-1].state }
+func (a archive) newest() *model.State { return a.points[len(a.points)-1].state }
 
 func (l *life) startFollower(c cluster) follower {
 	address := l.newAddress()
@@ -106,25 +108,25 @@ func (l *life) startFollower(c cluster) follower {
 }
 
 // recordPoint waits until the follower reports that it has stored a state.
-func (l *life) recordPoint(f follower, s *state) {
+func (l *life) recordPoint(f follower, s *model.State) {
 	if !l.catchesUp(f, s) {
 		l.fail("error without a fault: %v", f.process)
 	}
-	p := point{time: time.Now(), state: s.asPoint()}
+	p := point{time: time.Now(), state: s.AsPoint()}
 	// The name of each object begins with the id of its timeline, and ids grow.
 	for _, file := range filesBelow(l.archive.directory) {
 		if id, _, found := strings.Cut(filepath.Base(file), "-"); found && kindOf(file) == ".manifest" {
 			p.timeline = id
 		}
 	}
-	l.note("the archive has revision %d in timeline %s", s.revision, p.timeline)
+	l.note("the archive has revision %d in timeline %s", s.Revision, p.timeline)
 	l.archive.points = append(l.archive.points, p)
 	// The archive counts milliseconds, and the next write must be later than this point.
 	<-time.After(time.Until(p.time.Add(time.Millisecond)))
 }
 
 // catchesUp waits until the lag says that the archive lacks nothing. Returns false if the follower exits with an error.
-func (l *life) catchesUp(f follower, s *state) bool {
+func (l *life) catchesUp(f follower, s *model.State) bool {
 	// The lag is rounded to milliseconds.
 	since := time.Now().Add(2 * time.Millisecond)
 	l.awaitSuccess(func() error {
@@ -135,8 +137,8 @@ func (l *life) catchesUp(f follower, s *state) bool {
 			return nil
 		case err != nil || revision == 0 || asked.Add(-lag).Before(since):
 			return fmt.Errorf("the follower lags by %v at revision %d (%v): %v", lag, revision, err, f.process)
-		case revision != s.revision:
-			return mismatch{fmt.Errorf("the follower reports no lag at revision %d of %d: %v", revision, s.revision, f.process)}
+		case revision != s.Revision:
+			return model.Mismatch{Cause: fmt.Errorf("the follower reports no lag at revision %d of %d: %v", revision, s.Revision, f.process)}
 		}
 		return nil
 	})
@@ -176,10 +178,10 @@ func (l *life) restorePoint() {
 			}
 		}
 	}
-	arguments, states := l.drawPoint(l.oneIn(2))
+	arguments, states := l.drawPoint(l.OneIn(2))
 	bump := oneOf(l, 0, l.drawBump())
 	for i := range states {
-		states[i] = states[i].bumped(bump)
+		states[i] = states[i].Bumped(bump)
 	}
 	l.replaceByRestore(append(arguments, bumpFlags(bump)...), states...)
 }
@@ -190,7 +192,7 @@ func (l *life) restoreDamagedArchive(file string) {
 	defer repair()
 	isVerified := l.succeeded(l.command("restore", l.archive.directory, "--verify"))
 	// A fault that --verify misses is most likely to change the newest point.
-	arguments, states := l.drawPoint(isVerified || l.oneIn(2))
+	arguments, states := l.drawPoint(isVerified || l.OneIn(2))
 	if !isVerified {
 		// The restore may start from an earlier snapshot. See "Restore to a point" in docs/operating/backup.md.
 		states = l.archive.withAnyAccess(states[0])
@@ -201,24 +203,24 @@ func (l *life) restoreDamagedArchive(file string) {
 }
 
 // drawPoint returns the arguments that restore a point, and the states that it may have.
-func (l *life) drawPoint(isNewest bool) (arguments []string, states []*state) {
+func (l *life) drawPoint(isNewest bool) (arguments []string, states []*model.State) {
 	a := l.archive
 	if isNewest {
-		return []string{a.directory}, []*state{a.newest()}
+		return []string{a.directory}, []*model.State{a.newest()}
 	}
 	p := oneOf(l, a.points...)
 	byTime := []string{a.directory, "--to-time", p.time.UTC().Format("2006-01-02T15:04:05.000Z")}
-	byRevision := []string{a.directory, "--timeline", p.timeline, fmt.Sprint("--to-revision=", p.state.revision)}
+	byRevision := []string{a.directory, "--timeline", p.timeline, fmt.Sprint("--to-revision=", p.state.Revision)}
 	// Users have no revision: they are those of a snapshot. See "Restore to a point" in docs/operating/backup.md.
 	return oneOf(l, byTime, byRevision), a.withAnyAccess(p.state)
 }
 
 // withAnyAccess returns a state, and its variants with the users and roles of other times.
-func (a archive) withAnyAccess(s *state) []*state {
-	states, seen := []*state{s}, map[string]bool{fmt.Sprint(s.access): true}
+func (a archive) withAnyAccess(s *model.State) []*model.State {
+	states, seen := []*model.State{s}, map[string]bool{fmt.Sprint(s.Access): true}
 	for _, other := range a.accesses {
 		if text := fmt.Sprint(other); !seen[text] {
-			states, seen[text] = append(states, s.with(func(s *state) { s.access = other })), true
+			states, seen[text] = append(states, s.With(func(s *model.State) { s.Access = other })), true
 		}
 	}
 	return states

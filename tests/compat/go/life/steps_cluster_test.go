@@ -8,6 +8,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"kontiki/tests/model"
 )
 
 const (
@@ -18,28 +20,28 @@ const (
 )
 
 func (l *life) write() {
-	for range 3 + l.random.IntN(6) {
-		l.perform(l.drawWrite())
+	for range 3 + l.Random.IntN(6) {
+		l.perform(l.DrawWrite())
 	}
-	if l.oneIn(8) {
-		l.perform(l.drawManyKeys()...)
+	if l.OneIn(8) {
+		l.perform(l.DrawManyKeys()...)
 	}
-	l.performWithFault(l.drawWrite())
+	l.performWithFault(l.DrawWrite())
 }
 
 func (l *life) changeAuth() {
-	for range 4 + l.random.IntN(6) {
-		l.perform(l.drawAuthChange())
+	for range 4 + l.Random.IntN(6) {
+		l.perform(l.DrawAuthChange())
 	}
-	l.performWithFault(l.drawAuthChange())
+	l.performWithFault(l.DrawAuthChange())
 }
 
 func (l *life) compact() {
-	l.perform(l.drawWrite())
+	l.perform(l.DrawWrite())
 	l.performWithFault(l.drawCompaction())
 }
 
-func (l *life) performWithFault(op operation) {
+func (l *life) performWithFault(op model.Operation) {
 	if l.fault == kill {
 		l.performKilled(op)
 	} else {
@@ -49,8 +51,8 @@ func (l *life) performWithFault(op operation) {
 
 // changeAnything performs a few operations of all kinds at a member.
 func (l *life) changeAnything(n *node) {
-	for range 1 + l.random.IntN(4) {
-		l.performAt(n, oneOf(l, l.drawWrite, l.drawWrite, l.drawWrite, l.drawAuthChange, l.drawCompaction)())
+	for range 1 + l.Random.IntN(4) {
+		l.performAt(n, oneOf(l, l.DrawWrite, l.DrawWrite, l.DrawWrite, l.DrawAuthChange, l.drawCompaction)())
 	}
 }
 
@@ -60,7 +62,7 @@ func (l *life) restart() {
 		l.addMember()
 	}
 	n := oneOf(l, l.cluster...)
-	if l.oneIn(2) {
+	if l.OneIn(2) {
 		n.flags = nil
 	}
 	switch {
@@ -80,24 +82,24 @@ func (l *life) restart() {
 
 // restartDamaged may first add a checkpoint, which saving a snapshot does.
 func (l *life) restartDamaged(n *node) {
-	if l.oneIn(2) {
+	if l.OneIn(2) {
 		l.takeSnapshot(n)
-		l.perform(l.drawWrite())
+		l.perform(l.DrawWrite())
 	}
 	for range restartDamageCount {
-		l.check(l.cluster, l.state)
+		l.check(l.cluster, l.State)
 		oneOf(l, l.stop, l.kill)(n)
 		l.startDamaged(n)
 	}
 }
 
 func (l *life) changeMembers() {
-	if len(l.cluster) == 1 || len(l.cluster) < membersMax && l.oneIn(2) {
+	if len(l.cluster) == 1 || len(l.cluster) < membersMax && l.OneIn(2) {
 		l.addMember()
 		l.changeAnything(l.cluster[len(l.cluster)-1])
 	}
 	// Most lives return to a lone member, which costs less.
-	if l.oneIn(4) {
+	if l.OneIn(4) {
 		return
 	}
 	l.removeMember(oneOf(l, l.cluster...))
@@ -108,21 +110,21 @@ func (l *life) addMember() {
 	n := l.newNode(l.kontiki)
 	n.founders, n.flags = append(slices.Clone(l.cluster), n).founders(), []string{"--initial-cluster-state=existing"}
 	l.changeMember("add", n, func(m *pb.Member) bool { return m != nil }, func(ctx context.Context, client *clientv3.Client, _ uint64) error {
-		return errorOf(client.MemberAddAsLearner(ctx, []string{n.peerURL}))
+		return model.ErrorOf(client.MemberAddAsLearner(ctx, []string{n.peerURL}))
 	})
-	if l.fault == kill && l.oneIn(2) {
+	if l.fault == kill && l.OneIn(2) {
 		l.interruptStart(n)
 	}
 	l.start(n)
 	l.cluster = append(l.cluster, n)
 	l.changeMember("promote", n, func(m *pb.Member) bool { return m != nil && !m.IsLearner }, func(ctx context.Context, client *clientv3.Client, id uint64) error {
-		return errorOf(client.MemberPromote(ctx, id))
+		return model.ErrorOf(client.MemberPromote(ctx, id))
 	})
 }
 
 func (l *life) removeMember(n *node) {
 	l.changeMember("remove", n, func(m *pb.Member) bool { return m == nil }, func(ctx context.Context, client *clientv3.Client, id uint64) error {
-		return errorOf(client.MemberRemove(ctx, id))
+		return model.ErrorOf(client.MemberRemove(ctx, id))
 	})
 	l.cluster = l.cluster.without(n)
 	l.discard(n)
@@ -132,7 +134,7 @@ func (l *life) removeMember(n *node) {
 // may end all members during the first call.
 func (l *life) changeMember(verb string, n *node, isDone func(*pb.Member) bool, call func(context.Context, *clientv3.Client, uint64) error) {
 	l.note("%s %s", verb, n.name)
-	kills := l.fault == kill && l.oneIn(2)
+	kills := l.fault == kill && l.OneIn(2)
 	l.awaitSuccess(func() error {
 		wasKilled := false
 		err := l.cluster.without(n)[0].withClient(func(ctx context.Context, client *clientv3.Client) error {
@@ -183,11 +185,11 @@ func (l *life) forceNewCluster() {
 		l.kill(survivor)
 		l.start(survivor)
 	}
-	l.perform(l.drawWrite())
+	l.perform(l.DrawWrite())
 	// Writes that only the lost members have are gone, so the survivor must have all of them.
-	l.check(cluster{survivor}, l.state)
+	l.check(cluster{survivor}, l.State)
 	l.cluster = l.cluster.without(survivor)
-	l.replaceCluster(cluster{survivor}, l.state)
+	l.replaceCluster(cluster{survivor}, l.State)
 	l.stop(survivor)
 	survivor.flags = []string{forceFlag}
 	l.startWithFault(survivor)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"kontiki/tests/member"
+	"kontiki/tests/model"
 )
 
 const (
@@ -19,7 +20,7 @@ func (l *life) moveToEtcd() {
 	n := l.newNode(l.etcd)
 	l.restoreEtcd(n, l.takeSnapshot(oneOf(l, l.cluster...)))
 	l.changeAnything(n)
-	l.check(l.cluster, l.state)
+	l.check(l.cluster, l.State)
 }
 
 // restoreEtcd replaces the cluster by an etcd that is restored from a file.
@@ -28,17 +29,17 @@ func (l *life) restoreEtcd(n *node, s snapshot) {
 	l.mustSucceed(l.spawn(member.Etcdutl(l.t), slices.Concat([]string{"snapshot", "restore", s.path}, n.identity())...))
 	l.replaceCluster(cluster{n}, s.state)
 	l.start(n)
-	l.check(l.cluster, l.state)
+	l.check(l.cluster, l.State)
 }
 
 // importEtcd moves to etcd and back, in place or with a snapshot.
 func (l *life) importEtcd() {
 	l.moveToEtcd()
-	if l.oneIn(16) {
+	if l.OneIn(16) {
 		l.offerHugeValue()
 	}
-	if l.oneIn(4) {
-		l.replaceByRestore([]string{l.takeSnapshot(l.cluster[0]).path}, l.state)
+	if l.OneIn(4) {
+		l.replaceByRestore([]string{l.takeSnapshot(l.cluster[0]).path}, l.State)
 	} else {
 		l.importInPlace()
 	}
@@ -58,19 +59,19 @@ func (l *life) importInPlace() {
 	if l.fault.isDamage() {
 		l.stop(n)
 		repair := l.damage(filepath.Join(n.directory, "member"))
-		if launch(); l.servedState(n, l.state) != nil {
+		if launch(); l.servedState(n, l.State) != nil {
 			return
 		}
 		repair()
-	} else if l.oneIn(2) {
+	} else if l.OneIn(2) {
 		l.kill(n)
-		if launch(); l.servedState(n, l.state) != nil {
+		if launch(); l.servedState(n, l.State) != nil {
 			return
 		}
 		// The import may reject a killed etcd. See "From a single etcd, in place" in docs/start/migrating.md.
 		n.kind, n.flags = l.etcd, nil
 		l.start(n)
-		l.check(l.cluster, l.state)
+		l.check(l.cluster, l.State)
 		l.stop(n)
 	} else {
 		l.stop(n)
@@ -81,10 +82,10 @@ func (l *life) importInPlace() {
 // offerHugeValue lets the serving etcd have a value that is too large for Kontiki's clients. A restore must serve it or
 // fail. Then the value is removed from the history, because no later step has to accept it.
 func (l *life) offerHugeValue() {
-	l.perform(put(change{key: hugeKey, value: l.drawValue(hugeValueBytes)}))
+	l.perform(model.Put(hugeKey, l.DrawValue(hugeValueBytes)))
 	s := l.takeSnapshot(l.cluster[0])
 	l.snapshots = l.snapshots[:len(l.snapshots)-1]
 	l.restoresTo([]string{s.path}, s.state)
-	l.perform(transaction(hugeKey))
-	l.perform(compaction(l.state.revision))
+	l.perform(model.Transaction(hugeKey))
+	l.perform(model.Compaction(l.State.Revision))
 }

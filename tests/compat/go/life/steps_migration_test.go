@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"kontiki/tests/member"
+	"kontiki/tests/model"
 )
 
 // migration copies the serving cluster, its source, to a new member.
@@ -39,7 +40,7 @@ type migrationStatus struct {
 
 // migrate runs a migration from Kontiki or etcd. If `end` does not promote the new member, the source must still serve.
 func (l *life) migrate(end func(*migration) (isPromoted bool)) {
-	if l.oneIn(3) {
+	if l.OneIn(3) {
 		l.moveToEtcd()
 	}
 	m := l.newMigration()
@@ -55,8 +56,8 @@ func (l *life) migrate(end func(*migration) (isPromoted bool)) {
 	}
 	if l.cluster[0] != m.target {
 		l.discard(m.target)
-		l.check(l.cluster, l.state)
-		l.perform(l.drawPut())
+		l.check(l.cluster, l.State)
+		l.perform(l.DrawPut())
 	}
 	if l.fault == wrongCluster {
 		l.check(l.stranger, l.strangerState)
@@ -77,7 +78,7 @@ func (l *life) newMigration() *migration {
 	if l.fault == wrongCluster {
 		stranger := l.strangerCluster().urls()
 		mixed := oneOf(l, source+","+stranger, stranger+","+source)
-		switch l.random.IntN(5) {
+		switch l.Random.IntN(5) {
 		case 0, 1:
 			m.startFrom, m.endFrom = stranger, stranger
 		case 2:
@@ -88,7 +89,7 @@ func (l *life) newMigration() *migration {
 			memberFrom = mixed
 		}
 	} else {
-		m.isForced = l.oneIn(4) || l.fault == wrongHistory && l.oneIn(2)
+		m.isForced = l.OneIn(4) || l.fault == wrongHistory && l.OneIn(2)
 	}
 	m.target.flags = []string{"--migrate-from", memberFrom}
 	return m
@@ -132,10 +133,10 @@ func (m *migration) copy() {
 	var earlier snapshot
 	if m.fault == wrongHistory {
 		earlier = m.takeSnapshot(m.cluster[0])
-		m.perform(m.drawPut(), m.drawPut())
+		m.perform(m.DrawPut(), m.DrawPut())
 	}
 	m.copier = m.run(m.startFrom, "start")
-	if m.fault == kill && m.oneIn(2) {
+	if m.fault == kill && m.OneIn(2) {
 		m.killAnySide(m.copier)
 		m.copier.kill()
 		m.copier = m.run(m.startFrom, "start")
@@ -155,16 +156,16 @@ func (m *migration) copy() {
 func (m *migration) changeData() {
 	switch {
 	case m.fault == wrongCluster:
-		_ = m.attempt(m.target, m.drawPut())
+		_ = m.attempt(m.target, m.DrawPut())
 	case m.isForced:
 		// A forced finish may lack recent leases and users. See "A standby for a second site" in docs/start/migrating.md.
-		m.performAt(m.target, m.drawPut(), m.drawPut())
+		m.performAt(m.target, m.DrawPut(), m.DrawPut())
 		if !m.catchesUp() {
 			m.fail("error without a fault: %v", m.copier)
 		}
 	default:
 		m.changeAnything(m.target)
-		m.perform(m.drawWrite())
+		m.perform(m.DrawWrite())
 	}
 }
 
@@ -172,8 +173,8 @@ func (m *migration) changeData() {
 func (m *migration) switchHistory(earlier snapshot) {
 	m.copier.kill()
 	m.restoreSource(earlier)
-	for range 1 + m.random.IntN(8) {
-		m.perform(m.drawPut())
+	for range 1 + m.Random.IntN(8) {
+		m.perform(m.DrawPut())
 	}
 	for range oneOf(m.life, 1, 2) {
 		m.copier.kill()
@@ -228,7 +229,7 @@ func (m *migration) compareCopy() error {
 		return invoke(metadata.AppendToOutgoingContext(ctx, "kontiki-local", "true"), method, request, response, connection, options...)
 	})
 	return m.target.withClient(func(ctx context.Context, client *clientv3.Client) error {
-		return observer{ctx: ctx, root: client, want: m.state}.compareRange(clientv3.WithSerializable())
+		return model.Observer{Context: ctx, Root: client, Want: m.State}.CompareRange(clientv3.WithSerializable())
 	}, local)
 }
 
@@ -278,7 +279,7 @@ func (m *migration) finish() (isPromoted bool) {
 
 // abort may follow a killed finish, and then comes too late if that has promoted the new member.
 func (m *migration) abort() (isPromoted bool) {
-	if m.fault == kill && m.oneIn(2) {
+	if m.fault == kill && m.OneIn(2) {
 		m.interrupt(m.run(m.endFrom, "finish", "--yes"), "")
 		if m.succeeded(m.run(m.endFrom, "abort")) {
 			return false
@@ -294,18 +295,18 @@ func (m *migration) abort() (isPromoted bool) {
 
 // takeOver lets the promoted member serve. A source that still runs must reject writes.
 func (m *migration) takeOver() {
-	m.check(cluster{m.target}, m.state)
+	m.check(cluster{m.target}, m.State)
 	if source := m.cluster[0]; !source.hasExited() {
 		m.awaitSuccess(func() error {
-			err := source.withClient(m.drawPut().send)
+			err := source.withClient(m.DrawPut().Send)
 			if err == nil {
-				return mismatch{errors.New("the source accepts writes after the promotion")}
+				return model.Mismatch{Cause: errors.New("the source accepts writes after the promotion")}
 			}
-			if isTransient(err) {
+			if model.IsTransient(err) {
 				return err
 			}
 			return nil
 		})
 	}
-	m.replaceCluster(cluster{m.target}, m.state)
+	m.replaceCluster(cluster{m.target}, m.State)
 }

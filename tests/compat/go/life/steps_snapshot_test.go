@@ -6,17 +6,18 @@ import (
 	"slices"
 
 	"kontiki/tests/member"
+	"kontiki/tests/model"
 )
 
 // snapshot is a file or a directory that `kontiki restore` accepts.
 type snapshot struct {
 	path  string
-	state *state
+	state *model.State
 }
 
 // takeSnapshot saves a file at a member.
 func (l *life) takeSnapshot(n *node) snapshot {
-	s := snapshot{l.newPath("snapshot"), l.state}
+	s := snapshot{l.newPath("snapshot"), l.State}
 	l.mustSucceed(l.command(asRoot(cluster{n}, "ctl", "snapshot", "save", s.path)...))
 	l.snapshots = append(l.snapshots, s)
 	return s
@@ -25,10 +26,10 @@ func (l *life) takeSnapshot(n *node) snapshot {
 // saveSnapshot saves a file or a directory, and restores it. What a failed command has left must be rejected, or complete.
 func (l *life) saveSnapshot() {
 	save := l.saveRunning
-	if l.fault.isDamage() || l.oneIn(4) {
+	if l.fault.isDamage() || l.OneIn(4) {
 		save = l.saveStopped
 	}
-	s := snapshot{l.newPath("snapshot"), l.state}
+	s := snapshot{l.newPath("snapshot"), l.State}
 	saving := save(oneOf(l, l.cluster...), s.path)
 	isSaved := l.succeeded(saving)
 	if !isSaved && l.fault == noFault {
@@ -45,7 +46,7 @@ func (l *life) saveSnapshot() {
 // saveRunning returns the command that saves from a running member. A kill hits either of them.
 func (l *life) saveRunning(n *node, path string) *process {
 	saving := l.command(asRoot(cluster{n}, oneOf(l, []string{"ctl", "snapshot", "save", path}, []string{"backup", path})...)...)
-	if l.fault == kill && l.oneIn(2) {
+	if l.fault == kill && l.OneIn(2) {
 		l.interrupt(saving, path)
 	} else if l.fault == kill {
 		l.awaitMoment(saving, path)
@@ -57,7 +58,7 @@ func (l *life) saveRunning(n *node, path string) *process {
 
 // saveStopped returns the command that has saved from the directory of a member, which runs again afterwards.
 func (l *life) saveStopped(n *node, path string) *process {
-	l.check(cluster{n}, l.state)
+	l.check(cluster{n}, l.State)
 	l.stop(n)
 	repair := func() {}
 	if l.fault.isDamage() {
@@ -74,7 +75,7 @@ func (l *life) saveStopped(n *node, path string) *process {
 }
 
 // restoresTo returns false if `kontiki restore` fails. Otherwise a member beside the cluster must serve one of the states.
-func (l *life) restoresTo(arguments []string, states ...*state) bool {
+func (l *life) restoresTo(arguments []string, states ...*model.State) bool {
 	n := l.newNode(l.kontiki)
 	defer l.discard(n)
 	if !l.succeeded(l.restoreInto(n, arguments)) {
@@ -101,12 +102,12 @@ func bumpFlags(bump int64) []string {
 
 // restoreSnapshot replaces the cluster by one from any snapshot so far. Damage hits the snapshot or the new directory.
 func (l *life) restoreSnapshot(bump int64) {
-	if len(l.snapshots) == 0 || l.oneIn(2) {
+	if len(l.snapshots) == 0 || l.OneIn(2) {
 		l.takeSnapshot(oneOf(l, l.cluster...))
 	}
 	s := oneOf(l, l.snapshots...)
-	arguments, want := append([]string{s.path}, bumpFlags(bump)...), s.state.bumped(bump)
-	if l.fault.isDamage() && l.oneIn(2) {
+	arguments, want := append([]string{s.path}, bumpFlags(bump)...), s.state.Bumped(bump)
+	if l.fault.isDamage() && l.OneIn(2) {
 		repair := l.damage(s.path, l.snapshotDonors(s)...)
 		l.restoresTo(arguments, want)
 		repair()
@@ -125,12 +126,12 @@ func (l *life) snapshotDonors(s snapshot) (paths []string) {
 }
 
 // replaceByRestore runs `kontiki restore` for a new cluster, which must then serve one of the states.
-func (l *life) replaceByRestore(arguments []string, states ...*state) {
+func (l *life) replaceByRestore(arguments []string, states ...*model.State) {
 	if l.fault == kill {
 		l.interruptRestore(arguments, states)
 	}
 	c := cluster{oneOf(l, l.newNode(l.kontiki), l.successor(l.cluster[0], l.kontiki))}
-	if l.fault == noFault && l.oneIn(6) {
+	if l.fault == noFault && l.OneIn(6) {
 		c = append(c, l.newNode(l.kontiki), l.newNode(l.kontiki))
 	}
 	for _, n := range c {
@@ -143,11 +144,11 @@ func (l *life) replaceByRestore(arguments []string, states ...*state) {
 	} else {
 		l.launch(c...)
 	}
-	l.state = l.check(c, states...)
+	l.State = l.check(c, states...)
 }
 
 // interruptRestore kills a restore. If that has left any data, a member must reject it or serve the whole state.
-func (l *life) interruptRestore(arguments []string, states []*state) {
+func (l *life) interruptRestore(arguments []string, states []*model.State) {
 	n := l.newNode(l.kontiki)
 	defer l.discard(n)
 	l.interrupt(l.restoreInto(n, arguments), n.directory)

@@ -1,4 +1,4 @@
-package life
+package model
 
 import (
 	"context"
@@ -13,18 +13,20 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// mismatch is a difference between a member and the model. Any other error may pass.
-type mismatch struct{ error }
+// Mismatch is a difference between a member and the model. Any other error may pass.
+type Mismatch struct{ Cause error }
 
-// observer compares one member with one state.
-type observer struct {
-	ctx context.Context
-	// root has logged in, if authentication is enabled.
-	root, anonymous *clientv3.Client
-	want            *state
+func (m Mismatch) Error() string { return m.Cause.Error() }
+
+// Observer compares one member with one state.
+type Observer struct {
+	Context context.Context
+	// Root has logged in, if authentication is enabled.
+	Root, Anonymous *clientv3.Client
+	Want            *State
 }
 
-func (o observer) compareAll() error {
+func (o Observer) CompareAll() error {
 	// The first read is linearizable, so that the lists after it are current.
 	for _, compare := range []func() error{o.compareKeys, o.compareHistory, o.compareEvents, o.compareLeases, o.compareAccess, o.compareAlarms} {
 		if err := compare(); err != nil {
@@ -34,29 +36,29 @@ func (o observer) compareAll() error {
 	return nil
 }
 
-func (o observer) compareKeys() error { return o.compareRange() }
+func (o Observer) compareKeys() error { return o.CompareRange() }
 
-// compareRange reads the newest revision with these options.
-func (o observer) compareRange(options ...clientv3.OpOption) error {
-	response, err := o.root.Get(o.ctx, "", append(options, clientv3.WithPrefix())...)
+// CompareRange reads the newest revision with these options.
+func (o Observer) CompareRange(options ...clientv3.OpOption) error {
+	response, err := o.Root.Get(o.Context, "", append(options, clientv3.WithPrefix())...)
 	if err != nil {
 		return err
 	}
 	got := append(describeKeyValues(response.Kvs), fmt.Sprint("revision ", response.Header.Revision))
-	return compareLines("keys", got, append(o.describeKeysAt(o.want.revision), fmt.Sprint("revision ", o.want.revision)))
+	return compareLines("keys", got, append(o.describeKeysAt(o.Want.Revision), fmt.Sprint("revision ", o.Want.Revision)))
 }
 
 // compareHistory reads the oldest revision, and the compacted one before it.
-func (o observer) compareHistory() error {
-	for revision := max(o.want.compacted-1, 1); revision <= max(o.want.compacted, 1); revision++ {
+func (o Observer) compareHistory() error {
+	for revision := max(o.Want.Compacted-1, 1); revision <= max(o.Want.Compacted, 1); revision++ {
 		got, want := []string{"compacted"}, []string{"compacted"}
-		response, err := o.root.Get(o.ctx, "", clientv3.WithPrefix(), clientv3.WithRev(revision))
+		response, err := o.Root.Get(o.Context, "", clientv3.WithPrefix(), clientv3.WithRev(revision))
 		if err == nil {
 			got = describeKeyValues(response.Kvs)
 		} else if !errors.Is(err, rpctypes.ErrCompacted) {
 			return err
 		}
-		if revision >= o.want.compacted {
+		if revision >= o.Want.Compacted {
 			want = o.describeKeysAt(revision)
 		}
 		if err := compareLines(fmt.Sprint("keys at revision ", revision), got, want); err != nil {
@@ -67,18 +69,18 @@ func (o observer) compareHistory() error {
 }
 
 // compareEvents watches the whole history. The member may report the oldest revision as compacted.
-func (o observer) compareEvents() error {
-	err := o.compareEventsFrom(max(o.want.compacted, 1))
+func (o Observer) compareEvents() error {
+	err := o.compareEventsFrom(max(o.Want.Compacted, 1))
 	if errors.Is(err, rpctypes.ErrCompacted) {
-		return o.compareEventsFrom(o.want.compacted + 1)
+		return o.compareEventsFrom(o.Want.Compacted + 1)
 	}
 	return err
 }
 
-func (o observer) compareEventsFrom(first int64) error {
+func (o Observer) compareEventsFrom(first int64) error {
 	var got, want []string
 	var reached, last int64
-	for _, c := range o.want.history {
+	for _, c := range o.Want.history {
 		if c.revision >= first {
 			want, last = append(want, c.String()), c.revision
 		}
@@ -86,9 +88,9 @@ func (o observer) compareEventsFrom(first int64) error {
 	if len(want) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithCancel(o.ctx)
+	ctx, cancel := context.WithCancel(o.Context)
 	defer cancel()
-	for response := range o.root.Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(first)) {
+	for response := range o.Root.Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(first)) {
 		if err := response.Err(); err != nil {
 			return err
 		}
@@ -102,39 +104,39 @@ func (o observer) compareEventsFrom(first int64) error {
 	return fmt.Errorf("a watch from revision %d has received %d of %d events", first, len(got), len(want))
 }
 
-func (o observer) compareLeases() error {
+func (o Observer) compareLeases() error {
 	const format = "lease %d with TTL %d and %d keys"
 	var got, want []string
-	list, err := o.root.Leases(o.ctx)
+	list, err := o.Root.Leases(o.Context)
 	if err != nil {
 		return err
 	}
 	for _, lease := range list.Leases {
-		found, err := o.root.TimeToLive(o.ctx, lease.ID, clientv3.WithAttachedKeys())
+		found, err := o.Root.TimeToLive(o.Context, lease.ID, clientv3.WithAttachedKeys())
 		if err != nil {
 			return err
 		}
 		got = append(got, fmt.Sprintf(format, lease.ID, found.GrantedTTL, len(found.Keys)))
 	}
 	counts := map[int64]int{}
-	for _, c := range o.want.keysAt(o.want.revision) {
+	for _, c := range o.Want.keysAt(o.Want.Revision) {
 		counts[c.lease]++
 	}
-	for id, ttl := range o.want.leases {
+	for id, ttl := range o.Want.leases {
 		want = append(want, fmt.Sprintf(format, id, ttl, counts[id]))
 	}
 	return compareLines("leases", got, want)
 }
 
-func (o observer) compareAccess() error {
-	want := []string{fmt.Sprint("anonymous reads are denied: ", o.want.access.isEnabled)}
-	for name, user := range o.want.access.users {
+func (o Observer) compareAccess() error {
+	want := []string{fmt.Sprint("anonymous reads are denied: ", o.Want.Access.isEnabled)}
+	for name, user := range o.Want.Access.users {
 		want = append(want, fmt.Sprint("user ", name, user.roles))
 	}
-	for name, prefixes := range o.want.access.roles {
+	for name, prefixes := range o.Want.Access.roles {
 		want = append(want, fmt.Sprint("role ", name, prefixes))
 	}
-	_, err := o.anonymous.Get(o.ctx, "key")
+	_, err := o.Anonymous.Get(o.Context, "key")
 	if err != nil && !errors.Is(err, rpctypes.ErrUserEmpty) {
 		return err
 	}
@@ -147,18 +149,18 @@ func (o observer) compareAccess() error {
 	return compareLines("users and roles", slices.Concat(got, users, roles), want)
 }
 
-func (o observer) describeUsers() (lines []string, err error) {
-	list, err := o.root.UserList(o.ctx)
+func (o Observer) describeUsers() (lines []string, err error) {
+	list, err := o.Root.UserList(o.Context)
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range list.Users {
-		found, err := o.root.UserGet(o.ctx, name)
+		found, err := o.Root.UserGet(o.Context, name)
 		if err != nil {
 			return nil, err
 		}
 		lines = append(lines, fmt.Sprint("user ", name, found.Roles))
-		_, err = o.anonymous.Authenticate(o.ctx, name, o.want.access.users[name].password)
+		_, err = o.Anonymous.Authenticate(o.Context, name, o.Want.Access.users[name].password)
 		if errors.Is(err, rpctypes.ErrAuthFailed) {
 			lines = append(lines, "another password for "+name)
 		} else if err != nil && !errors.Is(err, rpctypes.ErrAuthNotEnabled) {
@@ -168,13 +170,13 @@ func (o observer) describeUsers() (lines []string, err error) {
 	return lines, nil
 }
 
-func (o observer) describeRoles() (lines []string, err error) {
-	list, err := o.root.RoleList(o.ctx)
+func (o Observer) describeRoles() (lines []string, err error) {
+	list, err := o.Root.RoleList(o.Context)
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range list.Roles {
-		found, err := o.root.RoleGet(o.ctx, name)
+		found, err := o.Root.RoleGet(o.Context, name)
 		if err != nil {
 			return nil, err
 		}
@@ -187,16 +189,16 @@ func (o observer) describeRoles() (lines []string, err error) {
 	return lines, nil
 }
 
-func (o observer) compareAlarms() error {
-	list, err := o.root.AlarmList(o.ctx)
+func (o Observer) compareAlarms() error {
+	list, err := o.Root.AlarmList(o.Context)
 	if err == nil && len(list.Alarms) > 0 {
-		return mismatch{fmt.Errorf("it has the alarms %v", list.Alarms)}
+		return Mismatch{Cause: fmt.Errorf("it has the alarms %v", list.Alarms)}
 	}
 	return err
 }
 
-func (o observer) describeKeysAt(revision int64) (lines []string) {
-	for _, c := range o.want.keysAt(revision) {
+func (o Observer) describeKeysAt(revision int64) (lines []string) {
+	for _, c := range o.Want.keysAt(revision) {
 		lines = append(lines, c.String())
 	}
 	return lines
@@ -233,7 +235,7 @@ func compareLines(subject string, got, want []string) error {
 	if slices.Equal(got, want) {
 		return nil
 	}
-	return mismatch{fmt.Errorf("%s differ\n  only the member has%s\n  only the model has%s", subject, surplus(got, want), surplus(want, got))}
+	return Mismatch{Cause: fmt.Errorf("%s differ\n  only the member has%s\n  only the model has%s", subject, surplus(got, want), surplus(want, got))}
 }
 
 // surplus lists the first lines that are not among the sorted others.

@@ -1,4 +1,5 @@
-package life
+// Package model has the expected data of a cluster, seeded operations that change it, and its comparison with a member.
+package model
 
 import (
 	"maps"
@@ -6,16 +7,16 @@ import (
 	"strings"
 )
 
-// state is the model of a cluster's data. A state that a cluster has had is never changed, so backups can keep it.
-type state struct {
-	revision int64
-	// compacted is the oldest revision that can be read, or 0 before the first compaction.
-	compacted int64
+// State is the model of a cluster's data. A state that a cluster has had is never changed, so backups can keep it.
+type State struct {
+	Revision int64
+	// Compacted is the oldest revision that can be read, or 0 before the first compaction.
+	Compacted int64
 	// history has all changes of keys in their order, also compacted ones.
 	history []change
 	// leases has the granted TTLs by id.
 	leases map[int64]int64
-	access access
+	Access Access
 }
 
 // change is one version of a key. A deletion has only the key and the revision.
@@ -24,8 +25,8 @@ type change struct {
 	revision, created, version, lease int64
 }
 
-// access is the state of authentication.
-type access struct {
+// Access is the state of authentication.
+type Access struct {
 	isEnabled bool
 	users     map[string]user
 	// roles has the prefixes that each role may read and write, sorted.
@@ -38,21 +39,21 @@ type user struct {
 	roles []string
 }
 
-func newState() *state {
-	return &state{revision: 1, leases: map[int64]int64{}, access: access{users: map[string]user{}, roles: map[string][]string{}}}
+func NewState() *State {
+	return &State{Revision: 1, leases: map[int64]int64{}, Access: Access{users: map[string]user{}, roles: map[string][]string{}}}
 }
 
-// with returns a changed copy.
-func (s *state) with(edit func(*state)) *state {
+// With returns a changed copy.
+func (s *State) With(edit func(*State)) *State {
 	next := *s
 	next.history, next.leases = slices.Clip(s.history), maps.Clone(s.leases)
-	next.access.users, next.access.roles = maps.Clone(s.access.users), maps.Clone(s.access.roles)
+	next.Access.users, next.Access.roles = maps.Clone(s.Access.users), maps.Clone(s.Access.roles)
 	edit(&next)
 	return &next
 }
 
 // keysAt returns the keys that exist at a revision.
-func (s *state) keysAt(revision int64) map[string]change {
+func (s *State) keysAt(revision int64) map[string]change {
 	keys := map[string]change{}
 	for _, c := range s.history {
 		switch {
@@ -68,9 +69,9 @@ func (s *state) keysAt(revision int64) map[string]change {
 }
 
 // commit adds one revision with the deletions of the matching keys and then the puts, unless it would be empty.
-func (s *state) commit(isDeleted func(change) bool, puts ...change) {
-	keys, next, count := s.keysAt(s.revision), s.revision+1, len(s.history)
-	for _, key := range sortedKeys(keys) {
+func (s *State) commit(isDeleted func(change) bool, puts ...change) {
+	keys, next, count := s.keysAt(s.Revision), s.Revision+1, len(s.history)
+	for _, key := range SortedKeys(keys) {
 		if isDeleted(keys[key]) {
 			s.history = append(s.history, change{key: key, revision: next})
 		}
@@ -83,7 +84,7 @@ func (s *state) commit(isDeleted func(change) bool, puts ...change) {
 		s.history = append(s.history, put)
 	}
 	if len(s.history) > count {
-		s.revision = next
+		s.Revision = next
 	}
 }
 
@@ -93,23 +94,23 @@ func hasPrefix(prefix string) func(change) bool {
 	return func(c change) bool { return strings.HasPrefix(c.key, prefix) }
 }
 
-// bumped returns the state after a restore with this --bump-revision, which may be 0.
-func (s *state) bumped(bump int64) *state {
+// Bumped returns the state after a restore with this --bump-revision, which may be 0.
+func (s *State) Bumped(bump int64) *State {
 	if bump == 0 {
 		return s
 	}
-	return s.with(func(s *state) {
-		s.revision += bump
-		s.compacted = s.revision
+	return s.With(func(s *State) {
+		s.Revision += bump
+		s.Compacted = s.Revision
 	})
 }
 
-// asPoint returns what an archive keeps of a state: no history, and no lease without keys. See "Restore to a point" in
+// AsPoint returns what an archive keeps of a state: no history, and no lease without keys. See "Restore to a point" in
 // docs/operating/backup.md.
-func (s *state) asPoint() *state {
-	return s.with(func(point *state) {
-		point.compacted, point.leases = s.revision, map[int64]int64{}
-		for _, c := range s.keysAt(s.revision) {
+func (s *State) AsPoint() *State {
+	return s.With(func(point *State) {
+		point.Compacted, point.leases = s.Revision, map[int64]int64{}
+		for _, c := range s.keysAt(s.Revision) {
 			if c.lease != 0 {
 				point.leases[c.lease] = s.leases[c.lease]
 			}
@@ -117,7 +118,7 @@ func (s *state) asPoint() *state {
 	})
 }
 
-func sortedKeys[K string | int64, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }
+func SortedKeys[K string | int64, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }
 
 // including returns a sorted copy of a set, with one more element.
 func including(set []string, element string) []string {
