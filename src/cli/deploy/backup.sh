@@ -12,6 +12,7 @@ if [ -e incomplete/history-id ]; then
     history=$(cat incomplete/history-id)
 else
     # An older package or a migration's source reports no id. A new data directory or a lower revision starts a history.
+    # `kontiki backup --keep` cannot decide this: in an older package, it also removes the backups of other histories.
     incarnation=$(grep -o '"incarnation":[^,}]*' /var/lib/kontiki/data/identity) || incarnation=$new
     revision=$(kontiki ctl snapshot status --write-out fields incomplete/shard-0.db | sed -n 's/^"Revision" : //p')
     [ -e .lineage ] && read -r history old_revision old_incarnation <.lineage &&

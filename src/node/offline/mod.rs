@@ -17,7 +17,7 @@ pub use accept_cut::{AcceptCutError, accept_cut};
 pub use force::ForceError;
 pub use import::ImportError;
 pub use inspect::{Report, inspect};
-pub use manifest::{Manifest, SavedShard};
+pub use manifest::{Manifest, SavedShard, SourceState};
 pub use member::OfflineError;
 pub use restore::{POINT_DIRECTORY, RestoreCommand, RestoreError, check_backup, restore};
 pub use salvage::{SalvageError, salvage};

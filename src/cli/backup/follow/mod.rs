@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 use kontiki_node::client::{Retry, now, wait};
+use kontiki_node::offline::SourceState;
 use sd_notify::NotifyState;
 
 use self::health::Proof;
@@ -403,11 +404,13 @@ impl Timeline {
 
     /// Returns whether neither timeline has a history id, and nothing shows that the source was replaced between them.
     fn seems_continued_by(&self, next: &Timeline) -> bool {
-        let mut pairs = self.stored().into_iter().zip(next.stored());
+        let state = |timeline: &Timeline| SourceState {
+            cluster: timeline.cluster,
+            revisions: timeline.stored().iter().map(|end| end.revision).collect(),
+        };
         self.history.get().or(next.history.get()).is_none()
             && !self.has_diverged.load(SeqCst)
-            && self.cluster == next.cluster
-            && pairs.all(|(end, start)| end.revision <= start.revision)
+            && state(self).seems_continued_by(&state(next))
     }
 
     /// Returns whether the timeline belongs to this cluster. Otherwise ends it.

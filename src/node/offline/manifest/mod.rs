@@ -12,6 +12,7 @@ use kontiki_engine::base::limits::MIB;
 use kontiki_engine::shard::Prefixes;
 use serde::{Deserialize, Serialize};
 
+pub use self::series::SourceState;
 use crate::datadir::directory::{DirectoryError, replace_file};
 
 pub(super) const FILE: &str = "manifest.json";

@@ -19,14 +19,30 @@ const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%S%.3fZ";
 const CLUSTER_FILE: &str = "cluster-id";
 const LINEAGE_FILE: &str = "lineage.json";
 
+/// State of a backup's source that reports no history id.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SourceState {
+    pub cluster: u64,
+    /// Revision of each shard.
+    pub revisions: Vec<i64>,
+}
+
+impl SourceState {
+    /// Returns whether `next` may have the same history: it has this cluster id, and no revision has decreased.
+    #[must_use]
+    pub fn seems_continued_by(&self, next: &SourceState) -> bool {
+        let mut pairs = self.revisions.iter().zip(&next.revisions);
+        self.cluster == next.cluster && pairs.all(|(old, new)| old <= new)
+    }
+}
+
 /// Substitute for the history id, if the source reports none.
 #[derive(Serialize, Deserialize)]
 struct Lineage {
     /// Name of the first of the backups that seem to have this history.
     first: String,
-    cluster: u64,
-    /// Revision of each shard in this backup.
-    revisions: Vec<i64>,
+    #[serde(flatten)]
+    source: SourceState,
 }
 
 impl Lineage {
@@ -56,8 +72,7 @@ impl Manifest {
         .map_err(io::Error::other)
     }
 
-    /// Labels a new backup without a history id. It continues the previous backup's history, unless the cluster id has
-    /// changed or a revision has decreased.
+    /// Labels a new backup without a history id. See [`SourceState::seems_continued_by`].
     ///
     /// # Errors
     /// The directory cannot be listed, or the label cannot be written.
@@ -70,20 +85,17 @@ impl Manifest {
         let names = directories_before(series, newest)?;
         let previous = names.iter().rfind(|name| is_backup(name));
         let previous = previous.and_then(|name| Lineage::load(&series.join(name)));
-        let continued = previous.filter(|old| {
-            let mut pairs = old.revisions.iter().zip(&revisions);
-            old.cluster == cluster.0 && pairs.all(|(old, new)| old <= new)
-        });
+        let source = SourceState {
+            cluster: cluster.0,
+            revisions,
+        };
+        let continued = previous.filter(|old| old.source.seems_continued_by(&source));
         let name = newest.file_name().unwrap_or_default().to_string_lossy();
         let first = continued.map_or_else(
             || name.trim_end_matches(".part").to_owned(),
             |old| old.first,
         );
-        let lineage = Lineage {
-            first,
-            cluster: cluster.0,
-            revisions,
-        };
+        let lineage = Lineage { first, source };
         replace_file(&newest.join(LINEAGE_FILE), &serde_json::to_vec(&lineage)?)
             .map_err(io::Error::other)
     }
