@@ -9,7 +9,7 @@ use kontiki_etcd::api::pb::kontiki::{
     MigrationPhase, MigrationRequest, MigrationResponse, TimeoutsRequest, TimeoutsResponse,
 };
 use kontiki_etcd::api::status::Code;
-use kontiki_node::client::{Client, ClientError, Request, Retry, now, page, shown};
+use kontiki_node::client::{Client, ClientError, Request, Retry, Unstarted, now, page, shown};
 use kontiki_node::config::{ClientAccess, Url};
 use kontiki_node::tls::ClientFiles;
 
@@ -115,10 +115,7 @@ impl<'a> Cluster<'a> {
         };
         self.call(host, &pb::LeaseRevokeRequest { id: lease.id })?;
         match self.read_as_client(host) {
-            Err(error)
-                if error.to_string().contains("--migrate-from")
-                    && !has_own_data(&self.migration(host)?) =>
-            {
+            Err(error) if error.is(Unstarted::Empty) && !has_own_data(&self.migration(host)?) => {
                 Ok(Writes::BeforeMigration)
             }
             read => read.map(|()| Writes::Commit),
@@ -172,8 +169,8 @@ impl<'a> Cluster<'a> {
         )? {
             // With --listen-client-http-urls this port has no pages.
             (status, _) if status.is_success() || status.is_client_error() => self.probe(host),
-            // This flag permits no shards. If it is the fault, the next step may remove it.
-            (_, message) if message.contains("--migrate-from") => self.probe(host),
+            // --migrate-from permits no shards. If it is the fault, the next step may remove it.
+            (_, message) if message.contains(Unstarted::OwnData.message()) => self.probe(host),
             (_, message) => Err(ClientError::Refused {
                 code: Code::Unavailable as u32,
                 message,
@@ -246,7 +243,9 @@ impl<'a> Cluster<'a> {
 /// Returns whether a cluster has taken writes that no migration has copied.
 pub(super) fn has_own_data(state: &MigrationResponse) -> bool {
     state.phase() == MigrationPhase::Unstarted
-        && state.header.is_none_or(|header| header.revision > 1)
+        && state
+            .header
+            .is_none_or(|header| Unstarted::at(header.revision) == Unstarted::OwnData)
 }
 
 fn is_copy(error: &ClientError) -> bool {

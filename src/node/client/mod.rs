@@ -9,6 +9,7 @@ mod cluster;
 mod error;
 pub mod identity;
 mod line;
+mod migration;
 mod retry;
 
 use std::io;
@@ -30,6 +31,7 @@ pub use self::channel::{Channel, ChannelSettings, KeepAlive};
 pub use self::cluster::{Client, Settings, in_parallel};
 pub use self::error::{CallError, ClientError};
 use self::line::{Line, time_left};
+pub use self::migration::Unstarted;
 pub use self::retry::{NEVER, Retry, TICK, now, pause, wait};
 use crate::datadir::directory::permission;
 use crate::tls::TlsError;

@@ -14,26 +14,22 @@ use kontiki_engine::shard::event::{
 };
 use kontiki_etcd::api::status::{self, Status};
 
-use super::{Task, unavailable};
+use super::Task;
 use crate::calls::ask::ShardClient;
 use crate::calls::edge::Edge;
+use crate::client::Unstarted;
 
 /// Pause after a check that has held the calls.
 pub(super) const RETRY: Duration = Duration::from_millis(10);
-
-const UNSTARTED: &str =
-    "this member has --migrate-from, but no migration has begun: run `kontiki migrate start`";
-const OWN_DATA: &str = "\
-this member has --migrate-from, but its cluster has data of its own, as after a restore, so no migration can begin: \
-remove the flag, and restart this member";
 
 /// Fails if a member with `--migrate-from` can never serve a client.
 ///
 /// An empty member passes, although it waits for `kontiki migrate start`. A failed probe would hide it from that command.
 pub(crate) async fn check_can_migrate(shard: &ShardClient) -> Result<(), Status> {
     let (migration, revision) = read(shard).await?;
-    if migration.phase == MigrationPhase::Unstarted && revision > FIRST_MAIN {
-        return Err(unavailable(OWN_DATA));
+    if migration.phase == MigrationPhase::Unstarted && Unstarted::at(revision) == Unstarted::OwnData
+    {
+        return Err(Unstarted::OwnData.into());
     }
     Ok(())
 }
@@ -74,11 +70,7 @@ impl Gate {
 
     /// Returns the error of a call whose check has found no migration.
     pub(super) fn unstarted(&self) -> Status {
-        unavailable(if self.revision > FIRST_MAIN {
-            OWN_DATA
-        } else {
-            UNSTARTED
-        })
+        Unstarted::at(self.revision).into()
     }
 
     /// Ready with the result of a check, which is `None` if it has failed.
