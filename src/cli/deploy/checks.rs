@@ -130,9 +130,9 @@ pub(super) fn prefixes(inventory: &Inventory, host: &Host, report: &Report) -> R
 /// Rejects hosts of two clusters. After a recovery, lost hosts may return with a majority of the old cluster.
 pub(super) fn one_cluster(
     hosts: &[(&Host, Facts, &Report)],
-    rejoin: Option<&str>,
+    rejoin: &[String],
 ) -> Result<(), Error> {
-    let keeps_data = |host: &Host| !host.retired && rejoin != Some(&host.name);
+    let keeps_data = |host: &Host| !host.retired && !rejoin.contains(&host.name);
     let counted = hosts
         .iter()
         .filter(|(host, facts, _)| facts.serves || keeps_data(host));

@@ -58,10 +58,10 @@ pub(crate) enum Error {
         "the cluster has a member at {0}, that the inventory does not list; list its host, with `retired: true` to remove it"
     )]
     Unlisted(String),
-    #[error("{0} is a member but has no data; mount its disk, or add it again with --rejoin {0}")]
-    DataLost(String),
-    #[error("{0} has data but is not a member; --rejoin {0} moves that data aside")]
-    DataStale(String),
+    #[error("{0} is a member but has no data; mount its disk, or add it again with --rejoin {1}")]
+    DataLost(String, String),
+    #[error("{0} has data but is not a member; --rejoin {1} moves that data aside")]
+    DataStale(String, String),
     #[error(
         "no member has data, but the cluster is not new; mount the disks or restore a backup with --restore. To start empty, use --remove --delete-data and list no retired host"
     )]
@@ -150,7 +150,7 @@ pub(crate) enum Error {
     #[error("--browser needs a working openssl on this machine: {0}")]
     Openssl(io::Error),
     #[error(
-        "{0} and {1} have the data of different clusters; stop the members that have missed a restore or recovery, and retire them or --rejoin one at a time"
+        "{0} and {1} have the data of different clusters; stop the members that have missed a restore or recovery, and retire them or name them all in --rejoin"
     )]
     TwoClusters(String, String),
 }

@@ -53,9 +53,9 @@ pub(crate) struct Arguments {
     /// Only print the state of each host; exit with 1 unless all members are healthy.
     #[arg(long, group = "task", conflicts_with_all = ["apply", "delete_data"])]
     status: bool,
-    /// If this member does not serve, move its data aside and add it again.
-    #[arg(long, value_name = "NAME", group = "task")]
-    rejoin: Option<String>,
+    /// If this member does not serve, move its data aside and add it again. Separate several names with commas.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', group = "task")]
+    rejoin: Vec<String>,
     /// Replace the cluster's data with this snapshot or directory of `kontiki backup`; NAME:/PATH is on a host. The old
     /// data is set aside.
     #[arg(
@@ -104,9 +104,8 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     let file = lock(path)?;
     let inventory =
         Inventory::read(&file, path).map_err(|fault| Error::Inventory(path.clone(), fault))?;
-    if let Some(name) = arguments.rejoin.as_ref().or(arguments.recover.as_ref())
-        && !inventory.members().any(|host| host.name == *name)
-    {
+    let mut named = arguments.rejoin.iter().chain(&arguments.recover);
+    if let Some(name) = named.find(|name| !inventory.members().any(|host| host.name == **name)) {
         return Err(Error::UnknownName(name.clone()));
     }
     let directory = path.with_file_name(format!("{}.pki", inventory.cluster));
@@ -241,7 +240,7 @@ fn print_status(deployment: &Deployment) -> Result<(), Error> {
     let states = deployment.survey()?;
     survey::print_table(&states);
     survey::warn_of_timeouts(deployment.inventory, &states);
-    rounds::check_one_cluster(&states, None)?;
+    rounds::check_one_cluster(&states, &[])?;
     let mut members = states.iter().filter(|state| !state.host.retired);
     match members.find(|state| !matches!(state.health, Health::Healthy | Health::Copy)) {
         Some(state) => Err(Error::Unhealthy(state.host.name.clone())),

@@ -243,9 +243,19 @@ impl<'a> Plan<'a> {
         arguments: &Arguments,
     ) -> Result<(), Error> {
         check_listed(hosts, members)?;
+        let needs = |host, facts| Change::needed(host, facts, member_at(members, host), arguments);
+        // The advice must name all such hosts, since each of them stops the plan.
+        let rejoining: Vec<&str> = hosts
+            .iter()
+            .filter(|&&(host, facts)| is_named(host, arguments) || needs(host, facts).is_none())
+            .map(|(host, _)| host.name.as_str())
+            .collect();
         let mut changes = Vec::new();
         for &(host, facts) in hosts {
-            let needed = Change::needed(host, facts, member_at(members, host), arguments)?;
+            let needed = needs(host, facts).ok_or_else(|| match facts.has_data {
+                true => Error::DataStale(host.name.clone(), rejoining.join(",")),
+                false => Error::DataLost(host.name.clone(), rejoining.join(",")),
+            })?;
             changes.extend(needed.iter().map(|&change| (change, host, facts)));
         }
         // A running member that has failed a probe may still be needed for the majority, so stopped members come first.
@@ -311,18 +321,19 @@ enum Change {
 }
 
 impl Change {
+    /// Returns `None` if the host needs `--rejoin`.
     fn needed(
         host: &Host,
         facts: Facts,
         member: Option<&Member>,
         arguments: &Arguments,
-    ) -> Result<&'static [Change], Error> {
+    ) -> Option<&'static [Change]> {
         let rejoins = is_named(host, arguments);
-        Ok(match member {
+        Some(match member {
             _ if facts.is_unreachable && !host.retired => &[],
             None if host.retired => &[Change::Clear],
             None if rejoins => &[Change::Empty, Change::Join],
-            None if facts.has_data => return Err(Error::DataStale(host.name.clone())),
+            None if facts.has_data => return None,
             None => &[Change::Join],
             Some(_) if host.retired && facts.serves => &[Change::Retire, Change::Clear],
             Some(_) if host.retired => &[Change::RemoveDead, Change::Clear],
@@ -331,7 +342,7 @@ impl Change {
             Some(_) if rejoins => &[Change::RemoveDead, Change::Empty, Change::Join],
             Some(member) if member.is_learner => &[Change::ResumeJoin],
             Some(_) if facts.has_data || facts.is_prepared => &[Change::Repair],
-            Some(_) => return Err(Error::DataLost(host.name.clone())),
+            Some(_) => return None,
         })
     }
 }
@@ -351,7 +362,7 @@ pub(super) fn check_listed(hosts: &Survey, members: &[Member]) -> Result<(), Err
 
 /// Returns whether `--rejoin` names this host.
 fn is_named(host: &Host, arguments: &Arguments) -> bool {
-    arguments.rejoin.as_ref() == Some(&host.name)
+    arguments.rejoin.contains(&host.name)
 }
 
 fn staged<'a, 'b>(hosts: &'b Survey<'a>) -> Option<&'b (&'a Host, Facts)> {

@@ -26,7 +26,7 @@ pub(super) fn converge<'a>(
         let states = deployment.survey()?;
         survey::print_table(&states);
         if !arguments.remove {
-            check_one_cluster(&states, arguments.rejoin.as_deref())?;
+            check_one_cluster(&states, &arguments.rejoin)?;
             review(deployment.inventory, &states)?;
             check_migration(deployment, &states)?;
         }
@@ -73,7 +73,7 @@ pub(super) fn replace_cluster(
     let plan = match &arguments.recover {
         Some(name) => {
             // The longer log of an earlier cluster would pass for the newer log.
-            check_one_cluster(&states, None)?;
+            check_one_cluster(&states, &[])?;
             Plan::recover(&hosts, name, members.is_ok())?
         }
         None => Plan::restore(&hosts, deployment.backup.as_ref().and_then(Backup::host))?,
@@ -230,7 +230,7 @@ fn check_migration(deployment: &Deployment, states: &[State]) -> Result<(), Erro
     Ok(())
 }
 
-pub(super) fn check_one_cluster(states: &[State], rejoin: Option<&str>) -> Result<(), Error> {
+pub(super) fn check_one_cluster(states: &[State], rejoin: &[String]) -> Result<(), Error> {
     let hosts = states
         .iter()
         .map(|state| (state.host, state.facts, &state.report));

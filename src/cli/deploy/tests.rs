@@ -148,8 +148,15 @@ fn losses_need_a_flag() {
         "",
         "Unlisted(https://127.0.0.98:2380)",
     );
-    check(&[WELL, "data"], "--delete-data", "DataStale(b)");
-    check(&[WELL, "voter"], "", "DataLost(b)");
+    check(&[WELL, "data"], "--delete-data", "DataStale(b, b)");
+    check(&[WELL, "voter"], "", "DataLost(b, b)");
+    check(&[WELL, "voter", "data"], "", "DataLost(b, b,c)");
+    check(&[WELL, "voter", "data"], "--rejoin b", "DataStale(c, b,c)");
+    check(
+        &[WELL, "voter", "voter"],
+        "--rejoin b,c",
+        &format!("b: Remove c: Remove b: SetAside c: SetAside b: {JOIN} c: {JOIN}"),
+    );
     check(
         &[WELL, "voter"],
         "--rejoin b",
@@ -391,7 +398,7 @@ fn second_cluster_is_rejected() {
             });
             let states = [0, 1].map(|index| (&hosts[index], facts[index], &reports[index]));
             assert_eq!(
-                checks::one_cluster(&states, rejoin).is_ok(),
+                checks::one_cluster(&states, rejoin.map(String::from).as_slice()).is_ok(),
                 is_valid,
                 "{first_serves} {id} {serves} {retired} {rejoin:?}"
             );
