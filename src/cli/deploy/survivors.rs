@@ -1,5 +1,7 @@
 //! The check of `--recover` that no other survivor and no backup has writes which the named member lacks.
 
+use std::cmp::Reverse;
+
 use super::error::Error;
 use super::inventory::Host;
 use super::report::Report;
@@ -17,6 +19,14 @@ struct LogEnd {
     term: Option<u64>,
     /// Revisions at `index` and at `commit`.
     revisions: Option<(u64, u64)>,
+}
+
+/// Backup that may have the survivor's history.
+struct FoundBackup {
+    place: String,
+    /// Last revision of each shard.
+    revisions: Result<Vec<u64>, Doubt>,
+    error: fn(String, Doubt) -> Error,
 }
 
 /// Reason why a backup may have writes that the survivor lacks.
@@ -49,14 +59,15 @@ impl Deployment<'_> {
             }
         }
         let saved = Report(self.ssh(chosen).run("back_up_data")?);
+        let mut backups = Vec::new();
         for State { host, .. } in states
             .iter()
             .filter(|state| state.facts.is_installed || !state.host.retired)
         {
-            self.check_snapshot(host, &own, &saved)?;
-            self.check_archive(host, &own, &saved)?;
+            backups.extend(self.read_snapshot(host, &saved)?);
+            backups.extend(self.read_archive(host, &saved)?);
         }
-        Ok(())
+        compare_backups(&own, backups)
     }
 
     fn read_logs(&self, host: &Host) -> Result<Vec<LogEnd>, Error> {
@@ -80,32 +91,34 @@ impl Deployment<'_> {
         }
     }
 
-    /// Compares a host's last scheduled backup, except those that are known to have another history.
-    fn check_snapshot(&self, host: &Host, own: &[LogEnd], saved: &Report) -> Result<(), Error> {
+    /// Reads a host's last scheduled backup, except those that are known to have another history.
+    fn read_snapshot(&self, host: &Host, saved: &Report) -> Result<Option<FoundBackup>, Error> {
         let history = quote(saved.value("history").unwrap_or_default());
         let found = Report(self.ssh(host).run(&format!("newest_snapshot {history}"))?);
         let Some(path) = found.value("path") else {
-            return Ok(());
+            return Ok(None);
         };
-        self.read_backup(host, &format!("snapshot_status {}", quote(path)))?
-            .and_then(|status| compare_backup(own, &status.numbers::<1>("\"Revision\"").concat()))
-            .map_err(|doubt| Error::NewerSnapshot(format!("{path} on {}", host.name), doubt))
+        let status = self.read_backup(host, &format!("snapshot_status {}", quote(path)))?;
+        Ok(Some(FoundBackup {
+            place: format!("{path} on {}", host.name),
+            revisions: status.map(|status| status.numbers::<1>("\"Revision\"").concat()),
+            error: Error::NewerSnapshot,
+        }))
     }
 
-    /// Compares the continuous backup, if this host runs it.
-    fn check_archive(&self, host: &Host, own: &[LogEnd], saved: &Report) -> Result<(), Error> {
+    /// Reads the continuous backup, if this host runs it.
+    fn read_archive(&self, host: &Host, saved: &Report) -> Result<Option<FoundBackup>, Error> {
         let Some(follower) = self.inventory.follower_on(host) else {
-            return Ok(());
+            return Ok(None);
         };
         let cluster = saved.identity().map(|identity| identity.cluster);
-        self.read_backup(host, &follower.list_call(self.inventory))?
-            .and_then(|listing| {
-                last_revisions(&listing.0, cluster.as_deref())
-                    .map_or(Ok(()), |revisions| compare_backup(own, &revisions))
-            })
-            .map_err(|doubt| {
-                Error::NewerArchive(format!("{} on {}", follower.archive, host.name), doubt)
-            })
+        let listing = self.read_backup(host, &follower.list_call(self.inventory))?;
+        let revisions = listing.map(|listing| last_revisions(&listing.0, cluster.as_deref()));
+        Ok(revisions.transpose().map(|revisions| FoundBackup {
+            place: format!("{} on {}", follower.archive, host.name),
+            revisions,
+            error: Error::NewerArchive,
+        }))
     }
 
     /// Runs a call that reads a backup. The outer error is a failure of ssh.
@@ -162,6 +175,19 @@ fn compare_logs(own: &[LogEnd], other: &[LogEnd], name: &str) -> Result<(), Erro
         }
         (true, true) => Err(Error::NewerShard(name.into())),
     }
+}
+
+/// Compares the newest backup first, because the operator restores the backup that the error names. An unreadable backup
+/// may be the newest.
+fn compare_backups(own: &[LogEnd], mut backups: Vec<FoundBackup>) -> Result<(), Error> {
+    backups.sort_by_key(|backup| {
+        let revisions = backup.revisions.as_ref().ok();
+        revisions.map(|all| Reverse(all.iter().copied().fold(0, u64::saturating_add)))
+    });
+    backups.into_iter().try_for_each(|backup| {
+        let outcome = backup.revisions.and_then(|all| compare_backup(own, &all));
+        outcome.map_err(|doubt| (backup.error)(backup.place, doubt))
+    })
 }
 
 /// Fails unless `own` has committed each revision of a backup. A later leader may have replaced uncommitted entries.
@@ -247,6 +273,25 @@ mod tests {
         check(&own, &[5, 91], "Newer");
         check(&own, &[5], "Unreadable");
         check(&logs(&[[0, 5, 5]]), &[1], "OldPackage");
+    }
+
+    /// Goal: the error names an unreadable backup, or else the newest, in any order of the hosts.
+    #[test]
+    fn newest_backup_is_named() {
+        let found = |revision: Option<u64>| FoundBackup {
+            place: format!("{revision:?}"),
+            revisions: revision
+                .map(|last| vec![last])
+                .ok_or(Doubt::Unreadable(String::new())),
+            error: Error::NewerSnapshot,
+        };
+        for (revisions, expected) in [
+            ([Some(6), Some(8), Some(7)], "Some(8)"),
+            ([Some(6), None, Some(5)], "None"),
+        ] {
+            let outcome = compare_backups(&logs(&[[2, 5, 5]]), revisions.map(found).into());
+            assert!(format!("{outcome:?}").contains(expected), "{outcome:?}");
+        }
     }
 
     /// Goal: only the last range of each shard counts, and only in the last timeline of this cluster.
