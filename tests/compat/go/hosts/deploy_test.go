@@ -25,7 +25,6 @@ import (
 type site struct {
 	t              *testing.T
 	directory, deb string
-	// hosts are called m0, m1 and so on.
 	hosts, retired []*host
 	// more has further lines of the inventory.
 	more string
@@ -40,8 +39,8 @@ func newSite(t *testing.T, hosts []*host) *site {
 // command writes the inventory, and returns the command line that deploys it.
 func (s *site) command(flags ...string) (string, []string) {
 	text := fmt.Sprintf("cluster: test\npackage: %s\nssh-options: [-F, %s]\nhosts:\n", s.deb, s.hosts[0].sshConfig)
-	for i, h := range s.hosts {
-		text += fmt.Sprintf("- {name: m%d, address: %s, retired: %v}\n", i, h.address, slices.Contains(s.retired, h))
+	for _, h := range s.hosts {
+		text += fmt.Sprintf("- {name: %s, address: %s, retired: %v}\n", h.name, h.address, slices.Contains(s.retired, h))
 	}
 	write(s.directory+"/inventory.yaml", text+s.more)
 	return cmp.Or(s.program, member.Subject(s.t).Binary), append([]string{"deploy", s.directory + "/inventory.yaml"}, flags...)
@@ -89,11 +88,17 @@ func endpoints(hosts []*host) (urls []string) {
 	return urls
 }
 
-func (s *site) connect(hosts ...*host) *clientv3.Client {
-	own := member.Must(tls.LoadX509KeyPair(s.pki("root.pem"), s.pki("root.pem")))
+// credentials reads the CAs and a client's certificate.
+func (s *site) credentials(name string) *tls.Config {
+	pem := member.Must(os.ReadFile(s.pki(name)))
+	own := member.Must(tls.X509KeyPair(pem, pem))
 	config := &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{own}}
 	config.RootCAs.AppendCertsFromPEM(member.Must(os.ReadFile(s.pki("ca.crt"))))
-	settings := clientv3.Config{Endpoints: endpoints(hosts), TLS: config, Logger: zap.NewNop()}
+	return config
+}
+
+func (s *site) connect(hosts ...*host) *clientv3.Client {
+	settings := clientv3.Config{Endpoints: endpoints(hosts), TLS: s.credentials("root.pem"), Logger: zap.NewNop()}
 	if s.password != "" {
 		settings.Username, settings.Password = "ann", s.password
 	}

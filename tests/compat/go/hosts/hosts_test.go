@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"kontiki/tests/member"
 )
@@ -61,8 +62,11 @@ func write(path, text string) { member.Must(0, os.WriteFile(path, []byte(text), 
 type host struct {
 	t *testing.T
 	// root is the path of its root directory, without the overlays.
-	address, root, sshConfig string
-	systemd                  *exec.Cmd
+	name, address, root, sshConfig string
+	number                         int
+	systemd                        *exec.Cmd
+	// cutFrom has the hosts that get none of its packets, also after a reboot.
+	cutFrom []*host
 }
 
 // bootHosts returns hosts that accept logins.
@@ -90,10 +94,17 @@ LogLevel error
 }
 
 func boot(t *testing.T, number int, keys string) *host {
-	directory := t.TempDir()
-	systemd := exec.Command("./boot", directory, fmt.Sprint(number), run(t, "cat", keys+"/key.pub"))
-	systemd.Stderr = os.Stderr
-	systemd.SysProcAttr = &syscall.SysProcAttr{
+	h := &host{t: t, name: fmt.Sprint("m", number-1), address: fmt.Sprint("10.0.0.", number), root: t.TempDir() + "/root",
+		sshConfig: keys + "/config", number: number}
+	h.powerOn()
+	return h
+}
+
+func (h *host) powerOn() {
+	t := h.t
+	h.systemd = exec.Command("./boot", filepath.Dir(h.root), fmt.Sprint(h.number), run(t, "cat", filepath.Dir(h.sshConfig)+"/key.pub"))
+	h.systemd.Stderr = os.Stderr
+	h.systemd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWPID | syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWUTS | syscall.CLONE_NEWIPC,
 		// After the clone, so that the new control group is the root.
 		Unshareflags: syscall.CLONE_NEWCGROUP,
@@ -101,18 +112,36 @@ func boot(t *testing.T, number int, keys string) *host {
 		CgroupFD:     int(controlGroup(t).Fd()),
 		Setsid:       true,
 	}
-	member.Must(0, systemd.Start())
-	h := &host{t, fmt.Sprint("10.0.0.", number), directory + "/root", keys + "/config", systemd}
+	member.Must(0, h.systemd.Start())
 	t.Cleanup(func() {
-		if t.Failed() && systemd.ProcessState == nil {
+		if t.Failed() && h.isOn() {
 			journal, _ := h.try("journalctl --lines 25 --output cat --unit 'kontiki*'")
 			t.Logf("%s:\n%s", h.address, journal)
 		}
 		h.powerOff()
 	})
-	run(t, "sh", "-ec", `ip link add "to$0" up master hub type veth peer eth0 netns "$0"
-		nsenter --net --target "$0" sh -ec "ip address add $1/24 dev eth0; ip link set eth0 up"`, fmt.Sprint(systemd.Process.Pid), h.address)
-	return h
+	// The hardware address is fixed, because the neighbours remember it across a reboot.
+	run(t, "sh", "-ec", fmt.Sprintf("ip link add to%[1]d up master hub type veth peer eth0 address 02:00:00:00:01:%02[2]x netns %[1]d",
+		h.systemd.Process.Pid, h.number))
+	h.cut(h.cutFrom)
+	h.ip("address add "+h.address+"/24 dev eth0", "link set eth0 up")
+}
+
+func (h *host) isOn() bool { return h.systemd.ProcessState == nil }
+
+// ip changes the network of the host.
+func (h *host) ip(commands ...string) {
+	run(h.t, "sh", "-ec", `echo "$1" | nsenter --net --target "$0" ip -batch -`, fmt.Sprint(h.systemd.Process.Pid), strings.Join(commands, "\n"))
+}
+
+// cut drops the host's packets to exactly these hosts.
+func (h *host) cut(others []*host) {
+	commands := []string{"route flush table all type blackhole"}
+	for _, other := range others {
+		commands = append(commands, "route add blackhole "+other.address)
+	}
+	h.cutFrom = others
+	h.ip(commands...)
 }
 
 // controlGroup makes a group below that of the test.
@@ -129,6 +158,13 @@ func controlGroup(t *testing.T) *os.File {
 
 // powerOff kills all processes of the host. A second call does nothing.
 func (h *host) powerOff() {
+	if !h.isOn() {
+		return
+	}
+	// Fails unless the test shares connections.
+	_, _ = try("ssh", "-F", h.sshConfig, "-O", "exit", h.address)
+	// First, so that peers see no connection close.
+	_, _ = try("ip", "link", "delete", fmt.Sprint("to", h.systemd.Process.Pid))
 	_ = h.systemd.Process.Kill()
 	_ = h.systemd.Wait()
 }
@@ -142,7 +178,7 @@ func (h *host) lose() {
 
 // try runs a script as root on the host.
 func (h *host) try(script string) (string, error) {
-	return try("ssh", "-F", h.sshConfig, h.address, "sudo sh -ec '"+strings.ReplaceAll(script, "'", `'\''`)+"'")
+	return try("ssh", "-F", h.sshConfig, h.address, "$([ $USER = root ] || echo sudo) sh -ec '"+strings.ReplaceAll(script, "'", `'\''`)+"'")
 }
 
 func (h *host) run(script string) string {
@@ -159,6 +195,10 @@ func (h *host) await(script string) {
 	h.t.Helper()
 	member.Await(h.t, func() error {
 		_, err := h.try(script)
+		if err != nil {
+			// Each attempt costs a login.
+			<-time.After(300 * time.Millisecond)
+		}
 		return err
 	})
 }

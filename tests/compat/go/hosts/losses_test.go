@@ -92,7 +92,7 @@ func TestOperationsAfterACutLink(t *testing.T) {
 		}
 		return err
 	})
-	old.run(`printf 'route add blackhole 10.0.0.%s\n' 2 3 4 | ip -batch -`)
+	old.cut(hosts[1:])
 	for range 100 {
 		go func() { _, _ = client.Put(ctx, "uncommitted", "") }()
 	}
@@ -110,7 +110,7 @@ func TestOperationsAfterACutLink(t *testing.T) {
 	s.fails("m1 has a newer log", "--recover", "m0")
 	// No pending put may reach the new cluster.
 	_ = client.Close()
-	old.run("ip route flush type blackhole")
+	old.cut(nil)
 
 	next.run("mv /var/lib/kontiki/data /var/lib/unmounted")
 	s.fails("Z.db on m1 has revision", "--recover", "m0")

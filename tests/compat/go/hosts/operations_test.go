@@ -28,6 +28,13 @@ func (s *site) shell(printed, script string) (string, error) {
 // interrupt kills a deployment and its ssh when it prints a text.
 func (s *site) interrupt(text string, flags ...string) {
 	s.t.Helper()
+	if !s.interruptIf(func(line string) bool { return strings.Contains(line, text) }, flags...) {
+		s.t.Fatalf("the deployment has ended without %q", text)
+	}
+}
+
+// interruptIf returns false if the deployment has exited before such a line.
+func (s *site) interruptIf(isDue func(line string) bool, flags ...string) bool {
 	program, arguments := s.command(append(flags, "--apply")...)
 	deploy := exec.Command(program, arguments...)
 	deploy.Stderr, deploy.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setpgid: true}
@@ -36,12 +43,12 @@ func (s *site) interrupt(text string, flags ...string) {
 	defer func() { _ = deploy.Wait() }()
 	for lines.Scan() {
 		s.t.Log(lines.Text())
-		if strings.Contains(lines.Text(), text) {
+		if isDue(lines.Text()) {
 			member.Must(0, syscall.Kill(-deploy.Process.Pid, syscall.SIGKILL))
-			return
+			return true
 		}
 	}
-	s.t.Fatalf("the deployment has ended without %q", text)
+	return false
 }
 
 // TestOperationsOfTheManual: a cluster with TLS and passwords, deployed by the last release, goes through each operation.

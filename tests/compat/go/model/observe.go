@@ -24,6 +24,8 @@ type Observer struct {
 	// Root has logged in, if authentication is enabled.
 	Root, Anonymous *clientv3.Client
 	Want            *State
+	// IsDeployed means that Anonymous has the certificate of an unknown user, and that health checks grant short leases.
+	IsDeployed bool
 }
 
 func (o Observer) CompareAll() error {
@@ -116,6 +118,9 @@ func (o Observer) compareLeases() error {
 		if err != nil {
 			return err
 		}
+		if o.IsDeployed && found.GrantedTTL < leaseTTLLong {
+			continue
+		}
 		got = append(got, fmt.Sprintf(format, lease.ID, found.GrantedTTL, len(found.Keys)))
 	}
 	counts := map[int64]int{}
@@ -136,8 +141,12 @@ func (o Observer) compareAccess() error {
 	for name, prefixes := range o.Want.Access.roles {
 		want = append(want, fmt.Sprint("role ", name, prefixes))
 	}
+	denial := rpctypes.ErrUserEmpty
+	if o.IsDeployed {
+		denial = rpctypes.ErrPermissionDenied
+	}
 	_, err := o.Anonymous.Get(o.Context, "key")
-	if err != nil && !errors.Is(err, rpctypes.ErrUserEmpty) {
+	if err != nil && !errors.Is(err, denial) {
 		return err
 	}
 	got := []string{fmt.Sprint("anonymous reads are denied: ", err != nil)}

@@ -107,6 +107,17 @@ func (g *Generator) DrawManyKeys() (operations []Operation) {
 
 func Put(key, value string) Operation { return put(change{key: key, value: value}) }
 
+// Create puts a new key. It has one effect, however often it is sent.
+func Create(key string) Operation {
+	c := change{key: key}
+	isNew := clientv3.Compare(clientv3.Version(key), "=", 0)
+	op := put(c)
+	op.Send = func(ctx context.Context, client *clientv3.Client) error {
+		return ErrorOf(client.Txn(ctx).If(isNew).Then(c.asPut()).Commit())
+	}
+	return op
+}
+
 func put(c change) Operation {
 	return Operation{fmt.Sprintf("put %s=%s, lease %d", brief(c.key), brief(c.value), c.lease),
 		func(ctx context.Context, client *clientv3.Client) error { return ErrorOf(client.Do(ctx, c.asPut())) },

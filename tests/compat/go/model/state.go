@@ -43,6 +43,8 @@ func NewState() *State {
 	return &State{Revision: 1, leases: map[int64]int64{}, Access: Access{users: map[string]user{}, roles: map[string][]string{}}}
 }
 
+func (s *State) HasAuth() bool { return s.Access.isEnabled }
+
 // With returns a changed copy.
 func (s *State) With(edit func(*State)) *State {
 	next := *s
