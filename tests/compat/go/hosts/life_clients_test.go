@@ -133,14 +133,14 @@ func (l *life) deployUnderWrites(flags ...string) {
 	member.Await(l.t, send)
 }
 
-// keepBusy sends many writes to a member right after a fault. They fill its log but change no key, so they may commit
-// at any time.
+// keepBusy grants many leases at a member right after a fault. They fill its log, and may commit at any time, since the
+// model ignores short leases.
 func (l *life) keepBusy(h *host, fault func()) (stop func()) {
 	client := l.connect(h)
 	member.Await(l.t, func() error { return model.ErrorOf(client.Get(l.t.Context(), "absent")) })
 	fault()
 	for range 100 {
-		go func() { _, _ = client.Delete(l.t.Context(), "absent") }()
+		go func() { _, _ = client.Grant(l.t.Context(), 5) }()
 	}
 	return func() { _ = client.Close() }
 }

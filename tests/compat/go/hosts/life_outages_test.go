@@ -66,7 +66,6 @@ func (l *life) survive(o outage) {
 		l.expectRejection("--apply")
 		l.restore(slices.MaxFunc(l.usableBackups(), byAge))
 	}
-	l.issue()
 }
 
 // cutLinks returns the hosts that it has cut off. They get writes that cannot commit, while the majority serves.
@@ -152,6 +151,7 @@ func (l *life) loseState() {
 	if _, err := l.attempt("--replace-ca"); err != nil && len(l.data) == len(l.hosts) {
 		l.t.Fatal("--replace-ca has failed")
 	}
+	l.issue()
 }
 
 // rejoin deploys a cluster with a majority. It follows the advice for members without data.
