@@ -2,6 +2,10 @@
 //!
 //! Completions are deferred to that call, so an event never interrupts a core that works. No entry points to memory of
 //! this process.
+//!
+//! Before Linux 6.15, a sleep in that call counts as a wait for a disk, so an idle member would show as iowait and I/O
+//! pressure. There the core sleeps in `ppoll` on the ring. A deferred completion would not end that sleep, so the kernel
+//! posts completions at the core's next system call instead.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
@@ -9,6 +13,7 @@ use std::time::Duration;
 
 use io_uring::types::{Fd, SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
+use rustix::event::{PollFd, PollFlags};
 
 use super::{Event, HUNG_UP, READABLE, Token, WRITABLE};
 
@@ -30,12 +35,20 @@ pub(in crate::io) struct Ring {
 impl Ring {
     /// Returns a ring without any poll. Its flags need Linux 6.1. Before, a multishot poll could also miss a hang-up.
     pub(in crate::io) fn open() -> io::Result<IoUring> {
-        IoUring::builder()
+        let mut builder = IoUring::builder();
+        builder
             .setup_single_issuer()
-            .setup_defer_taskrun()
             .setup_taskrun_flag()
-            .setup_cqsize(COMPLETIONS_MAX)
-            .build(SUBMISSIONS_MAX)
+            .setup_cqsize(COMPLETIONS_MAX);
+        let deferring = builder
+            .clone()
+            .setup_defer_taskrun()
+            .build(SUBMISSIONS_MAX)?;
+        if deferring.params().is_feature_no_iowait() {
+            return Ok(deferring);
+        }
+        drop(deferring);
+        builder.setup_coop_taskrun().build(SUBMISSIONS_MAX)
     }
 
     pub(super) fn new(bell: BorrowedFd<'_>) -> io::Result<Ring> {
@@ -68,10 +81,16 @@ impl Ring {
         let queue = self.ring.submission();
         let has_work = !queue.is_empty() || queue.cq_overflow();
         drop(queue);
-        if span != Some(Duration::ZERO) {
+        let sleeps = span != Some(Duration::ZERO);
+        if sleeps && self.ring.params().is_feature_no_iowait() {
             self.sleep(span)?;
-        } else if has_work {
-            self.submit()?;
+        } else {
+            if has_work {
+                self.submit()?;
+            }
+            if sleeps && self.ring.completion().is_empty() {
+                self.sleep_in_poll(span)?;
+            }
         }
         self.complete_deferred()?;
         let mut has_lost_bell = false;
@@ -127,14 +146,21 @@ impl Ring {
             Some(timeout) => SubmitArgs::new().timespec(timeout),
             None => SubmitArgs::new(),
         };
-        // Otherwise an idle core would count as one that waits for a disk.
-        let mut flags = EnterFlags::empty();
-        flags.set(
-            EnterFlags::NO_IOWAIT,
-            self.ring.params().is_feature_no_iowait(),
-        );
         let submitter = self.ring.submitter();
-        retried_later(submitter.submit_with_args_and_flags(1, &arguments, flags))
+        retried_later(submitter.submit_with_args_and_flags(1, &arguments, EnterFlags::NO_IOWAIT))
+    }
+
+    /// Waits for a completion for at most `span`. Does not wait while the kernel has left entries to submit again.
+    fn sleep_in_poll(&mut self, span: Option<Duration>) -> io::Result<()> {
+        if !self.ring.submission().is_empty() {
+            return Ok(());
+        }
+        let timeout = span.and_then(|span| span.try_into().ok());
+        // SAFETY: the ring owns the descriptor, and outlives this call.
+        let ring = unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) };
+        let polled =
+            rustix::event::poll(&mut [PollFd::new(&ring, PollFlags::IN)], timeout.as_ref());
+        retried_later(polled.map_err(io::Error::from))
     }
 }
 
