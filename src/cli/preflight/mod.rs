@@ -5,6 +5,7 @@
 mod finding;
 mod machine;
 
+mod network;
 mod storage;
 mod system;
 
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use finding::{Finding, Verdict};
 use kontiki_node::datadir::directory::permission;
+use kontiki_node::io::retransmission;
 use machine::Machine;
 
 use crate::terminal::output::say;
@@ -58,6 +60,10 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     let directory = nearest_directory(&arguments.data_dir).map_err(unusable)?;
     let machine = Machine::at(Path::new("/"));
     let mut findings = vec![system::io_uring()];
+    findings.push(network::retransmission(
+        &machine,
+        retransmission::option_ms(),
+    ));
     findings.extend(check_settings(&machine, &directory));
     let space = rustix::fs::statvfs(&directory).map_err(|error| unusable(error.into()))?;
     findings.push(storage::space(

@@ -29,6 +29,7 @@ pub mod random;
 mod reactor;
 #[expect(unsafe_code, reason = "socket options that no library knows")]
 pub mod retransmission;
+mod route;
 mod scheduler;
 pub mod signals;
 pub mod spread;

@@ -181,6 +181,7 @@ impl Link {
         shares: LinkShares,
         config: &TransportConfig,
     ) -> Rc<Link> {
+        sender.note_route();
         let has_pings = terms.level.min(config.level) >= Feature::PeerPings.level();
         if has_pings {
             sender.trust_pings();

@@ -203,6 +203,11 @@ impl Sender {
             .set_tcp_notsent_lowat(size_bytes as u32);
     }
 
+    /// See [`retransmission::note_route`].
+    pub(super) fn note_route(&self) {
+        retransmission::note_route(self.0.stream.socket());
+    }
+
     /// See [`retransmission::limit_backoff`].
     pub(super) fn limit_backoff(&self) -> retransmission::Backoff {
         retransmission::limit_backoff(self.0.stream.socket())
@@ -361,7 +366,7 @@ mod tests {
                 .sender
                 .try_send(&[IoSlice::new(b"lost")])
                 .expect("connected");
-            let has_option = retransmission::shortest_ms() < RETRANSMISSION_MS_DEFAULT;
+            let has_option = retransmission::option_ms().is_some();
             let reached = async |count: u8| loop {
                 match dialed.sender.limit_backoff() {
                     backoff if backoff.count >= count => return backoff,
