@@ -490,6 +490,8 @@ impl Turns {
             if tick {
                 self.measure_memory(now);
                 self.bulk.expire(&mut self.effects.answers, now);
+                let retransmission_ms = crate::io::retransmission::shortest_ms();
+                self.core.shard.set_retransmission_ms(retransmission_ms);
             }
             let memory_used_bytes = self.memory_used_bytes;
             self.core.shard.set_wall_time(crate::io::clock::wall());

@@ -43,6 +43,11 @@ impl Shard {
         }
     }
 
+    /// Replaces the retransmission timeout of the settings. It depends on routes, which are known once peers connect.
+    pub fn set_retransmission_ms(&mut self, retransmission_ms: u64) {
+        self.settings.retransmission_ms = retransmission_ms;
+    }
+
     /// Rejects a timeout that the links or disks cannot hold. Raising the timeout in force is always allowed.
     pub(in crate::shard) fn check_timeouts(&self, policy: TimeoutPolicy) -> Result<(), Refusal> {
         let shortest_ms = self.delays.shortest_ms(self.settings.retransmission_ms);
