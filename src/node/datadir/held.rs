@@ -54,7 +54,9 @@ impl HeldFile {
     /// # Errors
     /// The file cannot be read.
     pub fn load(&self) -> Result<Held, DirectoryError> {
-        let Some(bytes) = read_file(&self.path)? else {
+        // A power cut after the first write can leave the file without its content.
+        let is_written = |bytes: &Vec<u8>| bytes.iter().any(|byte| *byte != 0);
+        let Some(bytes) = read_file(&self.path)?.filter(is_written) else {
             return Ok(Held::default());
         };
         Ok(self.parse(&bytes).unwrap_or_else(|| {
