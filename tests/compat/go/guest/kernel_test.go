@@ -1,0 +1,130 @@
+//go:build guest
+
+package guest
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// TestKernels is the short form: one boot of each kernel, with one of the file systems and one version of IP.
+func TestKernels(t *testing.T) {
+	for number, kernel := range kernels {
+		t.Run(kernel, func(t *testing.T) {
+			r, fileSystem, hasSysctl := newRack(t), fileSystems[number], kernel != "6.1"
+			g := machine{kernel: kernel, fileSystem: fileSystem, drives: r.drives, files: []string{buildNoSync(t)}}.boot(t)
+			g.peerAddress = []string{"127.0.0.1", "::1"}[number]
+			g.run(t, "mkdir /data; mount -t "+fileSystem+" /dev/nvme0n1 /data")
+			t.Run("preflight", func(t *testing.T) { advisesRetransmission(t, g, hasSysctl) })
+
+			// The second cluster starts on the data of the first, after kill -9.
+			var written ledger
+			t.Run("io_uring", func(t *testing.T) {
+				c := g.newCluster(t, 3, "")
+				g.setRoute(t, 20)
+				c.serves(t, "io_uring", &written)
+				t.Run("route", func(t *testing.T) { c.retransmitsAfter(t, 20) })
+			})
+			t.Run("epoll", func(t *testing.T) {
+				c := g.newCluster(t, 3, "--io-backend epoll")
+				// A route overrides the sysctl, even with a longer timeout.
+				g.setRoute(t, 300)
+				if hasSysctl {
+					g.run(t, "sysctl -w net.ipv4.tcp_rto_min_us=20000")
+				}
+				c.serves(t, "epoll", &written)
+				t.Run("route", func(t *testing.T) { c.retransmitsAfter(t, 300) })
+			})
+			t.Run("alone", func(t *testing.T) {
+				b := newBench(t, g, r, fileSystem, 1)
+				t.Run("iowait", b.idlesWithoutIowait)
+				t.Run("sysctl", func(t *testing.T) { b.retransmitsAfter(t, map[bool]int{false: 200, true: 20}[hasSysctl]) })
+				b.survives(t, atCommit, 2)
+				b.survives(t, atResponse, 1)
+				b.losesWithoutSync(t)
+			})
+		})
+	}
+}
+
+// serves starts the members, and checks writes, reads and a watch.
+func (c *cluster) serves(t *testing.T, backend string, written *ledger) {
+	const writeCount = 20
+	c.start(t)
+	c.awaitMetric(t, fmt.Sprintf(`kontiki_io_backend{backend=%q}`, backend), 1)
+	waiting, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	writing, stop := context.WithCancel(waiting)
+	defer stop()
+	var count atomic.Int32
+	written.write(writing, t, c.clients, 8<<10, func() {
+		if count.Add(1) == writeCount {
+			stop()
+		}
+	})
+	if err := written.check(t, c.clients); err != nil || count.Load() < writeCount {
+		t.Fatalf("after %d writes: %v", count.Load(), err)
+	}
+	events := c.clients[1].Watch(waiting, "", clientv3.WithPrefix())
+	for range 2 {
+		// The first put may only find a write that was cancelled above.
+		await(t, func(ctx context.Context) error { return written.put(ctx, c.clients[0], 0, 100) })
+	}
+	if response := <-events; len(response.Events) == 0 {
+		t.Fatal("the watch has ended without an event: ", response.Err())
+	}
+}
+
+// idlesWithoutIowait: once nothing is written, the kernel counts idle time as such.
+func (c *cluster) idlesWithoutIowait(t *testing.T) {
+	const samplesMax, ticksMin = 20, 20
+	ticks := func() (idle, iowait int) {
+		var other int
+		if _, err := fmt.Sscanf(c.run(t, "head -n 1 /proc/stat"), "cpu %d %d %d %d %d", &other, &other, &other, &idle, &iowait); err != nil {
+			t.Fatal(err)
+		}
+		return idle, iowait
+	}
+	// Some samples may meet the last writes.
+	var idle, iowait int
+	for range samplesMax {
+		idleBefore, iowaitBefore := ticks()
+		await(t, func(context.Context) error {
+			idle, iowait = ticks()
+			if idle, iowait = idle-idleBefore, iowait-iowaitBefore; idle+iowait < ticksMin {
+				return fmt.Errorf("the CPU was idle for only %d ticks", idle+iowait)
+			}
+			return nil
+		})
+		if iowait == 0 {
+			return
+		}
+	}
+	t.Fatalf("%d of %d idle ticks count as iowait", iowait, idle+iowait)
+}
+
+// setRoute sets rto_min for the address of the peers.
+func (g *guest) setRoute(t *testing.T, milliseconds int) {
+	// The shell prefers the ip of BusyBox, which lacks these options.
+	g.run(t, fmt.Sprintf(`/usr/bin/ip route delete local %s dev lo
+		/usr/bin/ip route add local %[1]s dev lo rto_min %dms quickack 1`, g.peerAddress, milliseconds))
+}
+
+// retransmitsAfter checks the timeout from which a member computes its shortest election timeout.
+func (c *cluster) retransmitsAfter(t *testing.T, milliseconds int) {
+	c.awaitMetric(t, "kontiki_peer_retransmission_milliseconds", milliseconds)
+}
+
+func advisesRetransmission(t *testing.T, g *guest, hasSysctl bool) {
+	out := g.run(t, "kontiki preflight --data-dir /data --seconds 0")
+	contains(t, out, "nvme0n1")
+	contains(t, out, "rto_min 20ms quickack 1")
+	if strings.Contains(out, "sysctl -w net.ipv4.tcp_rto_min_us=20000") != hasSysctl {
+		t.Fatalf("the advice does not suit the kernel:\n%s", out)
+	}
+}
