@@ -256,7 +256,13 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), DirectoryError> {
 /// Reads a small file. Returns `None` only if the file is known to be absent. After a media error the content is empty,
 /// which the caller treats like other damage.
 pub fn read_file(path: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
-    match exists(path)?.then(|| std::fs::read(path)).transpose() {
+    let read = || {
+        std::fs::read(path).or_else(|_| {
+            pause_after_read_error();
+            std::fs::read(path)
+        })
+    };
+    match exists(path)?.then(read).transpose() {
         Err(error) if is_media_error(&error) => {
             tracing::warn!(
                 "{}: cannot read the file, so it counts as damaged: {error}. Check the disk",
@@ -341,6 +347,11 @@ pub(super) fn is_media_error(error: &io::Error) -> bool {
         error.raw_os_error(),
         Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN | libc::ENODATA)
     )
+}
+
+/// Waits before a failed read is repeated, so that a brief outage of shared storage does not count as damage.
+pub(super) fn pause_after_read_error() {
+    std::thread::park_timeout(Duration::from_secs(1));
 }
 
 /// Returns the error of a call on a file. It does not blame the directory for a missing permission.

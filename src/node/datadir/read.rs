@@ -17,7 +17,7 @@ use kontiki_engine::wal::SegmentSource;
 use memmap2::MmapMut;
 use rustix::fs::{Advice, fadvise};
 
-use super::directory::{DirectoryError, failed, is_media_error};
+use super::directory::{DirectoryError, failed, is_media_error, pause_after_read_error};
 use super::pace;
 use crate::io::background::spawn_background;
 use crate::io::mmap;
@@ -156,6 +156,9 @@ fn read_or_zero(
     let mut known = unreadable.range(offset..offset + length as u64);
     if known.next().is_none() && is_read(piece, offset, length)? {
         return Ok(());
+    }
+    if unreadable.is_empty() {
+        pause_after_read_error();
     }
     for (start, page) in (0..length).step_by(PAGE).zip(piece.chunks_mut(PAGE)) {
         let at = offset + start as u64;

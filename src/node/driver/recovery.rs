@@ -479,11 +479,8 @@ async fn repair(
     let replaced = recovered.unreadable.clone();
     on_thread(move || {
         for (segment, pages) in replaced {
-            match unreadable::replace(&directory.join(segment.file_name()), &pages) {
-                // Nothing is lost, so a full disk must not stop the start.
-                Err(error) if error.is_out_of_space() => tracing::warn!("{error}"),
-                result => result?,
-            }
+            // Fails on a full disk too: new commits must not reach these pages.
+            unreadable::replace(&directory.join(segment.file_name()), &pages)?;
         }
         for path in cut_spares {
             std::fs::remove_file(&path)

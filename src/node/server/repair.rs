@@ -61,7 +61,14 @@ pub(super) fn prepare(directory: &DataDirectory, identity: &Identity) -> Result<
             && device(&log) == device(directory.path())
     });
     let mut stored = identity::keep_copy(directory, identity);
-    match (was_inside(directory)?, is_inside) {
+    // An unreadable mark is empty, and may say "inside" at a later start.
+    let is_unreadable = Mark::LOG_PLACE
+        .read(directory.path())?
+        .is_some_and(|mark| mark.is_empty());
+    match (
+        was_inside(directory)? || is_unreadable && !is_inside,
+        is_inside,
+    ) {
         (true, false) => Mark::LOG_PLACE.write(directory.path(), b"apart\n")?,
         (false, true) => stored = stored.and(Mark::LOG_PLACE.write(directory.path(), INSIDE)),
         _ => {}
