@@ -13,9 +13,9 @@
 use std::fmt;
 
 use kontiki_engine::base::limits::{
-    CHECKPOINT_RESERVE_HEADROOM_BYTES, CORE_FIXED_BYTES, KIB, MEMORY_BUDGET_BYTES_FALLBACK,
-    MEMORY_BUDGET_BYTES_MIN, MEMORY_BUDGET_SHARE_DIVISOR, MIB, RECENT_ENTRIES_BYTES_MAX,
-    SEGMENT_SIZE_BYTES, SHARD_STAGED_BYTES_MAX,
+    CHECKPOINT_RESERVE_HEADROOM_BYTES, CORE_FIXED_BYTES, KIB, LOG_BYTES_MAX,
+    MEMORY_BUDGET_BYTES_FALLBACK, MEMORY_BUDGET_BYTES_MIN, MEMORY_BUDGET_SHARE_DIVISOR, MIB,
+    RECENT_ENTRIES_BYTES_MAX, SEGMENT_SIZE_BYTES, SHARD_STAGED_BYTES_MAX,
 };
 
 use super::Cores;
@@ -72,10 +72,10 @@ impl FilesInMemory {
         2 * u64::from(self.log) + 6 * u64::from(self.checkpoints)
     }
 
-    /// Returns the log that a leader keeps for a follower, of the `asked_bytes` of `--checkpoint-log-bytes`.
+    /// Returns the log that a leader keeps for a follower. Only the default of `--checkpoint-log-bytes` is lowered.
     #[must_use]
     pub fn log_bytes_max(self, asked_bytes: u64, budget_bytes: u64) -> u64 {
-        if self.log {
+        if self.log && asked_bytes == LOG_BYTES_MAX {
             asked_bytes.min((budget_bytes / 3 * 2).max(4 * SEGMENT_SIZE_BYTES))
         } else {
             asked_bytes
