@@ -12,6 +12,7 @@ use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal as _, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use file::LogFile;
 use kontiki_engine::base::limits::{LOG_LINES_QUEUED_MAX, LOG_VALUE_BYTES_MAX};
@@ -29,6 +30,8 @@ use tracing_subscriber::registry::LookupSpan;
 use crate::config::{LogFormat, LogLevel, LogOutput, LogSettings, Notice};
 use crate::io::fatal::FATAL_TARGET;
 
+/// Longest wait for the queued lines at an exit.
+const FINISH_TIME_MAX: Duration = Duration::from_millis(1_500);
 /// Permissions of a new file, before the umask.
 const FILE_MODE: u32 = 0o666;
 
@@ -89,9 +92,17 @@ impl WritingThread {
     /// Ends the thread after the queued lines, and waits for that a limited time. The lock makes a second caller wait too.
     /// Returns whether the thread was running.
     fn finish(&self) -> bool {
-        let end = |mut thread: MutexGuard<'_, Option<_>>| thread.take().map(drop).is_some();
+        let end = |mut thread: MutexGuard<'_, Option<_>>| thread.take().map(drop_in_time).is_some();
         self.0.lock().is_ok_and(end)
     }
+}
+
+/// Drops the guard on another thread. With a full queue it prints to standard output, which may block for ever.
+fn drop_in_time(guard: WorkerGuard) {
+    let (sender, dropped) = std::sync::mpsc::sync_channel::<()>(0);
+    // If the thread cannot start, both are dropped here.
+    let _thread = std::thread::Builder::new().spawn(move || drop((guard, sender)));
+    let _ended = dropped.recv_timeout(FINISH_TIME_MAX);
 }
 
 /// Starts logging for the whole process.

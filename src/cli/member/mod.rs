@@ -12,7 +12,7 @@ use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use kontiki_node::config::{
     self, Config, ConfigError, ConfigErrors, ConfigFile, Invocation, Notice,
 };
-use kontiki_node::datadir::directory::permission;
+use kontiki_node::datadir::directory::{may_exist, permission};
 use kontiki_node::io::fatal::FATAL_TARGET;
 use kontiki_node::logging::{self, LoggingError};
 use kontiki_node::server;
@@ -58,10 +58,11 @@ pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
     if let Some(shortage) = memory.shortage {
         tracing::warn!("{shortage}");
     }
+    let has_etcd_data = may_exist(&config.data_dir.join("member"));
     let outcome = server::run(config);
     match &outcome {
         // Bitnami's start script deletes the data directory after a fatal line.
-        Err(error) if error.protects_other_data() => tracing::error!("{error}"),
+        Err(error) if has_etcd_data || error.protects_other_data() => tracing::error!("{error}"),
         Err(error) => tracing::error!(target: FATAL_TARGET, "{error}"),
         Ok(()) => {}
     }

@@ -260,7 +260,8 @@ impl Dialer {
     fn note_foreign(&self, error: Option<&GreetError>) {
         let is_foreign = match error {
             Some(GreetError::Refused(why) | GreetError::RefusedByPeer(why)) => {
-                matches!(why, Refusal::OtherCluster | Refusal::OtherHistory)
+                // Peers with another history may have lost their disks, and this member may have the only copy.
+                matches!(why, Refusal::OtherCluster)
             }
             Some(_) => return,
             None => false,

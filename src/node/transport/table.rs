@@ -56,7 +56,7 @@ pub(super) struct Peer {
     lost: Rc<Cell<bool>>,
     /// Whether the ordered path has stalled, and the shard does not know yet.
     pub(super) has_stalled: Rc<Cell<bool>>,
-    /// Whether the last handshake has reached another cluster, or another history of this one.
+    /// Whether the last handshake has reached another cluster.
     is_foreign: bool,
     /// Whether a message was queued since the last flush.
     is_dirty: bool,

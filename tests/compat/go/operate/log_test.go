@@ -66,13 +66,14 @@ func TestLineOfFailedStart(t *testing.T) {
 	}
 }
 
-// TestLineOfOtherCluster: a member of another cluster, or of a former one with the same id, logs a mismatch. Its peers do not.
+// TestLineOfOtherCluster: a member of another cluster logs a mismatch. Its peers do not, nor does one that has missed a restore.
 func TestLineOfOtherCluster(t *testing.T) {
 	t.Parallel()
-	check := func(members []*member.Member) {
-		members[0].AwaitLog(t, mismatch, func() {})
-		for _, m := range members[1:] {
+	checkKept := func(members []*member.Member) {
+		for _, m := range members {
 			m.AwaitLog(t, "rejected", func() {})
+		}
+		for _, m := range members {
 			m.Kill(t)
 			if strings.Contains(m.Log(), mismatch) {
 				t.Error(m.Log())
@@ -80,10 +81,12 @@ func TestLineOfOtherCluster(t *testing.T) {
 		}
 	}
 	tokenOf := func(number int) []string { return []string{"--initial-cluster-token", []string{"a", "b", "b"}[number]} }
-	check(member.ClusterOf(t, member.Subject(t), 3, member.Options{MayFail: true, FlagsOf: tokenOf}))
+	members := member.ClusterOf(t, member.Subject(t), 3, member.Options{MayFail: true, FlagsOf: tokenOf})
+	members[0].AwaitLog(t, mismatch, func() {})
+	checkKept(members[1:])
 
-	members := member.ClusterOf(t, member.Subject(t), 3, member.Options{})
-	// The snapshot of a cluster is restored into two of its members.
+	members = member.ClusterOf(t, member.Subject(t), 3, member.Options{})
+	// The snapshot of a cluster is restored into two of its members. The third may have the only copy of later writes.
 	snapshot, cluster := filepath.Join(t.TempDir(), "snapshot"), "--initial-cluster="
 	member.Must(exec.Command(members[0].Kind.Binary, "ctl", "--endpoints", members[0].Address, "snapshot", "save", snapshot).Output())
 	for number, m := range members {
@@ -98,7 +101,7 @@ func TestLineOfOtherCluster(t *testing.T) {
 		}
 		m.Relaunch(t)
 	}
-	check(members)
+	checkKept(members)
 }
 
 // TestLogLevel: between two signals each call is logged with its stages, and without its key or value.
