@@ -124,11 +124,13 @@ impl<F: Fields> Connection<F> {
             return self.late_data(id, data.is_empty(), now);
         };
         stream.receive_window -= size as i64;
+        // After an early response, curl ends its request short of the announced length.
+        let must_be_whole = end && !(self.is_server && stream.sent_end);
         let error = if stream.received_end {
             Some(Reason::STREAM_CLOSED)
         } else if stream.receive_window < 0 {
             Some(Reason::FLOW_CONTROL_ERROR)
-        } else if !stream.take_body(data.len(), end) {
+        } else if !stream.take_body(data.len(), must_be_whole) {
             Some(Reason::PROTOCOL_ERROR)
         } else {
             None

@@ -180,6 +180,13 @@ impl<F: Fields> Connection<F> {
         // Otherwise a server's stream stays until the client has ended it as well, and has no further events.
         if received_end {
             self.streams.close(id, Ending::Regular);
+        } else if self.is_server {
+            // Some clients send their whole request before they look at the response. Its rest is dropped.
+            let window_bytes = self.settings.connection_window_bytes;
+            self.extend_window(
+                id,
+                window_bytes.saturating_sub(self.stream_window_bytes) as usize,
+            );
         }
     }
 

@@ -107,7 +107,8 @@ impl PageStreams {
                 return refuse(edge, connection, stream);
             }
             page.touched = edge.clock.now();
-            page.state = if request.2.push(data) && !end {
+            // curl can hang after a response that overtakes its request, so a rejection for memory waits for the end.
+            page.state = if (request.2.push(data) || request.2.lacks_memory()) && !end {
                 State::Receiving(request)
             } else {
                 let (pages, fields, body) = *request;

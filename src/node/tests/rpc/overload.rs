@@ -5,7 +5,7 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_node::limits::{EDGE_CONGESTED_REQUESTS, EDGE_STREAMS_MAX};
 use kontiki_node::rpc::EdgeConfig;
 
-use crate::support::{Core, call, run, settle};
+use crate::support::{Core, call, head, run, settle};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
@@ -158,4 +158,18 @@ fn large_puts_wait() {
             assert_eq!(core.edge.held_bytes(), 0);
         });
     }
+}
+
+/// Goal: after an early response, a client can send the rest of a large request, although the stream's window is small.
+#[test]
+fn rejected_upload_can_finish() {
+    run(async {
+        let core = congested(EdgeConfig::default());
+        let (mut client, _server) = core.client().await;
+        let (response, mut upload) = client.send_request(head("/no.such/Method"), false).unwrap();
+        let _rejected = response.await.unwrap();
+        upload.reserve_capacity(200_000);
+        settle().await;
+        assert_eq!(upload.capacity(), 200_000);
+    });
 }

@@ -57,6 +57,10 @@ impl RequestBody {
         self.bytes.as_ref().map_or(0, Vec::len)
     }
 
+    pub(crate) fn lacks_memory(&self) -> bool {
+        self.bytes == Err(status::TOO_MANY_REQUESTS)
+    }
+
     /// Returns the bytes or the reason of their rejection, and their share of the budget.
     pub(crate) fn into_parts(self) -> (Result<Vec<u8>, Status>, Held) {
         (self.bytes, self.held)
@@ -72,6 +76,7 @@ impl RequestBody {
                 bytes.extend_from_slice(more);
             } else {
                 self.bytes = Err(status::TOO_MANY_REQUESTS);
+                self.held.set(0);
             }
         }
         self.bytes.is_ok()
