@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -23,8 +24,8 @@ type backup struct {
 	content []byte
 	history int
 	state   *model.State
-	// hasID is false if the released package has saved it.
-	hasID bool
+	// incarnation is set if the released package has saved it. Without a history id, each data directory is a history.
+	incarnation string
 }
 
 func byAge(a, b backup) int {
@@ -55,7 +56,11 @@ func (l *life) backUp(hosts []*host) {
 	for _, h := range hosts {
 		h.await("systemctl is-active kontiki-backup.timer; systemctl reset-failed; systemctl start kontiki-backup")
 		file := slices.Max(h.backupFiles())
-		b := backup{h, strings.TrimPrefix(file, h.root), member.Must(os.ReadFile(file)), l.history, l.State, l.version != "released"}
+		b := backup{h, strings.TrimPrefix(file, h.root), member.Must(os.ReadFile(file)), l.history, l.State, ""}
+		if l.version == "released" {
+			identity := member.Must(os.ReadFile(h.root + "/var/lib/kontiki/data/identity"))
+			b.incarnation = string(regexp.MustCompile(`"incarnation":([^,}]+)`).FindSubmatch(identity)[1])
+		}
 		l.t.Logf("backup %s of revision %d", b.source(), l.State.Revision)
 		status := run(l.t, member.Subject(l.t).Binary, "ctl", "snapshot", "status", "--write-out", "fields", file)
 		if !strings.Contains(status, fmt.Sprintf("\"Revision\" : %d\n", l.State.Revision)) {
@@ -64,7 +69,7 @@ func (l *life) backUp(hosts []*host) {
 		}
 		// With `keep: 1`, only a good backup of the same history replaces a good backup.
 		l.backups = append(slices.DeleteFunc(l.backups, func(old backup) bool {
-			return old.host == h && old.history == b.history && old.hasID == b.hasID
+			return old.host == h && old.history == b.history && old.incarnation == b.incarnation
 		}), b)
 		if l.offSite.state == nil || l.OneIn(3) {
 			b.host, b.path = nil, l.directory+"/off-site.db"
