@@ -5,6 +5,7 @@
 #   changed    the member was not started since its files changed
 #   prepared   the member waits for its first start; guard.sh permits no other start without data
 #   started    a member has run here, so a missing data directory is a loss
+#   served     incarnation of each data directory that has run here, newest last; guard.sh rejects the older ones
 set -eu
 umask 022
 etc=/etc/kontiki
@@ -360,6 +361,6 @@ delete_data() {
 }
 
 delete_marks() {
-    rm -f $etc/first-start.env $etc/ca.crt $etc/changed $etc/prepared $etc/started
+    rm -f $etc/first-start.env $etc/ca.crt $etc/changed $etc/prepared $etc/started $etc/served $etc/served.new
     rmdir $etc 2>/dev/null || true
 }

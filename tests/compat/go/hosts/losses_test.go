@@ -124,3 +124,27 @@ func TestOperationsAfterACutLink(t *testing.T) {
 	s.once("--recover", "m1")
 	s.holds([]string{"kept"}, old, next)
 }
+
+// TestLateMount: the old disk does not undo a restore, unless the operator asks for that. A manual restore still starts.
+func TestLateMount(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h, printed := s.hosts[0], s.once()
+	member.Must(s.shell(printed, "kontiki backup "+h.root+"/root/saved"))
+	s.put(h, "old")
+	s.apply("--remove")
+	h.run("mv /var/lib/kontiki /var/lib/disk")
+	s.once("--restore", "m0:/root/saved")
+	s.put(h, "new")
+
+	const stop, start, mount = "systemctl stop kontiki; ", "; systemctl restart kontiki", "mount --bind /var/lib/disk /var/lib/kontiki"
+	h.run(stop + mount + "; ! systemctl start kontiki")
+	h.await("journalctl | grep 'has superseded data'")
+	s.fails("m0 failed")
+	h.run(stop + "umount /var/lib/kontiki" + start)
+	s.holds([]string{"new"}, h)
+	h.run(stop + mount + "; rm /etc/kontiki/served" + start)
+	s.holds([]string{"old"}, h)
+	h.run(stop + "cd /var/lib/kontiki; rm -r data; kontiki restore /root/saved --data-dir data --name m0 " +
+		"--initial-advertise-peer-urls https://" + h.address + ":2380; chown -R kontiki: data" + start)
+	s.holds(nil, h)
+}
