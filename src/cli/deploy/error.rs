@@ -51,6 +51,10 @@ pub(crate) enum Error {
     )]
     Foreign(String, PathBuf),
     #[error(
+        "{0} has a member or its data, but no /etc/kontiki/ca.crt; check the address. If its system was reinstalled and the data is of this cluster, copy {1}/ca.crt to that path, and deploy again"
+    )]
+    NoCa(String, PathBuf),
+    #[error(
         "ssh to {0} reaches the member at {1}; check `ssh` and `address`. To change an address, retire the host first"
     )]
     OtherMember(String, String),

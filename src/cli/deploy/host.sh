@@ -215,6 +215,8 @@ prepare() {
 }
 
 start() {
+    # The unit needs this file, which a reinstalled system lacks. A member with data needs none of its variables.
+    touch $etc/first-start.env
     systemctl daemon-reload
     systemctl --quiet enable kontiki
     systemctl reset-failed kontiki 2>/dev/null || true

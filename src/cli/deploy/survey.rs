@@ -127,11 +127,14 @@ impl<'a> Deployment<'a> {
     }
 
     fn check_owner(&self, host: &Host, report: &Report) -> Result<(), Error> {
-        let is_ours = self
-            .has_own_ca(report)
-            .is_some_and(|is_own| is_own || self.replaces_ca);
+        let has_own_ca = self.has_own_ca(report);
+        let is_ours = has_own_ca.is_some_and(|is_own| is_own || self.replaces_ca);
         if !is_ours && (report.has("data") || report.has("running") || report.has("started")) {
-            return Err(Error::Foreign(
+            let error = match has_own_ca {
+                Some(_) => Error::Foreign,
+                None => Error::NoCa,
+            };
+            return Err(error(
                 host.name.clone(),
                 self.certificates.directory.clone(),
             ));

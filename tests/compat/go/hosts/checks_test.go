@@ -19,6 +19,17 @@ func TestStateDirectory(t *testing.T) {
 	run(t, "test", "!", "-e", s.pki(""))
 	s.apply()
 
+	// A reinstalled system has only the data, whose owner may have another id.
+	s.put(h, "kept")
+	s.apply("--remove")
+	h.run("rm -r /etc/kontiki; chown -R 4321:4321 /var/lib/kontiki")
+	s.fails("copy "+s.pki("ca.crt"), "--remove", "--delete-data")
+	s.fails("copy "+s.pki("ca.crt"), "--replace-ca")
+	run(t, "cp", s.pki("ca.crt"), h.root+"/root")
+	h.run("mkdir /etc/kontiki; cp /root/ca.crt /etc/kontiki")
+	s.apply()
+	s.holds([]string{"kept"}, h)
+
 	own := s.pki("m0-" + h.address + "-server.pem")
 	member.Must(0, os.Remove(own))
 	contains(t, member.Must(s.try()), "m0: server.pem: ")
