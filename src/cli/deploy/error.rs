@@ -154,7 +154,7 @@ pub(crate) enum Error {
     #[error("--browser needs a working openssl on this machine: {0}")]
     Openssl(io::Error),
     #[error(
-        "{0} and {1} have the data of different clusters; stop the members that have missed a restore or recovery, and retire them or name them all in --rejoin"
+        "{0} and {1} have the data of different clusters; stop the members that have missed a restore or recovery, and retire them or name them all in --rejoin. If no majority remains, use --rejoin together with --recover"
     )]
     TwoClusters(String, String),
 }

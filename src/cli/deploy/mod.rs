@@ -54,7 +54,7 @@ pub(crate) struct Arguments {
     #[arg(long, group = "task", conflicts_with_all = ["apply", "delete_data"])]
     status: bool,
     /// If this member does not serve, move its data aside and add it again. Separate several names with commas.
-    #[arg(long, value_name = "NAME", value_delimiter = ',', group = "task")]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with_all = ["status", "restore", "rotate_ca", "replace_ca", "issue", "remove"])]
     rejoin: Vec<String>,
     /// Replace the cluster's data with this snapshot or directory of `kontiki backup`; NAME:/PATH is on a host. The old
     /// data is set aside.

@@ -29,6 +29,8 @@ pub(super) struct Facts {
     /// Whether a member has run here, even if its data is gone.
     pub(super) has_started: bool,
     pub(super) has_data: bool,
+    /// Whether a recovery gives up this data, because it is of another cluster and `--rejoin` names the host.
+    pub(super) is_abandoned: bool,
     pub(super) is_running: bool,
     /// Whether the member completes a linearizable read.
     pub(super) serves: bool,
@@ -164,7 +166,7 @@ impl<'a> Plan<'a> {
             return Err(Error::Unfinished(host.name.clone()));
         }
         let mut survivors = hosts.to_vec();
-        survivors.retain(|(host, facts)| !host.retired && facts.has_data);
+        survivors.retain(|(host, facts)| !host.retired && facts.has_data && !facts.is_abandoned);
         // A retired host and its replacement count as one member.
         let retired = hosts.iter().filter(|(host, _)| host.retired);
         let new = hosts

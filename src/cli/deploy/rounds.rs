@@ -61,7 +61,8 @@ pub(super) fn replace_cluster(
     if deployment.inventory.migrating().is_some() {
         return Err(Error::MigrateFrom);
     }
-    let states = deployment.survey()?;
+    let mut states = deployment.survey()?;
+    let abandoned = abandon_other_clusters(&mut states, arguments);
     survey::print_table(&states);
     check_reachable(&states)?;
     for state in states.iter().filter(|state| !state.host.retired) {
@@ -73,7 +74,7 @@ pub(super) fn replace_cluster(
     let plan = match &arguments.recover {
         Some(name) => {
             // The longer log of an earlier cluster would pass for the newer log.
-            check_one_cluster(&states, &[])?;
+            check_one_cluster(&states, &abandoned)?;
             Plan::recover(&hosts, name, members.is_ok())?
         }
         None => Plan::restore(&hosts, deployment.backup.as_ref().and_then(Backup::host))?,
@@ -97,6 +98,25 @@ pub(super) fn replace_cluster(
     }
     execute(deployment, &states, &plan, arguments)?;
     Ok(true)
+}
+
+/// Marks and returns the hosts of `--rejoin` that are known to have another cluster than the survivor of `--recover`.
+fn abandon_other_clusters(states: &mut [State], arguments: &Arguments) -> Vec<String> {
+    let survivor = states
+        .iter()
+        .find(|state| arguments.recover.as_ref() == Some(&state.host.name));
+    let own = survivor.and_then(|state| state.report.identity());
+    let mut names = Vec::new();
+    for state in states {
+        if arguments.rejoin.contains(&state.host.name)
+            && let Some((own, other)) = own.as_ref().zip(state.report.identity())
+            && own.cluster != other.cluster
+        {
+            state.facts.is_abandoned = true;
+            names.push(state.host.name.clone());
+        }
+    }
+    names
 }
 
 /// Runs the first round of `--replace-ca`. Returns whether it had steps.

@@ -89,6 +89,7 @@ impl<'a> Deployment<'a> {
             is_prepared: report.has("prepared"),
             has_started: report.has("started"),
             has_data: report.has("data"),
+            is_abandoned: false,
             is_running: report.has("running"),
             serves,
             leads: serves && status.as_ref().is_some_and(leads),

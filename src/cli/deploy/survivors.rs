@@ -51,7 +51,7 @@ impl Deployment<'_> {
     pub(super) fn save_survivor(&self, chosen: &Host, states: &[State]) -> Result<(), Error> {
         let own = self.read_logs(chosen)?;
         for State { host, facts, .. } in states {
-            if facts.has_data && !host.retired && host.name != chosen.name {
+            if facts.has_data && !facts.is_abandoned && !host.retired && host.name != chosen.name {
                 let other = self
                     .read_logs(host)
                     .map_err(|error| Error::Uncompared(host.name.clone(), error.into()))?;

@@ -50,6 +50,7 @@ fn plan(states: &[&str], flags: &str) -> String {
             is_prepared: has("prepared"),
             has_started: has("started"),
             has_data: has("data"),
+            is_abandoned: has("abandoned"),
             is_running: has("running") || has("serves"),
             serves: has("serves"),
             staged: has("staged").then_some(if has("other") {
@@ -369,6 +370,11 @@ fn recovery_needs_a_loss() {
     recover(
         &["data", "retired", ""],
         &format!("a: {INSTALL} c: {INSTALL} a: Stop Stage {ACTIVATE}"),
+    );
+    check(
+        &["data", "data abandoned"],
+        "--recover a --rejoin b",
+        &format!("a: {INSTALL} b: {INSTALL} a: Stop Stage b: SetAside a: {ACTIVATE}"),
     );
     recover(&["started", "data", "retired"], "NoLog(a)");
     recover(&["data", "staged", "retired"], "Unfinished(b)");

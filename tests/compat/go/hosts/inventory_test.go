@@ -63,4 +63,15 @@ func TestInventoryAlone(t *testing.T) {
 		t.Error("the recovery has not read the term of the last entry")
 	}
 	s.holds([]string{"kept"}, s.hosts...)
+
+	// --rejoin gives up only the data of another cluster, such as that from before the restore.
+	for _, each := range s.hosts {
+		each.run("systemctl stop kontiki")
+	}
+	s.fails("most hosts still have their data", "--recover", "m0", "--rejoin", "m1")
+	h.run("cd /var/lib/kontiki; rm -r data; mv data-until-* data")
+	s.fails("--rejoin together with --recover", "--recover", "m0")
+	s.apply("--recover", "m0", "--rejoin", "m1")
+	s.holds([]string{"kept"}, s.hosts...)
+	h.run("test -e /var/lib/kontiki/data-until-*/identity")
 }
