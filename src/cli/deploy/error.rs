@@ -90,6 +90,10 @@ pub(crate) enum Error {
     )]
     Prefixes(String, String),
     #[error(
+        "the backup has the shard-prefixes {1:?}, unlike the settings of {0}. If you named a file shard-N.db, name its parent directory, which has all shards. Otherwise set the backup's shard-prefixes"
+    )]
+    BackupPrefixes(String, String),
+    #[error(
         "with migrate-from, a cluster with restored data or data of its own rejects all clients; remove the migrate- settings from the inventory"
     )]
     MigrateFrom,
@@ -104,7 +108,7 @@ pub(crate) enum Error {
     #[error("{0} is not healthy; without --status, the command plans a repair")]
     Unhealthy(String),
     #[error(
-        "{0} is neither a snapshot nor a directory of `kontiki backup`; for a continuous backup, first run `kontiki restore ARCHIVE --save DIRECTORY`"
+        "{0} is neither a snapshot nor a directory of `kontiki backup`; after --keep, name a backup inside it. For a continuous backup, first run `kontiki restore ARCHIVE --save DIRECTORY`"
     )]
     NoBackup(PathBuf),
     #[error(
@@ -138,7 +142,7 @@ pub(crate) enum Error {
     #[error("the backup {0} {1}\nTo recover without its writes, move it out of that directory")]
     NewerSnapshot(String, Doubt),
     #[error(
-        "the backup {0} {1}\nTo recover without its writes, take continuous-backup out of the inventory for this run"
+        "the backup {0} {1}\nFor --restore, first run `kontiki restore ARCHIVE --save DIRECTORY`. To recover without its writes, take continuous-backup out of the inventory for this run"
     )]
     NewerArchive(String, Doubt),
     #[error("{1}\nTo recover without the data of {0}, mark it `retired: true`")]

@@ -290,7 +290,9 @@ upload() {
 check_backup() {
     if [ -f "$1/manifest.json" ]; then set -- "$1"/shard-*.db; fi
     for file; do
-        [ -f "$file" ] || fail "$file is neither a snapshot nor a directory of kontiki backup"
+        [ -f "$file" ] ||
+            fail "$file is neither a snapshot nor a directory of kontiki backup; after --keep, name a backup inside it.
+For a continuous backup, first run: kontiki restore ARCHIVE --save DIRECTORY"
         sum=$(tail --bytes 32 "$file" | od -An -v -tx1 | tr -d ' \n')
         [ "$(head --bytes -32 "$file" | sha256sum)" = "$sum  -" ] || fail "$file is truncated or corrupt; use another copy"
         echo "sum $sum"

@@ -173,7 +173,12 @@ impl Deployment<'_> {
         }
         let data = Report(ssh.run("verify $staging/data")?);
         for member in self.inventory.members() {
-            checks::prefixes(self.inventory, member, &report)?;
+            checks::prefixes(self.inventory, member, &report).map_err(|error| match error {
+                Error::Prefixes(name, found) if self.backup.is_some() => {
+                    Error::BackupPrefixes(name, found)
+                }
+                error => error,
+            })?;
             checks::room(self.inventory, member, &data)?;
         }
         ssh.run(&format!("stage {}", self.label())).map(drop)

@@ -519,3 +519,10 @@ fn a_missing_key_blames_no_line() {
         assert_eq!(fault.unwrap().to_string(), expected);
     }
 }
+
+/// Goal: the advice to restore a continuous backup includes the step that `--restore` needs first.
+#[test]
+fn newer_archive_names_save() {
+    let error = Error::NewerArchive("/b on a".into(), survivors::Doubt::Newer(2, 1));
+    assert!(error.to_string().contains("ARCHIVE --save"), "{error}");
+}

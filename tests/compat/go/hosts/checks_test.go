@@ -70,6 +70,11 @@ func TestChecksAgainstTheCluster(t *testing.T) {
 	for range 2 {
 		s.fails("quota-backend-bytes at 2000000", "--restore", s.directory+"/whole.db")
 	}
+	s.more = "settings: {shard-prefixes: a/}"
+	s.fails("name its parent directory", "--restore", s.directory+"/whole.db")
+	for _, directory := range []string{s.directory, "m0:/root"} {
+		s.fails("ARCHIVE --save", "--restore", directory)
+	}
 	s.more = "settings: {max-request-bytes: 10}"
 	s.fails("set at least 1024")
 	if h.pid() != pid {
