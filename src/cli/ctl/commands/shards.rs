@@ -3,13 +3,14 @@
 use std::fs;
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use kontiki_engine::base::{ClusterId, Instant, ShardId};
 use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
-use kontiki_node::client::{Client, NEVER, now};
+use kontiki_node::client::{Client, NEVER, Retry, now};
 use kontiki_node::config::{self, Invocation};
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::datadir::directory::{DataDirectory, rename_durably};
@@ -24,6 +25,10 @@ use crate::ctl::output::{Printer, Table, size};
 use crate::terminal::failure::{Failure, Outcome};
 use crate::terminal::output::print_error;
 use crate::terminal::{print_line, progress};
+
+/// Longest wait for another backup into the same directory. If that backup hangs, a periodic job must fail.
+const LOCK_TIMEOUT: Duration = Duration::from_mins(10);
+const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Args)]
 pub(crate) struct Backup {
@@ -71,6 +76,7 @@ impl Backup {
             return self.save(flags, &self.directory);
         };
         fs::create_dir_all(series).map_err(file_error(series))?;
+        let _lock = lock(series, flags.command_timeout.unwrap_or(LOCK_TIMEOUT))?;
         let newest = Manifest::next_in(series);
         self.save(flags, &newest)?;
         let others = Manifest::prune(series, &newest, keep).map_err(file_error(series))?;
@@ -130,6 +136,25 @@ impl Backup {
         Manifest::infer_history(&self.directory, part, cluster, revisions)
             .map_err(file_error(&self.directory))
     }
+}
+
+/// Excludes other runs with `--keep`, which would remove this run's files. A file system without locks still gets its backup.
+fn lock(series: &Path, timeout: Duration) -> Outcome<fs::File> {
+    let directory = fs::File::open(series).map_err(file_error(series))?;
+    let is_taken = || matches!(directory.try_lock(), Err(fs::TryLockError::WouldBlock));
+    if is_taken() {
+        let series = series.display();
+        print_error(format!("Waiting for another backup into {series}"));
+        let mut retry = Retry::every(LOCK_PAUSE).until(now() + timeout);
+        while is_taken() {
+            if !retry.wait() {
+                return Err(Failure::error(format!(
+                    "another backup still uses {series}: stop it, or raise --command-timeout"
+                )));
+            }
+        }
+    }
+    Ok(directory)
 }
 
 fn revision_of(snapshot: &Path) -> Outcome<i64> {

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -80,5 +81,32 @@ func TestRetentionWithoutHistoryID(t *testing.T) {
 	source.Restart(t)
 	for range 3 {
 		backUp(2)
+	}
+}
+
+// TestSimultaneousBackups: runs with --keep take turns, and wait only for a limited time.
+func TestSimultaneousBackups(t *testing.T) {
+	t.Parallel()
+	source, series := member.Start(t, member.Subject(t), member.Options{}), t.TempDir()
+	held := member.Must(os.Open(series))
+	member.Must(0, syscall.Flock(int(held.Fd()), syscall.LOCK_EX))
+	command := []string{"backup", series, "--keep=1", "--endpoints", source.Address, "--dial-timeout=60s"}
+	out, err := output(t, source.Kind.Binary, append(command, "--command-timeout=200ms")...)
+	if err == nil || !strings.Contains(out, "another backup still uses") {
+		t.Fatalf("%v: %s", err, out)
+	}
+	var runs [3]*background
+	for i := range runs {
+		runs[i] = inBackground(t, source.Kind.Binary, append(command, "--command-timeout=120s")...)
+		runs[i].await(t, "Waiting for another backup")
+	}
+	member.Must(0, held.Close())
+	for _, run := range runs {
+		if err := run.cmd.Wait(); err != nil {
+			t.Error(err)
+		}
+	}
+	if left := member.Must(os.ReadDir(series)); len(left) != 1 {
+		t.Errorf("want one backup: %v", left)
 	}
 }
