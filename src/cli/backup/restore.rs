@@ -1,6 +1,7 @@
 //! `kontiki restore` and `kontiki ctl snapshot restore`: the flags of `etcdutl snapshot restore`, and their checks.
 
 use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use kontiki_etcd::backup::part::Part;
@@ -50,11 +51,36 @@ pub(crate) struct Arguments {
 
 /// Restores a snapshot, and shows the progress. Returns a line about the result.
 pub(crate) fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
+    if let Some(newest) = newest_inside(&command.file) {
+        return Err(RestoreError::Read {
+            path: command.file.clone(),
+            source: io::Error::other(format!(
+                "it is a directory of backups; name one of them, such as {}",
+                newest.display()
+            )),
+        });
+    }
     let line = progress::show_io("restoring", || server::restore(command))?;
     if let Some(part) = part_of(&command.file) {
         eprintln!("Warning: {part}");
     }
     Ok(line)
+}
+
+/// Returns the complete backup with the last name in a directory that is not itself a backup.
+fn newest_inside(directory: &Path) -> Option<PathBuf> {
+    let has_manifest = |path: &Path| path.join("manifest.json").exists();
+    if has_manifest(directory) {
+        return None;
+    }
+    let paths = directory
+        .read_dir()
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path());
+    paths
+        .filter(|path| has_manifest(path) && path.extension() != Some("part".as_ref()))
+        .max()
 }
 
 /// Returns the mark of a snapshot with only one shard. A directory has all shards, and cannot be read as a snapshot.

@@ -110,3 +110,17 @@ func TestSimultaneousBackups(t *testing.T) {
 		t.Errorf("want one backup: %v", left)
 	}
 }
+
+// TestRestoreOfASeries: for the directory of --keep, the error names the newest complete backup.
+func TestRestoreOfASeries(t *testing.T) {
+	t.Parallel()
+	series := t.TempDir()
+	for _, name := range []string{"/backup-1", "/backup-2", "/backup-3.part"} {
+		member.Must(0, os.Mkdir(series+name, 0o700))
+		member.Must(0, os.WriteFile(series+name+"/manifest.json", nil, 0o600))
+	}
+	out, err := output(t, member.Subject(t).Binary, "restore", series, "--data-dir", t.TempDir()+"/data")
+	if err == nil || !strings.Contains(out, "such as "+series+"/backup-2") {
+		t.Errorf("%v: %s", err, out)
+	}
+}
