@@ -9,7 +9,7 @@ use kontiki_harness::messages::{
     MOVE_LEADER, MoveLeaderRequest, MoveLeaderResponse, STATUS, StatusRequest, StatusResponse,
 };
 use kontiki_harness::server::Server;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -284,10 +284,11 @@ fn second_choice_takes_over() {
         // Of equals it chooses the one with the highest id.
         followers.sort_by_key(|&follower| ids[follower]);
         let [second, first] = followers;
-        group.servers[first]
-            .as_ref()
-            .expect("it runs")
-            .signal(Signal::STOP);
+        let paused = group.servers[first].as_ref().expect("it runs");
+        paused.signal(Signal::STOP);
+        // Its cores run on until some thread has taken the signal.
+        let pid = Pid::from_raw(paused.pid() as i32).expect("a process id");
+        waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED).expect("it stops");
         let server = group.servers[leader].take().expect("it runs");
         server.signal(Signal::TERM);
         let taken = async || -> Result<StatusResponse, CallError> {
