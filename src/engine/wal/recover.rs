@@ -114,7 +114,7 @@ pub struct Recovery {
     damage: Option<Damage>,
     /// Damage behind which the log goes on, while it is not known from which index.
     gap: Option<Damage>,
-    /// Segment whose end is cut off or unreadable, while it is not known whether commits are gone.
+    /// Truncated or unreadable end of a segment. It counts as damage unless the next segment continues from there.
     unproven_end: Option<Damage>,
     covered: Option<Damage>,
     planted: Planted,

@@ -23,9 +23,9 @@ const WATCHES_MAX: usize = 16_384;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Movable {
     Now,
-    /// When the shard has responded.
+    /// Waits for responses of the shard.
     Soon,
-    /// When a large response has left, or new watches have begun. That may need input from the client.
+    /// Waits for memory, for the end of a large response, or for new watches to begin. That may need input from the client.
     Later,
     /// Not before the client ends a call.
     Never,
