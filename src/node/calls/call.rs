@@ -11,6 +11,7 @@ use kontiki_etcd::api::method::{Method, Recipe, Shape};
 use super::backups::{Output, Running};
 use super::large::LargeResponse;
 use super::recipes::Handle;
+use crate::budget::fair_queue::Turn;
 use crate::budget::{Held, Share};
 use crate::io::mailbox::Receiver;
 use crate::limits::EDGE_CALL_BYTES;
@@ -142,8 +143,8 @@ pub(super) enum Question {
 /// Call that waits for memory.
 pub(super) struct Queued {
     pub(super) share: Share,
-    /// Place in the queue of its connection: its turn, and the number of its arrival.
-    pub(super) key: (u64, u64),
+    /// Place in the queue of its connection.
+    pub(super) turn: Turn,
     pub(super) assembler: Assembler,
     /// Bytes of the request that the assembler has not got, and whether they are the last.
     pub(super) received: Vec<u8>,

@@ -12,6 +12,8 @@ use kontiki_engine::base::limits::{KIB, MIB};
 use kontiki_engine::shard::event::{Answer, ClientRequest, Refusal, Request, Ticket, WriteRequest};
 use kontiki_engine::shard::size::request_bytes;
 
+use crate::budget::fair_queue::{FairQueue, size_class};
+
 /// Size from which a write is large.
 const LARGE_BYTES: u64 = 16 * KIB;
 /// Limits of the window. It is soft by one write.
@@ -26,24 +28,16 @@ const IDLE: Duration = Duration::from_secs(1);
 /// Wait for a turn from which the window grows at any latency. The link may have become slower, and writes must not expire.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Core, connection, and class of size. So the smaller writes of a connection pass its larger ones.
-type Flow = (u32, u32, u32);
-
 /// Large writes of this member's clients.
 #[derive(Default)]
 pub(super) struct BulkWrites {
-    /// Writes with their sizes and times of arrival, by their turn and their number.
-    waiting: BTreeMap<(u64, u64), (ClientRequest, u64, Instant)>,
+    /// Writes with their sizes and times of arrival.
+    waiting: FairQueue<(ClientRequest, u64, Instant)>,
     waiting_bytes: u64,
     /// Limit of these bytes. The memory budget does not count the writes of closed connections.
     waiting_bytes_max: u64,
-    arrivals: u64,
-    /// Turn of the last write that has left, in bytes that a flow could have sent.
-    turn: u64,
-    /// Time for which that write has waited.
+    /// Time for which the last write has waited for its turn.
     last_wait: Duration,
-    /// Turn of the last waiting write of each flow.
-    flows: BTreeMap<Flow, u64>,
     /// Size and start of each write that the shard has.
     in_flight: BTreeMap<[u32; 4], (u64, Instant)>,
     in_flight_bytes: u64,
@@ -82,25 +76,19 @@ impl BulkWrites {
                 continue;
             }
             let size = size_of_write(&request);
-            let turn = self
-                .flows
-                .entry(flow(request.ticket, size))
-                .or_insert(self.turn);
-            *turn += size;
-            self.arrivals += 1;
             self.waiting_bytes += size;
-            self.waiting
-                .insert((*turn, self.arrivals), (request, size, now));
+            let connection =
+                u64::from(request.ticket.core) << 32 | u64::from(request.ticket.connection);
+            self.waiting.push(connection, size, (request, size, now));
         }
         while (self.is_due() || is_stopping)
-            && let Some(((turn, _), (request, size, arrived))) = self.waiting.pop_first()
+            && let Some((request, size, arrived)) = self.waiting.pop()
         {
             if self.in_flight.is_empty() && now.since(self.last_response) >= IDLE {
                 (self.latencies_min, self.growth_bytes) = Default::default();
             }
-            (self.turn, self.last_wait) = (turn, now.since(arrived));
+            self.last_wait = now.since(arrived);
             self.waiting_bytes -= size;
-            leave_flow(&mut self.flows, flow(request.ticket, size), turn);
             let replaced = self.in_flight.insert(key(request.ticket), (size, now));
             self.in_flight_bytes += size;
             self.in_flight_bytes -= replaced.map_or(0, |(size, _)| size);
@@ -128,14 +116,12 @@ impl BulkWrites {
 
     /// Responds to the waiting writes whose deadline has passed.
     pub(super) fn expire(&mut self, answers: &mut Vec<Answer>, now: Instant) {
-        self.waiting.retain(|(turn, _), (request, size, _)| {
-            if request.deadline <= now {
-                self.waiting_bytes -= *size;
-                leave_flow(&mut self.flows, flow(request.ticket, *size), *turn);
-                answers.push(Answer::refused(request.ticket, Refusal::TimedOut));
-            }
-            now < request.deadline
-        });
+        let late = self.waiting.iter().filter(|(_, it)| it.0.deadline <= now);
+        for turn in Vec::from_iter(late.map(|(turn, _)| turn)) {
+            let (request, size, _) = self.waiting.remove(turn).expect("it was just found");
+            self.waiting_bytes -= size;
+            answers.push(Answer::refused(request.ticket, Refusal::TimedOut));
+        }
     }
 
     fn adapt(&mut self, size: u64, latency: Duration) {
@@ -160,20 +146,6 @@ fn size_of_write(request: &ClientRequest) -> u64 {
             write @ (WriteRequest::Put(_) | WriteRequest::Txn(_) | WriteRequest::V2(_)),
         ) => request_bytes(write),
         _ => 0,
-    }
-}
-
-fn flow(ticket: Ticket, size: u64) -> Flow {
-    (ticket.core, ticket.connection, size_class(size))
-}
-
-fn size_class(size: u64) -> u32 {
-    size.ilog2() / 2
-}
-
-fn leave_flow(flows: &mut BTreeMap<Flow, u64>, flow: Flow, turn: u64) {
-    if flows.get(&flow) == Some(&turn) {
-        flows.remove(&flow);
     }
 }
 
@@ -243,7 +215,7 @@ mod tests {
         assert!(answers.is_empty());
         bulk.expire(&mut answers, at(7_000));
         assert_eq!(
-            (answers.len(), bulk.waiting_bytes, bulk.flows.len()),
+            (answers.len(), bulk.waiting_bytes, bulk.waiting.len()),
             (5, 0, 0)
         );
     }

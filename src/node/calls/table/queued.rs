@@ -4,7 +4,6 @@
 //! its stream gets no window. The connection is read as usual. A response without room is dropped, and its read is
 //! repeated once that size is booked.
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::task::Context;
 
@@ -15,6 +14,7 @@ use kontiki_etcd::api::{large, status};
 
 use super::{CALLS_FULL, Calls, LISTINGS_FULL, Sink};
 use crate::budget::Share;
+use crate::budget::fair_queue::FairQueue;
 use crate::budget::fairness::Place;
 use crate::calls::call::{Question, Queued, State};
 use crate::limits::{
@@ -28,19 +28,14 @@ use crate::wire::grpc::Assembler;
 pub(super) struct Queues {
     requests: Queue,
     reads: Queue,
-    arrivals: u64,
     /// Timer of a connection that is first in a line, or at its own limit. Not all memory that is freed wakes it.
     retry: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }
 
 #[derive(Default)]
 struct Queue {
-    /// Slot and wanted bytes of each call, by [`Queued::key`].
-    calls: BTreeMap<(u64, u64), (u32, u64)>,
-    /// Turn of the last call of each class of size, in bytes. So smaller calls pass larger ones, and none starves.
-    turns: BTreeMap<u32, u64>,
-    /// Turn of the last call that has got its memory.
-    turn: u64,
+    /// Slot and wanted bytes of each call.
+    calls: FairQueue<(u32, u64)>,
     place: Option<Place>,
 }
 
@@ -62,7 +57,7 @@ impl Queues {
 
     pub(super) fn remove(&mut self, queued: &Queued) {
         let queue = self.of(queued.share);
-        queue.calls.remove(&queued.key);
+        queue.calls.remove(queued.turn);
         queue.place.take_if(|_| queue.calls.is_empty());
     }
 }
@@ -264,14 +259,8 @@ impl<S: Sink> Calls<S> {
     }
 
     fn queue(&mut self, slot: u32, share: Share, size: u64) {
-        let queues = self.queues.get_or_insert_default();
-        queues.arrivals += 1;
-        let (arrival, cost) = (queues.arrivals, EDGE_CALL_BYTES + size);
-        let queue = queues.of(share);
-        let turn = queue.turns.entry(cost.ilog2() / 2).or_default();
-        *turn = queue.turn.max(*turn) + cost;
-        let key = (*turn, arrival);
-        queue.calls.insert(key, (slot, size));
+        let queue = self.queues.get_or_insert_default().of(share);
+        let turn = queue.calls.push(0, EDGE_CALL_BYTES + size, (slot, size));
         let held = &self.held[share as usize];
         queue.place.get_or_insert_with(|| Place::new(held));
         // The next pass registers the waker.
@@ -284,7 +273,7 @@ impl<S: Sink> Calls<S> {
         call.touched = self.now;
         call.state = State::Queued(Box::new(Queued {
             share,
-            key,
+            turn,
             assembler,
             received: Vec::new(),
             has_ended: false,
@@ -299,7 +288,7 @@ impl<S: Sink> Calls<S> {
         } else {
             &queues.reads
         };
-        queue.calls.values().next().copied()
+        queue.calls.iter().next().map(|(_, call)| *call)
     }
 
     fn is_first_in_line(&mut self, share: Share, is_at_limit: bool, cx: &Context<'_>) -> bool {
@@ -309,16 +298,17 @@ impl<S: Sink> Calls<S> {
         place.is_first(held, is_at_limit, cx.waker())
     }
 
+    /// Continues the first call of a queue.
     fn resume(&mut self, slot: u32, size: u64) {
         let call = &mut self.calls[slot as usize];
         let state = std::mem::replace(&mut call.state, State::Waiting);
         let (State::Queued(queued), Some(queues)) = (state, &mut self.queues) else {
             unreachable!("a call leaves its queue when it ends");
         };
-        queues.remove(&queued);
-        // The connection's next call begins at the end of the line.
         let queue = queues.of(queued.share);
-        (queue.place, queue.turn) = (None, queued.key.0);
+        queue.calls.pop();
+        // The connection's next call begins at the end of the line.
+        queue.place = None;
         call.touched = self.now;
         let (method, message) = (call.method, call.message.clone());
         self.hold(slot, queued.share, size);

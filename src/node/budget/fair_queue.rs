@@ -1,0 +1,96 @@
+//! Queue in which senders take turns by bytes.
+//!
+//! Each class of size counts as a flow of its own. So the smaller items of a sender pass its larger ones, and no item
+//! starves.
+
+use std::collections::BTreeMap;
+
+/// Place in a queue: the bytes that the item's flow will have sent, and the number of its arrival.
+pub(crate) type Turn = (u64, u64);
+
+/// Sender and class of size.
+type Flow = (u64, u32);
+
+pub(crate) struct FairQueue<T> {
+    items: BTreeMap<Turn, (Flow, T)>,
+    /// Turn of the last item of each flow that has any.
+    flows: BTreeMap<Flow, u64>,
+    /// Turn of the last item that was served.
+    served: u64,
+    arrivals: u64,
+}
+
+impl<T> Default for FairQueue<T> {
+    fn default() -> Self {
+        FairQueue {
+            items: BTreeMap::new(),
+            flows: BTreeMap::new(),
+            served: 0,
+            arrivals: 0,
+        }
+    }
+}
+
+impl<T> FairQueue<T> {
+    pub(crate) fn push(&mut self, sender: u64, size: u64, item: T) -> Turn {
+        let flow = (sender, size_class(size));
+        let last = self.flows.entry(flow).or_insert(self.served);
+        *last += size;
+        self.arrivals += 1;
+        let turn = (*last, self.arrivals);
+        self.items.insert(turn, (flow, item));
+        turn
+    }
+
+    /// Serves the next item.
+    pub(crate) fn pop(&mut self) -> Option<T> {
+        let turn = *self.items.keys().next()?;
+        self.served = turn.0;
+        self.remove(turn)
+    }
+
+    pub(crate) fn remove(&mut self, turn: Turn) -> Option<T> {
+        let (flow, item) = self.items.remove(&turn)?;
+        if self.flows.get(&flow) == Some(&turn.0) {
+            self.flows.remove(&flow);
+        }
+        Some(item)
+    }
+
+    /// Returns the items in the order of their turns.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Turn, &T)> {
+        self.items.iter().map(|(turn, (_, item))| (*turn, item))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+}
+
+/// Sizes of one class differ by less than a factor of four.
+pub(crate) fn size_class(size: u64) -> u32 {
+    size.max(1).ilog2() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: senders and sizes get equal bytes, and an empty queue remembers no sender.
+    #[test]
+    fn takes_turns_by_bytes() {
+        let mut queue = FairQueue::default();
+        let turns = ['A', 'B', 'C'].map(|item| queue.push(1, 100, item));
+        queue.push(2, 100, 'X');
+        for item in ['a', 'b', 'c'] {
+            queue.push(1, 40, item);
+        }
+        assert_eq!(queue.remove(turns[2]), Some('C'));
+        let order = String::from_iter(std::iter::from_fn(|| queue.pop()));
+        assert_eq!((&*order, queue.flows.len()), ("abAXcB", 0));
+    }
+}
