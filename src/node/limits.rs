@@ -26,6 +26,8 @@ pub const EDGE_SLOW_LOG_INTERVAL: Duration = Duration::from_secs(1);
 pub const EDGE_OVERLOAD_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes of compressed messages that one connection has unpacked in a turn. Soft by one message.
 pub const EDGE_TURN_UNPACKED_BYTES_MAX: usize = 4 * MIB as usize;
+/// Bytes that a connection reads and sends in one turn from which it counts as heavy.
+pub const EDGE_HEAVY_TURN_BYTES: u64 = 16 * KIB;
 /// Passes of one connection before the others get their turn.
 pub const EDGE_TURN_PASSES_MAX: usize = 8;
 /// Unsent bytes of one connection above which HTTP/2 is told to wait. Soft by one frame.

@@ -4,11 +4,13 @@
 //! thread. A task that is always ready starves nothing, but one poll is never interrupted. So loops over batches must
 //! work in bounded slices, with [`yield_if_needed`] in between.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -16,7 +18,15 @@ use futures_lite::future::yield_now;
 
 use super::backend::Backend;
 pub use super::reactor::{Sleep, sleep};
-use super::scheduler::{self, Executor, Runnable, Scheduler, Settings};
+use super::scheduler::{self, Executor, Scheduler, Settings};
+
+/// Polls for which a task stays heavy. A list has a few short polls between two pages.
+const HEAVY_POLLS: u8 = 8;
+
+thread_local! {
+    /// Set once the present poll has done heavy work.
+    static IS_HEAVY: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Task queues of a core. The executor divides its time by shares when more than one has work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,18 +35,26 @@ pub enum Queue {
     Shard,
     /// Client and peer connections.
     Connections,
+    /// Tasks of clients while they do heavy work: see [`spawn_for_clients`].
+    Heavy,
     /// Timers of the scrub and of heap measurements. Checkpoints and reclaim run in the turns of their shard.
     Background,
 }
 
 impl Queue {
-    pub(super) const ALL: [Queue; 3] = [Queue::Shard, Queue::Connections, Queue::Background];
+    pub(super) const ALL: [Queue; 4] = [
+        Queue::Shard,
+        Queue::Connections,
+        Queue::Heavy,
+        Queue::Background,
+    ];
 
     /// Returns the weight of the queue when several queues have work.
     pub(super) const fn shares(self) -> usize {
         match self {
             Queue::Shard => 1_000,
             Queue::Connections => 800,
+            Queue::Heavy => 200,
             Queue::Background => 100,
         }
     }
@@ -45,6 +63,7 @@ impl Queue {
         match self {
             Queue::Shard => "shard",
             Queue::Connections => "connections",
+            Queue::Heavy => "heavy",
             Queue::Background => "background",
         }
     }
@@ -52,7 +71,7 @@ impl Queue {
 
 /// A running task. Dropping it cancels the future at its next suspension; see [`Task::detach`].
 #[must_use = "dropping a task cancels it"]
-pub struct Task<T>(async_task::Task<T, Queue>);
+pub struct Task<T>(async_task::Task<T>);
 
 impl<T> Task<T> {
     /// Lets the task run to its end on its own.
@@ -76,10 +95,44 @@ impl<T> Future for Task<T> {
 
 /// Starts `future` on this core, in `queue`.
 pub fn spawn_local<T: 'static>(queue: Queue, future: impl Future<Output = T> + 'static) -> Task<T> {
+    spawn(move || queue, future)
+}
+
+/// Starts a task in [`Queue::Connections`]. After [`note_heavy_work`], its next polls run in [`Queue::Heavy`]. So light
+/// clients and peers do not wait behind all heavy clients.
+pub(crate) fn spawn_for_clients(mut future: Pin<Box<dyn Future<Output = ()>>>) -> Task<()> {
+    let heavy_polls = Arc::new(AtomicU8::new(0));
+    let left = Arc::clone(&heavy_polls);
+    let queue = move || match left.load(Ordering::Relaxed) {
+        0 => Queue::Connections,
+        _ => Queue::Heavy,
+    };
+    let poll = move |cx: &mut Context<'_>| {
+        IS_HEAVY.set(false);
+        let polled = future.as_mut().poll(cx);
+        let left = match IS_HEAVY.get() {
+            true => HEAVY_POLLS,
+            false => heavy_polls.load(Ordering::Relaxed).saturating_sub(1),
+        };
+        heavy_polls.store(left, Ordering::Relaxed);
+        polled
+    };
+    spawn(queue, poll_fn(poll))
+}
+
+/// Marks the calling task as heavy, if it is from [`spawn_for_clients`].
+pub(crate) fn note_heavy_work() {
+    IS_HEAVY.set(true);
+}
+
+/// Starts a task whose queue is chosen at each wake.
+fn spawn<T: 'static>(
+    queue: impl Fn() -> Queue + Send + Sync + 'static,
+    future: impl Future<Output = T> + 'static,
+) -> Task<T> {
     let remote = Arc::clone(&scheduler().remote);
-    let (runnable, task) = async_task::Builder::new()
-        .metadata(queue)
-        .spawn_local(|_| future, move |task: Runnable| remote.schedule(task));
+    let (runnable, task) =
+        async_task::spawn_local(future, move |task| remote.schedule(queue(), task));
     runnable.schedule();
     Task(task)
 }
@@ -167,8 +220,6 @@ pub(crate) fn on_each_backend(test: impl AsyncFn()) {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-
     use super::*;
 
     /// Goal: tasks that are always ready, in any queue, hold up neither timers, nor other queues, nor other threads.
@@ -192,6 +243,35 @@ mod tests {
                 let other_thread = crate::io::background::run_background("test", || 7);
                 assert_eq!(spawn_local(queue, other_thread).await.ok(), Some(7));
             }
+        });
+    }
+
+    /// Goal: a light client does not wait for a turn of each heavy client, even if it was heavy before.
+    #[test]
+    fn light_clients_pass_heavy_ones() {
+        const HEAVY_COUNT: u32 = 100;
+        on_each_backend(async || {
+            let turns = Rc::new(Cell::new(0));
+            let heavy = async |turns: Rc<Cell<u32>>| loop {
+                note_heavy_work();
+                turns.update(|count| count + 1);
+                yield_now().await;
+            };
+            let start = |_| spawn_for_clients(Box::pin(heavy(Rc::clone(&turns))));
+            let _heavy = Vec::from_iter((0..HEAVY_COUNT).map(start));
+            let light = async move {
+                note_heavy_work();
+                let mut waits = Vec::new();
+                for _ in 0..200 {
+                    let before = turns.get();
+                    yield_now().await;
+                    waits.push(turns.get() - before);
+                }
+                assert_eq!(waits[1], HEAVY_COUNT);
+                waits.sort_unstable();
+                assert!(waits[100] < HEAVY_COUNT / 10, "{waits:?}");
+            };
+            spawn_for_clients(Box::pin(light)).await;
         });
     }
 

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use async_task::Runnable;
 use crossbeam::queue::SegQueue;
 use glommio::{Latency, LocalExecutorBuilder, Placement, Shares};
 use kontiki_engine::base::Instant;
@@ -39,9 +40,6 @@ const NEVER: Duration = Duration::from_secs(1 << 30);
 /// Registered I/O memory of a glommio executor, which is never used. The default would lock 10 MiB three times.
 const IO_MEMORY_BYTES: usize = 64 << 10;
 
-/// A task that is ready to be polled.
-pub(super) type Runnable = async_task::Runnable<Queue>;
-
 thread_local! {
     static CURRENT: RefCell<Option<Rc<Scheduler>>> = const { RefCell::new(None) };
 }
@@ -58,7 +56,7 @@ pub(super) struct Settings {
 /// The part of a core that other threads see. As a waker, it wakes the future of [`Executor::run`].
 pub(super) struct Remote {
     /// Tasks that other threads have woken. Each task is in it at most once.
-    woken: SegQueue<Runnable>,
+    woken: SegQueue<(Queue, Runnable)>,
     is_main_woken: AtomicBool,
     is_asleep: AtomicBool,
     bell: OwnedFd,
@@ -66,12 +64,12 @@ pub(super) struct Remote {
 
 impl Remote {
     /// Makes a task of this core ready. Works on any thread.
-    pub(super) fn schedule(self: &Arc<Remote>, task: Runnable) {
+    pub(super) fn schedule(self: &Arc<Remote>, queue: Queue, task: Runnable) {
         match current().filter(|own| Arc::ptr_eq(&own.remote, self)) {
-            Some(own) => own.push(task),
+            Some(own) => own.push(queue, task),
             // After the end of the core, the task stays here for ever: it must not be dropped on another thread.
             None => {
-                self.woken.push(task);
+                self.woken.push((queue, task));
                 self.ring();
             }
         }
@@ -130,8 +128,8 @@ impl Scheduler {
         self.slice_end.get() <= self.clock.now()
     }
 
-    fn push(&self, task: Runnable) {
-        let queue = *task.metadata() as usize;
+    fn push(&self, queue: Queue, task: Runnable) {
+        let queue = queue as usize;
         self.tasks[queue].borrow_mut().push_back(task);
         self.workers[queue].take().into_iter().for_each(Waker::wake);
     }
@@ -151,6 +149,10 @@ impl Scheduler {
             task.run();
             if self.is_slice_over() {
                 return true;
+            }
+            if queue == Queue::Heavy && self.has_tasks(Queue::Connections) {
+                // The shares decide again after each heavy task.
+                break;
             }
         }
         self.is_idle()
@@ -326,8 +328,8 @@ impl Waiter {
             woke = self.wait(woke, own.is_idle());
             own.slice_end.set(woke + SLICE_TIME_MAX);
             self.reactor.dispatch(woke);
-            while let Some(task) = self.remote.woken.pop() {
-                own.push(task);
+            while let Some((queue, task)) = self.remote.woken.pop() {
+                own.push(queue, task);
             }
         };
         // Drops the futures of cancelled tasks, and so closes their sockets.

@@ -10,7 +10,7 @@ use kontiki_engine::base::CoreId;
 
 use super::ClientListener;
 use super::tls::Handshakes;
-use crate::io::executor::{Queue, spawn_local};
+use crate::io::executor::{Queue, spawn_for_clients, spawn_local};
 use crate::io::mailbox::{Receiver, Sender};
 use crate::io::net::{Accepted, TcpStream};
 use crate::rpc::{self, Client, Edge, Moving};
@@ -97,7 +97,7 @@ impl Clients {
             None => Some(arrival),
         };
         if let Some(arrival) = staying {
-            spawn_local(Queue::Connections, arrival(Rc::clone(self))).detach();
+            spawn_for_clients(arrival(Rc::clone(self))).detach();
         }
     }
 

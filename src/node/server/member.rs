@@ -20,7 +20,7 @@ use crate::datadir::log::WriteMode;
 use crate::driver::core::Mail;
 use crate::driver::router::Router;
 use crate::io::clock::Clock;
-use crate::io::executor::{Queue, sleep, spawn_local, timeout};
+use crate::io::executor::{Queue, sleep, spawn_for_clients, spawn_local, timeout};
 use crate::io::mailbox::{Receiver, Sender};
 use crate::io::placement::{Core, Ready};
 use crate::io::signals::Signal;
@@ -130,7 +130,7 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
         .edge
         .metrics
         .add_core(core.id, edge.counters(), &core.stats);
-    spawn_local(Queue::Connections, rpc::serve_watches(Rc::clone(&edge))).detach();
+    spawn_for_clients(Box::pin(rpc::serve_watches(Rc::clone(&edge)))).detach();
     spawn_local(Queue::Connections, rpc::serve_recipes(Rc::clone(&edge))).detach();
     let connections = Rc::new(Clients {
         edge: Rc::clone(&edge),

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
+use futures_lite::future::yield_now;
 use futures_rustls::TlsStream;
 
-use crate::io::executor::timeout;
+use crate::io::executor::{note_heavy_work, timeout};
 use crate::io::net::{Accepted, TcpStream};
 use crate::limits::{HANDSHAKE_SOURCES_MIN, HANDSHAKE_TIME_MAX, HANDSHAKES_MAX};
 use crate::rpc::Edge;
@@ -44,6 +45,8 @@ impl Handshakes {
                 .rejected(Some(peer), "too many connections or handshakes at a time");
             return None;
         }
+        note_heavy_work();
+        yield_now().await;
         let outcome = timeout(HANDSHAKE_TIME_MAX, tls.accept(accepted.into_stream())).await;
         self.end(peer.ip());
         match outcome {

@@ -17,8 +17,10 @@ use kontiki_engine::base::Instant;
 use kontiki_http2::FRAME_BYTES_MAX;
 
 use crate::budget::{Budget, Held, Share, Urgency};
+use crate::io::executor::note_heavy_work;
 use crate::limits::{
-    EDGE_OUTPUT_BYTES_MAX, EDGE_READ_BUFFER_BYTES, EDGE_TLS_UNSENT_BYTES, EDGE_TURN_READ_BYTES_MAX,
+    EDGE_HEAVY_TURN_BYTES, EDGE_OUTPUT_BYTES_MAX, EDGE_READ_BUFFER_BYTES, EDGE_TLS_UNSENT_BYTES,
+    EDGE_TURN_READ_BYTES_MAX,
 };
 
 const _: () = assert!(EDGE_READ_BUFFER_BYTES > 2 * FRAME_BYTES_MAX);
@@ -42,6 +44,8 @@ pub(crate) struct Wire<IO> {
     sent: usize,
     /// Bytes sent since the connection began.
     pub(crate) sent_total: u64,
+    /// Sum of both totals at the end of the last turn.
+    moved_total: u64,
     has_tls: bool,
     /// Set while the socket takes no more bytes.
     is_blocked: bool,
@@ -65,6 +69,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
             output: Vec::new(),
             sent: 0,
             sent_total: 0,
+            moved_total: 0,
         }
     }
 
@@ -88,6 +93,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
     /// Counts the buffers before the connection waits, and frees their unused parts while memory is scarce. Returns false
     /// if they have grown beyond the budget; the connection is to be closed then.
     pub(crate) fn end_turn(&mut self) -> bool {
+        let moved_total = self.read_total + self.sent_total;
+        if moved_total - self.moved_total >= EDGE_HEAVY_TURN_BYTES {
+            note_heavy_work();
+        }
+        self.moved_total = moved_total;
         self.release_input();
         let has_buffers = !self.input.is_empty() || self.output.capacity() > 0;
         if has_buffers && self.budget.output_bytes_max() < EDGE_OUTPUT_BYTES_MAX {

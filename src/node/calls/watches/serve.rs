@@ -9,6 +9,7 @@ use kontiki_engine::shard::event::Answer;
 
 use super::round::{Batches, Slice};
 use crate::calls::edge::Edge;
+use crate::io::executor::note_heavy_work;
 use crate::limits::{EDGE_PIECE_PAUSE, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE};
 
 /// Serves the watches of a core, as long as the core lives.
@@ -46,7 +47,10 @@ pub async fn serve_watches(edge: Rc<Edge>) {
             } else if has_batches {
                 watches.distribute(&edge, &mut batches, &mut slice);
                 let span = match slice.is_spent() {
-                    true => Some(EDGE_PIECE_PAUSE),
+                    true => {
+                        note_heavy_work();
+                        Some(EDGE_PIECE_PAUSE)
+                    }
                     false => {
                         (slice.has_sent && batches.queue.is_empty()).then_some(WATCH_ROUND_PAUSE)
                     }

@@ -27,6 +27,7 @@ use crate::calls::connections::Admission;
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::calls::table::Calls;
+use crate::io::executor::note_heavy_work;
 use crate::limits::{
     EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
     EDGE_TICK_MS, EDGE_TURN_PASSES_MAX,
@@ -192,6 +193,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             }
             progressed |= self.calls.take_answers(cx);
             if self.calls.must_yield() {
+                note_heavy_work();
                 break;
             }
             if !self.pages.is_empty() {
