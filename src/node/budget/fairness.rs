@@ -1,7 +1,7 @@
 //! Order in which clients get memory: the client that holds the most is the first to wait, or to be rejected.
 //!
 //! The last quarter of a share is a reserve. A request must leave a part of it free, which grows with the bytes of its
-//! connection, its address and its certificate, and with its own size. So a lighter client always finds room.
+//! connection, its address and its user, and with its own size. So a lighter client always finds room.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,9 +18,9 @@ use super::{Budget, Held, Share, Urgency};
 /// Groups of clients. Addresses and names whose hashes collide share a group.
 const GROUPS: usize = 1_024;
 /// Step in which the bytes of a connection count for its groups, so that a small call writes no shared memory.
-const GROUP_STEP_BYTES: usize = 16 << 10;
+pub(crate) const GROUP_STEP_BYTES: usize = 16 << 10;
 
-/// Groups of a connection: that of its address, and that of its certificate's name.
+/// Groups of a connection: that of its address, and that of its user.
 #[derive(Clone, Copy)]
 pub(crate) struct Groups([u16; 2]);
 
@@ -48,6 +48,13 @@ impl Held {
     pub(crate) fn of(mut self, groups: Groups) -> Held {
         self.groups = Some(groups);
         self
+    }
+
+    /// Counts this booking for other groups from now on.
+    pub(crate) fn regroup(&mut self, groups: Groups) {
+        self.count_for_groups(self.bytes(), 0);
+        self.groups = Some(groups);
+        self.count_for_groups(0, self.bytes());
     }
 
     /// Returns whether the connection may hold `more` bytes, and leave room for lighter clients.
@@ -195,7 +202,7 @@ mod tests {
                     let groups = Groups::of(Some([10, 0, 0, host].into()), Some(name));
                     budget.hold(share).of(groups)
                 };
-                let heavy = Vec::from_iter((0..count).map(|_| connect(1, "heavy")));
+                let mut heavy = Vec::from_iter((0..count).map(|_| connect(1, "heavy")));
                 let with_room = heavy.iter().cycle();
                 for held in with_room.take_while(|held| held.has_fair_room(STEP)) {
                     held.add(STEP as usize);
@@ -205,6 +212,11 @@ mod tests {
                 assert!(connect(2, "heavy").has_fair_room(STEP));
                 assert!(connect(1, "light").has_fair_room(STEP));
                 assert_eq!(connect(1, "heavy").has_fair_room(STEP), count < 10_000);
+                for held in &mut heavy {
+                    held.regroup(Groups::of(Some([10, 0, 0, 1].into()), Some("light")));
+                }
+                assert!(connect(1, "heavy").has_fair_room(STEP));
+                assert_eq!(connect(1, "light").has_fair_room(STEP), count < 10_000);
             }
         }
     }

@@ -1,8 +1,10 @@
 //! Counters of one core's clients. That core writes them, and the core that serves `/metrics` reads them.
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crossbeam::atomic::AtomicCell;
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status::Code;
 
@@ -109,6 +111,8 @@ pub struct EdgeCounters {
     pub calls: Counter,
     /// Calls refused because a budget or a queue was full.
     pub overloaded: Counter,
+    /// Client and reason of the last such call that was logged.
+    pub(crate) last_rejected: AtomicCell<Option<(IpAddr, &'static str)>>,
     /// Unary calls answered later than `--warning-unary-request-duration`.
     pub slow: Counter,
     /// Bytes on connections with HTTP/2.

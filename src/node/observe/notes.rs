@@ -55,20 +55,23 @@ impl Notes {
         self.overload_of(None, None, reason);
     }
 
-    /// Does the same, and names the client by its address and its certificate.
+    /// Does the same, and names the client by its address and its user.
     #[cold]
     pub(crate) fn overload_of(
         &self,
         address: Option<SocketAddr>,
-        common_name: Option<&str>,
+        user: Option<&str>,
         reason: &'static str,
     ) {
         count(&self.counters.overloaded);
         if let Some(unlogged) = self.overloads.may_log(self.clock.now()) {
+            self.counters
+                .last_rejected
+                .store(address.map(|address| (address.ip(), reason)));
             tracing::warn!(
                 reason,
                 remote_addr = address.map(tracing::field::display),
-                common_name,
+                user,
                 unlogged,
                 held_bytes = self.budget.total_bytes(),
                 held_bytes_max = self.budget.held_bytes_max,

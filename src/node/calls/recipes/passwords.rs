@@ -161,9 +161,11 @@ impl Run {
     }
 
     fn busy(&self) -> Status {
-        self.edge
-            .notes
-            .overload("too many passwords wait to be hashed");
+        self.edge.notes.overload_of(
+            self.shard.source.address,
+            None,
+            "too many passwords wait to be hashed",
+        );
         status::TOO_MANY_REQUESTS
     }
 }

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use kontiki_engine::base::{Instant, ShardId};
+use kontiki_engine::shard::event::Caller;
 use kontiki_etcd::api::method::Shape;
 use kontiki_etcd::api::status;
 
 use super::{Calls, Sink};
 use crate::budget::Share;
 use crate::budget::semaphore::Semaphore;
-use crate::calls::call::State;
+use crate::calls::call::{Call, State};
 use crate::limits::{EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT};
 
 impl<S: Sink> Calls<S> {
@@ -22,6 +23,10 @@ impl<S: Sink> Calls<S> {
             && !self.is_held_back()
             && now.since(self.windows.last_large) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
         self.restore_windows();
+        let is_named = |call: &Call| matches!(call.caller, Caller::Token(_) | Caller::User(_));
+        if let Some(&slot) = self.find(is_named).last() {
+            self.find_user(slot);
+        }
         for slot in self.find(|_| true) {
             let call = &self.calls[slot as usize];
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);

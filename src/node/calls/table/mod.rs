@@ -40,7 +40,7 @@ use super::connections::Client;
 use super::edge::Edge;
 use super::relay::Relay;
 use super::watches::Inbox;
-use crate::budget::fairness::Groups;
+use crate::budget::fairness::{GROUP_STEP_BYTES, Groups};
 use crate::budget::semaphore::Semaphore;
 use crate::budget::{Held, Share, Urgency};
 use crate::driver::router::Session;
@@ -86,6 +86,8 @@ pub(crate) trait Sink {
 pub(crate) struct Calls<S: Sink> {
     edge: Rc<Edge>,
     pub(crate) client: Client,
+    /// User whom the memory of this connection counts for, once it holds much.
+    user: Option<Box<str>>,
     pub(crate) traffic: Traffic,
     session: Session,
     pub(crate) sink: S,
@@ -134,6 +136,7 @@ impl<S: Sink> Calls<S> {
         );
         Calls {
             client,
+            user: None,
             traffic: Traffic::default(),
             session: edge.router.open(),
             sink,
@@ -506,7 +509,7 @@ impl<S: Sink> Calls<S> {
         };
         let source = || self.source(slot);
         if !self.edge.submit(&self.session, shard, request, source) {
-            self.refuse(slot, "the shard's request queue is full");
+            self.refuse(slot, SHARD_FULL);
         }
     }
 
@@ -576,16 +579,19 @@ impl<S: Sink> Calls<S> {
                     queued: begun.since(asked),
                     executing: self.now.since(begun),
                 };
-                let (is_ok, address) = (answer.result.is_ok(), self.client.address);
-                self.edge.notes.stages(call.method, is_ok, stages, address);
+                let (method, address) = (call.method, self.client.address);
                 let is_large =
                     matches!(&answer.result, Ok(response) if large_message::is_large(response));
                 if call.message.is_some() && !self.book_response(slot, &answer.result, is_large) {
                     return;
                 }
+                self.edge
+                    .notes
+                    .stages(method, answer.result.is_ok(), stages, address);
                 self.calls[slot as usize].message = None;
                 let response = match answer.result {
                     Ok(response) => response,
+                    Err(Refusal::TooManyRequests) => return self.refuse(slot, SHARD_FULL),
                     Err(refusal) => return self.end(slot, &refusal.into()),
                 };
                 if let Response::Lease(LeaseResponse::Granted { ttl_seconds, .. }) = response {
@@ -613,14 +619,25 @@ impl<S: Sink> Calls<S> {
     }
 
     fn note_overload(&self, reason: &'static str) {
-        let Client {
-            address,
-            common_name,
-            ..
-        } = &self.client;
+        let user = self.user.as_deref().or(self.client.common_name.as_deref());
         self.edge
             .notes
-            .overload_of(*address, common_name.as_deref(), reason);
+            .overload_of(self.client.address, user, reason);
+    }
+
+    /// Counts the memory of this connection for the user of a call's token. The root shard knows that user, so the first
+    /// attempt may only ask. Light connections do not ask.
+    fn find_user(&mut self, slot: u32) {
+        let caller = &self.calls[slot as usize].caller;
+        if self.user.is_some() || self.held.iter().all(|held| held.bytes() < GROUP_STEP_BYTES) {
+            return;
+        }
+        let source = self.edge.observer.with_user(self.source(slot), caller);
+        if let Some(name) = source.user_name() {
+            let groups = Groups::of(self.client.address.map(|it| it.ip()), Some(name));
+            self.held.iter_mut().for_each(|held| held.regroup(groups));
+            self.user = Some(name.into());
+        }
     }
 
     /// Ends a call with a status.
@@ -768,6 +785,8 @@ impl<S: Sink> Drop for Calls<S> {
 
 /// Reason to refuse a call.
 const CALLS_FULL: &str = "requests and responses exceed their memory budget";
+
+const SHARD_FULL: &str = "the shard's request queue is full";
 
 /// Reason to refuse a large response.
 const LISTINGS_FULL: &str = "unread responses to reads exceed their memory budget";

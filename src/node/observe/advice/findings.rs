@@ -2,7 +2,7 @@
 
 use kontiki_etcd::api::pb::etcdserverpb::{Member, StatusResponse};
 
-use super::metrics::Metrics;
+use super::metrics::{Metrics, label};
 
 /// Share of the quota or of the memory budget above which there is a warning.
 const FULL_SHARE: f64 = 0.8;
@@ -150,10 +150,19 @@ impl Facts {
         if let Some(count) = self.metrics.sum("kontiki_calls_overloaded_total")
             && count > 0.0
         {
+            let mut fact =
+                format!("it has rejected {count} calls with `too many requests` since its start");
+            for (labels, _) in self.metrics.series("kontiki_rejected_client") {
+                if let Some((address, reason)) =
+                    label(labels, "address").zip(label(labels, "reason"))
+                {
+                    fact += &format!("; client {address}: {reason}");
+                }
+            }
             found.push(finding(
-                format!("it has rejected {count} calls with `too many requests` since its start"),
-                "Its log names the queue or the share of memory that was full. Find the client that sends too much or \
-                 reads slowly, or raise --memory-budget-bytes.",
+                fact,
+                "The heaviest client is rejected first, and the log has its port and user. Make it send less, read \
+                 faster or close its watches, or raise --memory-budget-bytes.",
             ));
         }
         let syncs = pair(

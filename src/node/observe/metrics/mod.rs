@@ -107,8 +107,14 @@ impl Metrics {
             sheet: &mut sheet,
         }
         .add_all();
-        for (core, (_, turns)) in self.cores().enumerate() {
+        for (core, (clients, turns)) in self.cores().enumerate() {
             sheet.add_core_time(core, turns);
+            if let Some((address, reason)) = clients.last_rejected.load() {
+                let (core, address) = (core.to_string(), address.to_string());
+                let labels = [("address", &*address), ("core", &*core), ("reason", reason)];
+                let help = "1, for the client of the last logged rejection.";
+                sheet.add(GAUGE, "kontiki_rejected_client", help, &labels, 1.0);
+            }
         }
         sheet.add_process(self.started);
         for (name, label, value) in [

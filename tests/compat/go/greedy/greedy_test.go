@@ -4,6 +4,7 @@ package greedy
 import (
 	"context"
 	"fmt"
+	"os/exec"
 	"strings"
 	"sync"
 	"testing"
@@ -80,7 +81,7 @@ func TestBurstsWait(t *testing.T) {
 	}
 }
 
-// Goal: a connection that leaks watches gets no further ones, and the log names it. Another client watches and locks.
+// Goal: a connection that leaks watches gets no further ones, and is named. Another client watches and locks.
 func TestLeakedWatches(t *testing.T) {
 	m, ctx := start(t)
 	leak := member.Must(pb.NewWatchClient(connect(t, m).ActiveConnection()).Watch(ctx))
@@ -105,6 +106,10 @@ func TestLeakedWatches(t *testing.T) {
 	}
 	member.Must(v3lockpb.NewLockClient(other.ActiveConnection()).Lock(ctx, &v3lockpb.LockRequest{Name: []byte("lock")}))
 	m.AwaitLog(t, `"reason":"watches exceed their memory budget","remote_addr":"127.0.0.1:`, func() {})
+	text, err := exec.Command(m.Kind.Binary, "ctl", "explain", "--endpoints", m.Address, "--command-timeout=1m").CombinedOutput()
+	if !strings.Contains(string(text), "client 127.0.0.1: watches exceed") {
+		t.Errorf("explain: %v: %s", err, text)
+	}
 }
 
 // Goal: streams whose client has cancelled their watch and ended its side do not use up the streams of a connection. A
