@@ -11,15 +11,17 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use kontiki_engine::base::CoreId;
+use kontiki_engine::base::{CoreId, Instant};
 
 use self::fairness::{GroupMemory, Groups, Lines};
 use crate::io::spread::Loads;
 use crate::limits::{
     EDGE_BUFFERS_SHORT_DIVISOR, EDGE_CONNECTION_WINDOW_BYTES, EDGE_CONNECTIONS_BYTES_MIN,
     EDGE_HELD_STEP_BYTES, EDGE_IDLE_BUFFERS_MAX, EDGE_OUTPUT_BYTES_MAX, EDGE_OUTPUT_BYTES_SHORT,
-    EDGE_READ_BUFFER_BYTES, EDGE_SPARE_FACTOR, EDGE_URGENT_BYTES, EDGE_WRITE_RESPONSES_FACTOR,
+    EDGE_READ_BUFFER_BYTES, EDGE_SPARE_FACTOR, EDGE_TICK_MS, EDGE_URGENT_BYTES,
+    EDGE_WRITE_RESPONSES_FACTOR,
 };
 
 /// Share of the memory of clients. Each kind of use has its own, so that clients that read slowly leave room for all
@@ -81,6 +83,8 @@ pub(crate) enum Urgency {
 pub struct ClientMemory {
     shares: [AtomicU64; Share::COUNT],
     groups: GroupMemory,
+    /// Time until which each share counts as contended, in nanoseconds.
+    contended_until: [AtomicU64; Share::COUNT],
     /// Has a further reference for each connection with a wide window.
     wide_windows: Arc<()>,
 }
@@ -171,6 +175,16 @@ impl Budget {
             self.bytes_max(Share::Waiting) / 2 / u64::from(EDGE_CONNECTION_WINDOW_BYTES);
         let all = &self.all.wide_windows;
         (Arc::strong_count(all) as u64 <= count_max).then(|| Arc::clone(all))
+    }
+
+    /// Tells the connections of all cores, for their next tick, that a client waits for a share.
+    pub(crate) fn note_contention(&self, share: Share, now: Instant) {
+        let until = now + Duration::from_millis(EDGE_TICK_MS);
+        self.all.contended_until[share as usize].store(until.0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_contended(&self, share: Share, now: Instant) -> bool {
+        now.0 < self.all.contended_until[share as usize].load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_half_full(&self, share: Share) -> bool {

@@ -22,6 +22,13 @@ impl<S: Sink> Calls<S> {
         let is_upload_in_the_way = self.edge.budget.is_half_full(Share::Calls)
             && !self.is_held_back()
             && now.since(self.windows.last_large) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
+        let is_contended = self.edge.has_waiting_readers()
+            || self
+                .page_turns
+                .as_deref()
+                .is_some_and(Semaphore::is_contended);
+        // On a slow link, a response may wait long for its turn although the client reads.
+        let reads_nothing = now.since(self.last_sent) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
         self.restore_windows();
         let is_named = |call: &Call| matches!(call.caller, Caller::Token(_) | Caller::User(_));
         if let Some(&slot) = self.find(is_named).last() {
@@ -32,11 +39,6 @@ impl<S: Sink> Calls<S> {
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);
             let is_stalled = now.since(call.touched) >= stall;
             let is_slow = now.since(call.touched) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
-            let is_contended = self.edge.has_waiting_readers()
-                || self
-                    .page_turns
-                    .as_deref()
-                    .is_some_and(Semaphore::is_contended);
             let is_in_the_way = is_slow && is_contended && !call.is_write;
             let lacks_leader =
                 is_leaderless && call.needs_leader && call.method.shape() != Shape::Unary;
@@ -106,6 +108,12 @@ impl<S: Sink> Calls<S> {
                     self.abandon(slot);
                 }
                 State::Backup(_) => {}
+                State::Sending(_)
+                    if is_in_the_way && reads_nothing && call.held.0 == Share::Listings =>
+                {
+                    self.note_overload("a client does not read its responses");
+                    self.abandon(slot);
+                }
                 State::Sending(_) if is_late || is_stalled => self.abandon(slot),
                 State::Receiving(_) if !is_late && is_stalled => self.park_or_abandon(slot),
                 State::Receiving(_) | State::Watching(_) if is_late => {

@@ -104,6 +104,8 @@ pub(crate) struct Calls<S: Sink> {
     plenty_bytes: u64,
     /// Bytes of large messages that may still be sent in this pass.
     room: usize,
+    /// Time at which the client last took a part of a large message.
+    last_sent: Instant,
     /// Bytes of compressed messages that were unpacked in this turn.
     unpacked_bytes: usize,
     /// Unsent bytes above which nothing more is written, in this turn.
@@ -148,6 +150,7 @@ impl<S: Sink> Calls<S> {
             plenty_bytes: 0,
             windows: Windows::default(),
             room: 0,
+            last_sent: now,
             unpacked_bytes: 0,
             output_bytes_max: 0,
             waiting_for_room: VecDeque::new(),

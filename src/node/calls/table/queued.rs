@@ -171,6 +171,9 @@ impl<S: Sink> Calls<S> {
                 let is_first = self.is_first_in_line(share, is_at_limit, cx);
                 if !(is_first && self.fits(share, size)) {
                     retries |= is_first || is_at_limit;
+                    if is_first && !is_at_limit {
+                        self.edge.budget.note_contention(share, self.now);
+                    }
                     break;
                 }
                 self.resume(slot, size);

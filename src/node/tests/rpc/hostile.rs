@@ -560,6 +560,39 @@ fn unread_gets() {
     });
 }
 
+/// Goal: unread responses are given up before a read that waits for their memory times out.
+#[test]
+fn unread_gets_make_room() {
+    run(async {
+        let config = EdgeConfig {
+            held_bytes_max: 400_000,
+            ..EdgeConfig::default()
+        };
+        let core = Core::start(config, large(150_000));
+        let (stream, _server) = core.connect(1 << 16);
+        let mut builder = h2::client::Builder::new();
+        let handshake = builder.initial_window_size(0).handshake::<_, Bytes>(stream);
+        let (mut client, connection) = handshake.await.unwrap();
+        tokio::task::spawn_local(connection);
+        let request = pb::RangeRequest {
+            key: "k".into(),
+            ..Default::default()
+        };
+        let (_unread, mut stream) = client.send_request(head(RANGE), false).unwrap();
+        stream.send_data(frame(&request), true).unwrap();
+        let (other, _other_server) = core.client().await;
+        settle().await;
+        let wait = async {
+            for _ in 0..100 {
+                settle().await;
+                core.clock.advance(Duration::from_millis(100));
+            }
+        };
+        let (reply, ()) = tokio::join!(call(&other, RANGE, &request), wait);
+        assert_eq!((reply.code, core.edge.counters().overloaded.get()), (0, 1));
+    });
+}
+
 /// Goal: a client that cancels a thousand reads a second does not disturb its puts.
 #[test]
 fn cancelled_reads() {
