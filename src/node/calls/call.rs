@@ -15,8 +15,7 @@ use crate::budget::fair_queue::Turn;
 use crate::budget::{Held, Share};
 use crate::io::mailbox::Receiver;
 use crate::limits::EDGE_CALL_BYTES;
-use crate::wire::grpc::Assembler;
-use crate::wire::grpc::Token;
+use crate::wire::grpc::{Assembler, Head, RequestFields, Token};
 
 /// Call from the head of its request to the end of its response.
 pub(super) struct Call<S = State> {
@@ -32,6 +31,8 @@ pub(super) struct Call<S = State> {
     pub(super) may_wait: bool,
     /// Request of a read, until its response has room.
     pub(super) message: Option<Bytes>,
+    /// Fields of a call that may be passed to the source of a migration, until its message has room.
+    pub(super) to_pass: Option<Box<(Head, RequestFields)>>,
     pub(super) state: S,
     /// Shard that was asked. Before that, the one that the client names for a snapshot, a hash or a compaction.
     pub(super) shard: ShardId,
@@ -85,6 +86,7 @@ impl<S> Call<S> {
             token: self.token,
             may_wait: self.may_wait,
             message: self.message,
+            to_pass: self.to_pass,
             state: map(self.state),
             needs_leader: self.needs_leader,
             moves_at: self.moves_at,

@@ -180,6 +180,10 @@ impl Relay {
                 && !self.edge.budget.admits(Share::Listings, 0, Urgency::Normal)
     }
 
+    pub(super) fn request_bytes(&self) -> usize {
+        self.requests.bytes()
+    }
+
     pub(super) fn is_over(&self) -> bool {
         self.calls.is_empty() && self.source.is_promoted()
     }

@@ -296,6 +296,7 @@ impl<S: Sink> Calls<S> {
             content_type: fields.response_content_type(),
             deadline: head.timeout.map(|timeout| self.now + timeout),
             message: None,
+            to_pass: None,
             state: State::Receiving(assembler),
             is_write: false,
             has_begun: false,
@@ -321,7 +322,7 @@ impl<S: Sink> Calls<S> {
         } else if end {
             self.end(slot, &head.method.without_message());
         } else if self.edge.config.migration_source.is_some() {
-            self.pass_through(slot, head, fields);
+            self.begin_passing(slot, head, fields);
         }
     }
 
@@ -342,6 +343,13 @@ impl<S: Sink> Calls<S> {
         let size_max = self.edge.message_size_bytes_max();
         let call = &mut self.calls[slot as usize];
         let assembler = match &mut call.state {
+            State::Receiving(assembler)
+                if call.to_pass.is_some() && assembler.next_size(data).is_some() =>
+            {
+                let (head, fields) = *call.to_pass.take().expect("it was just checked");
+                self.pass_through(slot, head, &fields);
+                return self.receive(slot, data, end);
+            }
             State::Receiving(assembler) => {
                 // A trickle must not keep the memory of a whole message.
                 if assembler.received_bytes() == 0 || data.len() as u64 >= EDGE_CALL_BYTES {

@@ -2,29 +2,47 @@
 
 use std::task::Context;
 
+use kontiki_etcd::api::convert::FRAME_PREFIX_BYTES;
 use kontiki_etcd::api::method::{Method, Shape};
 
 use super::{CALLS_FULL, Calls, Sink};
 use crate::budget::Share;
 use crate::calls::call::{Body, State};
 use crate::calls::relay::{Output, Relay, is_for_source};
+use crate::limits::EDGE_CALL_BYTES;
 use crate::observe::counters::count;
-use crate::wire::grpc::{Assembler, Head, RequestFields};
+use crate::wire::grpc::{Head, RequestFields};
 
 impl<S: Sink> Calls<S> {
-    /// Gives a new call to the relay, unless this member serves it.
+    /// Passes a new call on. A call that may wait for memory does that first, unless its token is too large to go uncounted.
+    pub(super) fn begin_passing(&mut self, slot: u32, head: Head, fields: &RequestFields) {
+        let call = &mut self.calls[slot as usize];
+        match call.may_wait
+            && fields
+                .token
+                .as_ref()
+                .is_none_or(|token| token.size_bytes() <= EDGE_CALL_BYTES)
+        {
+            true => call.to_pass = Some(Box::new((head, fields.clone()))),
+            false => self.pass_through(slot, head, fields),
+        }
+    }
+
+    /// Gives a call to the relay, unless this member serves it.
     pub(super) fn pass_through(&mut self, slot: u32, head: Head, fields: &RequestFields) {
         if let Some(source) = self.edge.migration_source()
             && is_for_source(head.method, fields)
         {
+            let call = &mut self.calls[slot as usize];
             let new = || Relay::new(&self.edge, &self.client, source);
             self.relay
                 .get_or_insert_with(new)
-                .open(slot, head, fields, self.now);
+                .open(slot, head, fields, call.began);
             self.has_written |=
                 !matches!(head.method, Method::Range | Method::Watch | Method::Status);
-            self.calls[slot as usize].state =
-                State::Passed(Box::new((Assembler::new(head.is_gzip), Body::default())));
+            if let State::Receiving(assembler) = &mut call.state {
+                call.state = State::Passed(Box::new((std::mem::take(assembler), Body::default())));
+            }
         }
     }
 
@@ -44,6 +62,9 @@ impl<S: Sink> Calls<S> {
                 Ok(Some(message)) => {
                     self.unpacked_bytes += usize::from(assembler.is_gzip()) * message.len();
                     count(&self.edge.counters().of(call.method).messages_received);
+                    // The relay counts the message from here on.
+                    let booked = std::mem::replace(&mut call.held.1, EDGE_CALL_BYTES);
+                    self.held[call.held.0 as usize].release((booked - EDGE_CALL_BYTES) as usize);
                     if !relay.receive(slot, message) {
                         return self.refuse(slot, CALLS_FULL);
                     }
@@ -60,10 +81,8 @@ impl<S: Sink> Calls<S> {
             relay.end_request(slot);
         }
         let held = assembler.held_bytes() as u64;
-        let more = held.saturating_sub(call.held.1);
-        match more == 0 || self.admits(slot, more) {
-            true => self.hold(slot, Share::Calls, held),
-            false => self.refuse(slot, CALLS_FULL),
+        if !call.has_booked(Share::Calls, held.saturating_sub(FRAME_PREFIX_BYTES as u64)) {
+            self.hold_or_refuse(slot, held);
         }
     }
 

@@ -23,6 +23,9 @@ use crate::limits::{
 };
 use crate::wire::grpc::Assembler;
 
+/// Highest ratio of compression that the format allows.
+const GZIP_RATIO_MAX: u64 = 1_032;
+
 /// Waiting calls of a connection.
 #[derive(Default)]
 pub(super) struct Queues {
@@ -88,6 +91,10 @@ impl<S: Sink> Calls<S> {
         let Some(size) = assembler.next_size(data) else {
             return;
         };
+        let (sent_size, size) = match assembler.is_gzip() {
+            true => (size, size.max(self.unpacked_bytes_max(size))),
+            false => (size, size),
+        };
         if call.has_booked(Share::Calls, size) || !call.may_wait {
             return;
         }
@@ -105,9 +112,17 @@ impl<S: Sink> Calls<S> {
             return self.narrow_windows();
         }
         self.hold(slot, Share::Calls, size);
-        if size > data.len() as u64 {
-            self.expect_message(slot, size);
+        if sent_size > data.len() as u64 {
+            self.expect_message(slot, sent_size);
         }
+    }
+
+    /// Returns the bytes to book for a compressed message, until it is unpacked.
+    fn unpacked_bytes_max(&self, size: u64) -> u64 {
+        let size_max = self.edge.budget.reserve_bytes(Share::Calls);
+        (GZIP_RATIO_MAX * size)
+            .min(size_max)
+            .min(self.edge.message_size_bytes_max())
     }
 
     /// Keeps bytes that the client has sent before its window closed.
@@ -166,7 +181,9 @@ impl<S: Sink> Calls<S> {
     pub(super) fn admit_queued(&mut self, cx: &mut Context<'_>) -> bool {
         let (mut has_admitted, mut retries) = (false, false);
         for share in [Share::Calls, Share::Listings] {
-            while let Some((slot, size)) = self.first_queued(share) {
+            while !self.must_yield()
+                && let Some((slot, size)) = self.first_queued(share)
+            {
                 let is_at_limit = self.exceeds_own_limit(share, size);
                 let is_first = self.is_first_in_line(share, is_at_limit, cx);
                 if !(is_first && self.fits(share, size)) {
@@ -221,7 +238,7 @@ impl<S: Sink> Calls<S> {
                 .min(EDGE_CONNECTION_HELD_BYTES_MAX)
                 / 8;
             if part < size
-                || self.held[Share::Calls as usize].bytes() as u64 > part
+                || self.own_bytes(Share::Calls) > part
                 || self.edge.budget.is_half_full(Share::Calls)
             {
                 return false;
@@ -251,7 +268,13 @@ impl<S: Sink> Calls<S> {
     fn exceeds_own_limit(&self, share: Share, size: u64) -> bool {
         let bytes_max = self.edge.connection_bytes_max(share);
         let spare = (16 * size).min(bytes_max / 16);
-        self.held[share as usize].bytes() as u64 + size.min(bytes_max / 2) + spare > bytes_max
+        self.own_bytes(share) + size.min(bytes_max / 2) + spare > bytes_max
+    }
+
+    /// Returns the bytes of this connection, with the requests that it has passed to the source of a migration.
+    fn own_bytes(&self, share: Share) -> u64 {
+        let relay = self.relay.as_ref().filter(|_| share == Share::Calls);
+        (self.held[share as usize].bytes() + relay.map_or(0, |relay| relay.request_bytes())) as u64
     }
 
     /// Returns whether a call gets `size` bytes ahead of the calls that wait.

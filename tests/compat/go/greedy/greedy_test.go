@@ -14,6 +14,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding/gzip"
 
 	"kontiki/tests/member"
 )
@@ -49,6 +51,21 @@ func atOnce(t *testing.T, name string, count int, call func(number int) (any, er
 	if failed := len(failures); failed > 0 {
 		t.Errorf("%d of %d %s failed: %v", failed, count, name, <-failures)
 	}
+}
+
+// Goal: a burst succeeds if it is compressed, and if a migrating member passes it to its source.
+func TestCompressedAndRelayedBurstsWait(t *testing.T) {
+	burst := func(t *testing.T, flags []string, options ...grpc.CallOption) {
+		m, ctx := start(t, flags...)
+		client, put := pb.NewKVClient(connect(t, m).ActiveConnection()), &pb.PutRequest{Key: []byte("key"), Value: make([]byte, 1_000_000)}
+		atOnce(t, "puts", 48, func(int) (any, error) { return client.Put(ctx, put, options...) })
+	}
+	t.Parallel()
+	t.Run("compressed", func(t *testing.T) { burst(t, nil, grpc.UseCompressor(gzip.Name)) })
+	t.Run("relayed", func(t *testing.T) {
+		source := member.Start(t, member.Newest(t), member.Options{AdvertiseOwnURL: true, Flags: []string{"--election-timeout=5000"}})
+		burst(t, []string{"--migrate-from", source.URL()})
+	})
 }
 
 func create(key string) *pb.WatchRequest {
