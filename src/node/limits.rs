@@ -134,8 +134,6 @@ pub const HANDSHAKES_MAX: usize = 2_048;
 pub const HANDSHAKE_SOURCES_MIN: usize = 4;
 /// Time for the beginning of a TLS connection.
 pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
-/// Unfinished bodies of one connection, beside the largest.
-pub const GATEWAY_BODIES_BYTES_MAX: usize = 16 * MIB as usize;
 /// Pieces of a response that are copied before the core serves others.
 pub const GATEWAY_STEPS_PER_TURN: usize = 8;
 /// Size up to which a core converts a message itself. A background thread converts larger ones.

@@ -71,6 +71,7 @@ impl From<Page> for Reply {
 pub(crate) struct Pages {
     edge: Rc<Edge>,
     offer: Offer,
+    address: Option<SocketAddr>,
     /// User in the certificate of the client.
     common_name: Option<Arc<str>>,
     shard: ShardClient,
@@ -80,6 +81,7 @@ impl Pages {
     pub(crate) fn new(edge: Rc<Edge>, client: &Client) -> Pages {
         Pages {
             offer: client.offer,
+            address: client.address,
             common_name: client.common_name.clone(),
             shard: ShardClient::new(Rc::clone(&edge), Caller::Member),
             edge,
@@ -87,15 +89,27 @@ impl Pages {
     }
 
     /// Returns the place for the body of a request, if the request is one for the JSON gateway or a write of the v2 API.
-    pub(crate) fn body_for(&self, verb: &str, path: &str) -> Option<RequestBody> {
+    pub(crate) fn body_for(
+        &self,
+        verb: &str,
+        path: &str,
+        size_bytes: Option<u64>,
+    ) -> Option<RequestBody> {
+        let new = || {
+            RequestBody::new(
+                &self.edge,
+                self.address,
+                self.common_name.as_deref(),
+                size_bytes,
+            )
+        };
         if self.is_for_v2(verb, path) {
             let has_body = self.edge.config.has_v2 && matches!(verb, "PUT" | "POST");
-            return has_body.then(|| RequestBody::new(&self.edge));
+            return has_body.then(new);
         }
         let is_offered =
             self.edge.config.has_gateway && matches!(self.offer, Offer::Everything | Offer::Http);
-        (is_offered && verb != "OPTIONS" && json::method_path(path).is_some())
-            .then(|| RequestBody::new(&self.edge))
+        (is_offered && verb != "OPTIONS" && json::method_path(path).is_some()).then(new)
     }
 
     fn is_for_v2(&self, verb: &str, path: &str) -> bool {
@@ -108,11 +122,14 @@ impl Pages {
     pub(crate) async fn answer(
         &self,
         request: &PageRequest<'_>,
-        body: Option<RequestBody>,
+        mut body: Option<RequestBody>,
     ) -> Reply {
         let config = &self.edge.config;
         if let Some(page) = http::misdirected(&config.hosts, request.authority) {
             return page.into();
+        }
+        if let Some(body) = &mut body {
+            body.finish().await;
         }
         let is_for_v2 = self.is_for_v2(request.verb, request.path);
         let mut reply = match body {

@@ -81,6 +81,7 @@ pub(crate) struct PageFields {
     pub(crate) needs_leader: bool,
     pub(crate) origin: Option<String>,
     pub(crate) content_type: String,
+    pub(crate) content_length: Option<u64>,
 }
 
 /// Compression of the messages of a request.
@@ -102,6 +103,7 @@ impl Fields for RequestFields {
                 b"authorization" | b"grpc-metadata-token" => page.token = Some(text.into_owned()),
                 b"grpc-metadata-hasleader" => page.needs_leader = value == b"true",
                 b"content-type" => page.content_type = text.into_owned(),
+                b"content-length" => page.content_length = text.parse().ok(),
                 b"origin" => page.origin = Some(text.into_owned()),
                 _ => {}
             }

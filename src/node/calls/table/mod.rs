@@ -398,8 +398,7 @@ impl<S: Sink> Calls<S> {
         let call = &mut self.calls[slot as usize];
         let method = call.method;
         count(&self.edge.counters().of(method).messages_received);
-        let kept = (!S::MAY_PAUSE && matches!(method, Method::Range | Method::Txn))
-            .then(|| message.clone());
+        let kept = matches!(method, Method::Range | Method::Txn).then(|| message.clone());
         let question = match self.edge.read(method, message) {
             Ok(asked) if self.edge.is_learner() && !asked.suits_learner() => {
                 return self.end(slot, &status::NOT_FOR_LEARNERS);

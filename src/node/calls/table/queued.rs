@@ -159,7 +159,13 @@ impl<S: Sink> Calls<S> {
             true => (EDGE_LARGE_BYTES + large::held_bytes_min(found)) as u64,
             false => answer_bytes(response),
         };
-        if !is_large && size <= EDGE_STREAM_TURN_BYTES as u64 && self.fits_beside_requests(size) {
+        // A response in JSON stays in memory until its client has read it.
+        let small_bytes_max = if S::MAY_PAUSE {
+            EDGE_LIGHT_BYTES_MAX
+        } else {
+            EDGE_STREAM_TURN_BYTES as u64
+        };
+        if !is_large && size <= small_bytes_max && self.fits_beside_requests(size) {
             return true;
         }
         // The response to a repeated read may have grown.

@@ -41,7 +41,7 @@ impl Windows {
 }
 
 impl<S: Sink> Calls<S> {
-    /// Notes a frame with data, of a call or of a page.
+    /// Notes a frame with data of a call.
     pub(crate) fn note_frame(&mut self, size: usize) {
         if size >= LARGE_FRAME_BYTES {
             let windows = &mut self.windows;

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
-use super::progress::Serving;
+use super::progress::{Phase, Progress, Serving};
 use crate::limits::EDGE_HTTP1_BODY_BYTES_MAX;
 use crate::web::gateway::{Pieces, RequestBody};
 use crate::web::http::Refusal;
@@ -71,15 +71,27 @@ pub(super) async fn skip(mut body: Incoming) -> bool {
 }
 
 /// Reads the body of a request for the gateway. Returns false if it was refused before its end.
-pub(super) async fn collect(mut body: Incoming, into: &mut RequestBody) -> Result<bool, Refusal> {
-    while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-        if frame
-            .map_err(|_| Refusal::Malformed)?
-            .data_ref()
-            .is_some_and(|data| !into.push(data))
-        {
-            return Ok(false);
+pub(super) async fn collect(
+    mut body: Incoming,
+    into: &mut RequestBody,
+    progress: &Progress,
+) -> Result<bool, Refusal> {
+    loop {
+        progress.phase.set(Phase::Queued);
+        poll_fn(|cx| into.poll_room(cx)).await;
+        progress.phase.set(Phase::Receiving);
+        let frame = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
+        progress.phase.set(Phase::Serving);
+        let Some(frame) = frame.transpose().map_err(|_| Refusal::Malformed)? else {
+            return Ok(true);
+        };
+        if let Some(data) = frame.data_ref() {
+            progress
+                .body_bytes
+                .update(|bytes| bytes + data.len() as u64);
+            if !into.push(data) {
+                return Ok(false);
+            }
         }
     }
-    Ok(true)
 }

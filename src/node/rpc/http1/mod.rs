@@ -112,7 +112,9 @@ where
                 (finished, quiet_since) = (progress.count(), now);
             }
             let is_in_the_way = progress.is_blocked.get()
-                && (edge.budget.is_half_full(Share::Buffers) || edge.has_waiting_readers());
+                && (edge.budget.is_half_full(Share::Buffers) || edge.has_waiting_readers())
+                || progress.phase.get() == Phase::Receiving
+                    && edge.budget.is_contended(Share::Calls, now);
             is_parked = progress.is_between_requests();
             // A close races with the client's next request, which many clients do not retry.
             let may_stay = is_parked && !are_connections_scarce(&edge);
@@ -227,12 +229,16 @@ impl Service {
                 .headers
                 .get(header::EXPECT)
                 .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-        let mut kept = self.pages.body_for(head.method.as_str(), head.uri.path());
+        let mut kept = self.pages.body_for(
+            head.method.as_str(),
+            head.uri.path(),
+            body.size_hint().exact(),
+        );
         if kept.is_some() && body.is_end_stream() && upgrade::is_wanted(&head) {
             return Ok(self.upgrade(&head, serving));
         }
         let is_read = match &mut kept {
-            Some(kept) => body::collect(body, kept).await?,
+            Some(kept) => body::collect(body, kept, &self.progress).await?,
             None => !is_waiting && body::skip(body).await,
         };
         if kept.is_some()

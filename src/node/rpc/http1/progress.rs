@@ -3,6 +3,9 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+/// Bytes of a body that count as progress. A trickle must not keep the memory of a whole body.
+const BODY_STEP_BYTES: u64 = 16 << 10;
+
 #[derive(Default)]
 pub(super) struct Progress {
     pub(super) phase: Cell<Phase>,
@@ -10,6 +13,8 @@ pub(super) struct Progress {
     pub(super) responses: Cell<u64>,
     /// Writes that the wire has taken.
     pub(super) writes: Cell<u64>,
+    /// Received bytes of bodies for the gateway.
+    pub(super) body_bytes: Cell<u64>,
     /// Set from the first byte of a request until its response.
     pub(super) has_request: Cell<bool>,
     /// Set while the socket takes no more.
@@ -20,16 +25,20 @@ pub(super) struct Progress {
 pub(super) enum Phase {
     #[default]
     Idle,
-    /// A body is read, or a response is made. Both have a limited time.
+    /// A body for the gateway waits for memory, for a limited time.
+    Queued,
+    /// The rest of that body is awaited.
+    Receiving,
+    /// Another body is skipped, or a response is made. Both have a limited time.
     Serving,
     /// A call of the gateway that may wait for ever. It ends when the client closes.
     Calling,
 }
 
 impl Progress {
-    /// Returns a number that grows while the client reads responses.
+    /// Returns a number that grows while the client sends bodies or reads responses.
     pub(super) fn count(&self) -> u64 {
-        self.responses.get() + self.writes.get()
+        self.responses.get() + self.writes.get() + self.body_bytes.get() / BODY_STEP_BYTES
     }
 
     /// Returns whether all responses are sent, and the next request has not begun.
@@ -38,7 +47,7 @@ impl Progress {
     }
 
     pub(super) fn waits_for_server(&self) -> bool {
-        self.phase.get() == Phase::Calling && !self.is_blocked.get()
+        matches!(self.phase.get(), Phase::Queued | Phase::Calling) && !self.is_blocked.get()
     }
 }
 

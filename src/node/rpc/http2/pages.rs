@@ -16,8 +16,7 @@ use crate::budget::{Held, Share, Urgency};
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::limits::{
-    EDGE_CALL_BYTES, EDGE_PAGES_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
-    EDGE_STREAM_TURN_BYTES, GATEWAY_BODIES_BYTES_MAX,
+    EDGE_CALL_BYTES, EDGE_PAGES_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT, EDGE_STREAM_TURN_BYTES,
 };
 use crate::web::gateway::{Pieces, RequestBody};
 use crate::web::pages::{PageRequest, Pages, Reply};
@@ -32,6 +31,8 @@ struct PageStream {
     state: State,
     /// Time of the last progress.
     touched: Instant,
+    /// Received bytes for which the stream has got no new window.
+    unreleased_bytes: usize,
     held: Held,
 }
 
@@ -71,7 +72,7 @@ impl PageStreams {
             return refuse(edge, connection, stream);
         }
         let pages = Pages::new(Rc::clone(edge), client);
-        let state = match pages.body_for(&fields.verb, &fields.target) {
+        let state = match pages.body_for(&fields.verb, &fields.target, fields.content_length) {
             Some(body) if !end => State::Receiving(Box::new((pages, fields, body))),
             body => State::Waiting(Box::pin(answer(pages, client.address, fields, body))),
         };
@@ -80,33 +81,31 @@ impl PageStreams {
             stream,
             state,
             touched: edge.clock.now(),
+            unreleased_bytes: 0,
             held,
         });
     }
 
-    /// Takes a part of the body of a request, and begins the response after the last one.
+    /// Takes a part of the body of a request, and begins the response after the last one. Returns whether
+    /// [`Self::poll`] gives the window back, once the body has room.
     pub(super) fn receive(
         &mut self,
         edge: &Edge,
         client: &Client,
-        connection: &mut Connection,
         stream: u32,
         data: &[u8],
         end: bool,
-    ) {
+    ) -> bool {
         let place = self.0.iter().position(|page| page.stream == stream);
         let Some(mut page) = place.and_then(|place| self.0.remove(place)) else {
-            return;
+            return false;
         };
         if let State::Receiving(mut request) = page.state {
-            let others = self.0.iter().map(|page| match &page.state {
-                State::Receiving(request) => request.2.size_bytes(),
-                _ => 0,
-            });
-            if others.sum::<usize>() > GATEWAY_BODIES_BYTES_MAX {
-                return refuse(edge, connection, stream);
+            // A trickle must not keep the memory of a whole body.
+            if data.len() as u64 >= EDGE_CALL_BYTES {
+                page.touched = edge.clock.now();
             }
-            page.touched = edge.clock.now();
+            page.unreleased_bytes += data.len();
             // curl can hang after a response that overtakes its request, so a rejection for memory waits for the end.
             page.state = if (request.2.push(data) || request.2.lacks_memory()) && !end {
                 State::Receiving(request)
@@ -115,7 +114,9 @@ impl PageStreams {
                 State::Waiting(Box::pin(answer(pages, client.address, fields, Some(body))))
             };
         }
+        let is_receiving = matches!(page.state, State::Receiving(_));
         self.0.push_back(page);
+        is_receiving
     }
 
     pub(super) fn cancel(&mut self, stream: u32) {
@@ -156,6 +157,10 @@ impl PageStreams {
                 State::Waiting(_) => return true,
                 State::Sending(rest, _) if rest.is_empty() => return true,
                 State::Sending(_, Some(_)) if edge.has_waiting_readers() => EDGE_STALL_MS_SHORT,
+                State::Receiving(request) if request.2.is_waiting() => return true,
+                State::Receiving(_) if edge.budget.is_contended(Share::Calls, now) => {
+                    EDGE_STALL_MS_SHORT
+                }
                 State::Sending(..) | State::Receiving(_) => EDGE_STALL_MS_MAX,
             };
             let stays = now.since(page.touched) < Duration::from_millis(stall_ms);
@@ -177,7 +182,16 @@ impl PageStream {
         room: &mut usize,
     ) -> Poll<bool> {
         match &mut self.state {
-            State::Receiving(_) => return Poll::Pending,
+            State::Receiving(request) => {
+                let (body, stream) = (&mut request.2, self.stream);
+                let before = body.booked_bytes();
+                ready!(body.poll_room(cx));
+                connection.release(stream, std::mem::take(&mut self.unreleased_bytes));
+                if body.booked_bytes() == before {
+                    return Poll::Pending;
+                }
+                connection.extend_window(stream, body.booked_bytes());
+            }
             State::Waiting(reply) => {
                 let reply = ready!(reply.as_mut().poll(cx));
                 return Poll::Ready(self.send_head(edge, connection, reply));

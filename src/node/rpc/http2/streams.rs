@@ -88,13 +88,15 @@ pub(super) fn receive(
             } => (stream, token, data, end),
             Event::Trailers { stream, token, .. } => (stream, token, &[][..], true),
         };
-        calls.note_frame(data.len());
-        match token {
-            PAGE => pages.receive(edge, &calls.client, &mut calls.sink, stream, data, end),
-            slot => calls.receive(slot as u32, data, end),
-        }
+        let is_waiting = if token == PAGE {
+            pages.receive(edge, &calls.client, stream, data, end)
+        } else {
+            calls.note_frame(data.len());
+            calls.receive(token as u32, data, end);
+            !end && calls.is_queued(token as u32)
+        };
         // The budgets count these bytes from here on.
-        if !end && !calls.is_queued(token as u32) {
+        if !end && !is_waiting {
             calls.sink.release(stream, data.len());
         }
     }

@@ -57,7 +57,7 @@ pub(super) struct Exchange {
     edge: Rc<Edge>,
     /// Has one call, in slot 0.
     calls: Calls<Buffer>,
-    /// Timer for the next look at a stream, which may have lost its leader.
+    /// Timer for the next look at a stream, which may have lost its leader, or at a read that waits for memory.
     tick: Option<Pin<Box<dyn Future<Output = ()>>>>,
     /// Messages of the request for the next step.
     unsent: Bytes,
@@ -187,6 +187,11 @@ impl Exchange {
         self.steps += 1;
     }
 
+    /// Returns whether this is a read, which waits until its response has room.
+    pub(super) fn has_waited_for_room(&self) -> bool {
+        matches!(self.method, Method::Range | Method::Txn) && !self.calls.has_written
+    }
+
     /// Counts the text of a part of a large response. The call has waited for room, so this needs none.
     pub(super) fn hold_part(&mut self, bytes: usize) {
         self.held.set(bytes);
@@ -238,7 +243,7 @@ impl Exchange {
         let mut progressed = calls.take_answers(cx);
         calls.send_waiting(GATEWAY_PIECE_BYTES);
         let sleep = || self.edge.clock.sleep(Duration::from_millis(EDGE_TICK_MS));
-        if self.method.shape() != Shape::Unary
+        if (self.method.shape() != Shape::Unary || calls.is_queued(0))
             && self.tick.get_or_insert_with(sleep).poll(cx).is_ready()
         {
             (self.tick, progressed) = (None, true);

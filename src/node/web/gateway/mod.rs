@@ -3,6 +3,7 @@
 //! So its calls have the checks, permissions and limits of all others, and no method has code of its own here. A client's
 //! certificate names no user here, as in etcd: a browser would send it along with the request of any page.
 
+mod body;
 mod exchange;
 mod socket;
 mod websocket;
@@ -17,14 +18,14 @@ use kontiki_etcd::api::json::{self, Converter};
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Code, Status};
 
+pub(crate) use self::body::RequestBody;
 use self::exchange::Exchange;
 pub(crate) use self::websocket::WebSocketCall;
 use super::http::Page;
 use super::pages::{PageRequest, Reply};
-use crate::budget::{Held, Share};
 use crate::calls::edge::Edge;
 use crate::io::pool::Pool;
-use crate::limits::{GATEWAY_INLINE_BYTES_MAX, GATEWAY_PIECE_BYTES};
+use crate::limits::{GATEWAY_CALL_BYTES, GATEWAY_INLINE_BYTES_MAX, GATEWAY_PIECE_BYTES};
 
 pub(crate) static CONVERTING: Pool = Pool::new("json");
 
@@ -35,52 +36,6 @@ pub(crate) struct Pieces {
     pub(crate) size_bytes: Option<u64>,
     /// Set if the next piece may take for ever.
     pub(crate) may_last: bool,
-}
-
-/// Body of a request, within the budget of its core.
-pub(crate) struct RequestBody {
-    bytes: Result<Vec<u8>, Status>,
-    edge: Rc<Edge>,
-    held: Held,
-}
-
-impl RequestBody {
-    pub(crate) fn new(edge: &Rc<Edge>) -> RequestBody {
-        RequestBody {
-            bytes: Ok(Vec::new()),
-            edge: Rc::clone(edge),
-            held: edge.budget.hold(Share::Calls),
-        }
-    }
-
-    pub(crate) fn size_bytes(&self) -> usize {
-        self.bytes.as_ref().map_or(0, Vec::len)
-    }
-
-    pub(crate) fn lacks_memory(&self) -> bool {
-        self.bytes == Err(status::TOO_MANY_REQUESTS)
-    }
-
-    /// Returns the bytes or the reason of their rejection, and their share of the budget.
-    pub(crate) fn into_parts(self) -> (Result<Vec<u8>, Status>, Held) {
-        (self.bytes, self.held)
-    }
-
-    /// Adds received bytes. Returns false once the request is refused, and the rest is of no use.
-    pub(crate) fn push(&mut self, more: &[u8]) -> bool {
-        if let Ok(bytes) = &mut self.bytes {
-            let (size, size_max) = (bytes.len() + more.len(), body_size_bytes_max(&self.edge));
-            if size as u64 > size_max {
-                self.bytes = Err(Status::message_too_large(size as u64, size_max));
-            } else if self.edge.try_hold(&self.held, size) {
-                bytes.extend_from_slice(more);
-            } else {
-                self.bytes = Err(status::TOO_MANY_REQUESTS);
-                self.held.set(0);
-            }
-        }
-        self.bytes.is_ok()
-    }
 }
 
 /// Returns the size of the largest request as JSON. base64 and the names of fields make a message larger.
@@ -124,9 +79,11 @@ async fn unary_pieces(mut exchange: Box<Exchange>) -> Result<Pieces, Status> {
     let (mut part, is_last) = exchange.next_part().await?;
     let size = convert::take_prefix(&mut part).ok_or(status::WRONG_ANSWER)?;
     let converter = Converter::new(exchange.method, size);
+    exchange.hold_part(part.len().saturating_sub(GATEWAY_CALL_BYTES));
     let (converter, text) = convert_part(&exchange, converter, part).await?;
+    exchange.hold_part(0);
     let size_bytes = is_last.then_some(text.len() as u64);
-    match is_last {
+    match is_last && !exchange.has_waited_for_room() {
         true => exchange.hold(text.len())?,
         false => exchange.hold_part(text.len()),
     }
@@ -197,7 +154,10 @@ async fn open(
             "Method Not Allowed".into(),
         ));
     }
-    let frames = requests(edge, method, body.bytes?.into()).await?;
+    let (text, held) = body.into_parts();
+    let frames = requests(edge, method, text?.into()).await?;
+    // The call takes this memory over before any other task runs.
+    drop(held);
     let mut exchange = Exchange::open(
         edge,
         method,

@@ -4,6 +4,8 @@ package greedy
 import (
 	"context"
 	"fmt"
+	"io"
+	"net/http"
 	"os/exec"
 	"strings"
 	"sync"
@@ -24,7 +26,7 @@ import (
 func start(t *testing.T, flags ...string) (*member.Member, context.Context) {
 	t.Parallel()
 	// A long election timeout gives requests time on a busy machine.
-	flags = append(flags, "--memory-budget-bytes=268435456", "--election-timeout=20000")
+	flags = append([]string{"--memory-budget-bytes=268435456", "--election-timeout=20000"}, flags...)
 	m := member.Start(t, member.Subject(t), member.Options{Flags: flags})
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
@@ -66,6 +68,39 @@ func TestCompressedAndRelayedBurstsWait(t *testing.T) {
 		source := member.Start(t, member.Newest(t), member.Options{AdvertiseOwnURL: true, Flags: []string{"--election-timeout=5000"}})
 		burst(t, []string{"--migrate-from", source.URL()})
 	})
+}
+
+// Goal: bursts of JSON and v2 requests succeed over both versions of HTTP, with and without Content-Length.
+func TestHTTPBurstsWait(t *testing.T) {
+	m, ctx := start(t, "--enable-v2", "--memory-budget-bytes=167772160")
+	value := strings.Repeat("v", 400_000)
+	for _, isHTTP2 := range []bool{false, true} {
+		transport := &http.Transport{Protocols: new(http.Protocols)}
+		transport.Protocols.SetHTTP1(!isHTTP2)
+		transport.Protocols.SetUnencryptedHTTP2(isHTTP2)
+		burst := func(count int, verb, path, text, want string) {
+			atOnce(t, fmt.Sprint(path, " over ", transport.Protocols), count, func(number int) (any, error) {
+				request := member.Must(http.NewRequestWithContext(ctx, verb, m.URL()+path, strings.NewReader(text)))
+				request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+				if number%8 == 0 {
+					request.ContentLength = -1
+				}
+				response, err := transport.RoundTrip(request)
+				if err != nil {
+					return nil, err
+				}
+				defer response.Body.Close()
+				if got, err := io.ReadAll(response.Body); err != nil || !strings.Contains(string(got), want) {
+					return nil, fmt.Errorf("%s: %.200s: %v", response.Status, got, err)
+				}
+				return nil, nil
+			})
+		}
+		burst(50, "POST", "/v3/kv/put", `{"key":"YQ==","value":"`+value+`"}`, "revision")
+		burst(100, "POST", "/v3/kv/range", `{"key":"YQ=="}`, value)
+		burst(40, "PUT", "/v2/keys/a?noValueOnSuccess=true", "value="+value, "action")
+		transport.CloseIdleConnections()
+	}
 }
 
 func create(key string) *pb.WatchRequest {
