@@ -16,17 +16,34 @@ use crate::budget::fair_queue::{FairQueue, size_class};
 
 /// Size from which a write is large.
 const LARGE_BYTES: u64 = 16 * KIB;
-/// Limits of the window. It is soft by one write.
-const WINDOW_BYTES_MIN: u64 = 2 * MIB;
+/// Limit of the window. It is soft by one write.
 const WINDOW_BYTES_MAX: u64 = 64 * MIB;
-/// The window grows while a write takes less than this multiple of the shortest latency, plus the slack.
-const LATENCY_FACTOR: u32 = 3;
-const LATENCY_SLACK: Duration = Duration::from_millis(5);
+/// Window while these are the only writes. The log and the links work on one write while the next arrives.
+const ALONE: Tuning = Tuning {
+    bytes_min: 2 * MIB,
+    latency_percent: 300,
+    latency_slack: Duration::from_millis(5),
+};
+/// Window while other writes wait behind these, at any member.
+const SHARED: Tuning = Tuning {
+    bytes_min: 512 * KIB,
+    latency_percent: 150,
+    latency_slack: Duration::from_millis(2),
+};
+/// Time after another write for which that window applies.
+const SHARED_TIME: Duration = Duration::from_secs(1);
 /// Time without large writes after which the shortest latency is measured anew.
 const IDLE: Duration = Duration::from_secs(1);
 
 /// Wait for a turn from which the window grows at any latency. The link may have become slower, and writes must not expire.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+
+struct Tuning {
+    bytes_min: u64,
+    /// The window grows while a write takes less than this part of the shortest latency, plus the slack.
+    latency_percent: u32,
+    latency_slack: Duration,
+}
 
 /// Large writes of this member's clients.
 #[derive(Default)]
@@ -46,6 +63,9 @@ pub(super) struct BulkWrites {
     /// Shortest latency of each class of size.
     latencies_min: BTreeMap<u32, Duration>,
     last_response: Instant,
+    /// Highest revision of a response. A gap shows that there are other writes.
+    revision: i64,
+    shared_until: Instant,
 }
 
 impl BulkWrites {
@@ -58,7 +78,8 @@ impl BulkWrites {
 
     /// Returns whether a waiting write has room in the window.
     pub(super) fn is_due(&self) -> bool {
-        !self.waiting.is_empty() && self.in_flight_bytes < WINDOW_BYTES_MIN + self.growth_bytes
+        !self.waiting.is_empty()
+            && self.in_flight_bytes < self.tuning().bytes_min + self.growth_bytes
     }
 
     /// Takes the large writes out of `requests`, and appends those whose turn it is. `is_stopping` appends all. Returns
@@ -109,6 +130,10 @@ impl BulkWrites {
             self.in_flight_bytes -= size;
             self.last_response = now;
             if answer.result.is_ok() {
+                if answer.header.revision > self.revision + 1 {
+                    self.shared_until = now + SHARED_TIME;
+                }
+                self.revision = self.revision.max(answer.header.revision);
                 self.adapt(size, now.since(began));
             }
         }
@@ -124,17 +149,28 @@ impl BulkWrites {
         }
     }
 
+    fn tuning(&self) -> Tuning {
+        if self.last_response < self.shared_until {
+            SHARED
+        } else {
+            ALONE
+        }
+    }
+
     fn adapt(&mut self, size: u64, latency: Duration) {
+        let tuning = self.tuning();
         let shortest = self
             .latencies_min
             .entry(size_class(size))
             .or_insert(latency);
         *shortest = latency.min(*shortest);
-        if latency > LATENCY_FACTOR * *shortest + LATENCY_SLACK && self.last_wait < WAIT_MAX {
+        if latency > *shortest * tuning.latency_percent / 100 + tuning.latency_slack
+            && self.last_wait < WAIT_MAX
+        {
             self.growth_bytes = self.growth_bytes.saturating_sub(size / 2);
         } else if !self.waiting.is_empty() {
             self.growth_bytes =
-                (self.growth_bytes + size / 2).min(WINDOW_BYTES_MAX - WINDOW_BYTES_MIN);
+                (self.growth_bytes + size / 2).min(WINDOW_BYTES_MAX - ALONE.bytes_min);
         }
     }
 }
@@ -220,23 +256,26 @@ mod tests {
         );
     }
 
-    /// Goal: a disk that takes 4 ms for each write stays busy behind a short and a long link. Its queue stays short.
+    /// Goal: a disk that takes 4 ms for each write stays busy behind a short and a long link. Its queue stays short, and
+    /// shorter while there are other writes.
     #[test]
     fn window_follows_the_link() {
-        for link_ms in [0, 10, 100] {
+        for (link_ms, other_writes) in [0, 10, 100].into_iter().flat_map(|ms| [(ms, 0), (ms, 1)]) {
+            let queue_ms_max = [32 + 4 * link_ms, 12 + link_ms][other_writes as usize];
             let mut bulk = BulkWrites::new(u64::MAX);
             let mut requests = Vec::from_iter((0..100).map(|number| put(1, number, MIB)));
             let (mut pipe, mut now, mut free_at) = (VecDeque::new(), 0, 0);
-            for _ in 0..3_000 {
+            for number in 1..=3_000 {
                 bulk.exchange(&mut requests, false, at(now));
                 for request in requests.drain(..) {
                     free_at = now.max(free_at) + 4;
                     pipe.push_back((free_at + link_ms, request));
                 }
-                assert!(free_at - now <= 32 + 4 * link_ms, "{} ms", free_at - now);
+                assert!(free_at - now <= queue_ms_max, "{} ms", free_at - now);
                 let (done_at, request) = pipe.pop_front().unwrap();
                 let mut answer = Answer::refused(request.ticket, Refusal::TimedOut);
                 answer.result = Ok(Response::Put(Default::default()));
+                answer.header.revision = number * (1 + other_writes);
                 now = done_at;
                 bulk.observe(&[answer], at(now));
                 requests.push(request);
