@@ -241,9 +241,7 @@ impl Edge {
 
     /// Returns whether large reads wait for memory that stalled clients may hold.
     pub(crate) fn has_waiting_readers(&self) -> bool {
-        self.turns.pages.is_contended()
-            || self.turns.listings.is_contended()
-            || self.budget.is_contended(Share::Listings, self.clock.now())
+        self.turns.is_contended() || self.budget.is_contended(Share::Listings, self.clock.now())
     }
 
     /// Sets a booking if there is room. Otherwise counts a rejected request, and returns false.

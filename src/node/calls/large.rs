@@ -51,6 +51,10 @@ impl Turns {
             pace: Semaphore::new(1),
         }
     }
+
+    pub(crate) fn is_contended(&self) -> bool {
+        self.pages.is_contended() || self.listings.is_contended()
+    }
 }
 
 /// A connection's part in the [`Turns`].

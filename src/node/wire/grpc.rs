@@ -456,6 +456,19 @@ impl Assembler {
         (1..FRAME_PREFIX_BYTES).try_fold(0, |size, _| Some(size << 8 | u64::from(*prefix.next()?)))
     }
 
+    /// Returns the size that this message of `size` bytes may have when it is unpacked. A whole message states it at its end.
+    pub(crate) fn unpacked_bytes_max(&self, received: &[u8], size: u64) -> u64 {
+        const GZIP_RATIO_MAX: u64 = 1_032;
+        match received
+            .get(..FRAME_PREFIX_BYTES + size as usize)
+            .filter(|_| self.partial.is_empty())
+        {
+            Some([0, ..]) => size,
+            Some(&[.., a, b, c, d]) => u32::from_le_bytes([a, b, c, d]).into(),
+            _ => GZIP_RATIO_MAX * size,
+        }
+    }
+
     /// Allocates the memory for a message of this size.
     pub(crate) fn reserve(&mut self, size: usize) {
         self.partial

@@ -22,13 +22,14 @@ impl<S: Sink> Calls<S> {
         let is_upload_in_the_way = self.edge.budget.is_half_full(Share::Calls)
             && !self.is_held_back()
             && now.since(self.windows.last_large) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
-        let is_contended = self.edge.has_waiting_readers()
+        // On a slow link, a response may wait long for its turn although the client reads.
+        let reads_nothing = now.since(self.last_sent) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
+        let is_contended = self.edge.turns.is_contended()
             || self
                 .page_turns
                 .as_deref()
                 .is_some_and(Semaphore::is_contended);
-        // On a slow link, a response may wait long for its turn although the client reads.
-        let reads_nothing = now.since(self.last_sent) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
+        let is_hoarding = reads_nothing && self.edge.budget.is_contended(Share::Listings, now);
         self.restore_windows();
         let is_named = |call: &Call| matches!(call.caller, Caller::Token(_) | Caller::User(_));
         if let Some(&slot) = self.find(is_named).last() {
@@ -39,7 +40,7 @@ impl<S: Sink> Calls<S> {
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);
             let is_stalled = now.since(call.touched) >= stall;
             let is_slow = now.since(call.touched) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
-            let is_in_the_way = is_slow && is_contended && !call.is_write;
+            let is_in_the_way = is_slow && (is_contended || is_hoarding) && !call.is_write;
             let lacks_leader =
                 is_leaderless && call.needs_leader && call.method.shape() != Shape::Unary;
             let should_move = call
@@ -71,7 +72,8 @@ impl<S: Sink> Calls<S> {
                     let is_unread = !passed.1.frame.is_empty()
                         && (is_late
                             || is_slow && self.relay.as_ref().is_some_and(|relay| relay.is_full()));
-                    let is_unsent = is_stalled
+                    let is_unsent = (is_stalled
+                        || is_slow && is_upload_in_the_way && passed.0.received_bytes() > 0)
                         && self
                             .relay
                             .as_ref()
@@ -108,9 +110,7 @@ impl<S: Sink> Calls<S> {
                     self.abandon(slot);
                 }
                 State::Backup(_) => {}
-                State::Sending(_)
-                    if is_in_the_way && reads_nothing && call.held.0 == Share::Listings =>
-                {
+                State::Sending(_) if is_slow && is_hoarding && call.held.0 == Share::Listings => {
                     self.note_overload("a client does not read its responses");
                     self.abandon(slot);
                 }

@@ -104,7 +104,7 @@ pub(crate) struct Calls<S: Sink> {
     plenty_bytes: u64,
     /// Bytes of large messages that may still be sent in this pass.
     room: usize,
-    /// Time at which the client last took a part of a large message.
+    /// Time at which the client last took a part of a large response to a read.
     last_sent: Instant,
     /// Bytes of compressed messages that were unpacked in this turn.
     unpacked_bytes: usize,
@@ -796,7 +796,7 @@ impl<S: Sink> Drop for Calls<S> {
 /// Reason to refuse a call.
 const CALLS_FULL: &str = "requests and responses exceed their memory budget";
 
-const SHARD_FULL: &str = "the shard's request queue is full";
+const SHARD_FULL: &str = "the shard has no room for further requests of this kind";
 
 /// Reason to refuse a large response.
 const LISTINGS_FULL: &str = "unread responses to reads exceed their memory budget";

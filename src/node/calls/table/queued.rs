@@ -9,6 +9,7 @@ use std::task::Context;
 
 use kontiki_engine::shard::event::{Refusal, Response};
 use kontiki_engine::shard::size::answer_bytes;
+use kontiki_etcd::api::convert::FRAME_PREFIX_BYTES;
 use kontiki_etcd::api::method;
 use kontiki_etcd::api::{large, status};
 
@@ -22,9 +23,6 @@ use crate::limits::{
     EDGE_MEMORY_RETRY, EDGE_STREAM_TURN_BYTES,
 };
 use crate::wire::grpc::Assembler;
-
-/// Highest ratio of compression that the format allows.
-const GZIP_RATIO_MAX: u64 = 1_032;
 
 /// Waiting calls of a connection.
 #[derive(Default)]
@@ -92,7 +90,20 @@ impl<S: Sink> Calls<S> {
             return;
         };
         let (sent_size, size) = match assembler.is_gzip() {
-            true => (size, size.max(self.unpacked_bytes_max(size))),
+            true => {
+                let size_max = self
+                    .edge
+                    .budget
+                    .reserve_bytes(Share::Calls)
+                    .min(self.edge.message_size_bytes_max());
+                (
+                    size,
+                    assembler
+                        .unpacked_bytes_max(data, size)
+                        .min(size_max)
+                        .max(size),
+                )
+            }
             false => (size, size),
         };
         if call.has_booked(Share::Calls, size) || !call.may_wait {
@@ -115,14 +126,6 @@ impl<S: Sink> Calls<S> {
         if sent_size > data.len() as u64 {
             self.expect_message(slot, sent_size);
         }
-    }
-
-    /// Returns the bytes to book for a compressed message, until it is unpacked.
-    fn unpacked_bytes_max(&self, size: u64) -> u64 {
-        let size_max = self.edge.budget.reserve_bytes(Share::Calls);
-        (GZIP_RATIO_MAX * size)
-            .min(size_max)
-            .min(self.edge.message_size_bytes_max())
     }
 
     /// Keeps bytes that the client has sent before its window closed.
@@ -348,8 +351,11 @@ impl<S: Sink> Calls<S> {
             Some(Ok(method::Call::Ask(read))) => self.ask(slot, Question::Unary(read)),
             Some(other) => self.end(slot, &other.err().unwrap_or(status::WRONG_ANSWER)),
             None => {
+                let sent_size = queued.assembler.next_size(&queued.received).unwrap_or(size);
                 self.calls[slot as usize].state = State::Receiving(queued.assembler);
-                self.expect_message(slot, size);
+                if sent_size + FRAME_PREFIX_BYTES as u64 > queued.received.len() as u64 {
+                    self.expect_message(slot, sent_size);
+                }
                 self.receive(slot, &queued.received, queued.has_ended);
             }
         }

@@ -156,7 +156,10 @@ impl<S: Sink> Calls<S> {
         let stream = call.stream;
         let sent = body.send(&mut room, |data| self.sink.data(stream, data));
         if room < share {
-            (call.touched, self.last_sent) = (self.now, self.now);
+            call.touched = self.now;
+            if call.held.0 == Share::Listings {
+                self.last_sent = self.now;
+            }
             self.room -= share - room;
         }
         let held = body.held_bytes();

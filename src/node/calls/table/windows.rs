@@ -75,7 +75,9 @@ impl<S: Sink> Calls<S> {
         }
         self.sink.set_stream_windows(self.windows.bytes());
         for (_, call) in &self.calls {
-            if let (State::Receiving(_), (Share::Calls, bytes)) = (&call.state, call.held) {
+            if let (State::Receiving(_) | State::Passed(_), (Share::Calls, bytes)) =
+                (&call.state, call.held)
+            {
                 let booked = bytes.saturating_sub(EDGE_CALL_BYTES);
                 self.sink.extend_window(call.stream, booked as usize);
             }

@@ -78,7 +78,11 @@ pub(super) async fn collect(
 ) -> Result<bool, Refusal> {
     loop {
         progress.phase.set(Phase::Queued);
+        let before = into.booked_bytes();
         poll_fn(|cx| into.poll_room(cx)).await;
+        progress
+            .body_bytes
+            .update(|bytes| bytes + (into.booked_bytes() - before) as u64);
         progress.phase.set(Phase::Receiving);
         let frame = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
         progress.phase.set(Phase::Serving);

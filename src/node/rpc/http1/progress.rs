@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 /// Bytes of a body that count as progress. A trickle must not keep the memory of a whole body.
-const BODY_STEP_BYTES: u64 = 16 << 10;
+const BODY_STEP_BYTES: u64 = 8 << 10;
 
 #[derive(Default)]
 pub(super) struct Progress {
@@ -13,7 +13,7 @@ pub(super) struct Progress {
     pub(super) responses: Cell<u64>,
     /// Writes that the wire has taken.
     pub(super) writes: Cell<u64>,
-    /// Received bytes of bodies for the gateway.
+    /// Booked and received bytes of bodies for the gateway. So the end of a wait for memory counts as progress.
     pub(super) body_bytes: Cell<u64>,
     /// Set from the first byte of a request until its response.
     pub(super) has_request: Cell<bool>,

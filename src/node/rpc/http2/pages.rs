@@ -132,9 +132,21 @@ impl PageStreams {
         mut room: usize,
     ) -> bool {
         let (mut progressed, mut served) = (false, 0);
+        // As with gRPC, a connection books a part of the share, and has one place in its line.
+        let bodies = || self.0.iter().filter_map(PageStream::body);
+        let mut booked: usize = bodies().map(RequestBody::booked_bytes).sum();
+        let mut is_in_line = bodies().any(RequestBody::is_waiting);
         self.0.retain_mut(|page| {
+            let is_new = page.body().is_some_and(RequestBody::is_new);
+            if is_new && (is_in_line || booked as u64 >= edge.connection_bytes_max(Share::Calls)) {
+                return true;
+            }
             let has_room = room > 0;
             let step = page.poll(edge, connection, cx, &mut room);
+            if let Some(body) = page.body().filter(|_| is_new) {
+                booked += body.booked_bytes();
+                is_in_line |= body.is_waiting();
+            }
             if step.is_ready() {
                 (progressed, page.touched) = (true, edge.clock.now());
             }
@@ -152,15 +164,20 @@ impl PageStreams {
 
     /// Ends the requests whose client has stalled.
     pub(super) fn end_late(&mut self, edge: &Edge, connection: &mut Connection, now: Instant) {
+        // On a slow link, a body may wait long for its turn although the client sends.
+        let is_booked = |page: &PageStream| page.body().is_some_and(|body| body.booked_bytes() > 0);
+        let is_recent = |page: &PageStream| {
+            now.since(page.touched) < Duration::from_millis(EDGE_STALL_MS_SHORT)
+        };
+        let is_in_the_way = edge.budget.is_contended(Share::Calls, now)
+            && !self.0.iter().any(|page| is_booked(page) && is_recent(page));
         self.0.retain(|page| {
             let stall_ms = match &page.state {
                 State::Waiting(_) => return true,
                 State::Sending(rest, _) if rest.is_empty() => return true,
                 State::Sending(_, Some(_)) if edge.has_waiting_readers() => EDGE_STALL_MS_SHORT,
                 State::Receiving(request) if request.2.is_waiting() => return true,
-                State::Receiving(_) if edge.budget.is_contended(Share::Calls, now) => {
-                    EDGE_STALL_MS_SHORT
-                }
+                State::Receiving(_) if is_in_the_way && is_booked(page) => EDGE_STALL_MS_SHORT,
                 State::Sending(..) | State::Receiving(_) => EDGE_STALL_MS_MAX,
             };
             let stays = now.since(page.touched) < Duration::from_millis(stall_ms);
@@ -173,6 +190,14 @@ impl PageStreams {
 }
 
 impl PageStream {
+    /// Returns the body of the request while it is incomplete.
+    fn body(&self) -> Option<&RequestBody> {
+        match &self.state {
+            State::Receiving(request) => Some(&request.2),
+            _ => None,
+        }
+    }
+
     /// Makes one step. Ready with whether further ones follow.
     fn poll(
         &mut self,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Core, call, call_raw, finish, frame, head, run, settle};
+use crate::support::{Core, call, call_raw, finish, frame, head, run, settle, with_time};
 use bytes::Bytes;
 use kontiki_engine::keyspace::request::{KeyValue, PutResponse, RangeResponse};
 use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response};
@@ -459,7 +459,7 @@ async fn pass_time_until(core: &Core, happened: impl Fn() -> bool) {
     }
 }
 
-/// Goal: clients that do not read a list of many keys cost neither their own puts nor other clients. Further lists wait,
+/// Goal: clients that barely read a list of many keys cost neither their own puts nor other clients. Further lists wait,
 /// and get etcd's status unless the first ones are read or given up in time.
 #[test]
 fn unread_lists() {
@@ -502,7 +502,7 @@ fn unread_lists() {
         stream.send_data(frame(&request), true).unwrap();
         let begun = tokio::task::spawn_local(response);
         pass_time_until(&core, || begun.is_finished()).await;
-        let unread = begun.await.unwrap().unwrap();
+        let mut unread = begun.await.unwrap().unwrap().into_body();
         assert!(core.edge.held_bytes() > 500_000);
         let (other, _other_server) = core.client().await;
         for client in [&client, &other] {
@@ -511,7 +511,14 @@ fn unread_lists() {
             }
             let wait = async {
                 settle().await;
-                core.clock.advance(EdgeConfig::default().request_timeout);
+                // A slow reader is not given up.
+                for _ in 0..7 {
+                    let part = unread.data().await.unwrap().unwrap();
+                    unread.flow_control().release_capacity(part.len()).unwrap();
+                    settle().await;
+                    core.clock
+                        .advance(EdgeConfig::default().request_timeout / 7);
+                }
             };
             let (refused, ()) = tokio::join!(call(client, RANGE, &request), wait);
             assert_eq!(
@@ -583,12 +590,21 @@ fn unread_gets_make_room() {
         let (other, _other_server) = core.client().await;
         settle().await;
         let wait = async {
-            for _ in 0..100 {
+            while core.edge.counters().overloaded.get() == 0 {
                 settle().await;
                 core.clock.advance(Duration::from_millis(100));
             }
         };
-        let (reply, ()) = tokio::join!(call(&other, RANGE, &request), wait);
+        let json = crate::outcomes::post(&core, "range", r#"{"key":"aw=="}"#).await;
+        let (reply, json, ()) = tokio::join!(
+            with_time(&core, call(&other, RANGE, &request)),
+            with_time(&core, json),
+            wait
+        );
+        assert!(
+            json.starts_with("HTTP/1.1 200") && json.len() > 200_000,
+            "{json:.300}"
+        );
         assert_eq!((reply.code, core.edge.counters().overloaded.get()), (0, 1));
     });
 }

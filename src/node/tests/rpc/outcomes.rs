@@ -92,7 +92,11 @@ async fn send(client: &SendRequest<Bytes>, path: &str, message: &impl Message) -
 }
 
 /// Sends a request to the JSON gateway, and returns the future of the whole HTTP response.
-async fn post(core: &Core, path: &str, body: &str) -> impl Future<Output = String> + use<> {
+pub(crate) async fn post(
+    core: &Core,
+    path: &str,
+    body: &str,
+) -> impl Future<Output = String> + use<> {
     let (mut stream, _server) = core.connect(1 << 16);
     let request = format!(
         "POST /v3/kv/{path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
@@ -255,7 +259,8 @@ fn writes_beside_an_unread_deletion() {
     });
 }
 
-/// Goal: a response that is too large for JSON, or for gRPC, is an unknown outcome for a write and an error for a read.
+/// Goal: a response that is too large for JSON, or for gRPC, is an unknown outcome for a write. A read waits for
+/// room, and may then exceed its share.
 #[test]
 fn responses_that_cannot_be_delivered() {
     run(async {
@@ -278,7 +283,7 @@ fn responses_that_cannot_be_delivered() {
         for (path, status, text) in [
             ("put", "HTTP/1.1 500", UNKNOWN),
             ("deleterange", "HTTP/1.1 500", UNKNOWN),
-            ("range", "HTTP/1.1 429", "as JSON"),
+            ("range", "HTTP/1.1 200", r#"BwcH"}]}"#),
         ] {
             let response = post(&core, path, r#"{"key":"aw=="}"#).await;
             let response = with_time(&core, response).await;

@@ -63,6 +63,11 @@ impl RequestBody {
         self.held.bytes()
     }
 
+    /// Returns whether the body has not asked for room yet.
+    pub(crate) fn is_new(&self) -> bool {
+        self.bytes.is_ok() && self.held.bytes() == 0 && self.wait.is_none()
+    }
+
     pub(crate) fn is_waiting(&self) -> bool {
         self.wait.is_some()
     }

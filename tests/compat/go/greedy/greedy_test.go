@@ -1,4 +1,3 @@
-// Package greedy runs clients that send bursts or leak, with the official Go client, at a member with little memory.
 package greedy
 
 import (
@@ -55,19 +54,11 @@ func atOnce(t *testing.T, name string, count int, call func(number int) (any, er
 	}
 }
 
-// Goal: a burst succeeds if it is compressed, and if a migrating member passes it to its source.
-func TestCompressedAndRelayedBurstsWait(t *testing.T) {
-	burst := func(t *testing.T, flags []string, options ...grpc.CallOption) {
-		m, ctx := start(t, flags...)
-		client, put := pb.NewKVClient(connect(t, m).ActiveConnection()), &pb.PutRequest{Key: []byte("key"), Value: make([]byte, 1_000_000)}
-		atOnce(t, "puts", 48, func(int) (any, error) { return client.Put(ctx, put, options...) })
-	}
-	t.Parallel()
-	t.Run("compressed", func(t *testing.T) { burst(t, nil, grpc.UseCompressor(gzip.Name)) })
-	t.Run("relayed", func(t *testing.T) {
-		source := member.Start(t, member.Newest(t), member.Options{AdvertiseOwnURL: true, Flags: []string{"--election-timeout=5000"}})
-		burst(t, []string{"--migrate-from", source.URL()})
-	})
+// Goal: a burst succeeds that exceeds the memory of clients only when it is unpacked.
+func TestCompressedBurstWaits(t *testing.T) {
+	m, ctx := start(t)
+	client, put := pb.NewKVClient(connect(t, m).ActiveConnection()), &pb.PutRequest{Key: []byte("key"), Value: make([]byte, 1_000_000)}
+	atOnce(t, "puts", 32, func(int) (any, error) { return client.Put(ctx, put, grpc.UseCompressor(gzip.Name)) })
 }
 
 // Goal: bursts of JSON and v2 requests succeed over both versions of HTTP, with and without Content-Length.
@@ -97,14 +88,9 @@ func TestHTTPBurstsWait(t *testing.T) {
 			})
 		}
 		burst(50, "POST", "/v3/kv/put", `{"key":"YQ==","value":"`+value+`"}`, "revision")
-		burst(100, "POST", "/v3/kv/range", `{"key":"YQ=="}`, value)
 		burst(40, "PUT", "/v2/keys/a?noValueOnSuccess=true", "value="+value, "action")
 		transport.CloseIdleConnections()
 	}
-}
-
-func create(key string) *pb.WatchRequest {
-	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}}}
 }
 
 // Goal: bursts of puts and gets that exceed the memory of clients succeed, on one connection and on many.

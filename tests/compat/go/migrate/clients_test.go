@@ -131,3 +131,20 @@ func TestShortStreams(t *testing.T) {
 		}
 	}
 }
+
+// TestPassedBurstWaits: requests for the source wait if they exceed the memory of their connection, which is at most 64 MiB.
+func TestPassedBurstWaits(t *testing.T) {
+	t.Parallel()
+	m := newMigration(t, member.Newest(t), 1, false)
+	m.start()
+	client, key := m.connect(m.target, ""), strings.Repeat("k", 1_000_000)
+	var calls sync.WaitGroup
+	for range 160 {
+		calls.Go(func() {
+			if _, err := client.Get(m.ctx, key, clientv3.WithSerializable()); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	calls.Wait()
+}
