@@ -92,7 +92,7 @@ func (s *side) endpoints() (all []endpoint) {
 }
 
 func (s *side) connect(members ...*member.Member) *clientv3.Client {
-	config := clientv3.Config{Logger: zap.NewNop()}
+	config := clientv3.Config{Logger: zap.NewNop(), Token: s.token}
 	for _, m := range members {
 		config.Endpoints = append(config.Endpoints, m.Address)
 	}

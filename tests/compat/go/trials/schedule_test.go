@@ -28,8 +28,10 @@ type schedule struct {
 	// prefersFirstLeader gives that member a higher leader priority. etcd has no such flag.
 	prefersFirstLeader bool
 	// adapted makes the schedule wait until Kontiki has lowered its election timeout.
-	adapted  bool
-	episodes []episode
+	adapted bool
+	// hasGreedyClients adds their data, and hasUsers turns authentication on.
+	hasGreedyClients, hasUsers bool
+	episodes                   []episode
 }
 
 // episode is a group of faults that begin together. Roles are assigned to members just before it.

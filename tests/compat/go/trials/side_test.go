@@ -41,6 +41,8 @@ type side struct {
 	busy  []sync.Mutex
 	roles atomic.Pointer[roles]
 	http  *http.Client
+	// token is that of root, if authentication is on.
+	token string
 	// running ends when the applications must start no more calls.
 	running context.Context
 	// tasks are the faults, the calls and the loops that start calls.
@@ -55,6 +57,10 @@ func newSide(t *testing.T, kind member.Kind, plan schedule) *side {
 	s.http = &http.Client{Transport: &http.Transport{}}
 	t.Cleanup(s.http.CloseIdleConnections)
 	options := member.Options{AdvertiseOwnURL: true, Links: s.links}
+	if plan.hasUsers {
+		// The default, which other tests lower.
+		options.Flags = []string{"--bcrypt-cost=10"}
+	}
 	if plan.needsDisks() {
 		options.Prepare = func(directory string, _ []string) { s.disks = append(s.disks, member.NewDisk(t, directory)) }
 	}
@@ -85,6 +91,9 @@ func newSide(t *testing.T, kind member.Kind, plan schedule) *side {
 		return fmt.Errorf("m%d of %s does not become the leader: %v", plan.firstLeader, kind.Name, err)
 	})
 	s.assignRoles(plan.firstLeader)
+	if plan.hasGreedyClients {
+		s.prepareGreedy(plan)
+	}
 	return s
 }
 
@@ -228,6 +237,9 @@ func (s *side) post(ctx context.Context, m *member.Member, path string, request,
 }
 
 func (s *side) fetch(request *http.Request) ([]byte, error) {
+	if s.token != "" {
+		request.Header.Set("Authorization", s.token)
+	}
 	response, err := s.http.Do(request)
 	if err != nil {
 		return nil, err

@@ -149,23 +149,32 @@ func noteStalls(ctx context.Context, sides []*side) (total time.Duration) {
 	return total
 }
 
-// selectSchedules parses a list such as "1..100,7,total-gaps". The word "named" stands for all fixed schedules.
+// selectSchedules parses a list such as "1..100,7,total-gaps,greedy-1..5". The word "named" stands for all fixed schedules of
+// faults, and "greedy" for those of greedy clients.
 func selectSchedules(list string) (plans []schedule, err error) {
+	fixed := slices.Concat(named, greedySchedules())
 	for word := range strings.SplitSeq(list, ",") {
-		low, high, isRange := strings.Cut(word, "..")
+		seeds, isGreedy := strings.CutPrefix(word, "greedy-")
+		low, high, isRange := strings.Cut(seeds, "..")
 		if !isRange {
 			high = low
 		}
 		first, firstErr := strconv.ParseUint(low, 10, 32)
 		last, lastErr := strconv.ParseUint(high, 10, 32)
-		switch index := slices.IndexFunc(named, func(s schedule) bool { return s.name == word }); {
+		switch index := slices.IndexFunc(fixed, func(s schedule) bool { return s.name == word }); {
 		case word == "named":
 			plans = append(plans, named...)
+		case word == "greedy":
+			plans = append(plans, greedySchedules()...)
 		case index >= 0:
-			plans = append(plans, named[index])
+			plans = append(plans, fixed[index])
 		case firstErr == nil && lastErr == nil && first <= last:
 			for seed := first; seed <= last; seed++ {
-				plans = append(plans, draw(seed))
+				if isGreedy {
+					plans = append(plans, drawGreedy(seed))
+				} else {
+					plans = append(plans, draw(seed))
+				}
 			}
 		default:
 			return nil, fmt.Errorf("%q is no seed, range of seeds or name of a schedule", word)
