@@ -61,17 +61,14 @@ pub(super) fn prepare(directory: &DataDirectory, identity: &Identity) -> Result<
             && device(&log) == device(directory.path())
     });
     let mut stored = identity::keep_copy(directory, identity);
-    // An unreadable mark is empty, and may say "inside" at a later start.
-    let is_unreadable = Mark::LOG_PLACE
-        .read(directory.path())?
-        .is_some_and(|mark| mark.is_empty());
     match (
-        was_inside(directory)? || is_unreadable && !is_inside,
+        Mark::LOG_PLACE.read(directory.path())?.as_deref(),
         is_inside,
     ) {
-        (true, false) => Mark::LOG_PLACE.write(directory.path(), b"apart\n")?,
-        (false, true) => stored = stored.and(Mark::LOG_PLACE.write(directory.path(), INSIDE)),
-        _ => {}
+        // An unreadable mark is empty, and may say "inside" at a later start.
+        (Some(INSIDE | []), false) => Mark::LOG_PLACE.write(directory.path(), b"apart\n")?,
+        (Some(INSIDE), true) | (_, false) => {}
+        (_, true) => stored = stored.and(Mark::LOG_PLACE.write(directory.path(), INSIDE)),
     }
     if let Err(error) = stored {
         tracing::warn!("{error}");

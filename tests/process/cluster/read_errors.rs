@@ -270,3 +270,19 @@ fn other_errors_are_no_damage() {
         "{output:?}"
     );
 }
+
+/// Goal: with `--wal-dir`, a start replaces a mark that says, or may say, that the log is in the data directory.
+#[test]
+fn place_of_the_log_is_corrected() {
+    let mut group = Group::prepare("log-place", 1, &[]);
+    let flag = format!("--wal-dir={}", group.home().join("wal").display());
+    group.options[0].extra.push(flag);
+    group.start_missing();
+    let mark = group.options[0].data_dir.join("log-place");
+    for content in ["", "inside\n"] {
+        group.kill(0);
+        std::fs::write(&mark, content).expect("written");
+        group.start_missing();
+        assert_eq!(std::fs::read(&mark).expect("read"), b"apart\n");
+    }
+}
