@@ -58,11 +58,15 @@ pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
     if let Some(shortage) = memory.shortage {
         tracing::warn!("{shortage}");
     }
-    let has_etcd_data = may_exist(&config.data_dir.join("member"));
+    let has_etcd_data = config
+        .wal_dir
+        .iter()
+        .chain([&config.data_dir])
+        .any(|path| may_exist(&path.join("member")));
     let outcome = server::run(config);
     match &outcome {
         // Bitnami's start script deletes the data directory after a fatal line.
-        Err(error) if has_etcd_data || error.protects_other_data() => tracing::error!("{error}"),
+        Err(error) if has_etcd_data || error.is_locked() => tracing::error!("{error}"),
         Err(error) => tracing::error!(target: FATAL_TARGET, "{error}"),
         Ok(()) => {}
     }

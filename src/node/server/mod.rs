@@ -146,17 +146,10 @@ pub enum ServerError {
 }
 
 impl ServerError {
-    /// Returns whether the data directory has etcd's data, or is in use by another process.
+    /// Returns whether another process uses the data directory.
     #[must_use]
-    pub fn protects_other_data(&self) -> bool {
-        use DirectoryError::{EtcdData, ImportUnfinished, Locked, TwoStores};
-        matches!(
-            self,
-            ServerError::Import(_)
-                | ServerError::Directory(
-                    EtcdData { .. } | ImportUnfinished { .. } | TwoStores { .. } | Locked { .. }
-                )
-        )
+    pub fn is_locked(&self) -> bool {
+        matches!(self, ServerError::Directory(DirectoryError::Locked { .. }))
     }
 }
 

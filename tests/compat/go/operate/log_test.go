@@ -49,7 +49,8 @@ func TestLinesOfStartScripts(t *testing.T) {
 	}
 }
 
-// TestLineOfFailedStart: a failed start is fatal, as in etcd. On etcd's data it is not, so that no script deletes that.
+// TestLineOfFailedStart: a failed start is fatal, as in etcd. On the data of etcd or of a running member it is not, so
+// that no script deletes that.
 func TestLineOfFailedStart(t *testing.T) {
 	t.Parallel()
 	isFile := func(directory string, _ []string) { member.Must(0, os.WriteFile(directory, nil, 0o600)) }
@@ -59,10 +60,26 @@ func TestLineOfFailedStart(t *testing.T) {
 	ofEtcd := func(directory string, _ []string) {
 		member.Must(0, os.MkdirAll(filepath.Join(directory, "member/snap"), 0o700))
 	}
-	m := member.Start(t, member.Subject(t), member.Options{MayFail: true, Prepare: ofEtcd})
-	m.AwaitLog(t, "kontiki: "+m.DataDir, func() {})
-	if strings.Contains(m.Log(), fatal) {
-		t.Error(m.Log())
+	apart, running := t.TempDir(), member.Start(t, member.Subject(t), member.Options{})
+	ofEtcd(apart, nil)
+	// This error precedes the look at the directories.
+	early := "--audit-log=" + apart + "/missing/audit"
+	for _, test := range []struct {
+		cause   string
+		options member.Options
+	}{
+		{"data of an etcd member", member.Options{Prepare: ofEtcd}},
+		{"member/snap/db", member.Options{Prepare: ofEtcd, Flags: []string{"--import-etcd-data"}}},
+		{"missing/audit", member.Options{Prepare: ofEtcd, Flags: []string{early}}},
+		{"missing/audit", member.Options{Flags: []string{early, "--wal-dir", apart}}},
+		{"locked by another process", member.Options{Flags: []string{"--data-dir", running.DataDir}}},
+	} {
+		test.options.MayFail = true
+		m := member.Start(t, member.Subject(t), test.options)
+		m.AwaitLog(t, "\nkontiki: ", func() {})
+		if log := m.Log(); strings.Contains(log, fatal) || !strings.Contains(log, test.cause) {
+			t.Errorf("want an error with %q that is not fatal:\n%s", test.cause, log)
+		}
 	}
 }
 
