@@ -15,6 +15,7 @@ use kontiki_engine::base::ShardId;
 use rustix::fs::{FlockOperation, flock};
 
 use super::imported::{self, EtcdData};
+use crate::io::clock::Clock;
 
 /// The data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +63,8 @@ impl DirectoryError {
     }
 }
 
+/// Pause before the second attempt of a read.
+const READ_RETRY: Duration = Duration::from_secs(1);
 /// Pause between two attempts to lock a directory.
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 /// Attempts to lock a directory, for two seconds in all.
@@ -351,7 +354,12 @@ pub(super) fn is_media_error(error: &io::Error) -> bool {
 
 /// Waits before a failed read is repeated, so that a brief outage of shared storage does not count as damage.
 pub(super) fn pause_after_read_error() {
-    std::thread::park_timeout(Duration::from_secs(1));
+    let clock = Clock::new();
+    let due = clock.now() + READ_RETRY;
+    // A channel that this thread has used may end a park early.
+    while clock.now() < due {
+        std::thread::park_timeout(due.since(clock.now().min(due)));
+    }
 }
 
 /// Returns the error of a call on a file. It does not blame the directory for a missing permission.
@@ -459,6 +467,16 @@ mod tests {
             [libc::EACCES, libc::EMFILE, libc::ENOMEM, libc::ESTALE].map(check),
             [false; 4]
         );
+    }
+
+    /// Goal: a pending wake-up of the thread does not shorten the pause before a second read.
+    #[test]
+    fn pause_outlasts_a_wake_up() {
+        let clock = Clock::new();
+        let begun = clock.now();
+        std::thread::current().unpark();
+        pause_after_read_error();
+        assert!(clock.now().since(begun) >= READ_RETRY);
     }
 
     /// Goal: a replaced file has the new bytes and leaves nothing beside it.

@@ -10,12 +10,15 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use crate::cluster::group::scratch_directory;
 
 pub(super) const PAGE: u64 = 4_096;
 const SIZE_BYTES: u64 = 2 << 30;
 const WRITE_BYTES_MAX: u32 = 128 << 10;
+/// Shorter than a member's pause before its second read.
+const OUTAGE: Duration = Duration::from_millis(900);
 
 const GETATTR: u32 = 3;
 const OPEN: u32 = 14;
@@ -23,13 +26,15 @@ const READ: u32 = 15;
 const WRITE: u32 = 16;
 const INIT: u32 = 26;
 
-/// Behaviour of an unreadable block at a write.
+/// Behaviour of an unreadable block.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// The device maps it to a good one.
+    /// At a write, the device maps it to a good one.
     Remapped,
-    /// The write fails too.
+    /// A write fails too.
     Permanent,
+    /// Ends [`OUTAGE`] after the first failed read, whose time the device notes here.
+    Brief(Option<Instant>),
 }
 
 type Faults = Mutex<BTreeMap<u64, Fault>>;
@@ -95,6 +100,15 @@ impl BadDisk {
         let file = File::open(file).expect("opened");
         rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).expect("dropped");
     }
+
+    /// Returns the number of brief faults that have failed a read.
+    pub(super) fn outage_count(&self) -> usize {
+        let faults = self.faults.lock().expect("no panic");
+        faults
+            .values()
+            .filter(|fault| matches!(fault, Fault::Brief(Some(_))))
+            .count()
+    }
 }
 
 impl Drop for BadDisk {
@@ -149,7 +163,11 @@ fn respond(opcode: u32, body: &[u8], image: &File, faults: &Faults) -> Result<Ve
             if opcode == WRITE {
                 faults.retain(|block, fault| *fault == Fault::Permanent || !blocks.contains(block));
             }
-            if faults.range(blocks).next().is_some() {
+            let fails = |(_, fault): (_, &mut Fault)| match fault {
+                Fault::Brief(first) => first.get_or_insert_with(Instant::now).elapsed() < OUTAGE,
+                Fault::Remapped | Fault::Permanent => true,
+            };
+            if faults.range_mut(blocks).any(fails) {
                 return Err(libc::EIO);
             }
             let done = if opcode == WRITE {

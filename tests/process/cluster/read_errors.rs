@@ -131,6 +131,40 @@ fn nothing_is_lost() {
     }
 }
 
+/// Goal: a brief outage of the disk damages neither the log nor a small file.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn brief_outage() {
+    let mut bed = Bed::start(1);
+    bed.group.kill(0);
+    bed.break_page(SEGMENT, 3, Fault::Brief(None));
+    bed.break_page("log-place", 0, Fault::Brief(None));
+    assert_eq!(bed.keys(0, KEYS), KEYS);
+    assert_eq!(bed.disk.outage_count(), 2);
+    let log = std::fs::read_to_string(&bed.group.options[0].log).expect("a log");
+    assert!(!log.contains("Check the disk"), "{log}");
+}
+
+/// Goal: without room for a copy of a segment with a bad page, a member does not start. With room, it has all keys.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn no_room_for_the_copy() {
+    let mut bed = Bed::start(1);
+    bed.group.kill(0);
+    bed.break_page(SEGMENT, bed.next_page() + 1, Fault::Permanent);
+    let filler = std::fs::File::create(bed.disk.path.join("filler")).expect("made");
+    let filled = rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, 4 << 30);
+    assert_eq!(filled, Err(rustix::io::Errno::NOSPC));
+    let (status, log) = bed.group.options[0].run_to_end(TIME_MAX).expect("an end");
+    let cause = "cannot replace the file after a disk read error: No space left";
+    assert!(status.code() == Some(1) && log.contains(cause), "{log}");
+    filler
+        .set_len(0)
+        .and_then(|()| filler.sync_all())
+        .expect("freed");
+    assert_eq!(bed.keys(0, KEYS), KEYS);
+}
+
 /// Goal: a store into an unreadable page of the mapping does not end the member, and the commit is durable.
 #[test]
 #[ignore = "needs root; tools/test root runs it"]
