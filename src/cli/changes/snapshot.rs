@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use kontiki_etcd::api::status::Code;
 use kontiki_etcd::backup::bbolt::{self, FileError};
 use kontiki_node::client::{Client, ClientError, Request as _, TICK, now};
 use kontiki_node::datadir::checkpoint::PacedFile;
+use kontiki_node::datadir::private;
 use kontiki_node::io::random::random_u64;
 use sha2::{Digest as _, Sha256};
 
@@ -76,14 +76,7 @@ pub(crate) fn receive_snapshot(
 /// Returns a new file in `directory` that has no name, so that a kill leaves nothing behind.
 pub(crate) fn scratch_file(directory: &Path) -> io::Result<File> {
     let path = directory.join(format!("kontiki-{:016x}.tmp", random_u64()?));
-    let file = private_file().create_new(true).open(&path)?;
+    let file = private::create_new(&path)?;
     fs::remove_file(path)?;
     Ok(file)
-}
-
-/// Options of a file that only its owner can read, because it gets values and the hashes of passwords.
-pub(crate) fn private_file() -> fs::OpenOptions {
-    let mut options = File::options();
-    options.read(true).write(true).mode(0o600);
-    options
 }

@@ -4,7 +4,6 @@
 //! failure here prevents a start.
 
 use std::fmt;
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -142,7 +141,7 @@ fn probe(directory: &Path) -> io::Result<Duration> {
 }
 
 fn probe_in(path: &Path) -> io::Result<Duration> {
-    let file = File::create(path)?;
+    let file = super::private::create(path)?;
     let page = [0x5a; PAGE_SIZE_BYTES as usize];
     let offsets = (0..PROBE_WRITES).map(|write| write * PAGE_SIZE_BYTES);
     // Like the log, into blocks that the file has already.

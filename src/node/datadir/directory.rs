@@ -5,9 +5,8 @@
 
 pub mod permission;
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use kontiki_engine::base::ShardId;
 use rustix::fs::{FlockOperation, flock};
 
 use super::imported::{self, EtcdData};
+use super::private;
 use crate::io::clock::Clock;
 
 /// The data directory cannot be used.
@@ -99,11 +99,7 @@ impl DataDirectory {
             .iter()
             .try_for_each(|parent| sync_directory(parent))?;
         let lock_path = path.join("lock");
-        let lock = File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&lock_path)
+        let lock = private::open(&lock_path)
             .map_err(|source| explain_in(path, &lock_path, "open the lock file", source))?;
         let exclusive = FlockOperation::NonBlockingLockExclusive;
         lock_file(&lock, exclusive, path, &lock_path)?;
@@ -223,8 +219,7 @@ fn refuse_etcd(path: &Path) -> Result<(), DirectoryError> {
 }
 
 pub(crate) fn make_directory(path: &Path) -> Result<(), DirectoryError> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    match made {
+    match private::create_dir_all(path) {
         Ok(()) => Ok(()),
         Err(_) if path.exists() && !path.is_dir() => Err(DirectoryError::NotADirectory {
             path: path.to_owned(),
@@ -248,7 +243,7 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), DirectoryError> {
     let directory = path.parent().unwrap_or(Path::new("."));
     let temporary = path.with_extension("tmp");
     let write = || -> io::Result<()> {
-        let mut file = File::create(&temporary)?;
+        let mut file = private::create(&temporary)?;
         io::Write::write_all(&mut file, bytes)?;
         file.sync_all()?;
         rename_durably(&temporary, path)

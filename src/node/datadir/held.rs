@@ -17,6 +17,7 @@ use super::checked;
 use super::directory::{
     DirectoryError, explain, is_media_error, read_file, replace_file, sync_directory,
 };
+use super::private;
 
 const FILE: &str = "held";
 const FORMAT_VERSION: u32 = 1;
@@ -85,9 +86,7 @@ impl HeldFile {
     pub fn write(&self, held: &Held) -> Result<File, DirectoryError> {
         let bytes = self.render(held);
         let write = || -> io::Result<File> {
-            let mut options = File::options();
-            let file = options.write(true).create(true).truncate(false);
-            let file = file.open(&self.path)?;
+            let file = private::open(&self.path)?;
             file.write_all_at(&bytes, 0)?;
             if file.metadata()?.len() > bytes.len() as u64 {
                 file.set_len(bytes.len() as u64)?;

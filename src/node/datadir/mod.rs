@@ -33,6 +33,7 @@ mod log_file;
 pub mod marks;
 mod pace;
 pub mod partial;
+pub mod private;
 pub mod read;
 mod recycled;
 pub mod removed;

@@ -23,6 +23,7 @@ use super::directory::{DirectoryError, exists, explain, rename_durably};
 use super::log::WriteMode;
 use super::marks::Mark;
 use super::pace;
+use super::private;
 use super::recycled::Recycled;
 use crate::io::background::{NotTaken, RequestThread};
 use crate::io::clock::Clock;
@@ -271,12 +272,7 @@ impl Worker {
         let unfinished = self.settings.directory.join(UNFINISHED);
         let fill = || -> io::Result<()> {
             // It may be a recycled file, which keeps its blocks.
-            let mut options = File::options();
-            let file = options
-                .read(true)
-                .write(true)
-                .create(true)
-                .open(&unfinished)?;
+            let file = private::open(&unfinished)?;
             // Otherwise each commit on btrfs would need new space, and the log has its own checksums.
             bulk::disable_copy_on_write(&file);
             let size = self.settings.segment_size_bytes;

@@ -5,7 +5,7 @@
 //! so that the file system does not hand out its blocks again. Blocks: call it on background threads only.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
 
@@ -14,6 +14,7 @@ use kontiki_engine::wal::SegmentSource;
 
 use super::bulk;
 use super::directory::{DirectoryError, explain, rename_durably};
+use super::private;
 use super::read::{copy_of, read_segment};
 use super::segments::UNFINISHED;
 
@@ -45,7 +46,7 @@ pub fn replace(segment: &Path, pages: &BTreeSet<u64>) -> Result<(), DirectoryErr
 }
 
 fn write_copy(file: &mut dyn SegmentSource, path: &Path, pages: &BTreeSet<u64>) -> io::Result<()> {
-    let mut copy = File::create(path)?;
+    let mut copy = private::create(path)?;
     bulk::disable_copy_on_write(&copy);
     for offset in (0..file.size_bytes()).step_by(MIB as usize) {
         copy.write_all(&copy_of(file, offset, MIB as usize))?;

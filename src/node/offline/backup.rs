@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::num::NonZeroU64;
 use std::ops::ControlFlow;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use kontiki_engine::base::ShardId;
@@ -22,6 +21,7 @@ use super::{Manifest, SavedShard};
 use crate::config::Config;
 use crate::datadir::checkpoint::PacedFile;
 use crate::datadir::partial::require_whole;
+use crate::datadir::private;
 
 impl Manifest {
     /// Saves each shard of the stopped member of `config` in the empty `directory`, and returns the list of the files.
@@ -52,7 +52,7 @@ impl Manifest {
 /// Writes a durable snapshot by way of a temporary checkpoint. Returns its digest in hexadecimal.
 fn save(member: &Member, state: Replayed, path: &Path) -> io::Result<String> {
     let temporary = path.with_extension("checkpoint");
-    let mut checkpoint = create(&temporary)?;
+    let mut checkpoint = private::create_new(&temporary)?;
     fs::remove_file(temporary)?;
     write_checkpoint(member, state, &mut checkpoint)?;
     let size_bytes = checkpoint.metadata()?.len();
@@ -61,7 +61,7 @@ fn save(member: &Member, state: Replayed, path: &Path) -> io::Result<String> {
     let archive = archive.of_shards(member.identity.prefixes.shard_count());
     let layout = archive.measure().map_err(io::Error::other)?;
 
-    let (mut file, mut digest, mut written) = (create(path)?, Sha256::new(), Ok(()));
+    let (mut file, mut digest, mut written) = (private::create_new(path)?, Sha256::new(), Ok(()));
     let exported = archive.write(layout, &mut |ready| {
         digest.update(&ready);
         written = file.write_all(ready);
@@ -100,11 +100,4 @@ fn write_checkpoint(member: &Member, mut state: Replayed, file: &mut File) -> io
         }
     }
     Ok(())
-}
-
-/// Creates a file that only its owner can read, because it gets all values and the hashes of the passwords.
-fn create(path: &Path) -> io::Result<File> {
-    let mut options = File::options();
-    options.read(true).write(true).create_new(true).mode(0o600);
-    options.open(path)
 }

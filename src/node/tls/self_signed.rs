@@ -1,7 +1,5 @@
 //! Certificates that sign themselves, for `--auto-tls` and for local clusters.
 
-use std::fs::{DirBuilder, Permissions};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,6 +10,7 @@ use super::certificate::Certificate;
 use super::expiry::Expiry;
 use super::files::{certificates, file_error};
 use crate::datadir::directory::replace_file;
+use crate::datadir::private;
 use crate::io::clock;
 
 const DAY: Duration = Duration::from_hours(24);
@@ -52,14 +51,10 @@ impl SelfSigned {
         params.not_before = now - DAY;
         params.not_after = now + 365 * self.years * DAY;
         let key = KeyPair::generate()?;
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(cert_file.with_file_name(""))?;
+        private::create_dir_all(&cert_file.with_file_name(""))?;
         // After a crash no old certificate must stand beside a new key.
         replace_file(cert_file, b"")?;
         replace_file(key_file, key.serialize_pem().as_bytes())?;
-        std::fs::set_permissions(key_file, Permissions::from_mode(0o600))?;
         Ok(replace_file(
             cert_file,
             params.self_signed(&key)?.pem().as_bytes(),

@@ -1,6 +1,7 @@
 //! Members on a disk that returns read errors.
 
 use std::ops::Range;
+use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -189,7 +190,14 @@ fn a_write_may_be_hidden() {
     let (status, log) = bed.group.options[0].run_to_end(TIME_MAX).expect("an end");
     assert!(status.code() == Some(1) && log.contains(hidden), "{log}");
     bed.offline(&["verify"], 1, hidden);
+    // As under sudo: the new files are private, and must belong to the member's user.
+    let (log, user) = (bed.file("shard-0/wal"), 54_321);
+    chown(&log, Some(user), None).expect("changed");
     bed.offline(&["recover", "--accept-cut"], 0, hidden);
+    for file in [log.join("members"), log.join("cuts"), bed.file(SEGMENT)] {
+        let found = file.metadata().expect("a file");
+        assert_eq!((found.uid(), found.mode() & 0o777), (user, 0o600));
+    }
     assert_eq!(bed.keys(0, KEYS), KEYS);
 
     bed.group.kill(0);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use kontiki_engine::base::ShardId;
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::datadir::directory::DirectoryError;
+use kontiki_node::datadir::private;
 use kontiki_node::server::{self, RestoreCommand, RestoreError, SavedShard};
 
 use super::listing::{self, intact_snapshots, ranges};
@@ -17,7 +18,6 @@ use super::{
     Archive, ArchiveError, BucketFlags, Catalog, Manifest, file_error, open_snapshot,
     revisions_text, with_retries,
 };
-use crate::changes::snapshot::private_file;
 use crate::changes::{Position, numbers_text, time_text};
 use crate::terminal::output::{print_error, say};
 use crate::terminal::progress;
@@ -347,7 +347,7 @@ impl PointFlags {
             ));
         }
         let write = || -> io::Result<String> {
-            let mut out = BufWriter::new(private_file().create_new(true).open(&path)?);
+            let mut out = BufWriter::new(private::create_new(&path)?);
             let sha256 = state.write(&base, position.revision, &mut out)?;
             out.into_inner()?.sync_all()?;
             Ok(sha256)

@@ -1,12 +1,12 @@
 //! The directory in which a restore saves a point. It lies inside the new directory, because that may be a mount point,
 //! or the only place that the user may write.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use kontiki_node::datadir::directory::{rename_durably, sync_directory};
+use kontiki_node::datadir::private;
 use kontiki_node::server::{POINT_DIRECTORY, RestoreError};
 
 use super::file_error;
@@ -31,10 +31,8 @@ impl Staging {
         let absolute = std::path::absolute(goal).map_err(file_error(goal))?;
         let missing = absolute.ancestors().take_while(|path| !path.exists());
         let made = Vec::from_iter(missing.map(Path::to_owned));
-        let mut builder = DirBuilder::new();
-        let created = builder.mode(0o700).recursive(true).create(goal);
-        created.map_err(file_error(goal))?;
-        match builder.recursive(false).create(&path) {
+        private::create_dir_all(goal).map_err(file_error(goal))?;
+        match private::create_dir(&path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                 return Err(PointError::Exists(path));
             }

@@ -1,20 +1,20 @@
 //! The place of an archive's objects: a directory or a bucket. Also the claim that keeps a second follower out.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_engine::base::checksum::Crc32c;
 use kontiki_node::client::{Retry, now};
 use kontiki_node::datadir::directory::{DirectoryError, lock_file, rename_durably};
+use kontiki_node::datadir::private;
 use kontiki_node::io::random::random_u64;
 use rustix::fs::FlockOperation;
 
 use super::bucket::{Bucket, BucketFlags, RETRY_TIME_MAX};
 use super::{ArchiveError, Name, Result, file_error};
-use crate::changes::snapshot::private_file;
 use crate::terminal::output::say;
 
 /// Largest object: a segment that ends with the largest revision.
@@ -88,10 +88,7 @@ impl Store {
         };
         let temporary = directory.join(format!("{name}{TEMPORARY}"));
         let write = || {
-            let mut file = private_file()
-                .create(true)
-                .truncate(true)
-                .open(&temporary)?;
+            let mut file = private::create(&temporary)?;
             file.write_all(bytes)?;
             file.sync_all()?;
             rename_durably(&temporary, &directory.join(name))
@@ -259,10 +256,8 @@ pub(super) fn stamp(facts: impl std::fmt::Debug) -> Stamp {
 /// Creates the directory if it is missing, and locks the file of its claim.
 fn lock_directory(directory: &Path) -> Result<File> {
     let path = directory.join(CLAIM);
-    let mut builder = DirBuilder::new();
-    let made = builder.recursive(true).mode(0o700).create(directory);
-    let lock = made
-        .and_then(|()| private_file().create(true).open(&path))
+    let lock = private::create_dir_all(directory)
+        .and_then(|()| private::open(&path))
         .map_err(file_error(directory))?;
     let operation = FlockOperation::NonBlockingLockExclusive;
     match lock_file(&lock, operation, directory, &path) {

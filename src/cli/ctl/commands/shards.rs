@@ -15,6 +15,7 @@ use kontiki_node::config::{self, Invocation};
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::datadir::directory::{DataDirectory, rename_durably};
 use kontiki_node::datadir::identity;
+use kontiki_node::datadir::private;
 use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
 use super::snapshot::{download, file_error, require_single_endpoint};
@@ -75,7 +76,7 @@ impl Backup {
         let Some(keep) = self.keep else {
             return self.save(flags, &self.directory);
         };
-        fs::create_dir_all(series).map_err(file_error(series))?;
+        private::create_dir_all(series).map_err(file_error(series))?;
         let _lock = lock(series, flags.command_timeout.unwrap_or(LOCK_TIMEOUT))?;
         let newest = Manifest::next_in(series);
         self.save(flags, &newest)?;
@@ -180,7 +181,7 @@ fn back_up(directory: &Path, save: impl FnOnce(&Path) -> Outcome<Manifest>) -> O
             part.display()
         )));
     }
-    fs::create_dir(&part).map_err(file_error(&part))?;
+    private::create_dir(&part).map_err(file_error(&part))?;
     let saved = save(&part).and_then(|manifest| {
         manifest.store(&part).map_err(Failure::error)?;
         progress::show_io("reading back", || check_backup(&part)).map_err(|error| {

@@ -14,10 +14,11 @@ use kontiki_etcd::api::pb::kontiki::ShardsRequest;
 use kontiki_etcd::backup::part::Part;
 use kontiki_node::client::{Client, NEVER, now};
 use kontiki_node::datadir::directory::{permission, rename_durably};
+use kontiki_node::datadir::private;
 
 use super::snapshot_file;
 use crate::backup::restore;
-use crate::changes::snapshot::{private_file, receive_snapshot};
+use crate::changes::snapshot::receive_snapshot;
 use crate::connect::flags::Flags;
 use crate::terminal::failure::{EXIT_INTERRUPTED, Failure, Outcome};
 use crate::terminal::{print, print_line, progress};
@@ -115,8 +116,7 @@ pub(super) fn download(
     path: &Path,
     due: Instant,
 ) -> Outcome<SnapshotResponse> {
-    let file = private_file().create(true).truncate(true).open(path);
-    let mut file = file.map_err(file_error(path))?;
+    let mut file = private::create(path).map_err(file_error(path))?;
     let (received, remaining) = (AtomicU64::new(0), AtomicU64::new(0));
     let status = || {
         let [received, remaining] = [&received, &remaining].map(|bytes| bytes.load(Relaxed));

@@ -13,6 +13,7 @@ use std::time::Duration;
 use kontiki_node::client;
 use kontiki_node::config::{ClientAccess, ConfigError, Invocation, Url};
 use kontiki_node::datadir::directory::permission;
+use kontiki_node::datadir::private;
 use kontiki_node::io::clock::Clock;
 use kontiki_node::io::net::{self, ListenError, Sharing};
 use kontiki_node::io::placement::{self, CoreRequest, PlacementError};
@@ -68,7 +69,7 @@ pub fn run(cluster: &LocalCluster) -> Result<(), LocalClusterError> {
     plans.iter().try_for_each(check_ports)?;
     if stored.is_none() {
         let directory = cluster.path("");
-        std::fs::create_dir_all(&directory).map_err(file_error("create", &directory))?;
+        private::create_dir_all(&directory).map_err(file_error("create", &directory))?;
         let text = serde_json::to_string(&shape).expect("a shape is valid JSON");
         std::fs::write(&shape_file, text + "\n").map_err(file_error("write", &shape_file))?;
     }

@@ -12,20 +12,15 @@ use kontiki_engine::base::limits::MIB;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
-use crate::datadir::bulk;
 use crate::datadir::directory::is_out_of_space;
+use crate::datadir::{bulk, private};
 
 /// Name of a checkpoint that is not complete, and of the room for it.
 pub(super) const UNFINISHED: &str = "unfinished.tmp";
 
 /// Opens the reserve to write a checkpoint into it.
 pub(super) fn open(path: &Path) -> io::Result<File> {
-    let file = File::options()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(path)?;
+    let file = private::open(path)?;
     if file.metadata()?.len() == 0 {
         // Otherwise a checkpoint on btrfs would need room beside its reserve.
         bulk::disable_copy_on_write(&file);
