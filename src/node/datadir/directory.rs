@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_engine::base::ShardId;
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, flock, syncfs};
 
 use super::imported::{self, EtcdData};
 use super::private;
@@ -92,12 +92,12 @@ impl DataDirectory {
         let missing = path
             .ancestors()
             .take_while(|one| !one.as_os_str().is_empty() && !one.exists());
-        let parents: Vec<PathBuf> = missing.map(|one| one.join("..")).collect();
+        let missing = Vec::from_iter(missing);
         make_directory(path)?;
         // Otherwise a power cut could take the name of a new directory, and with it the whole log.
-        parents
-            .iter()
-            .try_for_each(|parent| sync_directory(parent))?;
+        for made in missing {
+            sync_name(made).map_err(|source| explain(made, "sync the directory", source))?;
+        }
         let lock_path = path.join("lock");
         let lock = private::open(&lock_path)
             .map_err(|source| explain_in(path, &lock_path, "open the lock file", source))?;
@@ -235,6 +235,16 @@ pub fn sync_directory(directory: &Path) -> Result<(), DirectoryError> {
         .map_err(|source| explain(directory, "sync the directory", source))
 }
 
+/// Makes the name of a file or a directory durable, also in a directory that this user may write but not read.
+pub fn sync_name(path: &Path) -> io::Result<()> {
+    match File::open(path.with_file_name(".")) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            Ok(syncfs(File::open(path)?)?)
+        }
+        directory => directory?.sync_all(),
+    }
+}
+
 /// Replaces a file as a whole, durably. A crash leaves the old file or the new one.
 ///
 /// # Errors
@@ -281,7 +291,7 @@ pub(super) fn read_intact_file(path: &Path) -> Result<Option<Vec<u8>>, Directory
 /// Renames a file or a directory, and syncs the directories of both names. The caller has synced the content.
 pub fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)?;
-    File::open(to.with_file_name("."))?.sync_all()?;
+    sync_name(to)?;
     if from.parent() != to.parent() {
         File::open(from.with_file_name("."))?.sync_all()?;
     }

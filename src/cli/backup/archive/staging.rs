@@ -5,7 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use kontiki_node::datadir::directory::{rename_durably, sync_directory};
+use kontiki_node::datadir::directory::{rename_durably, sync_name};
 use kontiki_node::datadir::private;
 use kontiki_node::server::{POINT_DIRECTORY, RestoreError};
 
@@ -40,7 +40,7 @@ impl Staging {
         }
         let staging = Staging { path, made };
         for directory in &staging.made {
-            sync_directory(&directory.with_file_name("."))?;
+            sync_name(directory).map_err(file_error(directory))?;
         }
         Ok(staging)
     }

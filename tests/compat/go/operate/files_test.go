@@ -42,3 +42,26 @@ func TestPrivateFiles(t *testing.T) {
 		return err
 	}))
 }
+
+// TestDirectoryWithoutListing: a member, backups and restores work in a directory that they may write but not read.
+func TestDirectoryWithoutListing(t *testing.T) {
+	t.Parallel()
+	home, launcher := t.TempDir(), []string{"env"}
+	if os.Geteuid() == 0 {
+		launcher = []string{"setpriv", "--bounding-set=-all", "--inh-caps=-all"}
+	}
+	member.Must(0, os.Chmod(home, 0o333))
+	t.Cleanup(func() { member.Must(0, os.Chmod(home, 0o700)) })
+	failsWith(t, "exit status 2", errorOf(output(t, launcher[0], append(launcher[1:], "ls", home)...)))
+
+	m := member.Start(t, member.Subject(t), member.Options{Launcher: launcher, Flags: []string{"--data-dir", home + "/data"}})
+	line := func(words ...string) []string { return append(append(launcher[1:], m.Kind.Binary), words...) }
+	endpoint := "--endpoints=" + m.Address
+	prints(t, "Snapshot saved", launcher[0], line("ctl", "snapshot", "save", home+"/snapshot", endpoint)...)
+	prints(t, "Backup saved", launcher[0], line("backup", home+"/backup", endpoint)...)
+	prints(t, "restored revision", launcher[0], line("restore", home+"/snapshot", "--data-dir", home+"/restored")...)
+	inBackground(t, launcher[0], line("backup", "--follow", home+"/archive", endpoint)...)
+	member.Await(t, func() error {
+		return errorOf(output(t, launcher[0], line("restore", home+"/archive", "--data-dir", home+"/point")...))
+	})
+}
