@@ -1,5 +1,6 @@
 //! `kontiki restore` and `kontiki ctl snapshot restore`: the flags of `etcdutl snapshot restore`, and their checks.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,13 +20,13 @@ const BUMP_MAX: u64 = 1 << 60;
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Snapshot of Kontiki or etcd, directory of `kontiki backup`, or copy of member/snap/db of a stopped etcd
-    file: String,
+    file: OsString,
     /// New data directory; NAME.kontiki by default, or NAME.etcd as etcdutl or etcdctl
     #[arg(long, value_name = "DIRECTORY")]
-    data_dir: Option<String>,
+    data_dir: Option<OsString>,
     /// New directory for the log, on another disk; inside --data-dir by default
     #[arg(long, value_name = "DIRECTORY")]
-    wal_dir: Option<String>,
+    wal_dir: Option<OsString>,
     /// Name of the member
     #[arg(long, default_value = "default")]
     name: String,
@@ -110,7 +111,7 @@ impl Arguments {
             &self.initial_cluster_token,
         )?;
         server::check_advertised(&founding, &advertised)?;
-        let path = |text: Option<String>| text.filter(|text| !text.is_empty()).map(PathBuf::from);
+        let path = |text: Option<OsString>| text.filter(|text| !text.is_empty()).map(PathBuf::from);
         Ok(RestoreCommand {
             file: self.file.into(),
             data_dir: path(self.data_dir)

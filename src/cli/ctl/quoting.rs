@@ -63,39 +63,44 @@ pub(super) fn visible_bytes(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Reads the quoted text at the begin of `text`. Returns it and the rest.
-pub(super) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
-    let mut rest = text.trim_start().strip_prefix('"')?;
+pub(super) fn unquote(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let mut rest = text.trim_ascii_start().strip_prefix(b"\"")?;
     let mut bytes = Vec::new();
     loop {
-        let (plain, special) = rest.split_at(rest.find(['"', '\\'])?);
-        bytes.extend(plain.bytes());
-        if let Some(after) = special.strip_prefix('"') {
-            return Some((bytes, after));
+        match rest.split_off_first()? {
+            b'"' => return Some((bytes, rest)),
+            b'\\' => rest = unescape(rest, &mut bytes)?,
+            plain => bytes.push(*plain),
         }
-        rest = unescape(&special[1..], &mut bytes)?;
     }
 }
 
-/// Splits a line at blanks outside of quotes. Returns `None` for an open quote or an unknown escape.
-pub(super) fn words(line: &str) -> Option<Vec<OsString>> {
+/// Splits a line at ASCII blanks outside of quotes. Returns `None` for an open quote or an unknown escape.
+pub(super) fn words(line: &[u8]) -> Option<Vec<OsString>> {
     let mut words = Vec::new();
-    let mut rest = line.trim_start();
-    while let Some(first) = rest.chars().next() {
-        let literal = |(word, after): (&str, _)| (word.as_bytes().to_vec(), after);
+    let mut rest = line.trim_ascii_start();
+    while let Some(first) = rest.first() {
+        let literal = |(word, after): (&[u8], _)| (word.to_vec(), after);
         let (word, after) = match first {
-            '"' => unquote(rest)?,
-            '\'' => literal(rest[1..].split_once('\'')?),
-            _ => literal(rest.split_once(char::is_whitespace).unwrap_or((rest, ""))),
+            b'"' => unquote(rest)?,
+            b'\'' => literal(split_once(&rest[1..], |byte| *byte == b'\'')?),
+            _ => literal(split_once(rest, u8::is_ascii_whitespace).unwrap_or((rest, &[]))),
         };
         words.push(OsString::from_vec(word));
-        rest = after.trim_start();
+        rest = after.trim_ascii_start();
     }
     Some(words)
 }
 
+/// Returns the bytes before and after the first separator.
+pub(super) fn split_once(text: &[u8], is_separator: fn(&u8) -> bool) -> Option<(&[u8], &[u8])> {
+    let index = text.iter().position(is_separator)?;
+    Some((&text[..index], &text[index + 1..]))
+}
+
 /// Appends the meaning of the text after a backslash. Returns the rest.
-fn unescape<'a>(text: &'a str, into: &mut Vec<u8>) -> Option<&'a str> {
-    let kind = text.chars().next()?;
+fn unescape<'a>(text: &'a [u8], into: &mut Vec<u8>) -> Option<&'a [u8]> {
+    let kind = char::from(*text.first()?);
     if let Some((plain, _)) = ESCAPES.iter().find(|(_, escape)| *escape == kind) {
         into.push(*plain as u8);
         return text.get(1..);
@@ -106,7 +111,7 @@ fn unescape<'a>(text: &'a str, into: &mut Vec<u8>) -> Option<&'a str> {
         'U' => (1..9, 16),
         _ => (0..3, 8),
     };
-    let code = u32::from_str_radix(text.get(digits.clone())?, radix).ok()?;
+    let code = u32::from_str_radix(str::from_utf8(text.get(digits.clone())?).ok()?, radix).ok()?;
     match kind {
         'u' | 'U' => into.extend(char::from_u32(code)?.to_string().bytes()),
         _ => into.push(code.try_into().ok()?),

@@ -77,16 +77,7 @@ pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
 
 /// Parses command line, environment and configuration file.
 pub(crate) fn read_configuration(words: &[String]) -> Result<Invocation, ConfigErrors> {
-    // The lossy form of a variable that is not UTF-8 is no valid value, and shows the fault in the message.
-    let environment: Vec<(String, String)> = std::env::vars_os()
-        .map(|(name, value)| {
-            (
-                name.to_string_lossy().into_owned(),
-                value.to_string_lossy().into_owned(),
-            )
-        })
-        .filter(|(name, _)| name.starts_with("ETCD_") || name.starts_with("KONTIKI_"))
-        .collect();
+    let environment = config::environment(words, std::env::vars_os())?;
     let path = config::config_file(words, &environment);
     let bytes = path.as_deref().map(read_file).transpose()?;
     let file = path.as_deref().zip(bytes.as_deref());

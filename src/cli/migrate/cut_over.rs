@@ -271,7 +271,7 @@ fn confirm(warning: &str, is_confirmed: bool) -> Outcome {
         return Err(Failure::error(format!("{warning}\nAdd --yes to confirm")));
     }
     print(format!("{warning}\nContinue? [y/N] "))?;
-    matches!(read_line()?.to_lowercase().as_str(), "y" | "yes")
+    matches!(read_line()?.to_ascii_lowercase().as_slice(), b"y" | b"yes")
         .then_some(())
         .ok_or_else(|| Failure::error("not confirmed; nothing was changed"))
 }

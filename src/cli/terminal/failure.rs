@@ -104,6 +104,25 @@ pub(crate) fn finish(outcome: Outcome) -> ExitCode {
 
 /// Returns the text of an error without clap's prefix.
 pub(crate) fn error_text(error: &clap::Error) -> String {
+    if error.kind() == ErrorKind::InvalidUtf8 {
+        return format!(
+            "{} is not UTF-8: convert the value",
+            invalid_inputs().join(" or ")
+        );
+    }
     let text = error.to_string();
     text.trim_start_matches("error: ").trim_end().to_owned()
+}
+
+/// Names the arguments and variables that are not UTF-8, because clap does not. Their values may be passwords.
+fn invalid_inputs() -> Vec<String> {
+    let arguments = std::env::args_os().enumerate().skip(1);
+    let arguments = arguments.map(|(position, word)| (format!("argument {position}"), word));
+    let variables = std::env::vars_os()
+        .filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCDCTL_"))
+        .map(|(name, value)| (format!("the variable {}", name.display()), value));
+    arguments
+        .chain(variables)
+        .filter_map(|(place, value)| value.to_str().is_none().then_some(place))
+        .collect()
 }

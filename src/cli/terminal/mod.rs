@@ -62,29 +62,40 @@ pub(crate) fn read_at_most(input: impl Read, bytes_max: u64) -> io::Result<Optio
 }
 
 /// Returns a whole line without the blanks around it. The end of the input is an error.
-pub(crate) fn read_line() -> Outcome<String> {
+pub(crate) fn read_line() -> Outcome<Vec<u8>> {
     let line = read_until_newline()?;
-    if !line.ends_with('\n') {
+    if !line.ends_with(b"\n") {
         return Err(Failure::new(EXIT_INPUT, "EOF"));
     }
-    Ok(line.trim().to_owned())
+    Ok(str::from_utf8(&line)
+        .map_or(line.trim_ascii(), |text| text.trim().as_bytes())
+        .to_vec())
 }
 
 pub(crate) fn ask_password(prompt: &str) -> Outcome<String> {
     set_echo(false)?;
-    let line = print(prompt).and_then(|()| read_until_newline());
+    let line = print(prompt).and_then(|()| read_password_line());
     set_echo(true)?;
     print("\n")?;
     Ok(line?.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// Returns a line with its line break, or the rest of the input.
-pub(crate) fn read_until_newline() -> Outcome<String> {
-    let mut line = String::new();
+pub(crate) fn read_password_line() -> Outcome<String> {
+    String::from_utf8(read_until_newline()?).map_err(|_| {
+        Failure::new(
+            EXIT_INPUT,
+            "the password is not UTF-8: convert it, or change the encoding of the terminal",
+        )
+    })
+}
+
+fn read_until_newline() -> Outcome<Vec<u8>> {
+    let mut line = Vec::new();
     io::stdin()
         .lock()
         .take(INPUT_BYTES_MAX)
-        .read_line(&mut line)
+        .read_until(b'\n', &mut line)
         .map_err(|error| Failure::new(EXIT_INPUT, error))?;
     Ok(line)
 }

@@ -14,6 +14,8 @@ pub const EXIT_USAGE: u8 = 2;
 /// Exit code for settings that are well formed and still cannot work.
 pub const EXIT_SETTINGS: u8 = 1;
 
+const UTF8_REMEDY: &str = "convert the value, or reach a path through a symbolic link";
+
 /// All errors of a configuration, at least one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigErrors(Vec<ConfigError>);
@@ -36,8 +38,13 @@ pub enum ConfigError {
     /// Text after a boolean flag, which takes its value only after `=`.
     #[error("\"{text}\" is not a valid flag: write --{flag}={text}")]
     DetachedBool { text: String, flag: &'static str },
-    #[error("argument {position} of the command line is not UTF-8")]
+    #[error("argument {position} of the command line is not UTF-8: {UTF8_REMEDY}")]
     NotUtf8 { position: usize },
+    #[error(
+        "the variable {name} is not UTF-8: {UTF8_REMEDY}. If an earlier Kontiki has run with this value, it has used \
+         U+FFFD for the invalid bytes: keep its files"
+    )]
+    VariableNotUtf8 { name: String },
     #[error("invalid value \"{}\" for {}: {reason}", given.text, given.place)]
     InvalidValue { given: Given, reason: ValueError },
     /// A value with quotes that no shell removed.
@@ -173,6 +180,7 @@ impl ConfigError {
             | ConfigError::TypographicDash { .. }
             | ConfigError::DetachedBool { .. }
             | ConfigError::NotUtf8 { .. }
+            | ConfigError::VariableNotUtf8 { .. }
             | ConfigError::InvalidValue { .. }
             | ConfigError::Quoted { .. }
             | ConfigError::NotYet { .. } => EXIT_USAGE,

@@ -22,6 +22,7 @@ mod stateful_set;
 mod value;
 mod version;
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -406,6 +407,32 @@ pub enum Invocation {
     Print(String),
     /// Run a member; log the notices first.
     Run(Box<Config>, Vec<Notice>),
+}
+
+/// Returns the variables with a member's prefixes as text. `words` is the command line without the program's name.
+///
+/// # Errors
+/// Each variable that takes effect and is not UTF-8. Its text would name another directory, or be another password.
+pub fn environment(
+    words: &[String],
+    variables: impl Iterator<Item = (OsString, OsString)>,
+) -> Result<Vec<(String, String)>, ConfigErrors> {
+    let (mut texts, mut invalid) = (Vec::new(), Vec::new());
+    for (name, value) in variables {
+        let name = name.to_string_lossy().into_owned();
+        if name.starts_with("ETCD_") || name.starts_with("KONTIKI_") {
+            invalid.extend(value.to_str().is_none().then(|| name.clone()));
+            texts.push((name, value.to_string_lossy().into_owned()));
+        }
+    }
+    invalid.retain(|name| match name.as_str() {
+        "ETCD_CONFIG_FILE" => config_file(words, &[]).is_none(),
+        name => flags::find_variable(name).is_some() && config_file(words, &texts).is_none(),
+    });
+    let errors = invalid
+        .into_iter()
+        .map(|name| ConfigError::VariableNotUtf8 { name });
+    ConfigErrors::of(errors.collect()).map_or(Ok(texts), Err)
 }
 
 /// Returns the path of the configuration file that [`parse`] needs.

@@ -119,7 +119,9 @@ fn attribute(queue: &Path, name: &str) -> Option<String> {
 
 /// The type of the file system with this device number, from this process's mounts.
 fn file_system(number: &str) -> Option<String> {
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
+    // The path of any mount may have bytes that are not UTF-8.
+    let mounts = std::fs::read("/proc/self/mountinfo").ok()?;
+    let mounts = String::from_utf8_lossy(&mounts);
     parse_mounts(&mounts, number)
 }
 

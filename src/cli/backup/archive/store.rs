@@ -57,9 +57,10 @@ pub(crate) enum Claim<'a> {
 
 impl Store {
     pub(super) fn new(target: &Path, flags: &BucketFlags) -> Result<Store> {
-        Ok(match target.to_str().filter(|text| text.contains("://")) {
-            Some(url) => Store::Bucket(Box::new(Bucket::new(url, flags)?)),
-            None => Store::Directory(target.to_owned()),
+        // The lossy form of a URL that is not UTF-8 is rejected, and must not name a directory.
+        Ok(match target.to_string_lossy() {
+            url if url.contains("://") => Store::Bucket(Box::new(Bucket::new(&url, flags)?)),
+            _ => Store::Directory(target.to_owned()),
         })
     }
 

@@ -9,7 +9,7 @@ use super::kv::{Operation, del_text, put_text};
 use super::lease::lease_id;
 use crate::connect::flags;
 use crate::ctl::output::Printer;
-use crate::ctl::quoting::{unquote, words};
+use crate::ctl::quoting::{split_once, unquote, words};
 use crate::terminal::failure::{EXIT_INPUT, Failure, Outcome};
 use crate::terminal::{print_line, read_line};
 
@@ -43,36 +43,34 @@ impl Txn {
         out.show(&response, parts.join(&b'\n'))
     }
 
-    fn read_list<T>(&self, prompt: &str, parse: fn(&str) -> Outcome<T>) -> Outcome<Vec<T>> {
+    fn read_list<T>(&self, prompt: &str, parse: fn(&[u8]) -> Outcome<T>) -> Outcome<Vec<T>> {
         if self.interactive {
             print_line(prompt)?;
         }
         let mut list = Vec::new();
         loop {
-            match read_line()?.as_str() {
-                "" => return Ok(list),
+            match read_line()?.as_slice() {
+                [] => return Ok(list),
                 line => list.push(parse(line)?),
             }
         }
     }
 }
 
-fn request(line: &str) -> Outcome<pb::RequestOp> {
+fn request(line: &[u8]) -> Outcome<pb::RequestOp> {
     let operation = words(line).and_then(|words| flags::parse::<Operation>(words).ok());
     operation
         .ok_or_else(|| invalid(line, r#"put key "a value""#))?
         .request()
 }
 
-fn comparison(line: &str) -> Option<pb::Compare> {
-    let (target, rest) = line.split_once('(')?;
+fn comparison(line: &[u8]) -> Option<pb::Compare> {
+    let (target, rest) = split_once(line, |byte| *byte == b'(')?;
     let (key, rest) = unquote(rest)?;
-    let (operator, rest) = rest
-        .strip_prefix(')')?
-        .trim_start()
-        .split_once(char::is_whitespace)?;
+    let rest = rest.strip_prefix(b")")?.trim_ascii_start();
+    let (operator, rest) = split_once(rest, u8::is_ascii_whitespace)?;
     let (value, _) = unquote(rest).filter(|(_, rest)| rest.is_empty())?;
-    let result = match operator {
+    let result = match str::from_utf8(operator).ok()? {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
         "<" => CompareResult::Less,
@@ -81,7 +79,7 @@ fn comparison(line: &str) -> Option<pb::Compare> {
     };
     let text = String::from_utf8_lossy(&value);
     let number = text.parse().ok();
-    let (target, operand) = match target {
+    let (target, operand) = match str::from_utf8(target).ok()? {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number?)),
         "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number?)),
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number?)),
@@ -101,7 +99,8 @@ fn comparison(line: &str) -> Option<pb::Compare> {
     })
 }
 
-fn invalid(line: &str, example: &str) -> Failure {
+fn invalid(line: &[u8], example: &str) -> Failure {
+    let line = String::from_utf8_lossy(line);
     Failure::new(
         EXIT_INPUT,
         format!("cannot read `{line}`: expected a line such as `{example}`"),

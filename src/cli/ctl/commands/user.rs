@@ -10,7 +10,7 @@ use super::role::{ROOT, name_lines, show_role};
 use crate::ctl::output::Printer;
 use crate::ctl::quoting::visible;
 use crate::terminal::failure::{Failure, Outcome};
-use crate::terminal::{ask_password, print_line, read_until_newline};
+use crate::terminal::{ask_password, print_line, read_password_line};
 
 #[derive(Subcommand)]
 pub(crate) enum Auth {
@@ -164,7 +164,7 @@ impl Add {
 impl PasswordInput {
     fn read(&self, user: &str) -> Outcome<String> {
         if !self.interactive {
-            return Ok(read_until_newline()?.split_whitespace().take(1).collect());
+            return Ok(read_password_line()?.split_whitespace().take(1).collect());
         }
         let password = ask_password(&format!("Password of {user}: "))?;
         if password.is_empty() {

@@ -152,8 +152,9 @@ fn interact(mut watches: Watches, out: Printer) -> Outcome {
     let mut added = Vec::new();
     loop {
         for line in lines.try_iter() {
-            let line = line?;
-            match words(&line).and_then(|words| flags::parse(words).ok()) {
+            let typed = line?;
+            let line = String::from_utf8_lossy(&typed);
+            match words(&typed).and_then(|words| flags::parse(words).ok()) {
                 Some(Line::Progress) => watches.request_progress(),
                 Some(Line::Watch(watch)) => match watch.request() {
                     Ok(request) => {

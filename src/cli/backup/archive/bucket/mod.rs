@@ -25,6 +25,7 @@ use ureq::{Agent, Body};
 
 use self::response::{ServiceError, header, parse_listing};
 use super::store::{CLAIM, OBJECT_BYTES_MAX, Visitor, stamp};
+use crate::connect::flags::variable as raw_variable;
 use crate::terminal::output::print_error;
 
 /// Validity of a signature.
@@ -80,6 +81,8 @@ pub(crate) enum BucketError {
         "no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-credentials"
     )]
     NoCredentials,
+    #[error("the variable {0} is not UTF-8: convert its value, or unset it")]
+    NotUtf8(&'static str),
     #[error("{}: the profile [{profile}] needs aws_access_key_id and aws_secret_access_key", path.display())]
     Profile { path: PathBuf, profile: String },
     #[error("{}: {source}", path.display())]
@@ -135,6 +138,7 @@ pub(crate) struct Bucket {
 
 impl Bucket {
     pub(super) fn new(target: &str, flags: &BucketFlags) -> Result<Bucket> {
+        check_variables()?;
         let or_variables = |flag: &Option<String>, names: [&str; 2]| {
             flag.clone()
                 .or_else(|| names.into_iter().find_map(variable))
@@ -146,7 +150,7 @@ impl Bucket {
         );
         let (signer, prefix) = locate(target, endpoint, region, flags.s3_url_style.as_deref())?;
         let ca_file = flags.s3_cacert.clone();
-        let ca_file = ca_file.or_else(|| variable("AWS_CA_BUNDLE").map(PathBuf::from));
+        let ca_file = ca_file.or_else(|| raw_variable("AWS_CA_BUNDLE").map(PathBuf::from));
         let cas = match signer.base_url().scheme() {
             "https" => read_cas(ca_file.as_deref())?,
             _ => Vec::new(),
@@ -159,7 +163,7 @@ impl Bucket {
         let host = signer.base_url().host_str().unwrap_or_default();
         let port = signer.base_url().port_or_known_default();
         let agent = transport::agent(host, port.unwrap_or_default(), tls.transpose()?);
-        let shared_file = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
+        let shared_file = raw_variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
         let shared_file = shared_file.filter(|_| Credentials::from_env().is_none());
         let bucket = Bucket {
             signer,
@@ -496,7 +500,19 @@ fn unless_missing<T>(outcome: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// Returns a variable of the environment. An empty variable counts as missing.
+/// Rejects a text that is not UTF-8. It would count as missing, and requests would go to another service or account.
+fn check_variables() -> Result<()> {
+    const TEXTS: &str = "AWS_REGION AWS_DEFAULT_REGION AWS_ENDPOINT_URL_S3 AWS_ENDPOINT_URL AWS_PROFILE \
+                         AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN \
+                         ALL_PROXY all_proxy HTTPS_PROXY https_proxy HTTP_PROXY http_proxy NO_PROXY no_proxy";
+    let is_invalid = |name: &&str| raw_variable(name).is_some() && variable(name).is_none();
+    TEXTS
+        .split(' ')
+        .find(is_invalid)
+        .map_or(Ok(()), |name| Err(BucketError::NotUtf8(name)))
+}
+
+/// Returns a variable that [`check_variables`] has accepted. An empty variable counts as missing.
 fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
+    raw_variable(name)?.into_string().ok()
 }
