@@ -1,5 +1,6 @@
 //! Connection flags of etcdctl, and their `ETCDCTL_` variables. A flag overrides its variable.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -94,21 +95,24 @@ impl ConnectFlags {
     }
 
     /// Returns a variable. An empty variable counts as missing.
-    fn variable(&self, name: &str) -> Option<String> {
-        let value = std::env::var_os(format!("{}_{name}", self.variables))
-            .filter(|value| !value.is_empty())?;
-        Some(value.to_string_lossy().into_owned())
+    fn variable(&self, name: &str) -> Option<OsString> {
+        std::env::var_os(format!("{}_{name}", self.variables)).filter(|value| !value.is_empty())
+    }
+
+    fn text(&self, name: &str) -> Result<Option<String>, String> {
+        let text = self.variable(name).map(OsString::into_string).transpose();
+        text.map_err(|_| format!("{}_{name} is not UTF-8; convert its value", self.variables))
     }
 
     fn switch(&self, name: &str) -> Result<Option<bool>, String> {
-        let value = self.variable(name).map(|text| boolean(&text));
+        let value = self.text(name)?.map(|text| boolean(&text));
         value
             .transpose()
             .map_err(|error| format!("{}_{name}: {error}", self.variables))
     }
 
     fn listed(&self) -> Result<String, Failure> {
-        match self.variable("ENDPOINTS") {
+        match self.text("ENDPOINTS")? {
             _ if !self.endpoints.is_empty() => Ok(self.endpoints.join(",")),
             Some(listed) => Ok(listed),
             None if self.variable("DISCOVERY_SRV").is_some() => {
@@ -119,7 +123,7 @@ impl ConnectFlags {
     }
 
     fn login(&self) -> Result<Option<Login>, Failure> {
-        let user = self.user.clone().or_else(|| self.variable("USER"));
+        let user = self.user.clone().or(self.text("USER")?);
         let Some(user) = user.filter(|user| !user.is_empty()) else {
             return Ok(None);
         };
@@ -127,7 +131,7 @@ impl ConnectFlags {
         let password = self
             .password
             .clone()
-            .or_else(|| self.variable("PASSWORD").filter(|_| !has_both));
+            .or(self.text("PASSWORD")?.filter(|_| !has_both));
         let (user, password) = match &password {
             Some(password) => (user.as_str(), password.as_str()),
             None => user.split_once(':').ok_or_else(|| {
@@ -143,7 +147,7 @@ impl ConnectFlags {
 
 /// Returns the command line of this process for a result, which must not contain a password.
 pub(crate) fn command_line() -> Vec<String> {
-    without_passwords(std::env::args())
+    without_passwords(std::env::args_os().map(|word| word.to_string_lossy().into_owned()))
 }
 
 fn without_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {

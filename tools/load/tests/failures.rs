@@ -10,13 +10,17 @@
 
 mod server;
 
+use std::ffi::OsStr;
 use std::io::{BufRead as _, BufReader, Read as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kontiki_load::result::{ResultFile, RunResult};
+use kontiki_load::run::{RecordClock, RecordSpec};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use server::{Manner, TestServer};
 use tokio_rustls::rustls::ServerConfig;
@@ -401,6 +405,49 @@ fn tls(home: &Path) -> (Arc<ServerConfig>, String) {
         Arc::new(config),
         path.to_str().expect("a path as text").to_owned(),
     )
+}
+
+/// Goal: paths in flags and variables may have any bytes. A text that is not UTF-8 is rejected by its name.
+#[test]
+fn bytes_that_are_not_utf8() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (config, root) = tls(home.path());
+    let latin1 = home.path().join(OsStr::from_bytes(b"caf\xe9"));
+    std::fs::rename(root, &latin1).expect("renamed");
+    let (server, json) = (
+        TestServer::start(Manner::Good, Some(config)),
+        latin1.with_extension("json"),
+    );
+    let run = |variable: &str| {
+        Command::new(env!("CARGO_BIN_EXE_kontiki-load"))
+            .args(["put", "--total=10", "--json"])
+            .arg(&json)
+            .env("ETCDCTL_ENDPOINTS", server.address.to_string())
+            .env(variable, &latin1)
+            .output()
+            .expect("the program runs")
+    };
+    let output = run("ETCDCTL_CACERT");
+    assert!(output.status.success() && json.exists(), "{output:?}");
+    for variable in ["ETCDCTL_ENDPOINTS", "ETCDCTL_USER"] {
+        check_failure(&run(variable), &format!("{variable} is not UTF-8"));
+    }
+}
+
+/// Goal: only its owner can read a record.
+#[test]
+fn records_are_private() {
+    let home = tempfile::tempdir().expect("a directory");
+    let record = RecordSpec {
+        path: home.path().join("record"),
+        exclusive: true,
+        clock: RecordClock::start(),
+    };
+    drop(record.create().expect("created"));
+    assert_eq!(
+        record.path.metadata().expect("a file").mode() & 0o777,
+        0o600
+    );
 }
 
 /// Goal: TLS works with the right root certificate, or without a check if requested. A wrong one is an error of one

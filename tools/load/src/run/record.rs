@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -67,7 +68,10 @@ impl RecordSpec {
             clock: self.clock.id,
             exclusive: self.exclusive,
         };
-        let file = File::create(&self.path).map_err(named)?;
+        // A record has keys and values.
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let file = options.open(&self.path).map_err(named)?;
         RecordWriter::new(file, &header).map_err(named)
     }
 }
