@@ -253,10 +253,7 @@ fn print_variables(inventory: &Inventory, client: &ClientFiles) {
     say!("export ETCDCTL_ENDPOINTS={}", ssh::quote(&urls.join(",")));
     if let (Some(ca), Some((cert, key))) = (&client.ca_file, &client.own) {
         for (name, path) in [("CACERT", ca), ("CERT", cert), ("KEY", key)] {
-            say!(
-                "export ETCDCTL_{name}={}",
-                ssh::quote(&path.to_string_lossy())
-            );
+            say!("export ETCDCTL_{name}={}", ssh::quote_path(path));
         }
     }
 }

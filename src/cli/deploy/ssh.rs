@@ -3,6 +3,7 @@
 //! Keys travel on standard input, and never in a command line.
 
 use std::io::{self, Read};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::error::Error;
@@ -81,4 +82,32 @@ impl Ssh<'_> {
 /// Makes a text one word of a shell.
 pub(super) fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Like [`quote`], for a path, which need not be UTF-8.
+pub(super) fn quote_path(path: &Path) -> String {
+    let bytes = path.as_os_str().as_encoded_bytes();
+    path.to_str()
+        .map_or_else(|| format!("$'{}'", bytes.escape_ascii()), quote)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt as _;
+
+    use super::*;
+
+    /// Goal: a shell reads the same bytes back.
+    #[test]
+    fn quoted_paths() {
+        for bytes in [&b"/a'b $c"[..], b"/caf\xe9e'\\ $c"] {
+            let line = format!(
+                "printf %s {}",
+                quote_path(OsStr::from_bytes(bytes).as_ref())
+            );
+            let output = Command::new("bash").args(["-c", &line]).output();
+            assert_eq!(output.expect("a shell").stdout, bytes);
+        }
+    }
 }
