@@ -90,7 +90,7 @@ pub struct Archive<'a, R: ?Sized> {
     file: &'a R,
     size_bytes: u64,
     origin: Origin,
-    shard_count: usize,
+    prefixes: &'a [String],
     /// Versions put in order at a time.
     pub(super) versions_max: usize,
 }
@@ -108,18 +108,15 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
             file,
             size_bytes,
             origin: read_header(&block)?,
-            shard_count: 1,
+            prefixes: &[],
             versions_max: BACKUP_VERSIONS_MAX,
         })
     }
 
-    /// Records the number of shards of the cluster in the snapshot, so that a restore can report the missing ones.
+    /// Records the shard prefixes of the cluster in the snapshot, so that a restore can report the missing ones.
     #[must_use]
-    pub fn of_shards(self, shard_count: usize) -> Self {
-        Archive {
-            shard_count,
-            ..self
-        }
+    pub fn of_shards(self, prefixes: &'a [String]) -> Self {
+        Archive { prefixes, ..self }
     }
 
     /// Puts at most this many versions in order at a time. Each further round reads the checkpoint again.
@@ -134,9 +131,10 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
     /// Returns the place of the snapshot among those of its cluster. `None` if there is no other shard.
     #[must_use]
     pub fn part(&self) -> Option<Part> {
-        (self.shard_count > 1).then_some(Part {
+        (!self.prefixes.is_empty()).then(|| Part {
             shard: self.origin.shard,
-            shard_count: self.shard_count,
+            shard_count: self.prefixes.len() + 1,
+            prefixes: self.prefixes.to_vec(),
         })
     }
 

@@ -1,8 +1,9 @@
-//! The mark of a snapshot that has only one shard of its cluster: a key in the bucket `cluster`, which etcd ignores.
+//! The mark of a snapshot that has only one shard of its cluster: keys in the bucket `cluster`, which etcd ignores.
 
 use std::fmt;
 
 use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::SHARDS_MAX;
 
 use super::ReadAt;
 use super::bbolt::{File, FileError};
@@ -10,14 +11,18 @@ use super::export::{ExportError, Sink, put};
 
 /// Key of the mark. Its value is the shard and the number of shards, such as `0/3`.
 const KEY: &[u8] = b"kontikiShard";
+/// Key of [`Part::prefixes`], as a JSON array.
+const PREFIXES_KEY: &[u8] = b"kontikiShardPrefixes";
 
 /// Place of a snapshot among those of a cluster with several shards. Displays as the warning about the other shards.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     /// Shard in the snapshot.
     pub shard: ShardId,
     /// Shards of the cluster.
     pub shard_count: usize,
+    /// Prefixes of the shards from 1 on. Snapshots of earlier versions have none.
+    pub prefixes: Vec<String>,
 }
 
 impl Part {
@@ -26,21 +31,26 @@ impl Part {
     /// # Errors
     /// [`FileError`].
     pub fn of<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<Option<Part>, FileError> {
-        let (mut part, mut is_from_etcd) = (None, false);
+        let (mut part, mut prefixes, mut is_from_etcd) = (None, Vec::new(), false);
         file.bucket("cluster", &mut |key, value| {
             match key {
                 KEY => part = Part::parse(value),
+                PREFIXES_KEY => prefixes = serde_json::from_slice(value).unwrap_or_default(),
                 b"clusterVersion" => is_from_etcd = true,
                 _ => {}
             }
             Ok::<_, FileError>(())
         })?;
-        Ok(part.filter(|_| !is_from_etcd))
+        Ok(part
+            .filter(|_| !is_from_etcd)
+            .map(|part| Part { prefixes, ..part }))
     }
 
     pub(super) fn export(self, sink: &mut impl Sink) -> Result<(), ExportError> {
         let value = format!("{}/{}", self.shard, self.shard_count);
-        put(sink, KEY, value.as_bytes())
+        put(sink, KEY, value.as_bytes())?;
+        let prefixes = serde_json::to_vec(&self.prefixes).expect("texts always encode");
+        put(sink, PREFIXES_KEY, &prefixes)
     }
 
     fn parse(value: &[u8]) -> Option<Part> {
@@ -48,17 +58,40 @@ impl Part {
         Some(Part {
             shard: ShardId(shard.parse().ok()?),
             shard_count: shard_count.parse().ok()?,
+            prefixes: Vec::new(),
         })
     }
 }
 
 impl fmt::Display for Part {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = |shard: usize| match shard.checked_sub(1).map(|index| self.prefixes.get(index)) {
+            None => "shard 0 (all keys outside the prefixes)".to_owned(),
+            Some(Some(prefix)) => format!("shard {shard} ({prefix:?})"),
+            Some(None) => format!("shard {shard}"),
+        };
+        let others =
+            (0..self.shard_count.min(SHARDS_MAX)).filter(|shard| *shard != self.shard.place());
         write!(
             f,
             "the snapshot lacks the keys of the other shards: it has only shard {} of a cluster with {} shards. \
-             `kontiki backup` saves all shards in a directory, which `kontiki restore` accepts",
-            self.shard, self.shard_count
+             Missing: {}. `kontiki backup` saves all shards in a directory, which `kontiki restore` accepts",
+            self.shard,
+            self.shard_count,
+            Vec::from_iter(others.map(name)).join(", ")
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a mark without prefixes names the missing shards by number, and an invalid count gives a bounded text.
+    #[test]
+    fn marks_without_prefixes() {
+        let text = |mark: &[u8]| Part::parse(mark).expect("a mark").to_string();
+        assert!(text(b"0/3").contains("Missing: shard 1, shard 2."));
+        assert!(text(b"0/99999999999").contains("shard 31."));
     }
 }

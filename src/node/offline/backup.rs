@@ -58,7 +58,7 @@ fn save(member: &Member, state: Replayed, path: &Path) -> io::Result<String> {
     let size_bytes = checkpoint.metadata()?.len();
     let checkpoint = PacedFile(checkpoint);
     let archive = Archive::open(&checkpoint, size_bytes).map_err(io::Error::other)?;
-    let archive = archive.of_shards(member.identity.prefixes.shard_count());
+    let archive = archive.of_shards(member.identity.prefixes.texts());
     let layout = archive.measure().map_err(io::Error::other)?;
 
     let (mut file, mut digest, mut written) = (private::create_new(path)?, Sha256::new(), Ok(()));

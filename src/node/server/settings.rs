@@ -201,7 +201,7 @@ pub(super) fn edge_config(
         signed_tokens: signed_tokens.map(Arc::new),
         bcrypt_cost: config.auth.bcrypt_cost,
         watch_notify_interval: config.watch_notify_interval,
-        backups: Backups::new(checkpoints, config.memory_budget_bytes),
+        backups: Backups::new(checkpoints, prefixes.texts(), config.memory_budget_bytes),
         prefixes: prefixes.clone(),
         migration_source: None,
     }

@@ -90,6 +90,12 @@ fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
         let part = Part {
             shard: client.settings.shard.map_or(ShardId::ROOT, ShardId),
             shard_count: response.shards.len(),
+            prefixes: response
+                .shards
+                .into_iter()
+                .skip(1)
+                .map(|shard| shard.prefix)
+                .collect(),
         };
         eprintln!("Warning: {part}");
     }

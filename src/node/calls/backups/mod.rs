@@ -51,6 +51,7 @@ const SORTED_VERSIONS_MIN: usize = 1 << 16;
 #[derive(Clone, Debug, Default)]
 pub struct Backups {
     directories: Vec<PathBuf>,
+    prefixes: Arc<[String]>,
     memory_budget_bytes: Option<u64>,
     running: Arc<AtomicUsize>,
     hashes: Arc<KnownHashes>,
@@ -89,9 +90,14 @@ impl Drop for Running {
 impl Backups {
     /// Backups of the checkpoints in `directories`, by shard.
     #[must_use]
-    pub fn new(directories: Vec<PathBuf>, memory_budget_bytes: Option<u64>) -> Backups {
+    pub fn new(
+        directories: Vec<PathBuf>,
+        prefixes: &[String],
+        memory_budget_bytes: Option<u64>,
+    ) -> Backups {
         Backups {
             directories,
+            prefixes: prefixes.into(),
             memory_budget_bytes,
             running: Arc::default(),
             hashes: Arc::default(),
@@ -124,14 +130,14 @@ impl Backups {
             .get(shard.place())
             .ok_or(io::ErrorKind::NotFound)?
             .clone();
-        let (shard_count, hashes) = (self.directories.len(), Arc::clone(&self.hashes));
+        let (prefixes, hashes) = (Arc::clone(&self.prefixes), Arc::clone(&self.hashes));
         let versions_max = versions_max(self.memory_budget_bytes);
         spawn_background("backup", move || {
             // This thread's arena cannot use the pages that a start or a compaction has freed.
             heap::release_free_pages();
             let work = Work {
                 running,
-                shard_count,
+                prefixes,
                 versions_max,
                 hashes,
                 identity,
@@ -268,7 +274,7 @@ impl ReadAt for WhileWanted<'_> {
 /// Work of one thread.
 struct Work {
     running: Running,
-    shard_count: usize,
+    prefixes: Arc<[String]>,
     versions_max: usize,
     hashes: Arc<KnownHashes>,
     identity: Identity,
@@ -294,7 +300,7 @@ impl Work {
         let archive = Archive::open(&file, size_bytes)?.sorting(self.versions_max);
         let message = match backup {
             Backup::Snapshot { is_of_all_shards } => {
-                let archive = archive.of_shards(self.shard_count);
+                let archive = archive.of_shards(&self.prefixes);
                 let state = archive.cluster_state()?;
                 let held = Held::of_checkpoint(&state).filter(|_| is_of_all_shards);
                 reject_partial_copy(state)?;

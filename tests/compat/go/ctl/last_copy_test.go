@@ -43,8 +43,8 @@ func TestIncompleteSnapshots(t *testing.T) {
 	file := save(t, m)
 	m.AwaitLog(t, lacksShards, func() {})
 	contains(t, ctl(t, "", "snapshot", "status", file), lacksShards)
-	contains(t, execute(t, "", own.Binary, "restore", file, "--data-dir", path("2")), lacksShards, "shard 0 of a cluster with 2")
-	contains(t, ctl(t, "", "snapshot", "restore", path("whole/shard-1.db"), "--data-dir", path("3")), "only shard 1")
+	contains(t, execute(t, "", own.Binary, "restore", file, "--data-dir", path("2")), lacksShards, "shard 0 of a cluster with 2", `Missing: shard 1 ("a/").`)
+	contains(t, ctl(t, "", "snapshot", "restore", path("whole/shard-1.db"), "--data-dir", path("3")), "only shard 1", "Missing: shard 0 (all keys")
 	etcd := member.Start(t, member.Newest(t), restored(t, member.Newest(t), file))
 	lacks(t, ctl(t, "", "snapshot", "status", save(t, etcd)), "Warning")
 
