@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! counters, notes    what a core counts, and logs at a limited rate
+//! partial_calls      the same for calls that cover only one shard
 //! observer           requests with their responses       -> audit, busy
 //! metrics            the page /metrics
 //! console            the state that the console shows    -> sampler, latencies
@@ -17,4 +18,5 @@ mod latencies;
 pub(crate) mod metrics;
 pub(crate) mod notes;
 pub(crate) mod observer;
+pub(crate) mod partial_calls;
 pub(crate) mod sampler;

@@ -200,7 +200,7 @@ impl Notes {
 }
 
 /// Log lines about one kind of event, at a limited rate.
-struct RareLog {
+pub(super) struct RareLog {
     interval: Duration,
     /// Time of the last line.
     last: Cell<Option<Instant>>,
@@ -209,7 +209,7 @@ struct RareLog {
 }
 
 impl RareLog {
-    fn new(interval: Duration) -> RareLog {
+    pub(super) fn new(interval: Duration) -> RareLog {
         RareLog {
             interval,
             last: Cell::new(None),
@@ -218,7 +218,7 @@ impl RareLog {
     }
 
     /// Returns the number of events without a line if this one gets a line.
-    fn may_log(&self, now: Instant) -> Option<u64> {
+    pub(super) fn may_log(&self, now: Instant) -> Option<u64> {
         if self
             .last
             .get()

@@ -165,6 +165,7 @@ impl Facts {
                  faster or close its watches, or raise --memory-budget-bytes.",
             ));
         }
+        found.extend(super::shards::warnings(&self.metrics));
         let syncs = pair(
             "etcd_disk_wal_fsync_duration_seconds_sum",
             "etcd_disk_wal_fsync_duration_seconds_count",

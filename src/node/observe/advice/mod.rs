@@ -6,4 +6,5 @@
 pub mod findings;
 pub mod histogram;
 pub mod metrics;
+pub(crate) mod shards;
 pub mod timeouts;
