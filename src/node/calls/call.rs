@@ -36,6 +36,8 @@ pub(super) struct Call<S = State> {
     pub(super) state: S,
     /// Shard that was asked. Before that, the one that the client names for a snapshot, a hash or a compaction.
     pub(super) shard: ShardId,
+    /// Set if the client has named a shard.
+    pub(super) names_shard: bool,
     /// Set if the call is to fail while there is no leader.
     pub(super) needs_leader: bool,
     /// Time without a leader from which pending renewals are sent to another member.
@@ -82,6 +84,7 @@ impl<S> Call<S> {
             stream: self.stream,
             method: self.method,
             shard: self.shard,
+            names_shard: self.names_shard,
             caller: self.caller,
             token: self.token,
             may_wait: self.may_wait,

@@ -36,6 +36,7 @@ use crate::limits::{EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAMS_MAX};
 use crate::observe::counters::EdgeCounters;
 use crate::observe::notes::Notes;
 use crate::observe::observer::{Observer, Source};
+use crate::observe::partial_calls::PartialCalls;
 
 /// The shared part of one core's client connections.
 pub struct Edge {
@@ -57,6 +58,7 @@ pub struct Edge {
     pub(crate) login_turns: LoginTurns,
     pub(super) checked_tokens: RefCell<CheckedTokens>,
     pub(crate) notes: Notes,
+    pub(super) partial_calls: PartialCalls,
     /// Source of ids that clients leave to the server.
     random: RefCell<Prng>,
     stopping: Cell<bool>,
@@ -104,6 +106,7 @@ impl Edge {
             login_turns: LoginTurns::default(),
             logins: RefCell::default(),
             notes: Notes::new(&budget, &clock, config.slow_request),
+            partial_calls: PartialCalls::new(),
             checked_tokens: RefCell::default(),
             turns: Turns::new(&budget, config.loads.core_count()),
             config,

@@ -20,7 +20,7 @@ pub use crate::calls::connections::{Client, Offer};
 pub use crate::calls::edge::Edge;
 pub use crate::calls::recipes::serve_recipes;
 pub use crate::calls::relay::MigrationSource;
-pub use crate::calls::watches::{catch_up, serve_watches};
+pub use crate::calls::watches::{catch_up, report_future_starts, serve_watches};
 pub use crate::client::{self, identity};
 pub use crate::io::core_clock::{Clock, CoreClock};
 pub use crate::io::spread::Loads;

@@ -132,6 +132,11 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
         .add_core(core.id, edge.counters(), &core.stats);
     spawn_for_clients(Box::pin(rpc::serve_watches(Rc::clone(&edge)))).detach();
     spawn_local(Queue::Connections, rpc::serve_recipes(Rc::clone(&edge))).detach();
+    spawn_local(
+        Queue::Connections,
+        rpc::report_future_starts(Rc::clone(&edge)),
+    )
+    .detach();
     let connections = Rc::new(Clients {
         edge: Rc::clone(&edge),
         cores: shared.arrivals.clone(),

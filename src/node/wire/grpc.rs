@@ -56,7 +56,7 @@ pub(crate) struct RequestFields {
     needs_leader: bool,
     has_invalid_version: bool,
     /// Value of `kontiki-shard`. A text that is no number names no shard of any cluster.
-    pub(crate) shard: ShardId,
+    pub(crate) shard: Option<ShardId>,
     /// Minor version of the client, below 10; zero if it is unknown.
     pub(crate) client_minor: u8,
     pub(crate) token: Option<Token>,
@@ -167,7 +167,9 @@ impl Fields for RequestFields {
                 self.token = Some(Token::new(value))
             }
             b"kontiki-shard" => {
-                self.shard = ShardId(String::from_utf8_lossy(value).parse().unwrap_or(u32::MAX))
+                self.shard = Some(ShardId(
+                    String::from_utf8_lossy(value).parse().unwrap_or(u32::MAX),
+                ))
             }
             b"kontiki-local" => self.is_local = value == b"true",
             b"kontiki-relayed" => self.is_relayed = true,

@@ -234,9 +234,10 @@ fn cluster_of_stopped(data_dir: &str) -> Outcome<Option<ClusterId>> {
     Ok(identity.map(|identity| identity.cluster))
 }
 
-/// Returns the prefix shard with the keys that begin with `prefix`, if the cluster has such a shard.
+/// Returns the shard with the keys that begin with `prefix`.
 pub(super) fn shard_of(client: &mut Client, prefix: &[u8]) -> Option<u32> {
-    let mut shards = list_shards(client).ok()?.into_iter().skip(1);
-    let shard = shards.find(|shard| prefix.starts_with(shard.prefix.as_bytes()))?;
+    let mut shards = list_shards(client).ok()?.into_iter();
+    // The root shard is the first, and has the empty prefix.
+    let shard = shards.rfind(|shard| prefix.starts_with(shard.prefix.as_bytes()))?;
     Some(shard.id)
 }

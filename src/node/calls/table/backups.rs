@@ -15,6 +15,7 @@ use super::{Calls, Sink};
 use crate::budget::Share;
 use crate::calls::backups::{BACKUP_HELD_BYTES, Confirmation, Output};
 use crate::calls::call::{BackupCall, Body, State};
+use crate::observe::advice::shards::PartialCall;
 
 /// Reason to refuse a call.
 const BACKUPS_FULL: &str = "too many concurrent Snapshot and Hash calls";
@@ -82,6 +83,15 @@ impl<S: Sink> Calls<S> {
         match backups.start(running, shard, call.backup, index, identity, answer.header) {
             Ok(messages) => {
                 call.messages = Some(messages);
+                match call.backup {
+                    Backup::Snapshot {
+                        is_of_all_shards: true,
+                    } => {}
+                    Backup::Snapshot { .. } => self.note_partial(slot, PartialCall::Snapshot),
+                    Backup::Hash | Backup::HashKv { .. } => {
+                        self.note_partial(slot, PartialCall::Hash)
+                    }
+                }
                 self.await_piece(slot);
             }
             Err(error) => {

@@ -48,6 +48,7 @@ use crate::io::spread::Traffic;
 use crate::limits::{
     EDGE_CALL_BYTES, EDGE_IDLE_CALLS_MAX, EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
 };
+use crate::observe::advice::shards::PartialCall;
 use crate::observe::counters::{Stages, count};
 use crate::observe::metrics::RARE;
 use crate::observe::observer::Source;
@@ -283,12 +284,14 @@ impl<S: Sink> Calls<S> {
         let may_wait = !(S::MAY_PAUSE
             || matches!(head.method.shape(), Shape::BothStreams)
             || head.method.is_urgent());
+        let shard = fields.shard.unwrap_or(ShardId::ROOT);
         let slot = self.insert(Call {
             may_wait,
             generation: 0,
             stream,
             method: head.method,
-            shard: fields.shard,
+            shard,
+            names_shard: fields.shard.is_some(),
             caller,
             token,
             needs_leader: head.needs_leader,
@@ -312,7 +315,7 @@ impl<S: Sink> Calls<S> {
         if !is_held {
             return self.refuse(slot, CALLS_FULL);
         }
-        if fields.shard.place() >= self.edge.config.prefixes.shard_count() {
+        if shard.place() >= self.edge.config.prefixes.shard_count() {
             self.end(slot, &status::NO_SUCH_SHARD);
         } else if head.needs_leader
             && head.method.shape() != Shape::Unary
@@ -491,6 +494,15 @@ impl<S: Sink> Calls<S> {
         }
     }
 
+    /// Reports a call that the root shard serves only because its client has named no shard.
+    #[cold]
+    fn note_partial(&self, slot: u32, call: PartialCall) {
+        if !self.edge.config.prefixes.is_empty() && !self.calls[slot as usize].names_shard {
+            let calls = &self.edge.partial_calls;
+            calls.note(call, ShardId::ROOT, self.client.address, self.now);
+        }
+    }
+
     /// Returns whether the shard of a question has a leader.
     fn has_leader(&self, slot: u32, question: &Question) -> bool {
         let shard = match question {
@@ -606,6 +618,8 @@ impl<S: Sink> Calls<S> {
                 };
                 if let Response::Lease(LeaseResponse::Granted { ttl_seconds, .. }) = response {
                     RARE.lease_seconds.observe(ttl_seconds as f64);
+                } else if matches!(response, Response::Compact) {
+                    self.note_partial(slot, PartialCall::Compaction);
                 }
                 if is_large {
                     return self.begin_large(slot, answer.header, response);

@@ -20,7 +20,8 @@ pub async fn catch_up(edge: Rc<Edge>) {
     join_all(shards.map(|shard| catch_up_shard(&edge, shard))).await;
 }
 
-async fn catch_up_shard(edge: &Rc<Edge>, shard: ShardId) {
+/// Returns the revision of a linearizable read, or `None` if the member stops first.
+pub(super) async fn catch_up_shard(edge: &Rc<Edge>, shard: ShardId) -> Option<i64> {
     let client = ShardClient::new(Rc::clone(edge), Caller::Member);
     while !edge.is_stopping() {
         // A read that waits for a leader would delay a shutdown.
@@ -28,9 +29,10 @@ async fn catch_up_shard(edge: &Rc<Edge>, shard: ShardId) {
         let has_leader =
             matches!(status, Ok((_, Response::Status(status))) if status.leader != MemberId(0));
         let read = Request::Read(ReadRequest::MemberList);
-        if has_leader && client.ask_shard(shard, read).await.is_ok() {
-            return;
+        if has_leader && let Ok((header, _)) = client.ask_shard(shard, read).await {
+            return Some(header.revision);
         }
         edge.clock.sleep(Duration::from_millis(TICK_MILLIS)).await;
     }
+    None
 }

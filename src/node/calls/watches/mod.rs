@@ -8,6 +8,7 @@
 
 mod backlog;
 mod catch_up;
+mod future_starts;
 mod hub;
 mod index;
 mod memory;
@@ -43,6 +44,7 @@ use kontiki_etcd::api::watch::{self, WatchRefusal};
 
 use self::backlog::Backlog;
 pub use self::catch_up::catch_up;
+pub use self::future_starts::report_future_starts;
 use self::hub::{Hub, Source, Watch};
 use self::index::Index;
 use self::memory::Memory;
@@ -566,6 +568,7 @@ impl Watches {
         } else if let Err(compacted) = begun {
             self.cancel_compacted(edge, hub, number, compacted);
         } else {
+            future_starts::check_start(edge, hub, number, revision);
             self.go_on(edge, hub, number, revision);
         }
         if is_cancelled {

@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -290,5 +292,68 @@ func TestShardsReportOneTerm(t *testing.T) {
 			lock := &v3lockpb.LockRequest{Name: []byte(key + m.Address), Lease: int64(session.Lease())}
 			check("the lock of "+key, member.Must(v3lockpb.NewLockClient(client.ActiveConnection()).Lock(ctx, lock)).Header)
 		}
+	}
+}
+
+// TestShardsWarnOfPartialCalls: the log and explain report the calls that overlook shards, and no others.
+func TestShardsWarnOfPartialCalls(t *testing.T) {
+	t.Parallel()
+	m, plain, home := member.Start(t, member.Subject(t), sharded), member.Start(t, member.Subject(t), member.Options{}), t.TempDir()
+	run := func(m *member.Member, line string) string {
+		return member.Must(output(t, m.Kind.Binary, append(strings.Fields(line), "--endpoints", m.Address)...))
+	}
+	for _, line := range []string{"backup " + home + "/all", "ctl snapshot save --shard=0 " + home + "/root",
+		"ctl endpoint hashkv --shard=1", "ctl compaction 1 --shard=0"} {
+		run(m, line)
+	}
+	for _, m := range []*member.Member{plain, m} {
+		client, ctx := connect(t, m)
+		putEverywhere(t, m, "v")
+		next := member.Must(client.Get(ctx, "a/k")).Header.Revision + 1
+		<-client.Watch(ctx, "a/k", clientv3.WithRev(next), clientv3.WithCreatedNotify())
+		failsWith(t, "future revision", errorOf(client.Compact(ctx, 100)))
+
+		member.Must(client.Compact(ctx, next-1))
+		member.Must(client.HashKV(ctx, m.Address, 0))
+		<-client.Watch(ctx, "a/k", clientv3.WithRev(next+1), clientv3.WithCreatedNotify())
+		prints(t, "Snapshot saved", member.Etcdctls(t)[0], "--endpoints", m.Address, "snapshot", "save", home+"/stock")
+	}
+	for _, warning := range []string{"a snapshot has covered", "a hash has covered", "a compaction has named", "a watch has started"} {
+		m.AwaitLog(t, warning, func() {})
+		if out := run(m, "ctl explain"); !regexp.MustCompile("warning: " + warning + `.*\(1 since`).MatchString(out) {
+			t.Errorf("want %q once:\n%s", warning, out)
+		}
+		if out := run(plain, "ctl explain") + plain.Log(); strings.Contains(out, warning) {
+			t.Errorf("a member without shards warns:\n%s", out)
+		}
+	}
+}
+
+// TestShardsDoNotWarnOfLag: a revision that only the called member has not reached is no future revision.
+func TestShardsDoNotWarnOfLag(t *testing.T) {
+	t.Parallel()
+	members := member.ClusterOf(t, member.Subject(t), 3, member.Options{Flags: append([]string{"--cores=1"}, sharded.Flags...)})
+	lagging := members[0]
+	putEverywhere(t, lagging, "v")
+	client, ctx := connect(t, lagging)
+	stream := member.Must(pb.NewWatchClient(client.ActiveConnection()).Watch(ctx))
+	watch := func(key string, start int64) {
+		member.Must(0, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key), StartRevision: start}}}))
+	}
+	lagging.Signal(syscall.SIGSTOP)
+	defer lagging.Signal(syscall.SIGCONT)
+	// More than the sockets of the paused member hold.
+	other, _ := connect(t, members[1])
+	for range 10 {
+		member.Await(t, func() error { return errorOf(other.Put(ctx, "a/large", strings.Repeat("v", 1e6))) })
+	}
+	watch("a/k", member.Must(other.Get(ctx, "a/k")).Header.Revision+1)
+	lagging.Signal(syscall.SIGCONT)
+	member.Must(stream.Recv())
+	// The core checks watches in their order, and logs only the first warning.
+	watch("b/k", 100)
+	lagging.AwaitLog(t, "a watch has started", func() {})
+	if line := regexp.MustCompile(".*a watch has started.*").FindString(lagging.Log()); !strings.Contains(line, `"shard":2`) {
+		t.Error(line)
 	}
 }
