@@ -1,13 +1,44 @@
-# Rules for Prometheus.
+# Rules for Prometheus. The labels job, namespace and cluster tell clusters apart.
 groups:
   - name: kontiki
     rules:
+      # A target that is down has only the series up. These two rules remember what it was, for as long as it is down.
+      - record: kontiki:backup_up
+        expr: |
+          (up and on (job, instance) kontiki_backup_lag_seconds)
+          or (up == 0 and last_over_time(kontiki:backup_up[1d]))
+      - record: kontiki:member_up
+        expr: |
+          (up and on (job, instance) kontiki_version)
+          or (up == 0 and last_over_time(kontiki:member_up[1d]))
+          or (up{job=~".*kontiki"} == 0 unless kontiki:backup_up)
+      - alert: KontikiClusterDown
+        # Also fires, for a day, if service discovery drops all members.
+        expr: |
+          group by (cluster, namespace, job) (last_over_time(kontiki:member_up[1d]))
+          unless group by (cluster, namespace, job) (kontiki:member_up == 1)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No member of {{ $labels.job }} responds. Check their hosts and their logs."
+      - alert: KontikiMemberDown
+        expr: kontiki:member_up == 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is down or frozen. Read its log, and stop no other member."
+      - alert: KontikiNotMonitored
+        expr: absent(kontiki:member_up)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus knows no member of Kontiki. Check its targets, and that the members run."
       - alert: KontikiNoLeader
         expr: etcd_server_has_leader == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} knows no leader. Check that a majority runs and can connect."
+          summary: "{{ $labels.instance }} knows no leader{{ with $labels.shard }} in shard {{ . }}{{ end }}. Check that a majority runs and can connect."
       - alert: KontikiAlarm
         expr: etcd_debugging_server_alarms == 1
         for: 1m
@@ -25,7 +56,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} sees many elections. Check disks and network, or raise --election-timeout."
+          summary: "{{ $labels.instance }} sees many elections{{ with $labels.shard }} in shard {{ . }}{{ end }}. Check disks and network, or raise --election-timeout."
       - alert: KontikiSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
@@ -37,7 +68,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} nears its quota. Compact, or raise --quota-backend-bytes."
+          summary: "{{ $labels.instance }} nears its quota{{ with $labels.shard }} in shard {{ . }}{{ end }}. Compact, or raise --quota-backend-bytes."
       - alert: KontikiMemoryNearlyUsed
         expr: kontiki_memory_used_bytes / kontiki_memory_budget_bytes > 0.85
         for: 10m
@@ -57,7 +88,7 @@ groups:
         annotations:
           summary: "The continuous backup at {{ $labels.instance }} is behind or not restorable. Its log has the cause."
       - alert: KontikiBackupDown
-        expr: up == 0 and max_over_time(kontiki_backup_lag_seconds[1d])
+        expr: kontiki:backup_up == 0
         for: 10m
         labels: {severity: critical}
         annotations:

@@ -1,0 +1,205 @@
+# Cases for promtool. TestAlertRules provides the rule files. Unless a case says otherwise, a is faulty and b is healthy.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: one member is down, beside a target that is no member
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="a", job="etcd"}', values: 1 0x9 1x5}
+      - {series: 'kontiki_version{instance="a", job="etcd"}', values: 1 stale _x9 1x5}
+      - {series: 'up{instance="b", job="etcd"}', values: 1x20}
+      - {series: 'kontiki_version{instance="b", job="etcd"}', values: 1x20}
+      - {series: 'up{instance="other", job="etcd"}', values: 1 0x20}
+    alert_rule_test:
+      - {alertname: KontikiMemberDown, eval_time: 3m}
+      - alertname: KontikiMemberDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, job: etcd}
+            exp_annotations: {summary: "a is down or frozen. Read its log, and stop no other member."}
+      - {alertname: KontikiClusterDown, eval_time: 10m}
+      - {alertname: KontikiNotMonitored, eval_time: 10m}
+      - {alertname: KontikiBackupDown, eval_time: 15m}
+      - {alertname: KontikiMemberDown, eval_time: 11m}
+  - name: a cluster and its backup stay down for more than a day
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="a", job="etcd"}', values: 1 0x1500}
+      - {series: 'kontiki_version{instance="a", job="etcd"}', values: 1 stale}
+      - {series: 'up{instance="backup", job="kontiki"}', values: 1 0x1500}
+      - {series: 'kontiki_backup_lag_seconds{instance="backup", job="kontiki"}', values: 1 stale}
+    alert_rule_test:
+      - {alertname: KontikiClusterDown, eval_time: 1m}
+      - {alertname: KontikiBackupDown, eval_time: 10m}
+      - alertname: KontikiClusterDown
+        eval_time: 25h
+        exp_alerts:
+          - exp_labels: {severity: critical, job: etcd}
+            exp_annotations: {summary: "No member of etcd responds. Check their hosts and their logs."}
+      - alertname: KontikiBackupDown
+        eval_time: 25h
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: backup, job: kontiki}
+            exp_annotations: {summary: "The continuous backup at backup does not respond. Its log has the cause."}
+  - name: service discovery drops one cluster of two
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="a", namespace="a", job="etcd"}', values: 1 stale}
+      - {series: 'kontiki_version{instance="a", namespace="a", job="etcd"}', values: 1 stale}
+      - {series: 'up{instance="b", namespace="b", job="etcd"}', values: 1x5}
+      - {series: 'kontiki_version{instance="b", namespace="b", job="etcd"}', values: 1x5}
+    alert_rule_test:
+      - alertname: KontikiClusterDown
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: etcd, namespace: a}
+            exp_annotations: {summary: "No member of etcd responds. Check their hosts and their logs."}
+  - name: a member has never responded
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="a", job="main-kontiki"}', values: 0x5}
+    alert_rule_test:
+      - alertname: KontikiClusterDown
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: main-kontiki}
+            exp_annotations: {summary: "No member of main-kontiki responds. Check their hosts and their logs."}
+  - name: no target is known as a member
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="a", job="etcd"}', values: 0x5}
+    alert_rule_test:
+      - {alertname: KontikiNotMonitored, eval_time: 4m}
+      - alertname: KontikiNotMonitored
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "Prometheus knows no member of Kontiki. Check its targets, and that the members run."}
+  - name: no leader
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_has_leader{instance="a", shard="1"}', values: 0x5}
+      - {series: 'etcd_server_has_leader{instance="b", shard="1"}', values: 0 1x5}
+    alert_rule_test:
+      - {alertname: KontikiNoLeader, eval_time: 0m}
+      - alertname: KontikiNoLeader
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, shard: 1}
+            exp_annotations: {summary: "a knows no leader in shard 1. Check that a majority runs and can connect."}
+  - name: alarm
+    interval: 1m
+    input_series:
+      - {series: 'etcd_debugging_server_alarms{instance="a", alarm_type="NOSPACE"}', values: 1x5}
+      - {series: 'etcd_debugging_server_alarms{instance="b", alarm_type="NOSPACE"}', values: 1 stale}
+    alert_rule_test:
+      - {alertname: KontikiAlarm, eval_time: 0m}
+      - alertname: KontikiAlarm
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, alarm_type: NOSPACE}
+            exp_annotations: {summary: "a reports NOSPACE. Its log names the remedy."}
+  - name: lost peer
+    interval: 1m
+    input_series:
+      - {series: 'etcd_network_active_peers{instance="a", Remote="c"}', values: 0x5}
+      - {series: 'etcd_network_active_peers{instance="b", Remote="c"}', values: 1x5}
+    alert_rule_test:
+      - {alertname: KontikiPeerDown, eval_time: 4m}
+      - alertname: KontikiPeerDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, Remote: c}
+            exp_annotations: {summary: "a has no connection to member c."}
+  - name: elections
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_leader_changes_seen_total{instance="a"}', values: 0 9x9}
+      - {series: 'etcd_server_leader_changes_seen_total{instance="b"}', values: 0 2x9}
+    alert_rule_test:
+      - {alertname: KontikiFrequentElections, eval_time: 5m}
+      - alertname: KontikiFrequentElections
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a sees many elections. Check disks and network, or raise --election-timeout."}
+  - name: slow syncs
+    interval: 1m
+    input_series:
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="a", le="0.064"}', values: 0+90x15}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="b", le="0.064"}', values: 0+100x15}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="a", le="0.256"}', values: 0+100x15}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="a", le="+Inf"}', values: 0+100x15}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="b", le="0.256"}', values: 0+100x15}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="b", le="+Inf"}', values: 0+100x15}
+    alert_rule_test:
+      - {alertname: KontikiSlowDisk, eval_time: 10m}
+      - alertname: KontikiSlowDisk
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a needs more than 100 ms for one sync in a hundred."}
+  - name: quota
+    interval: 1m
+    input_series:
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{instance="a", shard="1"}', values: 86x10}
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{instance="b", shard="1"}', values: 84x10}
+      - {series: 'etcd_server_quota_backend_bytes{instance="a", shard="1"}', values: 100x10}
+      - {series: 'etcd_server_quota_backend_bytes{instance="b", shard="1"}', values: 100x10}
+    alert_rule_test:
+      - {alertname: KontikiQuotaNearlyUsed, eval_time: 9m}
+      - alertname: KontikiQuotaNearlyUsed
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, shard: 1}
+            exp_annotations: {summary: "a nears its quota in shard 1. Compact, or raise --quota-backend-bytes."}
+  - name: memory
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_memory_used_bytes{instance="a"}', values: 86x10}
+      - {series: 'kontiki_memory_used_bytes{instance="b"}', values: 84x10}
+      - {series: 'kontiki_memory_budget_bytes{instance="a"}', values: 100x10}
+      - {series: 'kontiki_memory_budget_bytes{instance="b"}', values: 100x10}
+    alert_rule_test:
+      - {alertname: KontikiMemoryNearlyUsed, eval_time: 9m}
+      - alertname: KontikiMemoryNearlyUsed
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a nears its memory budget. Compact, or add memory."}
+  - name: rejected calls
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_calls_overloaded_total{instance="a", core="0"}', values: 0+1x15}
+      - {series: 'kontiki_calls_overloaded_total{instance="b", core="0"}', values: 0 9x15}
+    alert_rule_test:
+      - {alertname: KontikiOverloaded, eval_time: 10m}
+      - alertname: KontikiOverloaded
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a refuses calls. Its log names the reason."}
+  - name: a backup lags
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_backup_lag_seconds{instance="a"}', values: 301x10}
+      - {series: 'kontiki_backup_lag_seconds{instance="b"}', values: 299x10}
+    alert_rule_test:
+      - {alertname: KontikiBackupFailing, eval_time: 9m}
+      - alertname: KontikiBackupFailing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations: {summary: "The continuous backup at a is behind or not restorable. Its log has the cause."}
+  - name: a backup is not restorable
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_backup_restorable{instance="a"}', values: 0x10}
+      - {series: 'kontiki_backup_restorable{instance="b"}', values: 1x10}
+    alert_rule_test:
+      - {alertname: KontikiBackupFailing, eval_time: 9m}
+      - alertname: KontikiBackupFailing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations: {summary: "The continuous backup at a is behind or not restorable. Its log has the cause."}
