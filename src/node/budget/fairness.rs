@@ -50,6 +50,13 @@ impl Held {
         self
     }
 
+    /// Returns an empty booking of the same client in the same share.
+    pub(crate) fn sibling(&self) -> Held {
+        let mut held = self.budget.hold(self.share);
+        held.groups = self.groups;
+        held
+    }
+
     /// Counts this booking for other groups from now on.
     pub(crate) fn regroup(&mut self, groups: Groups) {
         self.count_for_groups(self.bytes(), 0);

@@ -59,6 +59,15 @@ impl Semaphore {
         self.total
     }
 
+    /// Returns the units that a new task would get at once.
+    pub(crate) fn available(&self) -> usize {
+        if self.is_contended() {
+            0
+        } else {
+            self.free.get()
+        }
+    }
+
     /// Returns whether a task waits.
     pub(crate) fn is_contended(&self) -> bool {
         !self.line.borrow().is_empty()

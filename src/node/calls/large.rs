@@ -42,7 +42,7 @@ pub(crate) struct Turns {
 
 impl Turns {
     pub(crate) fn new(budget: &Budget, core_count: usize) -> Turns {
-        // The other half is for whole responses, which cannot wait.
+        // The other half is for whole responses, and for light clients.
         let bytes = budget.bytes_max(Share::Listings) / 2;
         let bytes = bytes / core_count.max(1) as u64;
         Turns {
@@ -61,6 +61,8 @@ impl Turns {
 pub(crate) struct OwnTurns {
     /// Half of the bytes for pages.
     pub(crate) pages: Rc<Semaphore>,
+    /// Memory of a page that has passed the line of the core.
+    pub(crate) extra_page: Held,
     /// Set if the call may stop at any wait, so that it must not hold up the pace of others.
     pub(crate) may_pause: bool,
 }
@@ -135,7 +137,7 @@ struct Sender {
     shard: ShardId,
     own_turns: OwnTurns,
     /// Turns of the connection and of the core, from the question for a page until that page has left.
-    turn: Option<[Permit; 2]>,
+    turn: [Option<Permit>; 2],
     outlet: Rc<Outlet>,
 }
 
@@ -152,7 +154,7 @@ impl Sender {
             client: ShardClient::new(Rc::clone(edge), caller).serving(source),
             shard,
             own_turns,
-            turn: None,
+            turn: [None, None],
             outlet: Rc::default(),
         }
     }
@@ -179,7 +181,7 @@ impl Sender {
                 *range = self.ask_leg(cursor).await?;
             }
         }
-        self.turn = None;
+        self.end_turn();
         let mut large = Large::new(&self.edge.identity, &header, response);
         if is_write {
             large.own_values();
@@ -297,15 +299,34 @@ impl Sender {
         Ok(page)
     }
 
+    fn end_turn(&mut self) {
+        self.turn = [None, None];
+        self.own_turns.extra_page.set(0);
+    }
+
     /// Asks for a page when there is room for `bytes`. Ends the turn of the last page.
     async fn ask(
         &mut self,
         request: Request,
         bytes: usize,
     ) -> Result<(Header, RangeResponse), Status> {
-        self.turn = None;
-        let own = self.own_turns.pages.take(bytes).await;
-        self.turn = Some([own, self.edge.turns.pages.take(bytes).await]);
+        self.end_turn();
+        let (own, core, extra) = (
+            &self.own_turns.pages,
+            &self.edge.turns.pages,
+            &self.own_turns.extra_page,
+        );
+        let is_only_page = own.available() == own.total();
+        self.turn[0] = Some(own.take(bytes).await);
+        // Stalled readers keep their turns for seconds, which a light client must not wait for.
+        if is_only_page
+            && core.available() < bytes.min(core.total())
+            && extra.has_fair_room(bytes as u64)
+        {
+            extra.set(bytes);
+        } else {
+            self.turn[1] = Some(core.take(bytes).await);
+        }
         match self.client.ask_shard(self.shard, request).await? {
             (header, Response::Range(page)) => Ok((header, page)),
             _ => Err(status::WRONG_ANSWER),

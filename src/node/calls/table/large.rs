@@ -70,6 +70,7 @@ impl<S: Sink> Calls<S> {
         let new = || Semaphore::new(self.edge.turns.pages.total().div_ceil(2));
         OwnTurns {
             pages: Rc::clone(self.page_turns.get_or_insert_with(new)),
+            extra_page: self.held[Share::Listings as usize].sibling(),
             may_pause: S::MAY_PAUSE,
         }
     }

@@ -178,6 +178,42 @@ fn stalled_reader_is_cut_off() {
     });
 }
 
+/// Goal: a single list does not wait until stalled readers of many lists are cut off.
+#[test]
+fn light_reader_passes_stalled_ones() {
+    run(async {
+        let (core, _) = start(16 << 20);
+        let mut unread = Vec::new();
+        for _ in 0..3 {
+            let (mut stalled, connection) = h2::client::handshake(core.connect(1 << 20).0)
+                .await
+                .unwrap();
+            tokio::task::spawn_local(connection);
+            for _ in 0..5 {
+                let (response, mut stream) = stalled.send_request(head(RANGE), false).unwrap();
+                stream.send_data(frame(&all()), true).unwrap();
+                unread.push(response);
+                pass_pauses(&core).await;
+            }
+        }
+        let (client, _server) = core.client().await;
+        let listed = tokio::task::spawn_local(async move { call(&client, RANGE, &all()).await });
+        for _ in 0..50 {
+            pass_pauses(&core).await;
+        }
+        assert!(listed.is_finished());
+        assert_eq!(
+            listed
+                .await
+                .unwrap()
+                .message::<pb::RangeResponse>()
+                .kvs
+                .len(),
+            KEYS
+        );
+    });
+}
+
 /// Goal: a response whose cursor has ended fails with the shard's error, and is not taken for complete.
 #[test]
 fn ended_cursor_fails_its_call() {
