@@ -198,7 +198,7 @@ pub(super) fn store(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Error
     if fs::read(path).is_ok_and(|old| old == contents.as_ref()) {
         return Ok(());
     }
-    // The file is readable until its mode is set, and the operator may have made the directory.
+    // The operator may have made the directory with another mode.
     let directory = path.parent().expect("the path was joined to a directory");
     DirBuilder::new()
         .recursive(true)

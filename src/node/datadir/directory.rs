@@ -253,7 +253,7 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), DirectoryError> {
     let directory = path.parent().unwrap_or(Path::new("."));
     let temporary = path.with_extension("tmp");
     let write = || -> io::Result<()> {
-        let mut file = private::create(&temporary)?;
+        let mut file = private::create_for_owner(&temporary)?;
         io::Write::write_all(&mut file, bytes)?;
         file.sync_all()?;
         rename_durably(&temporary, path)

@@ -86,7 +86,10 @@ impl HeldFile {
     pub fn write(&self, held: &Held) -> Result<File, DirectoryError> {
         let bytes = self.render(held);
         let write = || -> io::Result<File> {
-            let file = private::open(&self.path)?;
+            let file = match self.path.try_exists()? {
+                true => private::open(&self.path)?,
+                false => private::create_for_owner(&self.path)?,
+            };
             file.write_all_at(&bytes, 0)?;
             if file.metadata()?.len() > bytes.len() as u64 {
                 file.set_len(bytes.len() as u64)?;

@@ -2,7 +2,9 @@
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown,
+};
 use std::path::Path;
 
 const FILE_MODE: u32 = 0o600;
@@ -21,6 +23,23 @@ pub fn create(path: &Path) -> io::Result<File> {
 /// Like [`open`], but fails if the file exists.
 pub fn create_new(path: &Path) -> io::Result<File> {
     open_with(File::options().create_new(true), path)
+}
+
+/// Creates a file in place of any other. If root does that, the file belongs to the owner of its directory, so that a member
+/// can read what a command has repaired under sudo.
+pub(super) fn create_for_owner(path: &Path) -> io::Result<File> {
+    // A link must not give another file away.
+    let file = create_new(path).or_else(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => std::fs::remove_file(path).and_then(|()| create_new(path)),
+        _ => Err(error),
+    })?;
+    // In a directory that others may write, root may be running without the right to read foreign files.
+    let owner = path.with_file_name(".").metadata()?;
+    if rustix::process::geteuid().is_root() && owner.uid() != 0 && owner.mode() & 0o022 == 0 {
+        // Ignore errors: root may lack the capability in a container, where it is the member's user.
+        let _ = fchown(&file, Some(owner.uid()), Some(owner.gid()));
+    }
+    Ok(file)
 }
 
 /// Creates a directory that must not exist yet.

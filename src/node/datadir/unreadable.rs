@@ -46,7 +46,7 @@ pub fn replace(segment: &Path, pages: &BTreeSet<u64>) -> Result<(), DirectoryErr
 }
 
 fn write_copy(file: &mut dyn SegmentSource, path: &Path, pages: &BTreeSet<u64>) -> io::Result<()> {
-    let mut copy = private::create(path)?;
+    let mut copy = private::create_for_owner(path)?;
     bulk::disable_copy_on_write(&copy);
     for offset in (0..file.size_bytes()).step_by(MIB as usize) {
         copy.write_all(&copy_of(file, offset, MIB as usize))?;

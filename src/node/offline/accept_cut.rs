@@ -5,18 +5,15 @@
 //! loss and records it beside the log.
 
 use std::fmt::Write as _;
-use std::os::unix::fs::{MetadataExt as _, lchown};
-use std::path::Path;
 
 use kontiki_engine::base::Term;
 use kontiki_engine::base::limits::RECOVERY_CUTS_MAX;
 use kontiki_engine::raft::Position;
-use rustix::process::geteuid;
 
 use super::member::{Loss, Member, OfflineError};
 use crate::config::Config;
 use crate::datadir::cut::{cut_log, record_cut, set_checkpoints_aside};
-use crate::datadir::directory::{DirectoryError, failed, files_in};
+use crate::datadir::directory::DirectoryError;
 use crate::datadir::held::HeldFile;
 use crate::datadir::known;
 
@@ -37,27 +34,8 @@ pub enum AcceptCutError {
 pub fn accept_cut(config: &Config) -> Result<String, AcceptCutError> {
     Member::open(config)?
         .iter_mut()
-        .map(|member| {
-            let lines = member.accept();
-            return_to_owner(&member.log)?;
-            lines
-        })
+        .map(Member::accept)
         .collect()
-}
-
-/// Gives the files that root has written to the owner of their directory, so that the member's user can read them.
-fn return_to_owner(directory: &Path) -> Result<(), DirectoryError> {
-    for path in files_in(directory)? {
-        let change = || {
-            let owner = directory.metadata()?;
-            if geteuid().is_root() && owner.uid() != 0 && path.symlink_metadata()?.uid() == 0 {
-                lchown(&path, Some(owner.uid()), Some(owner.gid()))?;
-            }
-            Ok(())
-        };
-        change().map_err(|source| failed(&path, "change the owner of the file", source))?;
-    }
-    Ok(())
 }
 
 impl Member {
