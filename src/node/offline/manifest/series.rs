@@ -151,6 +151,8 @@ fn history_of(backup: &Path) -> io::Result<Option<Vec<u8>>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Ok(Lineage::load(backup).map(|lineage| lineage.first.into_bytes()))
         }
+        // A backup of another user must not stop the removal of the others.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
         label => label.map(Some),
     }
 }
