@@ -11,7 +11,7 @@ groups:
         expr: |
           (up and on (job, instance) kontiki_version)
           or (up == 0 and last_over_time(kontiki:member_up[1d]))
-          or (up{job=~".*kontiki"} == 0 unless kontiki:backup_up)
+          or (up{job=~".*kontiki(-peers)?"} == 0 unless kontiki:backup_up)
       - alert: KontikiClusterDown
         # Also fires, for a day, if service discovery drops all members.
         expr: |

@@ -57,13 +57,13 @@ tests:
   - name: a member has never responded
     interval: 1m
     input_series:
-      - {series: 'up{instance="a", job="main-kontiki"}', values: 0x5}
+      - {series: 'up{instance="a", job="db-kontiki-peers"}', values: 0x5}
     alert_rule_test:
       - alertname: KontikiClusterDown
         eval_time: 1m
         exp_alerts:
-          - exp_labels: {severity: critical, job: main-kontiki}
-            exp_annotations: {summary: "No member of main-kontiki responds. Check their hosts and their logs."}
+          - exp_labels: {severity: critical, job: db-kontiki-peers}
+            exp_annotations: {summary: "No member of db-kontiki-peers responds. Check their hosts and their logs."}
   - name: no target is known as a member
     interval: 1m
     input_series:
