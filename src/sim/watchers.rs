@@ -161,14 +161,15 @@ impl Client {
     }
 
     fn send(&mut self, cursor: &WatchCursor, mut events: Vec<Event>) {
-        let Some(last) = events.last() else {
-            return;
-        };
-        let revision = cursor.header_revision(last.revision.main);
         if !self.watched.with_previous() {
             events.iter_mut().for_each(|event| event.prev_kv = None);
         }
-        self.unread.push_back(Sent::Events { revision, events });
+        let main = |event: &Event| event.revision.main;
+        for events in events.chunk_by(|one, next| cursor.shares_response(main(one), main(next))) {
+            let revision = cursor.header_revision(main(&events[events.len() - 1]));
+            let events = events.to_vec();
+            self.unread.push_back(Sent::Events { revision, events });
+        }
     }
 }
 

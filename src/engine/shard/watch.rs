@@ -28,7 +28,7 @@ pub enum State {
 /// Use of the events in an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// They make a response.
+    /// They make whole responses.
     Whole,
     /// They are not sent.
     Nothing,
@@ -63,6 +63,8 @@ pub struct WatchCursor {
     start: i64,
     /// First revision with changes that the watch has not got. Live watches may be further: they share a position.
     next: i64,
+    /// Revision in the first response of the watch. Each later revision gets a response of its own.
+    created_at: i64,
     state: State,
     pass: Pass,
     /// Whether the measured revision was the floor. A compaction at a revision takes the `prev_kv` of its events away.
@@ -77,6 +79,7 @@ impl WatchCursor {
         WatchCursor {
             start,
             next: 0,
+            created_at: 0,
             state: State::Creating,
             pass: Pass::None,
             is_at_floor: false,
@@ -143,6 +146,7 @@ impl WatchCursor {
     /// # Errors
     /// The first changes that the client wants are compacted.
     pub fn begin(&mut self, revision: i64, floor: i64) -> Result<(), EventsCompacted> {
+        self.created_at = revision;
         self.next = match self.start {
             0 => revision + 1,
             start => start,
@@ -260,11 +264,18 @@ impl WatchCursor {
         self.state = State::Reading;
     }
 
+    /// Returns whether successive events of these revisions share a response. As in etcd, only revisions from before the
+    /// watch are merged: some clients read just the first event of a response.
+    #[must_use]
+    pub fn shares_response(&self, earlier: i64, later: i64) -> bool {
+        earlier == later || later <= self.created_at
+    }
+
     /// Returns the revision of a response with events: the client has everything up to it. `last` is that of the last event.
     #[must_use]
     pub fn header_revision(&self, last: i64) -> i64 {
-        // A watch that catches up has read up to `next`, beyond its last event.
-        last.max(self.next - 1)
+        // A watch that begins in the past has read up to `next`, beyond its last event.
+        last.max(self.created_at.min(self.next - 1))
     }
 
     /// Returns the revision up to which the client has everything. `None` while the watch has not caught up, or begins

@@ -219,6 +219,14 @@ impl EncodedHeader {
         message::encode(HEADER_TAG, &message, &mut field);
         EncodedHeader { field }
     }
+
+    /// Returns the size of a response with this header, without its events.
+    #[must_use]
+    pub fn head_bytes(&self, watch: i64, is_fragment: bool) -> usize {
+        self.field.len()
+            + usize::from(watch != 0) * int64::encoded_len(WATCH_ID_TAG, &watch)
+            + usize::from(is_fragment) * encoding::bool::encoded_len(FRAGMENT_TAG, &true)
+    }
 }
 
 /// Buffers for encoded responses.
@@ -237,7 +245,7 @@ pub fn response(identity: &Identity, header: &Header, response: pb::WatchRespons
     convert::frame(&response).expect("a response without events is small")
 }
 
-/// Encodes a response with events into `frames`. Splits it into responses below `split_above` bytes, if that is given.
+/// Encodes a response with events into `frames`. If `split_above` is given, the events of each fragment stay below it.
 /// With `is_continued`, the last one is a fragment too.
 ///
 /// # Errors
@@ -300,16 +308,13 @@ pub fn begin_events<'a>(
     events_bytes: usize,
     buffer: impl FnOnce(usize) -> &'a mut Vec<u8>,
 ) -> Result<&'a mut Vec<u8>, Status> {
-    let has_id = watch != 0;
-    let head_bytes = header.field.len()
-        + usize::from(has_id) * int64::encoded_len(WATCH_ID_TAG, &watch)
-        + usize::from(is_fragment) * encoding::bool::encoded_len(FRAGMENT_TAG, &true);
+    let head_bytes = header.head_bytes(watch, is_fragment);
     let prefix = convert::frame_prefix(head_bytes + events_bytes)?;
     let frame = buffer(FRAME_PREFIX_BYTES + head_bytes);
     frame.extend_from_slice(&prefix);
     // The header has the lowest number of all fields, and events have the highest.
     frame.extend_from_slice(&header.field);
-    if has_id {
+    if watch != 0 {
         int64::encode(WATCH_ID_TAG, &watch, frame);
     }
     if is_fragment {

@@ -50,7 +50,7 @@ pub(super) struct Hub {
     pub(super) closing: Vec<u32>,
     /// Watches that the present pass of notifications has not visited.
     pub(super) notifying: Vec<u32>,
-    /// Streams whose request for progress waits for the end of a round.
+    /// Streams whose request for progress waits for the end of a batch.
     pub(super) owed: BTreeSet<u32>,
 }
 

@@ -87,6 +87,13 @@ impl Hub {
         }
     }
 
+    /// Responds to the requests for progress that have waited for a batch.
+    pub(super) fn report_all_owed_progress(&mut self, edge: &Edge) {
+        for stream in std::mem::take(&mut self.owed) {
+            self.report_owed_progress(edge, stream);
+        }
+    }
+
     /// Responds to the waiting requests for progress of a stream, if that is possible now.
     pub(super) fn report_owed_progress(&mut self, edge: &Edge, number: u32) {
         let owed = self.streams.get(&number).map_or(0, |it| it.progress.owed);

@@ -1,9 +1,11 @@
-//! Rounds: whole revisions of a batch go to the live watches that want them, in slices.
+//! Rounds: one revision of a batch goes to the live watches that want it, in slices.
 //!
+//! So the responses of a stream are in the order of their revisions, across all its live watches, as in etcd.
 //! The live watches share a position, which moves at the end of a round. A watch that becomes live meanwhile has
 //! the changes of the round already.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use kontiki_engine::shard::feed::Batch;
 use kontiki_engine::shard::watch::Delivery;
@@ -41,7 +43,9 @@ impl Slice {
 }
 
 struct Round {
-    /// Watches, each with the place of one of its changes. In their order.
+    /// Places of the revision's changes in the batch.
+    changes: Range<usize>,
+    /// Watches, each with the place of one of its changes in the revision. In their order.
     found: Vec<(u32, usize)>,
     /// Number of elements of `found` that are handled.
     done: usize,
@@ -53,50 +57,60 @@ struct Round {
 
 impl Round {
     fn gap(hub: &Hub, end: i64) -> Round {
-        Round::new(
-            hub.watches.keys().map(|watch| (*watch, 0)).collect(),
-            end,
-            true,
-        )
-    }
-
-    fn new(mut found: Vec<(u32, usize)>, end: i64, is_gap: bool) -> Round {
-        // A stable order by watch keeps the order of its events.
-        found.sort_by_key(|(watch, _)| *watch);
+        let all = hub.watches.keys().map(|watch| (*watch, 0)).collect();
         Round {
-            found,
-            done: 0,
-            end,
-            is_gap,
+            is_gap: true,
+            ..Round::new(0..0, all, end)
         }
     }
 
-    /// Finds the watches of the changes from `place` on, up to the end of a revision, and moves `place` behind them.
+    fn new(changes: Range<usize>, mut found: Vec<(u32, usize)>, end: i64) -> Round {
+        // A stable order by watch keeps the order of its events.
+        found.sort_by_key(|(watch, _)| *watch);
+        Round {
+            changes,
+            found,
+            done: 0,
+            end,
+            is_gap: false,
+        }
+    }
+
+    /// Finds the next revision from `place` on that has watches, and moves `place` behind it.
     fn find(hub: &Hub, batch: &Batch, place: &mut usize, slice: &mut Slice) -> Round {
         let mut found = Vec::new();
-        let mut last = None;
+        let mut first = *place;
         for event in &batch.events[*place..] {
             let main = event.revision.main;
-            let is_next = last.replace(main).is_some_and(|last| last != main);
-            if is_next && slice.steps + found.len() >= WATCH_SLICE_EVENTS_MAX {
-                return Round::new(found, main, false);
+            if main != batch.events[first].revision.main {
+                if !found.is_empty() || slice.is_spent() {
+                    return Round::new(first..*place, found, main);
+                }
+                first = *place;
             }
             if found.len() > WATCH_ROUND_EVENTS_MAX {
                 *place = batch.events.len();
                 return Round::gap(hub, batch.next);
             }
             hub.index
-                .find(&event.kv.key, |watch| found.push((watch, *place)));
+                .find(&event.kv.key, |watch| found.push((watch, *place - first)));
             *place += 1;
             slice.steps += 1;
         }
-        Round::new(found, batch.next, false)
+        Round::new(first..*place, found, batch.next)
     }
 }
 
 impl Watches {
-    /// Works on one round of the first batch.
+    /// Works on the batches, for the rest of a slice.
     pub(super) fn distribute(&self, edge: &Edge, batches: &mut Batches, slice: &mut Slice) {
+        while !batches.queue.is_empty() && !slice.is_spent() && !self.demand.is_held(self.core) {
+            self.run_round(edge, batches, slice);
+        }
+    }
+
+    /// Works on one round of the first batch.
+    fn run_round(&self, edge: &Edge, batches: &mut Batches, slice: &mut Slice) {
         let Some(Offer { skipped, batch }) = batches.queue.front() else {
             return;
         };
@@ -116,7 +130,7 @@ impl Watches {
             });
         let end = position.max(round.end);
         hub.sources[batch.shard.place()].round_end = end;
-        let mut encoded = Encoded::new(&batch.events);
+        let mut encoded = Encoded::new(&batch.events[round.changes.clone()]);
         let watches = round.found[round.done..].chunk_by(|one, other| one.0 == other.0);
         for events in watches.take(WATCH_SLICE_WATCHES_MAX) {
             if round.is_gap {
@@ -135,11 +149,9 @@ impl Watches {
         if round.end == batch.next {
             batches.queue.pop_front();
             batches.place = 0;
+            hub.report_all_owed_progress(edge);
         }
         batches.round = None;
-        for stream in std::mem::take(&mut hub.owed) {
-            hub.report_owed_progress(edge, stream);
-        }
     }
 
     /// Lets a live watch read the changes below revision `end` from the shard, if it misses some.
@@ -172,8 +184,10 @@ impl Watches {
         let Some(stream) = hub.streams.get_mut(&watch.stream) else {
             return;
         };
-        let takes = |place: &usize| watch.cursor.takes(batch.events[*place].revision.main);
-        let places = events.iter().map(|(_, place)| *place).filter(takes);
+        if !watch.cursor.takes(encoded.events[0].revision.main) {
+            return;
+        }
+        let places = events.iter().map(|(_, place)| *place);
         let has_room = |size| size <= CHANGES_BYTES_MIN || hub.memory.has_room(edge, size);
         let lacks_previous = watch.wanted.with_previous && !batch.has_previous;
         let source = &hub.sources[watch.shard.place()];

@@ -1,10 +1,9 @@
 //! The stream of one Watch call: events become responses, which wait for the client.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use foldhash::fast::FixedState;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::shard::event::{Caller, Header};
@@ -122,38 +121,34 @@ impl Stream {
         delivery: Delivery,
     ) -> Result<(), Status> {
         let events = &encoded.chosen;
-        let last = match events.last() {
-            Some(last) => last.revision,
-            None if delivery == Delivery::Whole => return Ok(()),
-            None => watch.cursor.next(),
-        };
+        if events.is_empty() && delivery == Delivery::Whole {
+            return Ok(());
+        }
         watch.has_events = true;
         edge.counters().watch_events.add(events.len());
         let event = |index: usize| &encoded.events[encoded.places[index]];
         edge.observer.note_events(&self.source, events.len(), event);
-        let revision = watch.cursor.header_revision(last);
-        let header = encoded.headers.entry(revision).or_insert_with(|| {
-            EncodedHeader::new(
-                &edge.identity,
-                &Header {
-                    revision,
-                    ..edge.public_header(*newest)
-                },
-            )
-        });
+        let (id, cursor) = (watch.id, &watch.cursor);
         let fragments = watch.wanted.fragments;
-        let split_above = fragments.then(|| edge.message_size_bytes_max() as usize);
-        if delivery == Delivery::Whole {
-            watch::events(
-                header,
-                watch.id,
-                events,
-                split_above,
-                false,
-                &mut self.unread,
-            )?;
-        } else {
-            self.send_piece(edge, header, watch.id, events, split_above, delivery)?;
+        let size_max = fragments.then(|| edge.message_size_bytes_max() as usize);
+        let mut send = |events: &[EncodedEvent]| {
+            let last = events.last().map_or(cursor.next(), |last| last.revision);
+            let header = encoded
+                .header
+                .at(edge, newest, cursor.header_revision(last));
+            let split_above = size_max.map(|size| size.saturating_sub(header.head_bytes(id, true)));
+            match delivery {
+                Delivery::Whole => {
+                    watch::events(header, id, events, split_above, false, &mut self.unread)
+                }
+                _ => self.send_piece(edge, header, id, events, split_above, delivery),
+            }
+        };
+        match delivery {
+            Delivery::Whole => events
+                .chunk_by(|one, next| cursor.shares_response(one.revision, next.revision))
+                .try_for_each(send)?,
+            _ => send(events)?,
         }
         self.note();
         Ok(())
@@ -208,28 +203,45 @@ impl Stream {
     }
 }
 
-/// Events of a batch, each encoded at most once in each form.
+/// Header of the last response, with its revision. The watches of a round share it.
+#[derive(Default)]
+struct LastHeader(Option<(i64, EncodedHeader)>);
+
+impl LastHeader {
+    fn at(&mut self, edge: &Edge, newest: &Header, revision: i64) -> &EncodedHeader {
+        self.0.take_if(|(last, _)| *last != revision);
+        let encode = || {
+            let header = Header {
+                revision,
+                ..edge.public_header(*newest)
+            };
+            (revision, EncodedHeader::new(&edge.identity, &header))
+        };
+        &self.0.get_or_insert_with(encode).1
+    }
+}
+
+/// Events of a round or of a response of the shard, each encoded at most once in each form.
 pub(super) struct Encoded<'a> {
-    events: &'a [Event],
+    pub(super) events: &'a [Event],
     plain: Vec<Option<EncodedEvent>>,
     with_previous: Vec<Option<EncodedEvent>>,
     /// Events for the watch at hand.
     chosen: Vec<EncodedEvent>,
     /// Their places in `events`.
     places: Vec<usize>,
-    /// Headers by their revision.
-    headers: HashMap<i64, EncodedHeader, FixedState>,
+    header: LastHeader,
 }
 
 impl Encoded<'_> {
     pub(super) fn new(events: &[Event]) -> Encoded<'_> {
         Encoded {
             events,
-            plain: vec![None; events.len()],
-            with_previous: vec![None; events.len()],
+            plain: Vec::new(),
+            with_previous: Vec::new(),
             chosen: Vec::new(),
             places: Vec::new(),
-            headers: HashMap::default(),
+            header: LastHeader::default(),
         }
     }
 
@@ -241,6 +253,7 @@ impl Encoded<'_> {
         } else {
             &mut self.plain
         };
+        known.resize(events.len(), None);
         self.chosen.clear();
         self.places.clear();
         let mut size = 0;

@@ -157,6 +157,7 @@ impl Rig {
         }
         let mut watcher = Watcher {
             requests,
+            created_at: self.core.revision.get(),
             body: response.await.expect("a response").into_body(),
             unread: BytesMut::new(),
         };
@@ -200,11 +201,23 @@ fn send(requests: &mut h2::SendStream<Bytes>, request: RequestUnion) {
 /// Client of one watch stream. It reads only when the test does.
 struct Watcher {
     requests: h2::SendStream<Bytes>,
+    /// Revision at which its watches were created.
+    created_at: i64,
     body: h2::RecvStream,
     unread: BytesMut,
 }
 
 impl Watcher {
+    /// Asks for a further watch.
+    fn create(&mut self, start_revision: i64) {
+        let create = pb::WatchCreateRequest {
+            key: Bytes::from_static(b"k"),
+            start_revision,
+            ..Default::default()
+        };
+        send(&mut self.requests, RequestUnion::CreateRequest(create));
+    }
+
     async fn next(&mut self) -> pb::WatchResponse {
         loop {
             if let Some(prefix) = self.unread.first_chunk::<5>() {
@@ -221,7 +234,8 @@ impl Watcher {
         }
     }
 
-    /// Reads the changes from one revision up to another one. None may be missing or come twice.
+    /// Reads the changes from one revision up to another one. None may be missing or come twice, and only those from
+    /// before the watch may share a response.
     async fn check_changes(&mut self, from: i64, next: i64) {
         let mut expected = from;
         while expected < next {
@@ -230,7 +244,11 @@ impl Watcher {
                 assert_eq!(event.kv.as_ref().unwrap().mod_revision, expected);
                 expected += 1;
             }
-            assert!(response.header.unwrap().revision >= expected - 1);
+            let revision = response.header.unwrap().revision;
+            assert!(revision >= expected - 1);
+            if revision > self.created_at {
+                assert_eq!((revision, response.events.len()), (expected - 1, 1));
+            }
         }
         assert_eq!(expected, next);
     }
@@ -256,6 +274,24 @@ fn unread_watches_catch_up() {
         watcher.check_changes(FIRST, FIRST + 3_000).await;
         rig.commit(2, false);
         watcher.check_changes(FIRST + 3_000, FIRST + 3_002).await;
+    });
+}
+
+/// Goal: each revision of a batch has its own response, in order across the watches of a stream. They share a DATA frame.
+#[test]
+fn revisions_were_merged() {
+    run(async {
+        let rig = Rig::start();
+        let mut watcher = rig.watch(0, 1).await;
+        watcher.create(0);
+        assert!(watcher.next().await.created);
+        rig.commit_values(50, &Bytes::new(), false);
+        for number in 0..100 {
+            let response = watcher.next().await;
+            let revision = response.header.unwrap().revision;
+            assert_eq!((revision, response.events.len()), (FIRST + number / 2, 1));
+            assert_eq!(watcher.unread.is_empty(), number == 99);
+        }
     });
 }
 
