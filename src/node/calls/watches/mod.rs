@@ -260,6 +260,8 @@ impl Watches {
     /// Returns the next frame of a stream, and lets its watches go on once there is room.
     pub(super) fn take(&self, edge: &Edge, stream: u32) -> Output {
         let mut hub = self.hub.borrow_mut();
+        // The stream may have got room, or the response to its last new watch.
+        hub.report_owed_progress(edge, stream);
         let Some(found) = hub.streams.get_mut(&stream) else {
             return Output::Nothing;
         };
@@ -667,6 +669,8 @@ impl Watches {
         hub.publish(edge.counters());
         // If the next batch is lost, the watches read from this position. A compaction must not have passed it.
         hub.pass_skipped(edge);
+        // The awaited batch may have been among the skipped ones.
+        hub.report_all_owed_progress(edge);
         hub.end_stalled_streams(edge);
         for question in std::mem::take(&mut hub.refused) {
             if hub.watches.contains_key(&question) {

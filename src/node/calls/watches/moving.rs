@@ -114,10 +114,7 @@ impl Watches {
         let opened = hub.streams.get_mut(&stream).expect("just opened");
         opened.unread.unpack(moving.responses);
         opened.next_id = moving.next_id;
-        opened.progress = Progress {
-            is_arriving: true,
-            ..moving.progress
-        };
+        opened.progress = moving.progress;
         hub.report_owed_progress(edge, stream);
         stream
     }

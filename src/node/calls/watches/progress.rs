@@ -17,12 +17,12 @@ use crate::calls::edge::Edge;
 type Report = (ShardId, i64, Header);
 
 /// Requests for progress of one stream.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(super) struct Progress {
-    /// Requests that wait for the end of a round, or until the watches of a moved stream are live.
-    pub(super) owed: u8,
-    /// Set after a move to this core. The client was up to date, and expects a response.
-    pub(super) is_arriving: bool,
+    /// Requests that wait for a batch, or until the watches have caught up.
+    owed: u8,
+    /// End of each shard's newest batch for this core, when the first of them arrived. The response covers that batch.
+    due: Box<[i64]>,
 }
 
 /// Live watches of a stream, by shard and by the revision at which they became live.
@@ -48,6 +48,13 @@ impl LiveWatches {
     }
 }
 
+impl Stream {
+    /// Returns whether the stream has room, and all its watches are live.
+    fn has_caught_up(&self, edge: &Edge) -> bool {
+        self.live.all.len() >= self.watches.len() && !self.is_full(edge)
+    }
+}
+
 impl Hub {
     /// Sends an empty response to a quiet watch that wants one. A stalled client would only collect them.
     pub(super) fn notify(&mut self, edge: &Edge, number: u32) {
@@ -66,25 +73,24 @@ impl Hub {
         }
     }
 
-    /// Handles a request for progress. As in etcd, it gets no response unless all watches of the stream have caught up.
+    /// Handles a request for progress. As in etcd, it gets no response without a watch, or if a watch begins in the future.
+    /// It waits for watches that catch up: they do so in cases in which etcd's stay live, and their clients expect a response.
     pub(super) fn request_progress(&mut self, edge: &Edge, number: u32) {
-        self.pass_skipped(edge);
-        let reports = self.reports(edge, number);
-        let Some(Stream { progress, .. }) = self.streams.get_mut(&number) else {
+        let Some(Stream {
+            progress, watches, ..
+        }) = self.streams.get_mut(&number)
+        else {
             return;
         };
-        if reports.is_some() || progress.is_arriving {
-            progress.owed = progress.owed.saturating_add(1);
+        if watches.is_empty() {
+            return;
         }
-        // Until a batch in flight arrives, the position may be far behind.
-        let awaits_batch = |(shard, _, header): &Report| {
-            header.revision + 1 < edge.config.demand.mailed_end(edge.router.core(), *shard)
-        };
-        if reports.iter().flatten().any(awaits_batch) {
-            self.owed.insert(number);
-        } else {
-            self.report_owed_progress(edge, number);
+        if progress.owed == 0 {
+            let end = |shard| edge.config.demand.mailed_end(edge.router.core(), shard);
+            progress.due = edge.config.prefixes.shards().map(end).collect();
         }
+        progress.owed = progress.owed.saturating_add(1);
+        self.report_owed_progress(edge, number);
     }
 
     /// Responds to the requests for progress that have waited for a batch.
@@ -96,36 +102,38 @@ impl Hub {
 
     /// Responds to the waiting requests for progress of a stream, if that is possible now.
     pub(super) fn report_owed_progress(&mut self, edge: &Edge, number: u32) {
-        let owed = self.streams.get(&number).map_or(0, |it| it.progress.owed);
-        if owed == 0 {
-            return;
-        }
-        if self.is_in_round() {
-            // Some watches have events beyond the position that they share.
-            self.owed.insert(number);
+        let is_ready = |stream: &Stream| stream.progress.owed > 0 && stream.has_caught_up(edge);
+        if !self.streams.get(&number).is_some_and(is_ready) || self.owed.contains(&number) {
             return;
         }
         self.pass_skipped(edge);
-        if let Some(reports) = self.reports(edge, number)
-            && let Some(stream) = self.streams.get_mut(&number)
-        {
-            stream.progress = Progress::default();
-            // A report for each watch is sent once, however many requests have waited.
-            let count = if reports.len() == 1 { owed } else { 1 };
-            for (_, watch_id, header) in reports.repeat(count.into()) {
-                self.respond_progress(edge, number, watch_id, header);
-            }
+        let reports = self.reports(edge, number).unwrap_or_default();
+        // During a round, some watches have events beyond the position that they share.
+        let is_in_round = self.is_in_round();
+        let Stream { progress, live, .. } = self.streams.get_mut(&number).expect("it is ready");
+        // So may a watch that has just read from the shard.
+        let furthest = live.all.last().map_or(0, |(_, next, _)| *next);
+        let awaits_batch = |&(shard, watch_id, header): &Report| {
+            let next = header.revision + 1;
+            is_in_round || next < progress.due[shard.place()] || watch_id == -1 && next < furthest
+        };
+        if reports.iter().any(awaits_batch) {
+            self.owed.insert(number);
+            return;
+        }
+        let owed = std::mem::take(progress).owed;
+        // A report for each watch is sent once, however many requests have waited.
+        let count = if reports.len() == 1 { owed } else { 1 };
+        for (_, watch_id, header) in reports.repeat(count.into()) {
+            self.respond_progress(edge, number, watch_id, header);
         }
     }
 
-    /// Returns the progress of a stream, if it has room and all its watches have caught up.
+    /// Returns the progress of a stream that has caught up. `None` if it has no watch, or one that begins in the future.
     fn reports(&self, edge: &Edge, number: u32) -> Option<Vec<Report>> {
         let stream = self.streams.get(&number)?;
         let LiveWatches { all, at_start } = &stream.live;
         let (oldest, newest) = (all.first()?, all.last()?);
-        if all.len() < stream.watches.len() || stream.is_full(edge) {
-            return None;
-        }
         let progress = |number: &u32| {
             let watch = self.watches.get(number)?;
             Some((watch.shard, watch.id, watch.progress(&self.sources)?))

@@ -651,3 +651,36 @@ fn quiet_core_keeps_up() {
         assert_eq!(watcher.next().await.header.unwrap().revision, FIRST + 41);
     });
 }
+
+/// Goal: a request for progress is answered after all events before it: right behind a new watch, behind several batches,
+/// and on a full stream.
+#[test]
+fn requests_for_progress_were_dropped() {
+    run(async {
+        let rig = Rig::start();
+        let mut watcher = rig.watch(0, 1).await;
+        let progress = || RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+        let check = |response: pb::WatchResponse| {
+            let found = (response.watch_id, response.header.unwrap().revision);
+            assert_eq!(found, (-1, rig.core.revision.get()));
+        };
+        for count in [1, 300] {
+            let from = rig.core.revision.get() + 1;
+            let in_flight = [0, 1].map(|_| rig.offer(b"k", count, &vec![0; 1024].into()));
+            send(&mut watcher.requests, progress());
+            settle().await;
+            for offer in in_flight {
+                rig.core.router.deliver_changes(offer.unwrap());
+            }
+            settle().await;
+            send(&mut watcher.requests, progress());
+            watcher.check_changes(from, from + 2 * count).await;
+            check(watcher.next().await);
+            check(watcher.next().await);
+        }
+        watcher.create(0);
+        send(&mut watcher.requests, progress());
+        assert!(watcher.next().await.created);
+        check(watcher.next().await);
+    });
+}
