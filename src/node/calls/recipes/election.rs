@@ -170,17 +170,16 @@ impl Run {
         leader: Proclamation,
         sent: &mut (Bytes, i64),
     ) -> Result<(), Status> {
-        let key = only(&leader.1.key);
-        let revision = |header: &Option<ResponseHeader>| header.map_or(0, |header| header.revision);
-        let mut from = revision(&leader.0) + 1;
+        let from = leader.0.map_or(0, |header| header.revision) + 1;
+        // One watch for all values, so that each has its own revision in its header, and no compaction skips any.
+        let watch = self.watch(only(&leader.1.key), from, &[]);
         self.send_once(leader, sent)?;
         loop {
-            // A client that does not read makes the server keep one further response, and no more.
+            // A client that does not read makes its watch fall behind.
             self.link.taken().await;
-            let Some(changes) = self.next_changes(key.clone(), from, &[]).await? else {
+            let Some(changes) = watch.next_changes().await? else {
                 return Ok(());
             };
-            from = revision(&changes.header) + 1;
             for event in changes.events {
                 if event.r#type() == EventType::Delete {
                     return Ok(());

@@ -312,6 +312,10 @@ impl Run {
         from: i64,
         ignored: &[FilterType],
     ) -> Result<Option<pb::WatchResponse>, Status> {
+        self.watch(range, from, ignored).next_changes().await
+    }
+
+    fn watch(&self, range: KeyRange, from: i64, ignored: &[FilterType]) -> Watch<'_> {
         let (caller, source) = (&self.shard.caller, self.shard.source.clone());
         let client = (caller.clone(), self.edge.observer.with_user(source, caller));
         let watch = Watch::open(&self.edge, self.link.place.needs_leader, client);
@@ -324,17 +328,7 @@ impl Run {
             fragment: true,
             ..pb::WatchCreateRequest::default()
         });
-        loop {
-            let response = watch.next().await?;
-            if response.canceled {
-                // There is no room for a watch, or its begin is compacted by now.
-                self.edge.clock.sleep(RECIPE_PAUSE).await;
-                return Ok(None);
-            }
-            if !response.events.is_empty() {
-                return Ok(Some(response));
-            }
-        }
+        watch
     }
 }
 
@@ -366,6 +360,21 @@ impl Watch<'_> {
         self.edge
             .watches
             .receive(self.edge, self.stream, request, true);
+    }
+
+    /// Returns the next response with events, or none if the watch has ended.
+    async fn next_changes(&self) -> Result<Option<pb::WatchResponse>, Status> {
+        loop {
+            let response = self.next().await?;
+            if response.canceled {
+                // There is no room for a watch, or its begin is compacted by now.
+                self.edge.clock.sleep(RECIPE_PAUSE).await;
+                return Ok(None);
+            }
+            if !response.events.is_empty() {
+                return Ok(Some(response));
+            }
+        }
     }
 
     async fn next(&self) -> Result<pb::WatchResponse, Status> {
