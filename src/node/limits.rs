@@ -192,10 +192,12 @@ pub const WATCHES_PER_STREAM_MAX: usize = 1 << 20;
 pub const WATCH_LEADER_LOOK: Duration = Duration::from_secs(1);
 /// Memory that the events of one core may take even if the watches themselves fill their share. Soft by one response.
 pub const WATCH_CORE_BYTES_MIN: usize = 2 * MIB as usize;
-/// Time for which a client may read nothing while the share of watches is full. Then its stream ends.
+/// Time for which a client may read nothing before its watches lose their pins. If their share is full, its stream ends.
 pub const WATCH_STALL_MAX: Duration = Duration::from_secs(5);
 /// Divisor for the part of that share that events leave free for new watches.
 pub const WATCH_RESERVE_DIVISOR: u64 = 8;
+/// Time for which the watches of a stream may lag before they lose their pins. A compaction may then cancel them.
+pub const WATCH_PINNED_MAX: Duration = Duration::from_mins(1);
 
 // The v2 API.
 

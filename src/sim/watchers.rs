@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::CHANGES_BYTES_MAX;
+use kontiki_engine::keyspace::compact::Pin;
 use kontiki_engine::keyspace::events::{Event, EventsCompacted};
 use kontiki_engine::keyspace::request::KeyRange;
 use kontiki_engine::keyspace::steps::Steps;
@@ -117,6 +118,8 @@ struct Watch {
     cursor: WatchCursor,
     /// Events of a response that lacks pieces.
     pieces: Vec<Event>,
+    /// `None` while the watch is live, and after its client has lagged.
+    pin: Option<Pin>,
 }
 
 impl Watchers {
@@ -215,6 +218,9 @@ impl Hub {
         };
         let client = &mut clients[watch.client];
         let floor = changes.floor;
+        if watch.pin.is_some() || watch.cursor.state() == State::Creating {
+            watch.pin.clone_from(&changes.pin);
+        }
         let taken = if watch.cursor.state() == State::Creating {
             let revision = self.revision;
             client.unread.push_back(Sent::Created { revision });
@@ -243,8 +249,10 @@ impl Hub {
                 let state = watch
                     .cursor
                     .go_on(revision, self.position, client.is_slow());
-                if state == State::Reading {
-                    self.asking.push(number);
+                match state {
+                    State::Reading => self.asking.push(number),
+                    State::Live => watch.pin = None,
+                    State::Creating | State::Behind => {}
                 }
             }
             Err(EventsCompacted { floor }) => {
@@ -259,10 +267,17 @@ impl Hub {
         self.revision = self.revision.max(batch.header.revision);
         let position = self.position;
         let mut missed = 0;
-        for (&number, Watch { client, cursor, .. }) in &mut self.watches {
+        for (&number, watch) in &mut self.watches {
+            let Watch {
+                client,
+                cursor,
+                pin,
+                ..
+            } = watch;
             let client = &mut clients[*client];
             if cursor.misses(batch.from, position) {
                 missed += 1;
+                pin.clone_from(&batch.pin);
                 cursor.leave(position);
                 self.asking.push(number);
             }
@@ -276,6 +291,7 @@ impl Hub {
             }
             let lacks_previous = client.watched.with_previous() && !batch.has_previous;
             if lacks_previous || client.is_slow() {
+                pin.clone_from(&batch.pin);
                 cursor.leave(position);
                 if cursor.go_on(i64::MAX, position, client.is_slow()) == State::Reading {
                     self.asking.push(number);
@@ -321,7 +337,7 @@ impl Hub {
         Some(
             watch
                 .cursor
-                .request(range, watched.with_previous(), bytes_max),
+                .request(range, watched.with_previous(), bytes_max, watch.pin.clone()),
         )
     }
 }
@@ -434,6 +450,11 @@ impl Cluster {
             let Some(stream) = client.stream.filter(here) else {
                 continue;
             };
+            if client.slow_until > self.now.after(SLOW_MAX / 2)
+                && let Some(watch) = hub.watches.get_mut(&stream.number)
+            {
+                watch.pin = None;
+            }
             if client.slow_until > self.now {
                 continue;
             }
@@ -562,6 +583,7 @@ impl Cluster {
             client: place,
             cursor: WatchCursor::new(from, self.options.planted),
             pieces: Vec::new(),
+            pin: None,
         };
         hub.add(stream.number, watch, &watchers.clients);
         self.statistics.watch_streams += 1;

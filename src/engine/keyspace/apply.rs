@@ -319,6 +319,9 @@ impl ApplyJob {
                 if !(replayed && keyspace.planted.has(Defect::CompactionNotReplayed)) {
                     self.floor = self.floor.max(revision.to_native());
                 }
+                if self.floor > keyspace.head_revision() {
+                    keyspace.copied_floor = self.floor;
+                }
                 self.digest.floor(self.floor);
                 self.answer(ApplyResponse::Compact);
             }

@@ -27,7 +27,7 @@ const _: () = assert!(CHARGE_STEPS <= SLICE_STEPS_MAX / 32);
 
 /// Keeps the versions that are visible at one revision from being reclaimed while it lives.
 #[derive(Clone, Debug)]
-pub(super) struct Pin {
+pub struct Pin {
     revision: i64,
     token: Arc<()>,
 }

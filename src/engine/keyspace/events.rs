@@ -2,7 +2,9 @@
 //!
 //! Events are read in pages of a limited size. A reader walks the history until it has skipped more changes than its range
 //! has keys. It then merges the versions of those keys instead. So a page costs at most twice the cheaper of the two.
-//! A reader pins nothing: if the floor passes it, its page ends below the floor instead of skipping anything.
+//!
+//! If the floor passes a reader, its page ends below the floor instead of skipping anything. For a reader with a [`Pin`],
+//! the floor stays at that pin. Such pins count as cursors, so the shard ends them when memory is short.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -11,6 +13,7 @@ use bytes::Bytes;
 
 use super::Keyspace;
 use super::answer::{Packer, Parts};
+use super::compact::Pin;
 use super::record::Key;
 use super::request::{KeyRange, KeyValue};
 use super::revision::Revision;
@@ -77,6 +80,9 @@ pub struct EventReader {
     skips: Option<usize>,
     /// Set once the walk through the history is given up.
     merge: Option<Merge>,
+    pin: Option<Pin>,
+    /// Floor for this reader, as of its last slice.
+    floor: i64,
 }
 
 /// Merge of the versions of the keys in a range.
@@ -108,12 +114,33 @@ impl EventReader {
             packer: Packer::default(),
             skips: None,
             merge: None,
+            pin: None,
+            floor: 0,
         }
+    }
+
+    /// Lets the reader see what `pin` keeps. A pin behind the begin of the page has no effect.
+    #[must_use]
+    pub fn with_pin(mut self, pin: Option<Pin>) -> EventReader {
+        self.pin = pin.filter(|pin| pin.revision() <= self.next.main);
+        self
+    }
+
+    /// Returns the oldest revision from which this reader gets every event.
+    #[must_use]
+    pub fn events_floor(&self, keyspace: &Keyspace) -> i64 {
+        keyspace.first_whole_revision(keyspace.floor_for(self.pin.as_ref()))
+    }
+
+    /// Returns whether the last slice has found the next events compacted. Costs no lookup above the floor.
+    pub(crate) fn lacks_events(&self, keyspace: &Keyspace) -> bool {
+        self.next.main <= self.floor && self.next.main < self.events_floor(keyspace)
     }
 
     /// Reads for what is left of the slice. Returns the page once it is full, or has all committed events.
     pub fn run(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> Option<EventPage> {
-        if keyspace.lacks_events(self.next.main) {
+        self.floor = keyspace.floor_for(self.pin.as_ref());
+        if self.lacks_events(keyspace) {
             // The rest of this revision is gone.
             self.end_before(self.next.main);
             return Some(self.page());
@@ -237,7 +264,8 @@ impl EventReader {
 
     /// Adds the event of the next change. If it does not fit, ends the page and returns false.
     fn add(&mut self, keyspace: &Keyspace, key: &Key) -> bool {
-        let event = keyspace.event(self.next, key.bytes(), self.with_previous, &mut self.packer);
+        let with_previous = self.with_previous && self.next.main > self.floor;
+        let event = keyspace.event(self.next, key.bytes(), with_previous, &mut self.packer);
         self.bytes += event.size_bytes();
         match self.events.first() {
             Some(first) if self.bytes > self.bytes_max => {
@@ -255,6 +283,23 @@ impl EventReader {
 }
 
 impl Keyspace {
+    /// Pins the events from revision `from` on, with their `prev_kv`. Of the compacted ones, it pins those that `held` keeps.
+    #[must_use]
+    pub fn pin_events(&self, from: i64, held: Option<&Pin>) -> Pin {
+        let before = (from - 1).min(self.committed_revision());
+        let revision = before.max(self.floor_for(held));
+        self.cursors.borrow_mut().pin(revision)
+    }
+
+    /// Returns the oldest readable revision for the holder of a pin.
+    fn floor_for(&self, pin: Option<&Pin>) -> i64 {
+        let floor = self.compacted_revision();
+        let is_in_force = |pin: &&Pin| {
+            (self.copied_floor..floor).contains(&pin.revision()) && self.cursors.borrow().holds(pin)
+        };
+        pin.filter(is_in_force).map_or(floor, Pin::revision)
+    }
+
     fn event(&self, revision: Revision, key: &[u8], prev_kv: bool, packer: &mut Packer) -> Event {
         let versions = self
             .keys
@@ -273,9 +318,8 @@ impl Keyspace {
         } else {
             packer.pack(key, record, Parts::ALL)
         };
-        let before = revision.main - 1;
-        let prev = (prev_kv && before >= self.compacted_revision())
-            .then(|| versions.live_at(before))
+        let prev = prev_kv
+            .then(|| versions.live_at(revision.main - 1))
             .flatten();
         Event {
             revision,

@@ -39,17 +39,16 @@ impl Keyspace {
     /// Returns the oldest revision from which a watch gets every event.
     #[must_use]
     pub fn events_floor(&self) -> i64 {
-        let main = self.compacted_revision();
+        self.first_whole_revision(self.compacted_revision())
+    }
+
+    /// Returns the oldest revision with all its events, for a reader whose floor is `main`.
+    pub(super) fn first_whole_revision(&self, main: i64) -> i64 {
         let is_at_floor = |key: &[u8]| {
             let placeholders = self.keys.find(key);
             let first = placeholders.and_then(|all| all.first_from(Revision { main, sub: 0 }));
             first.is_some_and(|first| first.main == main)
         };
         main + i64::from(is_at_floor(PLACEHOLDER_KEY) || is_at_floor(SALVAGED_PLACEHOLDER_KEY))
-    }
-
-    /// Returns whether a revision is below [`Keyspace::events_floor`]. Costs no lookup for a revision above the floor.
-    pub(crate) fn lacks_events(&self, main: i64) -> bool {
-        main <= self.compacted_revision() && main < self.events_floor()
     }
 }

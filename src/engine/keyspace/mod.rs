@@ -122,6 +122,8 @@ pub struct Keyspace {
     commit_target: Index,
     busy: Busy,
     pins: Pins,
+    /// Last floor that a copy has set beyond the head. The history has gaps below it, which no pin may show to a watch.
+    copied_floor: i64,
     /// Pins of cursors. Unlike the others, they can be ended. A read adds one without changing the keyspace.
     cursors: RefCell<Pins>,
     reclaim: Reclaim,
@@ -157,6 +159,7 @@ impl Keyspace {
             busy: Busy::Free,
             tally: Tally::default(),
             pins: Pins::default(),
+            copied_floor: FLOOR_NONE,
             cursors: RefCell::default(),
             reclaim: Reclaim::default(),
             size_bytes: 0,

@@ -241,8 +241,8 @@ pub enum Notice {
     MemoryFull { used_bytes: u64, budget_bytes: u64 },
     /// Cursors below the floor were ended.
     #[error(
-        "ended large reads at a compacted revision, because the quota or the memory budget is reached; their clients \
-         must read again. Read in pages, or compact less of the recent history"
+        "ended large reads at a compacted revision, and any watch that lags there, because the quota or the memory budget \
+         is reached; their clients must read again. Read in pages, or compact less of the recent history"
     )]
     CursorsEnded,
     /// The state at this index differs from the leader's.

@@ -3,6 +3,9 @@
 //! After a turn the driver reads what was committed, once for all watches, and sends the batch to each core that watches.
 //! A batch may be lost on the way: the next one tells by its first revision, and watches then read what they miss.
 //! The feed leaves such a gap itself for a revision that exceeds a batch, and while too many batches wait for the cores.
+//!
+//! The feed pins the changes that it has not read, and passes that pin on with the batch. So a compaction right behind a
+//! change takes it neither from the feed, nor from a watch that has to read it from the shard.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,6 +16,7 @@ use super::Shard;
 use super::event::Header;
 use crate::base::ShardId;
 use crate::base::limits::{FEED_BATCH_BYTES_MAX, FEED_BATCHES_MAX, FEED_BYTES_MAX};
+use crate::keyspace::compact::Pin;
 use crate::keyspace::events::{Event, EventPage, EventReader};
 use crate::keyspace::request::KeyRange;
 use crate::keyspace::revision::Revision;
@@ -34,6 +38,8 @@ pub struct Batch {
     pub has_previous: bool,
     /// `None` for a batch so small that [`FEED_BATCHES_MAX`] limits the memory.
     pub charge: Option<Charge>,
+    /// Pin of all changes after the previous batch, also of those in a gap.
+    pub pin: Option<Pin>,
 }
 
 /// Memory of a batch, which counts towards [`FEED_BYTES_MAX`] until the last core drops the batch.
@@ -54,6 +60,8 @@ impl Drop for Charge {
 pub struct Feed {
     /// Main revision of the next batch. `None` while there are no watches.
     from: Option<i64>,
+    /// Pin of the changes from there on.
+    pin: Option<Pin>,
     /// Reader of a batch that has not reached the end of a revision, and whether its events include `prev_kv`.
     reading: Option<(EventReader, bool)>,
     /// Memory of the charged batches.
@@ -71,10 +79,12 @@ impl Feed {
     /// in this turn misses no later one.
     pub fn begin_turn(&mut self, shard: &Shard, has_watches: bool) {
         if !has_watches {
-            (self.from, self.reading) = (None, None);
+            (self.from, self.pin, self.reading) = (None, None, None);
             (self.was_lost, self.has_more) = (false, false);
         } else if self.from.is_none() {
-            self.from = Some(shard.keyspace().committed_revision() + 1);
+            let from = shard.keyspace().committed_revision() + 1;
+            self.from = Some(from);
+            self.pin = Some(shard.keyspace().pin_events(from, None));
         }
     }
 
@@ -101,15 +111,16 @@ impl Feed {
             let from = Revision { main: from, sub: 0 };
             let bytes_max = self.batch_bytes_max.unwrap_or(FEED_BATCH_BYTES_MAX);
             let reader = EventReader::new(&everything, wants_previous, from, bytes_max);
-            (reader, wants_previous)
+            (reader.with_pin(self.pin.clone()), wants_previous)
         });
         let page = reader.run(keyspace, steps).or_else(|| reader.end_early());
         let (EventPage { mut events, next }, has_previous) = (page?, *has_previous);
+        let is_compacted = reader.lacks_events(keyspace);
         self.reading = None;
         let bytes: usize = events.iter().map(Event::size_bytes).sum();
         let is_charged = bytes > FEED_BYTES_MAX / FEED_BATCHES_MAX;
         let is_gap = next.sub != 0
-            || keyspace.lacks_events(next.main)
+            || is_compacted
             || is_charged && self.charged_bytes.load(Ordering::Relaxed) >= FEED_BYTES_MAX;
         let mut next = next.main;
         if is_gap {
@@ -117,6 +128,7 @@ impl Feed {
             (from, next, events) = (committed + 1, committed + 1, Vec::new());
         }
         (self.from, self.was_lost, self.has_more) = (Some(next), false, next <= committed);
+        let next_pin = keyspace.pin_events(next, self.pin.as_ref());
         Some(Batch {
             shard: shard.id(),
             from,
@@ -128,6 +140,7 @@ impl Feed {
             events,
             has_previous,
             charge: (is_charged && !is_gap).then(|| self.charge(bytes)),
+            pin: self.pin.replace(next_pin),
         })
     }
 

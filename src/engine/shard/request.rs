@@ -8,6 +8,7 @@ use super::state::migration::{Migration, MigrationRefusal, MigrationStep};
 use crate::base::timeouts::{TimeoutPolicy, TimeoutStatus};
 use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, ShardId, Term};
 use crate::keyspace::auth::{self, AuthError, Permission, Principal, TokenDigest};
+use crate::keyspace::compact::Pin;
 use crate::keyspace::cursor::Cursor;
 use crate::keyspace::events::Event;
 use crate::keyspace::request::{
@@ -169,6 +170,8 @@ pub struct ChangesRequest {
     pub range: KeyRange,
     /// Whether each change comes with the key before it.
     pub with_previous: bool,
+    /// Pin of the last response or batch. The changes that it keeps are readable despite a compaction.
+    pub pin: Option<Pin>,
 }
 
 /// Committed changes, in their order. Either whole revisions, or a part of one revision that exceeds a response.
@@ -182,6 +185,8 @@ pub struct Changes {
     pub next_sub: u32,
     /// Oldest revision with changes. If the question began below it, there are no events.
     pub floor: i64,
+    /// Pin for the next request. It keeps these changes too, because a large revision is read twice.
+    pub pin: Option<Pin>,
 }
 
 /// Change of the state, evaluated at the leader's head.

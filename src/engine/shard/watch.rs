@@ -4,11 +4,14 @@
 //! has caught up. The caller asks the questions and sends the events.
 //!
 //! The events of one revision share a response, and a response begins with its size. So a watch reads a revision that
-//! exceeds one answer twice: first to measure it, then to send it in pieces as its client reads. Nothing is pinned meanwhile.
-//! A compaction during the second pass leaves the response incomplete, and the stream must end.
+//! exceeds one answer twice: first to measure it, then to send it in pieces as its client reads.
+//!
+//! A watch that reads has the [`Pin`] of its last batch or answer, which the caller drops if the client lags for long. Only
+//! then does a compaction cancel the watch. During the second pass it leaves the response incomplete, and the stream ends.
 
 use super::event::{Changes, ChangesRequest};
 use crate::base::planted::{Defect, Planted};
+use crate::keyspace::compact::Pin;
 use crate::keyspace::events::EventsCompacted;
 use crate::keyspace::request::KeyRange;
 
@@ -124,6 +127,7 @@ impl WatchCursor {
         range: KeyRange,
         with_previous: bool,
         bytes_max: usize,
+        pin: Option<Pin>,
     ) -> ChangesRequest {
         ChangesRequest {
             from: match self.state {
@@ -138,6 +142,7 @@ impl WatchCursor {
             bytes_max,
             range,
             with_previous,
+            pin,
         }
     }
 

@@ -18,6 +18,7 @@ const PEAK_FIXED_MIB: usize = 202;
 const KEY_BYTES: usize = 48 + 56 + 12;
 
 const HASH: &str = "endpoint hashkv --command-timeout=10m";
+const SIZE: &str = "etcd_mvcc_db_total_size_in_bytes";
 /// Above any scale.
 const QUOTA: &str = "--quota-backend-bytes=8000000000";
 
@@ -145,7 +146,8 @@ async fn read_deletion(stream: &mut CallStream, scale: Scale, count: usize) -> u
 }
 
 /// Goal: the deletion of all data reaches watchers in one response or in fragments, and is never in memory as a whole.
-/// Stalled watchers hold up nothing. A compaction ends their streams, so that they see no part of the revision.
+/// Stalled watchers hold up nothing, and keep compacted data only for a while. Their streams then end, so that they see no
+/// part of the revision.
 #[test]
 fn large_revision_was_built_whole() {
     let scale = Scale::new(128);
@@ -208,7 +210,9 @@ fn large_revision_was_built_whole() {
             physical: true,
         };
         let compacted = client.call::<CompactionResponse>(COMPACT, &compaction);
-        compacted.await.expect("nothing is pinned");
+        compacted.await.expect("it waits for no watch");
+        let is_freed = || group.metric(0, SIZE) < 1e6;
+        group.wait(|_| is_freed().then_some(())).await;
         assert_eq!(overtaken.next::<WatchResponse>().await, None);
     });
 }

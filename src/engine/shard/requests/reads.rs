@@ -302,7 +302,10 @@ impl Shard {
                 return self.finish(key, Ok(Response::Root(Box::new(view))));
             }
             ReadRequest::Txn(txn) => Ok(self.start_txn(txn)),
-            ReadRequest::Changes(changes) => Ok(Job::Changes(ChangesJob::new(&changes))),
+            ReadRequest::Changes(changes) => Ok(Job::Changes(ChangesJob::new(
+                &changes,
+                &self.state.keyspace,
+            ))),
             ReadRequest::Leases => Ok(Job::Leases(LeaseList::new(caller))),
             ReadRequest::MemberList => {
                 let members = Response::MemberList(self.state.cluster.members());

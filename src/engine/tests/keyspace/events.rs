@@ -1,12 +1,14 @@
 //! Pages of events: their cost in steps, their size, and compactions between their slices.
 
 use bytes::Bytes;
+use kontiki_engine::keyspace::compact::Pin;
+use kontiki_engine::keyspace::copy::{Batch, Version};
 use kontiki_engine::keyspace::events::{Event, EventReader};
 use kontiki_engine::keyspace::request::{DeleteRangeRequest, KeyRange, PutRequest};
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::steps::Steps;
 
-use crate::rig::{Rig, Write};
+use crate::rig::{Rig, Write, archive};
 
 const SLICE: usize = 16;
 const PAGE_BYTES: usize = 16 << 10;
@@ -130,4 +132,55 @@ fn compaction_between_slices() {
             |events: &[Event]| Vec::from_iter(events.iter().map(|event| event.revision));
         assert_eq!(revisions(&page.events), revisions(&expected), "{slices}");
     }
+}
+
+/// Reads the events of the key `k` from revision 3 on. Returns them with the reader's floor.
+fn read_pinned(rig: &Rig, pin: &Pin) -> (Vec<Event>, i64) {
+    let from = Revision { main: 3, sub: 0 };
+    let reader = EventReader::new(&range("k", ""), true, from, PAGE_BYTES);
+    let mut reader = reader.with_pin(Some(pin.clone()));
+    let page = reader.run(&rig.keyspace, &mut Steps::new(1_000));
+    (
+        page.expect("one slice").events,
+        reader.events_floor(&rig.keyspace),
+    )
+}
+
+/// Goal: a pin and its successor keep events with their `prev_kv` through a compaction, until memory is short.
+#[test]
+fn pinned_events_outlast_a_compaction() {
+    let mut rig = Rig::new(SLICE);
+    let mut pin = rig.keyspace.pin_events(2, None);
+    (2..=9).for_each(|_| put(&mut rig, "k"));
+    let (expected, _) = read_pinned(&rig, &pin);
+    assert_eq!(expected.iter().filter(|it| it.prev_kv.is_some()).count(), 7);
+    commit(&mut rig, Write::Compact(9));
+    pin = rig.keyspace.pin_events(3, Some(&pin));
+    rig.reclaim_all();
+    assert_eq!(read_pinned(&rig, &pin), (expected, 2));
+    for (from, held) in [(3, None), (6, Some(&pin))] {
+        let late = rig.keyspace.pin_events(from, held);
+        assert_eq!(read_pinned(&rig, &late), (Vec::new(), 9));
+    }
+    assert!(rig.keyspace.end_compacted_cursors());
+    rig.reclaim_all();
+    assert_eq!(read_pinned(&rig, &pin), (Vec::new(), 9));
+}
+
+/// Goal: a pin does not hide that a copy lacks the revisions below its floor.
+#[test]
+fn pin_shows_no_gaps_of_a_copy() {
+    let mut rig = Rig::new(SLICE);
+    put(&mut rig, "k");
+    let pin = rig.keyspace.pin_events(3, None);
+    let batch = Batch {
+        after: 2,
+        versions: vec![Version::placeholder(9, 0)],
+        floor: 9,
+        ..Batch::default()
+    };
+    let plan = rig.keyspace.plan_copy(batch).expect("a valid copy");
+    rig.replay(&archive(&plan.effects));
+    rig.keyspace.commit(rig.keyspace.applied_index());
+    assert_eq!(read_pinned(&rig, &pin), (Vec::new(), 10));
 }

@@ -266,6 +266,7 @@ fn watch_at_a_member_that_has_just_started() {
         bytes_max: 0,
         range: crate::driver::everything(),
         with_previous: false,
+        pin: None,
     };
     assert_eq!(
         group.error_of(follower, &Caller::Anonymous, watch.into()),

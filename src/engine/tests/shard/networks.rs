@@ -236,6 +236,7 @@ fn watch_from_now() -> Request {
         bytes_max: 1,
         range: everything(),
         with_previous: false,
+        pin: None,
     }))
 }
 

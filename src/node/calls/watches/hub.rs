@@ -9,6 +9,7 @@ use kontiki_engine::base::limits::CHANGES_BYTES_MAX;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::shard::event::Header;
+use kontiki_engine::shard::feed::Batch;
 use kontiki_engine::shard::watch::{State, WatchCursor};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::status;
@@ -263,10 +264,12 @@ impl Hub {
         }
     }
 
-    /// Ends the streams of stalled clients while memory is short. Called once in each [`WATCH_LEADER_LOOK`].
+    /// Drops the pins of lagging clients, and ends the streams of stalled ones while memory is short.
+    /// Called once in each [`WATCH_LEADER_LOOK`].
     pub(super) fn end_stalled_streams(&mut self, edge: &Edge) {
         let is_short = !self.starved.is_empty() || !fits_share(edge, CHANGES_BYTES_MAX);
         for stream in self.streams.values_mut() {
+            stream.pins.expire(stream.stalled);
             let readable = stream.unread.open_bytes().unwrap_or(stream.unread.bytes);
             if readable + stream.unread.taken_bytes == 0 {
                 continue;
@@ -280,13 +283,16 @@ impl Hub {
         }
     }
 
-    /// Takes a watch out of the live ones. `position` is that of the last batch it got.
-    pub(super) fn pause(&mut self, number: u32, position: i64) {
+    /// Takes a watch out of the live ones, before the present round of `batch`.
+    pub(super) fn pause(&mut self, number: u32, batch: &Batch) {
         if let Some(watch) = self.watches.get_mut(&number) {
             if let Some(stream) = self.streams.get_mut(&watch.stream) {
                 stream.live.remove(number, watch);
+                stream.pins.insert(watch.id, batch.pin.as_ref());
             }
-            watch.cursor.leave(position);
+            watch
+                .cursor
+                .leave(self.sources[batch.shard.place()].position);
             self.index.remove(number, &watch.wanted.range);
             watch.was_live = true;
         }

@@ -14,6 +14,7 @@ mod index;
 mod memory;
 mod moving;
 mod numbers;
+mod pins;
 mod progress;
 mod ranges;
 mod round;
@@ -49,6 +50,7 @@ use self::hub::{Hub, Source, Watch};
 use self::index::Index;
 use self::memory::Memory;
 pub(super) use self::moving::MovingStream;
+use self::pins::Pins;
 use self::progress::{LiveWatches, Progress};
 pub use self::serve::serve_watches;
 use self::stream::{Encoded, Stream};
@@ -170,6 +172,7 @@ impl Watches {
             beginning: (ShardId::ROOT, 0),
             deferred: VecDeque::new(),
             live: LiveWatches::default(),
+            pins: Pins::default(),
             unread: Unread::new(Rc::clone(&hub.memory)),
             stalled: Duration::ZERO,
             awaits_much: false,
@@ -332,6 +335,7 @@ impl Watches {
         );
         if let Some(stream) = hub.streams.get_mut(&stream) {
             stream.watches.remove(&id);
+            stream.pins.remove(id);
         }
         self.forget(hub, number);
         Some((stream, id, header))
@@ -443,13 +447,14 @@ impl Watches {
             return;
         };
         let (range, bytes_max) = (watch.wanted.range.clone(), hub.reserved_bytes(number));
+        let stream = hub.streams.get(&watch.stream);
+        let pin = stream.and_then(|stream| stream.pins.of(watch.id));
         let request = watch
             .cursor
-            .request(range, watch.wanted.with_previous, bytes_max);
+            .request(range, watch.wanted.with_previous, bytes_max, pin);
         // As in etcd, the permission is checked once, when the watch is created.
         let caller =
             if watch.cursor.state() == State::Creating && !hub.refusals.contains_key(&number) {
-                let stream = hub.streams.get(&watch.stream);
                 stream.map_or(Caller::Anonymous, |stream| stream.caller.clone())
             } else {
                 Caller::Member
@@ -461,7 +466,6 @@ impl Watches {
             request: request.into(),
         };
         let source = || {
-            let stream = hub.streams.get(&watch.stream);
             stream
                 .map(|stream| stream.source.clone())
                 .unwrap_or_default()
@@ -503,7 +507,7 @@ impl Watches {
         let reserved_bytes = hub.reserved_bytes(question);
         let is_new = hub.end_question(question);
         if is_new {
-            self.begin(edge, hub, question, answer.header.revision, changes.floor);
+            self.begin(edge, hub, question, &changes, answer.header.revision);
         } else if let Some(stream) = hub.watches.get(&question).map(|watch| watch.stream) {
             if hub.admits(edge, question, &changes.events, reserved_bytes) {
                 self.take_changes(edge, hub, question, &changes, answer.header.revision);
@@ -526,6 +530,7 @@ impl Watches {
     ) {
         let watch = hub.watches.get_mut(&number).expect("it was admitted");
         let stream = hub.streams.get_mut(&watch.stream).expect("it was admitted");
+        stream.pins.renew(watch.id, changes.pin.as_ref());
         let measure = || watch.wanted.encoded_size(&changes.events);
         let sent = match watch.cursor.take_answer(changes, measure) {
             Delivery::Nothing => Ok(()),
@@ -547,13 +552,13 @@ impl Watches {
     }
 
     /// Tells the client that its watch exists, and begins it.
-    fn begin(&self, edge: &Edge, hub: &mut Hub, number: u32, revision: i64, floor: i64) {
+    fn begin(&self, edge: &Edge, hub: &mut Hub, number: u32, changes: &Changes, revision: i64) {
         let Some(watch) = hub.watches.get_mut(&number) else {
             return;
         };
         // The response may tell a newer revision than the answer.
         let header = hub.sources[watch.shard.place()].header;
-        let begun = watch.cursor.begin(header.revision, floor);
+        let begun = watch.cursor.begin(header.revision, changes.floor);
         let (stream, watch_id, is_cancelled) = (watch.stream, watch.id, watch.is_cancelled);
         let refusal = hub.refusals.get(&number).copied();
         let response = pb::WatchResponse {
@@ -569,7 +574,8 @@ impl Watches {
             self.forget(hub, number);
         } else if let Err(compacted) = begun {
             self.cancel_compacted(edge, hub, number, compacted);
-        } else {
+        } else if let Some(stream) = hub.streams.get_mut(&stream) {
+            stream.pins.insert(watch_id, changes.pin.as_ref());
             future_starts::check_start(edge, hub, number, revision);
             self.go_on(edge, hub, number, revision);
         }
@@ -594,6 +600,7 @@ impl Watches {
             State::Live => {
                 hub.index.insert(number, &watch.wanted.range);
                 stream.live.insert(number, watch);
+                stream.pins.remove(watch.id);
             }
             State::Reading | State::Creating => self.read(edge, hub, number),
         }

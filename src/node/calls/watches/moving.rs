@@ -11,6 +11,7 @@ use kontiki_engine::shard::event::{Caller, Header};
 use kontiki_engine::shard::watch::State;
 
 use super::hub::Watch;
+use super::pins::Pins;
 use super::progress::Progress;
 use super::unread::MovingResponses;
 use super::{Inbox, Watches};
@@ -28,6 +29,7 @@ pub(crate) struct MovingStream {
     needs_leader: bool,
     client: (Caller, Source),
     progress: Progress,
+    pins: Pins,
 }
 
 impl Watches {
@@ -81,6 +83,7 @@ impl Watches {
             needs_leader: stream.needs_leader,
             client: (stream.caller, stream.source),
             progress: stream.progress,
+            pins: stream.pins,
         }
     }
 
@@ -97,6 +100,7 @@ impl Watches {
         let arrival = arrival.filter(|arrival| arrival.core == self.core);
         let stream = self.open(inbox, slot, moving.needs_leader, moving.client);
         let hub = &mut *self.hub.borrow_mut();
+        hub.streams.get_mut(&stream).expect("just opened").pins = moving.pins;
         for (mut watch, header, was_live) in moving.watches {
             let number = hub.next_number();
             hub.note_header(watch.shard, header);

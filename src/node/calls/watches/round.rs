@@ -161,7 +161,7 @@ impl Watches {
         if watch
             .is_some_and(|watch| watch.shard == batch.shard && watch.cursor.misses(end, position))
         {
-            hub.pause(number, position);
+            hub.pause(number, batch);
             self.read(edge, hub, number);
         }
     }
@@ -195,7 +195,7 @@ impl Watches {
             || stream.is_full(edge)
             || !has_room(encoded.choose(&watch.wanted, places))
         {
-            hub.pause(number, source.position);
+            hub.pause(number, batch);
             // It reads on as soon as its stream is not full.
             return self.go_on(edge, hub, number, i64::MAX);
         }

@@ -12,6 +12,7 @@ use kontiki_etcd::api::status::Status;
 use kontiki_etcd::api::watch::{self, EncodedEvent, EncodedHeader, Frames, Wanted};
 
 use super::memory::fits_share;
+use super::pins::Pins;
 use super::progress::{LiveWatches, Progress};
 use super::unread::{Pieces, Unread};
 use super::{Inbox, Watch};
@@ -27,6 +28,7 @@ pub(super) struct Stream {
     /// Memory of its watches, also of those that are about to be refused.
     pub(super) watch_bytes: u64,
     pub(super) live: LiveWatches,
+    pub(super) pins: Pins,
     pub(super) next_id: i64,
     /// Shard and number of the new watches that have been allowed to ask for the current revision.
     pub(super) beginning: (ShardId, u32),
