@@ -61,7 +61,7 @@ pub struct Progress {
     pub verified: Index,
     pub next: Index,
     pub state: ProgressState,
-    /// Whether a probe at `next` has left. Further ones carry no entries, whose copies would clog a slow link.
+    /// Set once a probe at `next` was sent. Later probes carry no entries, because copies would clog a slow link.
     pub(super) has_probed: bool,
     /// Whether its acknowledgements count. They do not while it rebuilds a damaged log, or before its incarnation is
     /// confirmed.

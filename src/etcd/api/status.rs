@@ -163,7 +163,7 @@ statuses! {
     TOO_MANY_REQUESTS = Unknown, "etcdserver: too many requests";
     /// No leader is known.
     NO_LEADER = Unavailable, "etcdserver: no leader";
-    /// The same for a Go client's renewals. With etcd's text, it would end the sessions that require a leader.
+    /// No leader is known for a Go client's renewals. With etcd's text, that client would end sessions that require a leader.
     RENEW_ELSEWHERE = Unavailable, "kontiki: this member cannot reach a leader: renew the lease at another endpoint";
     /// The entry was replaced by another leader's.
     LEADER_CHANGED = Unavailable, "etcdserver: leader changed";

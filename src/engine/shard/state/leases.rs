@@ -41,7 +41,7 @@ const LEASES_BEGUN_AT_ONCE: usize = 64;
 
 /// Configured timeouts by which a new leader extends leases, as in etcd.
 const EXTENSION_TIMEOUTS: u32 = 1;
-/// The same after a failover. etcd elects its leader up to two timeouts later, and counts no time until then.
+/// Extension after a failover. etcd elects its leader up to two timeouts later, and counts no time until then.
 const FAILOVER_EXTENSION_TIMEOUTS: u32 = EXTENSION_TIMEOUTS + 2;
 /// Shortest time between an election and a checkpoint. Checkpoints hold whole seconds.
 const FIRST_CHECKPOINT_MS_MIN: u64 = 1_000;
@@ -59,9 +59,9 @@ pub(crate) struct LeaseTimers {
     leading: Option<Leading>,
     /// Last term with a leader, and the time at which this member learned of that leader.
     term: Option<(Term, u64)>,
-    /// Time at which it last lost a leader.
+    /// Time at which this member last lost a leader.
     lost_ms: u64,
-    /// Length of the term before that one; zero if unknown.
+    /// Length of the term before `term`; zero if unknown.
     earlier_term_ms: u64,
     /// Time at which the queue last had no renewal to evaluate beside a long write.
     searched_ms: u64,
@@ -134,12 +134,12 @@ impl Leading {
         self.since_ms + millis(seconds.min(lease.ttl_seconds))
     }
 
-    /// Adds the extension to the end of a lease, if it has its whole time from the start of this term.
+    /// Adds the extension to the end of a lease, if it has its full TTL.
     fn extended_ms(&self, ttl_seconds: i64, ends_ms: u64) -> u64 {
         let ttl_ms = millis(ttl_seconds);
         // No checkpoint can shorten a lease of one second, so extensions would keep it through a run of elections.
         let is_endless = ttl_seconds <= 1 && self.follows_short_term(ttl_ms);
-        if ends_ms == self.since_ms + ttl_ms && !is_endless {
+        if self.has_full_ttl(ttl_ms, ends_ms) && !is_endless {
             ends_ms + self.extension_ms
         } else {
             ends_ms
@@ -152,6 +152,11 @@ impl Leading {
         timer.ends_ms <= self.since_ms + ttl_ms && self.follows_short_term(ttl_ms)
     }
 
+    /// Returns whether a lease ends one TTL after the start of this term: it has no checkpoint and no renewal.
+    fn has_full_ttl(&self, ttl_ms: u64, ends_ms: u64) -> bool {
+        ends_ms == self.since_ms + ttl_ms
+    }
+
     fn follows_short_term(&self, ttl_ms: u64) -> bool {
         self.previous_term_ms.saturating_sub(self.extension_ms) / 2 < ttl_ms
     }
@@ -162,8 +167,8 @@ impl Leading {
     /// TTL. So the leader waits for half of it, unless two terms in a row were too short for that.
     fn first_checkpoint_ms(&self, ttl_seconds: i64, timer: &LeaseTimer) -> u64 {
         let ttl_ms = millis(ttl_seconds);
-        let is_whole = timer.ends_ms == self.since_ms + ttl_ms;
-        let may_wait = is_whole && self.longer_term_ms >= ttl_ms / 2 + FIRST_CHECKPOINT_MS_MIN;
+        let may_wait = self.has_full_ttl(ttl_ms, timer.ends_ms)
+            && self.longer_term_ms >= ttl_ms / 2 + FIRST_CHECKPOINT_MS_MIN;
         let wait_ms = if may_wait {
             ttl_ms / 2
         } else {
