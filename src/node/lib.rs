@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! server                                 starts and stops everything, in order
-//! rpc                                    connections of clients
+//! rpc       gateway                      connections of clients | the TCP gateway, a process of its own
 //! web                                    HTTP paths
 //! calls     offline     logging          gRPC calls | data of a stopped member | log lines
 //! observe   client   config   transport  metrics and audit | blocking client | flags | connections of members
@@ -16,6 +16,7 @@
 
 pub mod server;
 
+pub mod gateway;
 pub mod rpc;
 
 mod web;

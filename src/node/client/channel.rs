@@ -3,6 +3,7 @@
 //! Reads from the socket only while no message waits, so a slow caller is back-pressure for the member.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,6 +76,16 @@ impl Channel {
         settings: &ChannelSettings,
         due: Instant,
     ) -> Result<Channel, ClientError> {
+        Channel::connect_at(url, None, settings, due)
+    }
+
+    /// Does the same. With an `address`, the URL's host is not looked up, and only names the certificate.
+    pub(crate) fn connect_at(
+        url: &Url,
+        address: Option<SocketAddr>,
+        settings: &ChannelSettings,
+        due: Instant,
+    ) -> Result<Channel, ClientError> {
         assert!(
             settings.tls.is_some() || !url.is_secure(),
             "no TLS is configured for {url}"
@@ -90,7 +101,7 @@ impl Channel {
         let mut channel = Channel {
             url: url.clone(),
             settings: settings.clone(),
-            line: Line::connect(url, tls, settings.connect_time, due)?,
+            line: Line::connect(url, address, tls, settings.connect_time, due)?,
             connection: Connection::client(http2, now.since(Instant::default())),
             received: Vec::new(),
             silent_since: now,
@@ -109,11 +120,16 @@ impl Channel {
         path: &str,
         metadata: &[(&'static str, &str)],
     ) -> Result<(), ClientError> {
+        self.cancel()?;
+        self.begin_another(path, metadata)
+    }
+
+    /// Cancels all calls.
+    pub(crate) fn cancel(&mut self) -> Result<(), ClientError> {
         for call in self.calls.drain(..) {
             self.connection.reset(call.stream, Reason::CANCEL);
         }
-        self.turn(Duration::ZERO)?;
-        self.begin_another(path, metadata)
+        self.turn(Duration::ZERO)
     }
 
     /// Returns whether the member takes a further call beside those in flight.

@@ -1,7 +1,7 @@
 //! Socket of a client that blocks its thread: TCP or Unix, with or without TLS. Every wait has a deadline.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ impl Line {
     /// Connects, with `time_max` for each address. The system limits the time to look up a name.
     pub(super) fn connect(
         url: &Url,
+        address: Option<SocketAddr>,
         tls: Option<&Arc<ClientConfig>>,
         time_max: Duration,
         due: Instant,
@@ -36,7 +37,7 @@ impl Line {
                 socket.connect_timeout(&SockAddr::unix(file)?, time_max)?;
                 socket
             }
-            None => connect_tcp(url, time_max, due)?.into(),
+            None => connect_tcp(url, address, time_max, due)?.into(),
         };
         socket.set_nonblocking(true)?;
         let session = |tls: &Arc<ClientConfig>| {
@@ -111,15 +112,24 @@ impl Line {
 }
 
 /// Returns the time until a deadline that has not passed.
-pub(super) fn time_left(due: Instant) -> Result<Duration, ClientError> {
+pub(crate) fn time_left(due: Instant) -> Result<Duration, ClientError> {
     Some(due.since(now()))
         .filter(|left| !left.is_zero())
         .ok_or(ClientError::Late)
 }
 
-fn connect_tcp(url: &Url, time_max: Duration, due: Instant) -> Result<TcpStream, ClientError> {
+fn connect_tcp(
+    url: &Url,
+    address: Option<SocketAddr>,
+    time_max: Duration,
+    due: Instant,
+) -> Result<TcpStream, ClientError> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for address in (url.host(), url.port()).to_socket_addrs()? {
+    let addresses = match address {
+        Some(address) => vec![address].into_iter(),
+        None => (url.host(), url.port()).to_socket_addrs()?,
+    };
+    for address in addresses {
         match TcpStream::connect_timeout(&address, time_left(due)?.min(time_max)) {
             Ok(stream) => {
                 stream.set_nodelay(true)?;

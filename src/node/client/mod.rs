@@ -30,7 +30,8 @@ pub use self::calls::{Request, Response};
 pub use self::channel::{Channel, ChannelSettings, KeepAlive};
 pub use self::cluster::{Client, Settings, in_parallel};
 pub use self::error::{CallError, ClientError};
-use self::line::{Line, time_left};
+use self::line::Line;
+pub(crate) use self::line::time_left;
 pub use self::migration::Unstarted;
 pub use self::retry::{NEVER, Retry, TICK, now, pause, wait};
 use crate::datadir::directory::permission;
@@ -101,7 +102,13 @@ fn exchange(
 ) -> Result<(StatusCode, String), ClientError> {
     let due = now() + access.call_time;
     let tls = url.is_secure().then(|| load_tls(access, b"http/1.1"));
-    let mut line = Line::connect(url, tls.transpose()?.as_ref(), access.connect_time, due)?;
+    let mut line = Line::connect(
+        url,
+        None,
+        tls.transpose()?.as_ref(),
+        access.connect_time,
+        due,
+    )?;
     // With version 1.0 the body has no chunks, and ends with the connection.
     let mut request = format!(
         "{verb_and_path} HTTP/1.0\r\nHost: {}\r\n{rest}",

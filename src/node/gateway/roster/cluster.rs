@@ -1,0 +1,89 @@
+//! Decides which cluster is the gateway's, if its endpoints disagree. The gateway stores nothing, so the endpoints vote.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kontiki_engine::base::Instant;
+
+use super::UNIDENTIFIED;
+
+/// Time after the start for which only a majority of the endpoints decides.
+const MAJORITY_WAIT: Duration = Duration::from_secs(2);
+/// Silence of a whole cluster after which another cluster may replace it, as after a restore.
+const ABSENCE: Duration = Duration::from_secs(5);
+
+/// Last known cluster of a voting member.
+pub(super) struct Vote {
+    pub(super) cluster: u64,
+    /// Index of its endpoint, if the operator has listed it.
+    pub(super) endpoint: Option<usize>,
+    pub(super) heard: Instant,
+}
+
+pub(super) struct Choice {
+    endpoint_count: usize,
+    started: Instant,
+    chosen: Option<(u64, Basis)>,
+}
+
+#[derive(Clone, Copy)]
+enum Basis {
+    /// More endpoints than for any other cluster.
+    Plurality,
+    Majority,
+    Flag,
+}
+
+impl Choice {
+    pub(super) fn new(endpoint_count: usize, flag: Option<u64>, now: Instant) -> Choice {
+        Choice {
+            endpoint_count,
+            started: now,
+            chosen: flag.map(|id| (id, Basis::Flag)),
+        }
+    }
+
+    pub(super) fn id(&self) -> Option<u64> {
+        self.chosen.map(|(id, _)| id)
+    }
+
+    pub(super) fn update(&mut self, votes: &[Vote], now: Instant) {
+        let is_present = |id| {
+            votes
+                .iter()
+                .any(|vote| vote.cluster == id && now < vote.heard + ABSENCE)
+        };
+        let needs_majority = match self.chosen {
+            Some((_, Basis::Flag)) => return,
+            Some((UNIDENTIFIED, _)) => false,
+            Some((id, Basis::Majority)) if is_present(id) => return,
+            Some(_) => true,
+            None => now < self.started + MAJORITY_WAIT,
+        };
+        match winner(votes) {
+            Some((id, count)) if 2 * count > self.endpoint_count => {
+                self.chosen = Some((id, Basis::Majority))
+            }
+            Some((id, _)) if !needs_majority => self.chosen = Some((id, Basis::Plurality)),
+            _ => {}
+        }
+    }
+}
+
+/// Returns the cluster with the most endpoints, and their number. A tie of two known clusters has no winner.
+fn winner(votes: &[Vote]) -> Option<(u64, usize)> {
+    let mut endpoints = BTreeMap::<u64, BTreeSet<usize>>::new();
+    for vote in votes.iter().filter(|vote| vote.endpoint.is_some()) {
+        endpoints
+            .entry(vote.cluster)
+            .or_default()
+            .extend(vote.endpoint);
+    }
+    let mut ranking = Vec::from_iter(endpoints.iter().map(|(id, own)| (*id, own.len())));
+    ranking.sort_by_key(|&(id, count)| Reverse((count, id)));
+    match ranking[..] {
+        [(_, most), (second, count), ..] if count == most && second != UNIDENTIFIED => None,
+        _ => ranking.first().copied(),
+    }
+}

@@ -1,0 +1,355 @@
+//! Decides which members get new connections, and which lose theirs. No I/O: results of probes go in with the time.
+//!
+//! A reset fails the writes in flight. So it needs a *witness*: another member that has served while this member did not.
+
+mod cluster;
+mod patience;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use kontiki_engine::base::Instant;
+
+use self::cluster::{Choice, Vote};
+use self::patience::Patience;
+pub(super) use self::patience::Timing;
+
+/// Cluster id of a member that the gateway cannot call.
+pub(super) const UNIDENTIFIED: u64 = 0;
+
+/// Response to a probe. Numbers that the probe cannot read are zero.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Response {
+    pub(super) cluster: u64,
+    pub(super) member: u64,
+    pub(super) term: u64,
+    pub(super) commit_index: u64,
+    pub(super) is_learner: bool,
+    pub(super) lacks_leader: bool,
+}
+
+/// Reason why an address is probed, in the order of preference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Origin {
+    /// An address of the endpoint with this index.
+    Listed(usize),
+    /// The cluster advertises it.
+    Learned,
+    /// Neither is true any more, but it still has connections.
+    Retired,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Serving,
+    /// Silent for half of its patience.
+    Suspect,
+    Silent,
+    /// The member has not responded yet, or the last connection to it has failed.
+    Unreachable,
+    NoLeader,
+    Learner,
+    OtherCluster,
+    /// It is unknown whether the member belongs to the gateway's cluster.
+    Unidentified,
+}
+
+impl State {
+    /// Returns the name in log lines and metrics.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            State::Serving => "serving",
+            State::Suspect => "suspect",
+            State::Silent => "silent",
+            State::Unreachable => "unreachable",
+            State::NoLeader => "no-leader",
+            State::Learner => "learner",
+            State::OtherCluster => "other-cluster",
+            State::Unidentified => "unidentified",
+        }
+    }
+
+    /// Returns whether the member may get a new connection. Without a leader, it still serves serializable reads.
+    pub(super) fn is_usable(self) -> bool {
+        matches!(self, State::Serving | State::NoLeader)
+    }
+}
+
+pub(super) struct Member {
+    pub(super) origin: Origin,
+    /// State at the last tick.
+    pub(super) state: State,
+    pub(super) response: Option<Response>,
+    pub(super) patience: Patience,
+    /// Time of the last response to a probe.
+    responded: Instant,
+    /// Time of the last response, to a probe or to a client.
+    heard: Instant,
+    has_failed: bool,
+    /// Time at which a tick last changed the state.
+    state_changed: Instant,
+    /// Time at which its commit index last rose.
+    committed: Instant,
+    /// No reset happens before this time.
+    excused_until: Instant,
+}
+
+pub(super) struct Roster {
+    timing: Timing,
+    members: BTreeMap<SocketAddr, Member>,
+    cluster: Choice,
+    ticked: Instant,
+}
+
+impl Roster {
+    pub(super) fn new(
+        timing: Timing,
+        endpoint_count: usize,
+        cluster: Option<u64>,
+        now: Instant,
+    ) -> Roster {
+        Roster {
+            timing,
+            members: BTreeMap::new(),
+            cluster: Choice::new(endpoint_count, cluster, now),
+            ticked: now,
+        }
+    }
+
+    pub(super) fn members(&self) -> &BTreeMap<SocketAddr, Member> {
+        &self.members
+    }
+
+    pub(super) fn cluster(&self) -> Option<u64> {
+        self.cluster.id()
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        self.serving().next().is_some()
+    }
+
+    /// Adds an address, or changes its origin.
+    pub(super) fn set(&mut self, address: SocketAddr, origin: Origin) {
+        let never = Instant::default();
+        let new = || Member {
+            origin,
+            state: State::Unreachable,
+            response: None,
+            patience: Patience::new(self.timing),
+            responded: never,
+            heard: never,
+            has_failed: false,
+            state_changed: never,
+            committed: never,
+            excused_until: never,
+        };
+        self.members.entry(address).or_insert_with(new).origin = origin;
+    }
+
+    pub(super) fn remove(&mut self, address: SocketAddr) {
+        self.members.remove(&address);
+    }
+
+    pub(super) fn handle_response(
+        &mut self,
+        address: SocketAddr,
+        mut response: Response,
+        now: Instant,
+    ) {
+        self.excuse_common_silence(now);
+        let Some(member) = self.members.get_mut(&address) else {
+            return;
+        };
+        if let Some(last) = member.response {
+            // An expired certificate of the gateway must not turn its members into strangers, or learners into voters.
+            if response.cluster == UNIDENTIFIED {
+                response.cluster = last.cluster;
+                response.is_learner |= last.is_learner;
+            }
+            if response.commit_index > last.commit_index {
+                member.committed = now;
+            }
+            if !member.has_failed {
+                member.patience.measure(member.responded, now);
+            }
+        }
+        member.response = Some(response);
+        (member.responded, member.heard, member.has_failed) = (now, now, false);
+    }
+
+    /// Notes that a connection to the member was refused, or has failed in its handshake.
+    pub(super) fn handle_failure(&mut self, address: SocketAddr) {
+        if let Some(member) = self.members.get_mut(&address) {
+            (member.has_failed, member.state) = (true, State::Unreachable);
+        }
+    }
+
+    /// Notes when the member has last sent bytes to a client. Under overload, probes may wait longer than clients.
+    pub(super) fn handle_traffic(&mut self, address: SocketAddr, at: Instant) {
+        if let Some(member) = self.members.get_mut(&address) {
+            member.heard = member.heard.max(at);
+        }
+    }
+
+    /// Returns the longest time until the next tick. It is short only if a reset may be near.
+    pub(super) fn tick_interval(&self) -> Duration {
+        let has_suspect = self
+            .members
+            .values()
+            .any(|member| member.state == State::Suspect);
+        self.timing.probe_interval() / if has_suspect { 8 } else { 1 }
+    }
+
+    /// Updates all states. Returns the members whose connections must be reset.
+    pub(super) fn tick(&mut self, now: Instant) -> Vec<SocketAddr> {
+        let was_paused = now.since(self.ticked) > self.timing.stall();
+        self.ticked = now;
+        self.choose_cluster(now);
+        let cluster = self.cluster();
+        let responsive = self
+            .members
+            .values()
+            .filter(|member| !member.is_suspect(now));
+        let led = responsive
+            .filter_map(|member| member.response)
+            .filter(|response| Some(response.cluster) == cluster && !response.lacks_leader);
+        let term = led.map(|response| response.term).max().unwrap_or(0);
+        for member in self.members.values_mut() {
+            let state = member.judge(cluster, term, now);
+            if state != member.state {
+                (member.state, member.state_changed) = (state, now);
+            }
+            if was_paused {
+                member.excused_until = member.excused_until.max(now + self.timing.patience_min);
+            }
+        }
+        let is_lost = |member: &Member| {
+            now >= member.excused_until
+                && self
+                    .serving()
+                    .any(|witness| self.has_failed_beside(member, witness, now))
+        };
+        let lost = self.members.iter().filter(|(_, member)| is_lost(member));
+        lost.map(|(address, _)| *address).collect()
+    }
+
+    /// Returns the member for a new connection. Among equals, that is the member with the lowest `load`.
+    pub(super) fn choose<L: Ord>(&self, load: impl Fn(SocketAddr) -> L) -> Option<SocketAddr> {
+        let usable = self
+            .members
+            .iter()
+            .filter(|(_, member)| member.state.is_usable());
+        let best = usable.min_by_key(|(address, member)| {
+            let origin = member.origin.max(Origin::Listed(usize::MAX));
+            (member.state != State::Serving, origin, load(**address))
+        });
+        best.map(|(address, _)| *address)
+    }
+
+    fn serving(&self) -> impl Iterator<Item = &Member> {
+        self.members
+            .values()
+            .filter(|member| member.state == State::Serving)
+    }
+
+    fn has_failed_beside(&self, member: &Member, witness: &Member, now: Instant) -> bool {
+        let patience = member.patience.span();
+        match member.state {
+            State::Serving | State::Suspect | State::Unidentified => false,
+            State::Learner | State::OtherCluster => true,
+            State::Silent | State::Unreachable => {
+                now >= member.heard + patience && witness.responded >= member.witnessed_from()
+            }
+            State::NoLeader => {
+                // The witness may only be slower to miss the same leader. A new term or a commit rules that out.
+                let since = member.state_changed.max(witness.state_changed);
+                let has_quorum = (1..witness.term()).contains(&member.term())
+                    || witness.committed >= since + patience / 2;
+                let wait = if has_quorum {
+                    patience
+                } else {
+                    self.timing.patience_max()
+                };
+                witness.responded >= since + wait
+            }
+        }
+    }
+
+    /// After a silence of all members, the first response says nothing about the other members. Their connections may
+    /// back off for as long as the silence has lasted.
+    fn excuse_common_silence(&mut self, now: Instant) {
+        let responses = self.members.values().map(|member| member.responded);
+        let last = responses.max().unwrap_or(now);
+        let until =
+            now + (now.since(last) + self.timing.patience_min).min(self.timing.patience_max());
+        for member in self.members.values_mut() {
+            if now.since(last) > member.patience.span() / 2
+                && member.response.is_some()
+                && last < member.witnessed_from()
+            {
+                member.excused_until = member.excused_until.max(until);
+            }
+        }
+    }
+
+    fn choose_cluster(&mut self, now: Instant) {
+        let vote = |member: &Member| {
+            let response = member.response.filter(|response| !response.is_learner)?;
+            let endpoint = match member.origin {
+                Origin::Listed(index) => Some(index),
+                Origin::Learned | Origin::Retired => None,
+            };
+            let (cluster, heard) = (response.cluster, member.heard);
+            Some(Vote {
+                cluster,
+                endpoint,
+                heard,
+            })
+        };
+        let votes: Vec<Vote> = self.members.values().filter_map(vote).collect();
+        self.cluster.update(&votes, now);
+    }
+}
+
+impl Member {
+    /// Returns the state. `term` is the highest term in which a member of the cluster has a leader.
+    fn judge(&self, cluster: Option<u64>, term: u64, now: Instant) -> State {
+        let Some(response) = self.response.filter(|_| !self.has_failed) else {
+            return State::Unreachable;
+        };
+        let is_own = cluster == Some(response.cluster);
+        let are_known =
+            response.cluster != UNIDENTIFIED && cluster.is_some_and(|id| id != UNIDENTIFIED);
+        if response.is_learner {
+            State::Learner
+        } else if !is_own && are_known {
+            State::OtherCluster
+        } else if now >= self.heard + self.patience.span() {
+            State::Silent
+        } else if !is_own {
+            State::Unidentified
+        } else if self.is_suspect(now) {
+            State::Suspect
+        } else if response.lacks_leader || (1..term).contains(&response.term) {
+            State::NoLeader
+        } else {
+            State::Serving
+        }
+    }
+
+    fn is_suspect(&self, now: Instant) -> bool {
+        now >= self.heard + self.patience.span() / 2
+    }
+
+    /// Returns the time from which a response of another member shows that only this member is silent.
+    fn witnessed_from(&self) -> Instant {
+        self.heard + self.patience.span() * 3 / 4
+    }
+
+    fn term(&self) -> u64 {
+        self.response.map_or(0, |response| response.term)
+    }
+}
