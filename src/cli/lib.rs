@@ -20,6 +20,7 @@ mod tune;
 mod ctl;
 
 mod backup;
+mod gateway;
 mod member;
 mod migrate;
 mod preflight;

@@ -73,7 +73,7 @@ fn errors_into_a_closed_pipe() {
     }
 }
 
-const COMMANDS: &str = "ctl local-cluster preflight deploy tune read-mode backup restore inspect verify recover \
+const COMMANDS: &str = "ctl local-cluster gateway preflight deploy tune read-mode backup restore inspect verify recover \
                         completion manual version help";
 
 /// Goal: the help lists the commands first, then each flag of a member that has an effect.

@@ -14,12 +14,12 @@ use kontiki_node::config::{
 
 use self::help::Shell;
 use crate::connect::cobra;
-use crate::connect::flags::{with_etcdctl_rules, with_go_values};
+use crate::connect::flags::{with_cobra_rules, with_etcdctl_rules, with_go_values};
 use crate::etcd_names::Program;
 use crate::member::{self, local_cluster, offline};
 use crate::terminal::failure::error_text;
 use crate::terminal::output::{exit, fail, finish, print};
-use crate::{backup, ctl, deploy, migrate, preflight, read_mode, tune};
+use crate::{backup, ctl, deploy, gateway, migrate, preflight, read_mode, tune};
 
 /// A replicated key-value store with etcd's v3 API. Without a command, runs a member
 #[derive(Parser)]
@@ -35,6 +35,13 @@ enum Command {
     #[command(after_help = "Example:
   kontiki local-cluster --members 5 --port 3379 -- --log-level=debug")]
     LocalCluster(local_cluster::LocalCluster),
+    /// Run a TCP proxy beside an application, which moves its connections away from a failed member
+    #[command(
+        subcommand,
+        after_help = "Example:
+  kontiki gateway start --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379"
+    )]
+    Gateway(gateway::Gateway),
     /// Check whether this host suits a member, and measure the sync latency of its disk
     #[command(after_help = "Example:
   kontiki preflight --data-dir /var/lib/kontiki --strict")]
@@ -125,6 +132,7 @@ pub(crate) fn tree() -> clap::Command {
                 true => flag,
                 false => flag.allow_hyphen_values(false),
             }),
+            "gateway" => with_cobra_rules(command),
             "local-cluster" | "restore" => command.mut_args(with_go_values),
             "inspect" | "verify" | "recover" => command.args(help::directory_flags()),
             _ => command,
@@ -140,10 +148,14 @@ pub(crate) fn run(program: Program, words: Vec<OsString>) -> ExitCode {
         (Program::Kontiki, Some("ctl" | "backup" | "migrate" | "timeouts")) => {
             return parse(words).map_or_else(ctl::reject, |command| command.run(&[]));
         }
-        (Program::Etcd, Some(name @ ("gateway" | "grpc-proxy"))) => {
-            let text = format!(
-                "`etcd {name}` is not implemented: run etcd's own program, which works in front of Kontiki"
+        (_, Some("gateway")) => {
+            return parse(words).map_or_else(
+                |error| reject("gateway", &error),
+                |command| command.run(&[]),
             );
+        }
+        (Program::Etcd, Some("grpc-proxy")) => {
+            let text = "`etcd grpc-proxy` is not implemented: run etcd's own program, which works in front of Kontiki";
             return exit(EXIT_USAGE, text);
         }
         _ => {}
@@ -236,6 +248,7 @@ impl Command {
         match self {
             Command::Ctl(line) => line.run(ctl_usage),
             Command::LocalCluster(cluster) => finish(local_cluster::run(&cluster)),
+            Command::Gateway(gateway) => gateway.run(),
             Command::Preflight(arguments) => finish(preflight::run(arguments)),
             Command::Deploy(arguments) => finish(deploy::run(arguments)),
             Command::Tune(arguments) => finish(tune::run(*arguments)),

@@ -250,7 +250,7 @@ impl Flags {
 }
 
 /// Removes what etcdctl ignores in an endpoint: quotes, a URL's user and path, and brackets around a host that needs none.
-fn plain_endpoint(text: &str) -> String {
+pub(crate) fn plain_endpoint(text: &str) -> String {
     let text = text.trim_matches('"');
     let (scheme, rest) = text.split_at(text.find("://").map_or(0, |index| index + 3));
     let address = match scheme.to_ascii_lowercase().as_str() {
