@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 )
@@ -53,13 +54,15 @@ func NewAuthority(t testing.TB) *Authority {
 	return a
 }
 
-// Issue makes a certificate with a common name, for one host or none. Without usages it serves for all.
-func (a *Authority) Issue(name, host string, usages ...x509.ExtKeyUsage) *Certificate {
+// Issue makes a certificate with a common name, for hosts separated by commas. Without usages it serves for all.
+func (a *Authority) Issue(name, hosts string, usages ...x509.ExtKeyUsage) *Certificate {
 	template := &x509.Certificate{KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: usages}
-	if address := net.ParseIP(host); address != nil {
-		template.IPAddresses = []net.IP{address}
-	} else if host != "" {
-		template.DNSNames = []string{host}
+	for host := range strings.SplitSeq(hosts, ",") {
+		if address := net.ParseIP(host); address != nil {
+			template.IPAddresses = append(template.IPAddresses, address)
+		} else if host != "" {
+			template.DNSNames = append(template.DNSNames, host)
+		}
 	}
 	return a.sign(name, template)
 }

@@ -64,6 +64,8 @@ type Impairment struct {
 	Loss float64
 	// Delay is added to each packet. Packets stay in order.
 	Delay time.Duration
+	// Jitter is the limit of a further, random delay.
+	Jitter time.Duration
 	// SizeMax drops larger packets, unless it is zero.
 	SizeMax int
 	// OpenConnections drops the packets of connections that are open already, as a firewall does that has lost its state.
@@ -131,6 +133,38 @@ func (l *Links) Impair(from, to int, impairment Impairment) (heal func()) {
 	}
 }
 
+// Addresses returns a host's IP addresses: for the other hosts, and for this process.
+func (l *Links) Addresses(number int) (peerIP, clientIP string) {
+	return l.hosts[number].peerIP, l.hosts[number].clientIP
+}
+
+// Isolate drops all packets between a member and its peers, until heal is called.
+func (l *Links) Isolate(number int) (heal func()) {
+	var heals []func()
+	for peer := range l.hosts {
+		heals = append(heals, l.Impair(number, peer, Impairment{Loss: 1}), l.Impair(peer, number, Impairment{Loss: 1}))
+	}
+	return func() {
+		for _, heal := range heals {
+			heal()
+		}
+	}
+}
+
+// Unplug does the same, and also takes the link of the member's clients down.
+func (l *Links) Unplug(number int) (heal func()) {
+	set := func(state string) {
+		words := append(l.hosts[number].launcher(), "ip", "link", "set", "clients", state)
+		Must(exec.Command(words[0], words[1:]...).Output())
+	}
+	set("down")
+	reconnect := l.Isolate(number)
+	return func() {
+		set("up")
+		reconnect()
+	}
+}
+
 // Reset aborts a member's connections with some peers, and returns their number. The member gets an error, and each peer
 // a TCP reset.
 func (l *Links) Reset(number int, peers ...int) int {
@@ -175,7 +209,7 @@ func (d *direction) send(packet []byte) {
 	dropped := false
 	for _, impairment := range d.impairments {
 		dropped = impairment.drops(packet) || dropped
-		delay += impairment.Delay
+		delay += impairment.Delay + rand.N(impairment.Jitter+1)
 	}
 	switch {
 	case dropped || d.delayedCount == packetsDelayedMax:
