@@ -13,7 +13,9 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
 };
 use x509_parser::der_parser::asn1_rs::Tag;
-use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
+use x509_parser::oid_registry::{
+    OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER, OID_X509_EXT_SUBJECT_ALT_NAME,
+};
 use x509_parser::prelude::{ParsedExtension, Pem, X509Certificate, parse_x509_pem};
 
 use super::error::Error;
@@ -150,7 +152,8 @@ impl Authority {
         store(&path, &self.pem)
     }
 
-    /// Returns the certificate and key at `path`. Makes them anew if they are missing, end soon, or have another issuer.
+    /// Returns the certificate and key at `path`. Makes them anew if they are missing, end soon, or have another issuer
+    /// or other hosts.
     pub(super) fn issue(
         &self,
         path: &Path,
@@ -163,6 +166,7 @@ impl Authority {
         if let Ok(old) = fs::read_to_string(path)
             && expiry(&old).is_some_and(|end| end.as_second() > renewal)
             && signer_of(&old) == signer_of(&new)
+            && hosts_of(&old) == hosts_of(&new)
         {
             return Ok(old);
         }
@@ -284,6 +288,14 @@ fn signer_of(pem: &str) -> Option<(Vec<u8>, Vec<u8>)> {
         .get_extension_unique(&OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER)
         .ok()??;
     Some((certificate.issuer().as_raw().into(), id.value.into()))
+}
+
+/// Returns the encoded alternative names of a certificate.
+fn hosts_of(pem: &str) -> Option<Vec<u8>> {
+    let (_, block) = parse_x509_pem(pem.as_bytes()).ok()?;
+    let certificate = block.parse_x509().ok()?;
+    let names = certificate.get_extension_unique(&OID_X509_EXT_SUBJECT_ALT_NAME);
+    Some(names.ok()??.value.into())
 }
 
 fn flaw_of(certificate: &X509Certificate) -> Option<Flaw> {

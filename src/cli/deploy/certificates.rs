@@ -15,6 +15,9 @@ use super::files::digest;
 use super::inventory::Host;
 use super::rotation::{self, Stage};
 
+/// Hosts that a client of a TCP gateway dials. Only the certificates of the client port have them.
+pub(super) const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
 pub(super) struct Certificates {
     pub(super) directory: PathBuf,
     pub(super) stage: Option<Stage>,
@@ -97,7 +100,9 @@ impl Certificates {
 
     /// Includes the chain, for clients that trust only the root of an intermediate authority.
     pub(super) fn server(&self, host: &Host) -> Result<String, Error> {
-        let (path, subject) = (self.path(host, "server"), host_subject(host, &[ServerAuth]));
+        let (path, mut subject) = (self.path(host, "server"), host_subject(host, &[ServerAuth]));
+        let loopback = CertificateParams::new(LOOPBACK_HOSTS.map(String::from))?;
+        subject.subject_alt_names.extend(loopback.subject_alt_names);
         Ok(self.clients.issue(&path, subject, self.mode)? + &self.clients.chain)
     }
 
@@ -116,6 +121,13 @@ impl Certificates {
             subject("root", CERTIFICATE_DAYS, &[ClientAuth]),
             self.mode,
         )
+    }
+
+    /// Probes need a user's name, but no permission.
+    pub(super) fn gateway(&self, host: &Host) -> Result<String, Error> {
+        let subject = subject("kontiki-gateway", CERTIFICATE_DAYS, &[ClientAuth]);
+        self.users
+            .issue(&self.path(host, "gateway"), subject, self.mode)
     }
 
     fn path(&self, host: &Host, purpose: &str) -> PathBuf {
@@ -301,6 +313,39 @@ mod tests {
                 "{error:?}"
             );
         }
+    }
+
+    /// Goal: the server certificate of an older deployment gains the loopback names, once. That of the peer port never does.
+    #[test]
+    fn loopback_names() {
+        let home = tempfile::tempdir().unwrap();
+        let host = serde_json::from_str(r#"{"name": "a", "address": "192.0.2.1"}"#).unwrap();
+        let certificates = Certificates::open(home.path()).unwrap();
+        let (path, older) = (
+            certificates.path(&host, "server"),
+            host_subject(&host, &[ServerAuth]),
+        );
+        certificates
+            .clients
+            .issue(&path, older, Mode::Store)
+            .unwrap();
+        let has = |pem: &str, name: &str| {
+            let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+            rustls::client::verify_server_name(
+                &(&der).try_into().unwrap(),
+                &name.try_into().unwrap(),
+            )
+            .is_ok()
+        };
+        let (server, peer) = (
+            certificates.server(&host).unwrap(),
+            certificates.peer(&host).unwrap(),
+        );
+        assert!(has(&server, "192.0.2.1") && has(&peer, "192.0.2.1"));
+        for name in ["localhost", "127.0.0.1", "::1"] {
+            assert!(has(&server, name) && !has(&peer, name), "{name}");
+        }
+        assert_eq!(certificates.server(&host).unwrap(), server);
     }
 
     /// Goal: a certificate is replaced only near its end, and a lost authority never.

@@ -36,6 +36,17 @@ pub(crate) enum Error {
         "the continuous backup on {0} is not ready:\n{1}\nFix the cause or raise --patience, and run the command again"
     )]
     Follower(String, String),
+    #[error(
+        "{0} has a member or its data, or a gateway that is not of this deployment; correct its address, or take it out of `clients`"
+    )]
+    NoClient(String),
+    #[error("the gateway on {0} is not running; --apply starts it")]
+    Gateway(String),
+    #[error(
+        "the gateways on these client hosts have failed: {0}. Fix the causes above, and deploy again. \
+         Do not repeat a restore or a rotation for this"
+    )]
+    Gateways(String),
     #[error("the inventory has no member {0}; name a host that is not retired")]
     UnknownName(String),
     #[error("cannot make a certificate: {0}")]

@@ -156,7 +156,7 @@ pub(super) fn digest(bytes: impl AsRef<[u8]>) -> String {
 }
 
 /// Returns the program with its arguments, in the syntax of a unit.
-fn command_line(arguments: &[String]) -> String {
+pub(super) fn command_line(arguments: &[String]) -> String {
     let arguments: String = arguments
         .iter()
         .map(|word| format!(" \\\n  {}", unit_word(word).replace('$', "$$")))

@@ -11,6 +11,7 @@ use kontiki_node::config::{self, Config, ConfigErrors, Invocation, Value};
 use serde::Deserialize;
 
 use super::follower::Follower;
+use super::gateways;
 use crate::terminal::read_at_most;
 
 /// Path of the password of the user root on a host.
@@ -38,6 +39,9 @@ pub(super) struct Inventory {
     pub(super) cluster: String,
     pub(super) package: PathBuf,
     pub(super) hosts: Vec<Host>,
+    /// Hosts of applications, which get a TCP gateway. Their settings are its flags.
+    #[serde(default)]
+    pub(super) clients: Vec<Host>,
     #[serde(default)]
     pub(super) ssh_options: Vec<String>,
     #[serde(default)]
@@ -62,7 +66,7 @@ pub(super) struct Host {
     #[serde(default)]
     pub(super) retired: bool,
     #[serde(default)]
-    settings: Settings,
+    pub(super) settings: Settings,
 }
 
 #[derive(Deserialize)]
@@ -103,6 +107,8 @@ pub(crate) enum Fault {
     Settings(String, ConfigErrors),
     #[error("continuous-backup: {0}")]
     Follower(String),
+    #[error("settings of {0}: {1}")]
+    Gateway(String, String),
 }
 
 impl Inventory {
@@ -179,18 +185,20 @@ impl Inventory {
         if let Some(backup) = &self.backup {
             check_line(&backup.schedule)?;
         }
-        for (index, host) in self.hosts.iter().enumerate() {
+        let all = || self.hosts.iter().chain(&self.clients);
+        for (index, host) in all().enumerate() {
             check_name(&host.name)?;
             if host.address.is_unspecified() || host.address.is_multicast() {
                 return Err(Fault::Address(host.address));
             }
-            if let Some(twin) = self.hosts[..index]
-                .iter()
-                .find(|other| host.collides_with(other))
-            {
+            if let Some(twin) = all().take(index).find(|other| host.collides_with(other)) {
                 return Err(Fault::Twice(twin.name.clone(), host.name.clone()));
             }
-            self.check_settings(host)?;
+            if index < self.hosts.len() {
+                self.check_settings(host)?;
+            } else {
+                gateways::listen_address(self, host)?;
+            }
         }
         let follower = self.follower.as_ref();
         follower.map_or(Ok(()), |follower| follower.check(self))

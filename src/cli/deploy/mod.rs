@@ -18,6 +18,7 @@ mod issue;
 mod rotation;
 
 mod cluster;
+mod gateways;
 mod recovery;
 mod rounds;
 mod ssh;
@@ -150,10 +151,11 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         say!("Warning: a rotation of the CAs is unfinished; --rotate-ca continues it.");
     }
     if arguments.status {
-        return print_status(&deployment);
+        return print_status(&deployment).and(gateways::print_status(&deployment));
     }
     if arguments.remove {
-        return converge(&deployment, &arguments).map(drop);
+        converge(&deployment, &arguments)?;
+        return gateways::converge(&deployment, &arguments);
     }
     if arguments.apply {
         if !Certificates::exist(&directory) {
@@ -203,7 +205,7 @@ fn deploy(
     }
     survey::warn_of_timeouts(deployment.inventory, &states);
     if !arguments.apply {
-        return Ok(());
+        return gateways::converge(deployment, arguments);
     }
     let inventory = deployment.inventory;
     let host = inventory.migrating().or(inventory.members().next());
@@ -233,7 +235,7 @@ fn deploy(
     };
     say!("The cluster {outcome}. For etcdctl, kontiki ctl, kontiki tune and kontiki-load:");
     print_variables(inventory, &deployment.certificates.operator()?);
-    Ok(())
+    gateways::converge(deployment, arguments)
 }
 
 fn print_status(deployment: &Deployment) -> Result<(), Error> {

@@ -194,7 +194,11 @@ fn execute(
         say!("Further steps are planned once a majority serves.");
     }
     if count == 0 && !arguments.rotate_ca {
-        say!("Nothing to do.");
+        let has_clients = !deployment.inventory.clients.is_empty();
+        say!(
+            "Nothing to do{}.",
+            if has_clients { " for the members" } else { "" }
+        );
     } else if count > 0 && !arguments.apply {
         say!("No host was changed. Add --apply to run this plan.");
     }

@@ -526,3 +526,30 @@ fn newer_archive_names_save() {
     let error = Error::NewerArchive("/b on a".into(), survivors::Doubt::Newer(2, 1));
     assert!(error.to_string().contains("ARCHIVE --save"), "{error}");
 }
+
+/// Goal: a client host is checked before any host is changed.
+#[test]
+fn client_hosts() {
+    let with = |client: &str| {
+        read(&format!(
+            "- {{name: a, address: 192.0.2.1}}\nclients:\n- {{name: app, {client}}}"
+        ))
+    };
+    assert!(matches!(
+        with("address: 192.0.2.1"),
+        Err(inventory::Fault::Twice(..))
+    ));
+    for (setting, expected) in [
+        ("min-patience: 1s, listen-addr: '[::1]:2379'", "accepted"),
+        ("min-patience: 1", "with its unit"),
+        ("election-timeout: 500", "unexpected argument"),
+        ("listen-addr: '0.0.0.0:2379'", "one of localhost"),
+        ("endpoints: 'b:1'", "reserved"),
+        ("cacert: /ca", "reserved"),
+        ("discovery-srv: example.com", "reserved"),
+    ] {
+        let outcome = with(&format!("address: 192.0.2.2, settings: {{{setting}}}"));
+        let text = outcome.map_or_else(|fault| fault.to_string(), |_| "accepted".into());
+        assert!(text.contains(expected), "{setting}: {text}");
+    }
+}

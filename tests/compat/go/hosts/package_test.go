@@ -30,7 +30,8 @@ func packageOf(t *testing.T, program string) string {
 	return strings.TrimSpace(string(member.Must(command.Output())))
 }
 
-// TestPackageUnderSystemd: the unit starts a member and restarts it after kill -9. The removal stops it and leaves only the data.
+// TestPackageUnderSystemd: the unit starts a member and restarts it after kill -9. A second unit runs the TCP gateway.
+// The removal stops both and leaves only the data.
 func TestPackageUnderSystemd(t *testing.T) {
 	h := bootHosts(t, 1)[0]
 	run(t, "cp", makePackage(t), h.root+"/tmp/kontiki.deb")
@@ -46,13 +47,16 @@ func TestPackageUnderSystemd(t *testing.T) {
 	h.await("systemctl show kontiki | grep -x NRestarts=1; systemctl is-active kontiki")
 	contains(t, h.run("/tmp/etcdctl get key"), "kept")
 
+	h.run(`echo 'GATEWAY_FLAGS="--listen-addr 127.0.0.1:3379"' >>/etc/default/kontiki-gateway; systemctl enable --now kontiki-gateway`)
+	contains(t, h.run("/tmp/etcdctl --endpoints 127.0.0.1:3379 get key"), "kept")
+
 	pid := h.pid()
 	h.run("dpkg --install /tmp/kontiki.deb")
 	if h.pid() != pid {
 		t.Fatal("an upgrade has restarted the member")
 	}
 
-	h.run("dpkg --purge kontiki; test ! -e /proc/" + pid + "; test -e /var/lib/kontiki/data/identity")
+	h.run("dpkg --purge kontiki; test ! -e /proc/" + pid + "; test -e /var/lib/kontiki/data/identity; ! systemctl is-active kontiki-gateway")
 	contains(t, h.run("systemctl show --property LoadState kontiki"), "not-found")
 	if left := run(t, "find", h.root+"/../upper", "-name", "*kontiki*"); left != "" {
 		t.Errorf("left behind:\n%s", left)

@@ -1,0 +1,33 @@
+# Functions for a client host. They follow those of host.sh, which then keep their marks in the gateway's directory.
+etc=/etc/kontiki-gateway
+all_files="$etc/ca.crt $etc/client.pem $units/kontiki-gateway.service"
+
+# Adds facts to those of survey. Its fact `running` is about a member.
+survey_gateway() {
+    survey
+    if [ -e $etc/package ] || [ -e $etc/changed ]; then echo deployed; fi
+    if [ -e /etc/kontiki/package ]; then echo member; fi
+    if systemctl --quiet is-active kontiki-gateway; then echo active; fi
+}
+
+start_gateway() {
+    systemctl daemon-reload
+    systemctl --quiet enable kontiki-gateway
+    systemctl reset-failed kontiki-gateway 2>/dev/null || true
+    systemctl restart kontiki-gateway || fail "$(journalctl --unit kontiki-gateway --lines 10 --output cat)"
+    rm -f $etc/changed
+}
+
+# check_gateway HOST:PORT: calls a member as an application would.
+check_gateway() {
+    as_member /usr/bin/kontiki ctl --endpoints "https://$1" --cacert $etc/ca.crt --cert $etc/client.pem --key $etc/client.pem \
+        --command-timeout 20s --local member list >/dev/null || fail "$(journalctl --unit kontiki-gateway --lines 10 --output cat)"
+}
+
+remove_gateway() {
+    if [ -e "$units/kontiki-gateway.service" ]; then systemctl disable --now kontiki-gateway; fi
+    if command -v dpkg >/dev/null; then dpkg --purge kontiki; fi
+    for file in $package_files $all_files $etc/package $etc/changed; do rm -f "$file" "$file.new"; done
+    rmdir $etc 2>/dev/null || true
+    systemctl daemon-reload
+}

@@ -1,0 +1,261 @@
+//! The inventory's `clients`: hosts of applications, which run `kontiki gateway start` as a service.
+//!
+//! They come after all members, so a client host never delays the repair of a cluster.
+
+use clap::Parser as _;
+use kontiki_node::client::in_parallel;
+
+use super::certificates::LOOPBACK_HOSTS;
+use super::error::Error;
+use super::inventory::{Fault, Host, Inventory, check_line, check_name};
+use super::report::Report;
+use super::ssh::quote;
+use super::steps::Deployment;
+use super::{Arguments, differences, files};
+use crate::gateway::Start;
+use crate::terminal::failure::error_text;
+use crate::terminal::output::say;
+
+const FUNCTIONS: &str = include_str!("gateway.sh");
+const UNIT: &str = include_str!("../../../tools/deploy/kontiki-gateway.service");
+/// The command of [`UNIT`].
+const COMMAND: &str = "/usr/bin/kontiki gateway start $GATEWAY_FLAGS";
+const UNIT_PATH: &str = "/etc/systemd/system/kontiki-gateway.service";
+const CA_PATH: &str = "/etc/kontiki-gateway/ca.crt";
+const CERTIFICATE_PATH: &str = "/etc/kontiki-gateway/client.pem";
+const RESERVED: [&str; 6] = [
+    "cacert",
+    "cert",
+    "discovery-srv",
+    "endpoints",
+    "key",
+    "trusted-ca-file",
+];
+/// Hosts that are surveyed at a time.
+const SURVEYS_MAX: usize = 16;
+
+/// Checks the settings of a client host. Returns the host and port that its applications dial.
+pub(super) fn listen_address(inventory: &Inventory, host: &Host) -> Result<String, Fault> {
+    let invalid = |reason: &str| Fault::Gateway(host.name.clone(), reason.into());
+    for (name, value) in &host.settings {
+        check_name(name)?;
+        check_line(value)?;
+        if RESERVED.contains(&name.as_str()) {
+            return Err(Fault::Reserved(name.clone()));
+        }
+    }
+    let flags = Start::try_parse_from(&arguments_of(inventory, host)[1..])
+        .map_err(|error| invalid(error_text(&error).lines().next().unwrap_or_default()))?;
+    let url = flags.listen_addr;
+    if !LOOPBACK_HOSTS.contains(&url.host()) || url.port() == 0 {
+        let hosts = LOOPBACK_HOSTS.join(", ");
+        return Err(invalid(&format!(
+            "listen-addr needs a port, and one of {hosts}, which the members' certificates name"
+        )));
+    }
+    Ok(url.as_str().rsplit('/').next().unwrap_or_default().into())
+}
+
+/// Prints the step of each client host, and performs it with `--apply`. A failed step stops the run, so that a bad package
+/// reaches one host only.
+pub(super) fn converge(deployment: &Deployment, arguments: &Arguments) -> Result<(), Error> {
+    let (clients, failed) = survey(deployment);
+    let mut has_steps = false;
+    for client in &clients {
+        has_steps |= if arguments.remove || client.host.retired {
+            client.remove(arguments.apply)?
+        } else {
+            client.update(arguments.apply)?
+        };
+    }
+    if has_steps && !arguments.apply {
+        say!("No client host was changed. Add --apply to run these steps.");
+    } else if !has_steps && !clients.is_empty() && failed.is_empty() {
+        say!("Nothing to do for the client hosts.");
+    }
+    conclude(&failed)
+}
+
+/// Fails unless a call through each gateway succeeds.
+pub(super) fn print_status(deployment: &Deployment) -> Result<(), Error> {
+    let (clients, mut failed) = survey(deployment);
+    for client in clients.iter().filter(|client| !client.host.retired) {
+        let name = &client.host.name;
+        let outcome = if client.report.has("active") {
+            client.check()
+        } else {
+            Err(Error::Gateway(name.clone()))
+        };
+        if let Err(error) = outcome {
+            say!("{error}");
+            failed.push(name);
+        }
+    }
+    conclude(&failed)
+}
+
+fn conclude(failed: &[&str]) -> Result<(), Error> {
+    match failed {
+        [] => Ok(()),
+        names => Err(Error::Gateways(names.join(", "))),
+    }
+}
+
+/// Returns the hosts that may be changed, and the names of those that have failed.
+fn survey<'a>(deployment: &'a Deployment) -> (Vec<Client<'a>>, Vec<&'a str>) {
+    let (mut clients, mut failed) = (Vec::new(), Vec::new());
+    for hosts in deployment.inventory.clients.chunks(SURVEYS_MAX) {
+        for (host, outcome) in in_parallel(hosts, |host| (host, Client::survey(deployment, host))) {
+            match outcome {
+                Ok(client) => clients.push(client),
+                Err(Error::Unreachable(name, reason)) if host.retired => {
+                    say!("{name} is retired and cannot be reached, so its files stay: {reason}");
+                }
+                Err(error) => {
+                    say!("{error}");
+                    failed.push(host.name.as_str());
+                }
+            }
+        }
+    }
+    (clients, failed)
+}
+
+fn arguments_of(inventory: &Inventory, host: &Host) -> Vec<String> {
+    let urls = Vec::from_iter(inventory.members().map(Host::client_url)).join(",");
+    let fixed = [
+        ("endpoints", &*urls),
+        ("trusted-ca-file", CA_PATH),
+        ("cert", CERTIFICATE_PATH),
+        ("key", CERTIFICATE_PATH),
+    ];
+    let own = host
+        .settings
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()));
+    let flags = own
+        .chain(fixed)
+        .map(|(name, value)| format!("--{name}={value}"));
+    ["gateway", "start"]
+        .map(String::from)
+        .into_iter()
+        .chain(flags)
+        .collect()
+}
+
+struct Client<'a> {
+    deployment: &'a Deployment<'a>,
+    host: &'a Host,
+    report: Report,
+}
+
+impl<'a> Client<'a> {
+    fn survey(deployment: &'a Deployment, host: &'a Host) -> Result<Client<'a>, Error> {
+        let report = Report(
+            deployment
+                .ssh(host)
+                .run(&format!("{FUNCTIONS}survey_gateway"))?,
+        );
+        let is_own = match report.digests().get(CA_PATH) {
+            Some(digest) => deployment.replaces_ca || deployment.certificates.is_own(digest),
+            None => !report.has("active"),
+        };
+        // A member would share the package, and lose it with the gateway.
+        let has_member = report.has("member") || report.has("running") || report.has("data");
+        if !is_own || has_member {
+            return Err(Error::NoClient(host.name.clone()));
+        }
+        Ok(Client {
+            deployment,
+            host,
+            report,
+        })
+    }
+
+    /// Returns whether the host needs a step.
+    fn remove(&self, applies: bool) -> Result<bool, Error> {
+        let is_deployed = self.report.has("deployed");
+        if is_deployed {
+            say!("{}: stop and uninstall the gateway", self.host.name);
+            if applies {
+                self.run("remove_gateway")?;
+            }
+        }
+        Ok(is_deployed)
+    }
+
+    /// Returns whether the host needs a step.
+    fn update(&self, applies: bool) -> Result<bool, Error> {
+        let (deployment, name, report) = (self.deployment, &self.host.name, &self.report);
+        let arguments = arguments_of(deployment.inventory, self.host);
+        let unit = UNIT.replace(COMMAND, &files::command_line(&arguments));
+        let files = [
+            (CA_PATH, deployment.certificates.clients.pem.clone()),
+            (
+                CERTIFICATE_PATH,
+                deployment.certificates.gateway(self.host)?,
+            ),
+            (
+                UNIT_PATH,
+                format!(
+                    "# kontiki deploy overwrites this file. Change the inventory instead.\n{unit}"
+                ),
+            ),
+        ];
+        let differences = differences::between(report, &deployment.package_digest, &files);
+        let is_current = differences.is_empty() && report.has("active") && !report.has("changed");
+        if !is_current && report.has("active") {
+            differences.iter().for_each(|line| say!("{name}: {line}"));
+            say!("{name}: update and restart the gateway, which closes its connections");
+        } else if !is_current {
+            say!("{name}: install and start the gateway");
+        }
+        if applies {
+            if !is_current {
+                self.install(&arguments, &files)?;
+            }
+            self.check()?;
+        }
+        Ok(!is_current)
+    }
+
+    fn install(&self, arguments: &[String], files: &[(&str, String)]) -> Result<(), Error> {
+        let Deployment {
+            package,
+            package_digest,
+            ..
+        } = self.deployment;
+        if self.report.value("package") != Some(package_digest) {
+            let call = FUNCTIONS.to_owned() + &files::install_call(package, package_digest);
+            self.deployment
+                .ssh(self.host)
+                .feed(&call, package.as_slice())?;
+        }
+        let words = Vec::from_iter(arguments.iter().map(|word| quote(word)));
+        let mut calls = vec![format!("check_flags {}", words.join(" "))];
+        calls.extend(
+            files
+                .iter()
+                .map(|(path, text)| format!("put {path} {}", quote(text))),
+        );
+        self.run(&(calls.join("\n") + "\nstart_gateway"))
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        let address = listen_address(self.deployment.inventory, self.host)
+            .expect("the inventory was checked");
+        self.run(&format!("check_gateway {}", quote(&address)))?;
+        say!(
+            "{}: the gateway serves at https://{address}",
+            self.host.name
+        );
+        Ok(())
+    }
+
+    fn run(&self, calls: &str) -> Result<(), Error> {
+        self.deployment
+            .ssh(self.host)
+            .run(&format!("{FUNCTIONS}{calls}"))
+            .map(drop)
+    }
+}
