@@ -5,6 +5,7 @@ package chart
 import (
 	"crypto/x509"
 	"encoding/json"
+	"encoding/pem"
 	"fmt"
 	"maps"
 	"os"
@@ -147,6 +148,14 @@ func followsUpgrades(t *testing.T, k *kubernetes) {
 	if expect(0, false); certificate() != first {
 		t.Fatal("an upgrade has replaced the certificate")
 	}
+	for _, port := range []string{"client", "peer"} {
+		block, _ := pem.Decode(r.secret(setName + "-" + port + "-tls")["tls.crt"])
+		for _, host := range []string{"localhost", "127.0.0.1", "::1"} {
+			if err := member.Must(x509.ParseCertificate(block.Bytes)).VerifyHostname(host); (err == nil) != (port == "client") {
+				t.Errorf("only the client port must have the name %s; the %s port: %v", host, port, err)
+			}
+		}
+	}
 	check(t, r.apply("upgrade", "clusterDomain=example.org"))
 	if certificate() == first {
 		t.Fatal("the certificate is still for the old domain")
@@ -190,6 +199,9 @@ func separatesPorts(t *testing.T, k *kubernetes) {
 		var issuers []string
 		for _, found := range certificate.FindAllStringSubmatch(rendered, -1) {
 			issuers = append(issuers, found[1], found[3])
+			if strings.Contains(found[0], `ipAddresses: ["127.0.0.1","::1"]`) != (found[1] == "client") {
+				t.Errorf("only the client port must have the loopback addresses: %s", found[0])
+			}
 			var issued x509.Certificate
 			check(t, json.Unmarshal([]byte(found[2]), &issued.DNSNames))
 			if (issued.VerifyHostname(allowed) == nil) != (found[1] == "peer") {

@@ -22,6 +22,8 @@
 {{- range $secret, $hosts := $wanted }}
 ---
 {{- $isPeer := eq $secret (include "kontiki.peerSecret" $) }}
+{{- /* Clients of a TCP gateway dial these. They replace no generated Secret, because its CA would change too. */}}
+{{- $addresses := ternary (list) (list "127.0.0.1" "::1") $isPeer }}
 {{- $issuer := (ternary $tls.peer $tls.client $isPeer).issuerRef | default $tls.issuerRef }}
 {{- if $issuer }}
 {{- if $isPeer }}
@@ -37,6 +39,9 @@ spec:
   secretName: {{ $secret }}
   commonName: {{ $secret }}
   dnsNames: {{ toJson $hosts }}
+  {{- with $addresses }}
+  ipAddresses: {{ toJson . }}
+  {{- end }}
   usages: [digital signature, server auth, client auth]
   privateKey:
     algorithm: ECDSA
@@ -56,7 +61,7 @@ type: kubernetes.io/tls
 data: {{ toJson $old.data }}
 {{- else }}
 {{- $ca := genCAWithKey (printf "%s-ca" $secret) 3650 (genPrivateKey "ecdsa") }}
-{{- $own := genSignedCertWithKey $secret nil $hosts 3650 $ca (genPrivateKey "ecdsa") }}
+{{- $own := genSignedCertWithKey $secret $addresses $hosts 3650 $ca (genPrivateKey "ecdsa") }}
 data:
   ca.crt: {{ b64enc $ca.Cert }}
   tls.crt: {{ b64enc $own.Cert }}
