@@ -33,6 +33,9 @@ type round struct {
 	Timeout time.Duration
 	// Stalled is the time for which the test process did not run.
 	Stalled time.Duration
+	// Proxied has the losses behind the TCP gateway, with Kontiki and with etcd. They are not judged: after a reset, chance
+	// decides which member has the connection.
+	Proxied [2]losses
 }
 
 func (r round) isWorse() bool { return r.Kontiki.exceeds(r.Etcd) }
@@ -78,7 +81,7 @@ func table(results []result) string {
 		fmt.Fprintf(w, "%s\t%v\t%v\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%.1f\t%.1f\t%s\n", name, members, timeout, k.Calls, k.FailedCalls, e.FailedCalls,
 			k.LostLeases, e.LostLeases, k.EndedWatches, e.EndedWatches, k.Unserved.Seconds(), e.Unserved.Seconds(), verdict)
 	}
-	var sum round
+	var sum, proxied round
 	against, undecided, void := 0, 0, 0
 	for _, r := range results {
 		if void += len(r.Void); !r.isDecided() {
@@ -93,8 +96,10 @@ func table(results []result) string {
 		}
 		row(r.Name, r.Members, r.Rounds[0].Timeout, r.Rounds[0], verdict)
 		sum = round{Kontiki: sum.Kontiki.plus(r.Rounds[0].Kontiki), Etcd: sum.Etcd.plus(r.Rounds[0].Etcd)}
+		proxied = round{Kontiki: proxied.Kontiki.plus(r.Rounds[0].Proxied[0]), Etcd: proxied.Etcd.plus(r.Rounds[0].Proxied[1])}
 	}
 	row("sum", "", "", sum, "\t")
+	row("TCP gateway", "", "", proxied, "\t")
 	_ = w.Flush()
 	return fmt.Sprintf("%s%d of %d schedules count against Kontiki; %d undecided; %d void rounds\n",
 		&text, against, len(results), undecided, void)

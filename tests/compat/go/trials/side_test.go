@@ -48,12 +48,16 @@ type side struct {
 	// tasks are the faults, the calls and the loops that start calls.
 	tasks sync.WaitGroup
 	journal
-	history history
+	history *history
+	// gateway is a TCP gateway of Kontiki, and proxied has the losses of the applications behind it.
+	gateway *member.Gateway
+	proxied *side
 }
 
 // newSide starts a cluster, and makes the schedule's first leader lead.
 func newSide(t *testing.T, kind member.Kind, plan schedule) *side {
 	s := &side{t: t, kind: kind, links: member.NewLinks(t, plan.members), busy: make([]sync.Mutex, plan.members)}
+	s.history = new(history)
 	s.http = &http.Client{Transport: &http.Transport{}}
 	t.Cleanup(s.http.CloseIdleConnections)
 	options := member.Options{AdvertiseOwnURL: true, Links: s.links}
@@ -97,6 +101,12 @@ func newSide(t *testing.T, kind member.Kind, plan schedule) *side {
 	return s
 }
 
+// startGateway starts a TCP gateway that prefers the first leader, so that the first faults meet it alike on both sides.
+func (s *side) startGateway(kontiki member.Kind, plan schedule) {
+	s.gateway = member.StartGateway(s.t, kontiki, []string{s.members[plan.firstLeader].Address})
+	s.gateway.AwaitSum(plan.members, "member_state", "serving")
+}
+
 // awaitAdapted waits until the election timeout is short. On a busy machine it may stay long; the table shows that.
 func (s *side) awaitAdapted(number int) {
 	for begun := time.Now(); time.Since(begun) < adaptationMax; time.Sleep(second) {
@@ -112,13 +122,18 @@ func (s *side) play(plan schedule) {
 	defer stop()
 	s.running = running
 	var finishers []func()
-	for _, e := range s.endpoints() {
-		for _, start := range e.applications() {
-			if finish := start(s, e); finish != nil {
+	launch := func(on *side, e endpoint, applications ...application) {
+		for _, start := range applications {
+			if finish := start(on, e); finish != nil {
 				finishers = append(finishers, finish)
 			}
 		}
 	}
+	for _, e := range s.endpoints() {
+		launch(s, e, e.applications()...)
+	}
+	s.proxied = &side{t: s.t, running: running, journal: journal{begun: s.begun}, history: s.history}
+	launch(s.proxied, endpoint{name: "gateway", client: s.connect(s.gateway.Member)}, writer, reader, watcher, session{ttlSeconds: 5}.start)
 	for _, e := range plan.episodes {
 		s.sleepUntil(e.start - rolesLead)
 		s.observe()
@@ -134,6 +149,7 @@ func (s *side) play(plan schedule) {
 	}
 	<-running.Done()
 	s.tasks.Wait()
+	s.proxied.tasks.Wait()
 	s.observe()
 	for number := range s.members {
 		s.checkRunning(number)
@@ -146,7 +162,7 @@ func (s *side) play(plan schedule) {
 		finishing.Go(finish)
 	}
 	finishing.Wait()
-	for _, violation := range s.history.check() {
+	for _, violation := range append(s.history.check(), s.proxied.total(0).Violations...) {
 		s.violate("%s", violation)
 	}
 }

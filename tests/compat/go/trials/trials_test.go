@@ -101,6 +101,9 @@ func TestTrials(t *testing.T) {
 // if Kontiki was worse or a guarantee was broken.
 func playRound(t *testing.T, plan schedule, kontiki, etcd member.Kind, directory string) round {
 	sides := []*side{newSide(t, kontiki, plan), newSide(t, etcd, plan)}
+	for _, s := range sides {
+		s.startGateway(kontiki, plan)
+	}
 	if plan.adapted {
 		sides[0].awaitAdapted(plan.firstLeader)
 	}
@@ -116,7 +119,8 @@ func playRound(t *testing.T, plan schedule, kontiki, etcd member.Kind, directory
 	go func() { stalled <- noteStalls(ctx, sides) }()
 	playing.Wait()
 	cancel()
-	played := round{sides[0].total(plan.length()), sides[1].total(plan.length()), timeout, <-stalled}
+	played := round{sides[0].total(plan.length()), sides[1].total(plan.length()), timeout, <-stalled,
+		[2]losses{sides[0].proxied.total(plan.length()), sides[1].proxied.total(plan.length())}}
 
 	member.Must(0, os.MkdirAll(directory, 0o755))
 	write := func(name string, content []byte) {
@@ -124,6 +128,7 @@ func playRound(t *testing.T, plan schedule, kontiki, etcd member.Kind, directory
 	}
 	for _, s := range sides {
 		write(s.kind.Name+".txt", fmt.Appendf(nil, "%vmember ids: %x\n\n%s", plan, s.ids, s.timeline()))
+		write(s.kind.Name+"-gateway.txt", []byte(s.proxied.timeline()+"\n"+s.gateway.Log()))
 		if s.kind == kontiki || played.isWorse() || len(played.Kontiki.Violations)+len(played.Etcd.Violations) > 0 {
 			for number, m := range s.members {
 				write(fmt.Sprintf("%s-m%d.log", s.kind.Name, number), member.Must(os.ReadFile(m.LogPath())))
