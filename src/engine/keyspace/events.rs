@@ -119,7 +119,7 @@ impl EventReader {
         }
     }
 
-    /// Lets the reader see what `pin` keeps. A pin behind the begin of the page has no effect.
+    /// Lets the reader see what `pin` keeps. A pin after the start of the page has no effect.
     #[must_use]
     pub fn with_pin(mut self, pin: Option<Pin>) -> EventReader {
         self.pin = pin.filter(|pin| pin.revision() <= self.next.main);

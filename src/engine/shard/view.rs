@@ -83,7 +83,8 @@ impl Shard {
     pub fn turn_steps(&self, arrivals: usize) -> Steps {
         let background = self.background_count();
         // A checkpoint that holds up reclaim reserves more than a short turn has.
-        let is_hurried = self.state.keyspace.changes_pinned() > RECLAIM_UNPAID_CHANGES_MAX;
+        let is_hurried = self.state.keyspace.changes_pinned() > RECLAIM_UNPAID_CHANGES_MAX
+            && self.storage.checkpoints.has_work();
         if background == 0 || is_hurried || self.has_awaited_work() {
             return Steps::new(SLICE_STEPS_MAX);
         }

@@ -147,12 +147,11 @@ impl Demand {
     }
 }
 
-/// Subscription of a core to all changes, while watches move to it.
+/// Subscription of a core to all changes, while watches move to it. It keeps its position meanwhile, and so the pins
+/// of its batches.
 pub(crate) struct Arrival {
     demand: Arc<Demand>,
     pub(crate) core: CoreId,
-    /// Whether the core keeps its position meanwhile.
-    holds: bool,
     /// Each shard, with the revision from which the core gets all its changes.
     pub(crate) starts: Vec<(ShardId, i64)>,
 }
@@ -162,12 +161,10 @@ impl Arrival {
         demand: &Arc<Demand>,
         core: CoreId,
         shards: impl Iterator<Item = ShardId>,
-        holds: bool,
     ) -> Arrival {
         let mut arrival = Arrival {
             demand: Arc::clone(demand),
             core,
-            holds,
             starts: shards.map(|shard| (shard, 0)).collect(),
         };
         arrival.count(1);
@@ -179,7 +176,7 @@ impl Arrival {
 
     fn count(&self, change: i32) {
         let holds = &self.demand.cores[self.core.0 as usize].holds;
-        holds.fetch_add(change * i32::from(self.holds), SeqCst);
+        holds.fetch_add(change, SeqCst);
         // The empty key is a prefix of all keys.
         let all = KeyRange::default();
         for (shard, _) in &self.starts {

@@ -23,7 +23,7 @@ impl ChangesJob {
         let reader = EventReader::new(range, request.with_previous, from, bytes_max);
         let pin = keyspace.pin_events(request.from, request.pin.as_ref());
         ChangesJob {
-            reader: Box::new(reader.with_pin(request.pin.clone())),
+            reader: Box::new(reader.with_pin(Some(pin.clone()))),
             pin,
         }
     }

@@ -85,9 +85,9 @@ impl<S: Sink> Calls<S> {
         arrival: &mut Option<Arrival>,
         may_wait: bool,
     ) -> bool {
-        let count = self.watch_counts().flatten().sum();
+        let count: usize = self.watch_counts().flatten().sum();
         count == 0 || {
-            let announce = || Watches::announce_move(&self.edge, to, count);
+            let announce = || Watches::announce_move(&self.edge, to);
             let arrival = arrival.get_or_insert_with(announce);
             self.edge.watches.can_leave(&self.edge, arrival, may_wait)
         }

@@ -17,7 +17,6 @@ use super::unread::MovingResponses;
 use super::{Inbox, Watches};
 use crate::calls::edge::Edge;
 use crate::driver::demand::Arrival;
-use crate::limits::WATCHES_READING_MAX;
 use crate::observe::observer::Source;
 
 /// A stream without anything of a core.
@@ -44,14 +43,14 @@ impl Watches {
         can_move.then_some(stream.watches.len())
     }
 
-    /// Prepares another core for `count` watches of this one.
-    pub(crate) fn announce_move(edge: &Edge, to: CoreId, count: usize) -> Arrival {
+    /// Prepares another core for watches of this one.
+    pub(crate) fn announce_move(edge: &Edge, to: CoreId) -> Arrival {
         let shards = edge.config.prefixes.shards();
-        Arrival::new(&edge.config.demand, to, shards, count > WATCHES_READING_MAX)
+        Arrival::new(&edge.config.demand, to, shards)
     }
 
     /// Returns whether the live watches have a position at which they can leave. With `may_wait`, it must be as new as
-    /// the arrival: the other core may hold it, and a compaction may have passed an older one.
+    /// the arrival: the other core holds it, and a compaction may have passed an older one.
     pub(crate) fn can_leave(&self, edge: &Edge, arrival: &Arrival, may_wait: bool) -> bool {
         let hub = &mut *self.hub.borrow_mut();
         hub.pass_skipped(edge);

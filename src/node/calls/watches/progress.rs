@@ -107,15 +107,29 @@ impl Hub {
             return;
         }
         self.pass_skipped(edge);
+        // Checked first, because the reports for several shards visit every watch.
+        let Stream { progress, live, .. } = self.streams.get(&number).expect("it is ready");
+        let lacks_batch = |shard: ShardId| {
+            let oldest = live
+                .all
+                .range((shard, i64::MIN, 0)..=(shard, i64::MAX, u32::MAX))
+                .next();
+            let header =
+                oldest.and_then(|(.., watch)| self.watches.get(watch)?.progress(&self.sources));
+            header.is_some_and(|header| header.revision + 1 < progress.due[shard.place()])
+        };
+        if edge.config.prefixes.shards().any(lacks_batch) {
+            self.owed.insert(number);
+            return;
+        }
         let reports = self.reports(edge, number).unwrap_or_default();
         // During a round, some watches have events beyond the position that they share.
         let is_in_round = self.is_in_round();
         let Stream { progress, live, .. } = self.streams.get_mut(&number).expect("it is ready");
         // So may a watch that has just read from the shard.
         let furthest = live.all.last().map_or(0, |(_, next, _)| *next);
-        let awaits_batch = |&(shard, watch_id, header): &Report| {
-            let next = header.revision + 1;
-            is_in_round || next < progress.due[shard.place()] || watch_id == -1 && next < furthest
+        let awaits_batch = |&(_, watch_id, header): &Report| {
+            is_in_round || watch_id == -1 && header.revision + 1 < furthest
         };
         if reports.iter().any(awaits_batch) {
             self.owed.insert(number);

@@ -17,6 +17,7 @@ use crate::calls::edge::Edge;
 use crate::driver::demand::Offer;
 use crate::limits::{
     CHANGES_BYTES_MIN, WATCH_ROUND_EVENTS_MAX, WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX,
+    WATCH_STREAM_BYTES_MAX,
 };
 
 /// Batches that were taken from the router.
@@ -136,8 +137,7 @@ impl Watches {
             if round.is_gap {
                 self.skip(edge, hub, events[0].0, batch, round.end);
             } else {
-                self.deliver(edge, hub, batch, events, &mut encoded);
-                slice.has_sent = true;
+                self.deliver(edge, hub, batch, events, &mut encoded, slice);
             }
             round.done += events.len();
             slice.steps += events.len();
@@ -174,7 +174,9 @@ impl Watches {
         batch: &Batch,
         events: &[(u32, usize)],
         encoded: &mut Encoded<'_>,
+        slice: &mut Slice,
     ) {
+        slice.has_sent = true;
         let number = events[0].0;
         let watch = hub.watches.get_mut(&number);
         // The range of a watch that has selected its shard also covers keys of other shards.
@@ -203,6 +205,9 @@ impl Watches {
             stream.send_events(edge, &source.header, watch, encoded, Delivery::Whole)
         {
             self.cancel_because(edge, hub, number, status.message.into_owned());
+        } else if stream.unread.bytes >= WATCH_STREAM_BYTES_MAX {
+            // The connection runs first. Otherwise a burst would pause the watches of a client that keeps up.
+            slice.steps += WATCH_SLICE_EVENTS_MAX;
         }
     }
 }

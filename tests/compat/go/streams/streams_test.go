@@ -72,7 +72,8 @@ func TestShapes(t *testing.T) {
 }
 
 func startCluster(t *testing.T, kind member.Kind) (leader, follower *member.Member) {
-	members := member.Cluster(t, kind, 3)
+	// Long enough that a loaded machine causes no election.
+	members := member.ClusterOf(t, kind, 3, member.Options{AdvertiseOwnURL: true, Flags: []string{"--election-timeout=5000"}})
 	member.Await(t, func() error {
 		for i, m := range members {
 			s := connect(t, m, false)
