@@ -79,7 +79,7 @@ impl Channel {
         Channel::connect_at(url, None, settings, due)
     }
 
-    /// Does the same. With an `address`, the URL's host is not looked up, and only names the certificate.
+    /// Connects to `address`, if there is any. Then the URL's host is not looked up, and only names the certificate.
     pub(crate) fn connect_at(
         url: &Url,
         address: Option<SocketAddr>,

@@ -4,7 +4,9 @@
 //! responded, and until then the connection can still go to another member.
 
 use std::future::poll_fn;
+use std::net::Shutdown;
 use std::rc::Rc;
+use std::task::Context;
 use std::time::Duration;
 
 use futures_lite::future::or;
@@ -12,10 +14,12 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::TcpKeepalive;
 
 use super::copy::Copier;
-use super::limits::{FRESH_AGE_MAX, HANG_UP_INTERVAL, KEEP_ALIVE_INTERVAL, LOG_INTERVAL};
+use super::limits::{
+    FRESH_AGE_MAX, HANG_UP_INTERVAL, KEEP_ALIVE_INTERVAL, LINGER_TIME_MAX, LOG_INTERVAL,
+};
 use super::shared::{Entry, Gateway, Upstream};
 use crate::client::now;
-use crate::io::executor::{Queue, sleep, spawn_local};
+use crate::io::executor::{Queue, sleep, spawn_local, timeout, yield_if_needed};
 use crate::io::net::{Accepted, Listener, TcpStream};
 
 /// Accepts clients. Never returns.
@@ -54,13 +58,36 @@ async fn proxy(client: &TcpStream, gateway: &Gateway) {
     let reset = async {
         entry.bell.wait().await;
         upstream.reset_count.update(|count| count + 1);
+        true
+    };
+    let copy = poll_fn(|cx| copier.poll(cx, &mut gateway.buffer.borrow_mut(), &upstream.heard));
+    if or(reset, async {
+        copy.await;
+        false
+    })
+    .await
+    {
         // This also discards unsent requests, which would otherwise reach the member when it returns.
         for stream in [client, &member] {
             let _ = stream.socket().set_linger(Some(Duration::ZERO));
         }
+    } else {
+        drop(entry);
+        let _ = timeout(LINGER_TIME_MAX, linger(client, gateway)).await;
+    }
+}
+
+/// Ends this side, and drops input until the client ends its own. A close with unread input would discard the last responses.
+async fn linger(client: &TcpStream, gateway: &Gateway) {
+    let _ = client.socket().shutdown(Shutdown::Write);
+    let receive = |cx: &mut Context<'_>| {
+        let mut buffer = gateway.buffer.borrow_mut();
+        buffer.clear();
+        client.poll_receive(cx, &mut buffer)
     };
-    let copy = poll_fn(|cx| copier.poll(cx, &mut gateway.buffer.borrow_mut(), &upstream.heard));
-    or(reset, copy).await;
+    while let Ok(1..) = poll_fn(receive).await {
+        yield_if_needed().await;
+    }
 }
 
 async fn find_member(gateway: &Gateway) -> (Rc<Upstream>, TcpStream) {
@@ -78,9 +105,10 @@ async fn find_member(gateway: &Gateway) -> (Rc<Upstream>, TcpStream) {
 
 /// Connects, and waits for a sign of life: the kernel of a frozen member still accepts. Returns `None` if the member fails.
 async fn connect(gateway: &Gateway, upstream: &Upstream, held: &Entry) -> Option<TcpStream> {
-    // Spreads a burst of connections, and keeps the address in the roster.
+    // Keeps the address in the roster.
     let _counted = upstream.connections.enter();
     let (address, begun) = (upstream.address, now());
+    upstream.chosen.set(begun);
     let is_fresh = || begun <= upstream.heard.get() + FRESH_AGE_MAX;
     let is_usable = || {
         gateway.roster.borrow().members()[&address]

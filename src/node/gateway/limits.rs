@@ -12,6 +12,8 @@ pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) const FRESH_AGE_MAX: Duration = Duration::from_millis(20);
 /// Time between two checks whether the client of a held connection has left.
 pub(super) const HANG_UP_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest wait for a client to close, after its member has.
+pub(super) const LINGER_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Addresses that are probed. Each has two threads.
 pub const ADDRESSES_MAX: usize = 64;

@@ -17,7 +17,7 @@ use kontiki_engine::base::url::Url;
 use super::Settings;
 use super::limits::{REFRESH_INTERVAL, SLOW_INTERVAL};
 use super::roster::Response;
-use super::session::{Session, Target, is_absent, is_timeout};
+use super::session::{Session, Target, is_absent, is_overload, is_timeout};
 use crate::client::{ClientError, NEVER, now};
 use crate::io::mailbox::Sender;
 
@@ -96,7 +96,7 @@ impl Schedule {
             backoff = match &outcome {
                 Ok(response) if response.is_learner => SLOW_INTERVAL,
                 // The member may log each of these attempts.
-                Err(error) if !is_timeout(error) && !is_absent(error) => {
+                Err(error) if !is_timeout(error) && !is_absent(error) && !is_overload(error) => {
                     (2 * backoff).min(REFRESH_INTERVAL)
                 }
                 _ => interval,
@@ -138,10 +138,11 @@ impl Schedule {
 
     fn probe(&self, kept: &mut Option<Session>) -> Result<Response, ClientError> {
         // The member may have closed an idle connection, so only the error of a new session counts.
-        if let Some(session) = kept.as_mut().filter(|session| !session.has_expired())
-            && let Ok(response) = session.probe(&self.target)
-        {
-            return Ok(response);
+        if let Some(session) = kept.as_mut().filter(|session| !session.has_expired()) {
+            let outcome = session.probe(&self.target);
+            if outcome.as_ref().err().is_none_or(is_overload) {
+                return outcome;
+            }
         }
         *kept = None;
         let mut session = self.target.open()?;

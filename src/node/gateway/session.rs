@@ -15,12 +15,12 @@ use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::pb::Message as _;
 use kontiki_etcd::api::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 use kontiki_etcd::api::pb::health::HealthCheckRequest;
-use kontiki_etcd::api::status::{NO_LEADER, NOT_FOR_LEARNERS};
+use kontiki_etcd::api::status::{NO_LEADER, NOT_FOR_LEARNERS, TOO_MANY_REQUESTS};
 use rustls::ClientConfig;
 
 use super::Settings;
 use super::greeting::{Greeting, knock};
-use super::limits::{PROBE_TIME, RESPONSE_BYTES_MAX};
+use super::limits::{PROBE_TIME, REFRESH_INTERVAL, RESPONSE_BYTES_MAX};
 use super::probe::Advertised;
 use super::roster::{Response, UNIDENTIFIED};
 use crate::client::{Channel, ChannelSettings, ClientError, Request, identity, now};
@@ -36,6 +36,8 @@ pub(super) struct Target {
     url: Url,
     has_tls: AtomicBool,
     has_responded: AtomicBool,
+    /// Set if the last session could make calls.
+    had_calls: AtomicBool,
     /// Warnings that are in the log.
     warned: Mutex<BTreeSet<&'static str>>,
 }
@@ -64,6 +66,7 @@ impl Target {
             url: url.clone(),
             has_tls: AtomicBool::new(url.is_secure()),
             has_responded: AtomicBool::new(false),
+            had_calls: AtomicBool::new(false),
             warned: Mutex::default(),
         }
     }
@@ -88,6 +91,8 @@ impl Target {
         }?;
         self.has_tls.store(has_tls, Ordering::Relaxed);
         self.has_responded.store(true, Ordering::Relaxed);
+        self.had_calls
+            .store(matches!(session, Session::Calls(_)), Ordering::Relaxed);
         Ok(session)
     }
 
@@ -127,9 +132,14 @@ impl Target {
             "probes detect only silence, and not a learner, another cluster or a lost quorum",
             &format!("{reason}; check --trusted-ca-file, --cert and --key"),
         );
+        // A first failure may be a restart of the member.
+        let delay = match self.had_calls.load(Ordering::Relaxed) {
+            true => REFRESH_INTERVAL.min(self.settings.retry_delay),
+            false => self.settings.retry_delay,
+        };
         Ok(Session::Knocks {
             time_max: self.settings.timing().probe_interval(),
-            until: now() + self.settings.retry_delay,
+            until: now() + delay,
         })
     }
 
@@ -166,7 +176,7 @@ impl Session {
         matches!(self, Session::Knocks { until, .. } if now() >= *until)
     }
 
-    /// After an error, the session must not be used again.
+    /// After an error other than an overload, the session must not be used again.
     pub(super) fn probe(&mut self, target: &Target) -> Result<Response, ClientError> {
         let time_max = match self {
             Session::Calls(calls) => return calls.probe(target),
@@ -220,7 +230,9 @@ impl Calls {
         let due = target.deadline();
         if now() >= self.anonymous_until {
             match self.status(due) {
-                Err(error @ ClientError::Refused { .. }) if !error.is_transient() => {
+                Err(error @ ClientError::Refused { .. })
+                    if !error.is_transient() && !is_overload(&error) =>
+                {
                     self.anonymous_until = now() + target.settings.retry_delay;
                     target.warn(
                         "cannot follow changes of membership",
@@ -288,6 +300,11 @@ pub(super) fn is_timeout(error: &ClientError) -> bool {
         ClientError::Io(error) => error.kind() == io::ErrorKind::TimedOut,
         error => matches!(error, ClientError::Late),
     }
+}
+
+/// Returns whether the member lives, but has no room for the probe.
+pub(super) fn is_overload(error: &ClientError) -> bool {
+    error.is(TOO_MANY_REQUESTS)
 }
 
 /// Returns whether the attempt has reached no process.

@@ -49,15 +49,11 @@ impl Gateway {
         }
     }
 
-    /// Returns the member for a new connection.
+    /// Returns the member for a new connection. Members take turns: the member with the fewest connections may be
+    /// failing their handshakes.
     pub(super) fn choose(&self) -> Option<Rc<Upstream>> {
         let upstreams = self.upstreams.borrow();
-        let load = |address| {
-            (
-                upstreams[&address].connections.count(),
-                upstreams[&address].rank,
-            )
-        };
+        let load = |address| (upstreams[&address].chosen.get(), upstreams[&address].rank);
         let address = self.roster.borrow().choose(load)?;
         Some(Rc::clone(&upstreams[&address]))
     }
@@ -71,6 +67,8 @@ pub(super) struct Upstream {
     pub(super) connections: Connections,
     /// Time of the last response, to a probe or to a client.
     pub(super) heard: Cell<Instant>,
+    /// Time at which it last got a connection.
+    pub(super) chosen: Cell<Instant>,
     pub(super) reset_count: Cell<u64>,
     /// Last list of members that it has sent, until the directory takes it.
     pub(super) advertised: Cell<Option<Advertised>>,
@@ -89,6 +87,7 @@ impl Upstream {
             prober,
             connections: Connections::default(),
             heard: Cell::default(),
+            chosen: Cell::default(),
             reset_count: Cell::new(0),
             advertised: Cell::new(None),
             logged: Cell::new(None),

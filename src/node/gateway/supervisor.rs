@@ -8,7 +8,7 @@ use super::directory::Directory;
 use super::limits::{LOG_INTERVAL, PROBE_TIME, REPORTS_MAX};
 use super::probe::{Prober, Report};
 use super::roster::{Member, Origin, State, UNIDENTIFIED};
-use super::session::is_timeout;
+use super::session::{is_overload, is_timeout};
 use super::shared::{Gateway, Upstream};
 use crate::client::now;
 use crate::io::executor::{timeout, yield_to_io};
@@ -103,6 +103,7 @@ fn handle_report(gateway: &Gateway, report: Report, now: Instant) {
             upstream.error.take();
             roster.handle_response(address, response, now);
         }
+        Report::Probe(_, Err(error)) if is_overload(&error) => upstream.heard.set(now),
         Report::Probe(_, Err(error)) => {
             upstream.error.replace(error.to_string());
             // The roster measures silence itself, and the other probe connection may work.
@@ -125,6 +126,11 @@ fn tick(gateway: &Gateway, now: Instant) {
         .filter(|id| Some(*id) != before && *id != UNIDENTIFIED)
     {
         tracing::info!("using the members of cluster {id:x}");
+        if roster.is_cluster_provisional() {
+            tracing::warn!(
+                "no majority of the endpoints confirms cluster {id:x}; check --endpoints, or set --cluster-id"
+            );
+        }
     }
     for (address, member) in roster.members() {
         let upstream = &upstreams[address];

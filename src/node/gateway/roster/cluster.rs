@@ -48,6 +48,10 @@ impl Choice {
         self.chosen.map(|(id, _)| id)
     }
 
+    pub(super) fn is_provisional(&self) -> bool {
+        matches!(self.chosen, Some((_, Basis::Plurality)))
+    }
+
     pub(super) fn update(&mut self, votes: &[Vote], now: Instant) {
         let is_present = |id| {
             votes

@@ -89,6 +89,8 @@ pub(super) struct Member {
     /// Time of the last response, to a probe or to a client.
     heard: Instant,
     has_failed: bool,
+    /// Whether the last probe could have shown that the member lacks a leader.
+    reports_leader: bool,
     /// Time at which a tick last changed the state.
     state_changed: Instant,
     /// Time at which its commit index last rose.
@@ -127,6 +129,10 @@ impl Roster {
         self.cluster.id()
     }
 
+    pub(super) fn is_cluster_provisional(&self) -> bool {
+        self.cluster.is_provisional()
+    }
+
     pub(super) fn serves(&self) -> bool {
         self.serving().next().is_some()
     }
@@ -142,6 +148,7 @@ impl Roster {
             responded: never,
             heard: never,
             has_failed: false,
+            reports_leader: false,
             state_changed: never,
             committed: never,
             excused_until: never,
@@ -159,12 +166,15 @@ impl Roster {
         mut response: Response,
         now: Instant,
     ) {
-        self.excuse_common_silence(now);
+        if self.members.get(&address).is_some_and(Member::may_witness) {
+            self.excuse_common_silence(now);
+        }
         let Some(member) = self.members.get_mut(&address) else {
             return;
         };
+        member.reports_leader = response.cluster != UNIDENTIFIED;
         if let Some(last) = member.response {
-            // An expired certificate of the gateway must not turn its members into strangers, or learners into voters.
+            // An expired certificate of the gateway must not hide the cluster of a member, or that it is a learner.
             if response.cluster == UNIDENTIFIED {
                 response.cluster = last.cluster;
                 response.is_learner |= last.is_learner;
@@ -273,7 +283,7 @@ impl Roster {
                 } else {
                     self.timing.patience_max()
                 };
-                witness.responded >= since + wait
+                witness.reports_leader && witness.responded >= since + wait
             }
         }
     }
@@ -281,7 +291,11 @@ impl Roster {
     /// After a silence of all members, the first response says nothing about the other members. Their connections may
     /// back off for as long as the silence has lasted.
     fn excuse_common_silence(&mut self, now: Instant) {
-        let responses = self.members.values().map(|member| member.responded);
+        let responses = self
+            .members
+            .values()
+            .filter(|member| member.may_witness())
+            .map(|member| member.responded);
         let last = responses.max().unwrap_or(now);
         let until =
             now + (now.since(last) + self.timing.patience_min).min(self.timing.patience_max());
@@ -338,6 +352,13 @@ impl Member {
         } else {
             State::Serving
         }
+    }
+
+    fn may_witness(&self) -> bool {
+        !matches!(
+            self.state,
+            State::Learner | State::OtherCluster | State::Unidentified
+        )
     }
 
     fn is_suspect(&self, now: Instant) -> bool {

@@ -138,6 +138,29 @@ fn common_silence() {
     });
 }
 
+/// Goal: a learner that responds does not hide a common silence of the voters.
+#[test]
+fn common_silence_beside_a_learner() {
+    with_healthy_cluster(|world| {
+        world.responses[2].is_learner = true;
+        world.run(500);
+        world.silence(0, 3_000);
+        world.silence(1, 3_200);
+        world.expect(6_000, &[2]);
+    });
+}
+
+/// Goal: a probe that cannot see a leader is no evidence of a quorum.
+#[test]
+fn blind_probe_is_no_witness() {
+    with_healthy_cluster(|world| {
+        world.responses[2] = Response::default();
+        world.responses[0].lacks_leader = true;
+        world.responses[1].lacks_leader = true;
+        world.expect(6_000, &[]);
+    });
+}
+
 /// Goal: a pause of the gateway resets nothing, even if a member was close to its reset.
 #[test]
 fn own_pause() {

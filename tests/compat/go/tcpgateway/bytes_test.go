@@ -109,6 +109,27 @@ func TestBackPressure(t *testing.T) {
 	g.AwaitSum(0, "connections")
 }
 
+// Goal: a client whose connection ends at once gets another member at its next attempt.
+func TestMembersTakeTurns(t *testing.T) {
+	t.Parallel()
+	g := member.StartGateway(t, member.Subject(t), []string{startEcho(t), startEcho(t)}, "--min-patience=20s")
+	g.AwaitSum(2, "member_state", "serving")
+	signatures := map[string]bool{}
+	for range 2 {
+		conn := dial(t, g)
+		var rejected *tls.CertificateVerificationError
+		if err := tls.Client(conn, &tls.Config{ServerName: "other"}).Handshake(); !errors.As(err, &rejected) {
+			t.Fatal(err)
+		}
+		signatures[string(rejected.UnverifiedCertificates[0].Signature)] = true
+		_ = conn.Close()
+		g.AwaitSum(0, "connections")
+	}
+	if len(signatures) != 2 {
+		t.Error("both attempts have reached the same member")
+	}
+}
+
 // Goal: without a member, the gateway says why, and holds connections. The request of a client that gives up never runs.
 func TestHeldConnections(t *testing.T) {
 	t.Parallel()

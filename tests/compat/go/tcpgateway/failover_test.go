@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -53,7 +54,7 @@ func TestFrozenMember(t *testing.T) {
 		return client
 	}
 
-	// A reset fails writes and transactions, but no Get. A longer patience avoids that.
+	// A reset fails writes, transactions and range streams, but no Get. A longer patience avoids that.
 	t.Run("price of a reset", func(t *testing.T) {
 		quick, slow := pinned(t, c.gateway(t, listed, "--min-patience=3s")), pinned(t, c.gateway(t, listed, "--min-patience=30s"))
 		call := func(client *clientv3.Client, op clientv3.Op) chan error {
@@ -67,7 +68,15 @@ func TestFrozenMember(t *testing.T) {
 		thaw := freeze(t, victim)
 		get, put := clientv3.OpGet("key"), clientv3.OpPut("key", "")
 		read, waiting := call(quick, get), call(slow, put)
-		for _, result := range []chan error{call(quick, put), call(quick, clientv3.OpTxn(nil, []clientv3.Op{get}, nil))} {
+		streamed := make(chan error, 1)
+		go func() {
+			stream, err := clientv3.RetryKVClient(quick).RangeStream(patient(t), &pb.RangeRequest{Key: []byte("key")})
+			if err == nil {
+				_, err = stream.Recv()
+			}
+			streamed <- err
+		}()
+		for _, result := range []chan error{streamed, call(quick, put), call(quick, clientv3.OpTxn(nil, []clientv3.Op{get}, nil))} {
 			if err := <-result; status.Code(err) != codes.Unavailable {
 				t.Errorf("a call in flight has ended with %v", err)
 			}
