@@ -116,6 +116,7 @@ impl Cluster {
             request: operation,
         };
         let request = ClientRequest {
+            booked_bytes: None,
             caller: Caller::Anonymous,
             ticket,
             deadline,
@@ -217,6 +218,7 @@ pub(super) fn kind_of(result: &Result<Response, Refusal>) -> &'static str {
         Err(Refusal::NoLeaderInTime) => "no leader in time",
         Err(Refusal::TooManyRequests) => "too many requests",
         Err(Refusal::NoSpace) => "no space",
+        Err(Refusal::NeedsRoom(_)) => "needs room",
         Err(Refusal::SpansShards(..)) => "several shards",
         Err(Refusal::Corrupt) => "corrupt",
         Err(Refusal::TooLarge) => "too large",

@@ -229,6 +229,7 @@ impl Cluster {
         self.plan_in(after, Next::V2);
         let member = &self.members[number];
         let request = ClientRequest {
+            booked_bytes: None,
             ticket,
             deadline: member.clock.read(self.now) + self.conditions.patience,
             caller: Caller::Anonymous,

@@ -420,6 +420,7 @@ impl Cluster {
                     request: watch,
                 };
                 requests.push(ClientRequest {
+                    booked_bytes: None,
                     caller: Caller::Member,
                     ticket,
                     deadline,

@@ -184,6 +184,15 @@ impl Keyspace {
         self.committed.main
     }
 
+    /// Returns the size of a key's committed value, or zero.
+    pub(crate) fn value_bytes(&self, key: &[u8]) -> u64 {
+        let record = self
+            .keys
+            .find(key)
+            .and_then(|versions| versions.live_at(self.committed_revision()));
+        record.map_or(0, |record| record.value().len() as u64)
+    }
+
     /// The committed floor: the oldest readable main revision, -1 when nothing was compacted.
     #[must_use]
     pub fn compacted_revision(&self) -> i64 {

@@ -145,6 +145,7 @@ pub struct Question {
 impl Question {
     pub fn with_ticket(self, ticket: Ticket) -> ClientRequest {
         ClientRequest {
+            booked_bytes: None,
             ticket,
             deadline: self.deadline,
             caller: self.caller,

@@ -43,6 +43,8 @@ pub struct ClientRequest {
     pub caller: Caller,
     /// The request.
     pub request: Request,
+    /// Memory that the sender has booked for the response to a write. With zero, the write may get [`Refusal::NeedsRoom`].
+    pub booked_bytes: Option<u32>,
 }
 
 impl ClientRequest {
@@ -603,6 +605,9 @@ pub enum Refusal {
     /// A queue is full.
     #[error("too many requests")]
     TooManyRequests,
+    /// The write has not begun. Its sender is to book this many bytes for the response, and send it again.
+    #[error("the response needs {0} bytes")]
+    NeedsRoom(u32),
     /// The quota, the memory budget or the disk is exhausted.
     #[error("database space exceeded")]
     NoSpace,

@@ -56,6 +56,7 @@ impl ShardClient {
         self.last.set(number);
         let ticket = self.session.ticket(number);
         let request = ClientRequest {
+            booked_bytes: None,
             ticket,
             deadline: self.edge.clock.now() + self.edge.config.request_timeout,
             caller: self.caller.clone(),

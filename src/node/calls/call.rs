@@ -29,7 +29,7 @@ pub(super) struct Call<S = State> {
     pub(super) token: Option<Token>,
     /// Set if the call waits for memory. Other calls are rejected when their share is full.
     pub(super) may_wait: bool,
-    /// Request of a read, until its response has room.
+    /// Request of a read, or of a write that returns values, until its response has room.
     pub(super) message: Option<Bytes>,
     /// Fields of a call that may be passed to the source of a migration, until its message has room.
     pub(super) to_pass: Option<Box<(Head, RequestFields)>>,

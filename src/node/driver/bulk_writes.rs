@@ -8,16 +8,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{KIB, MIB};
+use kontiki_engine::base::limits::{
+    KIB, MIB, PEER_CLIENT_QUEUED_BYTES_MAX, WRITE_RESPONSE_BYTES_MAX,
+};
+use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::shard::event::{Answer, ClientRequest, Refusal, Request, Ticket, WriteRequest};
-use kontiki_engine::shard::size::request_bytes;
+use kontiki_engine::shard::size::{request_bytes, returned_bytes};
 
 use crate::budget::fair_queue::{FairQueue, size_class};
 
-/// Size from which a write is large.
+/// Size of its request or its response from which a write is large.
 const LARGE_BYTES: u64 = 16 * KIB;
-/// Limit of the window. It is soft by one write.
-const WINDOW_BYTES_MAX: u64 = 64 * MIB;
+/// Limit of the window. It is soft by one write. The responses to its writes fit into the leader's queue for a follower.
+const WINDOW_BYTES_MAX: u64 = PEER_CLIENT_QUEUED_BYTES_MAX as u64 / 8 * 7;
 /// Window while these are the only writes. The log and the links work on one write while the next arrives.
 const ALONE: Tuning = Tuning {
     bytes_min: 2 * MIB,
@@ -175,12 +178,34 @@ impl BulkWrites {
     }
 }
 
+/// Sends back the writes whose large responses have no memory yet. After its evaluation, a write can no longer wait for that.
+pub(super) fn return_unbooked(
+    requests: &mut Vec<ClientRequest>,
+    keyspace: &Keyspace,
+    answers: &mut Vec<Answer>,
+) {
+    requests.retain(|request| {
+        let (Some(0), Request::Write(write)) = (request.booked_bytes, &request.request) else {
+            return true;
+        };
+        let size = returned_bytes(write, keyspace);
+        if size >= LARGE_BYTES {
+            let refusal = Refusal::NeedsRoom(size.min(WRITE_RESPONSE_BYTES_MAX) as u32);
+            answers.push(Answer::refused(request.ticket, refusal));
+        }
+        size < LARGE_BYTES
+    });
+}
+
 /// Returns zero for other requests. The steps of a migration must keep their order.
 fn size_of_write(request: &ClientRequest) -> u64 {
     match &request.request {
         Request::Write(
-            write @ (WriteRequest::Put(_) | WriteRequest::Txn(_) | WriteRequest::V2(_)),
-        ) => request_bytes(write),
+            write @ (WriteRequest::Put(_)
+            | WriteRequest::DeleteRange(_)
+            | WriteRequest::Txn(_)
+            | WriteRequest::V2(_)),
+        ) => request_bytes(write).max(request.booked_bytes.unwrap_or(0).into()),
         _ => 0,
     }
 }
@@ -213,6 +238,7 @@ mod tests {
     fn put(connection: u32, request: u32, size: u64) -> ClientRequest {
         let value = Bytes::from_static(&VALUE[..size as usize]);
         ClientRequest {
+            booked_bytes: None,
             ticket: Ticket {
                 core: 0,
                 connection,

@@ -24,7 +24,7 @@ use kontiki_engine::shard::feed::Feed;
 use kontiki_engine::wal::{self, SegmentSequence};
 
 use super::active::LogBytes;
-use super::bulk_writes::BulkWrites;
+use super::bulk_writes::{BulkWrites, return_unbooked};
 use super::checkpoint_reserve::CheckpointReserve;
 use super::demand::{Demand, Offer};
 use super::group::{Group, Peers};
@@ -112,7 +112,7 @@ pub struct ShardCore {
     pub scrubbed: Rc<Scrubbed>,
     /// Memory the process has allocated, in bytes.
     pub memory_used_bytes: Box<dyn Fn() -> u64>,
-    /// Memory for the clients of all cores. Their requests have a quarter of it.
+    /// Memory for the clients of all cores. Their requests and the responses to their writes have parts of it.
     pub client_bytes_max: u64,
     /// Open watches of all cores.
     pub demand: Arc<Demand>,
@@ -201,7 +201,7 @@ impl Turns {
             needless: VecDeque::new(),
             tick: Tick::default(),
             rounds: WriteRounds::default(),
-            bulk: BulkWrites::new(core.client_bytes_max / 2),
+            bulk: BulkWrites::new(core.client_bytes_max),
             last_write: Instant::default(),
             pause: None,
             outgoing: Vec::new(),
@@ -352,10 +352,15 @@ impl Turns {
             self.core.demand.has_watches(self.core.shard.id()),
         );
         let is_stopping = self.core.ending.stopping.get();
+        return_unbooked(
+            &mut self.gathered.requests,
+            self.core.shard.keyspace(),
+            &mut self.effects.answers,
+        );
         let rejected = self
             .bulk
             .exchange(&mut self.gathered.requests, is_stopping, now);
-        if !rejected.is_empty() {
+        if !(rejected.is_empty() && self.effects.answers.is_empty()) {
             self.effects.answers.extend(rejected);
             self.perform();
         }

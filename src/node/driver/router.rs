@@ -378,6 +378,7 @@ mod tests {
         let (router, outbound) = router();
         let session = router.open();
         let request = || ClientRequest {
+            booked_bytes: None,
             caller: Default::default(),
             ticket: session.ticket(0),
             deadline: Instant(0),

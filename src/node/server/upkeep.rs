@@ -113,6 +113,7 @@ impl RootShardTask {
         while let Some((caller, request)) = self.requests.receive().await {
             let session = router.open();
             let request = ClientRequest {
+                booked_bytes: None,
                 ticket: session.ticket(0),
                 deadline: shared.clock.now() + shared.edge.request_timeout,
                 caller,

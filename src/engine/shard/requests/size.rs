@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::pending::PendingRequest;
 use super::writes::QueuedWrite;
+use crate::keyspace::Keyspace;
 use crate::keyspace::request::{
     Compare, CompareTarget, KeyRange, KeyValue, PutRequest, RequestOp, ResponseOp, TxnRequest,
 };
@@ -45,6 +46,35 @@ pub fn request_bytes(request: &WriteRequest) -> u64 {
         | WriteRequest::CatchUp(_)
         | WriteRequest::Downgrade(_) => 0,
     }
+}
+
+/// Estimates the bytes of stored values in the response to a write. Ranges do not count: a look at them could take long.
+#[must_use]
+pub fn returned_bytes(request: &WriteRequest, keyspace: &Keyspace) -> u64 {
+    match request {
+        WriteRequest::Put(put) if put.prev_kv => keyspace.value_bytes(&put.key),
+        WriteRequest::DeleteRange(deletion) if deletion.prev_kv => {
+            keyspace.value_bytes(&deletion.range.key)
+        }
+        WriteRequest::Txn(txn) => returned_by_txn(txn, keyspace),
+        _ => 0,
+    }
+}
+
+fn returned_by_txn(txn: &TxnRequest, keyspace: &Keyspace) -> u64 {
+    let returned = |operation: &RequestOp| match operation {
+        RequestOp::Range(read) if !read.keys_only && !read.count_only => {
+            keyspace.value_bytes(&read.range.key)
+        }
+        RequestOp::Put(put) if put.prev_kv => keyspace.value_bytes(&put.key),
+        RequestOp::DeleteRange(deletion) if deletion.prev_kv => {
+            keyspace.value_bytes(&deletion.range.key)
+        }
+        RequestOp::Txn(nested) => returned_by_txn(nested, keyspace),
+        _ => 0,
+    };
+    let branch = |operations: &[RequestOp]| operations.iter().map(returned).sum::<u64>();
+    branch(&txn.success).max(branch(&txn.failure))
 }
 
 fn range_bytes(range: &KeyRange) -> u64 {

@@ -306,6 +306,7 @@ impl Driver {
                 request: self.requests,
             };
             batch.push(ClientRequest {
+                booked_bytes: None,
                 caller: self.caller.clone(),
                 ticket,
                 deadline: self.now + PATIENCE,

@@ -401,13 +401,20 @@ impl<S: Sink> Calls<S> {
         let call = &mut self.calls[slot as usize];
         let method = call.method;
         count(&self.edge.counters().of(method).messages_received);
-        let kept = matches!(method, Method::Range | Method::Txn).then(|| message.clone());
+        let kept = matches!(
+            method,
+            Method::Range | Method::Txn | Method::Put | Method::DeleteRange
+        )
+        .then(|| message.clone());
         let question = match self.edge.read(method, message) {
             Ok(asked) if self.edge.is_learner() && !asked.suits_learner() => {
                 return self.end(slot, &status::NOT_FOR_LEARNERS);
             }
             Ok(method::Call::Ask(request)) => {
-                call.message = kept.filter(|_| matches!(request, Request::Read(_)));
+                call.message = kept.filter(|_| match &request {
+                    Request::Write(write) => Returned::by(write) != Returned::Nothing,
+                    _ => true,
+                });
                 Question::Unary(request)
             }
             Ok(method::Call::Pages(range)) => Question::Pages(range),
@@ -449,7 +456,10 @@ impl<S: Sink> Calls<S> {
     fn ask(&mut self, slot: u32, question: Question) {
         if let Question::Unary(Request::Write(write)) = &question {
             // The last point at which a write can be rejected for the memory of its response.
-            if !self.has_room(Share::Writes, 0) && self.needs_room(write) {
+            if !self.has_room(Share::Writes, 0)
+                && self.calls[slot as usize].held.0 != Share::Writes
+                && self.needs_room(write)
+            {
                 return self.refuse(slot, WRITES_FULL);
             }
             self.calls[slot as usize].is_write = true;
@@ -524,6 +534,11 @@ impl<S: Sink> Calls<S> {
         call.shard = shard;
         let own = self.now + time_max;
         let request = ClientRequest {
+            booked_bytes: match (&call.message, call.held) {
+                (None, _) => None,
+                (_, (Share::Writes, bytes)) => Some(bytes as u32),
+                _ => Some(0),
+            },
             ticket: self.session.ticket(u32::from(call.generation) << 16 | slot),
             deadline: call.deadline.map_or(own, |deadline| deadline.min(own)),
             caller,
@@ -595,6 +610,9 @@ impl<S: Sink> Calls<S> {
         let asked = std::mem::replace(&mut call.touched, self.now);
         match &mut call.state {
             State::Waiting => {
+                if let Err(Refusal::NeedsRoom(size)) = answer.result {
+                    return self.book_write(slot, size.into());
+                }
                 let begun = answer.begun.max(asked).min(self.now);
                 let stages = Stages {
                     receiving: asked.since(call.began),
@@ -604,7 +622,10 @@ impl<S: Sink> Calls<S> {
                 let (method, address) = (call.method, self.client.address);
                 let is_large =
                     matches!(&answer.result, Ok(response) if large_message::is_large(response));
-                if call.message.is_some() && !self.book_response(slot, &answer.result, is_large) {
+                if call.message.is_some()
+                    && !call.is_write
+                    && !self.book_response(slot, &answer.result, is_large)
+                {
                     return;
                 }
                 self.edge

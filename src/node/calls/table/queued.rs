@@ -2,7 +2,7 @@
 //!
 //! A message is booked whole at its length prefix, so half-received messages cannot block each other. While it waits,
 //! its stream gets no window. The connection is read as usual. A response without room is dropped, and its read is
-//! repeated once that size is booked.
+//! repeated once that size is booked. A write with a large response comes back before its evaluation, and waits likewise.
 
 use std::pin::Pin;
 use std::task::Context;
@@ -13,7 +13,7 @@ use kontiki_etcd::api::convert::FRAME_PREFIX_BYTES;
 use kontiki_etcd::api::method;
 use kontiki_etcd::api::{large, status};
 
-use super::{CALLS_FULL, Calls, LISTINGS_FULL, Sink};
+use super::{CALLS_FULL, Calls, LISTINGS_FULL, Sink, WRITES_FULL};
 use crate::budget::Share;
 use crate::budget::fair_queue::FairQueue;
 use crate::budget::fairness::Place;
@@ -29,6 +29,7 @@ use crate::wire::grpc::Assembler;
 pub(super) struct Queues {
     requests: Queue,
     reads: Queue,
+    writes: Queue,
     /// Timer of a connection that is first in a line, or at its own limit. Not all memory that is freed wakes it.
     retry: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }
@@ -44,12 +45,13 @@ impl Queues {
     fn of(&mut self, share: Share) -> &mut Queue {
         match share {
             Share::Calls => &mut self.requests,
+            Share::Writes => &mut self.writes,
             _ => &mut self.reads,
         }
     }
 
     fn len(&self) -> usize {
-        self.requests.calls.len() + self.reads.calls.len()
+        self.requests.calls.len() + self.reads.calls.len() + self.writes.calls.len()
     }
 
     pub(super) fn has_requests(&self) -> bool {
@@ -186,10 +188,16 @@ impl<S: Sink> Calls<S> {
         false
     }
 
+    /// Queues a write until its response has room. Its request stays booked meanwhile.
+    pub(super) fn book_write(&mut self, slot: u32, response_bytes: u64) {
+        let request_bytes = self.calls[slot as usize].held.1;
+        self.queue(slot, Share::Writes, response_bytes.max(request_bytes));
+    }
+
     /// Continues the calls that have room now. Returns whether there were any.
     pub(super) fn admit_queued(&mut self, cx: &mut Context<'_>) -> bool {
         let (mut has_admitted, mut retries) = (false, false);
-        for share in [Share::Calls, Share::Listings] {
+        for share in [Share::Calls, Share::Listings, Share::Writes] {
             while !self.must_yield()
                 && let Some((slot, size)) = self.first_queued(share)
             {
@@ -228,10 +236,10 @@ impl<S: Sink> Calls<S> {
             ),
         };
         if end <= self.now {
-            self.note_overload(if share == Share::Calls {
-                CALLS_FULL
-            } else {
-                LISTINGS_FULL
+            self.note_overload(match share {
+                Share::Calls => CALLS_FULL,
+                Share::Writes => WRITES_FULL,
+                _ => LISTINGS_FULL,
             });
             self.end(slot, &status);
         }
@@ -318,10 +326,10 @@ impl<S: Sink> Calls<S> {
     /// Returns the slot and the size of the call that is next.
     fn first_queued(&self, share: Share) -> Option<(u32, u64)> {
         let queues = self.queues.as_ref()?;
-        let queue = if share == Share::Calls {
-            &queues.requests
-        } else {
-            &queues.reads
+        let queue = match share {
+            Share::Calls => &queues.requests,
+            Share::Writes => &queues.writes,
+            _ => &queues.reads,
         };
         queue.calls.iter().next().map(|(_, call)| *call)
     }
@@ -348,7 +356,7 @@ impl<S: Sink> Calls<S> {
         let (method, message) = (call.method, call.message.clone());
         self.hold(slot, queued.share, size);
         match message.map(|message| self.edge.read(method, message)) {
-            Some(Ok(method::Call::Ask(read))) => self.ask(slot, Question::Unary(read)),
+            Some(Ok(method::Call::Ask(request))) => self.ask(slot, Question::Unary(request)),
             Some(other) => self.end(slot, &other.err().unwrap_or(status::WRONG_ANSWER)),
             None => {
                 let sent_size = queued.assembler.next_size(&queued.received).unwrap_or(size);

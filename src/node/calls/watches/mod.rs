@@ -460,6 +460,7 @@ impl Watches {
                 Caller::Member
             };
         let request = ClientRequest {
+            booked_bytes: None,
             ticket: self.session.ticket(number),
             deadline: edge.clock.now() + REQUEST_TIME_MAX,
             caller,

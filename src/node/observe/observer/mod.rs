@@ -233,6 +233,8 @@ impl Observer {
         };
         answer.ticket = ticket;
         match pending {
+            // The request comes again.
+            Pending::Client(_) if matches!(answer.result, Err(Refusal::NeedsRoom(_))) => {}
             Pending::Client(observed) => {
                 if let Some(log) = &self.audit
                     && let Some(fields) = audit::fields(&observed, answer, log.has_reads)
@@ -338,6 +340,7 @@ impl Observer {
         let mut ticket = session.ticket(0);
         self.mark(&mut ticket, Pending::User(user.clone()));
         let request = ClientRequest {
+            booked_bytes: None,
             ticket,
             deadline: self.clock.now() + self.request_timeout,
             caller: Caller::Token(token),

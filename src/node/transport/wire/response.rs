@@ -253,7 +253,7 @@ impl ToMirror<Refusal> for event::Refusal {
             | Of::LeaderFailedInEvaluation
             | Of::Auth(_)
             | Of::Keyspace(Keyspace::LeaseExists) => Refusal::TimedOut,
-            Of::TooManyRequests => Refusal::TooManyRequests,
+            Of::TooManyRequests | Of::NeedsRoom(_) => Refusal::TooManyRequests,
             Of::NoSpace => Refusal::NoSpace,
             Of::Corrupt => Refusal::Corrupt,
             Of::TooLarge | Of::Keyspace(Keyspace::Limit(_)) => Refusal::TooLarge,

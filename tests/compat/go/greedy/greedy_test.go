@@ -175,3 +175,23 @@ func TestSpentWatchStreams(t *testing.T) {
 		t.Errorf("got %v", changed)
 	}
 }
+
+// Goal: a burst of writes that return a large value gets all responses, at the leader and at a follower. Each is applied once.
+func TestReturnedValuesWait(t *testing.T) {
+	t.Parallel()
+	members := member.ClusterOf(t, member.Subject(t), 2, member.Options{Flags: []string{"--memory-budget-bytes=268435456", "--election-timeout=10000"}})
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	for _, m := range members {
+		client := connect(t, m)
+		member.Must(client.Put(ctx, "key", strings.Repeat("v", largeSize)))
+		atOnce(t, "transactions", 100, func(number int) (any, error) {
+			// Every second comparison fails.
+			isEven := clientv3.Compare(clientv3.Version("none"), "=", number%2)
+			return client.Txn(ctx).If(isEven).Then(clientv3.OpPut(m.Address, ""), clientv3.OpGet("key")).Else(clientv3.OpGet("key")).Commit()
+		})
+		if version := member.Must(client.Get(ctx, m.Address)).Kvs[0].Version; version != 50 {
+			t.Errorf("%d writes were applied", version)
+		}
+	}
+}
