@@ -14,13 +14,13 @@ use futures_lite::FutureExt;
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Code, Status};
 
-use crate::budget::{Held, Share};
+use crate::budget::{Held, Share, Urgency};
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::calls::table::{Calls, Sink};
 use crate::limits::{
-    EDGE_PIECE_PAUSE, EDGE_TICK_MS, GATEWAY_CALL_BYTES, GATEWAY_PIECE_BYTES,
-    GATEWAY_RESPONSE_FACTOR, GATEWAY_STEPS_PER_TURN,
+    EDGE_MEMORY_RETRY, EDGE_PIECE_PAUSE, EDGE_STALL_MS_MAX, EDGE_TICK_MS, GATEWAY_CALL_BYTES,
+    GATEWAY_PIECE_BYTES, GATEWAY_RESPONSE_FACTOR, GATEWAY_STEPS_PER_TURN,
 };
 use crate::wire::grpc::{self, Assembler, RequestFields};
 
@@ -129,7 +129,7 @@ impl Exchange {
         self.unsent.is_empty() && !self.must_end
     }
 
-    /// Returns whether [`Exchange::next_message`] completes at once.
+    /// Returns whether [`Exchange::next_message`] waits for nothing but memory.
     pub(super) fn has_response(&self) -> bool {
         !self.messages.is_empty() || self.calls.sink.end.is_some()
     }
@@ -152,7 +152,7 @@ impl Exchange {
 
     /// Waits until the call has made progress or has a response. Dropping the future loses nothing.
     pub(super) async fn advance(&mut self) -> Result<(), Status> {
-        self.hold_next()?;
+        self.book_next().await?;
         if self.has_response() {
             return Ok(());
         }
@@ -162,7 +162,7 @@ impl Exchange {
             let message = self.assembler.take(&mut received, u64::MAX)?;
             self.messages.extend(message);
         }
-        self.hold_next()
+        self.book_next().await
     }
 
     /// Returns the next bytes of the response with its prefix, and whether they are the last. Only those are fewer than
@@ -197,11 +197,35 @@ impl Exchange {
         self.held.set(bytes);
     }
 
-    /// Counts the memory of the next message, or of its received part.
-    fn hold_next(&mut self) -> Result<(), Status> {
-        let received = self.assembler.received_bytes();
-        let size = self.messages.front().map_or(received, Bytes::len);
-        self.hold(GATEWAY_RESPONSE_FACTOR * size)
+    /// Books the next message as a whole, so that half-received messages cannot block each other. Waits for room.
+    async fn book_next(&mut self) -> Result<(), Status> {
+        let announced = self.assembler.next_size(&[]).unwrap_or(0) as usize;
+        let size = GATEWAY_RESPONSE_FACTOR * self.messages.front().map_or(announced, Bytes::len);
+        let (edge, bytes) = (&self.edge, size.saturating_sub(GATEWAY_CALL_BYTES));
+        if bytes > self.held.bytes() && !self.calls.has_written {
+            self.held.set(0);
+            let received = edge.budget.hold(Share::Waiting);
+            received.set(
+                self.assembler.held_bytes() + self.messages.iter().map(Bytes::len).sum::<usize>(),
+            );
+            let deadline = edge.clock.now() + Duration::from_millis(EDGE_STALL_MS_MAX);
+            let bytes = bytes as u64;
+            let has_room = || {
+                self.held
+                    .has_fair_room(bytes.min(edge.budget.reserve_bytes(Share::Listings)))
+                    && edge.budget.admits(Share::Listings, bytes, Urgency::Normal)
+            };
+            while bytes <= edge.budget.bytes_max(Share::Listings)
+                && !has_room()
+                && edge.clock.now() < deadline
+                && !edge.is_stopping()
+            {
+                edge.budget
+                    .note_contention(Share::Listings, edge.clock.now());
+                edge.clock.sleep(EDGE_MEMORY_RETRY).await;
+            }
+        }
+        self.hold(size)
     }
 
     /// Counts the memory of the present response.

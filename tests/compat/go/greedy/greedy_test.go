@@ -1,6 +1,7 @@
 package greedy
 
 import (
+	"bufio"
 	"context"
 	"fmt"
 	"io"
@@ -194,4 +195,24 @@ func TestReturnedValuesWait(t *testing.T) {
 			t.Errorf("%d writes were applied", version)
 		}
 	}
+}
+
+// Goal: one large event reaches more JSON watches than fit into the memory of clients at a time.
+func TestJSONWatchesWait(t *testing.T) {
+	m, ctx := start(t)
+	var watches []*bufio.Reader
+	for range 20 {
+		body := strings.NewReader(`{"create_request":{"key":"YQ=="}}`)
+		response := member.Must(http.DefaultClient.Do(member.Must(http.NewRequestWithContext(ctx, "POST", m.URL()+"/v3/watch", body))))
+		defer response.Body.Close()
+		watches = append(watches, bufio.NewReader(response.Body))
+		member.Must(watches[len(watches)-1].ReadString('\n'))
+	}
+	member.Must(connect(t, m).Put(ctx, "a", strings.Repeat("v", largeSize)))
+	atOnce(t, "watches", len(watches), func(number int) (any, error) {
+		if line, err := watches[number].ReadString('\n'); len(line) < largeSize {
+			return nil, fmt.Errorf("%.200s: %v", line, err)
+		}
+		return nil, nil
+	})
 }
