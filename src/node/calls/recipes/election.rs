@@ -172,7 +172,7 @@ impl Run {
     ) -> Result<(), Status> {
         let from = leader.0.map_or(0, |header| header.revision) + 1;
         // One watch for all values, so that each has its own revision in its header, and no compaction skips any.
-        let watch = self.watch(only(&leader.1.key), from, &[]);
+        let watch = self.watch(only(&Bytes::copy_from_slice(&leader.1.key)), from, &[]);
         self.send_once(leader, sent)?;
         loop {
             // A client that does not read makes its watch fall behind.
@@ -193,7 +193,8 @@ impl Run {
 
     /// Sends a message, unless it was the last one.
     fn send_once(&self, leader: Proclamation, sent: &mut (Bytes, i64)) -> Result<(), Status> {
-        let now = (leader.1.key.clone(), leader.1.mod_revision);
+        // A slice would keep the whole response of the watch.
+        let now = (Bytes::copy_from_slice(&leader.1.key), leader.1.mod_revision);
         if *sent != now {
             *sent = now;
             self.link.send(message(leader)?);

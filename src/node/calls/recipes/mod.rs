@@ -380,7 +380,12 @@ impl Watch<'_> {
     async fn next(&self) -> Result<pb::WatchResponse, Status> {
         poll_fn(|cx| {
             loop {
-                if let Some(message) = convert::next_message(&mut self.rest.borrow_mut()) {
+                let mut rest = self.rest.take();
+                if let Some(message) = convert::next_message(&mut rest) {
+                    // An empty slice would keep its allocation.
+                    if !rest.is_empty() {
+                        self.rest.replace(rest);
+                    }
                     return Poll::Ready(form::decode(message));
                 }
                 match self.edge.watches.take(self.edge, self.stream) {
