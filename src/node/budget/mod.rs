@@ -172,7 +172,7 @@ impl Budget {
     /// Returns the permission for a wide window, if all that such connections can have in flight could wait.
     pub(crate) fn wide_window(&self) -> Option<Arc<()>> {
         let count_max =
-            self.bytes_max(Share::Waiting) / 2 / u64::from(EDGE_CONNECTION_WINDOW_BYTES);
+            self.bytes_max(Share::Waiting) / 4 / u64::from(EDGE_CONNECTION_WINDOW_BYTES);
         let all = &self.all.wide_windows;
         (Arc::strong_count(all) as u64 <= count_max).then(|| Arc::clone(all))
     }
@@ -207,7 +207,9 @@ impl Budget {
             Share::Listings | Share::Writes => self.held_bytes_max / 2,
             Share::Sorts | Share::Backups => self.held_bytes_max,
             Share::Connections => self.held_bytes_max.max(EDGE_CONNECTIONS_BYTES_MIN),
-            Share::Buffers | Share::Waiting => self.bytes_max(Share::Connections) / 2,
+            // It borrows what the other shares leave: their sum limits it too.
+            Share::Waiting => self.bytes_max(Share::Connections),
+            Share::Buffers => self.bytes_max(Share::Connections) / 2,
         }
     }
 
