@@ -61,7 +61,12 @@ impl PartialCalls {
         if let Some(unlogged) = self.logs[call as usize].may_log(now) {
             let (fact, advice) = call.texts();
             let remote_addr = address.map(tracing::field::display);
-            tracing::warn!(shard = shard.0, remote_addr, unlogged, "{fact}. {advice}");
+            tracing::warn!(
+                served_shard = shard.0,
+                remote_addr,
+                unlogged,
+                "{fact}. {advice}"
+            );
         }
     }
 

@@ -353,7 +353,7 @@ func TestShardsDoNotWarnOfLag(t *testing.T) {
 	// The core checks watches in their order, and logs only the first warning.
 	watch("b/k", 100)
 	lagging.AwaitLog(t, "a watch has started", func() {})
-	if line := regexp.MustCompile(".*a watch has started.*").FindString(lagging.Log()); !strings.Contains(line, `"shard":2`) {
+	if line := regexp.MustCompile(".*a watch has started.*").FindString(lagging.Log()); !strings.Contains(line, `"served_shard":2`) {
 		t.Error(line)
 	}
 }
