@@ -31,7 +31,7 @@ pub(super) async fn serve(listener: Listener, gateway: Rc<Gateway>) {
             if now() >= next_line {
                 next_line = now() + LOG_INTERVAL;
                 tracing::warn!(
-                    "rejecting clients, because {count_max} connections are open; raise --max-connections"
+                    "rejecting clients, because {count_max} connections are open; raise --max-connections and LimitNOFILE"
                 );
             }
             return;

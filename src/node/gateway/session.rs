@@ -71,12 +71,12 @@ impl Target {
         }
     }
 
-    /// etcd's gateway ignores the scheme of an endpoint. So without TLS flags, the scheme is only the first guess.
+    /// etcd's gateway ignores the scheme of an endpoint. So the scheme is only the first guess, unless discovery needs TLS.
     pub(super) fn open(&self) -> Result<Session, ClientError> {
         let has_tls = self.has_tls.load(Ordering::Relaxed);
         self.open_as(has_tls).or_else(|error| {
             let is_frozen = is_timeout(&error) && self.has_responded.load(Ordering::Relaxed);
-            if !self.settings.files.trusts_all || is_frozen || is_absent(&error) {
+            if self.settings.domain.is_some() || is_frozen || is_absent(&error) {
                 return Err(error);
             }
             self.open_as(!has_tls).map_err(|_| error)

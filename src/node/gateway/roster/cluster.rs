@@ -16,6 +16,8 @@ const ABSENCE: Duration = Duration::from_secs(5);
 /// Last known cluster of a voting member.
 pub(super) struct Vote {
     pub(super) cluster: u64,
+    /// Cluster that this address had before.
+    pub(super) former_cluster: Option<u64>,
     /// Index of its endpoint, if the operator has listed it.
     pub(super) endpoint: Option<usize>,
     pub(super) heard: Instant,
@@ -31,6 +33,7 @@ pub(super) struct Choice {
 enum Basis {
     /// More endpoints than for any other cluster.
     Plurality,
+    /// Most endpoints, or the successor of such a cluster.
     Majority,
     Flag,
 }
@@ -53,20 +56,31 @@ impl Choice {
     }
 
     pub(super) fn update(&mut self, votes: &[Vote], now: Instant) {
-        let is_present = |id| {
-            votes
+        let recent = Vec::from_iter(votes.iter().filter(|vote| now < vote.heard + ABSENCE));
+        // Members that the operator has not listed cannot overrule those that are listed.
+        let is_listed = |id| {
+            recent
                 .iter()
-                .any(|vote| vote.cluster == id && now < vote.heard + ABSENCE)
+                .any(|vote| vote.cluster == id && vote.endpoint.is_some())
+        };
+        // After a lost quorum, the new cluster may have a single member. An endpoint that was always foreign is no successor.
+        let is_successor = |id| {
+            self.id().is_some_and(|own| {
+                recent.iter().all(|vote| vote.cluster != own)
+                    && recent
+                        .iter()
+                        .any(|vote| (vote.former_cluster, vote.cluster) == (Some(own), id))
+            })
         };
         let needs_majority = match self.chosen {
             Some((_, Basis::Flag)) => return,
             Some((UNIDENTIFIED, _)) => false,
-            Some((id, Basis::Majority)) if is_present(id) => return,
+            Some((id, Basis::Majority)) if is_listed(id) => return,
             Some(_) => true,
             None => now < self.started + MAJORITY_WAIT,
         };
-        match winner(votes) {
-            Some((id, count)) if 2 * count > self.endpoint_count => {
+        match winner(&recent) {
+            Some((id, count)) if 2 * count > self.endpoint_count || is_successor(id) => {
                 self.chosen = Some((id, Basis::Majority))
             }
             Some((id, _)) if !needs_majority => self.chosen = Some((id, Basis::Plurality)),
@@ -76,7 +90,7 @@ impl Choice {
 }
 
 /// Returns the cluster with the most endpoints, and their number. A tie of two known clusters has no winner.
-fn winner(votes: &[Vote]) -> Option<(u64, usize)> {
+fn winner(votes: &[&Vote]) -> Option<(u64, usize)> {
     let mut endpoints = BTreeMap::<u64, BTreeSet<usize>>::new();
     for vote in votes.iter().filter(|vote| vote.endpoint.is_some()) {
         endpoints

@@ -89,6 +89,7 @@ pub(super) struct Member {
     /// Time of the last response, to a probe or to a client.
     heard: Instant,
     has_failed: bool,
+    former_cluster: Option<u64>,
     /// Whether the last probe could have shown that the member lacks a leader.
     reports_leader: bool,
     /// Time at which a tick last changed the state.
@@ -148,6 +149,7 @@ impl Roster {
             responded: never,
             heard: never,
             has_failed: false,
+            former_cluster: None,
             reports_leader: false,
             state_changed: never,
             committed: never,
@@ -178,6 +180,9 @@ impl Roster {
             if response.cluster == UNIDENTIFIED {
                 response.cluster = last.cluster;
                 response.is_learner |= last.is_learner;
+            }
+            if response.cluster != last.cluster && last.cluster != UNIDENTIFIED {
+                member.former_cluster = Some(last.cluster);
             }
             if response.commit_index > last.commit_index {
                 member.committed = now;
@@ -319,6 +324,7 @@ impl Roster {
             let (cluster, heard) = (response.cluster, member.heard);
             Some(Vote {
                 cluster,
+                former_cluster: member.former_cluster,
                 endpoint,
                 heard,
             })

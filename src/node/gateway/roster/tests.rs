@@ -340,3 +340,38 @@ fn changed_credentials() {
         assert_eq!(world.roster.cluster(), Some(OWN));
     }
 }
+
+/// Goal: after a lost quorum, the survivor serves with its new cluster id, also if the old members return.
+#[test]
+fn forced_new_cluster() {
+    with_healthy_cluster(|world| {
+        (1..3).for_each(|index| world.silence(index, 10_000));
+        world.responses[0].cluster = OTHER;
+        for chosen in [None, Some(0), Some(0)] {
+            world.run(4_000);
+            assert_eq!(world.chosen(), chosen);
+        }
+    });
+}
+
+/// Goal: members that are only advertised do not keep the gateway at their cluster.
+#[test]
+fn listed_endpoints_decide() {
+    with_healthy_cluster(|world| {
+        world.roster.set(address(2), Origin::Learned);
+        (0..2).for_each(|index| world.responses[index].cluster = OTHER);
+        world.run(500);
+        assert_eq!(world.roster.cluster(), Some(OTHER));
+    });
+}
+
+/// Goal: a tie ends when one of its clusters is gone.
+#[test]
+fn tie_ends() {
+    let mut world = World::new(0, [OTHER, OWN, OWN], None);
+    world.silence(2, 60_000);
+    world.run(3_000);
+    world.silence(0, 60_000);
+    world.run(6_000);
+    assert_eq!(world.chosen(), Some(1));
+}

@@ -61,6 +61,7 @@ func TestAsEtcd(t *testing.T) {
 		}
 	}
 	m := member.Start(t, member.Older(t), member.Options{AdvertiseOwnURL: true})
+	member.StartGateway(t, kind, []string{m.Address}, "--trusted-ca-file", member.NewAuthority(t).CertFile).AwaitSum(1, "serving")
 	g := member.StartGateway(t, kind, []string{"https://" + m.Address + "/"}, "--retry-delay=0", "--insecure-discovery=false", "--discovery-srv=", "--trusted-ca-file=")
 	member.Must(connect(t, nil, g.Address).Put(patient(t), "key", ""))
 }
