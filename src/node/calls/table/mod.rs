@@ -46,7 +46,8 @@ use crate::budget::{Held, Share, Urgency};
 use crate::driver::router::Session;
 use crate::io::spread::Traffic;
 use crate::limits::{
-    EDGE_CALL_BYTES, EDGE_IDLE_CALLS_MAX, EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
+    EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_IDLE_CALLS_MAX,
+    EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
 };
 use crate::observe::advice::shards::PartialCall;
 use crate::observe::counters::{Stages, count};
@@ -767,7 +768,11 @@ impl<S: Sink> Calls<S> {
     fn needs_room(&self, write: &WriteRequest) -> bool {
         match Returned::by(write) {
             Returned::Nothing => false,
-            Returned::SingleKeys => self.held[Share::Writes as usize].bytes() > 0,
+            Returned::SingleKeys => {
+                self.held[Share::Writes as usize].bytes() as u64
+                    > (self.edge.budget.bytes_max(Share::Writes) / 2)
+                        .min(EDGE_CONNECTION_HELD_BYTES_MAX)
+            }
             Returned::Ranges => true,
         }
     }

@@ -14,9 +14,9 @@ use kontiki_etcd::api::method;
 use kontiki_etcd::api::{large, status};
 
 use super::{CALLS_FULL, Calls, LISTINGS_FULL, Sink, WRITES_FULL};
-use crate::budget::Share;
 use crate::budget::fair_queue::FairQueue;
 use crate::budget::fairness::Place;
+use crate::budget::{Share, Urgency};
 use crate::calls::call::{Question, Queued, State};
 use crate::limits::{
     EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_LIGHT_BYTES_MAX,
@@ -268,6 +268,12 @@ impl<S: Sink> Calls<S> {
 
     /// Returns whether the connection may hold `size` bytes more.
     fn fits(&self, share: Share, size: u64) -> bool {
+        // Responses to writes are never given up for room. So a light connection may use the reserve above their share.
+        if matches!(share, Share::Writes)
+            && self.own_bytes(share) + size <= self.edge.message_size_bytes_max()
+        {
+            return self.edge.budget.admits(share, size, Urgency::High);
+        }
         // Only a flood of small calls counts against a small call.
         let own_bytes_max = if size <= EDGE_LIGHT_BYTES_MAX && share != Share::Waiting {
             let queued = self.queues.as_ref().map_or(0, |queues| queues.len());

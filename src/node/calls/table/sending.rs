@@ -18,9 +18,10 @@ impl<S: Sink> Calls<S> {
     /// Counts a large response, or ends its call and returns false. The limits are soft: one response may exceed them.
     pub(super) fn hold_large(&mut self, slot: u32, bytes: u64) -> bool {
         let (share, has_room, reason) = if self.calls[slot as usize].is_write {
-            let has_room = self.edge.budget.admits(Share::Writes, 0, Urgency::High)
-                && self.held[Share::Writes as usize].bytes() as u64
-                    <= EDGE_WRITE_RESPONSES_FACTOR * EDGE_CONNECTION_HELD_BYTES_MAX;
+            let has_room = self.calls[slot as usize].has_booked(Share::Writes, bytes / 2)
+                || self.edge.budget.admits(Share::Writes, 0, Urgency::High)
+                    && self.held[Share::Writes as usize].bytes() as u64
+                        <= EDGE_WRITE_RESPONSES_FACTOR * EDGE_CONNECTION_HELD_BYTES_MAX;
             (Share::Writes, has_room, WRITES_FULL)
         } else {
             (

@@ -9,7 +9,7 @@ use h2::client::{ResponseFuture, SendRequest};
 use kontiki_engine::keyspace::request::{
     DeleteRangeResponse, KeyValue, PutResponse, RangeResponse, ResponseOp, TxnResponse,
 };
-use kontiki_engine::shard::event::{Request, Response, WriteRequest};
+use kontiki_engine::shard::event::{Refusal, Request, Response, WriteRequest};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::request_op::Request as Operation;
 use kontiki_etcd::api::pb::etcdserverpb::response_op::Response as Outcome;
@@ -256,6 +256,25 @@ fn writes_beside_an_unread_deletion() {
             call(&other, DELETE_RANGE, &deletion).await.message,
             REJECTED
         );
+    });
+}
+
+/// Goal: a write that returns a large value does not wait for the unread response of another connection.
+#[test]
+fn booked_write_beside_an_unread_response() {
+    run(async {
+        let count = Cell::new(0);
+        let core = Core::start(small_budget(), move |_| {
+            Some(match count.replace(count.get() + 1) {
+                0 => Ok(previous(700_000)),
+                1 => Err(Refusal::NeedsRoom(100_000)),
+                _ => Ok(previous(100_000)),
+            })
+        });
+        let slow = slow_client(&core).await;
+        let _unread = with_time(&core, send(&slow, PUT, &put(true))).await;
+        let (other, _server) = core.client().await;
+        assert_eq!(call(&other, PUT, &put(true)).await.code, 0);
     });
 }
 
