@@ -71,12 +71,17 @@ impl Target {
         }
     }
 
-    /// etcd's gateway ignores the scheme of an endpoint. So the scheme is only the first guess, unless discovery needs TLS.
+    /// etcd's gateway ignores the scheme of an endpoint. So the scheme is only the first guess. With TLS flags, a
+    /// member that has responded with TLS must keep it.
     pub(super) fn open(&self) -> Result<Session, ClientError> {
         let has_tls = self.has_tls.load(Ordering::Relaxed);
         self.open_as(has_tls).or_else(|error| {
             let is_frozen = is_timeout(&error) && self.has_responded.load(Ordering::Relaxed);
-            if self.settings.domain.is_some() || is_frozen || is_absent(&error) {
+            let needs_tls = self.settings.domain.is_some()
+                || has_tls
+                    && !self.settings.files.trusts_all
+                    && self.has_responded.load(Ordering::Relaxed);
+            if needs_tls || is_frozen || is_absent(&error) {
                 return Err(error);
             }
             self.open_as(!has_tls).map_err(|_| error)

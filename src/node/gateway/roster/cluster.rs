@@ -11,7 +11,7 @@ use super::UNIDENTIFIED;
 /// Time after the start for which only a majority of the endpoints decides.
 const MAJORITY_WAIT: Duration = Duration::from_secs(2);
 /// Silence of a whole cluster after which another cluster may replace it, as after a restore.
-const ABSENCE: Duration = Duration::from_secs(5);
+pub(super) const ABSENCE: Duration = Duration::from_secs(5);
 
 /// Last known cluster of a voting member.
 pub(super) struct Vote {

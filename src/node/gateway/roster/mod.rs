@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 
-use self::cluster::{Choice, Vote};
+use self::cluster::{ABSENCE, Choice, Vote};
 use self::patience::Patience;
 pub(super) use self::patience::Timing;
 
@@ -89,7 +89,8 @@ pub(super) struct Member {
     /// Time of the last response, to a probe or to a client.
     heard: Instant,
     has_failed: bool,
-    former_cluster: Option<u64>,
+    /// Cluster that this address had before, and the time of the change.
+    former_cluster: Option<(u64, Instant)>,
     /// Whether the last probe could have shown that the member lacks a leader.
     reports_leader: bool,
     /// Time at which a tick last changed the state.
@@ -182,7 +183,7 @@ impl Roster {
                 response.is_learner |= last.is_learner;
             }
             if response.cluster != last.cluster && last.cluster != UNIDENTIFIED {
-                member.former_cluster = Some(last.cluster);
+                member.former_cluster = Some((last.cluster, now));
             }
             if response.commit_index > last.commit_index {
                 member.committed = now;
@@ -193,6 +194,12 @@ impl Roster {
         }
         member.response = Some(response);
         (member.responded, member.heard, member.has_failed) = (now, now, false);
+        // A cluster that still has a leader was not replaced: another cluster has reused the address.
+        for other in self.members.values_mut().filter(|_| !response.lacks_leader) {
+            other
+                .former_cluster
+                .take_if(|(id, changed)| *id == response.cluster && now >= *changed + ABSENCE);
+        }
     }
 
     /// Notes that a connection to the member was refused, or has failed in its handshake.
@@ -324,7 +331,7 @@ impl Roster {
             let (cluster, heard) = (response.cluster, member.heard);
             Some(Vote {
                 cluster,
-                former_cluster: member.former_cluster,
+                former_cluster: member.former_cluster.map(|(id, _)| id),
                 endpoint,
                 heard,
             })

@@ -375,3 +375,15 @@ fn tie_ends() {
     world.run(6_000);
     assert_eq!(world.chosen(), Some(1));
 }
+
+/// Goal: another cluster at a reused address is not chosen in a later outage.
+#[test]
+fn reused_address() {
+    with_healthy_cluster(|world| {
+        world.responses[0].cluster = OTHER;
+        world.run(6_000);
+        (1..3).for_each(|index| world.silence(index, 60_000));
+        world.run(10_000);
+        assert_eq!(world.chosen(), None);
+    });
+}
