@@ -103,7 +103,14 @@ func newSide(t *testing.T, kind member.Kind, plan schedule) *side {
 
 // startGateway starts a TCP gateway that prefers the first leader, so that the first faults meet it alike on both sides.
 func (s *side) startGateway(kontiki member.Kind, plan schedule) {
-	s.gateway = member.StartGateway(s.t, kontiki, []string{s.members[plan.firstLeader].Address})
+	endpoints := []string{s.members[plan.firstLeader].Address}
+	for number, m := range s.members {
+		// With passwords, the gateway cannot learn of further members.
+		if plan.hasUsers && number != plan.firstLeader {
+			endpoints = append(endpoints, m.Address)
+		}
+	}
+	s.gateway = member.StartGateway(s.t, kontiki, endpoints)
 	s.gateway.AwaitSum(plan.members, "member_state", "serving")
 }
 
