@@ -24,7 +24,7 @@ use kontiki_node::rpc::{EdgeConfig, serve_watches};
 use prost::Message;
 use tokio::task::JoinHandle;
 
-use crate::support::{Core, Reply, call, frame, head, run, settle};
+use crate::support::{Core, Reply, call, frame, head, run, settle, with_time};
 
 /// First revision that a test writes.
 const FIRST: i64 = 43;
@@ -674,8 +674,9 @@ fn requests_for_progress_were_dropped() {
             }
             settle().await;
             send(&mut watcher.requests, progress());
-            watcher.check_changes(from, from + 2 * count).await;
-            check(watcher.next().await);
+            // A full stream ends the slice, and the next one follows after a pause.
+            with_time(&rig.core, watcher.check_changes(from, from + 2 * count)).await;
+            check(with_time(&rig.core, watcher.next()).await);
             check(watcher.next().await);
         }
         watcher.create(0);
