@@ -35,7 +35,7 @@ pub enum Queue {
     Shard,
     /// Client and peer connections.
     Connections,
-    /// Tasks of clients while they do heavy work: see [`spawn_for_clients`].
+    /// Tasks of clients while they do heavy work: see `spawn_for_clients`.
     Heavy,
     /// Timers of the scrub and of heap measurements. Checkpoints and reclaim run in the turns of their shard.
     Background,
