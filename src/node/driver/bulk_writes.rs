@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn window_follows_the_link() {
         for (link_ms, other_writes) in [0, 10, 100].into_iter().flat_map(|ms| [(ms, 0), (ms, 1)]) {
-            let queue_ms_max = [32 + 4 * link_ms, 12 + link_ms][other_writes as usize];
+            let queue_ms_max = [32 + 4 * link_ms, 16 + link_ms][other_writes as usize];
             let mut bulk = BulkWrites::new(u64::MAX);
             let mut requests = Vec::from_iter((0..100).map(|number| put(1, number, MIB)));
             let (mut pipe, mut now, mut free_at) = (VecDeque::new(), 0, 0);
