@@ -297,7 +297,7 @@ mod tests {
                     free_at = now.max(free_at) + 4;
                     pipe.push_back((free_at + link_ms, request));
                 }
-                assert!(free_at - now <= queue_ms_max, "{} ms", free_at - now);
+                assert!(free_at <= now + queue_ms_max, "{} ms", free_at - now);
                 let (done_at, request) = pipe.pop_front().unwrap();
                 let mut answer = Answer::refused(request.ticket, Refusal::TimedOut);
                 answer.result = Ok(Response::Put(Default::default()));
