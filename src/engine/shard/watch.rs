@@ -31,7 +31,7 @@ pub enum State {
 /// Use of the events in an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// They make whole responses.
+    /// The events make whole responses.
     Whole,
     /// They are not sent.
     Nothing,

@@ -88,7 +88,7 @@ pub(crate) trait Sink {
 pub(crate) struct Calls<S: Sink> {
     edge: Rc<Edge>,
     pub(crate) client: Client,
-    /// User whom the memory of this connection counts for, once it holds much.
+    /// User that this connection is charged to. Looked up only for heavy connections.
     user: Option<Box<str>>,
     pub(crate) traffic: Traffic,
     session: Session,

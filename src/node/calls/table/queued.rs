@@ -1,4 +1,4 @@
-//! Calls that wait for memory: requests before their message is received, and reads whose response had no room.
+//! Calls that wait for memory: for their request, or for the response to a read or a write.
 //!
 //! A message is booked whole at its length prefix, so half-received messages cannot block each other. While it waits,
 //! its stream gets no window. The connection is read as usual. A response without room is dropped, and its read is
