@@ -14,6 +14,10 @@ const PROGRAM = process.env.KONTIKI_BIN ?? join(TARGET, "debug/kontiki");
 const PATIENCE_MS = 90_000;
 /** Below the range of outgoing connections, so that no client takes a port before its member does. */
 const [FIRST_PORT = 20_000, LAST_PORT = 29_999] = process.env.KONTIKI_TEST_PORTS?.split("-").map(Number) ?? [];
+/** Browsers and `fetch` refuse to connect to these. */
+const BLOCKED_PORTS = [
+  1719, 1720, 1723, 2049, 3659, 4045, 4190, 5060, 5061, 6000, 6566, 6665, 6666, 6667, 6668, 6669, 6679, 6697, 10080,
+];
 let nextPort = FIRST_PORT + Math.floor((Math.random() * (LAST_PORT - FIRST_PORT)) / 2);
 
 /** @typedef {{name: string, url: string, process: import("node:child_process").ChildProcess}} Member */
@@ -21,6 +25,7 @@ let nextPort = FIRST_PORT + Math.floor((Math.random() * (LAST_PORT - FIRST_PORT)
 /** @returns {Promise<number>} */
 async function freePort() {
   const [port, server] = [nextPort++, createServer()];
+  if (BLOCKED_PORTS.includes(port)) return freePort();
   try {
     await once(server.listen(port, "127.0.0.1"), "listening");
   } catch {

@@ -590,8 +590,9 @@ func (m *Member) getJSON(ctx context.Context, path string, into any) error {
 	return json.Unmarshal(body, into)
 }
 
-// givenAddresses are the results of FreeAddress in this process.
-var givenAddresses sync.Map
+// claims keeps an abstract socket open for each result of FreeAddress. Packages are tested side by side, and the socket
+// tells their processes too that the address is taken.
+var claims sync.Map
 
 // FreeAddress is a free loopback address. Its port is in the range of KONTIKI_TEST_PORTS, such as 46000-46999, or else
 // below the ports that the kernel gives to outgoing connections.
@@ -606,9 +607,11 @@ func FreeAddress(t testing.TB) string {
 	for range 100 {
 		address := fmt.Sprintf("127.0.0.1:%d", first+rand.IntN(last-first+1))
 		// The port of a member that is down looks free, and belongs to it all the same.
-		if _, given := givenAddresses.LoadOrStore(address, true); given {
+		claim, err := net.Listen("unix", "@kontiki-tests/"+address)
+		if err != nil {
 			continue
 		}
+		claims.Store(claim, address)
 		if listener, err := net.Listen("tcp", address); err == nil {
 			_ = listener.Close()
 			return address
