@@ -1,7 +1,6 @@
 //! Keys and signatures for TLS and for tokens. Internal to Kontiki, without a stable interface.
 //!
-//! Reads the key files that Go reads, and verifies the signatures that Go verifies. ring does all that it can. The curves of
-//! RustCrypto add P-521, ECDSA with SHA-512, and the public part of a private key. Does no I/O.
+//! Reads the key files that Go reads, and verifies the signatures that Go verifies. AWS-LC does the arithmetic.
 
 mod algorithms;
 mod curve;
@@ -32,9 +31,7 @@ pub enum KeyError {
     )]
     Type,
     #[error("the RSA key has {0} bits; use a key with 2048 to 8192 bits")]
-    PublicRsaSize(usize),
-    #[error("the RSA key has {0} bits; use a key with 2048, 3072 or 4096 bits")]
-    PrivateRsaSize(usize),
+    RsaSize(usize),
     #[error(
         "the RSA key is corrupt or has unusual parameters; create one with two primes and the exponent 65537"
     )]

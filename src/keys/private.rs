@@ -2,19 +2,16 @@
 
 use std::fmt;
 
-use ring::rand::SecureRandom;
-use ring::signature::{self as sig, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{self as sig, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
 use rustls::SignatureScheme as Scheme;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::{self, PemObject};
 
-use crate::curve::sign_p521;
 use crate::der::{self, FIELD, INTEGER, OCTET_STRING, SEQUENCE};
-use crate::public::rsa_bits;
+use crate::public::{RSA_BITS, rsa_bits};
 use crate::{Curve, KeyError, KeyType, PublicKey};
 
-/// Sizes of the RSA keys with which ring signs.
-const RSA_BITS: [usize; 3] = [2048, 3072, 4096];
 /// `id-ecPublicKey`, which the curve follows in an `AlgorithmIdentifier`.
 const EC_PUBLIC_KEY: &[u8] = &[6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1];
 
@@ -26,29 +23,23 @@ pub struct PrivateKey {
 enum Secret {
     Rsa(RsaKeyPair),
     Ecdsa(EcdsaKeyPair),
-    P521(p521::ecdsa::SigningKey),
     Ed25519(Ed25519KeyPair),
 }
 
 impl PrivateKey {
     /// Reads the first private key of a file.
-    pub fn from_pem(file: &[u8], random: &dyn SecureRandom) -> Result<PrivateKey, KeyError> {
+    pub fn from_pem(file: &[u8]) -> Result<PrivateKey, KeyError> {
         let key = PrivateKeyDer::from_pem_slice(file).map_err(|error| match error {
             _ if String::from_utf8_lossy(file).contains("ENCRYPTED") => KeyError::Encrypted,
             pem::Error::NoItemsFound => KeyError::NoPrivateKey,
             _ => KeyError::Corrupt,
         })?;
-        let whole = key.secret_der();
-        let (id, inner) = unwrap(whole).ok_or(KeyError::Corrupt)?;
+        let (id, inner) = unwrap(key.secret_der()).ok_or(KeyError::Corrupt)?;
         let key_type = KeyType::of(&id)?;
         let (bytes, secret) = match key_type {
             KeyType::Rsa => rsa(inner)?,
-            KeyType::Ecdsa(curve) => ecdsa(curve, inner, random).ok_or(KeyError::Corrupt)?,
-            KeyType::Ed25519 => {
-                let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(whole);
-                let pair = pair.map_err(|_| KeyError::Corrupt)?;
-                (pair.public_key().as_ref().to_vec(), Secret::Ed25519(pair))
-            }
+            KeyType::Ecdsa(curve) => ecdsa(curve, inner).ok_or(KeyError::Corrupt)?,
+            KeyType::Ed25519 => ed25519(inner).ok_or(KeyError::Corrupt)?,
         };
         let public = PublicKey { key_type, bytes };
         Ok(PrivateKey { public, secret })
@@ -56,20 +47,15 @@ impl PrivateKey {
 
     /// Signs with one of the [schemes](KeyType::schemes) of the key. An ECDSA signature is in DER.
     #[must_use]
-    pub fn sign(
-        &self,
-        scheme: Scheme,
-        message: &[u8],
-        random: &dyn SecureRandom,
-    ) -> Option<Vec<u8>> {
+    pub fn sign(&self, scheme: Scheme, message: &[u8]) -> Option<Vec<u8>> {
+        let random = &SystemRandom::new();
         match &self.secret {
             Secret::Rsa(pair) => {
-                let mut signature = vec![0; pair.public().modulus_len()];
+                let mut signature = vec![0; pair.public_modulus_len()];
                 let signed = pair.sign(padding(scheme)?, random, message, &mut signature);
                 signed.ok().map(|()| signature)
             }
             Secret::Ecdsa(pair) => Some(pair.sign(random, message).ok()?.as_ref().to_vec()),
-            Secret::P521(key) => sign_p521(key, message),
             Secret::Ed25519(pair) => Some(pair.sign(message).as_ref().to_vec()),
         }
     }
@@ -98,27 +84,31 @@ fn unwrap(key: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 
 fn rsa(pkcs1: &[u8]) -> Result<(Vec<u8>, Secret), KeyError> {
     let pair = RsaKeyPair::from_der(pkcs1).map_err(|_| match rsa_bits(pkcs1, 1) {
-        Some(bits) if !RSA_BITS.contains(&bits) => KeyError::PrivateRsaSize(bits),
+        Some(bits) if !RSA_BITS.contains(&bits) => KeyError::RsaSize(bits),
         _ => KeyError::RsaParameters,
     })?;
     Ok((pair.public_key().as_ref().to_vec(), Secret::Rsa(pair)))
 }
 
-/// Reads a key in SEC 1. Its public part is optional, so it is always computed.
-fn ecdsa(curve: Curve, sec1: &[u8], random: &dyn SecureRandom) -> Option<(Vec<u8>, Secret)> {
+/// Reads a key in SEC 1. As in Go, only the secret counts: the public part is optional, so it is always computed.
+fn ecdsa(curve: Curve, sec1: &[u8]) -> Option<(Vec<u8>, Secret)> {
     let secret = curve.pad(der::content(OCTET_STRING, der::split(sec1)?.get(1)?)?)?;
-    let public = curve.public_key(&secret)?;
-    let of_ring = |algorithm| {
-        let pair =
-            EcdsaKeyPair::from_private_key_and_public_key(algorithm, &secret, &public, random);
-        pair.ok().map(Secret::Ecdsa)
+    let version = [INTEGER, 1, 1];
+    let bare = der::join(SEQUENCE, &[&version, &der::join(OCTET_STRING, &[&secret])]);
+    let algorithm = match curve {
+        Curve::P256 => &sig::ECDSA_P256_SHA256_ASN1_SIGNING,
+        Curve::P384 => &sig::ECDSA_P384_SHA384_ASN1_SIGNING,
+        Curve::P521 => &sig::ECDSA_P521_SHA512_ASN1_SIGNING,
     };
-    let secret = match curve {
-        Curve::P256 => of_ring(&sig::ECDSA_P256_SHA256_ASN1_SIGNING)?,
-        Curve::P384 => of_ring(&sig::ECDSA_P384_SHA384_ASN1_SIGNING)?,
-        Curve::P521 => Secret::P521(p521::ecdsa::SigningKey::from_slice(&secret).ok()?),
-    };
-    Some((public, secret))
+    let pair = EcdsaKeyPair::from_private_key_der(algorithm, &bare).ok()?;
+    Some((pair.public_key().as_ref().to_vec(), Secret::Ecdsa(pair)))
+}
+
+/// Reads the seed alone, because tools disagree on the encoding of the optional public part.
+fn ed25519(seed: &[u8]) -> Option<(Vec<u8>, Secret)> {
+    let seed: &[u8; 32] = der::content(OCTET_STRING, seed)?.try_into().ok()?;
+    let pair = Ed25519KeyPair::from_seed_unchecked(seed).ok()?;
+    Some((pair.public_key().as_ref().to_vec(), Secret::Ed25519(pair)))
 }
 
 fn padding(scheme: Scheme) -> Option<&'static dyn sig::RsaEncoding> {

@@ -11,8 +11,8 @@ use x509_parser::pem::Pem;
 use crate::der::{self, BIT_STRING, INTEGER, SEQUENCE};
 use crate::{Curve, KeyError};
 
-/// Sizes of the RSA keys whose signatures ring verifies.
-const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
+/// Sizes of the RSA keys with which AWS-LC signs and verifies.
+pub(crate) const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyType {
@@ -98,7 +98,7 @@ impl PublicKey {
         if key_type == KeyType::Rsa {
             let bits = rsa_bits(bytes, 0).ok_or(KeyError::Corrupt)?;
             if !RSA_BITS.contains(&bits) {
-                return Err(KeyError::PublicRsaSize(bits));
+                return Err(KeyError::RsaSize(bits));
             }
         }
         let bytes = bytes.to_vec();

@@ -159,7 +159,7 @@ mod tests {
         roots.add_parsable_certificates(
             CertificateDer::pem_slice_iter(trusted.as_bytes()).flatten(),
         );
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.into());
         let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         verifier

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use aws_lc_rs::digest::SHA256;
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use kontiki_node::server::read_root_password;
-use ring::digest::SHA256;
 
 use super::certificates::Certificates;
 use super::error::Error;
@@ -147,7 +147,7 @@ fn read(path: &Path, size_bytes_max: u64) -> Result<Vec<u8>, Error> {
 
 /// Returns the digest as `sha256sum` prints it.
 pub(super) fn digest(bytes: impl AsRef<[u8]>) -> String {
-    let digest = ring::digest::digest(&SHA256, bytes.as_ref());
+    let digest = aws_lc_rs::digest::digest(&SHA256, bytes.as_ref());
     digest
         .as_ref()
         .iter()

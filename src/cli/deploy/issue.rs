@@ -4,8 +4,8 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
+use aws_lc_rs::rand::{SystemRandom, generate};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use ring::rand::{SystemRandom, generate};
 
 use super::authority::store;
 use super::certificates::Certificates;

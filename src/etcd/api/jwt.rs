@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use kontiki_keys::{KeyType, PrivateKey, PublicKey, algorithms_of};
-use ring::hmac;
-use ring::rand::SecureRandom;
 use rustls::SignatureScheme as Scheme;
 use serde::Serialize;
 use serde_json::Value;
@@ -78,7 +77,7 @@ pub struct Jwt {
 
 #[derive(Debug)]
 enum Keys {
-    Secret(hmac::Key),
+    Secret(Box<hmac::Key>),
     Pair(Pair),
 }
 
@@ -96,16 +95,13 @@ impl Jwt {
         method: &str,
         private: Option<&[u8]>,
         public: Option<&[u8]>,
-        random: &dyn SecureRandom,
     ) -> Result<Jwt, KeyError> {
         let secret = |algorithm| {
             let secret = private.filter(|secret| !secret.is_empty());
-            Ok(Keys::Secret(hmac::Key::new(
-                algorithm,
-                secret.ok_or(KeyError::Missing)?,
-            )))
+            let key = hmac::Key::new(algorithm, secret.ok_or(KeyError::Missing)?);
+            Ok(Keys::Secret(Box::new(key)))
         };
-        let pair = |scheme| Pair::new(scheme, private, public, random).map(Keys::Pair);
+        let pair = |scheme| Pair::new(scheme, private, public).map(Keys::Pair);
         let keys = match method {
             "HS256" => secret(hmac::HMAC_SHA256),
             "HS384" => secret(hmac::HMAC_SHA384),
@@ -128,7 +124,7 @@ impl Jwt {
 
     /// Returns a token, or `None` without a private key.
     #[must_use]
-    pub fn sign(&self, claims: &Claims, random: &dyn SecureRandom) -> Option<String> {
+    pub fn sign(&self, claims: &Claims) -> Option<String> {
         let signed = format!(
             "{}.{}",
             BASE64.encode(format!(r#"{{"alg":"{}","typ":"JWT"}}"#, self.method)),
@@ -136,7 +132,7 @@ impl Jwt {
         );
         let signature = match &self.keys {
             Keys::Secret(key) => hmac::sign(key, signed.as_bytes()).as_ref().to_vec(),
-            Keys::Pair(pair) => pair.sign(signed.as_bytes(), random)?,
+            Keys::Pair(pair) => pair.sign(signed.as_bytes())?,
         };
         Some(format!("{signed}.{}", BASE64.encode(signature)))
     }
@@ -162,9 +158,8 @@ impl Pair {
         scheme: Scheme,
         private: Option<&[u8]>,
         public: Option<&[u8]>,
-        random: &dyn SecureRandom,
     ) -> Result<Pair, KeyError> {
-        let private = private.map(|pem| PrivateKey::from_pem(pem, random).map(Box::new));
+        let private = private.map(|pem| PrivateKey::from_pem(pem).map(Box::new));
         let private = private.transpose().map_err(KeyError::Private)?;
         let given = public.map(PublicKey::from_pem);
         let given = given.transpose().map_err(KeyError::Public)?;
@@ -182,8 +177,8 @@ impl Pair {
         })
     }
 
-    fn sign(&self, message: &[u8], random: &dyn SecureRandom) -> Option<Vec<u8>> {
-        let signature = self.private.as_ref()?.sign(self.scheme, message, random)?;
+    fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
+        let signature = self.private.as_ref()?.sign(self.scheme, message)?;
         match self.public.key_type {
             KeyType::Ecdsa(curve) => curve.signature_to_fixed(&signature),
             _ => Some(signature),

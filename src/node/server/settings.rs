@@ -236,13 +236,7 @@ pub(super) fn signed_tokens(settings: &JwtSettings) -> Result<SignedTokens, Serv
     };
     let private = settings.private_key.as_ref().map(read).transpose()?;
     let public = settings.public_key.as_ref().map(read).transpose()?;
-    let random = ring::rand::SystemRandom::new();
-    let jwt = Jwt::new(
-        &settings.method,
-        private.as_deref(),
-        public.as_deref(),
-        &random,
-    );
+    let jwt = Jwt::new(&settings.method, private.as_deref(), public.as_deref());
     let jwt = jwt.map_err(
         |error| match (&error, &settings.private_key, &settings.public_key) {
             (KeyError::Private(_), Some(path), _) | (KeyError::Public(_), _, Some(path)) => {

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::Resumption;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::{self, Ticketer, kx_group};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::server::NoServerSessionStorage;
@@ -70,12 +71,12 @@ pub struct ClientFiles {
 impl ClientFiles {
     /// Reads the files. `protocol` is the one to ask servers for.
     pub fn load(&self, protocol: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(default_provider());
         let ca_file = self.ca_file.as_deref().filter(|_| !self.trusts_all);
         let trust = trust(ca_file, !self.trusts_all, self.crl_file.as_deref())?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("ring has ciphers for all versions");
+            .expect("the provider has ciphers for all versions");
         let own = self
             .own
             .as_ref()
@@ -131,7 +132,7 @@ pub(super) fn load(
         // A resumed session skips the verifier, so it would outlive the client's certificate.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-    } else if let Ok(ticketer) = ring::Ticketer::new() {
+    } else if let Ok(ticketer) = Ticketer::new() {
         // Clients that come back save the signature.
         server.ticketer = ticketer;
     }
@@ -178,9 +179,28 @@ fn client(
     config
 }
 
+/// Returns all ciphers, and the key exchanges in the order of Go.
+///
+/// The first message of a client has keys for the first two. rustls puts P-384 second, which would cost a round trip with
+/// each server that lacks ML-KEM and follows the client's order.
+fn default_provider() -> CryptoProvider {
+    // Without the settings of .cargo/config.toml, the first random bytes of a process take tens of milliseconds. Drawn
+    // here, while files are read, they stall no core. Handshakes report a failure.
+    let _ = ::aws_lc_rs::rand::fill(&mut [0]);
+    CryptoProvider {
+        kx_groups: vec![
+            kx_group::X25519MLKEM768,
+            kx_group::X25519,
+            kx_group::SECP256R1,
+            kx_group::SECP384R1,
+        ],
+        ..aws_lc_rs::default_provider()
+    }
+}
+
 /// Returns the ciphers to offer. Those of TLS 1.3 are fixed, as in Go.
 pub(super) fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
-    let mut provider = ring::default_provider();
+    let mut provider = default_provider();
     if names.is_empty() {
         return Ok(provider);
     }

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kontiki_keys::{KeyType, PrivateKey};
-use ring::rand::SystemRandom;
 use rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
@@ -34,7 +33,7 @@ impl Identity {
         let chain = certificates(cert)?;
         let leaf = Certificate::parse(&chain[0]).map_err(|error| file_error(cert, &error))?;
         let pem = std::fs::read(key).map_err(|error| file_error(key, &error))?;
-        let secret = PrivateKey::from_pem(&pem, &SystemRandom::new());
+        let secret = PrivateKey::from_pem(&pem);
         let secret = secret.map_err(|error| file_error(key, &error))?;
         if leaf.key.as_ref() != Ok(&secret.public) {
             let (cert, key) = (cert.to_owned(), key.to_owned());
@@ -76,7 +75,7 @@ impl SigningKey for Key {
 
 impl Signer for KeyWithScheme {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let signature = self.0.sign(self.1, message, &SystemRandom::new());
+        let signature = self.0.sign(self.1, message);
         signature.ok_or_else(|| Error::General("cannot sign the handshake".into()))
     }
 

@@ -13,7 +13,7 @@ use rcgen::{
     DistinguishedName, DnType, DnValue, IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams,
     date_time_ymd,
 };
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned,
@@ -170,7 +170,7 @@ impl Member {
     ) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.root.clone()).unwrap();
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
         let builder = builder.with_protocol_versions(&[version]).unwrap();
         let (chain, key) = own.ders();
         let config = builder
@@ -296,7 +296,7 @@ fn peers_that_the_member_dials() {
     let _starting = Starting::begin(&member.group.options[0]).unwrap();
     let is_accepted = |ca: &Holder| {
         let (chain, key) = ca.issue(leaf("peer", 9)).ders();
-        let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let builder = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
         let builder = builder.with_safe_default_protocol_versions().unwrap();
         let config = Arc::new(
             builder

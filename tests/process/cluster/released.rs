@@ -393,7 +393,7 @@ fn paused_rotation_of_8bc1c361() {
         assert!(read("ca.crt").contains(&ca), "{file}");
         let mut roots = RootCertStore::empty();
         roots.add(ca).expect("a CA");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
             .build()
             .expect("a CA");

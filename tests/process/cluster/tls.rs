@@ -9,7 +9,7 @@ use std::time::Instant;
 use kontiki_harness::client::{Client, block_on};
 use kontiki_harness::server::free_port;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -58,7 +58,7 @@ fn health(port: u16, [cert, key, ca]: &[String; 3], is_known: bool) -> std::io::
     roots
         .add(CertificateDer::from_pem_file(ca).expect("a CA"))
         .expect("added");
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("versions")
         .with_root_certificates(roots);

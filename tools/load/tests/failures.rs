@@ -24,7 +24,7 @@ use kontiki_load::run::{RecordClock, RecordSpec};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use server::{Manner, TestServer};
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::crypto::aws_lc_rs;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
 /// Runs `kontiki-load` with `arguments` against `endpoint`.
@@ -394,7 +394,7 @@ fn tls(home: &Path) -> (Arc<ServerConfig>, String) {
     let path = home.join("root.pem");
     std::fs::write(&path, root.pem()).expect("a file");
     let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("usual versions")
         .with_no_client_auth()

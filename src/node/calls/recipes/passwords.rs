@@ -11,7 +11,6 @@ use kontiki_etcd::api::jwt::Claims;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::status::{self, Status};
 use kontiki_etcd::api::{convert, method};
-use ring::rand::SystemRandom;
 
 use super::Run;
 use crate::datadir::identity::random_u128;
@@ -70,8 +69,7 @@ impl Run {
                     exp: Some(end.as_secs()),
                     nbf: None,
                 };
-                let token =
-                    self.in_background(move || signed.jwt.sign(&claims, &SystemRandom::new()));
+                let token = self.in_background(move || signed.jwt.sign(&claims));
                 token.await?.ok_or(status::VERIFY_ONLY)?
             }
             None => {

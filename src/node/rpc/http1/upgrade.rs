@@ -1,9 +1,9 @@
 //! The request that turns an HTTP/1.1 connection into a WebSocket (RFC 6455), and its response.
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use crate::calls::config::Allowed;
 use crate::web::gateway::WebSocketCall;

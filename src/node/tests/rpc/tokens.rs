@@ -9,7 +9,6 @@ use kontiki_etcd::api::jwt::{Claims, Jwt};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_node::rpc::{Clock, EdgeConfig, SignedTokens, serve_watches};
-use ring::rand::SystemRandom;
 
 use crate::support::{Core, SharedClock, call, frame, head, run, settle};
 
@@ -17,8 +16,8 @@ use crate::support::{Core, SharedClock, call, frame, head, run, settle};
 #[test]
 fn watch_stream_outlives_its_token() {
     run(async {
-        let (random, ttl) = (SystemRandom::new(), Duration::from_secs(5));
-        let jwt = Jwt::new("HS256", Some(b"secret"), None, &random).unwrap();
+        let ttl = Duration::from_secs(5);
+        let jwt = Jwt::new("HS256", Some(b"secret"), None).unwrap();
         let signed = Arc::new(SignedTokens { jwt, ttl });
         let config = EdgeConfig {
             signed_tokens: Some(Arc::clone(&signed)),
@@ -32,7 +31,7 @@ fn watch_stream_outlives_its_token() {
             exp: Some((SharedClock(core.clock.clone()).wall() + ttl).as_secs()),
             nbf: None,
         };
-        let token = signed.jwt.sign(&claims, &random).unwrap();
+        let token = signed.jwt.sign(&claims).unwrap();
         let mut request = head("/etcdserverpb.Watch/Watch");
         request
             .headers_mut()

@@ -80,7 +80,6 @@ func TestUnusableFiles(t *testing.T) {
 	check("--key-file", pem.EncodeToMemory(legacy), ": the key is encrypted; decrypt it")
 	check("--key-file", block("ENCRYPTED PRIVATE KEY", sequence()), ": the key is encrypted; decrypt it")
 	check("--key-file", pkcs8(keyTypes["RSA 1024"]()), ": the RSA key has 1024 bits; use a key with 2048")
-	check("--key-file", pkcs8(keyTypes["RSA 2056"]()), ": the RSA key has 2056 bits; use a key with 2048")
 	check("--key-file", pkcs8(keyTypes["P-224"]()), ": the key's type is not supported; use RSA")
 	check("--key-file", sec1(good.leaf.key), ": the file contains no private key in PEM; convert")
 	check("--key-file", block("EC PRIVATE KEY", sec1(good.leaf.key)[:50]), ": the key is corrupt; restore")

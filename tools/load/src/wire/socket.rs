@@ -203,7 +203,7 @@ mod tests {
     use std::sync::mpsc;
 
     use rustix::event::{PollFd, PollFlags, poll};
-    use rustls::crypto::ring;
+    use rustls::crypto::aws_lc_rs;
     use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
     use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
@@ -213,12 +213,13 @@ mod tests {
     fn server_config() -> Arc<ServerConfig> {
         let signed = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a pair");
         let key = PrivatePkcs8KeyDer::from(signed.signing_key.serialize_der());
-        let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("usual versions")
-            .with_no_client_auth()
-            .with_single_cert(vec![signed.cert.der().clone()], PrivateKeyDer::from(key))
-            .expect("a pair");
+        let mut config =
+            ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+                .with_safe_default_protocol_versions()
+                .expect("usual versions")
+                .with_no_client_auth()
+                .with_single_cert(vec![signed.cert.der().clone()], PrivateKeyDer::from(key))
+                .expect("a pair");
         config.alpn_protocols = vec![HTTP2.to_vec()];
         Arc::new(config)
     }
